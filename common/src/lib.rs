@@ -6,6 +6,7 @@
 pub mod avro;
 pub mod config;
 pub mod http;
+pub mod incident;
 pub mod kafka;
 pub mod metrics;
 pub mod output;

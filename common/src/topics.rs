@@ -32,12 +32,14 @@ pub const SMALL_SEGMENTS: (&str, &str) = ("segment.bytes", "52428800");
 
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+const RETENTION_MS: &str = "retention.ms";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// Settings that a new topic does without if the brokers refuse them, the least important first.
-const OPTIONAL: [&str; 4] = [
+const OPTIONAL: [&str; 5] = [
     SMALL_SEGMENTS.0,
+    RETENTION_MS,
     DELETE_RETENTION_MS,
     MAX_MESSAGE_BYTES,
     MIN_INSYNC_REPLICAS,
@@ -61,6 +63,8 @@ pub struct Names {
     pub plans: String,
     /// `<id>.dead-letters`: the records of `<id>.reports` that could not be processed.
     pub dead_letters: String,
+    /// `<id>.incidents`: the archive of incidents, and of the messages about them. Only scenarios have it.
+    pub incidents: String,
 }
 
 impl Names {
@@ -75,6 +79,7 @@ impl Names {
             instances: name("instances"),
             plans: name("plans"),
             dead_letters: name("dead-letters"),
+            incidents: name("incidents"),
         }
     }
 }
@@ -106,7 +111,7 @@ pub struct Spec {
     /// Required `cleanup.policy`: `compact` if true, `delete` if false.
     pub compact: bool,
     /// Other settings that a missing topic is created with. If an existing topic has a smaller `max.message.bytes`, a
-    /// warning is logged. If the brokers refuse this setting, `segment.bytes`, `delete.retention.ms` or
+    /// warning is logged. If the brokers refuse this setting, `segment.bytes`, `retention.ms`, `delete.retention.ms` or
     /// `min.insync.replicas`, the topic is created without it, with a warning.
     pub config: Vec<(&'static str, &'static str)>,
 }

@@ -220,7 +220,7 @@ export class Form {
   choose(act) {
     this.#act = act;
     this.element.elements.act.value = act;
-    const open = { acknowledge: "until the verdict changes", override: "until it is ended" }[act];
+    const open = { acknowledge: "until the incident is over", override: "until it is ended" }[act];
     const ends = Object.entries(ENDS).map(([value, text]) => h("option", { value }, text));
     this.end.replaceChildren(...(open ? [h("option", { value: "" }, open)] : []), ...ends);
     this.end.value = ACTS[act].end ?? "";

@@ -1,19 +1,18 @@
 //! Writes commands of operators, and reports that came by HTTP, to the reports topic. The service processes them there
 //! like the records of agents.
 
+use std::sync::Arc;
+
 use common::{
-    avro::Encoder,
+    avro::{Encoder, Schema},
     kafka,
     partitioner::partition_of,
     registry::Registry,
-    schema::{
-        self, ClearAcknowledgement, ClearOverride, ClearSilence, DeleteObject, SetAcknowledgement,
-        SetSilence, SetState,
-    },
+    schema::{COMMAND_SCHEMAS, Command},
     topics::Names,
 };
+use futures_util::future::join_all;
 use rdkafka::{ClientConfig, producer::FutureRecord};
-use serde::Serialize;
 use tokio::sync::OnceCell;
 
 /// Where a command was written in the reports topic. In the API, it has the form `partition:offset`, such as `3:1042`.
@@ -65,13 +64,8 @@ pub(crate) struct Commands {
     /// Number of partitions of the application's state, once it is known. The reports topic can have more partitions,
     /// but commands are written only to these.
     pub(crate) partitions: Option<u32>,
-    set_state: Encoder<SetState>,
-    clear_override: Encoder<ClearOverride>,
-    set_acknowledgement: Encoder<SetAcknowledgement>,
-    clear_acknowledgement: Encoder<ClearAcknowledgement>,
-    set_silence: Encoder<SetSilence>,
-    clear_silence: Encoder<ClearSilence>,
-    delete_object: Encoder<DeleteObject>,
+    /// The registered form of each schema in [`COMMAND_SCHEMAS`].
+    schemas: Vec<Arc<Schema>>,
 }
 
 impl Commands {
@@ -91,33 +85,12 @@ impl Commands {
                 config.set(key, value);
             }
         }
-        let (
-            set_state,
-            clear_override,
-            set_acknowledgement,
-            clear_acknowledgement,
-            set_silence,
-            clear_silence,
-            delete_object,
-        ) = tokio::join!(
-            registry.encoder(&topic, schema::SET_STATE),
-            registry.encoder(&topic, schema::CLEAR_OVERRIDE),
-            registry.encoder(&topic, schema::SET_ACKNOWLEDGEMENT),
-            registry.encoder(&topic, schema::CLEAR_ACKNOWLEDGEMENT),
-            registry.encoder(&topic, schema::SET_SILENCE),
-            registry.encoder(&topic, schema::CLEAR_SILENCE),
-            registry.encoder(&topic, schema::DELETE_OBJECT),
-        );
+        let register = |schema| registry.register_patiently(&topic, schema);
+        let schemas = join_all(COMMAND_SCHEMAS.iter().copied().map(register)).await;
         Self {
             config,
             writer: OnceCell::new(),
-            set_state,
-            clear_override,
-            set_acknowledgement,
-            clear_acknowledgement,
-            set_silence,
-            clear_silence,
-            delete_object,
+            schemas,
             topic,
             largest,
             partitions: None,
@@ -126,7 +99,7 @@ impl Commands {
 
     /// Writes `command`, and returns its position.
     pub(crate) async fn write<T: Command>(&self, command: &T) -> Result<Position, NotWritten> {
-        let value = T::encoder(self).encode(command);
+        let value = Encoder::new(Arc::clone(&self.schemas[T::INDEX])).encode(command);
         let value = value.map_err(anyhow::Error::from)?;
         self.send(command.object_id(), &value).await
     }
@@ -155,36 +128,4 @@ impl Commands {
             offset: delivery.offset,
         })
     }
-}
-
-/// A command of an operator.
-pub(crate) trait Command: Serialize + Sized {
-    /// The object that it changes, which is also the key of its record.
-    fn object_id(&self) -> &str;
-    /// Encodes commands of this type.
-    fn encoder(commands: &Commands) -> &Encoder<Self>;
-}
-
-macro_rules! commands {
-    ($($command:ident: $encoder:ident,)*) => {$(
-        impl Command for $command {
-            fn object_id(&self) -> &str {
-                &self.object_id
-            }
-
-            fn encoder(commands: &Commands) -> &Encoder<Self> {
-                &commands.$encoder
-            }
-        }
-    )*};
-}
-
-commands! {
-    SetState: set_state,
-    ClearOverride: clear_override,
-    SetAcknowledgement: set_acknowledgement,
-    ClearAcknowledgement: clear_acknowledgement,
-    SetSilence: set_silence,
-    ClearSilence: clear_silence,
-    DeleteObject: delete_object,
 }

@@ -44,6 +44,9 @@ pub struct Config<S: Scenario> {
     /// How far an agent's clock may be ahead; later reports become dead letters
     #[arg(long, env = "MAX_SKEW", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     pub max_skew: Duration,
+    /// An incident is over when its object has been normal for this time; a shorter pause belongs to the incident
+    #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
+    pub incident_ends_after: Duration,
     /// URLs of the notifiers, with commas between them; the page then shows the mails that wait
     #[arg(
         long = "notifier-url",

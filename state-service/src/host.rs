@@ -71,7 +71,9 @@ impl<A: Send + Sync + 'static> Host<A> {
         let kafka = &settings.kafka;
         kafka.tell_overwritten(&transactional(kafka, ""));
         let metrics = common::metrics::recorder();
-        metrics::define(&metrics, name);
+        let application_id = settings.application.application_id.as_deref();
+        let application_id = application_id.unwrap_or(name).to_owned();
+        metrics::define(&metrics, name, &application_id);
         let listener = TcpListener::bind(settings.listen)
             .await
             .with_context(|| format!("cannot listen on {}", settings.listen))?;
@@ -93,8 +95,6 @@ impl<A: Send + Sync + 'static> Host<A> {
             drop(ends);
         });
         tracing::info!(address = %bound, "listening");
-        let application_id = settings.application.application_id.as_deref();
-        let application_id = application_id.unwrap_or(name).to_owned();
         Ok(Self {
             names: Names::of(&application_id),
             application_id,
@@ -121,11 +121,11 @@ impl<A: Send + Sync + 'static> Host<A> {
     }
 
     /// Creates missing topics and checks existing ones. Retries until the brokers answer and all permissions are
-    /// granted.
+    /// granted. Only a service that `has_incidents` gets a topic for them.
     ///
     /// # Errors
     /// A topic has wrong settings.
-    pub(crate) async fn topics(&self) -> anyhow::Result<Layout> {
+    pub(crate) async fn topics(&self, has_incidents: bool) -> anyhow::Result<Layout> {
         let settings = &self.settings;
         let wanted = Wanted {
             kafka: &settings.kafka,
@@ -133,6 +133,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             names: &self.names,
             partitions: settings.application.partitions,
             replication: settings.application.replication_factor,
+            has_incidents,
         };
         let waiting = |why: &str| self.wait_for(format!("waiting for Kafka: {why}"));
         let layout = settings.kafka.patiently(|| wanted.ensure(), waiting);
@@ -221,7 +222,8 @@ impl<A: Send + Sync + 'static> Host<A> {
             identity,
         };
         // Start the instance on a thread for blocking work, because it first reads the topics with instances and plans.
-        let options = settings.options();
+        let mut options = settings.options();
+        options.archives = layout.archive.is_ok();
         let start = move || Instance::start_with(instance, options);
         let instance = tokio::task::spawn_blocking(start).await??;
         let client = Arc::new(Client::new(self.access.clone()));

@@ -26,6 +26,7 @@ use crate::{cluster::Cluster, host::Host, schemas::Schemas};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+mod archive;
 mod batches;
 mod cluster;
 mod commands;
@@ -104,7 +105,7 @@ async fn prepare<S: Scenario>(
     let identity = host.claim()?;
     let names = &host.names;
     let registered = async { Schemas::register(config, names, host.registry().await?).await };
-    let (schemas, layout) = tokio::try_join!(registered, host.topics())?;
+    let (schemas, layout) = tokio::try_join!(registered, host.topics(true))?;
     let Schemas {
         registry,
         codecs,
@@ -115,11 +116,18 @@ async fn prepare<S: Scenario>(
     commands.partitions = Some(layout.partitions);
     let scenario = Arc::new(S::new(config.rules.clone()));
     let max_skew_ms = i64::try_from(config.max_skew.as_millis())?;
-    let news = news::News::new(
-        config.kafka.consumer("watch", &host.application_id),
-        names.states.clone(),
-        Reader::of_states(registry.clone())?,
-    );
+    let calm_for_ms = i64::try_from(config.incident_ends_after.as_millis())?;
+    let archive = match &layout.archive {
+        Ok(()) => Ok(archive::Archive::new(
+            config.kafka.consumer("incidents", &host.application_id),
+            names.incidents.clone(),
+            &registry,
+        )?),
+        Err(why) => {
+            tracing::warn!("{why}");
+            Err(why.clone())
+        }
+    };
     let (rules, processor_codecs) = (Arc::clone(&scenario), Arc::clone(&codecs));
     let factory = Arc::new(move |_| {
         ScenarioProcessor::new(
@@ -127,9 +135,16 @@ async fn prepare<S: Scenario>(
             Arc::clone(&processor_codecs),
             max_skew_ms,
         )
+        .with_calm_for(calm_for_ms)
     });
     let started = host.start(identity, layout, &registry, dead_letters, factory);
     let (instance, cluster) = started.await?;
+    let news = news::News::new(
+        config.kafka.consumer("watch", &host.application_id),
+        names.states.clone(),
+        Reader::of_states(registry.clone())?,
+        cluster.query.states_id(),
+    );
     let app = http::App {
         cluster: Arc::clone(&cluster),
         commands,
@@ -137,6 +152,7 @@ async fn prepare<S: Scenario>(
         codecs,
         registry,
         news,
+        archive,
         scenario,
         longest_object_id: config.application.max_object_id_bytes,
         notifier_urls: config.notifier_urls.clone(),

@@ -41,18 +41,19 @@ pub const METRICS: &[Metric] = &[
     Metric::new(
         BUILD_INFO,
         Kind::Gauge,
-        "1, with version and scenario as labels",
+        "1, with version, scenario and application as labels",
     ),
 ];
 
 /// Time between two updates of the number of objects.
 const COUNT_EVERY: Duration = Duration::from_secs(2);
 
-/// Defines the metrics, and sets the one that shows the version and the name of the scenario or service.
-pub(crate) fn define(metrics: &Metrics, scenario: &'static str) {
+/// Defines the metrics, and sets the one that shows the version, the name of the scenario or service, and the
+/// application id.
+pub(crate) fn define(metrics: &Metrics, scenario: &'static str, application_id: &str) {
     metrics.define(METRICS);
     metrics::gauge!(WATCHERS).set(0.0);
-    metrics::gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION"), "scenario" => scenario)
+    metrics::gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION"), "scenario" => scenario, "application" => application_id.to_owned())
         .set(1);
 }
 

@@ -86,7 +86,8 @@ async fn prepare<S: Service>(
         let values = registry.encoder(&names.states, S::VALUE_SCHEMA).await;
         anyhow::Ok((registry, values, dead_letters))
     };
-    let ((registry, values, dead_letters), layout) = tokio::try_join!(registered, host.topics())?;
+    let ((registry, values, dead_letters), layout) =
+        tokio::try_join!(registered, host.topics(false))?;
     let factory = Arc::new(move |_| S::new(&settings, values.clone()));
     let started = host.start(identity, layout, &registry, dead_letters, factory);
     let (instance, cluster) = started.await?;

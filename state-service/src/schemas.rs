@@ -48,13 +48,19 @@ impl<S: Scenario> Schemas<S> {
         };
         let largest = config.application.max_record_bytes;
         let commands = async { Ok(Commands::new(&config.kafka, &registry, names, largest).await) };
-        let (codecs, dead_letters, commands) =
-            tokio::try_join!(Codecs::register(&registry, names), dead_letters, commands)?;
+        let events = async {
+            Ok(registry
+                .encoder(&names.incidents, schema::INCIDENT_EVENT)
+                .await)
+        };
+        let codecs = Codecs::register(&registry, names);
+        let (codecs, events, dead_letters, commands) =
+            tokio::try_join!(codecs, events, dead_letters, commands)?;
         let reports = registry.encoder(&names.reports, S::REPORT_SCHEMA).await;
         tracing::debug!("the schemas are registered");
         Ok(Self {
             registry,
-            codecs: Arc::new(codecs),
+            codecs: Arc::new(codecs.with_archive(events)),
             dead_letters,
             commands,
             reports,

@@ -5,11 +5,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use common::{
     kafka,
-    permissions::{Missing, Need},
+    permissions::{Missing, Need, Operation},
     topics::{Found, LARGE_RECORDS, Names, SMALL_SEGMENTS, Spec, Topics},
 };
 use engine::{
-    instance::kafka_monitor::{deleted_changelog, needs, reset_command, too_few_partitions},
+    instance::kafka_monitor::{
+        archive_need, deleted_changelog, needs, reset_command, too_few_partitions,
+    },
     worker::commit::{is_refused, transactional},
 };
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, producer::Producer as _};
@@ -20,13 +22,18 @@ const CALL: Duration = Duration::from_secs(10);
 /// default of the cluster would apply, which can be shorter.
 const KEEPS_DELETIONS: (&str, &str) = ("delete.retention.ms", "86400000");
 
+/// How long a new incidents topic keeps its records: 90 days.
+const KEEPS_INCIDENTS: (&str, &str) = ("retention.ms", "7776000000");
+
 /// What the service needs to know about its topics.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Layout {
     /// Number of partitions of the application's state. The reports topic can have more partitions.
     pub(crate) partitions: u32,
     /// How long the changelog keeps tombstones of deleted objects; `None` if this program may not read that setting.
     pub(crate) keeps_deletions: Option<Duration>,
+    /// Can incidents be archived? If not, the text says why.
+    pub(crate) archive: Result<(), String>,
 }
 
 /// What the application requires from Kafka.
@@ -37,6 +44,8 @@ pub(crate) struct Wanted<'a> {
     /// Number of partitions of a new application. An existing one keeps its number.
     pub(crate) partitions: u32,
     pub(crate) replication: i32,
+    /// Does the service have incidents?
+    pub(crate) has_incidents: bool,
 }
 
 impl Wanted<'_> {
@@ -89,7 +98,9 @@ impl Wanted<'_> {
             compacted(&names.plans, 1, Vec::new()),
             spec(&names.dead_letters, partitions, vec![LARGE_RECORDS]),
         ];
-        let found = topics.find_or_create(&others, self.replication).await?;
+        let found = topics.find_or_create(&others, self.replication);
+        let (found, archive) = tokio::join!(found, self.archive(topics));
+        let found = found?;
         for (spec, found) in others.iter().zip(&found).filter(|(spec, _)| spec.compact) {
             check_policy(names, &spec.name, found)?;
         }
@@ -98,7 +109,35 @@ impl Wanted<'_> {
         Ok(Layout {
             partitions,
             keeps_deletions: keeps_deletions.map(Duration::from_millis),
+            archive: archive?,
         })
+    }
+
+    /// Creates the incidents topic if it is missing. The inner error names missing permissions. The service runs without
+    /// them, because installations of earlier releases have not granted them.
+    async fn archive(&self, topics: &Topics) -> anyhow::Result<Result<(), String>> {
+        if !self.has_incidents {
+            return Ok(Err("this service has no incidents".to_owned()));
+        }
+        let wanted = [spec(&self.names.incidents, 1, vec![KEEPS_INCIDENTS])];
+        let found = topics.ensure(&wanted, self.replication).await;
+        let needs = [archive_need(self.names)];
+        let error = match (found, topics.check_permissions(self.kafka, &needs).await) {
+            (Ok(_), Ok(())) => return Ok(Ok(())),
+            (Err(error), Ok(())) => error,
+            // A broker may not know the topic yet that was just created.
+            (Ok(_), Err(Missing(needs))) if needs[0].operations == [Operation::Create] => {
+                return Ok(Ok(()));
+            }
+            (Ok(_), Err(missing)) => missing.into(),
+            (Err(error), Err(missing)) => missing.or(error),
+        };
+        let Missing(needs) = error.downcast()?;
+        let options = needs.iter().map(ToString::to_string).collect::<Vec<_>>();
+        Ok(Err(format!(
+            "incidents are not archived: grant the permission `{}` with kafka-acls, and restart the instances",
+            options.join(" ")
+        )))
     }
 
     /// Is the changelog missing, although the application has processed reports? Its committed offsets show that it

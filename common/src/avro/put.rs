@@ -33,6 +33,89 @@ pub fn optional<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Ve
     }
 }
 
+/// A value that appends itself in Avro's binary encoding. This is several times faster than serde.
+pub trait Put {
+    /// Appends the value.
+    fn put(&self, out: &mut Vec<u8>);
+}
+
+impl Put for i64 {
+    #[inline]
+    fn put(&self, out: &mut Vec<u8>) {
+        long(out, *self);
+    }
+}
+
+impl Put for bool {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(*self));
+    }
+}
+
+impl Put for str {
+    #[inline]
+    fn put(&self, out: &mut Vec<u8>) {
+        text(out, self.as_bytes());
+    }
+}
+
+impl Put for String {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.as_str().put(out);
+    }
+}
+
+impl<T: Put + ?Sized> Put for &T {
+    #[inline]
+    fn put(&self, out: &mut Vec<u8>) {
+        (**self).put(out);
+    }
+}
+
+impl<T: Put> Put for Option<T> {
+    #[inline]
+    fn put(&self, out: &mut Vec<u8>) {
+        optional(out, self.as_ref(), |out, value| value.put(out));
+    }
+}
+
+impl<T: Put> Put for Vec<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        // One block has all items, and an empty block ends the array.
+        if !self.is_empty() {
+            length(out, self.len());
+            self.iter().for_each(|item| item.put(out));
+        }
+        length(out, 0);
+    }
+}
+
+/// Implements [`Put`] for a struct. Name its fields in the order of the schema; the compiler refuses an incomplete list.
+macro_rules! record {
+    ($record:ident: $($field:ident),*) => {
+        impl $crate::avro::put::Put for $record {
+            fn put(&self, out: &mut Vec<u8>) {
+                let Self { $($field),* } = self;
+                $($crate::avro::put::Put::put($field, out);)*
+            }
+        }
+    };
+}
+
+/// Implements [`Put`] for enums whose variants have the order of the schema's symbols.
+macro_rules! enums {
+    ($($name:ident),*) => {$(
+        impl $crate::avro::put::Put for $name {
+            #[inline]
+            fn put(&self, out: &mut Vec<u8>) {
+                $crate::avro::put::long(out, *self as i64);
+            }
+        }
+    )*};
+}
+
+pub(crate) use {enums, record};
+
 #[cfg(test)]
 mod tests {
     use apache_avro::{Schema, types::Value, writer::datum::GenericDatumWriter};

@@ -6,28 +6,23 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
+use crate::avro::put;
+
+mod commands;
+mod incident;
 mod site_attack;
 
+pub use commands::*;
+pub use incident::{
+    Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,
+    Pause, Peak, Phase, Taken,
+};
 pub use site_attack::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,
 };
 
 /// Avro schema of [`State`].
 pub const STATE: &str = include_str!("../../schemas/state.avsc");
-/// Avro schema of [`SetState`].
-pub const SET_STATE: &str = include_str!("../../schemas/set-state.avsc");
-/// Avro schema of [`ClearOverride`].
-pub const CLEAR_OVERRIDE: &str = include_str!("../../schemas/clear-override.avsc");
-/// Avro schema of [`SetAcknowledgement`].
-pub const SET_ACKNOWLEDGEMENT: &str = include_str!("../../schemas/set-acknowledgement.avsc");
-/// Avro schema of [`ClearAcknowledgement`].
-pub const CLEAR_ACKNOWLEDGEMENT: &str = include_str!("../../schemas/clear-acknowledgement.avsc");
-/// Avro schema of [`SetSilence`].
-pub const SET_SILENCE: &str = include_str!("../../schemas/set-silence.avsc");
-/// Avro schema of [`ClearSilence`].
-pub const CLEAR_SILENCE: &str = include_str!("../../schemas/clear-silence.avsc");
-/// Avro schema of [`DeleteObject`].
-pub const DELETE_OBJECT: &str = include_str!("../../schemas/delete-object.avsc");
 /// Avro schema of [`DeadLetter`].
 pub const DEAD_LETTER: &str = include_str!("../../schemas/dead-letter.avsc");
 
@@ -211,7 +206,8 @@ pub struct Evidence {
     pub peak_rate: Option<i64>,
 }
 
-/// Says that an operator takes care of the object. It ends when the object's verdict changes.
+/// Says that an operator takes care of the object. It ends when the object's incident is over or becomes more serious.
+/// If the object has no incident, it ends when the verdict changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledgement {
     /// Name of the operator who takes care of the object.
@@ -220,8 +216,7 @@ pub struct Acknowledgement {
     pub note: Option<String>,
     /// When the operator sent the command, in ms since 1970.
     pub set_at_ms: i64,
-    /// When the acknowledgement ends even if the verdict stays the same, in ms since 1970. `None`: only a change of the
-    /// verdict or an operator ends it.
+    /// When the acknowledgement ends at the latest, in ms since 1970. `None`: it ends with the incident.
     pub expires_at_ms: Option<i64>,
 }
 
@@ -237,6 +232,12 @@ pub struct Silence {
     /// When the silence ends, in ms since 1970.
     pub expires_at_ms: i64,
 }
+
+put::enums!(Basis, Cause, Severity);
+put::record!(Evidence: kind, peak_rate);
+put::record!(Acknowledgement: operator, note, set_at_ms, expires_at_ms);
+put::record!(Silence: operator, note, set_at_ms, expires_at_ms);
+put::record!(Override: verdict, operator, note, set_at_ms, expires_at_ms);
 
 /// The trusted state of one object, published at every transition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -278,141 +279,10 @@ pub struct State {
     /// not change it. `None` in records of earlier releases.
     #[serde(default)]
     pub verdict_since_ms: Option<i64>,
-}
-
-/// Command of an operator: set the state of an object. It wins over the votes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetState {
-    /// Id of the object; also the record's key.
-    pub object_id: String,
-    /// The verdict to set: one of the scenario's verdicts.
-    pub verdict: String,
-    /// Name of the operator who sent the command.
-    pub operator: Option<String>,
-    /// The operator's reason for the override.
-    pub note: Option<String>,
-    /// When the override ends by itself, in ms since 1970. `None`: it lasts until an operator ends it.
-    pub expires_at_ms: Option<i64>,
-    /// When the operator sent the command, in ms since 1970.
-    pub issued_at_ms: i64,
-}
-
-impl SetState {
-    /// An override without an end, an operator or a note.
-    #[must_use]
-    pub fn new(object_id: &str, verdict: &str, issued_at_ms: i64) -> Self {
-        Self {
-            object_id: object_id.to_owned(),
-            verdict: verdict.to_owned(),
-            operator: None,
-            note: None,
-            expires_at_ms: None,
-            issued_at_ms,
-        }
-    }
-}
-
-/// Command of an operator: end the override of an object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClearOverride {
-    /// Id of the object; also the record's key.
-    pub object_id: String,
-    /// Name of the operator who sent the command.
-    pub operator: Option<String>,
-    /// When the operator sent the command, in ms since 1970.
-    pub issued_at_ms: i64,
-}
-
-/// Command of an operator: acknowledge an object, which means to take care of it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetAcknowledgement {
-    /// Id of the object; also the record's key.
-    pub object_id: String,
-    /// Name of the operator who sent the command.
-    pub operator: Option<String>,
-    /// The operator's note for others who read the state.
-    pub note: Option<String>,
-    /// When the acknowledgement ends even if the verdict stays the same, in ms since 1970. `None`: only a change of the
-    /// verdict or an operator ends it.
-    pub expires_at_ms: Option<i64>,
-    /// When the operator sent the command, in ms since 1970.
-    pub issued_at_ms: i64,
-}
-
-impl SetAcknowledgement {
-    /// An acknowledgement without an end, an operator or a note.
-    #[must_use]
-    pub fn new(object_id: &str, issued_at_ms: i64) -> Self {
-        Self {
-            object_id: object_id.to_owned(),
-            operator: None,
-            note: None,
-            expires_at_ms: None,
-            issued_at_ms,
-        }
-    }
-}
-
-/// Command of an operator: end the acknowledgement of an object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClearAcknowledgement {
-    /// Id of the object; also the record's key.
-    pub object_id: String,
-    /// Name of the operator who sent the command.
-    pub operator: Option<String>,
-    /// When the operator sent the command, in ms since 1970.
-    pub issued_at_ms: i64,
-}
-
-/// Command of an operator: send no notifications about an object for a time.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetSilence {
-    /// Id of the object; also the record's key.
-    pub object_id: String,
-    /// Name of the operator who sent the command.
-    pub operator: Option<String>,
-    /// The operator's reason for the silence.
-    pub note: Option<String>,
-    /// When the silence ends, in ms since 1970.
-    pub expires_at_ms: i64,
-    /// When the operator sent the command, in ms since 1970.
-    pub issued_at_ms: i64,
-}
-
-impl SetSilence {
-    /// A silence until `expires_at_ms`, without an operator or a note.
-    #[must_use]
-    pub fn new(object_id: &str, expires_at_ms: i64, issued_at_ms: i64) -> Self {
-        Self {
-            object_id: object_id.to_owned(),
-            operator: None,
-            note: None,
-            expires_at_ms,
-            issued_at_ms,
-        }
-    }
-}
-
-/// Command of an operator: end the silence of an object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClearSilence {
-    /// Id of the object; also the record's key.
-    pub object_id: String,
-    /// Name of the operator who sent the command.
-    pub operator: Option<String>,
-    /// When the operator sent the command, in ms since 1970.
-    pub issued_at_ms: i64,
-}
-
-/// Command of an operator: delete an object and all reports about it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeleteObject {
-    /// Id of the object; also the record's key.
-    pub object_id: String,
-    /// Name of the operator who sent the command.
-    pub operator: Option<String>,
-    /// When the operator sent the command, in ms since 1970.
-    pub issued_at_ms: i64,
+    /// The open incident. Its end is not a transition: it is over at [`Incident::over_ms`], unless a later state says
+    /// otherwise. `None` in records of earlier releases, and while an instance of an earlier release is running.
+    #[serde(default)]
+    pub incident: Option<Incident>,
 }
 
 /// A record of the reports topic that could not be processed, with its original key and value.

@@ -6,8 +6,10 @@ use serde_json::Value;
 
 use super::*;
 
-const ALL: [(&str, &str); 10] = [
+const ALL: [(&str, &str); 12] = [
     ("state", STATE),
+    ("incident-event", INCIDENT_EVENT),
+    ("incident-message", INCIDENT_MESSAGE),
     ("set-state", SET_STATE),
     ("clear-override", CLEAR_OVERRIDE),
     ("set-acknowledgement", SET_ACKNOWLEDGEMENT),

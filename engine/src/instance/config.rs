@@ -110,6 +110,7 @@ impl Args {
     pub fn options(&self) -> Options {
         Options {
             open_transaction_limit: self.open_transaction_limit,
+            ..Default::default()
         }
     }
 

@@ -97,21 +97,27 @@ impl<P: Processor> ControllerThread<P> {
             drop(sender.send(Message::Leadership(change)));
         })?;
         let mut health = Health::default();
-        let upgraded = Arc::clone(&query.upgraded);
-        let workers = Workers::new(&settings, options, link.client(), upgraded, report.clone());
+        let layout = Arc::clone(&query.layout);
+        let workers = Workers::new(&settings, options, link.client(), layout, report.clone());
         let (readable, epochs) = (Arc::clone(&query.tasks), workers.epochs.clone());
         let pulse = health.watch("restorer".into());
         let tasks = Tasks::start(&settings, readable, epochs, pulse, report.clone())?;
         let sender = report.clone();
+        let states_id = query.states_id.clone();
+        let mut needs = kafka_monitor::needs(application, names);
+        needs.extend(options.archives.then(|| kafka_monitor::archive_need(names)));
         let monitor = kafka_monitor::start(
             kafka_monitor::Settings {
                 client: link.client(),
                 application_id: application.clone(),
                 names: names.clone(),
-                needs: kafka_monitor::needs(application, names),
+                needs,
                 kafka: kafka.clone(),
             },
-            move |findings| drop(sender.send(Message::Kafka(findings))),
+            move |findings| {
+                states_id.set(findings.states_id);
+                drop(sender.send(Message::Kafka(findings)));
+            },
         )?;
         let incarnation = uuid::Uuid::new_v4().simple().to_string();
         let cluster = read_cluster(&settings, &incarnation, &mut link)?;
@@ -224,8 +230,8 @@ impl<P: Processor> ControllerThread<P> {
         }
         let cluster = self.controller.cluster();
         self.query
-            .upgraded
-            .store(cluster.is_upgraded(), Ordering::Relaxed);
+            .layout
+            .store(cluster.object_layout(), Ordering::Relaxed);
         if let Some(plan) = cluster.plan() {
             self.tasks.set_generation(&plan.generation);
         }

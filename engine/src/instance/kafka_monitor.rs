@@ -41,6 +41,13 @@ pub fn needs(application_id: &str, names: &Names) -> Vec<Need> {
     both.into_iter().chain(others).collect()
 }
 
+/// The permissions that an instance needs for the archive of incidents.
+#[must_use]
+pub fn archive_need(names: &Names) -> Need {
+    use Operation::{Create, Read, Write};
+    Need::topic(&names.incidents, &[Create, Read, Write])
+}
+
 /// The error message if the source topic has fewer partitions than the state of the application.
 #[must_use]
 pub fn too_few_partitions(topic: &str, found: u32, state: u32) -> String {
@@ -105,6 +112,8 @@ pub struct Findings {
     /// Id of the source topic, which changes when it is deleted and created again. `None` unless the brokers tell the ids
     /// of both the source topic and the changelog.
     pub source_id: Option<u128>,
+    /// Id of the states topic, if the brokers tell it.
+    pub states_id: Option<u128>,
     /// Members of the application's consumer group. There should be none: instances commit offsets in transactions and
     /// do not join the group. A member can overwrite the application's offsets.
     pub strangers: Vec<String>,
@@ -173,6 +182,7 @@ fn look(settings: &Settings) -> anyhow::Result<Findings> {
         source_id: answer
             .id(&settings.names.changelog)
             .and(answer.id(&settings.names.reports)),
+        states_id: answer.id(&settings.names.states),
         strangers,
         obstacle,
     })

@@ -105,6 +105,8 @@ impl<P> Settings<P> {
 pub struct Options {
     /// The instance is not ready if an open transaction on the source topic holds reports back for this time.
     pub open_transaction_limit: Duration,
+    /// Do the processors write to the incidents topic? Then it must exist.
+    pub archives: bool,
 }
 
 impl Default for Options {
@@ -113,6 +115,7 @@ impl Default for Options {
             // Stream processors that write exactly once keep a transaction open from one checkpoint to the next, which
             // is often a minute.
             open_transaction_limit: Duration::from_mins(2),
+            archives: false,
         }
     }
 }
@@ -155,7 +158,8 @@ impl Instance {
             view: viewed,
             tasks: Arc::default(),
             lease: Lease::default(),
-            upgraded: Arc::default(),
+            layout: Arc::default(),
+            states_id: query::TopicId::default(),
         };
         let limit = settings.stuck_after + LONGEST_WAIT;
         let controller =

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicU8, Ordering},
     },
     time::Duration,
 };
@@ -149,7 +149,27 @@ pub struct Query {
     pub(crate) view: watch::Receiver<View>,
     pub(crate) tasks: Arc<RwLock<BTreeMap<u32, LocalTask>>>,
     pub(crate) lease: Lease,
-    pub(crate) upgraded: Arc<AtomicBool>,
+    pub(crate) layout: Arc<AtomicU8>,
+    pub(crate) states_id: TopicId,
+}
+
+/// The latest id of a topic. It changes when the topic is deleted and created again.
+#[derive(Debug, Clone, Default)]
+pub struct TopicId(Arc<RwLock<Option<u128>>>);
+
+impl TopicId {
+    /// `None` until the brokers have told it.
+    #[must_use]
+    pub fn get(&self) -> Option<u128> {
+        *self.0.read()
+    }
+
+    /// Keeps the last id while the topic is missing.
+    pub(crate) fn set(&self, id: Option<u128>) {
+        if id.is_some() {
+            *self.0.write() = id;
+        }
+    }
 }
 
 impl Query {
@@ -159,11 +179,22 @@ impl Query {
         self.view.clone()
     }
 
-    /// Can all running instances read the newest layout of objects? Until then, objects cannot be acknowledged or
-    /// silenced.
+    /// The id of the states topic. It is checked every 10 s.
+    #[must_use]
+    pub fn states_id(&self) -> TopicId {
+        self.states_id.clone()
+    }
+
+    /// The newest layout of objects that all running instances can read.
+    #[must_use]
+    pub fn object_layout(&self) -> u8 {
+        self.layout.load(Ordering::Relaxed)
+    }
+
+    /// Has the last instance of the first release ended? Until then, objects cannot be acknowledged or silenced.
     #[must_use]
     pub fn is_upgraded(&self) -> bool {
-        self.upgraded.load(Ordering::Relaxed)
+        self.object_layout() >= crate::store::UPGRADED_OBJECT_LAYOUT
     }
 
     /// The running tasks of this instance.

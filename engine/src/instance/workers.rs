@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU8, Ordering},
         mpsc,
     },
 };
@@ -41,7 +41,7 @@ pub(super) struct Workers<P> {
     /// For each worker that has replaced its producer: where it waits for the permission to go on.
     renewed: BTreeMap<u32, mpsc::Sender<bool>>,
     last_outputs: Arc<LastOutputs>,
-    upgraded: Arc<AtomicBool>,
+    layout: Arc<AtomicU8>,
     stop_now: Arc<AtomicBool>,
     /// Current number of partitions of the source topic. It is larger than [`Settings::partitions`], the number of
     /// partitions of the state, if an operator has added some.
@@ -57,7 +57,7 @@ impl<P: Processor> Workers<P> {
         settings: &Arc<Settings<P>>,
         options: Options,
         client: Arc<kafka::Consumer>,
-        upgraded: Arc<AtomicBool>,
+        layout: Arc<AtomicU8>,
         report: mpsc::Sender<Message>,
     ) -> Self {
         Self {
@@ -68,7 +68,7 @@ impl<P: Processor> Workers<P> {
             running: BTreeMap::new(),
             renewed: BTreeMap::new(),
             last_outputs: Arc::default(),
-            upgraded,
+            layout,
             stop_now: Arc::default(),
             source_partitions: settings.partitions,
             epochs: Pool::of(settings.shares.epoch * settings.workers as usize),
@@ -104,7 +104,8 @@ impl<P: Processor> Workers<P> {
             committed: tasks.on_commit(),
             renewed: Arc::new(move |answer| drop(report.send(Message::Renewed(number, answer)))),
             signal,
-            upgraded: Arc::clone(&self.upgraded),
+            layout: Arc::clone(&self.layout),
+            archives: self.options.archives,
             stop: Arc::clone(&self.stop_now),
             pulse,
             commit_pulse,

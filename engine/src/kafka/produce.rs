@@ -34,7 +34,7 @@ pub trait Records: Send + Sync + 'static {
     fn messages(&self, indexes: Range<usize>) -> impl Iterator<Item = Message<'_>>;
 }
 
-/// A producer for a fixed set of topics.
+/// A producer for a few topics.
 pub struct Producer {
     // `events` and `topics` are declared before `client`, because librdkafka requires that they are dropped first.
     events: Events,
@@ -93,29 +93,34 @@ impl Producer {
         topics: [&str; N],
     ) -> KafkaResult<(Self, [Topic; N])> {
         let client: kafka::Producer = kafka::create(config)?;
-        let native = client.client().native_ptr();
-        let events = Events::of(client.client());
-        let mut handles = Vec::with_capacity(N);
-        for topic in topics {
-            let name =
-                CString::new(topic).map_err(|e| KafkaError::ClientCreation(e.to_string()))?;
-            // SAFETY: the client is alive, and the name is a C string. A null configuration means the default.
-            let handle =
-                unsafe { rdsys::rd_kafka_topic_new(native, name.as_ptr(), ptr::null_mut()) };
-            if handle.is_null() {
-                return Err(KafkaError::ClientCreation(format!("topic {topic}")));
-            }
-            handles.push(TopicHandle(handle));
-        }
-        let producer = Self {
-            events,
-            topics: handles,
+        let mut producer = Self {
+            events: Events::of(client.client()),
+            topics: Vec::with_capacity(N),
             client,
             held: Vec::new(),
             batch: Vec::with_capacity(BATCH),
             delivered: Delivered::default(),
         };
+        for topic in topics {
+            producer.add(topic)?;
+        }
         Ok((producer, std::array::from_fn(Topic)))
+    }
+
+    /// Adds a topic.
+    ///
+    /// # Errors
+    /// If librdkafka rejects the name.
+    pub fn add(&mut self, topic: &str) -> KafkaResult<Topic> {
+        let name = CString::new(topic).map_err(|e| KafkaError::ClientCreation(e.to_string()))?;
+        let native = self.client.client().native_ptr();
+        // SAFETY: the client is alive, and the name is a C string. A null configuration means the default.
+        let handle = unsafe { rdsys::rd_kafka_topic_new(native, name.as_ptr(), ptr::null_mut()) };
+        if handle.is_null() {
+            return Err(KafkaError::ClientCreation(format!("topic {topic}")));
+        }
+        self.topics.push(TopicHandle(handle));
+        Ok(Topic(self.topics.len() - 1))
     }
 
     /// The underlying client, for the transactional API.

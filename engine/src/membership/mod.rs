@@ -315,10 +315,11 @@ impl Cluster {
         })
     }
 
-    /// Can all running instances read the newest layout of objects?
+    /// The newest layout of objects that all running instances can read.
     #[must_use]
-    pub fn is_upgraded(&self) -> bool {
-        self.running().all(|row| row.object_layout >= OBJECT_LAYOUT)
+    pub fn object_layout(&self) -> u8 {
+        let layouts = self.running().map(|row| row.object_layout);
+        layouts.fold(OBJECT_LAYOUT, u8::min)
     }
 
     /// The rows of the instances that are present, or may come back after a crash.

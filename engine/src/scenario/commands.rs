@@ -1,10 +1,9 @@
 //! Processes the commands of operators.
 
 use common::{
-    avro::{Decoder, Error as AvroError},
     schema::{
-        self, Acknowledgement, Action, Cause, ClearAcknowledgement, ClearOverride, ClearSilence,
-        DeleteObject, SetAcknowledgement, SetSilence, SetState, Silence,
+        Acknowledgement, Action, AnyCommand, Cause, Event, SetAcknowledgement, SetSilence,
+        SetState, Silence,
     },
     time::other_unit,
 };
@@ -14,107 +13,83 @@ use super::{
     general::Scenario,
     history::Command,
     object::{MAX_COMMAND_BYTES, Object, OverrideRow, verdict_index},
-    processor::{decode, is_for_another_key},
+    processor::is_for_another_key,
+    update::ObjectUpdate,
     view,
 };
-use crate::task::processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected};
+use crate::task::{
+    objects::Objects,
+    processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected},
+};
 
-/// Decoders for the record types of all commands.
-#[derive(Debug)]
-pub(super) struct Decoders {
-    set_state: Decoder<SetState>,
-    clear_override: Decoder<ClearOverride>,
-    set_acknowledgement: Decoder<SetAcknowledgement>,
-    clear_acknowledgement: Decoder<ClearAcknowledgement>,
-    set_silence: Decoder<SetSilence>,
-    clear_silence: Decoder<ClearSilence>,
-    delete_object: Decoder<DeleteObject>,
-}
-
-impl Decoders {
-    pub(super) fn new() -> Result<Self, AvroError> {
-        Ok(Self {
-            set_state: Decoder::new(schema::SET_STATE)?,
-            clear_override: Decoder::new(schema::CLEAR_OVERRIDE)?,
-            set_acknowledgement: Decoder::new(schema::SET_ACKNOWLEDGEMENT)?,
-            clear_acknowledgement: Decoder::new(schema::CLEAR_ACKNOWLEDGEMENT)?,
-            set_silence: Decoder::new(schema::SET_SILENCE)?,
-            clear_silence: Decoder::new(schema::CLEAR_SILENCE)?,
-            delete_object: Decoder::new(schema::DELETE_OBJECT)?,
-        })
+/// Processes a record that is not a report.
+pub(super) fn process<S: Scenario>(
+    processor: &ScenarioProcessor<S>,
+    record: &Record<'_>,
+    context: &mut Context<'_, Object<S>>,
+) -> Result<(), Failure> {
+    let codecs = &processor.codecs;
+    let command = codecs.commands.decode(record.schema, record.datum);
+    let Some(command) = command.map_err(Rejected::from)? else {
+        let (name, expected) = (&record.schema.name, codecs.report.name());
+        let why = format!("record type {name} is neither {expected} nor a command");
+        return Err(Rejected::new(Reason::UnexpectedType, why).into());
+    };
+    if is_for_another_key(record.key, command.object_id(), context)? {
+        return Ok(());
+    }
+    let (update, objects) = ObjectUpdate::begin(processor, record.key, context);
+    let target = Target {
+        update,
+        objects,
+        record,
+    };
+    let by = |action, operator: Option<String>| Command::new(action, operator.as_deref(), None);
+    match command {
+        AnyCommand::SetState(command) => target.set_state(command),
+        AnyCommand::ClearOverride(c) => {
+            target.clear_override(by(Action::ClearOverride, c.operator))
+        }
+        AnyCommand::SetAcknowledgement(command) => target.set_acknowledgement(command),
+        AnyCommand::ClearAcknowledgement(c) => {
+            target.acknowledge(None, by(Action::ClearAcknowledgement, c.operator))
+        }
+        AnyCommand::SetSilence(command) => target.set_silence(command),
+        AnyCommand::ClearSilence(c) => target.silence(None, by(Action::ClearSilence, c.operator)),
+        AnyCommand::DeleteObject(command) => target.delete(command.operator.as_deref()),
     }
 }
 
-impl<S: Scenario> ScenarioProcessor<S> {
-    /// Processes a record that is not a report.
-    pub(super) fn command(
-        &self,
-        record: &Record<'_>,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let name = record.schema.name.as_str();
-        let commands = &self.codecs.commands;
-        if name == commands.set_state.name() {
-            self.set_state(record, context)
-        } else if name == commands.clear_override.name() {
-            self.clear_override(record, context)
-        } else if name == commands.set_acknowledgement.name() {
-            self.set_acknowledgement(record, context)
-        } else if name == commands.clear_acknowledgement.name() {
-            let command = decode(&commands.clear_acknowledgement, record)?;
-            let by = command.operator.as_deref();
-            let by = Command::new(Action::ClearAcknowledgement, by, None);
-            self.acknowledge(record, &command.object_id, None, by, context)
-        } else if name == commands.set_silence.name() {
-            self.set_silence(record, context)
-        } else if name == commands.clear_silence.name() {
-            let command = decode(&commands.clear_silence, record)?;
-            let by = command.operator.as_deref();
-            let by = Command::new(Action::ClearSilence, by, None);
-            self.silence(record, &command.object_id, None, by, context)
-        } else if name == commands.delete_object.name() {
-            self.delete_object(record, context)
-        } else {
-            let expected = self.codecs.report.name();
-            Err(Rejected::new(
-                Reason::UnexpectedType,
-                format!("record type {name} is neither {expected} nor a command"),
-            )
-            .into())
-        }
-    }
+/// The object that a command is for. It may not exist yet.
+struct Target<'a, S: Scenario> {
+    update: ObjectUpdate<'a, S>,
+    objects: &'a mut Objects<Object<S>>,
+    record: &'a Record<'a>,
+}
 
-    fn set_state(
-        &self,
-        record: &Record<'_>,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let command = decode(&self.codecs.commands.set_state, record)?;
-        if is_for_another_key(record.key, &command.object_id, context)? {
-            return Ok(());
-        }
+impl<S: Scenario> Target<'_, S> {
+    fn set_state(mut self, command: SetState) -> Result<(), Failure> {
         let verdict = S::Verdict::named(&command.verdict).ok_or_else(|| {
             Rejected::new(
                 Reason::UnknownVerdict,
                 format!("{:?} is not a verdict of {}", command.verdict, S::NAME),
             )
         })?;
-        check_size(record)?;
-        check_end(command.expires_at_ms)?;
-        let has_expired = command.expires_at_ms.is_some_and(|at| at <= context.now_ms);
-        let (mut update, objects) = self.begin_update(record.key, context);
-        let object = objects.entry(record.key)?.get_mut_or(Object::default);
-        if has_expired {
+        check_size(self.record)?;
+        let expires_at_ms = command.expires_at_ms;
+        check_end(expires_at_ms)?;
+        let entry = self.objects.entry(self.record.key)?;
+        let object = entry.get_mut_or(Object::default);
+        if expires_at_ms.is_some_and(|at| at <= self.update.now_ms) {
             // The command has expired already. If it had been processed in time, it would have replaced the previous
             // override, and would have ended since. The result must be the same now, so the previous override is
             // removed.
             object.override_ = None;
-            update.finish(object, Cause::Expiry, None);
+            self.update.finish(object, Cause::Expiry, None);
             return Ok(());
         }
-        let expires_at_ms = command.expires_at_ms;
         let (operator, note) = (command.operator.as_deref(), command.note.as_deref());
-        update.command = Some(Command::new(Action::SetState, operator, note));
+        self.update.command = Some(Command::new(Action::SetState, operator, note));
         object.override_ = Some(Box::new(OverrideRow {
             verdict: verdict_index(verdict),
             operator: command.operator,
@@ -122,39 +97,24 @@ impl<S: Scenario> ScenarioProcessor<S> {
             set_at_ms: command.issued_at_ms,
             expires_at_ms,
         }));
-        update.finish(object, Cause::Override, expires_at_ms);
+        self.update.finish(object, Cause::Override, expires_at_ms);
         Ok(())
     }
 
-    fn clear_override(
-        &self,
-        record: &Record<'_>,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let command = decode(&self.codecs.commands.clear_override, record)?;
-        if is_for_another_key(record.key, &command.object_id, context)? {
-            return Ok(());
-        }
-        let (mut update, objects) = self.begin_update(record.key, context);
-        let entry = objects.entry(record.key)?;
+    fn clear_override(mut self, by: Command) -> Result<(), Failure> {
+        let entry = self.objects.entry(self.record.key)?;
         if entry.get().is_some_and(|o| o.override_.is_some())
             && let Some(object) = entry.get_mut()
         {
             object.override_ = None;
-            let operator = command.operator.as_deref();
-            update.command = Some(Command::new(Action::ClearOverride, operator, None));
-            update.finish(object, Cause::Override, None);
+            self.update.command = Some(by);
+            self.update.finish(object, Cause::Override, None);
         }
         Ok(())
     }
 
-    fn set_acknowledgement(
-        &self,
-        record: &Record<'_>,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let command = decode(&self.codecs.commands.set_acknowledgement, record)?;
-        check_storable(record, context)?;
+    fn set_acknowledgement(self, command: SetAcknowledgement) -> Result<(), Failure> {
+        check_storable(self.record, self.update.upgraded)?;
         check_end(command.expires_at_ms)?;
         let (operator, note) = (command.operator.as_deref(), command.note.as_deref());
         let by = Command::new(Action::Acknowledge, operator, note);
@@ -164,28 +124,20 @@ impl<S: Scenario> ScenarioProcessor<S> {
             set_at_ms: command.issued_at_ms,
             expires_at_ms: command.expires_at_ms,
         };
-        let id = &command.object_id;
-        self.acknowledge(record, id, Some(acknowledgement), by, context)
+        self.acknowledge(Some(acknowledgement), by)
     }
 
     /// Replaces the acknowledgement of an object; `None` ends it.
     fn acknowledge(
-        &self,
-        record: &Record<'_>,
-        object_id: &str,
+        mut self,
         acknowledgement: Option<Acknowledgement>,
         by: Command,
-        context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
-        if is_for_another_key(record.key, object_id, context)? {
-            return Ok(());
-        }
-        let now_ms = context.now_ms;
-        let (mut update, objects) = self.begin_update(record.key, context);
-        let entry = objects.entry(record.key)?;
+        let now_ms = self.update.now_ms;
+        let entry = self.objects.entry(self.record.key)?;
         let known = entry.get().filter(|object| object.current.is_some());
         if acknowledgement.is_some() {
-            check_acknowledgeable(object_id, known)?;
+            check_acknowledgeable(self.update.object_id(), known, now_ms)?;
         }
         // A command that is processed after its expiry still ends the previous acknowledgement.
         let has_expired =
@@ -195,21 +147,19 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if (had_one || acknowledgement.is_some())
             && let Some(object) = entry.get_mut()
         {
+            // An incident whose timer is late must not take the new acknowledgement with it.
+            self.update.end_incident_if_over(object);
             let expires_at_ms = acknowledgement.as_ref().and_then(|a| a.expires_at_ms);
             object.acknowledgement = acknowledgement.map(Box::new);
-            update.command = Some(by);
-            update.finish(object, Cause::Override, expires_at_ms);
+            self.update.take_incident(object);
+            self.update.command = Some(by);
+            self.update.finish(object, Cause::Override, expires_at_ms);
         }
         Ok(())
     }
 
-    fn set_silence(
-        &self,
-        record: &Record<'_>,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let command = decode(&self.codecs.commands.set_silence, record)?;
-        check_storable(record, context)?;
+    fn set_silence(self, command: SetSilence) -> Result<(), Failure> {
+        check_storable(self.record, self.update.upgraded)?;
         check_end(Some(command.expires_at_ms))?;
         let (operator, note) = (command.operator.as_deref(), command.note.as_deref());
         let by = Command::new(Action::Silence, operator, note);
@@ -219,26 +169,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
             set_at_ms: command.issued_at_ms,
             expires_at_ms: command.expires_at_ms,
         };
-        self.silence(record, &command.object_id, Some(silence), by, context)
+        self.silence(Some(silence), by)
     }
 
     /// Replaces the silence of an object; `None` ends it. An unknown object can be silenced too. It gets no state
     /// before its first report or override.
-    fn silence(
-        &self,
-        record: &Record<'_>,
-        object_id: &str,
-        silence: Option<Silence>,
-        by: Command,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        if is_for_another_key(record.key, object_id, context)? {
-            return Ok(());
-        }
+    fn silence(mut self, silence: Option<Silence>, by: Command) -> Result<(), Failure> {
         // A command that is processed after its expiry still ends the previous silence.
-        let silence = silence.filter(|silence| silence.expires_at_ms > context.now_ms);
-        let (mut update, objects) = self.begin_update(record.key, context);
-        let entry = objects.entry(record.key)?;
+        let silence = silence.filter(|silence| silence.expires_at_ms > self.update.now_ms);
+        let entry = self.objects.entry(self.record.key)?;
         if silence.is_none() {
             if entry.get().is_none_or(|object| object.silence.is_none()) {
                 return Ok(());
@@ -246,44 +185,40 @@ impl<S: Scenario> ScenarioProcessor<S> {
             if entry.get().is_some_and(Object::is_only_silenced)
                 && let Some(object) = entry.remove()
             {
-                update.cancel_timer(&object);
+                self.update.cancel_timer(&object);
                 return Ok(());
             }
         }
         let expires_at_ms = silence.as_ref().map(|silence| silence.expires_at_ms);
         let object = entry.get_mut_or(Object::default);
         object.silence = silence.map(Box::new);
-        update.command = Some(by);
-        update.finish(object, Cause::Override, expires_at_ms);
+        self.update.command = Some(by);
+        self.update.finish(object, Cause::Override, expires_at_ms);
         Ok(())
     }
 
-    fn delete_object(
-        &self,
-        record: &Record<'_>,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let command = decode(&self.codecs.commands.delete_object, record)?;
-        if is_for_another_key(record.key, &command.object_id, context)? {
-            return Ok(());
-        }
-        let (mut update, objects) = self.begin_update(record.key, context);
-        let Some(object) = objects.entry(record.key)?.remove() else {
+    fn delete(mut self, operator: Option<&str>) -> Result<(), Failure> {
+        let Some(mut object) = self.objects.entry(self.record.key)?.remove() else {
             return Ok(());
         };
-        update.cancel_timer(&object);
+        self.update.cancel_timer(&object);
+        self.update.end_incident_if_over(&mut object);
+        if let Some(incident) = object.incident.take() {
+            self.update
+                .end_incident(*incident, Event::Deleted, operator);
+        }
         // If the object has no state, nothing was published, and no tombstone is needed.
         if object.current.is_some() {
-            context.outputs.emit(record.key, None);
+            self.update.outputs.emit(self.record.key, None);
         }
         Ok(())
     }
 }
 
-/// Rejects a command that is too large. Also rejects it while an instance of an earlier release is running, because
+/// Rejects a command that is too large. Also rejects it while an instance of the first release is running, because
 /// that release could not read the resulting row.
-fn check_storable<V>(record: &Record<'_>, context: &Context<'_, V>) -> Result<(), Rejected> {
-    if !context.upgraded {
+fn check_storable(record: &Record<'_>, upgraded: bool) -> Result<(), Rejected> {
+    if !upgraded {
         return Err(Rejected::new(Reason::EarlierRelease, EARLIER_RELEASE));
     }
     check_size(record)
@@ -308,11 +243,16 @@ fn check_size(record: &Record<'_>) -> Result<(), Rejected> {
     Err(Rejected::new(Reason::ObjectTooLarge, why))
 }
 
-/// Rejects the acknowledgement of an object that is unknown, or whose verdict is normal.
+/// Rejects the acknowledgement of an object that is unknown, or that is normal and has no open incident.
 fn check_acknowledgeable<S: Scenario>(
     object_id: &str,
     object: Option<&Object<S>>,
+    now_ms: i64,
 ) -> Result<(), Rejected> {
+    let incident = object.and_then(|object| object.incident.as_ref());
+    if incident.is_some_and(|incident| !incident.is_over(now_ms)) {
+        return Ok(());
+    }
     let why = match object {
         None => format!("object {object_id:?} is not known"),
         Some(object) if object.is_normal() => {

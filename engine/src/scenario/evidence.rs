@@ -37,15 +37,21 @@ impl<'r> Measurement<'r> {
     }
 }
 
+/// A rate as a whole number; `None` if it is not a finite number.
+#[inline]
+#[allow(
+    clippy::cast_possible_truncation,
+    reason = "a float that is too large becomes the largest integer"
+)]
+pub(super) fn whole(rate: Option<f64>) -> Option<i64> {
+    let rate = rate.filter(|rate| rate.is_finite());
+    rate.map(|rate| rate.round() as i64)
+}
+
 /// Replaces the evidence if the measured rate is higher. The kind is always the one that was reported with the highest
 /// rate.
 pub(super) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<'_>) {
-    let rate = measured.rate.filter(|rate| rate.is_finite());
-    #[allow(
-        clippy::cast_possible_truncation,
-        reason = "a float that is too large becomes the largest integer"
-    )]
-    let rate = rate.map(|rate| rate.round() as i64);
+    let rate = whole(measured.rate);
     if measured.kind.is_none() && rate.is_none() {
         return;
     }
@@ -70,12 +76,13 @@ pub(super) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<
 }
 
 impl<S: Scenario> ScenarioProcessor<S> {
-    /// The highest measurement of the fresh votes whose verdict is not normal. A report whose schema this process has
-    /// not looked up yet is skipped. That can only happen right after a takeover, until the agent's next report.
+    /// Passes the measurement and the time of each fresh report of trouble to `found`. A report whose schema this process
+    /// has not looked up yet is skipped. That can only happen right after a takeover, until the agent's next report.
     #[cold]
-    pub(super) fn evidence_of(&self, votes: &Votes) -> Option<Box<Evidence>> {
-        let registry = self.codecs.registry.as_ref()?;
-        let mut evidence = None;
+    pub(super) fn measure_votes(&self, votes: &Votes, mut found: impl FnMut(Measurement<'_>, i64)) {
+        let Some(registry) = &self.codecs.registry else {
+            return;
+        };
         let mut schema = None;
         let mut report = Vec::with_capacity(USUAL_REPORT_BYTES);
         for vote in votes.iter().filter(|vote| vote.counted) {
@@ -97,10 +104,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
             if let Some(writer) = &schema
                 && let Ok(report) = self.codecs.report.read(writer, datum, &mut converted)
             {
-                raise(&mut evidence, self.scenario.measurement(&report));
+                found(self.scenario.measurement(&report), vote.observed_at_ms);
             }
         }
-        evidence
     }
 }
 

@@ -4,34 +4,31 @@ use std::sync::Arc;
 
 use common::{
     avro::{Decoder, Encoder, Error as AvroError},
+    incident::CALM_FOR_MS,
     registry::Registry,
-    schema::{self, Cause, State},
+    schema::{self, Cause, CommandDecoder, IncidentEvent, State},
     time::other_unit,
 };
 
 use super::{
     Opinion, commands, evidence,
     general::{Scenario, VoteValue as _},
-    history::Command,
     object::{MAX_VOTES_BYTES, Object, VoteOutcome},
-    view,
+    update::ObjectUpdate,
 };
 use crate::{
     metrics::{REPORTS_IGNORED, TRANSITIONS, VOTES_EXPIRED},
-    task::{
-        epoch::Outputs,
-        objects::Objects,
-        processor::{Context, Event, Failure, Processor, Reason, Record, Rejected},
-        timers::Timers,
-    },
+    task::processor::{Context, Event, Failure, Processor, Reason, Record, Rejected},
 };
 
 /// Decodes the records of the source topic and encodes states. Shared by all tasks.
 #[derive(Debug)]
 pub struct Codecs<S: Scenario> {
     pub(super) report: Decoder<S::Report>,
-    pub(super) commands: commands::Decoders,
-    state: Encoder<State>,
+    pub(super) commands: CommandDecoder,
+    pub(super) state: Encoder<State>,
+    /// `None` if the application has no archive of incidents.
+    pub(super) events: Option<Encoder<IncidentEvent>>,
     /// Finds the schemas of stored reports.
     pub(super) registry: Option<Registry>,
 }
@@ -44,8 +41,9 @@ impl<S: Scenario> Codecs<S> {
     pub fn new(state: Encoder<State>) -> Result<Self, AvroError> {
         Ok(Self {
             report: Decoder::new(S::REPORT_SCHEMA)?,
-            commands: commands::Decoders::new()?,
+            commands: CommandDecoder::new()?,
             state,
+            events: None,
             registry: None,
         })
     }
@@ -55,6 +53,13 @@ impl<S: Scenario> Codecs<S> {
     #[must_use]
     pub fn with_registry(mut self, registry: Registry) -> Self {
         self.registry = Some(registry);
+        self
+    }
+
+    /// Adds the encoder of the incidents topic. Without it, states have incidents, but nothing is archived.
+    #[must_use]
+    pub fn with_archive(mut self, events: Encoder<IncidentEvent>) -> Self {
+        self.events = Some(events);
         self
     }
 
@@ -119,16 +124,18 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) scenario: Arc<S>,
     pub(crate) codecs: Arc<Codecs<S>>,
     max_skew_ms: i64,
-    counters: Counters,
+    /// An incident is over when its object has been normal for this time, in ms.
+    pub(super) calm_for_ms: i64,
+    pub(super) counters: Counters,
 }
 
 /// Metrics handles. They are looked up once, because a lookup takes longer than processing a report.
-struct Counters {
-    transitions: metrics::Counter,
+pub(super) struct Counters {
+    pub(super) transitions: metrics::Counter,
     repeated: metrics::Counter,
     outdated: metrics::Counter,
     late: metrics::Counter,
-    expired: metrics::Counter,
+    pub(super) expired: metrics::Counter,
 }
 
 impl<S: Scenario> ScenarioProcessor<S> {
@@ -139,6 +146,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             scenario,
             codecs,
             max_skew_ms,
+            calm_for_ms: CALM_FOR_MS,
             counters: Counters {
                 transitions: metrics::counter!(TRANSITIONS),
                 repeated: metrics::counter!(REPORTS_IGNORED, "reason" => "repeated"),
@@ -147,6 +155,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 expired: metrics::counter!(VOTES_EXPIRED),
             },
         }
+    }
+
+    /// Sets how long an object must be normal until its incident is over, in ms. The default is a minute.
+    #[must_use]
+    pub fn with_calm_for(mut self, calm_for_ms: i64) -> Self {
+        self.calm_for_ms = calm_for_ms;
+        self
     }
 
     fn report(
@@ -164,7 +179,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         same_key::<S>(record.key, opinion.object_id)?;
         self.check_time(&opinion, context.now_ms)?;
         let freshness_ms = self.scenario.freshness_ms();
-        let (mut update, objects) = self.begin_update(record.key, context);
+        let (mut update, objects) = ObjectUpdate::begin(self, record.key, context);
         let entry = objects.entry(record.key)?;
         let new;
         let object = match entry.get() {
@@ -199,29 +214,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
         if expires_at_ms.is_none() {
             self.counters.late.increment(1);
-        } else if update.upgraded && !opinion.verdict.is_normal() && !object.is_normal() {
-            evidence::raise(&mut object.evidence, self.scenario.measurement(report));
+        } else if !opinion.verdict.is_normal() {
+            let measure = || self.scenario.measurement(report);
+            if update.upgraded && !object.is_normal() {
+                evidence::raise(&mut object.evidence, measure());
+            }
+            update.note_trouble(object, position, &opinion, measure);
         }
         update.finish(object, Cause::Vote, expires_at_ms);
         Ok(())
-    }
-
-    /// Prepares an update of the object `key`. Also returns the task's objects, from which the caller gets the object.
-    pub(super) fn begin_update<'a>(
-        &'a self,
-        key: &'a [u8],
-        context: &'a mut Context<'_, Object<S>>,
-    ) -> (ObjectUpdate<'a, S>, &'a mut Objects<Object<S>>) {
-        let update = ObjectUpdate {
-            processor: self,
-            key,
-            now_ms: context.now_ms,
-            upgraded: context.upgraded,
-            command: None,
-            timers: &mut *context.timers,
-            outputs: &mut *context.outputs,
-        };
-        (update, &mut *context.objects)
     }
 
     /// Rejects an observation from the future, and a time that is not in milliseconds.
@@ -255,7 +256,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         due_ms: i64,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
-        let (mut update, objects) = self.begin_update(key, context);
+        let (mut update, objects) = ObjectUpdate::begin(self, key, context);
         let entry = objects.entry(key)?;
         if entry.get().is_some_and(|o| o.timer_ms == Some(due_ms))
             && let Some(object) = entry.get_mut()
@@ -268,109 +269,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         Ok(())
     }
-}
-
-/// Completes a change of an object: handles expired votes, decides the state, publishes it if it changed, and sets the
-/// timer.
-pub(super) struct ObjectUpdate<'a, S: Scenario> {
-    processor: &'a ScenarioProcessor<S>,
-    key: &'a [u8],
-    now_ms: i64,
-    /// Can all running instances read the newest layout of objects? See [`Context::upgraded`].
-    upgraded: bool,
-    /// The operator's command that changes the object, if any. It becomes part of the object's history.
-    pub(super) command: Option<Command>,
-    timers: &'a mut Timers,
-    outputs: &'a mut Outputs,
-}
-
-impl<S: Scenario> ObjectUpdate<'_, S> {
-    /// Completes the change. `expires_at_ms` is the expiry of the new vote, override, acknowledgement or silence.
-    pub(super) fn finish(
-        &mut self,
-        object: &mut Object<S>,
-        cause: Cause,
-        expires_at_ms: Option<i64>,
-    ) {
-        let scenario = &self.processor.scenario;
-        let now_ms = self.now_ms;
-        // Without a report or an override there is nothing to decide.
-        let has_state = !object.is_only_silenced();
-        // Before the timer is due, nothing has expired, so only `expires_at_ms` can require an earlier timer.
-        let mut first_expiry_ms = expires_at_ms;
-        let mut note_expired = false;
-        let mut decides_again_ms = None;
-        if object.timer_ms.is_none_or(|armed_ms| armed_ms <= now_ms) {
-            let freshness_ms = scenario.freshness_ms();
-            let expired = object.expire(freshness_ms, now_ms);
-            if expired.votes > 0 {
-                self.processor.counters.expired.increment(expired.votes);
-            }
-            note_expired = expired.note;
-            first_expiry_ms = object.first_expiry_ms(freshness_ms);
-            if let Some(every_ms) = scenario.decides_every_ms() {
-                let again_ms = now_ms.saturating_add(every_ms.max(1));
-                first_expiry_ms = first_expiry_ms.map(|at| at.min(again_ms));
-                decides_again_ms = Some(again_ms);
-            }
-        }
-        if has_state && let Some(replaced) = object.decide(scenario, cause, now_ms, note_expired) {
-            object.remember(&replaced, self.command.take(), self.upgraded);
-            self.publish(object);
-        }
-        // An alarm without votes can end only by another decision.
-        let decides_again_ms = decides_again_ms.filter(|_| object.is_alarm_by_votes());
-        if let Some(first_ms) = first_expiry_ms.or(decides_again_ms) {
-            self.set_timer(object, first_ms);
-        }
-    }
-
-    /// Sets the object's timer, unless it is due earlier already. A timer that fires too early is set again.
-    fn set_timer(&mut self, object: &mut Object<S>, first_ms: i64) {
-        match object.timer_ms {
-            Some(timer_ms) if timer_ms <= first_ms => return,
-            Some(timer_ms) => self.timers.cancel(self.key, timer_ms),
-            None => {}
-        }
-        object.timer_ms = Some(first_ms);
-        self.timers.set(self.key, first_ms);
-    }
-
-    /// Publishes the state. The state that ends an alarm still has the evidence, which is deleted after that.
-    fn publish(&mut self, object: &mut Object<S>) {
-        self.processor.counters.transitions.increment(1);
-        let is_normal = object.is_normal();
-        let mut evidence = object.evidence.take();
-        if evidence.is_none() && !is_normal {
-            evidence = self.processor.evidence_of(&object.votes);
-        }
-        let Some(current) = &object.current else {
-            return;
-        };
-        let codec = &self.processor.codecs.state;
-        self.outputs.emit_with(self.key, |out| {
-            codec.put_header(out);
-            view::put_state(out, self.key, current, object, evidence.as_deref());
-        });
-        if self.upgraded && !is_normal {
-            object.evidence = evidence;
-        }
-    }
-
-    /// Removes the timer of a deleted object.
-    pub(super) fn cancel_timer(&mut self, deleted: &Object<S>) {
-        if let Some(timer_ms) = deleted.timer_ms {
-            self.timers.cancel(self.key, timer_ms);
-        }
-    }
-}
-
-pub(super) fn decode<T: serde::de::DeserializeOwned>(
-    decoder: &Decoder<T>,
-    record: &Record<'_>,
-) -> Result<T, Rejected> {
-    let decoded = decoder.decode(record.schema, record.datum);
-    decoded.map_err(Rejected::from)
 }
 
 fn full(agent_id: &str) -> Rejected {
@@ -437,7 +335,7 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
         if record.schema.name == self.codecs.report.name() {
             self.report(&record, context)
         } else {
-            self.command(&record, context)
+            commands::process(self, &record, context)
         }
     }
 }

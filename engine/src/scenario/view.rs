@@ -3,8 +3,8 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use common::{
-    avro::put,
-    schema::{Action, Basis, Cause, Evidence, Override, Severity, State, UNDETERMINED, Vote},
+    avro::put::{self, Put},
+    schema::{Action, Basis, Cause, Override, Severity, State, UNDETERMINED, Vote},
 };
 use serde::{Deserialize, Serialize};
 
@@ -13,38 +13,72 @@ use super::{
     general::{Scenario, VoteValue},
     history,
     object::{
-        Current, Object, OverrideRow, Stored, VoteOutcome, class, class_of_row, verdict_at,
-        verdict_index,
+        Current, Object, OverrideRow, Stored, VoteOutcome, class, class_of_row, may_have_incident,
+        verdict_at, verdict_index,
     },
-    votes::Votes,
 };
 use crate::{
     store::{Error, Store},
     task::processor::Value as _,
 };
 
-/// The state of an object with the fresh votes of `stored`. `None` before the first decision. A published state has the
-/// votes and the evidence at the time of the change, a query result has the current ones.
-#[must_use]
-pub fn state<S: Scenario>(object_id: &str, stored: &Stored) -> Option<State> {
-    let current = stored.current.as_ref()?;
-    Some(State {
-        object_id: object_id.to_owned(),
-        scenario: S::NAME.to_owned(),
-        verdict: name::<S>(current.verdict).to_owned(),
-        previous_verdict: current.previous.map(|p| name::<S>(p).to_owned()),
-        basis: current.basis,
-        cause: current.cause,
-        since_ms: current.since_ms,
-        version: current.version,
-        votes: votes::<S>(stored),
-        override_: stored.override_.as_ref().map(override_::<S>),
-        severity: severity::<S>(current.verdict),
-        evidence: stored.evidence.clone(),
-        acknowledgement: stored.acknowledgement.clone(),
-        silence: stored.silence.clone(),
-        verdict_since_ms: stored.verdict_since_ms,
-    })
+/// Makes two functions from one list of fields. `to_state` returns a [`State`]. `put_state` appends the same state as a
+/// datum of [`STATE`](common::schema::STATE), several times faster than serialising a [`State`] would.
+macro_rules! fields {
+    (|$id:ident, $current:ident, $object:ident| $($field:ident: $value:expr,)*) => {
+        fn to_state<S: Scenario>($id: &str, $current: &Current, $object: &Object<S>) -> State {
+            State { $($field: Field::owned($value),)* }
+        }
+
+        pub(super) fn put_state<S: Scenario>(out: &mut Vec<u8>, $id: &str, $current: &Current, $object: &Object<S>) {
+            $(Put::put(&$value, out);)*
+        }
+    };
+}
+
+// The fields of a state, in the order of its schema.
+fields! { |id, current, object|
+    object_id: id,
+    scenario: S::NAME,
+    verdict: name::<S>(current.verdict),
+    previous_verdict: current.previous.map(name::<S>),
+    basis: current.basis,
+    cause: current.cause,
+    since_ms: current.since_ms,
+    version: current.version,
+    votes: FreshVotes(object),
+    override_: object.override_.as_deref().map(override_::<S>),
+    severity: severity::<S>(current.verdict),
+    evidence: object.evidence.as_deref(),
+    acknowledgement: object.acknowledgement.as_deref(),
+    silence: object.silence.as_deref(),
+    verdict_since_ms: object.verdict_since_ms(),
+    incident: object.incident.as_deref(),
+}
+
+/// The state of the object in a stored row; `None` before the first decision. A published state has the votes, the
+/// evidence and the incident at the time of the change. This one has the current ones.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn state<S: Scenario>(object_id: &str, row: &[u8]) -> Result<Option<State>, String> {
+    let object = Object::<S>::decode(row)?;
+    let current = object.current.as_ref();
+    Ok(current.map(|current| to_state(object_id, current, &object)))
+}
+
+/// Like [`state`], but `None` if the object has no incident. Most such rows are not decoded.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn state_with_incident<S: Scenario>(
+    object_id: &str,
+    row: &[u8],
+) -> Result<Option<State>, String> {
+    if !may_have_incident(row) {
+        return Ok(None);
+    }
+    Ok(state::<S>(object_id, row)?.filter(|state| state.incident.is_some()))
 }
 
 /// A transition of an object, as the API shows it: with the name of the verdict instead of its index.
@@ -165,20 +199,6 @@ pub fn count<S: Scenario>(store: &Store) -> Result<Option<BTreeMap<&'static str,
     Ok(Some(found))
 }
 
-/// The fresh votes, sorted by agent id.
-fn votes<S: Scenario>(stored: &Stored) -> Vec<Vote> {
-    let counted = stored.slots.iter().filter(|slot| slot.counted);
-    counted
-        .map(|slot| Vote {
-            agent_id: slot.agent_id.clone(),
-            verdict: vote_label::<S>(slot.verdict).into_owned(),
-            weight: i64::from(slot.weight),
-            observed_at_ms: slot.observed_at_ms,
-            sequence: slot.sequence,
-        })
-        .collect()
-}
-
 fn override_<S: Scenario>(row: &OverrideRow) -> Override {
     Override {
         verdict: name::<S>(Some(row.verdict)).to_owned(),
@@ -206,80 +226,78 @@ fn vote_label<S: Scenario>(index: u8) -> Cow<'static, str> {
     value.map_or(UNDETERMINED.into(), VoteValue::label)
 }
 
-/// Appends the encoded state of an object: a datum of the schema [`STATE`](common::schema::STATE). It is written field
-/// by field, because serialising a [`State`] is several times slower.
-pub(super) fn put_state<S: Scenario>(
-    out: &mut Vec<u8>,
-    object_id: &[u8],
-    current: &Current,
-    object: &Object<S>,
-    evidence: Option<&Evidence>,
-) {
-    let put_name = |out: &mut Vec<u8>, index| put::text(out, name::<S>(index).as_bytes());
-    put::text(out, object_id);
-    put::text(out, S::NAME.as_bytes());
-    put_name(out, current.verdict);
-    put::optional(out, current.previous, put_name);
-    put::long(out, current.basis as i64);
-    put::long(out, current.cause as i64);
-    put::long(out, current.since_ms);
-    put::long(out, current.version);
-    put_votes::<S>(out, &object.votes);
-    put::optional(out, object.override_.as_deref(), |out, order| {
-        put_name(out, Some(order.verdict));
-        put_text(out, order.operator.as_ref());
-        put_text(out, order.note.as_ref());
-        put::long(out, order.set_at_ms);
-        put::optional(out, order.expires_at_ms, put::long);
-    });
-    put::optional(out, severity::<S>(current.verdict), |out, severity| {
-        put::long(out, severity as i64);
-    });
-    put::optional(out, evidence, |out, evidence| {
-        put_text(out, evidence.kind.as_ref());
-        put::optional(out, evidence.peak_rate, put::long);
-    });
-    put::optional(out, object.acknowledgement.as_deref(), |out, order| {
-        put_text(out, order.operator.as_ref());
-        put_text(out, order.note.as_ref());
-        put::long(out, order.set_at_ms);
-        put::optional(out, order.expires_at_ms, put::long);
-    });
-    put::optional(out, object.silence.as_deref(), |out, order| {
-        put_text(out, order.operator.as_ref());
-        put_text(out, order.note.as_ref());
-        put::long(out, order.set_at_ms);
-        put::long(out, order.expires_at_ms);
-    });
-    put::optional(out, object.verdict_since_ms(), put::long);
+/// A value that can become a field of [`State`] with the type `T`.
+trait Field<T> {
+    fn owned(self) -> T;
 }
 
-fn put_text(out: &mut Vec<u8>, text: Option<&String>) {
-    put::optional(out, text, |out, text| put::text(out, text.as_bytes()));
+impl<T> Field<T> for T {
+    fn owned(self) -> T {
+        self
+    }
 }
 
-/// Writes the counted votes as one block of an Avro array, and the end of the array.
-fn put_votes<S: Scenario>(out: &mut Vec<u8>, votes: &Votes) {
-    let start = out.len();
-    put::length(out, votes.len());
-    let first = out.len();
-    let mut counted = 0;
-    for vote in votes.iter().filter(|vote| vote.counted) {
-        counted += 1;
-        put::text(out, vote.agent);
-        put::text(out, vote_label::<S>(vote.verdict).as_bytes());
-        put::long(out, i64::from(vote.weight));
-        put::long(out, vote.observed_at_ms);
-        put::long(out, vote.sequence);
+impl Field<String> for &str {
+    fn owned(self) -> String {
+        self.to_owned()
     }
-    if counted < votes.len() {
-        // Some votes do not count: correct the number of items.
-        let mut length = Vec::new();
-        put::length(&mut length, counted);
-        out.splice(start..first, length);
+}
+
+impl Field<Option<String>> for Option<&str> {
+    fn owned(self) -> Option<String> {
+        self.map(str::to_owned)
     }
-    // An empty block ends the array.
-    if counted > 0 {
-        put::length(out, 0);
+}
+
+impl<T: Clone> Field<Option<T>> for Option<&T> {
+    fn owned(self) -> Option<T> {
+        self.cloned()
+    }
+}
+
+/// The votes of an object that count, sorted by agent id.
+struct FreshVotes<'o, S: Scenario>(&'o Object<S>);
+
+impl<S: Scenario> Field<Vec<Vote>> for FreshVotes<'_, S> {
+    fn owned(self) -> Vec<Vote> {
+        let counted = self.0.votes.iter().filter(|vote| vote.counted);
+        let mut votes = Vec::with_capacity(self.0.votes.len());
+        votes.extend(counted.map(|vote| Vote {
+            agent_id: String::from_utf8_lossy(vote.agent).into_owned(),
+            verdict: vote_label::<S>(vote.verdict).into_owned(),
+            weight: i64::from(vote.weight),
+            observed_at_ms: vote.observed_at_ms,
+            sequence: vote.sequence,
+        }));
+        votes
+    }
+}
+
+impl<S: Scenario> Put for FreshVotes<'_, S> {
+    /// Writes one block of an Avro array, and the end of the array.
+    fn put(&self, out: &mut Vec<u8>) {
+        let votes = &self.0.votes;
+        let start = out.len();
+        put::length(out, votes.len());
+        let first = out.len();
+        let mut counted = 0;
+        for vote in votes.iter().filter(|vote| vote.counted) {
+            counted += 1;
+            put::text(out, vote.agent);
+            put::text(out, vote_label::<S>(vote.verdict).as_bytes());
+            put::long(out, i64::from(vote.weight));
+            put::long(out, vote.observed_at_ms);
+            put::long(out, vote.sequence);
+        }
+        if counted < votes.len() {
+            // Some votes do not count: correct the number of items.
+            let mut length = Vec::new();
+            put::length(&mut length, counted);
+            out.splice(start..first, length);
+        }
+        // An empty block ends the array.
+        if counted > 0 {
+            put::length(out, 0);
+        }
     }
 }

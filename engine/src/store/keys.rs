@@ -3,8 +3,10 @@
 /// Prefix of the rows that hold a processor's values.
 pub const OBJECT: u8 = b'o';
 /// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
-/// instances can read it (see [`Context::upgraded`](crate::task::processor::Context::upgraded)).
-pub const OBJECT_LAYOUT: u8 = 5;
+/// instances can read it (see [`Context::layout`](crate::task::processor::Context::layout)).
+pub const OBJECT_LAYOUT: u8 = 6;
+/// The layout of objects from which on they can have an acknowledgement, a silence, evidence and a history.
+pub const UPGRADED_OBJECT_LAYOUT: u8 = 5;
 /// The layout of objects that all releases read.
 pub const FIRST_OBJECT_LAYOUT: u8 = 3;
 /// Prefix of the rows that hold timers. They are not in the changelog, but derived from the values (see

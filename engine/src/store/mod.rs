@@ -48,7 +48,10 @@ pub use counts::{Class, ClassChange};
 pub use error::{Error, Trouble};
 pub use folder::{Folder, MAX_OFFLINE_MS, Reason, too_old};
 pub(crate) use key_filter::KeyFilter;
-pub use keys::{DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, row_key};
+pub use keys::{
+    DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, UPGRADED_OBJECT_LAYOUT,
+    row_key,
+};
 pub(crate) use running_digest::RunningDigest;
 pub use shared::Shared;
 

@@ -89,6 +89,8 @@ pub enum Destination {
     States,
     /// The dead-letter topic, with the reason why the record could not be processed.
     DeadLetters(Reason),
+    /// The incidents topic, on the partition of the key.
+    Incidents,
     /// The source topic, for a record that must be processed on another partition.
     Source {
         /// The partition that the key belongs to.
@@ -123,9 +125,18 @@ impl Outputs {
 
     /// Adds a record for the output topic. `write` appends its value, including the wire-format frame.
     pub fn emit_with(&mut self, key: &[u8], write: impl FnOnce(&mut Vec<u8>)) {
+        self.push_with(Destination::States, key, write);
+    }
+
+    pub(crate) fn push_with(
+        &mut self,
+        destination: Destination,
+        key: &[u8],
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
         self.records.push_with(key, write);
         self.to.push(To {
-            destination: Destination::States,
+            destination,
             has_key: true,
         });
     }

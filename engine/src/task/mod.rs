@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicU8, Ordering},
     },
 };
 
@@ -122,8 +122,8 @@ pub struct Task<P: Processor> {
     last_outputs: Arc<Outputs>,
     spare_outputs: Outputs,
     timers_fired: metrics::Counter,
-    /// Can all running instances read the newest layout of objects? See [`Context::upgraded`].
-    upgraded: Arc<AtomicBool>,
+    /// See [`Context::layout`].
+    layout: Arc<AtomicU8>,
     next_offset: Option<i64>,
     /// Offset of the record that the processor is working on.
     processing: Option<i64>,
@@ -205,7 +205,7 @@ impl<P: Processor> Task<P> {
             last_outputs: Arc::default(),
             spare_outputs: Outputs::default(),
             timers_fired: metrics::counter!(TIMERS_FIRED),
-            upgraded: Arc::new(true.into()),
+            layout: Arc::new(store::OBJECT_LAYOUT.into()),
             next_offset: None,
             processing: None,
             panicked: BTreeMap::new(),
@@ -223,10 +223,10 @@ impl<P: Processor> Task<P> {
         })
     }
 
-    /// Sets the shared flag for [`Context::upgraded`]. Without this call, the flag is `true`.
+    /// Sets the shared value for [`Context::layout`]. Without this call, it is the newest layout.
     #[must_use]
-    pub fn with_upgraded(mut self, upgraded: Arc<AtomicBool>) -> Self {
-        self.upgraded = upgraded;
+    pub fn with_layout(mut self, layout: Arc<AtomicU8>) -> Self {
+        self.layout = layout;
         self
     }
 
@@ -416,9 +416,11 @@ impl<P: Processor> Task<P> {
             schema,
         });
         let mut other_key = None;
+        let layout = self.layout.load(Ordering::Relaxed);
         let mut context = Context {
             now_ms,
-            upgraded: self.upgraded.load(Ordering::Relaxed),
+            upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
+            layout,
             objects: &mut self.objects,
             timers: &mut self.timers,
             outputs: &mut self.outputs,
@@ -494,9 +496,11 @@ impl<P: Processor> Task<P> {
                 key,
                 due_ms: *due_ms,
             };
+            let layout = self.layout.load(Ordering::Relaxed);
             let mut context = Context {
                 now_ms,
-                upgraded: self.upgraded.load(Ordering::Relaxed),
+                upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
+                layout,
                 objects: &mut self.objects,
                 timers: &mut self.timers,
                 outputs: &mut self.outputs,

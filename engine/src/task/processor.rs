@@ -103,9 +103,11 @@ impl<'a> Record<'a> {
 pub struct Context<'a, V> {
     /// The current time, in ms since 1970. Processors must not read another clock.
     pub now_ms: i64,
-    /// Can all running instances read the newest layout of objects? If not, store nothing that an earlier release
-    /// cannot read: its instances may take over the partition.
+    /// Has the last instance of the first release ended? If not, store nothing that it cannot read: it may take over
+    /// the partition.
     pub upgraded: bool,
+    /// The newest layout of a scenario's objects that all running instances can read.
+    pub layout: u8,
     /// The objects in the task's store.
     pub objects: &'a mut Objects<V>,
     /// The task's timers.
@@ -152,7 +154,7 @@ pub enum Reason {
     TooLarge,
     /// The stored reports of the object would become too large for one row.
     ObjectTooLarge,
-    /// The object to acknowledge is not known, or its verdict is normal.
+    /// The object to acknowledge is not known, or has neither an incident nor an undetermined verdict.
     NothingToAcknowledge,
     /// An instance of an earlier release is still running, and could not read the changed object.
     EarlierRelease,

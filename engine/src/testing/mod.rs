@@ -75,13 +75,16 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 use common::{
     avro::{self, Encoder},
     schema::{
-        self, ClearAcknowledgement, ClearOverride, ClearSilence, DeleteObject, SetAcknowledgement,
-        SetSilence, SetState, State,
+        self, ClearAcknowledgement, ClearOverride, ClearSilence, Command, DeleteObject,
+        IncidentEvent, SetAcknowledgement, SetSilence, SetState, State,
     },
     wire,
 };
 
-use crate::scenario::{Codecs, ScenarioProcessor, general::Scenario, object::Stored, view};
+use crate::{
+    scenario::{Codecs, ScenarioProcessor, general::Scenario, object::Stored, view},
+    task::epoch::Destination,
+};
 
 mod histories;
 mod log;
@@ -92,13 +95,16 @@ pub use processor::ProcessorDriver;
 use processor::{STATE, as_json, offline_registry};
 
 const REPORT: u32 = 1;
-const SET_STATE: u32 = 2;
-const CLEAR_OVERRIDE: u32 = 3;
-const DELETE_OBJECT: u32 = 4;
-const SET_ACKNOWLEDGEMENT: u32 = 7;
-const CLEAR_ACKNOWLEDGEMENT: u32 = 8;
-const SET_SILENCE: u32 = 9;
-const CLEAR_SILENCE: u32 = 10;
+const INCIDENT_EVENT: u32 = 11;
+
+/// The schema id of the command at this position of [`schema::COMMAND_SCHEMAS`]. Tests rely on the first seven ids.
+fn command_id(index: usize) -> u32 {
+    let later = || u32::try_from(index + 20).expect("few commands");
+    [2, 3, 7, 8, 9, 10, 4]
+        .get(index)
+        .copied()
+        .unwrap_or_else(later)
+}
 
 /// Maximum clock skew of agents that the driver accepts, in ms. It is the default of the service.
 pub const MAX_SKEW_MS: i64 = 10_000;
@@ -116,16 +122,13 @@ impl<S: Scenario> TestDriver<S> {
         let registry = offline_registry();
         let schema = |id, text| registry.remember(id, text).expect("a record schema");
         schema(REPORT, S::REPORT_SCHEMA);
-        schema(SET_STATE, schema::SET_STATE);
-        schema(CLEAR_OVERRIDE, schema::CLEAR_OVERRIDE);
-        schema(DELETE_OBJECT, schema::DELETE_OBJECT);
-        schema(SET_ACKNOWLEDGEMENT, schema::SET_ACKNOWLEDGEMENT);
-        schema(CLEAR_ACKNOWLEDGEMENT, schema::CLEAR_ACKNOWLEDGEMENT);
-        schema(SET_SILENCE, schema::SET_SILENCE);
-        schema(CLEAR_SILENCE, schema::CLEAR_SILENCE);
+        for (index, text) in schema::COMMAND_SCHEMAS.iter().enumerate() {
+            schema(command_id(index), text);
+        }
+        let events = Encoder::new(schema(INCIDENT_EVENT, schema::INCIDENT_EVENT));
         let state = Encoder::new(schema(STATE, schema::STATE));
         let codecs = Codecs::new(state).expect("a record schema");
-        let codecs = Arc::new(codecs.with_registry(registry.clone()));
+        let codecs = Arc::new(codecs.with_registry(registry.clone()).with_archive(events));
         let scenario = Arc::new(scenario);
         let create =
             move || ScenarioProcessor::new(Arc::clone(&scenario), Arc::clone(&codecs), MAX_SKEW_MS);
@@ -152,10 +155,15 @@ impl<S: Scenario> TestDriver<S> {
         self.raw(Some(object_id.as_bytes()), Some(&value));
     }
 
+    /// Processes any command of an operator.
+    pub fn command<C: Command>(&mut self, command: &C) {
+        let value = self.encode(command_id(C::INDEX), command);
+        self.raw(Some(command.object_id().as_bytes()), Some(&value));
+    }
+
     /// Processes an operator's command to override the state.
     pub fn set_state(&mut self, command: &SetState) {
-        let value = self.encode(SET_STATE, command);
-        self.raw(Some(command.object_id.as_bytes()), Some(&value));
+        self.command(command);
     }
 
     /// Processes an operator's command to end the override.
@@ -165,14 +173,12 @@ impl<S: Scenario> TestDriver<S> {
             operator: None,
             issued_at_ms: self.now_ms,
         };
-        let value = self.encode(CLEAR_OVERRIDE, &command);
-        self.raw(Some(object_id.as_bytes()), Some(&value));
+        self.command(&command);
     }
 
     /// Processes an operator's command to acknowledge an object.
     pub fn set_acknowledgement(&mut self, command: &SetAcknowledgement) {
-        let value = self.encode(SET_ACKNOWLEDGEMENT, command);
-        self.raw(Some(command.object_id.as_bytes()), Some(&value));
+        self.command(command);
     }
 
     /// Processes an operator's command to end the acknowledgement.
@@ -182,14 +188,12 @@ impl<S: Scenario> TestDriver<S> {
             operator: None,
             issued_at_ms: self.now_ms,
         };
-        let value = self.encode(CLEAR_ACKNOWLEDGEMENT, &command);
-        self.raw(Some(object_id.as_bytes()), Some(&value));
+        self.command(&command);
     }
 
     /// Processes an operator's command to silence an object.
     pub fn set_silence(&mut self, command: &SetSilence) {
-        let value = self.encode(SET_SILENCE, command);
-        self.raw(Some(command.object_id.as_bytes()), Some(&value));
+        self.command(command);
     }
 
     /// Processes an operator's command to end the silence.
@@ -199,8 +203,7 @@ impl<S: Scenario> TestDriver<S> {
             operator: None,
             issued_at_ms: self.now_ms,
         };
-        let value = self.encode(CLEAR_SILENCE, &command);
-        self.raw(Some(object_id.as_bytes()), Some(&value));
+        self.command(&command);
     }
 
     /// Processes an operator's command to delete an object.
@@ -210,8 +213,7 @@ impl<S: Scenario> TestDriver<S> {
             operator: None,
             issued_at_ms: self.now_ms,
         };
-        let value = self.encode(DELETE_OBJECT, &command);
-        self.raw(Some(object_id.as_bytes()), Some(&value));
+        self.command(&command);
     }
 
     /// Commits, and returns the states published since the last call. `None` means that the object was deleted.
@@ -222,30 +224,41 @@ impl<S: Scenario> TestDriver<S> {
         self.outputs()
     }
 
+    /// Commits, and returns the records that were written to the incidents topic since the last call.
+    ///
+    /// # Panics
+    /// Panics if such a record is not an event.
+    pub fn incident_events(&mut self) -> Vec<IncidentEvent> {
+        self.take_values(|to| to == Destination::Incidents)
+    }
+
     /// The committed row of an object, decoded. Like a query, it accepts any spelling of the id.
     ///
     /// # Panics
     /// Panics if the store fails.
     #[must_use]
     pub fn stored(&self, object_id: &str) -> Option<Stored> {
-        Some(self.find(object_id)?.1)
+        Some(Stored::decode(&self.find(object_id)?.1).expect("a row"))
     }
 
     /// The id under which an object is stored, and its row.
-    fn find(&self, object_id: &str) -> Option<(String, Stored)> {
+    fn find(&self, object_id: &str) -> Option<(String, Vec<u8>)> {
         let get = |id: Cow<'_, str>| {
             let row = self.row(&id)?;
-            Some((id.into_owned(), Stored::decode(&row).expect("a row")))
+            Some((id.into_owned(), row))
         };
         get(object_id.into()).or_else(|| get(S::canonical(object_id)))
     }
 
     /// Commits, and returns the state of an object as a query would.
+    ///
+    /// # Panics
+    /// Panics if the store fails.
     #[must_use]
     pub fn state(&mut self, object_id: &str) -> Option<State> {
         self.commit();
-        let (object_id, stored) = self.find(object_id)?;
-        view::state::<S>(&object_id, &stored)
+        let (object_id, row) = self.find(object_id)?;
+        view::state::<S>(&object_id, &row).expect("a row")
     }
 
     /// Commits, and returns the number of additional votes that each verdict needs, as the API does. The result is
@@ -256,8 +269,7 @@ impl<S: Scenario> TestDriver<S> {
     #[must_use]
     pub fn votes_needed(&mut self, object_id: &str) -> BTreeMap<&'static str, Option<u32>> {
         self.commit();
-        let found = self.find(object_id).and_then(|(id, _)| self.row(&id));
-        let Some(row) = found else {
+        let Some((_, row)) = self.find(object_id) else {
             return BTreeMap::new();
         };
         let scenario = self.processor().scenario;
@@ -267,6 +279,11 @@ impl<S: Scenario> TestDriver<S> {
 
 /// Describes a state by its verdict, and other records by their fields.
 fn describe(schema: &avro::Schema, datum: &[u8]) -> String {
+    if schema.id == INCIDENT_EVENT
+        && let Ok(event) = schema.read::<IncidentEvent>(datum)
+    {
+        return format!("the incident of {}: {:?}", event.object_id, event.event);
+    }
     if schema.id != STATE {
         return as_json(schema, datum);
     }

@@ -5,7 +5,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicU8, Ordering},
     },
 };
 
@@ -20,7 +20,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::log::{Line, Log};
 use crate::{
     service::Service,
-    store::{OBJECT, Shared, Store, TIMER, digest, memory::Pool, row_key},
+    store::{
+        FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, Shared, Store, TIMER, digest, memory::Pool,
+        row_key,
+    },
     task::{
         Progress, Schemas, Settings, Task,
         epoch::{Destination, Output},
@@ -54,7 +57,7 @@ pub struct ProcessorDriver<P: Processor> {
     outputs: Vec<CommittedOutput>,
     /// When each uncommitted output was written, for the history.
     written_ms: Vec<i64>,
-    upgraded: Arc<AtomicBool>,
+    layout: Arc<AtomicU8>,
     log: Log,
     /// Describes a value for the history.
     describe: fn(&avro::Schema, &[u8]) -> String,
@@ -136,10 +139,10 @@ impl<P: Processor> ProcessorDriver<P> {
         };
         let shared = Shared::in_memory().expect("an in-memory environment");
         let store = Store::open(&shared, Path::new("/test"), "test", 0).expect("a store");
-        let upgraded = Arc::new(AtomicBool::new(true));
+        let layout = Arc::new(AtomicU8::new(OBJECT_LAYOUT));
         let task = Task::new(0, settings.clone(), create(), Arc::new(store), 0);
         Self {
-            task: task.expect("a store").with_upgraded(Arc::clone(&upgraded)),
+            task: task.expect("a store").with_layout(Arc::clone(&layout)),
             create: Box::new(create),
             settings,
             schemas: KnownSchemas(registry),
@@ -149,7 +152,7 @@ impl<P: Processor> ProcessorDriver<P> {
             position: 0,
             outputs: Vec::new(),
             written_ms: Vec::new(),
-            upgraded,
+            layout,
             log: Log::default(),
             describe,
         }
@@ -222,10 +225,18 @@ impl<P: Processor> ProcessorDriver<P> {
         self.raw(Some(key.as_bytes()), Some(&value));
     }
 
-    /// Simulates a rolling upgrade: while an instance of an earlier release is running, the task stores nothing that
-    /// the earlier release cannot read. By default, no such instance is running.
+    /// Simulates a rolling upgrade: while an instance of the first release is running, the task stores nothing that
+    /// this release cannot read. By default, no such instance is running.
     pub fn run_earlier_release(&mut self, is_running: bool) {
-        self.upgraded.store(!is_running, Ordering::Relaxed);
+        self.run_release_with(match is_running {
+            true => FIRST_OBJECT_LAYOUT,
+            false => OBJECT_LAYOUT,
+        });
+    }
+
+    /// Like [`Self::run_earlier_release`], with the release that reads objects up to this layout.
+    pub fn run_release_with(&mut self, layout: u8) {
+        self.layout.store(layout, Ordering::Relaxed);
     }
 
     /// Processes a record with any key and value.
@@ -297,6 +308,7 @@ impl<P: Processor> ProcessorDriver<P> {
             (Destination::States, Some(value)) => format!("{key} is {}", self.describe(value)),
             (Destination::States, None) => format!("{key} is deleted"),
             (Destination::DeadLetters(reason), _) => format!("dead letter: {}", reason.name()),
+            (Destination::Incidents, value) => self.describe(value.unwrap_or_default()),
             (Destination::Source { partition }, _) => format!("sent to partition {partition}"),
         }
     }
@@ -315,8 +327,8 @@ impl<P: Processor> ProcessorDriver<P> {
         self.next_offset = self.task.committed_offset();
         let settings = self.settings.clone();
         let task = Task::new(0, settings, self.processor(), store, self.next_offset);
-        let upgraded = Arc::clone(&self.upgraded);
-        self.task = task.expect("a store").with_upgraded(upgraded);
+        let layout = Arc::clone(&self.layout);
+        self.task = task.expect("a store").with_layout(layout);
     }
 
     /// Commits, and returns the key and the value of each record for the output topic since the last call. `None` is a
@@ -341,7 +353,15 @@ impl<P: Processor> ProcessorDriver<P> {
     /// # Panics
     /// Panics if an output is not a dead letter.
     pub fn dead_letters(&mut self) -> Vec<DeadLetter> {
-        let taken = self.take(|to| matches!(to, Destination::DeadLetters(_)));
+        self.take_values(|to| matches!(to, Destination::DeadLetters(_)))
+    }
+
+    /// Commits, and removes and decodes the outputs with these destinations.
+    pub(super) fn take_values<T: DeserializeOwned>(
+        &mut self,
+        which: fn(Destination) -> bool,
+    ) -> Vec<T> {
+        let taken = self.take(which);
         taken
             .into_iter()
             .map(|output| self.decode(&output.value.unwrap_or_default()))

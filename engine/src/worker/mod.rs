@@ -8,7 +8,11 @@ use std::{
     any::Any,
     collections::{BTreeMap, VecDeque},
     rc::Rc,
-    sync::{Arc, atomic::AtomicBool, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU8},
+        mpsc,
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -140,8 +144,10 @@ pub struct Settings<P> {
     pub renewed: commit::Renewed,
     /// Tells readers when a commit begins and when it can be read.
     pub signal: Arc<CommitSignal>,
-    /// Can all running instances read the newest layout of objects?
-    pub upgraded: Arc<AtomicBool>,
+    /// The newest layout of objects that all running instances can read.
+    pub layout: Arc<AtomicU8>,
+    /// Do the processors write to the incidents topic?
+    pub archives: bool,
     /// Set when the instance must end immediately.
     pub stop: Arc<AtomicBool>,
     /// Shows the watchdog that the worker thread is running.
@@ -309,6 +315,7 @@ impl<P: Processor> Worker<P> {
             commit::Settings {
                 consumer,
                 names: Arc::clone(&settings.names),
+                archives: settings.archives,
                 group,
                 last_outputs: Arc::clone(&settings.last_outputs),
                 committed: Arc::clone(&settings.committed),
@@ -445,7 +452,7 @@ impl<P: Processor> Worker<P> {
             store,
             offset,
         )?
-        .with_upgraded(Arc::clone(&self.settings.upgraded))
+        .with_layout(Arc::clone(&self.settings.layout))
         .with_origin(self.source.origin())?;
         self.source.assign(partition, &task)?;
         let running = Running {

@@ -269,6 +269,7 @@ impl Incidents {
             acknowledgement: None,
             silence: None,
             verdict_since_ms: None,
+            incident: None,
             ..incident.state.clone()
         };
         self.state(state, now_ms);

@@ -93,6 +93,7 @@ impl Notice {
             acknowledgement: None,
             silence: None,
             verdict_since_ms: None,
+            incident: None,
         };
         let incident = Incident::new(state, now_ms);
         Self {

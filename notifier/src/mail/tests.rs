@@ -41,6 +41,7 @@ pub(crate) fn state() -> State {
         acknowledgement: None,
         silence: None,
         verdict_since_ms: None,
+        incident: None,
     }
 }
 

@@ -10,8 +10,9 @@ use axum::{
 use common::schema::{self, Severity, Verdict as _};
 use engine::{
     instance::query::LocalTask,
-    scenario::{general::Scenario, object::Stored, view},
-    store::{OBJECT, row_key},
+    scenario::{general::Scenario, view},
+    store::{OBJECT, OBJECT_LAYOUT, row_key},
+    task::processor::EARLIER_RELEASE,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -31,6 +32,8 @@ pub(super) const PAGE: usize = 1_000;
 pub(crate) struct ListOptions {
     /// Return only objects with one of these verdicts, which are separated by commas.
     pub(super) verdict: Option<String>,
+    /// Return only objects with an open incident.
+    incident: Option<Open>,
     /// Return only objects whose id is greater than this one. Clients take it from `next` of the previous page.
     pub(super) after: Option<String>,
     /// Maximum number of objects to return.
@@ -43,7 +46,22 @@ pub(crate) struct ListOptions {
     partial: bool,
 }
 
+/// The only value of the parameter `incident`.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Open {
+    Open,
+}
+
 impl ListOptions {
+    /// Selects all objects with an open incident.
+    pub(super) fn with_incidents() -> Self {
+        Self {
+            incident: Some(Open::Open),
+            ..Self::default()
+        }
+    }
+
     /// Selects all objects with one of these verdicts, which are separated by commas.
     pub(super) fn of(verdict: Option<String>) -> Self {
         Self {
@@ -103,6 +121,11 @@ impl Filter {
         Ok(Self(Some(verdicts)))
     }
 
+    /// The selected verdicts; empty if all are selected.
+    pub(super) fn into_verdicts(self) -> Vec<String> {
+        self.0.unwrap_or_default()
+    }
+
     pub(super) fn has(&self, verdict: &str) -> bool {
         let Self(verdicts) = self;
         verdicts
@@ -135,10 +158,18 @@ pub(super) async fn page<S: Scenario>(
             if !view::verdict::<S>(row).is_some_and(|verdict| filter.has(verdict)) {
                 return Ok(None);
             }
-            Ok(view::state::<S>(id, &Stored::decode_for_state(row)?))
+            match options.incident {
+                Some(Open::Open) => view::state_with_incident::<S>(id, row),
+                None => view::state::<S>(id, row),
+            }
         };
         collect(&app.cluster, headers, options, read).await
     };
+    // An instance of an earlier release would not understand the parameter `incident`.
+    let are_all_new = app.cluster.query.object_layout() >= OBJECT_LAYOUT;
+    if options.incident.is_some() && !are_all_new && !cluster::is_hop(headers) {
+        return Err(Problem::unavailable(EARLIER_RELEASE));
+    }
     let verdicts = options.verdict.as_deref().unwrap_or_default();
     if cluster::is_hop(headers) || !verdicts.contains(',') || app.cluster.query.is_upgraded() {
         return find(options).await;
@@ -231,6 +262,10 @@ fn list_path(options: &ListOptions, limit: usize) -> String {
     query.append_pair("limit", &(limit + 1).to_string());
     for (name, value) in [
         ("verdict", &options.verdict),
+        (
+            "incident",
+            &options.incident.map(|Open::Open| "open".to_owned()),
+        ),
         ("after", &options.after),
         ("stale", &options.stale),
     ] {

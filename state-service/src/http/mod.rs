@@ -26,6 +26,7 @@ use tokio::{net::TcpListener, sync::watch::Receiver};
 use tower::{ServiceExt as _, service_fn};
 
 use crate::{
+    archive::Archive,
     batches,
     cluster::{self, Cluster, Hop},
     commands::Commands,
@@ -36,6 +37,7 @@ use crate::{
 mod body;
 mod gather;
 mod health;
+mod incidents;
 mod list;
 mod notes;
 mod notices;
@@ -68,6 +70,8 @@ pub(crate) struct App<S: Scenario> {
     pub(crate) scenario: Arc<S>,
     pub(crate) registry: Registry,
     pub(crate) news: News,
+    /// If incidents are not archived, the text says why.
+    pub(crate) archive: Result<Archive, String>,
     pub(crate) longest_object_id: usize,
     pub(crate) notifier_urls: Vec<String>,
 }
@@ -209,6 +213,8 @@ fn scenario_router<S: Scenario>() -> Router<Shared<S>> {
     Router::new()
         .route("/v1/objects", get(list::list::<S>))
         .route("/v1/summary", get(list::summary::<S>))
+        .route("/v1/incidents", get(incidents::list::<S>))
+        .route("/v1/incidents/{id}", get(incidents::get::<S>))
         .route("/v1/watch", get(watch::watch::<S>))
         .route("/v1/notices", get(notices::notices::<S>))
         .route(
@@ -297,7 +303,8 @@ async fn answer_or_hand_over<A>(
     let headers = request.headers();
     let is_read = method == Method::GET || method == Method::HEAD;
     let path = uri.path();
-    let is_about_objects = path.starts_with("/v1/objects") || path.starts_with("/v1/summary");
+    let starts = ["/v1/objects", "/v1/summary", "/v1/incidents"];
+    let is_about_objects = starts.iter().any(|start| path.starts_with(start));
     let is_passed_on = is_read && is_about_objects && !cluster::is_hop(headers);
     let is_handed_over = cluster::is_handed_over(headers);
     // Boxed, because the future is large, and would be copied several times.

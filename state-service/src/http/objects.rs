@@ -229,6 +229,18 @@ impl Read {
         Ok(read)
     }
 
+    /// A read of the state of the object `id`.
+    fn plain(id: String, stale: Duration) -> Self {
+        Self {
+            id,
+            hop: false,
+            at_least: None,
+            what: "",
+            deadline: Instant::now() + PATIENCE,
+            stale,
+        }
+    }
+
     /// Reads a request for the object `id`, which may have at most `longest` bytes.
     pub(super) fn parse(
         hop: Hop,
@@ -427,14 +439,7 @@ pub(crate) async fn spelling<S: Scenario>(
         return Ok(id);
     }
     let canonical = canonical.into_owned();
-    let read = Read {
-        id,
-        hop: false,
-        at_least: None,
-        what: "",
-        deadline: Instant::now() + PATIENCE,
-        stale,
-    };
+    let read = Read::plain(id, stale);
     match read.find(&app.cluster).await? {
         Found::Here(_, Some(_)) => Ok(read.id),
         Found::Here(_, None) => Ok(canonical),
@@ -446,6 +451,26 @@ pub(crate) async fn spelling<S: Scenario>(
             Ok(found.map_or(canonical, ToOwned::to_owned))
         }
         Found::There(_) => Ok(canonical),
+    }
+}
+
+/// The current state of the object that is stored under `id`; `None` if the object is not known.
+pub(super) async fn current<S: Scenario>(
+    app: &App<S>,
+    id: &str,
+) -> Result<Option<schema::State>, Problem> {
+    let read = Read::plain(id.to_owned(), Duration::ZERO);
+    match read.find(&app.cluster).await? {
+        Found::Here(_, row) => state::<S>(id, row.as_deref()),
+        Found::There(answer) if answer.status() == StatusCode::NOT_FOUND => Ok(None),
+        Found::There(answer) => {
+            let body = axum::body::to_bytes(answer.into_body(), LARGEST_ANSWER).await;
+            let state = body
+                .ok()
+                .and_then(|body| serde_json::from_slice(&body).ok());
+            let why = "the instance that owns the object has not sent its state";
+            state.map(Some).ok_or_else(|| Problem::unavailable(why))
+        }
     }
 }
 
@@ -478,9 +503,8 @@ fn json(body: Bytes) -> Response {
 
 /// The state in the row of an object; `None` if the object is not known.
 fn state<S: Scenario>(id: &str, row: Option<&[u8]>) -> Result<Option<schema::State>, Problem> {
-    let stored = row.map(Stored::decode_for_state).transpose();
-    let stored = stored.map_err(|e| Problem::internal(&e))?;
-    Ok(stored.and_then(|stored| view::state::<S>(id, &stored)))
+    let state = row.map_or(Ok(None), |row| view::state::<S>(id, row));
+    state.map_err(|e| Problem::internal(&e))
 }
 
 fn decode(row: &[u8]) -> Result<Stored, Problem> {

@@ -15,7 +15,7 @@ use axum::{
 };
 use common::{
     http::access::Caller,
-    schema::{ClearOverride, DeleteObject, SetState, Verdict as _},
+    schema::{ClearOverride, Command, DeleteObject, SetState, Verdict as _},
 };
 use engine::{scenario::general::Scenario, worker::now_ms};
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use super::{
     body::Body,
     objects::{Found, Read, Told, duration, object_id, spelling},
 };
-use crate::commands::{Command, NotWritten, Position};
+use crate::commands::{NotWritten, Position};
 
 /// Body of a request that sets the state of an object.
 #[derive(Debug, Deserialize)]

@@ -17,8 +17,9 @@ use common::{
     now_ms,
     record::{self, Reader, Record},
     schema::State,
-    states::{Next, States},
+    states::{Next, Positions, States},
 };
+use engine::instance::query::TopicId;
 use parking_lot::RwLock;
 use rdkafka::ClientConfig;
 use tokio::{runtime::Handle, sync::watch};
@@ -43,6 +44,7 @@ const QUEUE_BYTES: usize = 1 << 20;
 pub(crate) struct News {
     settings: ClientConfig,
     topic: String,
+    topic_id: TopicId,
     reader: Arc<Reader<State>>,
     transitions: Arc<RwLock<Transitions>>,
     latest: OnceLock<watch::Receiver<Option<u64>>>,
@@ -52,11 +54,17 @@ pub(crate) struct News {
 
 impl News {
     /// `settings` are those of a consumer of `topic`, which has the states.
-    pub(crate) fn new(mut settings: ClientConfig, topic: String, reader: Reader<State>) -> Self {
+    pub(crate) fn new(
+        mut settings: ClientConfig,
+        topic: String,
+        reader: Reader<State>,
+        topic_id: TopicId,
+    ) -> Self {
         engine::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
         Self {
             settings,
             topic,
+            topic_id,
             reader: Arc::new(reader),
             transitions: Arc::default(),
             latest: OnceLock::new(),
@@ -82,6 +90,7 @@ impl News {
             let work = Work {
                 settings: self.settings.clone(),
                 topic: self.topic.clone(),
+                topic_id: self.topic_id.clone(),
                 reader: Arc::clone(&self.reader),
                 transitions: Arc::clone(&self.transitions),
                 latest: sender,
@@ -104,6 +113,7 @@ impl News {
 struct Work {
     settings: ClientConfig,
     topic: String,
+    topic_id: TopicId,
     reader: Arc<Reader<State>>,
     transitions: Arc<RwLock<Transitions>>,
     latest: watch::Sender<Option<u64>>,
@@ -114,20 +124,17 @@ struct Work {
 impl Work {
     /// Reads until the process ends, or until `News` and all watchers are dropped.
     fn run(&self) {
-        let mut states = loop {
-            let since_ms = now_ms() - BEGINS_BEFORE_MS;
-            match States::open_since(&self.settings, &self.topic, since_ms) {
-                Ok((states, positions)) => {
-                    *self.transitions.write() = Transitions::starting_at(&positions);
-                    break states;
-                }
-                Err(error) => {
-                    tracing::warn!(error = format!("{error:#}"), "watchers have to wait");
-                    thread::sleep(RETRY_AFTER);
-                }
-            }
-        };
+        let mut id = self.topic_id.get();
+        let (mut states, positions) = self.open(now_ms() - BEGINS_BEFORE_MS);
+        *self.transitions.write() = Transitions::starting_at(&positions);
         while !self.latest.is_closed() {
+            let known = std::mem::replace(&mut id, self.topic_id.get());
+            if known.is_some() && known != id {
+                tracing::warn!("the states topic is a new one; watchers start again");
+                let positions;
+                (states, positions) = self.open(now_ms());
+                self.transitions.write().start_again_at(&positions);
+            }
             if let Next::Record(record) = states.next(WAIT) {
                 self.add(&record);
             }
@@ -138,6 +145,19 @@ impl Work {
                     *known = latest;
                     is_new
                 });
+            }
+        }
+    }
+
+    /// Opens the topic at this time. Retries until Kafka answers.
+    fn open(&self, since_ms: i64) -> (States, Positions) {
+        loop {
+            match States::open_since(&self.settings, &self.topic, since_ms) {
+                Ok(opened) => return opened,
+                Err(error) => {
+                    tracing::warn!(error = format!("{error:#}"), "watchers have to wait");
+                    thread::sleep(RETRY_AFTER);
+                }
             }
         }
     }
@@ -210,6 +230,7 @@ mod tests {
             settings.kafka.consumer("test", "test"),
             "a.states".to_owned(),
             reader,
+            TopicId::default(),
         );
         let _latest = news.latest();
         let waiting = async {

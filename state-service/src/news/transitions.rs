@@ -65,6 +65,15 @@ impl Transitions {
         }
     }
 
+    /// Forgets all transitions, because they belong to a deleted topic. One number is skipped, so that every watcher
+    /// finds its next transition missing, and starts again.
+    pub(super) fn start_again_at(&mut self, positions: &Positions) {
+        *self = Self {
+            first: self.end() + 1,
+            ..Self::starting_at(positions)
+        };
+    }
+
     pub(super) fn add(&mut self, partition: i32, offset: i64, change: &Change) {
         self.to.pass(partition, offset);
         let transition = match change {

@@ -359,6 +359,7 @@ pub fn published(object_id: &str, verdict: &str, before: Option<&State>) -> Stat
         acknowledgement: None,
         silence: None,
         verdict_since_ms: None,
+        incident: None,
     }
 }
 

@@ -263,6 +263,7 @@ impl Object {
             acknowledgement: None,
             silence: None,
             verdict_since_ms: None,
+            incident: None,
         };
         self.published = Some(published);
         Effect::Transition(Box::new(state))
@@ -385,6 +386,7 @@ pub fn without_evidence(state: &State) -> State {
     State {
         evidence: None,
         verdict_since_ms: None,
+        incident: None,
         ..state.clone()
     }
 }

@@ -6,7 +6,7 @@ mod writers;
 use std::collections::BTreeMap;
 
 use super::{assign::Share, *};
-use crate::store::FIRST_OBJECT_LAYOUT;
+use crate::store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT};
 
 const RULES: Rules = Rules {
     standbys: 0,
@@ -330,22 +330,26 @@ fn an_earlier_release_counts_until_it_has_left_or_cannot_come_back() {
         ..row("b", 2)
     };
     let mut cluster = cluster("a", &["b"]);
-    assert!(cluster.is_upgraded());
+    assert_eq!(cluster.object_layout(), OBJECT_LAYOUT);
     cluster.on_row("b", Some(earlier.clone()));
     for beat in 2..GRACE {
         cluster.on_row("a", Some(row("a", beat.into())));
-        assert!(!cluster.is_upgraded(), "beat {beat}");
+        assert_eq!(cluster.object_layout(), FIRST_OBJECT_LAYOUT, "beat {beat}");
     }
     cluster.on_row("a", Some(row("a", u64::from(GRACE) + 1)));
     cluster.on_row("a", Some(row("a", u64::from(GRACE) + 2)));
-    assert!(cluster.is_upgraded(), "it was silent for too long");
+    assert_eq!(
+        cluster.object_layout(),
+        OBJECT_LAYOUT,
+        "it was silent for too long"
+    );
 
     cluster.on_row("b", Some(earlier.clone()));
-    assert!(!cluster.is_upgraded());
+    assert_eq!(cluster.object_layout(), FIRST_OBJECT_LAYOUT);
     let left = Row {
         status: Status::Left,
         ..earlier
     };
     cluster.on_row("b", Some(left));
-    assert!(cluster.is_upgraded());
+    assert_eq!(cluster.object_layout(), OBJECT_LAYOUT);
 }

@@ -104,6 +104,8 @@ struct Topics {
     states: Topic,
     dead_letters: Topic,
     reports: Topic,
+    /// `None` if the application has no archive of incidents.
+    incidents: Option<Topic>,
 }
 
 /// Called after a committer has replaced its producer. The instance must send `true` if it still owns all partitions of
@@ -116,6 +118,8 @@ pub struct Settings {
     pub consumer: ClientConfig,
     /// Names of the application's topics.
     pub names: Arc<Names>,
+    /// Does the application have an incidents topic? If not, records for it are dropped.
+    pub archives: bool,
     /// The consumer group whose offsets are committed.
     pub group: ConsumerGroupMetadata,
     /// The outputs of each partition's last commit, in case they must be published again.
@@ -156,7 +160,7 @@ impl Committer {
         settings: Settings,
     ) -> anyhow::Result<Self> {
         let config = transactional(kafka, transactional_id);
-        let (producer, topics) = producer(&config, &settings.names)?;
+        let (producer, topics) = producer(&config, &settings)?;
         Ok(Self {
             config,
             producer,
@@ -299,7 +303,7 @@ impl Committer {
         tracing::info!("Kafka has forgotten a worker's idle producer; starting a new one");
         // A committer that was given up must not fence its successor.
         drop(self.lock_stores().map_err(anyhow::Error::msg)?);
-        (self.producer, self.topics) = producer(&self.config, &self.settings.names)?;
+        (self.producer, self.topics) = producer(&self.config, &self.settings)?;
         self.initialise(&self.settings.pulse)?;
         let (sender, answer) = mpsc::channel();
         (self.settings.renewed)(sender);
@@ -497,7 +501,9 @@ impl Committer {
             (topics.reports, &names.reports),
         ];
         let failed = self.producer.failed_topic();
-        let found = all.iter().find(|(topic, _)| Some(*topic) == failed);
+        let incidents = topics.incidents.map(|topic| (topic, &names.incidents));
+        let mut all = all.into_iter().chain(incidents);
+        let found = all.find(|(topic, _)| Some(*topic) == failed);
         found.map_or("?", |(_, name)| name)
     }
 
@@ -506,14 +512,18 @@ impl Committer {
     }
 }
 
-fn producer(config: &ClientConfig, names: &Names) -> Result<(Producer, Topics), KafkaError> {
+fn producer(config: &ClientConfig, settings: &Settings) -> Result<(Producer, Topics), KafkaError> {
+    let names = &settings.names;
     let written = [
         names.changelog.as_str(),
         &names.states,
         &names.dead_letters,
         &names.reports,
     ];
-    let (producer, [changelog, states, dead_letters, reports]) = Producer::new(config, written)?;
+    let (mut producer, [changelog, states, dead_letters, reports]) =
+        Producer::new(config, written)?;
+    let incidents = settings.archives.then(|| producer.add(&names.incidents));
+    let incidents = incidents.transpose()?;
     Ok((
         producer,
         Topics {
@@ -521,6 +531,7 @@ fn producer(config: &ClientConfig, names: &Names) -> Result<(Producer, Topics), 
             states,
             dead_letters,
             reports,
+            incidents,
         },
     ))
 }

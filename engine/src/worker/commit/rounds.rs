@@ -92,6 +92,10 @@ impl Sent<'_> {
             let (topic, partition) = match to {
                 Destination::States => (topics.states, Some(self.task.partition)),
                 Destination::DeadLetters(_) => (topics.dead_letters, None),
+                Destination::Incidents => match topics.incidents {
+                    Some(incidents) => (incidents, None),
+                    None => continue,
+                },
                 Destination::Source { partition } => (topics.reports, Some(partition)),
             };
             let partition = partition.map(kafka_partition);

@@ -50,6 +50,7 @@ impl Bench {
             consumer: kafka.consumer("app-a-0", "app"),
             names: Arc::new(names),
             group: consumer.group_metadata().unwrap(),
+            archives: false,
             last_outputs: Arc::default(),
             committed: Arc::new(move |epoch| committed(its_access.get().unwrap(), epoch)),
             renewed: Arc::new(|_| {}),

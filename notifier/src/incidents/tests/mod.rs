@@ -48,6 +48,7 @@ fn state(object_id: &str, before: Option<&str>, verdict: &str, now_ms: i64) -> S
         acknowledgement: None,
         silence: None,
         verdict_since_ms: None,
+        incident: None,
     }
 }
 

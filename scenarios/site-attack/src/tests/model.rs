@@ -77,6 +77,19 @@ struct Model {
     peak: Option<i64>,
     /// The verdict after the last step.
     last: Option<String>,
+    incident: Option<Open>,
+    /// Has the present step stored a report?
+    has_heard: bool,
+}
+
+/// An open incident.
+#[derive(Debug, Clone, Copy, Default)]
+struct Open {
+    over_ms: Option<i64>,
+    /// Does only another alarm prevent the end?
+    is_calm: bool,
+    /// Has an agent reported the attack?
+    has_agents: bool,
 }
 
 impl Model {
@@ -85,7 +98,7 @@ impl Model {
             (report.observed_at_ms, report.sequence) > (held.observed_at_ms, held.sequence)
         });
         if newer {
-            self.exists = true;
+            (self.exists, self.has_heard) = (true, true);
             self.latest.insert(report.agent_id.clone(), report.clone());
         }
     }
@@ -115,9 +128,13 @@ impl Model {
     /// ended.
     fn settle(&mut self, rules: &majority::Rules, now_ms: i64) {
         let verdict = self.verdict(rules, now_ms).map(|(verdict, _)| verdict);
-        if self.last != verdict {
+        let is_over = |open: &mut Open| open.over_ms.is_some_and(|at| at <= now_ms);
+        if self.incident.take_if(is_over).is_some()
+            || self.incident.is_none() && self.last != verdict
+        {
             self.acknowledged = None;
         }
+        self.follow(rules, verdict.as_deref(), now_ms);
         self.acknowledged = self
             .acknowledged
             .filter(|end| end.is_none_or(|end| end > now_ms));
@@ -134,6 +151,35 @@ impl Model {
             .map(|rate| rate as i64);
         self.peak = self.peak.max(rates.max()).filter(|_| needs_attention);
         self.last = verdict;
+    }
+
+    /// Lets the incident follow the verdict, by the table in the manual.
+    fn follow(&mut self, rules: &majority::Rules, verdict: Option<&str>, now_ms: i64) {
+        let has_heard = std::mem::take(&mut self.has_heard);
+        let is_alarm = verdict == Some("UNDER_ATTACK");
+        if is_alarm {
+            self.incident.get_or_insert_default();
+        }
+        let mut votes_alone = Self {
+            override_: None,
+            ..self.clone()
+        };
+        let agents_say_alarm = votes_alone
+            .verdict(rules, now_ms)
+            .is_some_and(|(v, _)| v == "UNDER_ATTACK");
+        let Some(open) = &mut self.incident else {
+            return;
+        };
+        let is_attack = |r: &SiteAttackReport| {
+            r.verdict == UnderAttack && r.observed_at_ms + FRESHNESS_MS > now_ms
+        };
+        open.has_agents |= self.latest.values().any(is_attack);
+        let is_normal = verdict == Some("CLEAR");
+        let goes_on = is_alarm || agents_say_alarm;
+        let is_confirmed = is_normal && (has_heard || self.override_.is_some());
+        open.is_calm = !goes_on && (open.is_calm || is_confirmed || !open.has_agents);
+        let may_end = open.is_calm || is_normal && !goes_on;
+        open.over_ms = may_end.then(|| open.over_ms.unwrap_or(now_ms + 60_000));
     }
 
     fn verdict(&mut self, rules: &majority::Rules, now_ms: i64) -> Option<(String, Basis)> {
@@ -222,7 +268,7 @@ proptest! {
                         expires_at_ms,
                         issued_at_ms: now_ms,
                     });
-                    if model.last.as_ref().is_some_and(|verdict| verdict != "CLEAR") {
+                    if model.incident.is_some() || model.last.as_ref().is_some_and(|verdict| verdict != "CLEAR") {
                         model.acknowledged = Some(expires_at_ms);
                     }
                 }
@@ -280,6 +326,7 @@ proptest! {
             prop_assert_eq!(state.acknowledgement.map(|a| a.expires_at_ms), model.acknowledged);
             prop_assert_eq!(state.silence.map(|s| s.expires_at_ms), model.silenced);
             prop_assert_eq!(state.evidence.and_then(|e| e.peak_rate), model.peak);
+            prop_assert_eq!(state.incident.map(|i| i.over_ms), model.incident.map(|i| i.over_ms));
         }
     }
 }

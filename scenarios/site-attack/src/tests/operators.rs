@@ -51,7 +51,7 @@ fn each_change_is_published_with_the_same_verdict() {
     };
     const ATTACK: &str = "UNDER_ATTACK";
     let by = Cause::Override;
-    let cases: [(&str, &[Event], &[Published]); 14] = [
+    let cases: [(&str, &[Event], &[Published]); 15] = [
         (
             "an acknowledgement lasts until it is cleared",
             &[
@@ -86,24 +86,33 @@ fn each_change_is_published_with_the_same_verdict() {
             ],
         ),
         (
-            "an acknowledgement ends with the attack",
-            &[Acknowledge(None), Report("a", Clear), Report("b", Clear)],
+            "an acknowledgement outlives a tie and a pause, and ends with the incident",
+            &[
+                Acknowledge(None),
+                Report("a", Clear),
+                Report("b", Clear),
+                Wait(30_000),
+                Report("a", Clear),
+                Report("b", Clear),
+                Wait(30_000),
+            ],
             &[
                 Some((ATTACK, by, true, false)),
-                Some((UNDETERMINED, Cause::Vote, false, false)),
-                Some(("CLEAR", Cause::Vote, false, false)),
+                Some((UNDETERMINED, Cause::Vote, true, false)),
+                Some(("CLEAR", Cause::Vote, true, false)),
+                Some(("CLEAR", Cause::Expiry, false, false)),
             ],
         ),
         (
-            "an acknowledgement ends when votes expire",
-            &[Acknowledge(None), Wait(FRESHNESS_MS)],
+            "an acknowledgement outlives the silence of the agents",
+            &[Acknowledge(None), Wait(100 * FRESHNESS_MS)],
             &[
                 Some((ATTACK, by, true, false)),
-                Some((UNDETERMINED, Cause::Expiry, false, false)),
+                Some((UNDETERMINED, Cause::Expiry, true, false)),
             ],
         ),
         (
-            "an acknowledgement outlives an override with the same verdict",
+            "an acknowledgement outlives overrides",
             &[
                 Acknowledge(None),
                 Override(UnderAttack),
@@ -113,8 +122,23 @@ fn each_change_is_published_with_the_same_verdict() {
             &[
                 Some((ATTACK, by, true, false)),
                 Some((ATTACK, by, true, false)),
-                Some(("CLEAR", by, false, false)),
-                Some((ATTACK, by, false, false)),
+                Some(("CLEAR", by, true, false)),
+                Some((ATTACK, by, true, false)),
+            ],
+        ),
+        (
+            "without an incident, an acknowledgement ends when the verdict changes",
+            &[
+                Delete,
+                Report("a", Clear),
+                Acknowledge(None),
+                Report("b", Clear),
+            ],
+            &[
+                None,
+                Some((UNDETERMINED, Cause::Vote, false, false)),
+                Some((UNDETERMINED, by, true, false)),
+                Some(("CLEAR", Cause::Vote, false, false)),
             ],
         ),
         (

@@ -1,6 +1,6 @@
 //! The rows of objects: what users have stored can be read by every later release.
 
-use common::schema::{Acknowledgement, Evidence, Silence};
+use common::schema::{Acknowledgement, Evidence, SetAcknowledgement, Silence};
 use engine::{
     scenario::{
         object::{Current, Object, OverrideRow, Stored, VoteOutcome},
@@ -84,10 +84,10 @@ fn objects_without_anything_new_are_stored_as_in_the_first_release() {
             Some(T0 + FRESHNESS_MS)
         );
         let stored = Stored::decode(expected).unwrap();
-        let parts = Stored::decode_for_state(expected).unwrap();
+        let state = view::state::<SiteAttack>("o", expected).unwrap().unwrap();
         assert_eq!(
-            view::state::<SiteAttack>("o", &parts),
-            view::state::<SiteAttack>("o", &stored)
+            (state.version, state.votes.len(), state.incident),
+            (2, 2, None)
         );
         assert_eq!(
             (stored.slots.len(), stored.override_),
@@ -146,8 +146,92 @@ fn acknowledgement_silence_and_evidence_are_stored() {
         assert!(Stored::decode(&WITH_EXTRAS[..cut]).is_err(), "cut at {cut}");
     }
     assert!(
-        Stored::decode(&[6, 0, 0, 0, 0, 0])
+        Stored::decode(&[7, 0, 0, 0, 0, 0])
             .unwrap_err()
-            .starts_with("layout 6")
+            .starts_with("layout 7")
     );
+}
+
+/// An acknowledged attack with a history, and with the first report of trouble after a calm time.
+fn history(driver: &mut TestDriver<SiteAttack>) {
+    for (at_ms, agent, verdict) in [
+        (0, "a", Clear),
+        (0, "b", Clear),
+        (1, "a", UnderAttack),
+        (2, "b", UnderAttack),
+    ] {
+        driver.advance_to(T0 + at_ms);
+        let report = SiteAttackReport {
+            attack_kind: Some("flood".into()),
+            requests_per_second: Some(900.0),
+            ..report(agent, verdict, T0 + at_ms, 1)
+        };
+        driver.report(SITE, &report);
+    }
+    driver.set_acknowledgement(&SetAcknowledgement::new(SITE, T0 + 2));
+}
+
+/// The row after [`history`], as the release with layout 5 has written it.
+const WITH_HISTORY: &[u8] = b"\x05\x01\xc0\xc9\xb2\xfe\xf9b\x01\x01\x01\x01\x01\x01\x00\x01\x84\xa0\xab\xfe\xf9b\n\x00\x01\x00\x00\x84\xa0\
+    \xab\xfe\xf9b\x00\x00\x01\x01\x05flood\x01\x88\x0e\x02h\xe5\xcf\x8b\x01\x00\x00\x046\x0c\x04\x80\xa0\xab\xfe\
+    \xf9b\x01\x00\x00\x00\x00\x0b\x06\x82\xa0\xab\xfe\xf9b\x00\x01\x00\x00\x0c\x08\x84\xa0\xab\xfe\xf9b\x01\x01\
+    \x00\x00\x00\x0f\n\x84\xa0\xab\xfe\xf9b\x01\x01\x00\x01\x01\x02\x00\x00\x17\x00\x00\x00\x00\x01 shop.examp\
+    le.com\x02\x02\x07\x01\x16\x00\x01\x1a\x01h\xe5\xcf\x8b\x01\x01a\x02\x82\xa0\xab\xfe\xf9b\x02\x02\nflood\x02\
+    \x00\x00\x00\x00\x00 \x8c@\x00\x07\x01\x16\x00\x01\x1a\x02h\xe5\xcf\x8b\x01\x01b\x02\x84\xa0\xab\xfe\xf9b\x02\
+    \x02\nflood\x02\x00\x00\x00\x00\x00 \x8c@\x00";
+/// The row after [`history`] in layout 6.
+const WITH_INCIDENT: &[u8] = b"\x06\x01\xc0\xc9\xb2\xfe\xf9b\x01\x01\x01\x01\x01\x01\x00\x01\x84\xa0\xab\xfe\xf9b\n\x00\x01\x00\x00\x84\xa0\
+    \xab\xfe\xf9b\x00\x00\x01\x01\x05flood\x01\x88\x0e\x06\x1e1700000000002-9750ba2ac58d8966\x0cUNDER_ATTACK\x02\
+    \x00\x84\xa0\xab\xfe\xf9b\x01\x01a\x82\xa0\xab\xfe\xf9b\x84\xa0\xab\xfe\xf9b\x00\x00\x01\x01\x05flood\x01\x88\
+    \x0e\x82\xa0\xab\xfe\xf9b\x00\x00\x02\x01a\x01b\x01\x00\x00\x84\xa0\xab\xfe\xf9b\x02h\xe5\xcf\x8b\x01\x00\x00\
+    \x046\x0c\x04\x80\xa0\xab\xfe\xf9b\x01\x00\x00\x00\x00\x0b\x06\x82\xa0\xab\xfe\xf9b\x00\x01\x00\x00\x0c\x08\
+    \x84\xa0\xab\xfe\xf9b\x01\x01\x00\x00\x00\x0f\n\x84\xa0\xab\xfe\xf9b\x01\x01\x00\x01\x01\x02\x00\x00\x17\x00\
+    \x00\x00\x00\x01 shop.example.com\x02\x02\x07\x01\x16\x00\x01\x1a\x01h\xe5\xcf\x8b\x01\x01a\x02\x82\xa0\xab\
+    \xfe\xf9b\x02\x02\nflood\x02\x00\x00\x00\x00\x00 \x8c@\x00\x07\x01\x16\x00\x01\x1a\x02h\xe5\xcf\x8b\x01\x01\
+    b\x02\x84\xa0\xab\xfe\xf9b\x02\x02\nflood\x02\x00\x00\x00\x00\x00 \x8c@\x00";
+
+#[test]
+fn incidents_are_stored_only_if_all_instances_can_read_them() {
+    for (layout, expected) in [(5, WITH_HISTORY), (6, WITH_INCIDENT)] {
+        let mut driver = driver(majority::Rules::default());
+        driver.run_release_with(layout);
+        history(&mut driver);
+        let written = row(&driver.value(SITE).unwrap());
+        assert_eq!(
+            written.escape_ascii().to_string(),
+            expected.escape_ascii().to_string()
+        );
+        let read = view::state::<SiteAttack>(SITE, expected).unwrap();
+        assert_eq!(read, driver.transitions().pop().unwrap().1);
+        assert_eq!(read.unwrap().incident.is_some(), layout == 6);
+        assert_eq!(Stored::decode(expected).unwrap().transitions.len(), 4);
+        for cut in 0..expected.len() {
+            assert!(
+                Object::<SiteAttack>::decode(&expected[..cut]).is_err(),
+                "cut at {cut}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_alarm_from_before_the_upgrade_gets_its_incident() {
+    let mut driver = driver(majority::Rules::default());
+    driver.run_release_with(5);
+    history(&mut driver);
+    assert_eq!(driver.incident_events(), []);
+    driver.run_release_with(6);
+    driver.advance_to(T0 + 30_000);
+    for agent in ["a", "b"] {
+        driver.report(SITE, &report(agent, UnderAttack, T0 + 30_000, 2));
+    }
+    driver.advance_to(T0 + FRESHNESS_MS + 2);
+    let state = driver.state(SITE).unwrap();
+    let incident = state.incident.unwrap();
+    assert_eq!(
+        (incident.began_ms, incident.peak.unwrap().rate),
+        (T0 + 2, Some(900))
+    );
+    assert!(incident.taken.is_some() && state.acknowledgement.is_some());
+    assert_eq!(driver.incident_events().len(), 1);
 }

@@ -133,6 +133,8 @@ fn comparable(state: State) -> State {
         since_ms: 0,
         severity: None,
         evidence: None,
+        verdict_since_ms: None,
+        incident: None,
         ..state
     }
 }
@@ -188,6 +190,7 @@ mod tests {
             acknowledgement: None,
             silence: None,
             verdict_since_ms: None,
+            incident: None,
         }
     }
 

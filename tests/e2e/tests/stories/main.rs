@@ -16,6 +16,7 @@ mod config;
 mod connections;
 mod disk;
 mod fetching;
+mod incidents;
 mod mail;
 mod mail_faults;
 mod metrics;

@@ -401,3 +401,30 @@ async fn a_new_reader_knows_the_position_after_the_last_transition() -> Result<(
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_starts_again_after_the_states_topic_was_created_again() -> Result<()> {
+    story("watch-new", async |app| {
+        let service = app.state_service("a", &[("partitions", "1")])?;
+        service.ready().await?;
+        let (api, topics) = (service.api().await?, app.topics()?);
+        let mut events = Events::open(api.url(), "", None).await?;
+        ensure!(events.news().await?.name == "live");
+        // The instance learns the id of the topic a second after its start, and sends a sign of life after two.
+        ensure!(events.next().await?.name == "alive");
+        topics.recreate(&topics.names().states).await?;
+        let has_ended = async { while events.next().await.is_ok() {} };
+        tokio::time::timeout(PATIENCE, has_ended).await?;
+        ensure!(service.end_of_log().contains("watchers start again"));
+        let mut events = Events::open(api.url(), "", None).await?;
+        ensure!(events.news().await?.name == "live");
+        let set = Set {
+            verdict: "CLEAR",
+            ..Set::default()
+        };
+        api.set("shop.example.com", &set).await?;
+        ensure!(events.news().await?.data["object_id"] == "shop.example.com");
+        Ok(())
+    })
+    .await
+}

@@ -115,5 +115,6 @@ fn state(id: &str) -> State {
         acknowledgement: None,
         silence: None,
         verdict_since_ms: None,
+        incident: None,
     }
 }

@@ -105,13 +105,15 @@ async fn missing_permissions_are_named_together_and_granted_while_it_waits() -> 
     story_of(app, async |app| {
         let id = app.id();
         let others = [
-            format!("--operation Read --topic {id}.dead-letters --group {id}"),
+            format!(
+                "--operation Read --topic {id}.dead-letters --topic {id}.incidents --group {id}"
+            ),
             format!("--operation Write --transactional-id {id}- --resource-pattern-type prefixed"),
         ];
         for options in &others {
             allow(&kafka, "User:somebody-else", options).await?;
         }
-        let service = app.state_service("a", &[("quorum", "1")])?;
+        let mut service = app.state_service("a", &[("quorum", "1")])?;
         let api = service.api().await?;
         let advice = not_ready(
             &api,
@@ -133,9 +135,32 @@ async fn missing_permissions_are_named_together_and_granted_while_it_waits() -> 
         }
         service.ready().await?;
         app.topics()?
-            .report(&report(SITE, "waf-1", Clear, 1))
+            .report(&report(SITE, "waf-1", UnderAttack, 1))
             .await?;
-        site_is(&api, "CLEAR").await
+        site_is(&api, "UNDER_ATTACK").await?;
+
+        // Installations of earlier releases lack the permission for the archive. They run without it.
+        let refused = api.request(Method::GET, "/v1/incidents", None).await?;
+        let advice = refused.body["detail"].as_str().unwrap_or_default();
+        let options = advice.split('`').nth(1);
+        allow(
+            &kafka,
+            "User:ANONYMOUS",
+            options.with_context(|| format!("{refused:?}"))?,
+        )
+        .await?;
+        service.restart().await?;
+        service.ready().await?;
+        let listed = service
+            .api()
+            .await?
+            .request(Method::GET, "/v1/incidents", None)
+            .await?;
+        ensure!(
+            listed.body["incidents"][0]["object_id"] == SITE,
+            "{listed:?}"
+        );
+        Ok(())
     })
     .await
 }

@@ -1,22 +1,28 @@
 //! The state of one object: the latest report of each agent, the tally of fresh votes, what operators have set, the
-//! evidence, and the decision.
+//! evidence, the incident, and the decision. This code is pure.
 //!
-//! This code is pure. [`Stored`] documents what a row of the store contains. The tally is not stored but computed when
-//! a row is read.
+//! A new field of the state needs three places: the public schema, [`Object`] with its row, and the list in
+//! [`view`](super::view).
 
 use common::{
-    schema::{Acknowledgement, Basis, Cause, Evidence, Severity, Silence},
+    schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Severity, Silence},
     topics::LARGEST_RECORD_BYTES,
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use super::{
     Decision, Opinion, Tally as _, Verdict,
     general::{Case, Previous, Scenario, VoteValue},
-    history::{Command, History, Transition},
-    votes::{Ballot, Vote, Votes, packed},
+    history::{Command, History},
+    trouble::Trouble,
+    votes::{Ballot, Votes},
 };
-use crate::{store::OBJECT_LAYOUT, task::processor::Value};
+
+mod row;
+mod stored;
+
+pub(super) use row::{class, class_of_row, may_have_incident};
+pub use stored::{Slot, Stored};
 
 /// Maximum size of all votes of an object, in bytes. It ensures that the object's row and its published state, which
 /// has the votes too, fit into a Kafka record.
@@ -24,35 +30,6 @@ pub(super) const MAX_VOTES_BYTES: usize = LARGEST_RECORD_BYTES / 2;
 /// Maximum size of a command that sets an override, an acknowledgement or a silence, in bytes. Its texts become part of
 /// the object's row and published state, which must fit into a Kafka record.
 pub(super) const MAX_COMMAND_BYTES: usize = LARGEST_RECORD_BYTES / 8;
-/// First byte of a row without an acknowledgement, a silence, evidence or a history. All releases can read such rows.
-const LAYOUT: u8 = 3;
-/// First byte of a row with an acknowledgement, a silence or evidence. The first release cannot read such rows.
-const LAYOUT_WITH_EXTRAS: u8 = 4;
-/// First byte of a row with a history, and with the parts of [`LAYOUT_WITH_EXTRAS`].
-const LAYOUT_WITH_HISTORY: u8 = OBJECT_LAYOUT;
-/// Maximum length of the head of a row, in bytes: three numbers of up to ten bytes, and some of one or two bytes.
-const MAX_HEAD_BYTES: usize = 64;
-/// Typical length of the head of a row, in bytes.
-const USUAL_HEAD_BYTES: usize = 32;
-
-/// The latest report of one agent.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Slot {
-    /// Id of the agent.
-    pub agent_id: String,
-    /// When the agent made the observation, in ms since 1970.
-    pub observed_at_ms: i64,
-    /// Sequence number of the report.
-    pub sequence: i64,
-    /// What the agent has voted for: the index of a verdict in [`Verdict::ALL`], or a number.
-    pub verdict: u8,
-    /// Weight of the vote.
-    pub weight: u32,
-    /// Is the vote in the tally? It stays there until the timer for its expiry has fired.
-    pub counted: bool,
-    /// The report as it was sent, including its wire-format frame.
-    pub report: Vec<u8>,
-}
 
 /// An override by an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,35 +63,11 @@ pub struct Current {
     pub version: i64,
 }
 
-/// A decoded row of the store.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Stored {
-    /// When the object's timer is due, in ms since 1970. Never later than the first expiry of a vote, override,
-    /// acknowledgement or silence.
-    pub timer_ms: Option<i64>,
-    /// The state; `None` before the first decision.
-    pub current: Option<Current>,
-    /// The current override.
-    pub override_: Option<OverrideRow>,
-    /// The current acknowledgement.
-    pub acknowledgement: Option<Acknowledgement>,
-    /// The current silence.
-    pub silence: Option<Silence>,
-    /// What the agents measured since the verdict was last normal.
-    pub evidence: Option<Evidence>,
-    /// Since when the object has had its verdict, in ms since 1970. `None` before the first decision.
-    pub verdict_since_ms: Option<i64>,
-    /// The last transitions, the newest first.
-    pub transitions: Vec<Transition>,
-    /// The latest report of each agent, sorted by agent id.
-    pub slots: Vec<Slot>,
-}
-
 /// An object in memory, with its tally.
 #[derive(Debug)]
 pub struct Object<S: Scenario> {
     /// When the object's timer is due, in ms since 1970. Never later than the first expiry of a vote, override,
-    /// acknowledgement or silence.
+    /// acknowledgement or silence, or than the end of the incident.
     pub timer_ms: Option<i64>,
     /// The state; `None` before the first decision.
     pub current: Option<Current>,
@@ -126,6 +79,9 @@ pub struct Object<S: Scenario> {
     pub silence: Option<Box<Silence>>,
     /// What the agents measured since the verdict was last normal.
     pub evidence: Option<Box<Evidence>>,
+    /// The open incident.
+    pub incident: Option<Box<Incident>>,
+    pub(super) trouble: Trouble,
     history: Option<Box<History>>,
     pub(super) votes: Votes,
     tally: S::Tally,
@@ -166,6 +122,16 @@ impl Default for VotePosition {
 }
 
 impl VotePosition {
+    /// The position of the vote after it was stored.
+    pub(super) fn index(self) -> usize {
+        self.vote.unwrap_or_else(|at| at)
+    }
+
+    /// Did the agent's previous vote count, and report trouble?
+    pub(super) fn was_trouble<V: VoteValue>(self) -> bool {
+        self.ballot.is_some_and(|old| is_trouble::<V>(old.verdict))
+    }
+
     fn free(at: usize) -> Self {
         Self {
             vote: Err(at),
@@ -183,6 +149,8 @@ impl<S: Scenario> Default for Object<S> {
             acknowledgement: None,
             silence: None,
             evidence: None,
+            incident: None,
+            trouble: Trouble::default(),
             history: None,
             votes: Votes::default(),
             tally: S::Tally::default(),
@@ -230,6 +198,10 @@ impl<S: Scenario> Object<S> {
         let counted = expiry(opinion.observed_at_ms, freshness_ms) > now_ms;
         if counted {
             self.tally.add(opinion.verdict, opinion.weight);
+            self.trouble.add(opinion.verdict);
+        }
+        if let Err(position) = at.vote {
+            self.trouble.make_room(position);
         }
         let verdict = opinion.verdict.to_index();
         self.votes.put(at.vote, opinion, verdict, counted, report);
@@ -237,6 +209,7 @@ impl<S: Scenario> Object<S> {
             && let Some(verdict) = S::Vote::from_index(old.verdict)
         {
             self.tally.subtract(verdict, old.weight);
+            self.trouble.subtract(verdict);
         }
     }
 
@@ -248,6 +221,7 @@ impl<S: Scenario> Object<S> {
             if vote.counted && expiry(vote.observed_at_ms, freshness_ms) <= now_ms {
                 if let Some(verdict) = S::Vote::from_index(vote.verdict) {
                     self.tally.subtract(verdict, vote.weight);
+                    self.trouble.subtract(verdict);
                 }
                 self.votes.uncount(at);
                 expired.votes += 1;
@@ -287,7 +261,7 @@ impl<S: Scenario> Object<S> {
 
     /// Decides the state again. Returns `None` if the new state need not be published. It must be published if the
     /// verdict or its basis has changed, if an operator's command has changed something, or if `note_expired` (see
-    /// [`Expired::note`]). An acknowledgement ends when the verdict changes.
+    /// [`Expired::note`]). Without an incident, an acknowledgement ends when the verdict changes.
     pub fn decide(
         &mut self,
         scenario: &S,
@@ -298,14 +272,7 @@ impl<S: Scenario> Object<S> {
         let (verdict, basis) = match &self.override_ {
             Some(override_) => (Some(override_.verdict), Basis::Override),
             None => {
-                let decision: Decision<S::Verdict> = scenario.decide(&Case {
-                    tally: &self.tally,
-                    previous: self.previous(),
-                    now_ms,
-                    freshness_ms: scenario.freshness_ms(),
-                    votes: &self.votes,
-                });
-                let (verdict, basis) = decision.parts();
+                let (verdict, basis) = self.vote(scenario, now_ms).parts();
                 (verdict.map(verdict_index), basis)
             }
         };
@@ -314,7 +281,7 @@ impl<S: Scenario> Object<S> {
         if same && cause != Cause::Override && !note_expired {
             return None;
         }
-        if before.is_some_and(|c| c.verdict != verdict) {
+        if self.incident.is_none() && before.is_some_and(|c| c.verdict != verdict) {
             self.acknowledgement = None;
         }
         let now = Current {
@@ -326,6 +293,18 @@ impl<S: Scenario> Object<S> {
             version: before.map_or(0, |c| c.version) + 1,
         };
         Some(Replaced(self.current.replace(now)))
+    }
+
+    /// What the fresh votes decide, whatever an operator has set.
+    #[inline]
+    pub(super) fn vote(&self, scenario: &S, now_ms: i64) -> Decision<S::Verdict> {
+        scenario.decide(&Case {
+            tally: &self.tally,
+            previous: self.previous(),
+            now_ms,
+            freshness_ms: scenario.freshness_ms(),
+            votes: &self.votes,
+        })
     }
 
     fn previous(&self) -> Option<Previous<S::Verdict>> {
@@ -342,8 +321,8 @@ impl<S: Scenario> Object<S> {
         verdict_since_ms(self.current.as_ref(), self.history.as_deref())
     }
 
-    /// Adds the last transition to the history. Earlier releases cannot read a row with a history. So while an instance
-    /// of an earlier release is running (`upgraded` is `false`), only objects that already have a history are changed.
+    /// Adds the last transition to the history. The first release cannot read a row with a history. So while an instance
+    /// of that release is running (`upgraded` is `false`), only objects that already have a history are changed.
     pub(super) fn remember(
         &mut self,
         replaced: &Replaced,
@@ -404,223 +383,9 @@ fn verdict_since_ms(current: Option<&Current>, history: Option<&History>) -> Opt
     Some(history.map_or(since_ms, |history| history.verdict_since_ms))
 }
 
-/// The head of a row: timer, state, and whether an override follows.
-type Head = (Option<i64>, Option<Current>, bool);
-
-/// The part of a row that follows the override. Rows with [`LAYOUT`] do not have it. Published states contain
-/// the same types: a new field in one of them also changes the row, and needs a new layout.
-type Extras = (
-    Option<Box<Acknowledgement>>,
-    Option<Box<Silence>>,
-    Option<Box<Evidence>>,
-);
-
-impl<S: Scenario> Value for Object<S> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        /// Serialising plain data into a sufficiently large buffer cannot fail.
-        fn cannot<T>(error: postcard::Error) -> T {
-            unreachable!("a row serialises: {error}")
-        }
-        let head: Head = (
-            self.timer_ms,
-            self.current.clone(),
-            self.override_.is_some(),
-        );
-        let mut buffer = [0; MAX_HEAD_BYTES];
-        let head = postcard::to_slice(&head, &mut buffer).unwrap_or_else(cannot);
-        let extras = (&self.acknowledgement, &self.silence, &self.evidence);
-        let has_extras = !matches!(extras, (None, None, None));
-        out.push(match (has_extras, &self.history) {
-            (_, Some(_)) => LAYOUT_WITH_HISTORY,
-            (true, None) => LAYOUT_WITH_EXTRAS,
-            (false, None) => LAYOUT,
-        });
-        out.extend_from_slice(head);
-        if let Some(override_) = &self.override_ {
-            let bytes = postcard::to_allocvec(override_).unwrap_or_else(cannot);
-            packed::put_bytes(out, &bytes);
-        }
-        if has_extras || self.history.is_some() {
-            *out = postcard::to_extend(&extras, std::mem::take(out)).unwrap_or_else(cannot);
-        }
-        if let Some(history) = &self.history {
-            history.encode(out);
-        }
-        self.votes.encode(out);
-    }
-
-    fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let Row {
-            head: (timer_ms, current, _),
-            override_,
-            extras: (acknowledgement, silence, evidence),
-            history,
-            votes,
-        } = read(bytes)?;
-        let mut tally = S::Tally::default();
-        for vote in votes.iter().filter(|vote| vote.counted) {
-            // A vote that another release has stored can have a verdict that this release does not know. It does not
-            // count until the agent reports again.
-            if let Some(verdict) = S::Vote::from_index(vote.verdict) {
-                tally.add(verdict, vote.weight);
-            }
-        }
-        Ok(Self {
-            timer_ms,
-            current,
-            override_,
-            acknowledgement,
-            silence,
-            evidence,
-            history: history.map(Box::new),
-            votes,
-            tally,
-        })
-    }
-
-    fn timer_ms(row: &[u8]) -> Option<i64> {
-        let (_, rest) = split_layout(row).ok()?;
-        postcard::take_from_bytes::<Option<i64>>(rest).ok()?.0
-    }
-
-    fn heap_bytes(&self) -> usize {
-        let history = self.history.as_ref();
-        let history = history.map_or(0, |history| history.heap_bytes());
-        self.votes.heap_bytes() + self.tally.heap_bytes() + history
-    }
-
-    fn stored_bytes(&self) -> usize {
-        USUAL_HEAD_BYTES + self.votes.stored_bytes()
-    }
-
-    fn class(&self) -> Option<u8> {
-        Some(class(self.current.as_ref()?.verdict))
-    }
-
-    fn glance(&self) -> usize {
-        self.votes.glance()
-    }
-}
-
-/// The class by which objects are counted: the index of the verdict, or [`u8::MAX`] if the verdict is undetermined.
-pub(super) fn class(verdict: Option<u8>) -> u8 {
-    verdict.unwrap_or(u8::MAX)
-}
-
-/// The class of the object in a row, without decoding the votes. `None` if the object has no state yet, or the row
-/// cannot be read.
-pub(super) fn class_of_row(row: &[u8]) -> Option<u8> {
-    let (_, rest) = split_layout(row).ok()?;
-    let ((_, current, _), _) = postcard::take_from_bytes::<Head>(rest).ok()?;
-    Some(class(current?.verdict))
-}
-
-struct Row {
-    head: Head,
-    override_: Option<Box<OverrideRow>>,
-    extras: Extras,
-    history: Option<History>,
-    votes: Votes,
-}
-
-/// Splits a row into its layout, which is the first byte, and the rest.
-fn split_layout(row: &[u8]) -> Result<(u8, &[u8]), String> {
-    match row.split_first() {
-        Some((layout @ &(LAYOUT..=LAYOUT_WITH_HISTORY), rest)) => Ok((*layout, rest)),
-        Some((layout, _)) => Err(format!(
-            "layout {layout} was written by another version of this service; this one reads {LAYOUT} to \
-             {LAYOUT_WITH_HISTORY}"
-        )),
-        None => Err("the row is empty".into()),
-    }
-}
-
-fn read(row: &[u8]) -> Result<Row, String> {
-    fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, String> {
-        let (part, after) = postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
-        *rest = after;
-        Ok(part)
-    }
-    let (layout, mut rest) = split_layout(row)?;
-    let head: Head = take(&mut rest)?;
-    let override_ = match head.2 {
-        true => Some(take(&mut packed::bytes(&mut rest)?)?),
-        false => None,
-    };
-    let extras = match layout {
-        LAYOUT => Extras::default(),
-        _ => take(&mut rest)?,
-    };
-    let history = match layout {
-        LAYOUT_WITH_HISTORY => Some(History::decode(&mut rest)?),
-        _ => None,
-    };
-    Ok(Row {
-        head,
-        override_,
-        extras,
-        history,
-        votes: Votes::decode(rest)?,
-    })
-}
-
-impl Stored {
-    /// Decodes a row.
-    ///
-    /// # Errors
-    /// One sentence that says what is wrong with the row.
-    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        Self::decode_parts(bytes, true)
-    }
-
-    /// Decodes only the parts of a row that [`view::state`](super::view::state) uses, which takes less time. The result
-    /// has no transitions, and its slots have no reports.
-    ///
-    /// # Errors
-    /// As [`Stored::decode`].
-    pub fn decode_for_state(bytes: &[u8]) -> Result<Self, String> {
-        Self::decode_parts(bytes, false)
-    }
-
-    fn decode_parts(bytes: &[u8], all: bool) -> Result<Self, String> {
-        let Row {
-            head: (timer_ms, current, _),
-            override_,
-            extras: (acknowledgement, silence, evidence),
-            history,
-            votes,
-        } = read(bytes)?;
-        let transitions = match (&history, &current) {
-            _ if !all => Vec::new(),
-            (Some(history), _) => history.transitions()?,
-            (None, Some(current)) => vec![Transition::to(current, None)],
-            (None, None) => Vec::new(),
-        };
-        let slot = |vote: Vote<'_>| Slot {
-            agent_id: String::from_utf8_lossy(vote.agent).into_owned(),
-            observed_at_ms: vote.observed_at_ms,
-            sequence: vote.sequence,
-            verdict: vote.verdict,
-            weight: vote.weight,
-            counted: vote.counted,
-            report: if all {
-                vote.report.concat()
-            } else {
-                Vec::new()
-            },
-        };
-        Ok(Self {
-            timer_ms,
-            verdict_since_ms: verdict_since_ms(current.as_ref(), history.as_ref()),
-            transitions,
-            current,
-            override_: override_.map(|o| *o),
-            acknowledgement: acknowledgement.map(|a| *a),
-            silence: silence.map(|s| *s),
-            evidence: evidence.map(|e| *e),
-            slots: votes.iter().map(slot).collect(),
-        })
-    }
+/// Does the vote with this index report trouble? A vote that only another release knows does not.
+pub(super) fn is_trouble<V: VoteValue>(index: u8) -> bool {
+    V::from_index(index).is_some_and(|vote| !vote.is_normal())
 }
 
 /// Is this verdict normal? `None` means undetermined, which is not normal.

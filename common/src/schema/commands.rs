@@ -1,0 +1,230 @@
+//! The commands of operators. They are records of the reports topic.
+
+use serde::{Deserialize, Serialize};
+
+use crate::avro::{Decoder, Error, Schema};
+
+/// A command of an operator.
+pub trait Command: Serialize {
+    /// Position of the command's schema in [`COMMAND_SCHEMAS`].
+    const INDEX: usize;
+
+    /// The object that the command changes, which is also the key of its record.
+    fn object_id(&self) -> &str;
+}
+
+/// Declares all commands. The API, the processor and the test driver take their encoders and decoders from this list.
+macro_rules! commands {
+    ($($command:ident: $schema:ident = $file:literal,)*) => {
+        $(
+            #[doc = concat!("Avro schema of [`", stringify!($command), "`].")]
+            pub const $schema: &str = include_str!(concat!("../../schemas/", $file));
+
+            impl Command for $command {
+                const INDEX: usize = Index::$command as usize;
+
+                fn object_id(&self) -> &str {
+                    &self.object_id
+                }
+            }
+        )*
+
+        enum Index {
+            $($command,)*
+        }
+
+        /// The Avro schemas of all commands.
+        pub const COMMAND_SCHEMAS: &[&str] = &[$($schema,)*];
+
+        /// Any command of an operator.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum AnyCommand {
+            $(
+                #[doc = concat!("See [`", stringify!($command), "`].")]
+                $command($command),
+            )*
+        }
+
+        impl AnyCommand {
+            /// The object that the command changes.
+            #[must_use]
+            pub fn object_id(&self) -> &str {
+                match self {
+                    $(Self::$command(command) => &command.object_id,)*
+                }
+            }
+        }
+
+        /// Decodes any command.
+        #[derive(Debug)]
+        #[allow(non_snake_case, reason = "each field is named after its command")]
+        pub struct CommandDecoder {
+            $($command: Decoder<$command>,)*
+        }
+
+        impl CommandDecoder {
+            /// Parses the schemas of all commands.
+            ///
+            /// # Errors
+            /// A schema is invalid.
+            pub fn new() -> Result<Self, Error> {
+                Ok(Self { $($command: Decoder::new($schema)?,)* })
+            }
+
+            /// Decodes a datum that was written with the schema `writer`. Returns `None` if it is not a command.
+            ///
+            /// # Errors
+            /// Fails like [`Decoder::decode`].
+            pub fn decode(&self, writer: &Schema, datum: &[u8]) -> Result<Option<AnyCommand>, Error> {
+                $(if writer.name == self.$command.name() {
+                    return Ok(Some(AnyCommand::$command(self.$command.decode(writer, datum)?)));
+                })*
+                Ok(None)
+            }
+        }
+    };
+}
+
+commands! {
+    SetState: SET_STATE = "set-state.avsc",
+    ClearOverride: CLEAR_OVERRIDE = "clear-override.avsc",
+    SetAcknowledgement: SET_ACKNOWLEDGEMENT = "set-acknowledgement.avsc",
+    ClearAcknowledgement: CLEAR_ACKNOWLEDGEMENT = "clear-acknowledgement.avsc",
+    SetSilence: SET_SILENCE = "set-silence.avsc",
+    ClearSilence: CLEAR_SILENCE = "clear-silence.avsc",
+    DeleteObject: DELETE_OBJECT = "delete-object.avsc",
+}
+
+/// Command of an operator: set the state of an object. It wins over the votes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetState {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// The verdict to set: one of the scenario's verdicts.
+    pub verdict: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// The operator's reason for the override.
+    pub note: Option<String>,
+    /// When the override ends by itself, in ms since 1970. `None`: it lasts until an operator ends it.
+    pub expires_at_ms: Option<i64>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+impl SetState {
+    /// An override without an end, an operator or a note.
+    #[must_use]
+    pub fn new(object_id: &str, verdict: &str, issued_at_ms: i64) -> Self {
+        Self {
+            object_id: object_id.to_owned(),
+            verdict: verdict.to_owned(),
+            operator: None,
+            note: None,
+            expires_at_ms: None,
+            issued_at_ms,
+        }
+    }
+}
+
+/// Command of an operator: end the override of an object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClearOverride {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+/// Command of an operator: acknowledge an object, which means to take care of it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetAcknowledgement {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// The operator's note for others who read the state.
+    pub note: Option<String>,
+    /// When the acknowledgement ends at the latest, in ms since 1970. `None`: it ends with the incident.
+    pub expires_at_ms: Option<i64>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+impl SetAcknowledgement {
+    /// An acknowledgement without an end, an operator or a note.
+    #[must_use]
+    pub fn new(object_id: &str, issued_at_ms: i64) -> Self {
+        Self {
+            object_id: object_id.to_owned(),
+            operator: None,
+            note: None,
+            expires_at_ms: None,
+            issued_at_ms,
+        }
+    }
+}
+
+/// Command of an operator: end the acknowledgement of an object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClearAcknowledgement {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+/// Command of an operator: send no notifications about an object for a time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetSilence {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// The operator's reason for the silence.
+    pub note: Option<String>,
+    /// When the silence ends, in ms since 1970.
+    pub expires_at_ms: i64,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+impl SetSilence {
+    /// A silence until `expires_at_ms`, without an operator or a note.
+    #[must_use]
+    pub fn new(object_id: &str, expires_at_ms: i64, issued_at_ms: i64) -> Self {
+        Self {
+            object_id: object_id.to_owned(),
+            operator: None,
+            note: None,
+            expires_at_ms,
+            issued_at_ms,
+        }
+    }
+}
+
+/// Command of an operator: end the silence of an object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClearSilence {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+/// Command of an operator: delete an object and all reports about it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteObject {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}

@@ -1,0 +1,161 @@
+//! An incident, and the records of the topic `<application>.incidents`. The rules are in [`crate::incident`].
+//!
+//! Stored rows contain [`Incident`], too: a new field or a new order of variants needs a new layout of rows.
+
+use serde::{Deserialize, Serialize};
+
+use super::Severity;
+use crate::avro::put;
+
+/// Avro schema of [`IncidentEvent`].
+pub const INCIDENT_EVENT: &str = include_str!("../../schemas/incident-event.avsc");
+/// Avro schema of [`IncidentMessage`].
+pub const INCIDENT_MESSAGE: &str = include_str!("../../schemas/incident-message.avsc");
+
+/// An alarm with its pauses. It is over when the object has been normal for some time, by default a minute.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incident {
+    /// Names the incident in the API and in the incidents topic.
+    pub id: String,
+    /// The verdict of the most serious alarm.
+    pub verdict: String,
+    /// How serious the most serious alarm was.
+    pub severity: Severity,
+    /// Where the incident stands.
+    pub phase: Phase,
+    /// When the phase began, in ms since 1970.
+    pub phase_since_ms: i64,
+    /// Which agent saw it first, and when. `None` if that is not known, or if only an operator raised the alarm.
+    pub first_report: Option<FirstReport>,
+    /// When the verdict became an alarm, in ms since 1970.
+    pub began_ms: i64,
+    /// When the verdict became normal, in ms since 1970. `None` while the alarm goes on or may go on.
+    pub ended_ms: Option<i64>,
+    /// When the incident is over unless the alarm comes back, in ms since 1970. `None` unless the phase is
+    /// [`Phase::Fading`], [`Phase::Calm`] or [`Phase::Over`].
+    pub over_ms: Option<i64>,
+    /// The highest measurement, if the scenario reads measurements from reports.
+    pub peak: Option<Peak>,
+    /// How many pauses the incident has had.
+    pub pause_count: i64,
+    /// The last 20 pauses, the oldest first.
+    pub pauses: Vec<Pause>,
+    /// The first 20 agents that reported trouble.
+    pub agents: Vec<String>,
+    /// Who took the incident first, and when.
+    pub taken: Option<Taken>,
+}
+
+/// Where an incident stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum Phase {
+    /// The verdict is an alarm.
+    Alarm,
+    /// Too few agents report. The alarm may go on, and may be the reason for their silence.
+    AgentsSilent,
+    /// The votes are tied, so the alarm may go on.
+    AgentsTied,
+    /// An operator has set a normal verdict, and the agents still say alarm.
+    SetToNormal,
+    /// The verdict is normal only because votes have expired. No agent has reported since.
+    Fading,
+    /// The verdict is normal, and the alarm may come back.
+    Calm,
+    /// The incident has ended.
+    Over,
+}
+
+/// The first report of trouble before an alarm. From then on, at least one agent reported trouble.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirstReport {
+    /// The agent that saw it first.
+    pub agent_id: String,
+    /// When the agent saw it, in ms since 1970.
+    pub at_ms: i64,
+}
+
+/// The highest measurement of an incident.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peak {
+    /// The kind of trouble in the agent's words, such as `http-flood`.
+    pub kind: Option<String>,
+    /// The rate; for site-attack, in requests per second.
+    pub rate: Option<i64>,
+    /// When the agent measured it, in ms since 1970.
+    pub at_ms: i64,
+}
+
+/// A time within an incident in which the verdict was normal, or the agents were silent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    /// When the pause began, in ms since 1970.
+    pub from_ms: i64,
+    /// When the pause ended, in ms since 1970.
+    pub until_ms: i64,
+    /// Were the agents silent? Then the alarm may have gone on.
+    pub agents_silent: bool,
+}
+
+/// The first acknowledgement of an incident. It stays in the story when the acknowledgement ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Taken {
+    /// Name of the operator who took the incident.
+    pub operator: Option<String>,
+    /// The operator's note.
+    pub note: Option<String>,
+    /// When the service processed the acknowledgement, in ms since 1970.
+    pub at_ms: i64,
+}
+
+/// What can happen to an incident.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum Event {
+    /// The incident has begun.
+    Began,
+    /// An operator has acknowledged the incident.
+    Taken,
+    /// The incident is over, because the object was normal for long enough.
+    Over,
+    /// The incident is over, because an operator has deleted the object.
+    Deleted,
+}
+
+/// A record of the state service in the incidents topic. Its key is the id of the incident.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncidentEvent {
+    /// Id of the object.
+    pub object_id: String,
+    /// What has happened.
+    pub event: Event,
+    /// When it happened, in ms since 1970.
+    pub at_ms: i64,
+    /// Name of the operator who took the incident or deleted the object.
+    pub operator: Option<String>,
+    /// The incident with its whole story until then.
+    pub incident: Incident,
+}
+
+/// A record of the notifier in the incidents topic: a server has accepted a message. Its key is the id of the incident.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncidentMessage {
+    /// Id of the incident.
+    pub incident_id: String,
+    /// A mail address, or the kind and host of a webhook. Never a secret.
+    pub recipient: String,
+    /// What the recipient was told, in words: `UNDER ATTACK`, `reminder`, `over`.
+    pub news: String,
+    /// When the server accepted the message, in ms since 1970.
+    pub at_ms: i64,
+}
+
+put::enums!(Phase, Event);
+put::record!(FirstReport: agent_id, at_ms);
+put::record!(Peak: kind, rate, at_ms);
+put::record!(Pause: from_ms, until_ms, agents_silent);
+put::record!(Taken: operator, note, at_ms);
+put::record!(
+    Incident: id, verdict, severity, phase, phase_since_ms, first_report, began_ms, ended_ms, over_ms, peak,
+    pause_count, pauses, agents, taken
+);

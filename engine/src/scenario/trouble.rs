@@ -1,0 +1,82 @@
+//! Which agent saw trouble first. An object keeps only the latest report of each agent, so by the time that a quorum is
+//! reached, the first report of trouble may have been replaced.
+
+use super::general::VoteValue;
+use crate::store::hash_index::to_u32;
+
+/// The report with which the trouble began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct First {
+    /// When the agent made the observation, in ms since 1970.
+    pub(super) at_ms: i64,
+    /// The position of the agent's vote in the object.
+    pub(super) vote: u32,
+}
+
+/// The fresh votes of an object that are not normal. The first of them is forgotten when there are none left.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Trouble {
+    votes: u32,
+    /// The fields of [`First`]. An `Option` would make each object 16 bytes larger.
+    first_vote: u32,
+    first_ms: i64,
+}
+
+/// The value of [`Trouble::first_vote`] while there is no first report.
+const NONE: u32 = u32::MAX;
+
+impl Default for Trouble {
+    fn default() -> Self {
+        Self {
+            votes: 0,
+            first_vote: NONE,
+            first_ms: 0,
+        }
+    }
+}
+
+impl Trouble {
+    /// Counts a fresh vote.
+    #[inline]
+    pub(super) fn add(&mut self, vote: impl VoteValue) {
+        self.votes += u32::from(!vote.is_normal());
+    }
+
+    /// Removes a vote that was counted.
+    #[inline]
+    pub(super) fn subtract(&mut self, vote: impl VoteValue) {
+        if !vote.is_normal() {
+            self.votes -= 1;
+            if self.votes == 0 {
+                self.forget();
+            }
+        }
+    }
+
+    /// Call this when the vote of a new agent is inserted at `position`.
+    pub(super) fn make_room(&mut self, position: usize) {
+        if self.first_vote != NONE && to_u32(position) <= self.first_vote {
+            self.first_vote += 1;
+        }
+    }
+
+    /// Notes a report of trouble, unless an earlier one is known.
+    #[inline]
+    pub(super) fn begin(&mut self, first: First) {
+        if self.first_vote == NONE || first.at_ms < self.first_ms {
+            (self.first_vote, self.first_ms) = (first.vote, first.at_ms);
+        }
+    }
+
+    #[inline]
+    pub(super) fn first(&self) -> Option<First> {
+        (self.first_vote != NONE).then_some(First {
+            at_ms: self.first_ms,
+            vote: self.first_vote,
+        })
+    }
+
+    pub(super) fn forget(&mut self) {
+        self.first_vote = NONE;
+    }
+}
