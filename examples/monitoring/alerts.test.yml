@@ -109,3 +109,98 @@ tests:
             exp_annotations:
               summary: No notifier reads the states
               description: Nobody is mailed.
+
+  - name: a partition with few reports stands still
+    interval: 1m
+    input_series:
+      - series: 'shared_state_source_lag_records{instance="a", partition="3"}'
+        values: 1+2x20
+      - series: 'shared_state_source_lag_records{instance="a", partition="4"}'
+        values: 5 9 3 4 8 12 2 7 9 11 6 13 14
+      - series: 'shared_state_source_lag_records{instance="a", partition="5"}'
+        values: 1x20
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: SharedStatePartitionStandsStill
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a, partition: "3" }
+            exp_annotations:
+              summary: The lag of partition 3 has only grown for 10 minutes
+              description: The states of its objects are out of date. /readyz of a says why.
+
+  - name: one of two instances is gone; a third one ran only during an upgrade
+    interval: 1m
+    input_series:
+      - series: 'shared_state_build_info{instance="a", scenario="site-attack", application="eu"}'
+        values: 1x80
+      - series: 'shared_state_build_info{instance="b", scenario="site-attack", application="eu"}'
+        values: 1x60 stale
+      - series: 'shared_state_build_info{instance="c", scenario="site-attack", application="eu"}'
+        values: _x30 1 1 stale
+    alert_rule_test:
+      - eval_time: 50m
+        alertname: SharedStateInstanceGone
+        exp_alerts: []
+      - eval_time: 68m
+        alertname: SharedStateInstanceGone
+        exp_alerts:
+          - exp_labels: { severity: ticket, scenario: site-attack, application: eu }
+            exp_annotations:
+              summary: Fewer instances of eu run than usual
+              description: If only one is left, its partitions have no standby.
+
+  - name: all agents of one of two applications are silent
+    interval: 1m
+    input_series:
+      - series: 'shared_state_build_info{instance="a", application="eu"}'
+        values: 1x10
+      - series: 'shared_state_objects{instance="a", verdict="CLEAR"}'
+        values: 20 0x9
+      - series: 'shared_state_objects{instance="a", verdict="UNDETERMINED"}'
+        values: 0 20x9
+      - series: 'shared_state_votes_expired_total{instance="a"}'
+        values: 0 60x9
+      - series: 'shared_state_build_info{instance="b", application="us"}'
+        values: 1x10
+      - series: 'shared_state_objects{instance="b", verdict="CLEAR"}'
+        values: 19x10
+      - series: 'shared_state_objects{instance="b", verdict="UNDETERMINED"}'
+        values: 1x10
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: SharedStateAllAgentsSilent
+        exp_alerts:
+          - exp_labels: { severity: page, application: eu }
+            exp_annotations:
+              summary: All objects of eu are undetermined
+              description: Too few agents report, so an attack would not be noticed.
+      - eval_time: 4m
+        alertname: SharedStateAgentsSilent
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: Many votes expired because agents fell silent
+              description: Objects without enough votes become UNDETERMINED.
+
+  - name: one of two applications has lost its notifier
+    interval: 1m
+    input_series:
+      - series: 'notifier_build_info{instance="m", application="eu"}'
+        values: 1x20
+      - series: 'notifier_active{instance="m"}'
+        values: 1x20
+      - series: 'notifier_build_info{instance="n", application="us"}'
+        values: 1x5 stale
+      - series: 'notifier_active{instance="n"}'
+        values: 1x5 stale
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: NotifierGone
+        exp_alerts: []
+      - eval_time: 10m
+        alertname: NotifierGone
+        exp_alerts:
+          - exp_labels: { severity: page, application: us }
+            exp_annotations:
+              summary: No notifier reads the states
+              description: Nobody is mailed.

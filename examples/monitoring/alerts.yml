@@ -20,6 +20,28 @@ groups:
           summary: Reports of partition {{ $labels.partition }} wait for more than 5 minutes
           description: The instances receive more reports than they process, or a partition stands still.
 
+      - alert: SharedStatePartitionStandsStill
+        # With few reports, the lag needs hours to become large. But it never shrinks.
+        expr: |
+          resets(shared_state_source_lag_records[10m]) == 0
+            and min_over_time(shared_state_source_lag_records[10m]) > 0
+            and shared_state_source_lag_records > shared_state_source_lag_records offset 10m
+        labels: { severity: page }
+        annotations:
+          summary: The lag of partition {{ $labels.partition }} has only grown for 10 minutes
+          description: The states of its objects are out of date. /readyz of {{ $labels.instance }} says why.
+
+      - alert: SharedStateInstanceGone
+        # The median ignores the extra instances of a rolling upgrade. After scaling down, the alert ends within 3 hours.
+        expr: |
+          count by (scenario, application) (shared_state_build_info)
+            < quantile_over_time(0.5, count by (scenario, application) (shared_state_build_info)[6h:1m])
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: Fewer instances of {{ $labels.application }} run than usual
+          description: If only one is left, its partitions have no standby.
+
       - alert: SharedStateReportsDeletedUnread
         # An instance that starts after an outage can have the whole number in its first sample.
         expr: |
@@ -38,11 +60,23 @@ groups:
           description: The topic with the dead letters has the records and the details.
 
       - alert: SharedStateAgentsSilent
-        expr: sum(increase(shared_state_votes_expired_total[5m])) > 100
+        expr: |
+          sum(increase(shared_state_votes_expired_total[5m])) > 100
+            or sum(increase(shared_state_votes_expired_total[5m])) > sum(shared_state_objects)
         labels: { severity: ticket }
         annotations:
           summary: Many votes expired because agents fell silent
           description: Objects without enough votes become UNDETERMINED.
+
+      - alert: SharedStateAllAgentsSilent
+        expr: |
+          (sum by (application) (shared_state_objects{verdict="UNDETERMINED"} * on (instance) group_left (application) shared_state_build_info) > 0)
+            == sum by (application) (shared_state_objects * on (instance) group_left (application) shared_state_build_info)
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: All objects of {{ $labels.application }} are undetermined
+          description: Too few agents report, so an attack would not be noticed.
 
       - alert: SharedStateCommitsFail
         expr: sum by (instance) (increase(shared_state_commits_total{outcome!="committed"}[5m])) > 3
@@ -85,7 +119,11 @@ groups:
           description: The changes are in the topic with the dead letters.
 
       - alert: NotifierGone
-        expr: sum(notifier_active) == 0 or absent(notifier_active)
+        # For each application that has had a notifier in the last week, and if there is no notifier at all.
+        expr: |
+          (max by (application) (max_over_time(notifier_build_info{application!=""}[7d]))
+            unless on (application) (notifier_build_info and on (instance) notifier_active == 1))
+            or on () (sum(notifier_active) == 0 or absent(notifier_active))
         for: 2m
         labels: { severity: page }
         annotations:
