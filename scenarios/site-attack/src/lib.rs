@@ -6,7 +6,8 @@ use common::schema::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,
 };
 use engine::scenario::{Decision, Measurement, Opinion, Scenario, majority};
-use idna::AsciiDenyList;
+
+pub mod site;
 
 /// A majority vote; each agent has one vote for each site.
 pub struct SiteAttack(majority::Rules);
@@ -28,18 +29,9 @@ impl Scenario for SiteAttack {
         rules.check()
     }
 
-    /// The canonical spelling of a host name: lower case, no final dot, and international names in ASCII (Punycode).
-    /// Ids that are not host names stay as they are.
+    /// The canonical spelling of a site; see [`site::canonical`].
     fn canonical(object_id: &str) -> Cow<'_, str> {
-        let is_usual = |b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_');
-        let name = object_id.strip_suffix('.').unwrap_or(object_id);
-        if name.bytes().all(is_usual) {
-            return Cow::Borrowed(if name.is_empty() { object_id } else { name });
-        }
-        idna::domain_to_ascii_cow(name.as_bytes(), AsciiDenyList::URL)
-            .ok()
-            .filter(|ascii| !ascii.is_empty())
-            .unwrap_or(Cow::Borrowed(object_id))
+        site::canonical(object_id)
     }
 
     fn opinion<'r>(&self, report: &'r SiteAttackReportRead<'_>) -> Opinion<'r, SiteAttackVerdict> {

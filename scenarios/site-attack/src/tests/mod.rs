@@ -257,7 +257,25 @@ fn all_spellings_of_a_host_name_are_one_site() {
         ("10.0.0.7", "10.0.0.7"),
         // Ids that are not host names stay as they are.
         ("Shop/Checkout", "Shop/Checkout"),
-        ("Example.com:8443", "Example.com:8443"),
+        ("Example.com:8443", "example.com:8443"),
+        ("shop.example.com:443", SITE),
+        ("Shop.example.com.:80", SITE),
+        ("HTTPS://shop.example.com/", SITE),
+        ("http://shop.example.com:443", SITE),
+        (
+            "https://münchen.example:8443/",
+            "xn--mnchen-3ya.example:8443",
+        ),
+        ("https://intranet", "intranet"),
+        (
+            "https://shop.example.com/Login",
+            "https://shop.example.com/Login",
+        ),
+        ("https://me@shop.example.com", "https://me@shop.example.com"),
+        ("ftp://shop.example.com", "ftp://shop.example.com"),
+        ("queue:80", "queue:80"),
+        ("2001:db8::80", "2001:db8::80"),
+        ("192.0.2.0/24", "192.0.2.0/24"),
         ("a b", "a b"),
         (".", "."),
     ];
@@ -268,7 +286,7 @@ fn all_spellings_of_a_host_name_are_one_site() {
     let mut driver = driver(majority::Rules::default());
     for (agent, id) in [
         ("a", "Shop.Example.com"),
-        ("b", "shop.example.com."),
+        ("b", "https://shop.example.com.:443/"),
         ("c", SITE),
     ] {
         let report = SiteAttackReport {
