@@ -35,7 +35,7 @@ impl Record {
         }
         let value = |field: &Field| match fields.remove(&field.name) {
             Some(value) => field
-                .accept(value)
+                .accept(field.understand(value))
                 .map_err(|why| format!("{}: {why}", field.name)),
             None => match &field.default {
                 Some(default) => Ok(default.clone()),

@@ -15,6 +15,8 @@ use std::{
 use anyhow::{Context as _, bail};
 use clap::Parser;
 use common::{config::Validate, output, shutdown::Shutdown, telemetry, text};
+use flate2::bufread::MultiGzDecoder;
+use serde_json::Value;
 
 use crate::{
     connection,
@@ -27,12 +29,15 @@ use crate::{
     summary::Summary,
 };
 
+/// Maximum number of unknown fields that are named.
+const MOST_UNKNOWN: usize = 20;
+
 /// Send a recording: one report per line, as JSON
 ///
 /// The fields are those of the Avro schema of the application's reports. For site-attack, these are required: object_id,
 /// agent_id, verdict (CLEAR or UNDER_ATTACK), observed_at_ms and sequence. These are optional: attack_kind,
-/// requests_per_second and detail. Other fields are mistakes. Blank lines are skipped. Lines with mistakes are reported on
-/// standard error and skipped.
+/// requests_per_second and detail. Other fields are named once, and left out. Blank lines are skipped. Lines with mistakes
+/// are reported on standard error and skipped. The file may also be a JSON array, and may be compressed with gzip.
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "agent-sim replay",
@@ -65,7 +70,7 @@ pub struct Config {
     /// Keep the times of observation of the file
     #[arg(long, overrides_with = "shift_to_now")]
     pub keep_times: bool,
-    /// Stop at the first bad line and exit with 1
+    /// Stop at the first bad line or unknown field, and exit with 1
     #[arg(long)]
     pub strict: bool,
     /// What the reports contain
@@ -114,7 +119,7 @@ fn read(config: &Config) -> anyhow::Result<Receiver<io::Result<Vec<u8>>>> {
     std::thread::Builder::new()
         .name("replay-reader".into())
         .spawn(move || {
-            let mut from = match in_utf8(from) {
+            let mut from = match as_lines(from) {
                 Ok(from) => from,
                 Err(error) => return drop(to.send(Err(error))),
             };
@@ -135,6 +140,39 @@ fn read(config: &Config) -> anyhow::Result<Receiver<io::Result<Vec<u8>>>> {
     Ok(lines)
 }
 
+/// Makes lines of JSON in UTF-8 from a recording in any form.
+fn as_lines(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + Send>> {
+    let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
+    match from.fill_buf()? {
+        [0x1f, 0x8b, ..] => from = Box::new(BufReader::new(MultiGzDecoder::new(from))),
+        [b'P', b'K', 3, 4, ..]
+        | [0x28, 0xb5, 0x2f, 0xfd, ..]
+        | [0xfd, b'7', b'z', ..]
+        | [b'B', b'Z', b'h', ..] => {
+            return Err(invalid(
+                "it is compressed, but not with gzip: unpack it first".to_owned(),
+            ));
+        }
+        _ => {}
+    }
+    let mut from = in_utf8(from)?;
+    let start = from.fill_buf()?.trim_ascii_start();
+    // A line of a log can begin with a bracket, too. It is only a bad line.
+    if !start
+        .strip_prefix(b"[")
+        .is_some_and(|rest| rest.trim_ascii_start().starts_with(b"{"))
+    {
+        return Ok(from);
+    }
+    let reports: Vec<Value> = serde_json::from_reader(from)
+        .map_err(|e| invalid(format!("it is not a whole JSON array: {e}")))?;
+    let lines: String = reports
+        .iter()
+        .map(|report| report.to_string() + "\n")
+        .collect();
+    Ok(Box::new(Cursor::new(lines)))
+}
+
 /// Removes a byte-order mark, and converts UTF-16 to UTF-8. Windows PowerShell writes UTF-16 when output is redirected
 /// to a file.
 fn in_utf8(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + Send>> {
@@ -152,11 +190,15 @@ fn in_utf8(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + Se
     Ok(from)
 }
 
-/// Parses a line of the recording; `None` if it is blank.
-fn parse(line: &[u8], profile: &Arc<Profile>) -> Result<Option<Record>, String> {
+/// Parses a line of the recording; `None` if it is blank. See [`ndjson::parse_with`] for `is_mistake`.
+fn parse(
+    line: &[u8],
+    profile: &Arc<Profile>,
+    is_mistake: impl FnMut(&str) -> bool,
+) -> Result<Option<Record>, String> {
     // Refuse other encodings than UTF-8: guessing could change the names of sites.
     let line = str::from_utf8(line).map_err(|_| "not UTF-8: save the file as UTF-8")?;
-    ndjson::parse(line, profile)
+    ndjson::parse_with(line, profile, is_mistake)
 }
 
 fn replay(
@@ -197,10 +239,20 @@ fn send_all(
     let needs_order = is_fast && !config.keep_times && !delivery.profile.has_sequence;
     let mut progress = Progress::new(None);
     let mut number = 0_u64;
+    let mut unknown = HashSet::new();
     while let Some(line) = next(lines, shutdown) {
         number += 1;
         let line = line.with_context(|| format!("{}, line {number}", config.file.display()))?;
-        let mut report = match parse(&line, &delivery.profile) {
+        let is_mistake = |name: &str| {
+            if !config.strict && unknown.len() < MOST_UNKNOWN && unknown.insert(name.to_owned()) {
+                let file = config.file.display();
+                output::complain(format!(
+                    "{file}, line {number}: the schema has no field {name:?}; it is left out"
+                ));
+            }
+            config.strict
+        };
+        let mut report = match parse(&line, &delivery.profile, is_mistake) {
             Ok(Some(report)) => report,
             Ok(None) => continue,
             Err(why) if config.strict => {
@@ -300,10 +352,30 @@ mod tests {
             .collect();
         let schema = Schema::parse(SITE_ATTACK_REPORT, &[]).unwrap();
         let profile = Arc::new(Profile::new(schema, Settings::default()).unwrap());
-        let parse = |line: &[u8]| parse(line, &profile);
+        let parse = |line: &[u8]| parse(line, &profile, |_| true);
         let expected: Vec<_> = sample.lines().map(|line| parse(line.as_bytes())).collect();
-        for bytes in [sample.into(), with_mark.into_bytes(), utf16] {
-            let mut from = in_utf8(Box::new(Cursor::new(bytes))).unwrap();
+        let array = format!(" [\n{}]", sample.trim().replace('\n', ",\n"));
+        let mut gzip = Vec::new();
+        flate2::read::GzEncoder::new(&utf16[..], flate2::Compression::fast())
+            .read_to_end(&mut gzip)
+            .unwrap();
+        for (refused, why) in [
+            (&array.as_bytes()[..900], "not a whole JSON array"),
+            (b"PK\x03\x04", "unpack it first"),
+        ] {
+            let error = as_lines(Box::new(Cursor::new(refused.to_vec())))
+                .err()
+                .unwrap();
+            assert!(error.to_string().contains(why), "{error}");
+        }
+        for bytes in [
+            sample.into(),
+            with_mark.into_bytes(),
+            utf16,
+            array.into_bytes(),
+            gzip,
+        ] {
+            let mut from = as_lines(Box::new(Cursor::new(bytes))).unwrap();
             let mut read = Vec::new();
             from.read_to_end(&mut read).unwrap();
             let read: Vec<_> = read.split_inclusive(|b| *b == b'\n').map(parse).collect();
@@ -318,7 +390,9 @@ mod tests {
         let schema = Schema::parse(SITE_ATTACK_REPORT, &[]).unwrap();
         let profile = Arc::new(Profile::new(schema, Settings::default()).unwrap());
         let line = include_str!("../samples/wave.ndjson").lines().next();
-        let report = parse(line.unwrap().as_bytes(), &profile).unwrap().unwrap();
+        let report = parse(line.unwrap().as_bytes(), &profile, |_| true)
+            .unwrap()
+            .unwrap();
         let mut clock = Clock::default();
         let times: Vec<i64> = (0..20).map(|_| clock.now_ms(&report)).collect();
         assert!(times.is_sorted_by(|a, b| a < b), "{times:?}");

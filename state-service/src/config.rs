@@ -10,7 +10,7 @@ use std::{
 use clap::Parser;
 use common::{
     config::{Validate, program},
-    http::access,
+    http::{access, server},
     kafka, registry, telemetry,
 };
 use engine::{kafka::transactional::transactional, scenario::general::Scenario};
@@ -34,7 +34,8 @@ pub struct Config<S: Scenario> {
         long,
         env = "LISTEN",
         value_name = "ADDRESS:PORT",
-        default_value = "127.0.0.1:8080"
+        default_value = "127.0.0.1:8080",
+        value_parser = server::listen_address
     )]
     pub listen: SocketAddr,
     /// URL or host:port by which the other instances reach this one; default: the address in --listen, or if that is 0.0.0.0,
@@ -98,7 +99,8 @@ pub struct Common {
         long,
         env = "LISTEN",
         value_name = "ADDRESS:PORT",
-        default_value = "127.0.0.1:8080"
+        default_value = "127.0.0.1:8080",
+        value_parser = server::listen_address
     )]
     pub listen: SocketAddr,
     /// URL or host:port by which the other instances reach this one; default: the address in --listen, or if that is 0.0.0.0,

@@ -22,14 +22,14 @@ use engine::{
     task::{self, intake::Limits, lookup::Lookup, processor::Processor},
     worker::Factory,
 };
-use tokio::{net::TcpListener, runtime::Handle, sync::watch};
+use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
     batches::Batches,
     cluster::{Client, Cluster},
     config::Common,
     http::{self, Context, Parts, Routes, Stage},
-    metrics,
+    memory_limit, metrics,
     peers::Peers,
     schemas,
     topics::{Layout, Wanted},
@@ -74,7 +74,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         let application_id = settings.application.application_id.as_deref();
         let application_id = application_id.unwrap_or(name).to_owned();
         metrics::define(&metrics, name, &application_id);
-        let listener = TcpListener::bind(settings.listen)
+        let listener = common::http::server::listen(settings.listen)
             .await
             .with_context(|| format!("cannot listen on {}", settings.listen))?;
         let bound = listener.local_addr()?;
@@ -189,6 +189,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             self.settings.endpoint(self.bound, self.access.has_tls())
         });
         tracing::info!(endpoint, "other instances reach this one here");
+        memory_limit::check(settings.memory_mb);
         let shares = Shares::of(settings.memory_mb, settings.workers);
         let instance = instance::Settings {
             kafka: self.settings.kafka.clone(),

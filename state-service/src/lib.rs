@@ -33,6 +33,7 @@ mod commands;
 pub mod config;
 mod host;
 mod http;
+mod memory_limit;
 pub mod metrics;
 mod news;
 mod peers;

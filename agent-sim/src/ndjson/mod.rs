@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use common::time::other_unit;
+use serde_json::{Map, Value};
 
 use crate::{pace::Speed, profile::Profile, record::Record};
 
@@ -11,16 +12,32 @@ use crate::{pace::Speed, profile::Profile, record::Record};
 /// # Errors
 /// Says what is wrong, and in which field or column.
 pub fn parse(line: &str, profile: &Arc<Profile>) -> Result<Option<Record>, String> {
+    parse_with(line, profile, |_| true)
+}
+
+/// Like [`parse`], but asks `is_mistake` about each field that the schema does not have. If it returns `false`, the field
+/// is left out.
+///
+/// # Errors
+/// Says what is wrong, and in which field or column.
+pub fn parse_with(
+    line: &str,
+    profile: &Arc<Profile>,
+    mut is_mistake: impl FnMut(&str) -> bool,
+) -> Result<Option<Record>, String> {
+    // Files that were joined can have a byte-order mark at the beginning of each part.
+    let line = line.trim_start_matches('\u{feff}');
     if line.trim().is_empty() {
         return Ok(None);
     }
     if !line.trim_start().starts_with('{') {
         return Err("not a JSON object: a recording has one on each line".to_owned());
     }
-    let fields = serde_json::from_str(line).map_err(|e| {
+    let mut fields: Map<String, Value> = serde_json::from_str(line).map_err(|e| {
         // Remove the line number from the error. It is always 1, because serde_json gets a single line.
         e.to_string().replace(" at line 1 column", " at column")
     })?;
+    fields.retain(|name, _| profile.schema.position(name).is_some() || is_mistake(name));
     let report = Record::from_json(profile, fields)?;
     let time = report.observed_at_ms();
     if let Some(unit) = other_unit(time) {

@@ -23,6 +23,33 @@ fn reads_a_line_with_or_without_what_is_optional() {
 }
 
 #[test]
+fn an_exported_line_gives_the_same_report() {
+    let clean = r#"{"object_id":"a","agent_id":"7","verdict":"UNDER_ATTACK","observed_at_ms":1769860800000,
+        "sequence":9007199254740993,"requests_per_second":5.5}"#;
+    let exported = r#"{"@timestamp":"x","object_id":"a","agent_id":"7","verdict":"Under_Attack ",
+        "observed_at_ms":1.7698608e12,"sequence":"9007199254740993","requests_per_second":"5.5"}"#;
+    let mut unknown = Vec::new();
+    let read = parse_with(&format!("\u{feff}{exported}"), &profile(), |name| {
+        unknown.push(name.to_owned());
+        false
+    });
+    assert_eq!(
+        (read, unknown),
+        (parse(clean, &profile()), vec!["@timestamp".to_owned()])
+    );
+    for (field, value) in [
+        ("sequence", json!("1.5")),
+        ("sequence", json!(1e17)),
+        ("requests_per_second", json!("NaN")),
+    ] {
+        let mut fields: Value = serde_json::from_str(clean).unwrap();
+        fields[field] = value;
+        let error = parse(&fields.to_string(), &profile()).unwrap_err();
+        assert!(error.starts_with(field), "{error}");
+    }
+}
+
+#[test]
 fn says_what_is_wrong_with_a_line() {
     let cases = [
         ("{", "EOF while parsing an object at column 1"),

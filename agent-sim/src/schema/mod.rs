@@ -237,6 +237,42 @@ impl Field {
 }
 
 /// The values that the field accepts, such as `a number or null`.
+impl Field {
+    /// Undoes what exports do to a value: numbers as text or with `.0`, symbols in another letter case, and an empty text
+    /// for no value. Returns other values unchanged.
+    #[must_use]
+    pub fn understand(&self, value: Value) -> Value {
+        let text = value.as_str().map(str::trim);
+        let number = || value.as_f64().or_else(|| text?.parse().ok());
+        let understood = match &self.kind {
+            Kind::Text | Kind::Other(_) => None,
+            _ if text == Some("") && self.nullable => Some(Value::Null),
+            Kind::Int | Kind::Long if !value.is_i64() => {
+                // Only whole numbers below 2^53 are exact as floats.
+                let is_exact = |n: &f64| n.fract() == 0.0 && n.abs() < 9e15;
+                let of_float = || format!("{:.0}", number().filter(is_exact)?).parse().ok();
+                text.and_then(|text| text.parse::<i64>().ok())
+                    .or_else(of_float)
+                    .map(Value::from)
+            }
+            Kind::Float | Kind::Double => number().filter(|n| n.is_finite()).map(Value::from),
+            Kind::Boolean => text
+                .and_then(|text| text.to_lowercase().parse::<bool>().ok())
+                .map(Value::from),
+            Kind::Enum { symbols, .. } if !symbols.iter().any(|symbol| value == *symbol) => {
+                let is_meant =
+                    |symbol: &&String| text.is_some_and(|text| symbol.eq_ignore_ascii_case(text));
+                symbols
+                    .iter()
+                    .find(is_meant)
+                    .map(|symbol| symbol.as_str().into())
+            }
+            _ => None,
+        };
+        understood.unwrap_or(value)
+    }
+}
+
 impl fmt::Display for Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {

@@ -1,6 +1,11 @@
 //! Accepts HTTP connections. Limits their number, and closes idle and slow ones.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::{
     body::{Body, HttpBody as _},
@@ -13,7 +18,10 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::graceful::{GracefulShutdown, Watcher},
 };
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::{
+    io::Errno,
+    process::{Resource, Rlimit, getrlimit, setrlimit},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -33,7 +41,7 @@ const MOST_CONNECTIONS: u64 = 10_000;
 /// for requests of other instances. All other requests on them are refused.
 const FOR_HEALTH: usize = 32;
 /// Maximum size of a request's body in bytes.
-const LARGEST_BODY: usize = 2 << 20;
+pub const LARGEST_BODY: usize = 2 << 20;
 /// A client must send the whole body of its request within this time.
 const BODY_WITHIN: Duration = Duration::from_secs(10);
 /// A client must finish the TLS handshake within this time.
@@ -67,8 +75,9 @@ impl Limits {
         let connections = files.map_or(MOST_CONNECTIONS, |files| (files / 2).min(MOST_CONNECTIONS));
         Self {
             connections: usize::try_from(connections).unwrap_or(usize::MAX).max(2),
-            // Load balancers keep idle connections for a minute, usually. The server should not close them earlier.
-            idle: Duration::from_secs(75),
+            // Load balancers keep idle connections for a minute, and Google's for ten. If the server closed one earlier, a
+            // request that the balancer sends at that moment would fail.
+            idle: Duration::from_secs(620),
             idle_when_full: Duration::from_secs(2),
             unread: Duration::from_secs(60),
             internal: Internal(&[]),
@@ -86,6 +95,35 @@ pub fn raise_file_limit() {
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::debug!(%error, ?limit, "the number of open files stays limited");
+    }
+}
+
+/// Reads an address to listen on. A port alone, or with `localhost`, means the loopback address.
+///
+/// # Errors
+/// Says how to write the address.
+pub fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    let port = text.strip_prefix("localhost:").unwrap_or(text).parse();
+    let on_loopback = port.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    on_loopback.or_else(|_| text.parse()).map_err(|_| {
+        let port = text.rsplit(':').next().and_then(|port| port.parse().ok());
+        let port: u16 = port.unwrap_or(8080);
+        format!("write 127.0.0.1:{port} for this machine only, or 0.0.0.0:{port} or [::]:{port} for all machines")
+    })
+}
+
+/// Listens on `address`. On a machine without IPv6, `[::]` means `0.0.0.0`.
+///
+/// # Errors
+/// The address is in use, or does not belong to this machine.
+pub async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let lacks_ipv6 =
+        |error: &std::io::Error| Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT);
+    match TcpListener::bind(address).await {
+        Err(error) if address.ip().is_unspecified() && lacks_ipv6(&error) => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
+        bound => bound,
     }
 }
 
@@ -134,7 +172,7 @@ pub async fn serve(
             limits.idle
         };
         let client = Client {
-            peer: Peer(from.ip()),
+            peer: Peer(from.ip().to_canonical()),
             idle,
             may_only_check: free < FOR_HEALTH,
             // Requests of other instances may use only half of the connections beyond the limit. The other half is for
@@ -289,6 +327,21 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
+
+    #[test]
+    fn an_address_is_read_or_explained() {
+        for (text, expected) in [
+            ("9000", "127.0.0.1:9000"),
+            ("localhost:0", "127.0.0.1:0"),
+            ("[::]:9000", "[::]:9000"),
+        ] {
+            assert_eq!(listen_address(text), Ok(expected.parse().unwrap()));
+        }
+        // In other programs, the first one means all machines. That must not happen by a guess.
+        for text in [":9000", "my-host:9000"] {
+            assert!(listen_address(text).unwrap_err().contains("0.0.0.0:9000"));
+        }
+    }
 
     async fn start(limits: Limits) -> (SocketAddr, Shutdown) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

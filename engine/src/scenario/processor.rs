@@ -1,6 +1,6 @@
 //! The processor that runs a scenario: it reads reports and commands, and publishes changes of the state.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 use common::{
     avro::{Decoder, Encoder, Error as AvroError},
@@ -100,8 +100,8 @@ impl<S: Scenario> Codecs<S> {
         self.report.decode(writer, datum)
     }
 
-    /// Checks a report as the processor does. Returns the ids of its object and its agent. `writer` is the schema with
-    /// which the report was written.
+    /// Checks a report as the processor does. Returns the ids of its object and its agent, and the time of its
+    /// observation. `writer` is the schema with which the report was written.
     ///
     /// # Errors
     /// Says why the report would be refused.
@@ -110,12 +110,16 @@ impl<S: Scenario> Codecs<S> {
         scenario: &S,
         writer: &common::avro::Schema,
         datum: &[u8],
-    ) -> Result<(String, String), String> {
+    ) -> Result<(String, String, i64), String> {
         let mut scratch = Vec::new();
         let report = self.read(writer, datum, &mut scratch);
         let report = report.map_err(|e| e.to_string())?;
         let opinion = scenario.opinion(&report)?;
-        Ok((opinion.object_id.to_owned(), opinion.agent_id.to_owned()))
+        Ok((
+            opinion.object_id.to_owned(),
+            opinion.agent_id.to_owned(),
+            opinion.observed_at_ms,
+        ))
     }
 }
 
@@ -127,6 +131,8 @@ pub struct ScenarioProcessor<S: Scenario> {
     /// An incident is over when its object has been normal for this time, in ms.
     pub(super) calm_for_ms: i64,
     pub(super) counters: Counters,
+    /// When a late report may be logged again, in ms since 1970.
+    warns_again_ms: Cell<i64>,
 }
 
 /// Metrics handles. They are looked up once, because a lookup takes longer than processing a report.
@@ -147,6 +153,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             codecs,
             max_skew_ms,
             calm_for_ms: CALM_FOR_MS,
+            warns_again_ms: Cell::new(i64::MIN),
             counters: Counters {
                 transitions: metrics::counter!(TRANSITIONS),
                 repeated: metrics::counter!(REPORTS_IGNORED, "reason" => "repeated"),
@@ -213,7 +220,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
         if expires_at_ms.is_none() {
-            self.counters.late.increment(1);
+            self.count_late(&opinion, now_ms);
         } else if !opinion.verdict.is_normal() {
             let measure = || self.scenario.measurement(report);
             if update.upgraded && !object.is_normal() {
@@ -223,6 +230,22 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         update.finish(object, Cause::Vote, expires_at_ms);
         Ok(())
+    }
+
+    /// Counts a report that is too old for a vote. Logs one such report a minute.
+    #[cold]
+    fn count_late(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64) {
+        self.counters.late.increment(1);
+        if now_ms >= self.warns_again_ms.get() {
+            self.warns_again_ms.set(now_ms.saturating_add(60_000));
+            tracing::warn!(
+                agent_id = opinion.agent_id,
+                object_id = opinion.object_id,
+                age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,
+                "a report is older than --freshness and does not count: the agent's clock is behind, or the report \
+                 has waited in Kafka"
+            );
+        }
     }
 
     /// Rejects an observation from the future, and a time that is not in milliseconds.

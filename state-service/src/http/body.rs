@@ -1,12 +1,15 @@
-//! Reads the body of a request: a JSON object, in any encoding in which programs save text.
+//! Reads the body of a request: a JSON object, in any encoding in which programs save text, also with gzip.
+
+use std::io::Read as _;
 
 use axum::{
     Json,
     body::Bytes,
     extract::{FromRequest, Request},
-    http::StatusCode,
+    http::{HeaderMap, StatusCode, header},
 };
-use common::text;
+use common::{http::server::LARGEST_BODY, text};
+use flate2::read::MultiGzDecoder;
 use serde::de::DeserializeOwned;
 
 use super::Problem;
@@ -22,7 +25,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
         let (head, body) = request.into_parts();
         let bytes = Bytes::from_request(Request::from_parts(head.clone(), body), state).await;
         let bytes = bytes.map_err(|e| Problem::new(e.status(), e.body_text()))?;
-        let text = text::decode(bytes.into()).map_err(Problem::bad_request)?;
+        let text = decode(&head.headers, unpack(&head.headers, bytes)?)?;
         // serde would take the items of an array for the fields, in their order.
         if text.trim_start().starts_with('[') {
             let why = "the body is an array, but must be an object: {\"name\": \"value\"}";
@@ -33,6 +36,66 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
             .await
             .map_err(|e| Problem::new(e.status(), e.body_text()))?;
         Ok(Self(object))
+    }
+}
+
+/// The value of a header in lower case; empty if it is missing.
+fn value(headers: &HeaderMap, name: header::HeaderName) -> String {
+    let value = headers.get(name).and_then(|value| value.to_str().ok());
+    value.unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// Undoes the compression of a body. Clients that forget `Content-Encoding: gzip` are understood, too.
+fn unpack(headers: &HeaderMap, body: Bytes) -> Result<Vec<u8>, Problem> {
+    if !body.starts_with(&[0x1f, 0x8b]) {
+        let encoding = value(headers, header::CONTENT_ENCODING);
+        if ["br", "compress", "deflate", "snappy", "zstd"].contains(&encoding.as_str())
+            && str::from_utf8(&body).is_err()
+        {
+            let why = format!(
+                "Content-Encoding {encoding} is not supported: send gzip, or do not compress the body"
+            );
+            return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+        }
+        return Ok(body.into());
+    }
+    let mut plain = Vec::new();
+    let read = MultiGzDecoder::new(&body[..])
+        .take(LARGEST_BODY as u64 + 1)
+        .read_to_end(&mut plain);
+    read.map_err(|error| Problem::bad_request(format!("the body is damaged gzip: {error}")))?;
+    if plain.len() > LARGEST_BODY {
+        let why = format!("the unpacked body has more than {LARGEST_BODY} bytes");
+        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+    }
+    Ok(plain)
+}
+
+/// Decodes UTF-8 or UTF-16. Only a body that is neither is read in the charset that `Content-Type` names, because many
+/// clients name ISO-8859-1 and send UTF-8.
+fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<String, Problem> {
+    /// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes are their own code points.
+    const WINDOWS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+    if text::is_utf16(&body) || str::from_utf8(&body).is_ok() {
+        return text::decode(body)
+            .map_err(|_| Problem::bad_request("the body is damaged UTF-16: send UTF-8"));
+    }
+    let kind = value(headers, header::CONTENT_TYPE);
+    let charset = kind
+        .split(';')
+        .find_map(|part| part.trim().strip_prefix("charset="));
+    match charset.map(|name| name.trim_matches('"')) {
+        // Browsers read ISO-8859-1 as Windows-1252, too.
+        Some("iso-8859-1" | "latin1" | "windows-1252" | "cp1252") => {
+            let special = |byte: u8| WINDOWS.chars().nth(usize::from(byte.checked_sub(0x80)?));
+            Ok(body
+                .into_iter()
+                .map(|byte| special(byte).unwrap_or(char::from(byte)))
+                .collect())
+        }
+        _ => Err(Problem::bad_request(
+            "the body is not UTF-8: send UTF-8, or add `; charset=windows-1252` to Content-Type if that is its charset",
+        )),
     }
 }
 
@@ -75,5 +138,38 @@ mod tests {
             assert_eq!(read(wrong.into(), kind).await, Err(status), "{wrong}");
         }
         assert_eq!(read(b"{\"Z\xfc\": 1}".to_vec(), json).await, Err(400));
+        let named = read(
+            b"{\"Z\xfc\x80\x9f\": 1}".to_vec(),
+            "application/json; charset=\"ISO-8859-1\"",
+        )
+        .await;
+        assert_eq!(named, Ok(vec![("Zü€Ÿ".to_owned(), 1)]));
+    }
+
+    #[test]
+    fn a_body_is_unpacked_within_the_limit() {
+        let gzip = |plain: &[u8]| {
+            let mut packed = Vec::new();
+            flate2::read::GzEncoder::new(plain, flate2::Compression::fast())
+                .read_to_end(&mut packed)
+                .unwrap();
+            packed
+        };
+        let cases = [
+            ("gzip", gzip(b"{}"), Ok(b"{}".to_vec())),
+            ("identity", gzip(b"{}"), Ok(b"{}".to_vec())),
+            // Some clients put the charset into this header.
+            ("utf-8", b"{}".to_vec(), Ok(b"{}".to_vec())),
+            ("gzip", gzip(b"{}")[..12].to_vec(), Err(400)),
+            ("gzip", gzip(&vec![b' '; LARGEST_BODY + 1]), Err(413)),
+            ("zstd", vec![0x28, 0xb5, 0x2f, 0xfd], Err(415)),
+        ];
+        for (encoding, body, expected) in cases {
+            let headers =
+                HeaderMap::from_iter([(header::CONTENT_ENCODING, encoding.parse().unwrap())]);
+            let found = unpack(&headers, body.into())
+                .map_err(|problem| problem.into_response().status().as_u16());
+            assert_eq!(found, expected, "{encoding}");
+        }
     }
 }

@@ -44,6 +44,7 @@ mod notices;
 pub(crate) mod objects;
 mod page;
 mod reports;
+mod target;
 pub(crate) mod values;
 mod watch;
 mod writes;
@@ -278,6 +279,9 @@ async fn answer<A: Send + Sync + 'static>(
     router: Router,
 ) -> Result<Response, Infallible> {
     let method = known_method(request.method());
+    if let Some(usual) = target::usual(request.uri()) {
+        *request.uri_mut() = usual;
+    }
     let internal = Internal(&cluster::INTERNAL);
     let response = async {
         match access::refuse(&shared.access, internal, &mut request).await {

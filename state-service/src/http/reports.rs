@@ -1,5 +1,7 @@
 //! Accepts reports of agents that have no Kafka client.
 
+use std::time::Duration;
+
 use axum::{
     Extension,
     extract::{
@@ -43,7 +45,7 @@ pub(crate) async fn post<S: Scenario>(
     let schema = app.registry.resolve(schema_id).await;
     let schema = schema.map_err(|e| Problem::unavailable(e.to_string()))?;
     let checked = app.codecs.check(&app.scenario, &schema, datum);
-    let (object, agent) = checked.map_err(wrong)?;
+    let (object, agent, observed_at_ms) = checked.map_err(wrong)?;
     if agent.trim().is_empty() {
         return Err(wrong("agent_id must not be empty".to_owned()));
     }
@@ -55,7 +57,25 @@ pub(crate) async fn post<S: Scenario>(
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }
     let written = app.commands.send(&id, &value).await;
-    answer(&app, &id, written, options.wait.as_deref()).await
+    let warning = too_old(
+        now_ms().saturating_sub(observed_at_ms),
+        app.scenario.freshness_ms(),
+    );
+    answer(&app, &id, written, options.wait.as_deref(), warning).await
+}
+
+/// Says that a report of this age does not count; `None` if it does.
+fn too_old(age_ms: i64, freshness_ms: i64) -> Option<String> {
+    let shown =
+        |ms: i64| humantime::format_duration(Duration::from_secs(ms.unsigned_abs() / 1_000));
+    (age_ms >= freshness_ms).then(|| {
+        format!(
+            "the report does not count: it was observed {} ago, and votes count for {} (--freshness). Check the agent's \
+             clock and time zone, or leave the time out",
+            shown(age_ms),
+            shown(freshness_ms)
+        )
+    })
 }
 
 /// Adds what a report lacks: the object, the agent who has logged in, the time, and a sequence number that grows.
@@ -73,9 +93,12 @@ fn complete(fields: &mut Map<String, Value>, object: &str, login: Option<&str>, 
 
 /// Converts JSON into a report. Refuses unknown fields that the client has sent: if `observed_at_ms` were misspelt, an
 /// old report would count as a new one. `given` has the names of all fields that the client has sent.
-fn read<R: DeserializeOwned>(fields: Value, given: &[String]) -> Result<R, String> {
+fn read<R: DeserializeOwned>(mut fields: Value, given: &[String]) -> Result<R, String> {
+    without_point_zero(&mut fields);
     let mut unknown = Vec::new();
-    let report = serde_ignored::deserialize(fields, |path| unknown.push(path.to_string()));
+    let mut note = |path: serde_ignored::Path<'_>| unknown.push(path.to_string());
+    let report =
+        serde_path_to_error::deserialize(serde_ignored::Deserializer::new(fields, &mut note));
     let report = report.map_err(|error| error.to_string())?;
     let is_given = |path: &String| {
         given
@@ -85,6 +108,21 @@ fn read<R: DeserializeOwned>(fields: Value, given: &[String]) -> Result<R, Strin
     match unknown.iter().find(|path| is_given(path)) {
         Some(name) => Err(format!("unknown field `{name}`")),
         None => Ok(report),
+    }
+}
+
+/// Makes integers of numbers such as `17.0`, which some languages write for all numbers.
+fn without_point_zero(value: &mut Value) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            let whole = number.as_f64().filter(|n| n.fract() == 0.0);
+            if let Some(whole) = whole.and_then(|n| format!("{n:.0}").parse::<i64>().ok()) {
+                *value = whole.into();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(without_point_zero),
+        Value::Object(fields) => fields.values_mut().for_each(without_point_zero),
+        _ => {}
     }
 }
 
@@ -112,6 +150,24 @@ mod tests {
             json!({"object_id": "other", "agent_id": "a", "observed_at_ms": 1, "sequence": 2});
         assert_eq!(completed(own.clone(), Some("b")), own);
     }
+
+    #[test]
+    fn whole_numbers_may_have_a_point_and_a_wrong_field_is_named() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct Report {
+            sequence: i64,
+            rate: f64,
+        }
+        let read = |fields| read::<Report>(fields, &[]);
+        let (sequence, rate) = (1_769_860_800_000, 9.0);
+        assert_eq!(
+            read(json!({"sequence": 1.769_860_8e12, "rate": 9.0})),
+            Ok(Report { sequence, rate })
+        );
+        let wrong = read(json!({"sequence": 1.5, "rate": 9})).unwrap_err();
+        assert!(wrong.starts_with("sequence: invalid type"), "{wrong}");
+    }
+
     #[test]
     fn misspelt_fields_are_named() {
         #[derive(Debug, PartialEq, Deserialize)]

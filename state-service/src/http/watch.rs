@@ -149,7 +149,10 @@ pub(crate) async fn watch<S: Scenario>(
     let mut response = Body::from_stream(events).into_response();
     for (name, value) in [
         (header::CONTENT_TYPE, "text/event-stream"),
-        (header::CACHE_CONTROL, "no-store"),
+        // A proxy that compresses holds events back until it has enough of them. Most obey `no-transform`, but Caddy 2.6
+        // only leaves an answer alone that names its encoding.
+        (header::CACHE_CONTROL, "no-store, no-transform"),
+        (header::CONTENT_ENCODING, "identity"),
         // Proxies such as nginx would otherwise collect events before they send them.
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ] {

@@ -72,6 +72,9 @@ struct Written {
     position: String,
     /// Was the command applied before the answer was sent?
     applied: bool,
+    /// Why the record will not have the effect that the client expects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// PUT /v1/objects/{id}: sets the state of an object by an override.
@@ -165,15 +168,17 @@ pub(super) async fn write<S: Scenario>(
     waits: Option<&str>,
 ) -> Result<Response, Problem> {
     let written = app.commands.write(command).await;
-    answer(app, command.object_id(), written, waits).await
+    answer(app, command.object_id(), written, waits, None).await
 }
 
-/// Answers a request that writes a record about the object `id`. `written` is the result of writing the record.
+/// Answers a request that writes a record about the object `id`. `written` is the result of writing the record. `warning`
+/// tells the client why the record will not have the effect that it expects.
 pub(super) async fn answer<S: Scenario>(
     app: &App<S>,
     id: &str,
     written: Result<Position, NotWritten>,
     waits: Option<&str>,
+    warning: Option<String>,
 ) -> Result<Response, Problem> {
     let position = match written {
         Ok(position) => position,
@@ -203,6 +208,7 @@ pub(super) async fn answer<S: Scenario>(
     let written = Written {
         position: position.to_string(),
         applied,
+        warning,
     };
     Ok((status, Json(written)).into_response())
 }
