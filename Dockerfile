@@ -54,20 +54,21 @@ FROM debian:bookworm-slim AS api
 RUN apt-get update \
  && apt-get install -y --no-install-recommends socat \
  && rm -rf /var/lib/apt/lists/*
-USER nobody
+USER 65534
 EXPOSE 8080
-CMD ["sh", "-c", "echo 'Open http://127.0.0.1:8080' && exec socat TCP-LISTEN:8080,fork,reuseaddr TCP:state-service:8080"]
+CMD ["sh", "-c", "echo Open http://127.0.0.1:${API_PORT:-8080} && exec socat TCP-LISTEN:8080,fork,reuseaddr TCP:state-service:8080"]
 
-# What a program needs around it: TLS, certificates, a user without rights, a folder for state.
+# What a program needs around it: TLS, certificates, a user without rights, a folder for state. Kubernetes checks
+# only users that are numbers. OpenShift starts a container with any user in the group 0.
 FROM debian:bookworm-slim AS runtime
 RUN apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates libssl3 \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --system --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin shared-state \
- && install -d -o shared-state -g shared-state /var/lib/shared-state
+ && install -d -o shared-state -g 0 -m 775 /var/lib/shared-state
 COPY scripts/http-ok.sh /usr/local/bin/http-ok
 COPY --from=libraries /opt/shared-state /opt/shared-state
-USER shared-state
+USER 10001:10001
 WORKDIR /var/lib/shared-state
 
 # No shell around the programs: they are process 1 and get SIGTERM themselves.
@@ -77,21 +78,21 @@ CMD ["agent-sim", "simulate"]
 
 FROM runtime AS notifier
 COPY --from=build /programs/notifier /usr/local/bin/
-ENV NOTIFIER_LISTEN=0.0.0.0:8090
+ENV NOTIFIER_LISTEN=[::]:8090
 EXPOSE 8090
-HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD ["http-ok", "8090", "/readyz"]
+HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD http-ok "$NOTIFIER_LISTEN" /readyz
 CMD ["notifier"]
 
 # The command names the program, such as link-health.
 FROM runtime AS scenarios
 COPY --from=build-scenarios /scenarios/ /usr/local/bin/
-ENV LISTEN=0.0.0.0:8080 STATE_DIR=/var/lib/shared-state
+ENV LISTEN=[::]:8080 STATE_DIR=/var/lib/shared-state
 EXPOSE 8080
-HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD ["http-ok", "8080", "/readyz"]
+HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD http-ok "$LISTEN" /readyz
 
 FROM runtime AS state-service
 COPY --from=build /programs/state-service /usr/local/bin/
-ENV LISTEN=0.0.0.0:8080 STATE_DIR=/var/lib/shared-state
+ENV LISTEN=[::]:8080 STATE_DIR=/var/lib/shared-state
 EXPOSE 8080
-HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD ["http-ok", "8080", "/readyz"]
+HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD http-ok "$LISTEN" /readyz
 CMD ["state-service"]

@@ -30,7 +30,7 @@ servers: setup-servers ## Start Kafka and a schema registry, and open a shell in
 	@scripts/servers.sh
 
 new-scenario: setup ## Create a scenario of your own that works at once: make new-scenario NAME=cache-poisoning
-	@scripts/new-scenario.sh $(NAME) $(FOLDER)
+	@scripts/new-scenario.sh "$(NAME)" $(if $(FOLDER),"$(patsubst ~/%,$(HOME)/%,$(FOLDER))")
 
 soak: setup-servers ## Break a cluster on purpose and check every record (SOAK_ARGS="--minutes 10 --seed 7")
 	@scripts/soak.sh $(SOAK_ARGS)

@@ -5,6 +5,8 @@
 #   127.0.0.1:9092          Kafka
 #   http://127.0.0.1:8070   the schema registry
 #
+# If a port is taken, set its variable, which stands beside it below: `API_PORT=9080 docker compose up --build --wait`.
+#
 # A simulated attack begins every minute, so the first mails come within one. More instances:
 # `docker compose up -d --scale state-service=3`; each has a port of its own as well, which
 # `docker compose port --index 1 state-service 8080` tells.
@@ -39,7 +41,7 @@ services:
     # Instances share the volume; each claims a folder of its own in it.
     volumes: ["state:/var/lib/shared-state"]
     # Which of these an instance gets changes with every start.
-    ports: ["127.0.0.1:8081-8089:8080"]
+    ports: ["127.0.0.1:${INSTANCE_PORTS:-8081-8089}:8080"]
     depends_on: *servers-first
     deploy: { replicas: 2 }
     stop_grace_period: 30s
@@ -49,7 +51,8 @@ services:
   api:
     build: { context: ., target: api }
     image: shared-state/api
-    ports: ["127.0.0.1:8080:8080"]
+    environment: { API_PORT: "${API_PORT:-8080}" }
+    ports: ["127.0.0.1:${API_PORT:-8080}:8080"]
     depends_on:
       state-service: { condition: service_healthy }
     restart: unless-stopped
@@ -62,7 +65,7 @@ services:
       NOTIFIER_ROUTES: /etc/shared-state/routes.toml
       NOTIFIER_FROM: shared-state@example.com
       SMTP_URL: smtp://mail:1025
-      NOTIFIER_API_URL: http://127.0.0.1:8080
+      NOTIFIER_API_URL: http://127.0.0.1:${API_PORT:-8080}
       # The attacks of the demo are short.
       NOTIFIER_GROUP_WAIT: 3s
       NOTIFIER_GROUP_INTERVAL: 10s
@@ -94,7 +97,7 @@ services:
     image: shared-state/link-health
     command: [link-health]
     environment: *clients
-    ports: ["127.0.0.1:8180:8080"]
+    ports: ["127.0.0.1:${LINK_HEALTH_PORT:-8180}:8080"]
     depends_on: *servers-first
     stop_grace_period: 30s
     restart: unless-stopped
@@ -103,13 +106,13 @@ services:
     <<: *scenario
     image: shared-state/threat-level
     command: [threat-level]
-    ports: ["127.0.0.1:8181:8080"]
+    ports: ["127.0.0.1:${THREAT_LEVEL_PORT:-8181}:8080"]
 
   agent-monitor:
     <<: *scenario
     image: shared-state/agent-monitor
     command: [agent-monitor]
-    ports: ["127.0.0.1:8182:8080"]
+    ports: ["127.0.0.1:${AGENT_MONITOR_PORT:-8182}:8080"]
 
   link-health-agents: &scenario-agents
     profiles: [scenarios]
@@ -141,7 +144,7 @@ services:
       KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
       # Services ask for kafka:19092, programs on this machine for localhost:9092.
       KAFKA_LISTENERS: INTERNAL://:19092,EXTERNAL://:9092,CONTROLLER://:9093
-      KAFKA_ADVERTISED_LISTENERS: INTERNAL://kafka:19092,EXTERNAL://localhost:9092
+      KAFKA_ADVERTISED_LISTENERS: INTERNAL://kafka:19092,EXTERNAL://localhost:${KAFKA_PORT:-9092}
       KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: INTERNAL:PLAINTEXT,EXTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT
       KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
       KAFKA_LOG_DIRS: /var/lib/kafka/data
@@ -156,7 +159,7 @@ services:
       KAFKA_AUTO_CREATE_TOPICS_ENABLE: "false"
       KAFKA_HEAP_OPTS: -Xms256m -Xmx512m
     volumes: ["kafka:/var/lib/kafka/data"]
-    ports: ["127.0.0.1:9092:9092"]
+    ports: ["127.0.0.1:${KAFKA_PORT:-9092}:9092"]
     healthcheck:
       test: [CMD, bash, -c, "</dev/tcp/localhost/19092"]
       interval: 2s
@@ -172,7 +175,7 @@ services:
       # Schemas are kept in Kafka: they are needed as long as the messages are.
       APICURIO_STORAGE_KIND: kafkasql
       APICURIO_KAFKASQL_BOOTSTRAP_SERVERS: kafka:19092
-    ports: ["127.0.0.1:8070:8080"]
+    ports: ["127.0.0.1:${REGISTRY_PORT:-8070}:8080"]
     depends_on:
       kafka: { condition: service_healthy }
     healthcheck:
@@ -186,7 +189,7 @@ services:
 
   mail:
     image: axllent/mailpit:v1.27
-    ports: ["127.0.0.1:8025:8025"]
+    ports: ["127.0.0.1:${MAIL_PORT:-8025}:8025"]
     healthcheck:
       test: [CMD, /mailpit, readyz]
       interval: 2s
