@@ -3,6 +3,7 @@
 /// Returns the unit of `time` if it is in seconds, microseconds or nanoseconds instead of milliseconds. Recognises dates
 /// from 2001 to 2099.
 #[must_use]
+#[inline]
 pub fn other_unit(time: i64) -> Option<&'static str> {
     let is_date = |seconds: i64| (1_000_000_000..4_102_444_800).contains(&seconds);
     match time {

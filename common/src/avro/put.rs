@@ -2,8 +2,27 @@
 
 /// Appends an integer in zigzag encoding. Avro uses it for `long`, `int`, the index of an enum symbol or a union
 /// branch, and the number of items in a block of an array.
+#[inline]
 pub fn long(out: &mut Vec<u8>, number: i64) {
-    let mut bits = ((number << 1) ^ (number >> 63)).cast_unsigned();
+    let bits = ((number << 1) ^ (number >> 63)).cast_unsigned();
+    match u8::try_from(bits) {
+        Ok(byte @ ..0x80) => out.push(byte),
+        _ => longer(out, bits),
+    }
+}
+
+/// Appends seven bits in each byte, the lowest first. The highest bit of a byte says that another one follows.
+fn longer(out: &mut Vec<u8>, mut bits: u64) {
+    if bits >> 56 == 0 {
+        // Spreads the bits over eight bytes at once, which is several times faster than a loop. A time takes six bytes.
+        let fours = bits & 0x0fff_ffff | (bits & 0x00ff_ffff_f000_0000) << 4;
+        let pairs = fours & 0x0000_3fff_0000_3fff | (fours & 0x0fff_c000_0fff_c000) << 2;
+        let sevens = pairs & 0x007f_007f_007f_007f | (pairs & 0x3f80_3f80_3f80_3f80) << 1;
+        let unused = sevens.leading_zeros() / 8;
+        let goes_on = 0x0080_8080_8080_8080 >> (8 * unused);
+        out.extend_from_slice(&(sevens | goes_on).to_le_bytes());
+        return out.truncate(out.len() - unused as usize);
+    }
     while bits >= 0x80 {
         out.push((bits & 0x7f) as u8 | 0x80);
         bits >>= 7;
@@ -126,7 +145,7 @@ mod tests {
     proptest! {
         #[test]
         fn writes_what_the_library_writes(
-            number in prop_oneof![any::<i64>(), -200..200_i64],
+            number in prop_oneof![any::<i64>(), -200..200_i64, (any::<i64>(), 0..64).prop_map(|(n, bits)| n >> bits)],
             string in ".{0,100}",
             maybe in proptest::option::of(any::<i64>()),
         ) {

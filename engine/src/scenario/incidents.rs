@@ -2,7 +2,7 @@
 
 use common::{
     avro::put::Put as _,
-    incident::{Sight, shortened},
+    incident::{MOST_LISTED, Sight, shortened},
     schema::{Acknowledgement, Basis, Cause, Event, FirstReport, Incident, Severity, Taken},
 };
 
@@ -91,6 +91,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let mut incident = Box::new(Incident::begin(self.key, verdict, severity, began_ms));
         let noted = object.trouble.first();
         let mut first = None;
+        incident.agents.reserve(object.votes.len().min(MOST_LISTED));
         for (vote, position) in object.votes.iter().zip(0..) {
             let is_trouble = vote.counted && is_trouble::<S::Vote>(vote.verdict);
             let noted = noted.filter(|noted| noted.vote == position);

@@ -304,8 +304,17 @@ fn full(agent_id: &str) -> Rejected {
     )
 }
 
+#[inline(always)]
 fn same_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Rejected> {
-    if key == object_id.as_bytes() || key == S::canonical(object_id).as_bytes() {
+    match key == object_id.as_bytes() {
+        true => Ok(()),
+        false => is_canonical_key::<S>(key, object_id),
+    }
+}
+
+#[cold]
+fn is_canonical_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Rejected> {
+    if key == S::canonical(object_id).as_bytes() {
         return Ok(());
     }
     let key = String::from_utf8_lossy(key);

@@ -9,6 +9,7 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
 /// The hash of a key. It is the same everywhere in this process, but differs between processes.
+#[inline]
 pub(crate) fn hash(key: &[u8]) -> Hash {
     use std::hash::{BuildHasher as _, Hasher as _};
     static SEED: LazyLock<RandomState> = LazyLock::new(RandomState::default);
@@ -60,6 +61,7 @@ pub(crate) struct HashIndex(HashTable<Slot>);
 
 impl HashIndex {
     /// The position with this hash for which `is_key` returns `true`.
+    #[inline(always)]
     pub(crate) fn find(&self, hash: Hash, is_key: impl Fn(u32) -> bool) -> Option<u32> {
         let found = self.0.find(hash.spread(), |slot| {
             slot.hash == hash && is_key(slot.position)

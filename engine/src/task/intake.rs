@@ -40,6 +40,7 @@ pub enum Intake<'a> {
 /// Decides what to do with a record that was read from `partition`. `partitions` is the number of partitions among
 /// which keys are divided.
 #[must_use]
+#[inline(always)]
 pub fn inspect<'a>(
     record: &SourceRecord<'a>,
     partition: u32,
@@ -67,6 +68,7 @@ pub fn inspect<'a>(
 ///
 /// # Errors
 /// One sentence that names the broken rule.
+#[inline(always)]
 pub fn check_key(key: Option<&[u8]>, longest: usize) -> Result<&[u8], String> {
     let key = key.ok_or("the record has no key; the key is the object id")?;
     if key.is_empty() {
@@ -91,6 +93,7 @@ pub fn check_key(key: Option<&[u8]>, longest: usize) -> Result<&[u8], String> {
     }
 }
 
+#[inline(always)]
 fn check_value(value: Option<&[u8]>, largest: usize) -> Result<(u32, &[u8]), Rejected> {
     let value = value.ok_or_else(|| Rejected::new(Reason::Truncated, "the record has no value"))?;
     if value.len() > largest {

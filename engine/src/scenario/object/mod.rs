@@ -187,6 +187,7 @@ impl<S: Scenario> Object<S> {
 
     /// Stores a report as its agent's latest. `at` comes from [`Self::check`]. The vote counts if it is fresh at
     /// `now_ms`.
+    #[inline(always)]
     pub fn apply(
         &mut self,
         at: VotePosition,
@@ -196,6 +197,13 @@ impl<S: Scenario> Object<S> {
         report: &[u8],
     ) {
         let counted = expiry(opinion.observed_at_ms, freshness_ms) > now_ms;
+        let verdict = opinion.verdict.to_index();
+        self.votes.put(at.vote, opinion, verdict, counted, report);
+        let weight = opinion.weight;
+        // Most reports repeat the agent's previous vote.
+        if counted && at.ballot == Some(Ballot { verdict, weight }) {
+            return;
+        }
         if counted {
             self.tally.add(opinion.verdict, opinion.weight);
             self.trouble.add(opinion.verdict);
@@ -203,8 +211,6 @@ impl<S: Scenario> Object<S> {
         if let Err(position) = at.vote {
             self.trouble.make_room(position);
         }
-        let verdict = opinion.verdict.to_index();
-        self.votes.put(at.vote, opinion, verdict, counted, report);
         if let Some(old) = at.ballot
             && let Some(verdict) = S::Vote::from_index(old.verdict)
         {
@@ -262,6 +268,7 @@ impl<S: Scenario> Object<S> {
     /// Decides the state again. Returns `None` if the new state need not be published. It must be published if the
     /// verdict or its basis has changed, if an operator's command has changed something, or if `note_expired` (see
     /// [`Expired::note`]). Without an incident, an acknowledgement ends when the verdict changes.
+    #[inline(always)]
     pub fn decide(
         &mut self,
         scenario: &S,

@@ -3,7 +3,10 @@
 //! A row has the oldest layout that can hold the object, so that earlier releases can read as many rows as possible. The
 //! tally is not stored, but computed when a row is read.
 
-use common::schema::{Acknowledgement, Evidence, Incident, Silence};
+use common::{
+    avro::put,
+    schema::{Acknowledgement, Evidence, Incident, Silence},
+};
 use serde::de::DeserializeOwned;
 
 use super::{Current, Object, OverrideRow};
@@ -32,8 +35,6 @@ const LAYOUT_WITH_INCIDENT: u8 = OBJECT_LAYOUT;
 const HAS_FIRST: u8 = 1;
 const HAS_INCIDENT: u8 = 2;
 const HAS_HISTORY: u8 = 4;
-/// Maximum length of the head of a row, in bytes: three numbers of up to ten bytes, and some of one or two bytes.
-const MAX_HEAD_BYTES: usize = 64;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -50,17 +51,10 @@ type Extras = (
 
 impl<S: Scenario> Value for Object<S> {
     fn encode(&self, out: &mut Vec<u8>) {
-        /// Serialising plain data into a sufficiently large buffer cannot fail.
+        /// Serialising plain data cannot fail.
         fn cannot<T>(error: postcard::Error) -> T {
             unreachable!("a row serialises: {error}")
         }
-        let head: Head = (
-            self.timer_ms,
-            self.current.clone(),
-            self.override_.is_some(),
-        );
-        let mut buffer = [0; MAX_HEAD_BYTES];
-        let head = postcard::to_slice(&head, &mut buffer).unwrap_or_else(cannot);
         let extras = (&self.acknowledgement, &self.silence, &self.evidence);
         let has_extras = !matches!(extras, (None, None, None));
         let first = self.trouble.first();
@@ -75,7 +69,7 @@ impl<S: Scenario> Value for Object<S> {
             (false, None, false) => LAYOUT,
         };
         out.push(layout);
-        out.extend_from_slice(head);
+        self.put_head(out);
         if let Some(override_) = &self.override_ {
             let bytes = postcard::to_allocvec(override_).unwrap_or_else(cannot);
             packed::put_bytes(out, &bytes);
@@ -166,6 +160,33 @@ impl<S: Scenario> Value for Object<S> {
 }
 
 impl<S: Scenario> Object<S> {
+    /// Appends the [`Head`] as postcard would, in a third of the time.
+    #[inline(always)]
+    fn put_head(&self, out: &mut Vec<u8>) {
+        fn put_index(out: &mut Vec<u8>, index: Option<u8>) {
+            match index {
+                Some(index) => out.extend_from_slice(&[1, index]),
+                None => out.push(0),
+            }
+        }
+        out.push(self.timer_ms.is_some().into());
+        if let Some(timer_ms) = self.timer_ms {
+            put::long(out, timer_ms);
+        }
+        out.push(self.current.is_some().into());
+        if let Some(current) = &self.current {
+            put_index(out, current.verdict);
+            out.push(current.previous.is_some().into());
+            if let Some(previous) = current.previous {
+                put_index(out, previous);
+            }
+            out.extend_from_slice(&[current.basis as u8, current.cause as u8]);
+            put::long(out, current.since_ms);
+            put::long(out, current.version);
+        }
+        out.push(self.override_.is_some().into());
+    }
+
     /// Estimated size of the incident, in bytes.
     #[inline]
     fn incident_bytes(&self) -> usize {

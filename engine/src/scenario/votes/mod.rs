@@ -85,15 +85,18 @@ impl Votes {
         self.len as usize
     }
 
+    #[inline(always)]
     fn index(&self) -> &[IndexEntry] {
         self.bytes[..self.len() * ENTRY_BYTES].as_chunks().0
     }
 
     /// Size of the index in bytes, including spare entries.
+    #[inline(always)]
     fn index_bytes(&self) -> usize {
         self.capacity as usize * ENTRY_BYTES
     }
 
+    #[inline(always)]
     fn stored(&self) -> &[u8] {
         &self.bytes[self.index_bytes()..]
     }
@@ -120,6 +123,7 @@ impl Votes {
     }
 
     /// The position of an agent's vote: `Ok` if it exists, otherwise `Err` with the position for a new one.
+    #[inline(always)]
     pub(super) fn find(&self, agent_id: &str) -> Result<usize, usize> {
         let agent = agent_id.as_bytes();
         let index = self.index();
@@ -134,10 +138,12 @@ impl Votes {
         index.binary_search_by(|entry| self.agent_at(*entry).cmp(agent))
     }
 
+    #[inline(always)]
     fn agent_at(&self, entry: IndexEntry) -> &[u8] {
         packed::agent(&self.stored()[at(entry)..]).expect(VALID)
     }
 
+    #[inline(always)]
     fn prefix(&self) -> &[u8] {
         &self.stored()[..self.prefix.into()]
     }
@@ -167,6 +173,7 @@ impl Votes {
     /// Is there room for this report? Estimates the size of all votes in the object's stored row, and compares it with
     /// `limit`, in bytes. The estimate may be too high, but it depends only on the votes, so that all instances make
     /// the same decision.
+    #[inline(always)]
     pub(super) fn has_room(
         &self,
         position: Result<usize, usize>,
@@ -183,11 +190,13 @@ impl Votes {
     }
 
     /// The offset of the vote at this position, or the end of the votes if there is none.
+    #[inline(always)]
     fn start_of(&self, position: usize) -> usize {
         let entry = self.index().get(position);
         entry.map_or(self.stored().len(), |entry| at(*entry))
     }
 
+    #[inline(always)]
     fn len_of(&self, position: usize) -> usize {
         self.start_of(position + 1) - self.start_of(position)
     }
@@ -254,18 +263,23 @@ impl Votes {
 
     /// Makes space for exactly `len` bytes at `position`, by moving the votes after it. Returns the offset of this
     /// space.
+    #[inline(always)]
     fn resize_vote(&mut self, position: Result<usize, usize>, len: usize) -> usize {
         let (at, old_len, next) = match position {
             Ok(position) => (self.start_of(position), self.len_of(position), position + 1),
             Err(position) => (self.start_of(position), 0, position),
         };
-        if len == old_len {
-            return at;
+        if len != old_len {
+            self.move_votes(position.is_err(), next, at..at + old_len, len);
         }
+        at
+    }
+
+    /// Gives the bytes in `old` the length `len`, by moving the votes from the position `next` on.
+    fn move_votes(&mut self, is_new: bool, next: usize, old: std::ops::Range<usize>, len: usize) {
+        let (at, old_len) = (old.start, old.len());
         let more = len.saturating_sub(old_len);
-        if self.bytes.capacity() - self.bytes.len() < more
-            || position.is_err() && self.len == self.capacity
-        {
+        if self.bytes.capacity() - self.bytes.len() < more || is_new && self.len == self.capacity {
             self.reserve(more);
         }
         let (begins, end) = (self.index_bytes() + at, self.bytes.len());
@@ -281,7 +295,6 @@ impl Votes {
                 .wrapping_add(further)
                 .to_le_bytes();
         }
-        at
     }
 
     fn insert(&mut self, position: usize, entry: IndexEntry) {
@@ -307,6 +320,7 @@ impl Votes {
 
     /// Appends the stored form: the common prefix, the number of votes, then the [`Head`] and body of each vote. The
     /// body has the agent id, if it is not part of the report, and the report without the common prefix.
+    #[inline(always)]
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let (prefix, votes) = self.stored().split_at(self.prefix.into());
         packed::put_bytes(out, prefix);
@@ -357,6 +371,7 @@ impl Votes {
 }
 
 /// Reads the first vote, and advances `votes` to the next one.
+#[inline(always)]
 fn read<'v>(votes: &mut &'v [u8], prefix: &'v [u8]) -> Option<Vote<'v>> {
     let (head, at) = Head::read(votes)?;
     let (body, behind) = votes[at..].split_at_checked(head.len as usize)?;

@@ -121,6 +121,7 @@ impl Head {
 }
 
 /// Reads only the agent id of a vote.
+#[inline(always)]
 pub(super) fn agent(vote: &[u8]) -> Option<&[u8]> {
     let [flags, _, lens, agent_at, agent_len, _] = *vote.first_chunk::<6>()?;
     if flags & (LONG | WEIGHTED) != 0 {
@@ -143,6 +144,7 @@ fn signed_len(number: i64) -> u8 {
 }
 
 /// Reads a signed number of `len` bytes.
+#[inline(always)]
 fn signed(bytes: &[u8], len: u8) -> Option<i64> {
     let all = match bytes.first_chunk::<8>() {
         Some(all) => *all,
@@ -162,6 +164,7 @@ fn signed(bytes: &[u8], len: u8) -> Option<i64> {
 
 /// Appends a length in LEB128 format: seven bits per byte, lowest first.
 #[allow(clippy::cast_possible_truncation)]
+#[inline(always)]
 pub(in crate::scenario) fn put(out: &mut Vec<u8>, mut length: usize) {
     while length >= 0x80 {
         out.push(length as u8 | 0x80);
@@ -171,6 +174,7 @@ pub(in crate::scenario) fn put(out: &mut Vec<u8>, mut length: usize) {
 }
 
 /// Appends the length of `bytes`, and then `bytes`.
+#[inline(always)]
 pub(in crate::scenario) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put(out, bytes.len());
     out.extend_from_slice(bytes);

@@ -149,6 +149,7 @@ impl<V: Value> Objects<V> {
     }
 
     /// Updates `touched_bytes` for an entry that may have changed.
+    #[inline(always)]
     fn count_row(&mut self, slot: u32) {
         let entry = &mut self.entries[slot];
         let stored = entry.value.as_ref().map_or(0, Value::stored_bytes);
