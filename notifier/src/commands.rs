@@ -1,103 +1,91 @@
-//! The commands `notifier test` and `notifier routes`. They take the same settings as the notifier itself.
+//! The commands `test`, `routes`, `refused` and `resend`. They take the same settings as the notifier itself.
 
-use std::{ffi::OsString, process::ExitCode, time::SystemTime};
+use std::{
+    collections::BTreeSet,
+    ffi::OsString,
+    io::{self, Write as _},
+    process::ExitCode,
+};
 
-use anyhow::anyhow;
-use common::{config::parse_from, now_ms, output};
+use anyhow::{Context as _, Result, anyhow, bail};
+use common::{
+    config::parse_from,
+    output,
+    record::Reader,
+    registry::Registry,
+    schema::{DEAD_LETTER, DeadLetter},
+};
 
 use crate::{
     Config,
-    incidents::{incident::Level, notice::Notice},
-    receivers::{Receiver, Transport as _, http::Client},
-    routes::{Routes, Transition},
-    smtp::{self, answer::Verdict},
+    active::journal::read_to_end,
+    audience::{Level, Receiver, transition::Transition},
+    config::CommandConfig,
+    delivery::{Answer, Courier, dead_letters::MAIL_REFUSED},
+    knowledge::recipient::Delivery,
 };
 
-/// `notifier test`: sends a test message to each recipient, and prints the answers of the servers. With `--to`, the
-/// routes file is ignored. The exit code is 1 if a message was not accepted.
-///
-/// # Errors
-/// A file of the settings cannot be read.
-pub fn test(mut args: Vec<OsString>) -> anyhow::Result<ExitCode> {
+/// Runs the command in `args`, which begin with the name of the program. Returns `None` if they name no command. The exit
+/// code of `test` and `resend` is 1 if a message was not accepted.
+#[must_use]
+pub fn run(mut args: Vec<OsString>) -> Option<Result<ExitCode>> {
+    let command = args.get(1)?.to_str()?.to_owned();
     args.remove(1);
-    let texts = args.iter().filter_map(|arg| arg.to_str());
-    let has_to = texts
-        .into_iter()
-        .any(|arg| arg == "--to" || arg.starts_with("--to="));
+    match command.as_str() {
+        "test" => Some(block_on(test(args))),
+        "routes" => Some(routes(args)),
+        "refused" => Some(block_on(refused(args))),
+        "resend" => Some(block_on(resend(args))),
+        _ => None,
+    }
+}
+
+fn block_on(command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
+    tokio::runtime::Runtime::new()?.block_on(command)
+}
+
+/// Sends a test message to each recipient, and prints the answers. With `--to`, the routes file is ignored.
+async fn test(args: Vec<OsString>) -> Result<ExitCode> {
+    let mut texts = args.iter().filter_map(|arg| arg.to_str());
+    let has_to = texts.any(|arg| arg == "--to" || arg.starts_with("--to="));
     let mut config: Config = parse_from(args);
-    if has_to {
-        config.routes = None;
+    config.routes.take_if(|_| has_to);
+    let (courier, routes) = (Courier::new(&config)?, config.routes()?);
+    let mut has_failed = false;
+    for to in routes.everyone().into_values() {
+        let answer = courier.send_test(&to, &routes).await?;
+        has_failed |= answer.delivery != Delivery::Accepted;
+        output::say(format!("{to}: {answer}"));
     }
-    let answers = tokio::runtime::Runtime::new()?.block_on(send_tests(&config))?;
-    for (recipient, answer) in &answers {
-        output::say(format!("{recipient}: {answer}"));
-    }
-    Ok(
-        match answers.iter().all(|(_, a)| a.verdict == Verdict::Accepted) {
-            true => ExitCode::SUCCESS,
-            false => ExitCode::FAILURE,
-        },
-    )
+    Ok(u8::from(has_failed).into())
 }
 
-/// Sends the test messages. Returns the server's answer for each recipient.
-async fn send_tests(config: &Config) -> anyhow::Result<Vec<(String, smtp::answer::Answer)>> {
-    let client = smtp::Client::new(&config.smtp)?;
-    let writer = config.writer()?;
-    let pages = Client::new(&config.application_id, config.api_url.as_deref());
-    let mut answers = Vec::new();
-    for to in routes_of(config)?.everyone().into_values() {
-        let answer = match &to {
-            Receiver::Page(page) => pages.send(page, &Notice::test(now_ms())).await.answer,
-            Receiver::Mail(to) => match client.connect().await {
-                Ok(mut connection) => {
-                    let mail = writer.write_test(to, SystemTime::now())?;
-                    connection.send(&mail).await
-                }
-                Err(answer) => answer,
-            },
-        };
-        answers.push((to.to_string(), answer));
-    }
-    Ok(answers)
-}
-
-fn routes_of(config: &Config) -> anyhow::Result<Routes> {
-    let routes = config.read_routes();
-    routes.map_err(|mistakes| anyhow!(mistakes.join("; ")))
-}
-
-/// `notifier routes OBJECT "FROM -> TO"`: prints the recipients that are told of this change, with their routes.
-/// The command does not know the verdicts of all scenarios. `--normal VERDICT` names one that is not an alarm.
-///
-/// # Errors
-/// A file of the settings cannot be read.
-pub fn routes(mut args: Vec<OsString>) -> anyhow::Result<ExitCode> {
+/// `OBJECT "FROM -> TO"`: prints the recipients that are told of this change, with their routes. The command does not know
+/// the verdicts of all scenarios. `--normal VERDICT` names one that is not an alarm.
+fn routes(mut args: Vec<OsString>) -> Result<ExitCode> {
     let word = |at: usize| args.get(at).and_then(|arg| arg.to_str());
-    let (object, change) = match (word(2), change(word(3))) {
-        (Some(object), Ok(change)) => (object, change),
+    let (object, change) = match (word(1), change(word(2))) {
+        (Some(object), Ok(change)) => (object.to_owned(), change),
         (_, wrong) => {
-            output::complain(format!(
-                "{}\nusage: notifier routes OBJECT \"CLEAR -> UNDER_ATTACK\" [--normal VERDICT] [OPTIONS]",
-                wrong.err().unwrap_or_default()
-            ));
+            let usage =
+                "notifier routes OBJECT \"CLEAR -> UNDER_ATTACK\" [--normal VERDICT] [OPTIONS]";
+            let wrong = wrong.err().unwrap_or_default();
+            output::complain(format!("{wrong}\nusage: {usage}"));
             return Ok(ExitCode::from(2));
         }
     };
-    let object = object.to_owned();
-    args.drain(1..4);
+    args.drain(1..3);
     let normal = take_normal(&mut args);
     let level_of = |verdict: &str| match normal.iter().any(|normal| normal == verdict) {
         true => Level::Normal,
         false => Level::named(verdict),
     };
     let config: Config = parse_from(args);
-    let found = routes_of(&config)?.explain(&object, &change, level_of);
+    let found = config.routes()?.explain(&object, &change, level_of);
     for verdict in change.verdicts().into_iter().flatten() {
         if level_of(verdict) == Level::Alarm && verdict != "UNDER_ATTACK" {
-            output::complain(format!(
-                "{verdict} is taken for an alarm; if it is none, add --normal {verdict}"
-            ));
+            let hint = format!("if it is none, add --normal {verdict}");
+            output::complain(format!("{verdict} is taken for an alarm; {hint}"));
         }
     }
     if found.is_empty() {
@@ -112,10 +100,8 @@ pub fn routes(mut args: Vec<OsString>) -> anyhow::Result<ExitCode> {
 /// Reads a single change, such as `CLEAR -> UNDER_ATTACK`.
 fn change(text: Option<&str>) -> Result<Transition, String> {
     let change: Transition = text.ok_or("the change is missing")?.parse()?;
-    match change.is_a_change() {
-        true => Ok(change),
-        false => Err("name two verdicts, and not *".to_owned()),
-    }
+    let change = Some(change).filter(Transition::is_a_change);
+    change.ok_or_else(|| "name two verdicts, and not *".to_owned())
 }
 
 /// Removes each `--normal VERDICT` from the arguments, and returns the verdicts.
@@ -130,54 +116,76 @@ fn take_normal(args: &mut Vec<OsString>) -> Vec<String> {
     verdicts
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::smtp::tests::TestServer;
-
-    #[test]
-    fn normal_verdicts_are_no_settings_of_the_notifier() {
-        let args = [
-            "notifier",
-            "--normal",
-            "UP",
-            "--to=a@example.com",
-            "--normal",
-        ];
-        let mut args = args.map(Into::into).into();
-        assert_eq!(take_normal(&mut args), ["UP"]);
-        assert_eq!(args, ["notifier", "--to=a@example.com", "--normal"]);
+/// Prints a line for each message that was refused for good.
+async fn refused(args: Vec<OsString>) -> Result<ExitCode> {
+    let CommandConfig { service: config } = parse_from(args);
+    for (place, letter) in read_refused(&config).await? {
+        let at = jiff::Timestamp::from_millisecond(letter.failed_at_ms)?;
+        let at = at.to_zoned(config.time_zone.clone());
+        let at = at.strftime("%Y-%m-%d %H:%M:%S %Z");
+        writeln!(io::stdout(), "{place}  {at}  {}", letter.detail)?;
     }
-
-    #[test]
-    fn a_wrong_change_is_explained() {
-        assert!(change(Some("CLEAR -> UNDER_ATTACK")).is_ok());
-        for (text, expected) in [
-            (None, "missing"),
-            (Some("* -> CLEAR"), "two verdicts"),
-            (Some("CLEAR -> UNDER_ATACK"), "seems to be UNDER_ATTACK"),
-        ] {
-            let why = change(text).unwrap_err();
-            assert!(why.contains(expected), "{why}");
-        }
-    }
-
-    #[tokio::test]
-    async fn each_recipient_gets_a_test_mail() {
-        let server = TestServer::start(&[("RCPT TO:<b@", "550 5.1.1 no such user")]).await;
-        let args = [
-            "notifier",
-            "--to=a@example.com,b@example.com",
-            "--smtp-url",
-            &server.url,
-        ];
-        let config = parse_from(args.map(Into::into).into());
-        let answers = send_tests(&config).await.unwrap();
-        let answers = answers.iter().map(|(to, answer)| format!("{to}: {answer}"));
-        let expected = [
-            "a@example.com: 250 2.0.0 fine",
-            "b@example.com: 550 5.1.1 no such user",
-        ];
-        assert_eq!(answers.collect::<Vec<_>>(), expected);
-    }
+    Ok(ExitCode::SUCCESS)
 }
+
+/// `[PLACE ...]`: sends the refused messages at these places again, or all of them, and prints the answers.
+async fn resend(mut args: Vec<OsString>) -> Result<ExitCode> {
+    let places = take_places(&mut args);
+    let CommandConfig { service: config } = parse_from(args);
+    let (courier, mut all) = (Courier::new(&config)?, read_refused(&config).await?);
+    let is_missing = |place: &&String| all.iter().all(|(found, _)| found != *place);
+    if let Some(missing) = places.iter().find(is_missing) {
+        bail!("there is no refused message at {missing}: `notifier refused` lists all places");
+    }
+    all.retain(|(place, _)| places.is_empty() || places.contains(place));
+    let mut has_failed = false;
+    for (place, letter) in all {
+        let sent = send_again(&courier, letter).await;
+        has_failed |= !(sent.iter()).any(|(_, answer)| answer.delivery == Delivery::Accepted);
+        output::say(match sent {
+            Ok((to, answer)) => format!("{place}  {to}: {answer}"),
+            Err(error) => format!("{place}  {error:#}"),
+        });
+    }
+    Ok(u8::from(has_failed).into())
+}
+
+/// Removes the places behind the name of the program from `args`, and returns them.
+fn take_places(args: &mut Vec<OsString>) -> BTreeSet<String> {
+    let is_number = |text: &str| text.parse::<u64>().is_ok();
+    let is_place =
+        |arg: &&str| (arg.split_once(':')).is_some_and(|(a, b)| is_number(a) && is_number(b));
+    let places = args.iter().skip(1).map_while(|arg| arg.to_str());
+    let places: Vec<String> = places.take_while(is_place).map(Into::into).collect();
+    args.drain(1..=places.len());
+    places.into_iter().collect()
+}
+
+/// Reads all refused messages, oldest first. Each has its place in the dead letters, as `partition:offset`.
+async fn read_refused(config: &Config) -> Result<Vec<(String, DeadLetter)>> {
+    let reader: Reader<DeadLetter> = Reader::new(DEAD_LETTER, Registry::new(&config.registry)?)?;
+    let (mut records, mut found) = (Vec::new(), Vec::new());
+    let (settings, topic) = (config.states_consumer(), config.dead_letters());
+    tokio::task::block_in_place(|| read_to_end(settings, &topic, |record| records.push(record)))?;
+    for record in records {
+        let place = format!("{}:{}", record.partition, record.offset);
+        let letter = reader.read(&record.value.unwrap_or_default()).await;
+        let letter = letter.map_err(|error| anyhow!("dead letter {place}: {error:?}"))?;
+        found.extend((letter.reason == MAIL_REFUSED).then_some((place, letter)));
+    }
+    found.sort_by_key(|(_, letter)| letter.failed_at_ms);
+    Ok(found)
+}
+
+async fn send_again(courier: &Courier, letter: DeadLetter) -> Result<(Receiver, Answer)> {
+    // A dead letter of the first release contains a state instead of a message.
+    let message = letter.value.filter(|_| letter.partition < 0);
+    let message = message.context("this dead letter has no message")?;
+    let to = String::from_utf8(letter.key.unwrap_or_default())?;
+    let to: Receiver = to.parse().map_err(|why: String| anyhow!(why))?;
+    let answer = courier.send_again(&to, &message).await;
+    Ok((to, answer))
+}
+
+#[cfg(test)]
+mod tests;

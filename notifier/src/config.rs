@@ -14,11 +14,13 @@ use jiff::tz::TimeZone;
 use lettre::message::Mailbox;
 
 use crate::{
-    incidents::Timing,
-    journal, mail,
-    receivers::{self, Receiver},
-    routes::{self, Route, Routes},
-    smtp,
+    active::journal,
+    audience::{
+        Receiver, mailbox,
+        routes::{self, Route, Routes},
+    },
+    delivery::smtp,
+    knowledge::Timing,
 };
 
 /// Tell people which objects are in trouble
@@ -112,7 +114,7 @@ pub struct Config {
         env = "NOTIFIER_FROM",
         value_name = "ADDRESS",
         default_value = "notifier@localhost",
-        value_parser = receivers::mailbox,
+        value_parser = mailbox,
         help_heading = "Mail"
     )]
     pub from: Mailbox,
@@ -140,13 +142,14 @@ pub struct Config {
     /// storm is one mail; at most five times as long
     #[arg(long, env = "NOTIFIER_GROUP_WAIT", value_name = "DURATION", default_value = "3s", value_parser = humantime::parse_duration, help_heading = "Mail")]
     pub group_wait: Duration,
-    /// Time between two mails to a recipient while incidents last
+    /// Time after a mail until a recipient gets milder news and ends. New attacks wait for it only if
+    /// the recipient has had three mails in ten minutes, and they are fewer than the last ones
     #[arg(long, env = "NOTIFIER_GROUP_INTERVAL", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration, help_heading = "Mail")]
     pub group_interval: Duration,
     /// How long an object must be normal before a mail tells the end of its incident; an object that
-    /// changes more often is one incident
-    #[arg(long, env = "NOTIFIER_KEEP_FIRING_FOR", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration, help_heading = "Mail")]
-    pub keep_firing_for: Duration,
+    /// changes more often is one incident. Default: --incident-ends-after of the state service
+    #[arg(long, env = "NOTIFIER_KEEP_FIRING_FOR", value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = "Mail")]
+    pub keep_firing_for: Option<Duration>,
     /// Time between reminders of incidents that nobody has acknowledged; 0s for none
     #[arg(long, env = "NOTIFIER_REPEAT_INTERVAL", value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration, help_heading = "Mail")]
     pub repeat_interval: Duration,
@@ -199,25 +202,13 @@ fn time_zone(name: &str) -> Result<TimeZone, String> {
 }
 
 impl Config {
-    /// A writer of mails with these settings.
-    ///
-    /// # Errors
-    /// A template is invalid.
-    pub fn writer(&self) -> anyhow::Result<mail::Writer> {
-        let style = mail::Style {
-            application_id: self.application_id.clone(),
-            from: self.from.clone(),
-            api_url: self.api_url.clone(),
-            time_zone: self.time_zone.clone(),
-        };
-        mail::Writer::new(style, self.templates.as_deref())
+    /// The routes of the file, and a route for `--to`.
+    pub(crate) fn routes(&self) -> anyhow::Result<Routes> {
+        let routes = self.read_routes();
+        routes.map_err(|mistakes| anyhow::anyhow!(mistakes.join("; ")))
     }
 
-    /// The routes of the file, and a route for `--to`.
-    ///
-    /// # Errors
-    /// All mistakes in the file.
-    pub fn read_routes(&self) -> Result<Routes, Vec<String>> {
+    fn read_routes(&self) -> Result<Routes, Vec<String>> {
         let mut all = match &self.routes {
             Some(path) => routes::read(path)?,
             None => Vec::new(),
@@ -228,60 +219,65 @@ impl Config {
         Ok(Routes::new(all))
     }
 
-    /// The consumer group of the notifiers.
-    #[must_use]
-    pub fn group_id(&self) -> String {
-        format!("{}.notifier", self.application_id)
-    }
-
     /// Settings of a consumer that reads all partitions of a topic. It does not join a group. But librdkafka requires a
     /// group id, and the notifier has the permission to use this one.
-    #[must_use]
-    pub fn states_consumer(&self) -> rdkafka::ClientConfig {
-        self.kafka.consumer("notifier-states", &self.group_id())
+    pub(crate) fn states_consumer(&self) -> rdkafka::ClientConfig {
+        self.kafka.consumer("notifier-states", &self.journal())
     }
 
-    /// The name of the [journal](crate::journal) topic. It is also the transactional id of the active notifier.
-    #[must_use]
-    pub fn journal(&self) -> String {
+    /// The name of the journal's topic. It is also the name of the consumer group, and the transactional id.
+    pub(crate) fn journal(&self) -> String {
         format!("{}.notifier", self.application_id)
     }
 
     /// How long notices wait, from the settings.
-    #[must_use]
-    pub fn timing(&self) -> Timing {
+    pub(crate) fn timing(&self) -> Timing {
         let ms = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         Timing {
             group_wait_ms: ms(self.group_wait),
             group_interval_ms: ms(self.group_interval),
-            keep_firing_ms: ms(self.keep_firing_for),
+            keep_firing_ms: self.keep_firing_for.map(ms),
             repeat_ms: ms(self.repeat_interval),
             retry_ms: (ms(self.retry_pause), ms(self.retry_pause_max)),
+            unknown_pause_ms: 5 * 60_000,
         }
     }
 
     /// The topic for records that cannot be decoded, and for messages that a server has refused for good.
-    #[must_use]
-    pub fn dead_letters(&self) -> String {
+    pub(crate) fn dead_letters(&self) -> String {
         format!("{}.notifier.dead-letters", self.application_id)
     }
 
-    /// The permissions that a notifier needs.
-    #[must_use]
-    pub fn permissions(&self) -> Vec<Need> {
+    /// The permissions that a notifier needs. It also works without the one for the archive.
+    pub(crate) fn permissions(&self) -> Vec<Need> {
         use Operation::{Create, Read, Write};
         vec![
             Need::topic(&Names::of(&self.application_id).states, &[Read]),
             Need::topic(&self.dead_letters(), &[Create, Write]),
             Need::topic(&self.journal(), &[Create, Read, Write]),
-            Need::group(&self.group_id(), &[Read]),
+            Need::group(&self.journal(), &[Read]),
         ]
+    }
+
+    fn mistakes(&self) -> Vec<String> {
+        let mut mistakes = self.read_routes().err().unwrap_or_default();
+        if self.retry_pause.is_zero() || self.retry_pause > self.retry_pause_max {
+            mistakes.push("--retry-pause: must be above 0 and at most --retry-pause-max".into());
+        }
+        if self.replication_factor == 0 || self.replication_factor < -1 {
+            mistakes
+                .push("--replication-factor: at least 1, or -1 for the brokers' default".into());
+        }
+        mistakes.extend(self.smtp.mistakes());
+        let journal = journal::settings(&self.kafka, &self.journal());
+        mistakes.extend(self.kafka.mistakes(&journal));
+        mistakes
     }
 }
 
 /// The settings of a command that needs no recipients.
 #[derive(Debug, Clone, Parser)]
-pub struct CommandConfig {
+pub(crate) struct CommandConfig {
     /// The settings of the service.
     #[command(flatten)]
     pub service: Config,
@@ -297,130 +293,11 @@ impl Validate for Config {
     fn validate(&self) -> Vec<String> {
         let mut mistakes = self.mistakes();
         if self.to.is_empty() && self.routes.is_none() {
-            mistakes.insert(
-                0,
-                "there are no recipients: give --to or --routes".to_owned(),
-            );
+            mistakes.insert(0, "there are no recipients: give --to or --routes".into());
         }
-        mistakes
-    }
-}
-
-impl Config {
-    fn mistakes(&self) -> Vec<String> {
-        let mut mistakes = Vec::new();
-        if let Err(wrong) = self.read_routes() {
-            mistakes.extend(wrong);
-        }
-        if self.retry_pause.is_zero() || self.retry_pause > self.retry_pause_max {
-            mistakes.push("--retry-pause: must be above 0 and at most --retry-pause-max".into());
-        }
-        if self.replication_factor == 0 || self.replication_factor < -1 {
-            mistakes
-                .push("--replication-factor: at least 1, or -1 for the brokers' default".into());
-        }
-        mistakes.extend(self.smtp.mistakes());
-        let journal = journal::settings(&self.kafka, &self.journal());
-        mistakes.extend(self.kafka.mistakes(&journal));
         mistakes
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use common::config::{Error, try_parse};
-
-    use super::*;
-
-    fn mistakes(args: &[&str]) -> Vec<String> {
-        let args = std::iter::once("notifier").chain(args.iter().copied());
-        match try_parse::<Config>(args.map(Into::into).collect()) {
-            Ok(_) => Vec::new(),
-            Err(Error::Invalid(mistakes)) => mistakes,
-            Err(Error::Clap(error)) => panic!("{error}"),
-        }
-    }
-
-    #[test]
-    fn tells_all_mistakes_at_once() {
-        assert_eq!(mistakes(&["--to", "a@example.com"]), Vec::<String>::new());
-        assert_eq!(
-            mistakes(&[]),
-            ["there are no recipients: give --to or --routes"]
-        );
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), "[[routes]]\nname = \"a\"\nrecipients = []").unwrap();
-        let routes = file.path().display().to_string();
-        let all = mistakes(&[
-            "--routes",
-            &routes,
-            "--retry-pause",
-            "0s",
-            "--replication-factor",
-            "0",
-            "--smtp-user",
-            "me",
-            "--smtp-url",
-            "smtp://mail.example.com",
-        ]);
-        assert_eq!(all.len(), 5, "{all:#?}");
-        let all = mistakes(&[
-            "--to",
-            "nobody",
-            "--smtp-url",
-            "http://x",
-            "--listen",
-            "here",
-        ]);
-        assert_eq!(all.len(), 3, "{all:#?}");
-    }
-
-    #[test]
-    fn links_in_mails_have_a_protocol() {
-        let cases = [
-            ("states.example.com", Some("http://states.example.com")),
-            ("localhost:8080", Some("http://localhost:8080")),
-            ("https://a.example/b", Some("https://a.example/b")),
-            ("ftp://a.example", None),
-            ("http://", None),
-        ];
-        for (text, expected) in cases {
-            assert_eq!(api_url(text).ok().as_deref(), expected, "{text}");
-        }
-    }
-
-    #[test]
-    fn kafka_settings_are_checked_as_the_journal_uses_them() {
-        let with = |setting| mistakes(&["--to", "a@example.com", "--kafka", setting]);
-        assert_eq!(with("enable.idempotence=false").len(), 1);
-        // A transaction of the journal ends after 60 s, so this setting has no effect on it.
-        assert_eq!(with("delivery.timeout.ms=120000"), Vec::<String>::new());
-    }
-
-    #[test]
-    fn a_display_name_may_have_a_comma() {
-        let parsed = |args: &[&str]| {
-            let args = std::iter::once("notifier").chain(args.iter().copied());
-            let config: Config = try_parse(args.map(Into::into).collect()).unwrap();
-            let to = config.to.into_iter();
-            let named = to.map(|to| match to {
-                Receiver::Mail(to) => (to.name.unwrap_or_default(), to.email.to_string()),
-                other => panic!("{other}"),
-            });
-            named.collect::<Vec<_>>()
-        };
-        let both = [
-            ("Desk, Shops".to_owned(), "shops@example.com".to_owned()),
-            (String::new(), "b@example.com".to_owned()),
-        ];
-        let list = "\"Desk, Shops\" <shops@example.com>, b@example.com";
-        assert_eq!(parsed(&["--to", list]), both);
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let text = "to = ['Desk, Shops <shops@example.com>', 'b@example.com']";
-        std::fs::write(file.path(), text).unwrap();
-        let path = file.path().display().to_string();
-        assert_eq!(parsed(&["--config", &path]), both);
-        std::fs::write(file.path(), "to = 'a@example.com, b@example.com'").unwrap();
-        assert_eq!(parsed(&["--config", &path]).len(), 2);
-    }
-}
+mod tests;

@@ -6,57 +6,54 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::{
-    Json, Router, extract::State, http::StatusCode, middleware::from_fn_with_state, routing::get,
-};
+use ::metrics::gauge;
+use axum::{Json, Router, extract::State, http::StatusCode, middleware, routing::get};
 use common::{
-    http::{
-        access::{self, Access, Internal},
-        server::{self, Limits},
-    },
+    http::{access, server},
     metrics::recorder,
+    now_ms,
     shutdown::Shutdown,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::net::TcpListener;
 
-/// Something that must work so that notices can be sent.
+use crate::metrics;
+
+/// Something that must work so that notices can be sent: its place and its name on `/readyz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
-    /// Kafka. It works if the topics exist, and this notifier is a member of the group.
-    Kafka,
-    /// The states topic. It works if all partitions can be read.
-    States,
-    /// The mail server. It works if it has accepted the last login or mail.
-    Smtp,
-    /// Webhooks and Alertmanagers. They work if the last one has accepted its message.
-    Webhooks,
-    /// The schema registry. It works if it has answered the last request.
-    Registry,
-    /// The dead letters. They work if no record waits to be written there.
-    DeadLetters,
-    /// The routes file. It works if it had no mistake when it was last read.
-    Routes,
-}
+pub(crate) struct Part(u8, &'static str);
 
 impl Part {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Kafka => "kafka",
-            Self::States => "states topic",
-            Self::Smtp => "smtp",
-            Self::Webhooks => "webhooks",
-            Self::Registry => "schema registry",
-            Self::DeadLetters => "dead letters",
-            Self::Routes => "routes file",
-        }
-    }
+    /// Works if the topics exist, and this notifier is a member of the group.
+    pub(crate) const KAFKA: Self = Self(0, "kafka");
+    /// Works if all partitions can be read.
+    pub(crate) const STATES: Self = Self(1, "states topic");
+    /// Works if the mail server has accepted the last login or mail.
+    pub(crate) const SMTP: Self = Self(2, "smtp");
+    /// Works if the last webhook or Alertmanager has accepted its message.
+    pub(crate) const WEBHOOKS: Self = Self(3, "webhooks");
+    /// Works if the registry has answered the last request.
+    pub(crate) const REGISTRY: Self = Self(4, "schema registry");
+    /// Works if no record waits to be written there.
+    pub(crate) const DEAD_LETTERS: Self = Self(5, "dead letters");
+    /// Works if the file had no mistake when it was last read.
+    pub(crate) const ROUTES: Self = Self(6, "routes file");
+}
+
+/// What the active notifier works on.
+#[derive(Debug, Default)]
+pub(crate) struct Load {
+    /// The number of partitions of the states topic.
+    pub partitions: usize,
+    pub incidents: usize,
+    /// For each change that a recipient should know by now, but does not: its time in ms since 1970.
+    pub waiting: Vec<i64>,
 }
 
 /// What has not reached its recipients.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Notices {
+pub(crate) struct Notices {
     /// Is this notifier the active one? The others stand by.
     pub is_active: bool,
     /// The number of changes that recipients should have been told of by now, but were not.
@@ -69,116 +66,91 @@ pub struct Notices {
     pub problems: Vec<String>,
 }
 
-/// The parts that do not work, with the reason, and the notices that wait. Clones share their state.
-#[derive(Debug, Clone)]
-pub struct Health(Arc<Mutex<Shown>>);
-
-#[derive(Debug, Default)]
-struct Shown {
+/// The parts that do not work, and the notices that wait. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Health {
     /// Why parts do not work, and when that was last noticed.
-    parts: BTreeMap<Part, (String, Instant)>,
-    /// The field `problems` stays empty here. [`Health::notices`] fills it from `parts`.
-    notices: Notices,
+    parts: Arc<Mutex<BTreeMap<Part, (String, Instant)>>>,
+    /// The field `problems` stays empty here.
+    notices: Arc<Mutex<Notices>>,
 }
 
 impl Health {
     /// The state at start: not a member of the group yet.
-    #[must_use]
-    pub fn starting() -> Self {
-        let why = "not a member of the group yet".to_owned();
-        let shown = Shown {
-            parts: [(Part::Kafka, (why, Instant::now()))].into(),
-            ..Shown::default()
-        };
-        Self(Arc::new(Mutex::new(shown)))
+    pub(crate) fn starting() -> Self {
+        let health = Self::default();
+        health.fails(Part::KAFKA, &"not a member of the group yet");
+        health
     }
 
     /// Records that `part` works.
-    pub fn works(&self, part: Part) {
-        self.shown().parts.remove(&part);
+    pub(crate) fn works(&self, part: Part) {
+        self.parts.lock().remove(&part);
     }
 
     /// Records that `part` does not work. `/readyz` then shows `why`.
-    pub fn fails(&self, part: Part, why: &dyn std::fmt::Display) {
-        let complaint = (why.to_string(), Instant::now());
-        self.shown().parts.insert(part, complaint);
+    pub(crate) fn fails(&self, part: Part, why: &dyn std::fmt::Display) {
+        let complaint = (format!("{}: {why}", part.1), Instant::now());
+        self.parts.lock().insert(part, complaint);
     }
 
     /// Does `part` work, as far as known?
-    #[must_use]
-    pub fn is_working(&self, part: Part) -> bool {
-        !self.shown().parts.contains_key(&part)
+    pub(crate) fn is_working(&self, part: Part) -> bool {
+        !self.parts.lock().contains_key(&part)
     }
 
     /// Is the complaint about `part` outdated? True if another notifier is active, or if no attempt has failed for the
     /// time `pause`. `pause` must be longer than the longest time between two attempts.
-    #[must_use]
-    pub fn is_outdated(&self, part: Part, pause: Duration) -> bool {
-        let shown = self.shown();
-        let complaint = shown.parts.get(&part);
-        complaint.is_some_and(|(_, at)| !shown.notices.is_active || at.elapsed() > pause)
+    pub(crate) fn is_outdated(&self, part: Part, pause: Duration) -> bool {
+        let is_active = self.notices.lock().is_active;
+        (self.parts.lock().get(&part)).is_some_and(|(_, at)| !is_active || at.elapsed() > pause)
     }
 
     /// A line for each part that does not work.
-    #[must_use]
-    pub fn complaints(&self) -> Vec<String> {
-        let shown = self.shown();
-        let parts = shown.parts.iter();
-        let lines = parts.map(|(p, (why, _))| format!("{}: {why}", p.name()));
-        lines.collect()
+    pub(crate) fn complaints(&self) -> Vec<String> {
+        let parts = self.parts.lock();
+        parts.values().map(|(line, _)| line.clone()).collect()
     }
 
-    /// Records that another notifier is the active one.
-    pub fn stands_by(&self) {
-        let notices = &mut self.shown().notices;
-        *notices = Notices {
-            refused: notices.refused,
-            ..Notices::default()
-        };
-    }
-
-    /// Records that this notifier is the active one, how many changes wait, and since when.
-    pub fn waits(&self, waiting: usize, waiting_since_ms: Option<i64>) {
-        let notices = &mut self.shown().notices;
-        (notices.is_active, notices.waiting) = (true, waiting);
-        notices.waiting_since_ms = waiting_since_ms;
+    /// Shows the load of this notifier in `/v1/notices` and the metrics; `None` if another notifier is the active one.
+    pub(crate) fn set_load(&self, load: Option<Load>) {
+        let (mut notices, is_active) = (self.notices.lock(), load.is_some());
+        let load = load.unwrap_or_default();
+        (notices.is_active, notices.waiting) = (is_active, load.waiting.len());
+        notices.waiting_since_ms = load.waiting.into_iter().min();
+        let age_ms = (notices.waiting_since_ms).map_or(0, |at| (now_ms() - at).max(0));
+        gauge!(metrics::ACTIVE).set(u8::from(is_active));
+        gauge!(metrics::PARTITIONS).set(load.partitions as f64);
+        gauge!(metrics::INCIDENTS).set(load.incidents as f64);
+        gauge!(metrics::RECORDS_WAITING).set(notices.waiting as f64);
+        gauge!(metrics::OLDEST_RECORD_AGE).set(age_ms as f64 / 1_000.0);
     }
 
     /// Counts a notice that was refused for good.
-    pub fn refused(&self) {
-        self.shown().notices.refused += 1;
+    pub(crate) fn refused(&self) {
+        self.notices.lock().refused += 1;
+        ::metrics::counter!(metrics::MAILS_REFUSED).increment(1);
     }
 
     /// What has not reached its recipients.
-    #[must_use]
-    pub fn notices(&self) -> Notices {
-        let problems = self.complaints();
-        Notices {
-            problems,
-            ..self.shown().notices.clone()
-        }
+    pub(crate) fn notices(&self) -> Notices {
+        let mut notices = self.notices.lock().clone();
+        notices.problems = self.complaints();
+        notices
     }
 
-    fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.0.lock()
+    /// Answers requests until `stop`.
+    pub(crate) async fn serve(self, socket: TcpListener, access: access::Access, stop: Shutdown) {
+        let rules = (access.clone(), access::Internal(&[]));
+        let router = Router::new()
+            .route("/livez", get(async || "alive\n"))
+            .route("/readyz", get(ready))
+            .route("/metrics", get(async || recorder().render()))
+            .route("/v1/notices", get(notices))
+            .with_state(self)
+            .layer(middleware::from_fn_with_state(rules, access::check));
+        server::serve(socket, router, server::Limits::of_process(), access, stop).await;
     }
-}
-
-/// Answers requests until `shutdown`.
-pub async fn serve(listener: TcpListener, health: Health, access: Access, shutdown: Shutdown) {
-    let check = from_fn_with_state((access.clone(), Internal(&[])), access::check);
-    let router = router(health).layer(check);
-    server::serve(listener, router, Limits::of_process(), access, shutdown).await;
-}
-
-fn router(health: Health) -> Router {
-    let recorder = recorder();
-    Router::new()
-        .route("/livez", get(async || "alive\n"))
-        .route("/readyz", get(ready))
-        .route("/metrics", get(async move || recorder.render()))
-        .route("/v1/notices", get(notices))
-        .with_state(health)
 }
 
 async fn notices(State(health): State<Health>) -> Json<Notices> {
@@ -186,73 +158,11 @@ async fn notices(State(health): State<Health>) -> Json<Notices> {
 }
 
 async fn ready(State(health): State<Health>) -> (StatusCode, String) {
-    let complaints = health.complaints();
-    if complaints.is_empty() {
-        return (StatusCode::OK, "ready\n".to_owned());
+    match health.complaints().join("\n") {
+        lines if lines.is_empty() => (StatusCode::OK, "ready\n".to_owned()),
+        lines => (StatusCode::SERVICE_UNAVAILABLE, lines + "\n"),
     }
-    let text = complaints.join("\n") + "\n";
-    (StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn says_why_it_is_not_ready() {
-        let health = Health::starting();
-        let (status, text) = ready(State(health.clone())).await;
-        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(text, "kafka: not a member of the group yet\n");
-        health.works(Part::Kafka);
-        health.fails(Part::Smtp, &"connection refused");
-        health.fails(Part::Registry, &"timed out");
-        let (_, text) = ready(State(health.clone())).await;
-        assert_eq!(
-            text,
-            "smtp: connection refused\nschema registry: timed out\n"
-        );
-        health.works(Part::Smtp);
-        health.works(Part::Registry);
-        assert_eq!(ready(State(health)).await.0, StatusCode::OK);
-    }
-
-    #[test]
-    fn a_complaint_is_outdated_when_the_part_is_no_longer_tried() {
-        let health = Health::starting();
-        let (hour, no_time) = (Duration::from_secs(3_600), Duration::ZERO);
-        assert!(!health.is_outdated(Part::Smtp, no_time), "it works");
-        health.fails(Part::Smtp, &"connection refused");
-        assert!(
-            health.is_outdated(Part::Smtp, hour),
-            "another notifier is active"
-        );
-        health.waits(0, None);
-        assert!(!health.is_outdated(Part::Smtp, hour));
-        assert!(health.is_outdated(Part::Smtp, no_time));
-    }
-
-    #[tokio::test]
-    async fn tells_the_page_what_waits_while_it_is_active() {
-        let health = Health::starting();
-        health.works(Part::Kafka);
-        health.fails(Part::Smtp, &"connection refused");
-        health.waits(3, Some(1_000));
-        health.refused();
-        let Json(shown) = notices(State(health.clone())).await;
-        let expected = Notices {
-            is_active: true,
-            waiting: 3,
-            waiting_since_ms: Some(1_000),
-            refused: 1,
-            problems: vec!["smtp: connection refused".to_owned()],
-        };
-        assert_eq!(shown, expected);
-        health.stands_by();
-        let shown = health.notices();
-        assert_eq!(
-            (shown.is_active, shown.waiting, shown.refused),
-            (false, 0, 1)
-        );
-    }
-}
+mod tests;

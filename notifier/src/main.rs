@@ -1,20 +1,14 @@
 //! The `notifier` program.
 
-use std::{ffi::OsString, process::ExitCode};
+use std::process::ExitCode;
 
 use anyhow::Context as _;
 use common::{config, shutdown, telemetry};
-use notifier::{commands, refused};
 
 fn main() -> anyhow::Result<ExitCode> {
     common::panics::end_the_process();
-    let args: Vec<OsString> = std::env::args_os().collect();
-    match args.get(1).and_then(|word| word.to_str()) {
-        Some("test") => return commands::test(args),
-        Some("routes") => return commands::routes(args),
-        Some("refused") => return refused::list(args),
-        Some("resend") => return refused::resend(args),
-        _ => {}
+    if let Some(ended) = notifier::commands::run(std::env::args_os().collect()) {
+        return ended;
     }
     let config: notifier::Config = config::parse();
     telemetry::init(&config.telemetry);

@@ -65,7 +65,7 @@ async fn notifier(app: &Application, catcher: &MailCatcher, recipients: usize) -
     let to = to.collect::<Vec<_>>().join(", ");
     let routes = format!("[[routes]]\nname = \"all\"\nrecipients = [{to}]");
     let url = format!("smtp://{}", catcher.address());
-    let notifier = app.notifier("notifier", &url, &routes, &[])?;
+    let notifier = app.notifier("notifier", &url, &routes, &[("smtp-connections", "4")])?;
     notifier.ready().await?;
     let active = async || Ok(notifier.metrics().await?.sum("notifier_active", &[]));
     until("the notifier is active", PATIENCE, active, |a| *a > 0.5).await?;

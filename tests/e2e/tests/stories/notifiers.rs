@@ -208,7 +208,7 @@ async fn partitions_that_are_added_to_the_states_topic_are_read() -> Result<()> 
 }
 
 /// Publishes an attack on the object `id`, as a state service does.
-async fn publish_attack(app: &Application, id: &str) -> Result<()> {
+pub(crate) async fn publish_attack(app: &Application, id: &str) -> Result<()> {
     let (topics, states) = (app.topics()?, app.names().states);
     let encoder = topics.registry().encoder(&states, STATE).await;
     let value = encoder.encode(&published(id, "UNDER_ATTACK", None))?;

@@ -245,7 +245,8 @@ impl Session<'_> {
             .refused
             .contains(&to.to_ascii_lowercase());
         let scripted = refusal(&transaction.answer, At::Rcpt);
-        let refusal = scripted.or_else(|| unknown.then(|| (550, format!("no mailbox {to} here"))));
+        let refusal =
+            scripted.or_else(|| unknown.then(|| (550, format!("5.1.1 no mailbox {to} here"))));
         match refusal {
             Some((code, text)) => {
                 transaction.refused.push(to);

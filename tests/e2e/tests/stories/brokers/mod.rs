@@ -1,6 +1,7 @@
 //! Tests missing permissions, and topics that an operator changes or deletes while the service is running. The service
 //! must say what is wrong and what to do, and continue when it is repaired.
 
+mod archive;
 mod logins;
 mod settings;
 

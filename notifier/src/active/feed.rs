@@ -1,0 +1,226 @@
+//! Reads the states topic into the [`Knowledge`], and says when that is up to date.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ::metrics::counter;
+use anyhow::Result;
+use common::{
+    now_ms,
+    record::{self, Record},
+    schema::State,
+    states::{Next, Positions, States},
+};
+use itertools::Itertools as _;
+use tokio::{runtime::Handle, task::JoinSet, time::timeout};
+
+use super::{ANSWER_WITHIN, Parts, STEP, seat::Seat, stalls::Stalls};
+use crate::{health::Part, knowledge::Knowledge, metrics};
+
+/// Maximum number of records between two transactions.
+const BATCH: usize = 1_000;
+/// How long one pass of the loop waits until a dead letter is written.
+const REJECTED_WITHIN: Duration = Duration::from_millis(500);
+/// A partition counts as unreadable if it has records, but returns none for this time.
+const PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
+
+/// The reader of the states topic.
+pub(super) struct Feed<'a> {
+    parts: &'a Parts,
+    pub(super) states: States,
+    pub(super) positions: Positions,
+    /// Have the positions changed since the last transaction?
+    pub(super) has_moved: bool,
+    /// At the first start, until all partitions were read to their end: where notifiers of the first release have
+    /// stopped. Nothing is stored during this time, so that an interrupted first start is repeated.
+    pub(super) past: Option<Positions>,
+    stalls: Stalls,
+    /// A record that waits for the schema registry, or until it is written to the dead letters.
+    held: Option<Record>,
+    /// Writes the record in `held` to the dead letters, if it is not a state.
+    rejecting: JoinSet<Result<()>>,
+    /// The time of the start, or of the last record from a partition whose end was not reached yet.
+    read_at: Instant,
+}
+
+impl<'a> Feed<'a> {
+    /// Continues at the `stored` positions, which are `None` at the first start.
+    pub(super) fn open(parts: &'a Parts, seat: &Seat, stored: Option<Positions>) -> Result<Self> {
+        let positions = stored.clone().unwrap_or_default();
+        let states = States::open(&parts.config.states_consumer(), &parts.topic, &positions)?;
+        let past = stored
+            .is_none()
+            .then(|| seat.committed(states.partitions()));
+        let mut past = past.transpose()?;
+        // If the first release has committed any offset, it has finished no record of the partitions without one.
+        if let Some(past) = past.as_mut().filter(|past| !past.is_empty()) {
+            for partition in states.partitions() {
+                past.entry(*partition).or_insert(0);
+            }
+        }
+        Ok(Self {
+            parts,
+            stalls: Stalls::new(seat.ends(states.partitions(), ANSWER_WITHIN)),
+            states,
+            positions,
+            has_moved: false,
+            past,
+            held: None,
+            rejecting: JoinSet::new(),
+            read_at: Instant::now(),
+        })
+    }
+
+    /// Processes the next records. Returns `true` if notices can be sent now. They do not wait for a record that is held.
+    pub(super) fn read(&mut self, knowledge: &mut Knowledge) -> Result<bool> {
+        let mut wait = STEP;
+        for _ in 0..BATCH {
+            let held = self.held.take().map(Next::Record);
+            match held.unwrap_or_else(|| self.states.next(wait)) {
+                Next::End(partition) => self.end_past(partition),
+                Next::Nothing => return Ok(self.is_up_to_date()),
+                Next::Record(record) if self.process(&record, knowledge)? => {
+                    if self.states.behind().contains(&record.partition) {
+                        self.read_at = Instant::now();
+                    }
+                    self.positions.insert(record.partition, record.offset + 1);
+                    (self.has_moved, wait) = (true, Duration::ZERO);
+                }
+                Next::Record(record) => {
+                    self.held = Some(record);
+                    return Ok(self.is_up_to_date());
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Were all partitions read to their end since the start? If some of them cannot be read for [`PATIENCE`], notices
+    /// are sent nevertheless. Only the first start needs all partitions.
+    fn is_up_to_date(&self) -> bool {
+        let behind = self.states.behind();
+        if behind.is_empty() || self.read_at.elapsed() < PATIENCE {
+            return behind.is_empty();
+        }
+        let why = format!("partition {} cannot be read", behind.iter().join(", "));
+        self.parts.shared.health.fails(Part::STATES, &why);
+        self.past.is_none()
+    }
+
+    /// Returns `false` if the caller must call this again with the same record.
+    fn process(&mut self, record: &Record, knowledge: &mut Knowledge) -> Result<bool> {
+        let (health, now_ms) = (&self.parts.shared.health, now_ms());
+        let read = |value| Handle::current().block_on(self.parts.reader.read(value));
+        let outcome = match record.value.as_deref().map(read) {
+            None => {
+                let object_id = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
+                knowledge.deleted(&object_id, record.timestamp_ms.unwrap_or(now_ms), now_ms);
+                "tombstone"
+            }
+            Some(Ok(state)) => {
+                health.works(Part::REGISTRY);
+                self.take(record, state, knowledge)
+            }
+            Some(Err(record::Error::Undecodable(reason, detail))) => {
+                if !self.reject(record, reason, detail)? {
+                    return Ok(false);
+                }
+                "dead-letter"
+            }
+            Some(Err(record::Error::Unavailable(why))) => {
+                tracing::warn!("waiting for the schema registry: {why}");
+                health.fails(Part::REGISTRY, &why);
+                std::thread::sleep(STEP);
+                return Ok(false);
+            }
+        };
+        counter!(metrics::RECORDS, "outcome" => outcome).increment(1);
+        Ok(true)
+    }
+
+    /// Passes a state on. Returns the outcome for the metrics.
+    fn take(&self, record: &Record, state: State, knowledge: &mut Knowledge) -> &'static str {
+        let (object_id, now_ms) = (state.object_id.clone(), now_ms());
+        let mailed = self.past.as_ref().map(|past| past.get(&record.partition));
+        // Notifiers of the first release have mailed everything before their committed offset.
+        match mailed.map(|mailed| mailed.map(|offset| record.offset < *offset)) {
+            None => knowledge.state(state, now_ms),
+            Some(Some(false)) => {
+                knowledge.past_beginning(&state, now_ms);
+                knowledge.state(state, now_ms);
+            }
+            Some(was_mailed) => knowledge.past_state(state, was_mailed.is_some(), now_ms),
+        }
+        let mut outcome = "no-mail";
+        for (to, news, wait) in knowledge.explain(&object_id, now_ms) {
+            tracing::debug!(object_id, recipient = %to, ?news, wait = ?wait(), "a recipient lacks news");
+            outcome = "mailed";
+        }
+        outcome
+    }
+
+    /// At the first start, ends the special treatment of old records for a partition that was read to its end.
+    fn end_past(&mut self, partition: i32) {
+        if let Some(past) = &mut self.past {
+            past.insert(partition, 0);
+        }
+        if self.states.has_caught_up() {
+            self.past = None;
+            if self.stalls.since(PATIENCE, Instant::now()).is_empty() {
+                self.parts.shared.health.works(Part::STATES);
+            }
+        }
+        // Store the positions even if the topic is empty. Otherwise the next start would count as the first one again.
+        self.has_moved = true;
+    }
+
+    /// Writes a record that is not a state to the dead letters. Returns `false` if the dead letter is not written yet.
+    fn reject(&mut self, record: &Record, reason: &'static str, detail: String) -> Result<bool> {
+        let (partition, offset, shared) = (record.partition, record.offset, &self.parts.shared);
+        if self.rejecting.is_empty() {
+            let what = "a record is not a state, writing it to the dead letters";
+            tracing::error!(
+                topic = record.topic,
+                partition,
+                offset,
+                reason,
+                "{what}: {detail}"
+            );
+            let (shared, record) = (Arc::clone(shared), record.clone());
+            let writing = async move { shared.dead_letters.write(&record, reason, &detail).await };
+            self.rejecting.spawn(writing);
+        }
+        let writing = timeout(REJECTED_WITHIN, self.rejecting.join_next());
+        let Ok(Some(written)) = Handle::current().block_on(writing) else {
+            let record = format!("partition {partition}, offset {offset}");
+            let why = format!("the record at {record} is not a state, and cannot be written yet");
+            shared.health.fails(Part::DEAD_LETTERS, &why);
+            return Ok(false);
+        };
+        written??;
+        shared.health.works(Part::DEAD_LETTERS);
+        counter!(metrics::UNDECODABLE, "reason" => reason).increment(1);
+        Ok(true)
+    }
+
+    /// Names the partitions on `/readyz` that have records, but have returned none for [`PATIENCE`].
+    pub(super) fn tell_stalls(&mut self, seat: &Seat) {
+        let error = self.states.take_error().map(|error| format!(": {error}"));
+        // `is_up_to_date` covers the start. While a record is held, no partition is read.
+        if !self.states.has_caught_up() || self.held.is_some() {
+            return;
+        }
+        let (health, now) = (&self.parts.shared.health, Instant::now());
+        let ends = seat.ends(self.states.partitions(), ANSWER_WITHIN);
+        self.stalls.compare(&self.states.positions(), &ends, now);
+        let stalled = self.stalls.since(PATIENCE, now).iter().join(", ");
+        if stalled.is_empty() {
+            return health.works(Part::STATES);
+        }
+        let why = format!("partition {stalled} cannot be read") + &error.unwrap_or_default();
+        tracing::warn!(topic = self.parts.topic, "{why}");
+        health.fails(Part::STATES, &why);
+    }
+}

@@ -1,0 +1,158 @@
+//! Who is to be told of what: the kinds of recipients, their addresses, and the routes.
+
+use std::{fmt, str::FromStr, sync::Arc};
+
+use common::schema::{Severity, State, UNDETERMINED};
+use lettre::{address::AddressError, message::Mailbox};
+use url::{Position, Url};
+
+pub(crate) mod routes;
+pub(crate) mod transition;
+
+/// Identifies a recipient. The address of a webhook can contain a secret.
+pub(crate) type Address = Arc<str>;
+
+/// The verdict of an object that was deleted.
+pub(crate) const DELETED: &str = "DELETED";
+
+/// How serious a state is, for notifications.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Level {
+    /// Everything is as it should be, or the object is deleted.
+    Normal,
+    /// The verdict is undetermined.
+    Unknown,
+    /// [`Severity::Warning`] or [`Severity::Critical`].
+    Alarm,
+}
+
+impl Level {
+    /// The level of `state`. Undetermined states and those of the first release have no severity, so their verdict decides.
+    pub(crate) fn of(state: &State) -> Self {
+        match state.severity {
+            Some(Severity::Normal) => Self::Normal,
+            Some(Severity::Warning | Severity::Critical) => Self::Alarm,
+            None => Self::named(&state.verdict),
+        }
+    }
+
+    /// The level of a verdict whose severity is not known.
+    pub(crate) fn named(verdict: &str) -> Self {
+        match verdict {
+            DELETED | "CLEAR" => Self::Normal,
+            UNDETERMINED => Self::Unknown,
+            _ => Self::Alarm,
+        }
+    }
+}
+
+/// What a recipient expects of its notices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Few notices, each with the news.
+    Person,
+    /// Few notices, each with all open alerts.
+    Webhook,
+    /// Bad news at once, and all alerts again and again.
+    Alertmanager,
+}
+
+impl Kind {
+    /// The kind of the recipient with this address.
+    pub(crate) fn of(address: &str) -> Self {
+        match address.split_once(':').map(|(scheme, _)| scheme) {
+            Some("webhook+http" | "webhook+https") => Self::Webhook,
+            Some("alertmanager+http" | "alertmanager+https") => Self::Alertmanager,
+            _ => Self::Person,
+        }
+    }
+}
+
+/// A recipient of notices.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Receiver {
+    /// A person, by mail.
+    Mail(Mailbox),
+    /// A program, by HTTP.
+    Page(Page),
+}
+
+/// The URL of a receiver, with the format that it accepts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Page {
+    /// Accepts what Alertmanager sends to webhooks.
+    Webhook(Url),
+    /// An Alertmanager, which accepts alerts through its API.
+    Alertmanager(Url),
+}
+
+impl Receiver {
+    /// Identifies the receiver. Mail systems do not distinguish upper and lower case.
+    pub(crate) fn address(&self) -> Address {
+        match self {
+            Self::Mail(mailbox) => mailbox.email.to_string().to_lowercase().into(),
+            Self::Page(Page::Webhook(url)) => format!("webhook+{url}").into(),
+            Self::Page(Page::Alertmanager(url)) => format!("alertmanager+{url}").into(),
+        }
+    }
+}
+
+/// For logs: shows only host and port of a URL, because the path of a webhook can be a secret.
+impl fmt::Display for Receiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let host = |url: &Url| url[Position::BeforeHost..Position::AfterPort].to_owned();
+        match self {
+            Self::Mail(mailbox) => write!(f, "{}", mailbox.email),
+            Self::Page(Page::Webhook(url)) => write!(f, "webhook at {}", host(url)),
+            Self::Page(Page::Alertmanager(url)) => write!(f, "Alertmanager at {}", host(url)),
+        }
+    }
+}
+
+impl FromStr for Receiver {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let url = |text: &str| match text.parse::<Url>() {
+            Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(url),
+            _ => Err("write webhook+https://HOST/PATH or alertmanager+https://HOST".to_owned()),
+        };
+        match text.split_once('+') {
+            Some(("webhook", text)) => Ok(Self::Page(Page::Webhook(url(text)?))),
+            Some(("alertmanager", text)) => Ok(Self::Page(Page::Alertmanager(url(text)?))),
+            // Do not show the text, because the path of a webhook can be a secret.
+            _ if text.contains("://") => {
+                Err("write webhook+ or alertmanager+ before the URL".into())
+            }
+            _ => (mailbox(text).map(Self::Mail))
+                .map_err(|e| format!("{text:?} is no mail address: {e}")),
+        }
+    }
+}
+
+/// Reads `Name <address>`, or an address alone. Unlike in a mail's header, the name needs no quotes if it has a comma
+/// or a dot. The domain becomes lower-case ASCII (`xn--`), so that it has one spelling, and every mail server takes it.
+pub(crate) fn mailbox(text: &str) -> Result<Mailbox, AddressError> {
+    let text = text.trim();
+    let parts = text.strip_suffix('>').and_then(|t| t.rsplit_once('<'));
+    let Mailbox { name, email } = match (text.parse(), parts) {
+        (Ok(mailbox), _) => mailbox,
+        (Err(_), Some((name, email))) => Mailbox::new(Some(name.trim().into()), email.parse()?),
+        // lettre's parser of mailboxes knows only ASCII.
+        (Err(error), None) => Mailbox::new(None, text.parse().map_err(|_| error)?),
+    };
+    let domain = idna::domain_to_ascii(email.domain()).map_err(|_| AddressError::InvalidDomain)?;
+    let email = lettre::Address::new(email.user(), domain)?;
+    Ok(Mailbox::new(name, email))
+}
+
+/// The address at which the state service shows an object. There, the object can be acknowledged with one click. `base` is
+/// the URL of the service.
+pub(crate) fn page_of(base: &str, object_id: &str) -> String {
+    let id: String = form_urlencoded::byte_serialize(object_id.as_bytes()).collect();
+    // A plus stands for a space only in a query.
+    let id = id.replace('+', "%20");
+    format!("{}/#/objects/{id}", base.trim_end_matches('/'))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,40 @@
+use super::*;
+
+#[test]
+fn a_domain_has_one_spelling() {
+    let cases = [
+        ("a@EXAMPLE.com", "a@example.com"),
+        ("A@example.com", "A@example.com"),
+        ("Desk <a@Bücher.example>", "a@xn--bcher-kva.example"),
+        ("a@bücher.example", "a@xn--bcher-kva.example"),
+        ("a@xn--bcher-kva.example", "a@xn--bcher-kva.example"),
+        ("a@[192.0.2.1]", "a@[192.0.2.1]"),
+    ];
+    for (text, expected) in cases {
+        assert_eq!(mailbox(text).unwrap().email.to_string(), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_receiver_is_a_mail_address_or_a_url() {
+    let address = |text: &str| text.parse::<Receiver>().map(|r| r.address().to_string());
+    assert_eq!(address("Ann <Ann@Example.com>").unwrap(), "ann@example.com");
+    let hook = "webhook+https://chat.example.com/hook/s3cret";
+    assert_eq!(address(hook).unwrap(), hook);
+    assert_eq!(
+        hook.parse::<Receiver>().unwrap().to_string(),
+        "webhook at chat.example.com"
+    );
+    let with_port = "alertmanager+http://am:9093/x".parse::<Receiver>();
+    assert_eq!(with_port.unwrap().to_string(), "Alertmanager at am:9093");
+    for wrong in [
+        "webhook+ftp://x",
+        "webhook+x",
+        "https://example.com/s3cret",
+        "nobody",
+        "",
+    ] {
+        let why = address(wrong).unwrap_err();
+        assert!(!why.contains("s3cret"), "{wrong}: {why}");
+    }
+}

@@ -1,0 +1,85 @@
+//! Records in the incidents topic who was told what, and when.
+//!
+//! Messages do not depend on the archive. Its records wait in a queue until they can be written, and are lost if the queue
+//! is full or the notifier is killed.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use common::{
+    avro::Encoder,
+    kafka::{self, access::Access},
+    permissions::{Missing, Need, Operation},
+    registry::Registry,
+    schema::{INCIDENT_MESSAGE, IncidentMessage},
+    topics::Names,
+};
+use futures_util::future::join_all;
+use rdkafka::producer::FutureRecord;
+use tokio::{sync::mpsc, task::spawn_blocking};
+
+use crate::Config;
+
+/// Maximum number of records that wait.
+pub(crate) const QUEUE: usize = 100_000;
+/// Maximum number of records that are written at the same time.
+const BATCH: usize = 100;
+/// Pause after a failure.
+const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 30_000 });
+
+/// Writes the records from `queue`, until that is closed and empty.
+pub(crate) async fn run(config: Config, mut queue: mpsc::Receiver<IncidentMessage>) {
+    let topic = Names::of(&config.application_id).incidents;
+    let (mut batch, mut opened, mut has_warned) = (Vec::new(), None, false);
+    while !batch.is_empty() || queue.recv_many(&mut batch, BATCH).await > 0 {
+        let attempt = async {
+            let (writer, encoder) = match opened.take() {
+                Some(opened) => opened,
+                None => open(&config, &topic).await?,
+            };
+            let write = async |message: &IncidentMessage| {
+                let value = encoder.encode(message)?;
+                let record = FutureRecord::to(&topic).key(&message.incident_id);
+                anyhow::Ok(writer.write(record.payload(&value)).await?)
+            };
+            let written = join_all(batch.iter().map(write)).await;
+            let mut results = written.iter();
+            batch.retain(|_| results.next().is_some_and(Result::is_err));
+            Result::<Vec<_>>::from_iter(written)?;
+            anyhow::Ok((writer, encoder))
+        };
+        match attempt.await {
+            Ok(working) => (opened, has_warned) = (Some(working), false),
+            Err(error) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(topic, "messages are sent, but not archived: {error:#}");
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Checks that the topic can be written, and registers the schema.
+async fn open(config: &Config, topic: &str) -> Result<(kafka::Writer, Encoder<IncidentMessage>)> {
+    let mut settings = config.kafka.producer("notifier-archive");
+    // Only the state service knows the settings of the topic.
+    let writer = kafka::Writer::new(settings.set("allow.auto.create.topics", "false"))?;
+    let (asking, name) = (writer.clone(), topic.to_owned());
+    let ask = move || kafka::access::topics(asking.client(), &[&name], Duration::from_secs(5));
+    let missing = Missing(vec![Need::topic(topic, &[Operation::Write])]);
+    // If the brokers do not answer this, the write itself tells.
+    for found in spawn_blocking(ask).await?.unwrap_or_default() {
+        match found.access {
+            Access::Absent => {
+                bail!("the topic does not exist; a state service of this release creates it")
+            }
+            Access::Refused => bail!(missing),
+            Access::Allowed(allowed) if !allowed.contains(&Operation::Write) => bail!(missing),
+            Access::Allowed(_) | Access::Untold => {}
+        }
+    }
+    let registry = Registry::new(&config.registry)?;
+    let schema = registry.register(topic, INCIDENT_MESSAGE).await?;
+    Ok((writer, Encoder::new(schema)))
+}

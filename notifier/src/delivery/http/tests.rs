@@ -1,0 +1,138 @@
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicU32, Ordering},
+};
+
+use axum::{
+    Json, Router,
+    extract::State,
+    response::Redirect,
+    routing::{any, get, post},
+};
+use reqwest::{StatusCode, Url};
+use serde_json::Value;
+
+use super::*;
+use crate::delivery::mail::tests::{config, storm};
+
+#[test]
+fn only_a_refusal_of_the_content_is_final() {
+    for (status, verdict) in [
+        (200, Delivery::Accepted),
+        (204, Delivery::Accepted),
+        (302, Delivery::Retry),
+        (400, Delivery::Refused),
+        (401, Delivery::Retry),
+        (404, Delivery::Retry),
+        (413, Delivery::Refused),
+        (429, Delivery::Retry),
+        (500, Delivery::Retry),
+    ] {
+        assert_eq!(answer(status).delivery, verdict, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn an_error_has_its_cause_and_no_secret() {
+    // Nothing listens on this port.
+    let hook = Page::Webhook(Url::parse("http://127.0.0.1:9/s3cret").unwrap());
+    let answer = Client::new(&config()).send(&hook, &storm()).await.answer;
+    assert_eq!(answer.delivery, Delivery::Retry);
+    let why = answer.detail;
+    assert!(why.contains("refused") && !why.contains("s3cret"), "{why}");
+}
+
+#[tokio::test]
+async fn pages_get_what_they_take() {
+    type Got = Arc<Mutex<Vec<(&'static str, Value)>>>;
+    let got = Got::default();
+    // Takes at most two alerts at once, and is too busy for the second message.
+    let asked = Arc::new(AtomicU32::new(0));
+    let small = async move |State(got): State<Got>, Json(body): Json<Value>| {
+        let alerts = body.get("alerts").unwrap_or(&body).as_array();
+        if alerts.is_none_or(|alerts| alerts.len() > 2) {
+            return StatusCode::PAYLOAD_TOO_LARGE;
+        }
+        if asked.fetch_add(1, Ordering::Relaxed) == 1 {
+            return StatusCode::TOO_MANY_REQUESTS;
+        }
+        got.lock().unwrap().push(("small", body));
+        StatusCode::OK
+    };
+    // Refuses a certain object, even alone.
+    let strict = async |State(got): State<Got>, Json(body): Json<Value>| {
+        let alerts = body["alerts"].as_array().unwrap();
+        let has_shop = body.to_string().contains("shop.example.com");
+        if alerts.len() > 1 || has_shop {
+            return [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE]
+                [usize::from(alerts.len() > 1)];
+        }
+        got.lock().unwrap().push(("strict", body));
+        StatusCode::OK
+    };
+    let take = |path: &'static str| {
+        post(
+            async move |State(got): State<Got>, Json(body): Json<Value>| {
+                got.lock().unwrap().push((path, body));
+            },
+        )
+    };
+    let router = Router::new()
+        .route("/hook", take("hook"))
+        .route("/am/api/v2/alerts", take("alerts"))
+        .route("/small/{*path}", post(small))
+        .route("/strict", post(strict))
+        .route("/login", get(async || "log in"))
+        .route("/found", any(async || Redirect::to("/login")))
+        .route("/moved", any(async || Redirect::permanent("/hook")))
+        .with_state(Arc::clone(&got));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = |path: &str| Url::parse(&format!("http://{}{path}", listener.local_addr().unwrap()));
+    let hook = Page::Webhook(url("/hook?token=1").unwrap());
+    let alertmanager = Page::Alertmanager(url("/am/").unwrap());
+    let [missing, found, moved, strict] =
+        ["/other", "/found", "/moved", "/strict"].map(|path| Page::Webhook(url(path).unwrap()));
+    let small = [
+        Page::Webhook(url("/small/hook").unwrap()),
+        Page::Alertmanager(url("/small").unwrap()),
+    ];
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    let client = Client::new(&config());
+    for page in &small {
+        let sent = client.send(page, &storm()).await;
+        assert_eq!(sent.answer.delivery, Delivery::Accepted, "{page:?}");
+    }
+    let parts: Vec<Value> = got
+        .lock()
+        .unwrap()
+        .drain(..)
+        .map(|(_, body)| body)
+        .collect();
+    let lengths = parts.iter().map(|part| {
+        let alerts = part.get("alerts").unwrap_or(part);
+        alerts.as_array().unwrap().len()
+    });
+    assert_eq!(lengths.collect::<Vec<_>>(), [2, 2, 2, 2]);
+    // The last alert has ended, but the others have not.
+    assert_eq!(parts[1]["status"], "firing");
+    let sent = client.send(&strict, &storm()).await;
+    assert_eq!(sent.answer.delivery, Delivery::Refused);
+    let refused: Value = serde_json::from_slice(&sent.message).unwrap();
+    assert_eq!(refused["alerts"].as_array().unwrap().len(), 1);
+    assert_eq!(got.lock().unwrap().drain(..).count(), 3);
+    for (page, verdict) in [
+        (hook, Delivery::Accepted),
+        (alertmanager, Delivery::Accepted),
+        (missing, Delivery::Retry),
+        (found, Delivery::Retry),
+        (moved, Delivery::Accepted),
+    ] {
+        let sent = client.send(&page, &storm()).await;
+        assert_eq!(sent.answer.delivery, verdict, "{page:?}: {}", sent.answer);
+    }
+    let got = got.lock().unwrap();
+    assert_eq!(got.len(), 3);
+    assert_eq!(got[0].1["alerts"].as_array().unwrap().len(), 4);
+    assert_eq!(got[0].1["status"], "firing");
+    assert_eq!(got[1].1[3]["labels"]["object"], "www.example.com");
+}

@@ -1,0 +1,206 @@
+//! Writes mails. The same notice and recipient always give the same bytes.
+//!
+//! All texts of a state come from outside. Each is cut to one line, without control characters, and escaped in HTML, so
+//! that it cannot add headers or fake lines of the mail.
+
+use std::{
+    path::Path,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::{Context as _, Result, bail};
+use lettre::{
+    Address, Message,
+    message::{
+        Mailbox, MessageBuilder, MultiPart, SinglePart,
+        header::{HeaderName, HeaderValue},
+    },
+};
+use minijinja::{AutoEscape, Environment, UndefinedBehavior, syntax::SyntaxConfig, value::Serde};
+use uuid::Uuid;
+
+use crate::{Config, audience::routes::Routes, knowledge::notice::Notice};
+
+mod view;
+
+use view::View;
+
+/// Namespace of the UUIDs in Message-IDs.
+const NAMESPACE: Uuid = Uuid::from_u128(0x6d2c_1f7e_8b5a_4c39_9a0e_57d1_c2b4_e683);
+
+/// The built-in templates: name and text.
+const TEMPLATES: [(&str, &str); 2] = [
+    ("mail.txt", include_str!("../../../templates/mail.txt")),
+    ("mail.html", include_str!("../../../templates/mail.html")),
+];
+
+/// A mail for one recipient, ready to be sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Mail {
+    /// The Message-ID, with its angle brackets.
+    pub message_id: String,
+    /// The subject, decoded.
+    pub subject: String,
+    /// The message, headers included.
+    pub bytes: Vec<u8>,
+}
+
+/// Writes mails for one application.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    config: Config,
+    /// The templates in `--templates`, completed by the built-in ones.
+    templates: Environment<'static>,
+    built_in: Environment<'static>,
+}
+
+fn built_in() -> Result<Environment<'static>> {
+    let mut templates = Environment::new();
+    // A misspelt variable is an error. Asking whether a variable exists is none.
+    templates.set_undefined_behavior(UndefinedBehavior::SemiStrict);
+    let syntax = SyntaxConfig::builder()
+        .trim_blocks(true)
+        .lstrip_blocks(true)
+        .keep_trailing_newline(true)
+        .build()?;
+    templates.set_syntax(syntax);
+    templates.set_auto_escape_callback(|name| match name {
+        "mail.html" => AutoEscape::Html,
+        _ => AutoEscape::None,
+    });
+    for (name, text) in TEMPLATES {
+        templates.add_template(name, text)?;
+    }
+    Ok(templates)
+}
+
+impl Writer {
+    /// A writer of mails. Files `mail.txt` and `mail.html` in `--templates` replace the built-in templates.
+    pub(crate) fn new(config: &Config) -> Result<Self> {
+        let (built_in, folder) = (built_in()?, config.templates.as_deref());
+        let (mut templates, mut has_own) = (built_in.clone(), false);
+        // Try each template with a mail about one object, and with one about two.
+        let one = Notice::test("", &Routes::default(), 0);
+        let mut two = one.clone();
+        two.items.extend(one.items.clone());
+        two.covers.extend(one.covers.clone());
+        for (name, _) in TEMPLATES {
+            let path = folder.map(|folder| folder.join(name));
+            let Some(path) = path.filter(|path| path.exists()) else {
+                continue;
+            };
+            let shown = || format!("--templates {}", path.display());
+            let text = common::text::read(&path).with_context(shown)?;
+            (templates.add_template_owned(name, text)).with_context(shown)?;
+            for sample in [&one, &two] {
+                let view = Serde(View::of(config, sample));
+                let written = templates.get_template(name)?.render(view);
+                written.with_context(shown)?;
+            }
+            has_own = true;
+        }
+        if let Some(folder) = folder.filter(|_| !has_own).map(Path::display) {
+            bail!("--templates {folder} has neither mail.txt nor mail.html");
+        }
+        Ok(Self {
+            config: config.clone(),
+            templates,
+            built_in,
+        })
+    }
+
+    /// Writes a text with a template. If the user's template fails, the built-in one replaces it, because the message must
+    /// not be lost.
+    fn render(&self, name: &str, view: &View) -> Result<String> {
+        let render =
+            |templates: &Environment<'_>| templates.get_template(name)?.render(Serde(view));
+        let rendered = render(&self.templates).or_else(|error| {
+            tracing::error!("--templates: {name} fails, using the built-in one: {error:#}");
+            render(&self.built_in)
+        });
+        rendered.with_context(|| format!("template {name}"))
+    }
+
+    /// Writes the mail about `notice` for `to`.
+    pub(crate) fn write(&self, notice: &Notice, to: &Mailbox) -> Result<Mail> {
+        let view = View::of(&self.config, notice);
+        let text = self.render("mail.txt", &view)?;
+        let html = self.render("mail.html", &view)?;
+        let boundary = format!("=_{}", self.id(to, notice.at_ms).simple());
+        let body = MultiPart::alternative()
+            .boundary(boundary)
+            .singlepart(SinglePart::plain(text))
+            .singlepart(SinglePart::html(html));
+        // With these headers, mail programs show all mails about one incident as one conversation.
+        let threads = notice.threads.iter().take(10);
+        let threads: Vec<String> = threads.map(|ms| self.message_id(to, *ms)).collect();
+        self.build(to, notice.at_ms, view.subject, |mut message| {
+            if let Some(first) = threads.first() {
+                message = (message.in_reply_to(first.clone())).references(threads.join(" "));
+            }
+            message.multipart(body)
+        })
+    }
+
+    /// Writes a test mail, which is about no object.
+    pub(super) fn write_test(&self, to: &Mailbox, now_ms: i64) -> Result<Mail> {
+        let id = &self.config.application_id;
+        let subject = format!("[{id}] TEST: this address gets alerts");
+        let text = "This is a test of the notifier. Nothing has changed.\r\n";
+        self.build(to, now_ms, subject, |message| message.body(text.to_owned()))
+    }
+
+    /// The address of the sender.
+    pub(super) fn sender(&self) -> &Address {
+        &self.config.from.email
+    }
+
+    /// Identifies the notice that was written for `to` at this time. JSON separates the parts.
+    fn id(&self, to: &Mailbox, at_ms: i64) -> Uuid {
+        let parts = ("notice", to.email.to_string(), at_ms);
+        let name = serde_json::to_vec(&(&self.config.application_id, parts));
+        Uuid::new_v5(&NAMESPACE, &name.unwrap_or_default())
+    }
+
+    fn message_id(&self, to: &Mailbox, at_ms: i64) -> String {
+        format!("<{}@{}>", self.id(to, at_ms), self.sender().domain())
+    }
+
+    /// A mail with the headers that all mails have. `finish` adds its body.
+    fn build(
+        &self,
+        to: &Mailbox,
+        at_ms: i64,
+        subject: String,
+        finish: impl FnOnce(MessageBuilder) -> Result<Message, lettre::error::Error>,
+    ) -> Result<Mail> {
+        let message_id = self.message_id(to, at_ms);
+        // The header can hold the years 1970 to 9999.
+        let date_ms = at_ms.clamp(0, 253_402_300_799_000).cast_unsigned();
+        let message = Message::builder()
+            .from(self.config.from.clone())
+            .to(to.clone())
+            .subject(subject.clone())
+            .date(SystemTime::UNIX_EPOCH + Duration::from_millis(date_ms))
+            .message_id(Some(message_id.clone()));
+        let mut message = finish(message).context("the mail cannot be written")?;
+        let (id, domain) = (&self.config.application_id, self.sender().domain());
+        for (name, value) in [
+            // RFC 3834: asks for no automatic replies.
+            ("Auto-Submitted", "auto-generated".to_owned()),
+            // RFC 2919: lets mail programs sort these mails.
+            ("List-Id", format!("<{id}.notifier.{domain}>")),
+        ] {
+            let header = HeaderValue::new(HeaderName::new_from_ascii_str(name), value);
+            message.headers_mut().insert_raw(header);
+        }
+        Ok(Mail {
+            message_id,
+            subject,
+            bytes: message.formatted(),
+        })
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,387 @@
+use common::schema::{Basis, Cause, Evidence, Override, State, Taken, Vote};
+use expect_test::expect_file;
+
+use super::*;
+use crate::knowledge::{
+    missing::Earlier,
+    notice::{Cover, Item},
+};
+
+const SINCE: i64 = 1_769_860_800_250;
+
+/// shop.example.com has just come under attack.
+pub(crate) fn state() -> State {
+    let vote = |agent: &str, verdict: &str, before: i64| Vote {
+        agent_id: agent.to_owned(),
+        verdict: verdict.to_owned(),
+        weight: 1,
+        observed_at_ms: SINCE - before,
+        sequence: 7,
+    };
+    State {
+        object_id: "shop.example.com".to_owned(),
+        scenario: "site-attack".to_owned(),
+        verdict: "UNDER_ATTACK".to_owned(),
+        previous_verdict: Some("CLEAR".to_owned()),
+        basis: Basis::Votes,
+        cause: Cause::Vote,
+        since_ms: SINCE,
+        version: 3,
+        votes: vec![
+            vote("agent-01", "UNDER_ATTACK", 12),
+            vote("agent-02-frankfurt", "UNDER_ATTACK", 1_500),
+            vote("agent-03", "CLEAR", 42_000),
+        ],
+        override_: None,
+        severity: None,
+        evidence: Some(Evidence {
+            kind: Some("http-flood".to_owned()),
+            peak_rate: Some(48_000),
+        }),
+        acknowledgement: None,
+        silence: None,
+        verdict_since_ms: None,
+        incident: None,
+    }
+}
+
+fn overridden() -> State {
+    State {
+        verdict: "CLEAR".to_owned(),
+        previous_verdict: Some("UNDER_ATTACK".to_owned()),
+        basis: Basis::Override,
+        cause: Cause::Override,
+        version: 4,
+        override_: Some(Override {
+            verdict: "CLEAR".to_owned(),
+            operator: Some("Zoë".to_owned()),
+            note: Some("a load test, <not> an attack".to_owned()),
+            set_at_ms: SINCE - 5,
+            expires_at_ms: Some(SINCE + 3_600_000),
+        }),
+        ..state()
+    }
+}
+
+fn silent() -> State {
+    State {
+        verdict: "UNDETERMINED".to_owned(),
+        previous_verdict: None,
+        basis: Basis::NoQuorum,
+        cause: Cause::Expiry,
+        version: 1,
+        votes: Vec::new(),
+        ..state()
+    }
+}
+
+/// A state in which every text from outside contains line breaks, HTML and a character that reverses the direction of
+/// the text.
+fn hostile() -> State {
+    let evil = "x\r\nBcc: victim@example.com\r\n\r\n<script>alert(1)</script>\u{202e}";
+    let mut state = state();
+    state.object_id = evil.to_owned();
+    state.verdict = evil.to_owned();
+    state.previous_verdict = Some(evil.to_owned());
+    state.scenario = evil.to_owned();
+    state.votes[0].agent_id = evil.to_owned();
+    state.votes[0].verdict = evil.to_owned();
+    state.override_ = Some(Override {
+        verdict: evil.to_owned(),
+        operator: Some(evil.to_owned()),
+        note: Some(evil.repeat(50)),
+        set_at_ms: i64::MAX,
+        expires_at_ms: Some(i64::MIN),
+    });
+    state
+}
+
+/// A notice about these states, which begins or ends an incident.
+pub(crate) fn notice(states: Vec<State>) -> Notice {
+    let is_alone = states.len() == 1;
+    let items = states.iter().map(|state| {
+        let mut state = state.clone();
+        let agree = state.votes.iter().filter(|v| v.verdict == state.verdict);
+        let agents = (agree.count(), state.votes.len());
+        if !is_alone {
+            state.votes.clear();
+        }
+        Item {
+            known: None,
+            started_ms: state.since_ms - 840_000,
+            changed_ms: state.since_ms,
+            paused_ms: None,
+            taken: None,
+            alert: None,
+            replaced: None,
+            lost_alarm: None,
+            earlier: None,
+            evidence: state.evidence.clone(),
+            agents,
+            runbook: Some("https://wiki.example.com/attacks".to_owned()),
+            contact: Some("network desk, 4711".to_owned()),
+            state,
+        }
+    });
+    Notice {
+        at_ms: SINCE + 10_000,
+        is_reminder: false,
+        items: items.collect(),
+        covers: states
+            .iter()
+            .map(|state| Cover {
+                object_id: state.object_id.clone(),
+                verdict: state.verdict.clone(),
+                is_open: state.verdict != "CLEAR",
+                ..Cover::default()
+            })
+            .collect(),
+        ..Notice::default()
+    }
+}
+
+pub(crate) fn config() -> Config {
+    let args = [
+        "notifier",
+        "--to=on-call@example.com",
+        "--from=Site attack <site-attack@example.com>",
+        "--api-url=https://states.example.com",
+        "--time-zone=Europe/Berlin",
+    ];
+    common::config::try_parse(args.map(Into::into).into()).unwrap()
+}
+
+fn writer_with(templates: &Path) -> Result<Writer> {
+    let templates = Some(templates.to_owned());
+    Writer::new(&Config {
+        templates,
+        ..config()
+    })
+}
+
+pub(crate) fn writer() -> Writer {
+    Writer::new(&config()).unwrap()
+}
+
+fn to() -> Mailbox {
+    "On call <on-call@example.com>".parse().unwrap()
+}
+
+/// Three sites are under attack, and one is clear again.
+pub(crate) fn storm() -> Notice {
+    let site = |id: &str, verdict: &str| State {
+        object_id: id.to_owned(),
+        verdict: verdict.to_owned(),
+        ..state()
+    };
+    let mut storm = notice(vec![
+        site("shop.example.com", "UNDER_ATTACK"),
+        site("blog.example.com", "UNDER_ATTACK"),
+        site("api.example.com", "UNDER_ATTACK"),
+        site("www.example.com", "CLEAR"),
+    ]);
+    storm.threads = vec![SINCE - 600_000];
+    storm.others_open = 2;
+    storm
+}
+
+#[test]
+fn mails_are_as_checked_in() {
+    let cases = [
+        ("under-attack", notice(vec![state()])),
+        ("storm", storm()),
+        ("override", notice(vec![overridden()])),
+        ("undetermined", notice(vec![silent()])),
+        ("hostile", notice(vec![hostile()])),
+    ];
+    for (name, notice) in cases {
+        let mail = writer().write(&notice, &to()).unwrap();
+        // The golden files have LF instead of CRLF, so that git does not change them.
+        let shown = String::from_utf8(mail.bytes).unwrap().replace("\r\n", "\n");
+        expect_file![format!("../../../golden/{name}.eml")].assert_eq(&shown);
+    }
+}
+
+#[test]
+fn subjects_say_what_and_where_first() {
+    let subject = |notice: &Notice| writer().write(notice, &to()).unwrap().subject;
+    assert_eq!(
+        subject(&notice(vec![state()])),
+        "UNDER ATTACK shop.example.com, http-flood 48,000/s"
+    );
+    assert_eq!(
+        subject(&notice(vec![overridden()])),
+        "CLEAR shop.example.com after 14 min"
+    );
+    assert_eq!(
+        subject(&storm()),
+        "UNDER ATTACK 3 objects: shop.example.com, blog.example.com, api.example.com; \
+         CLEAR www.example.com after 14 min"
+    );
+    let mut reminder = notice(vec![silent()]);
+    reminder.is_reminder = true;
+    assert_eq!(
+        subject(&reminder),
+        "STILL UNDETERMINED shop.example.com, http-flood 48,000/s"
+    );
+    reminder.at_ms += 3_600_000;
+    assert_eq!(subject(&reminder), "STILL UNDETERMINED shop.example.com");
+    let mail = writer().write(&reminder, &to()).unwrap();
+    let text = String::from_utf8(mail.bytes).unwrap();
+    let measured = "http-flood 48,000/s up to 2026-01-31 13:00:00 CET";
+    assert!(text.contains(measured), "{text}");
+}
+
+#[test]
+fn ends_are_told_even_if_the_mail_has_no_room_to_describe_them() {
+    let mut notice = storm();
+    notice.items.truncate(3);
+    let mail = writer().write(&notice, &to()).unwrap();
+    assert!(mail.subject.ends_with("; CLEAR www.example.com"));
+    let text = String::from_utf8(mail.bytes).unwrap();
+    let ends = "\r\n1 object is CLEAR:\r\n\r\n  www.example.com\r\n";
+    assert!(text.contains(ends), "{text}");
+}
+
+#[test]
+fn an_attack_that_has_silenced_the_agents_is_named() {
+    let mut notice = notice(vec![silent()]);
+    notice.items[0].lost_alarm = Some("UNDER_ATTACK".to_owned());
+    let mail = writer().write(&notice, &to()).unwrap();
+    let subject = "AGENTS SILENT shop.example.com, may still be UNDER ATTACK";
+    assert_eq!(mail.subject, subject);
+    let text = String::from_utf8(mail.bytes).unwrap();
+    let before = "Before:      UNDER ATTACK\r\nBegan:       2026-01-31 12:46:00 CET\r\n";
+    assert!(text.contains(before), "{text}");
+}
+
+#[test]
+fn an_end_says_who_took_the_incident_and_a_pause_is_named() {
+    let mut notice = storm();
+    notice.items[0].paused_ms = Some(SINCE);
+    notice.items[3].taken = Some(Taken {
+        operator: Some("ann".to_owned()),
+        note: None,
+        at_ms: SINCE - 720_000,
+    });
+    let has = |notice: &Notice, expected: &str| {
+        let text = String::from_utf8(writer().write(notice, &to()).unwrap().bytes).unwrap();
+        assert!(text.replace("=\r\n", "").contains(expected), "{text}");
+    };
+    has(&notice, "; paused since 2026-01-31 13:00:00 CET");
+    has(&notice, "; taken by ann after 2 min");
+    notice.items.drain(..3);
+    notice.covers.drain(..3);
+    has(&notice, "Taken by:    ann after 2 min\r\n");
+}
+
+#[test]
+fn an_earlier_incident_is_told() {
+    let mut notice = notice(vec![state()]);
+    notice.items[0].earlier = Some(Earlier {
+        count: 2,
+        from_ms: SINCE - 7_200_000,
+        until_ms: SINCE - 3_600_000,
+        evidence: None,
+    });
+    let mail = writer().write(&notice, &to()).unwrap();
+    let text = String::from_utf8(mail.bytes).unwrap();
+    let earlier = "Earlier:     2 incidents, from 2026-01-31 11:00:00 CET to 2026-01-31 12";
+    assert!(text.contains(earlier), "{text}");
+}
+
+#[test]
+fn a_mail_about_several_objects_says_what_is_new_and_who_has_set_a_state() {
+    let [mut known, mut set] = [state(), overridden()];
+    known.object_id = "known.example.com".to_owned();
+    set.object_id = "set.example.com".to_owned();
+    set.override_.as_mut().unwrap().note = Some("call me\r\nin the morning".to_owned());
+    let text = |notice: &Notice| {
+        let text = String::from_utf8(writer().write(notice, &to()).unwrap().bytes).unwrap();
+        text.replace("=\r\n", "")
+    };
+    let mut several = notice(vec![state(), known, set.clone()]);
+    several.items[1].known = Some("UNDER_ATTACK".to_owned());
+    assert_eq!(
+        writer().write(&several, &to()).unwrap().subject,
+        "UNDER ATTACK shop.example.com, http-flood 48,000/s; \
+         STILL UNDER ATTACK known.example.com, http-flood 48,000/s; \
+         CLEAR set.example.com after 14 min"
+    );
+    let several = text(&several);
+    assert!(
+        several.contains("1 object is still UNDER ATTACK:"),
+        "{several}"
+    );
+    let set_by = "; set by Zo=C3=AB until 2026-01-31 14:00:00 CET; agents: 1 of 3";
+    assert!(several.contains(set_by), "{several}");
+    let single = text(&notice(vec![set]));
+    assert!(
+        single.contains("Note:        call me in the morning\r\n"),
+        "{single}"
+    );
+}
+
+#[test]
+fn a_notice_and_a_recipient_make_one_mail() {
+    let mail = |notice: &Notice, to: &Mailbox| writer().write(notice, to).unwrap();
+    let first = notice(vec![state()]);
+    assert_eq!(mail(&first, &to()), mail(&first, &to()));
+    let mut later = first.clone();
+    later.at_ms += 1;
+    later.threads = vec![first.at_ms];
+    let id = |notice: &Notice, to: &Mailbox| mail(notice, to).message_id;
+    assert_ne!(id(&first, &to()), id(&later, &to()));
+    assert_ne!(
+        id(&first, &to()),
+        id(&first, &"b@example.com".parse().unwrap())
+    );
+    let bytes = String::from_utf8(mail(&later, &to()).bytes).unwrap();
+    let answers = format!("In-Reply-To: {}", id(&first, &to()));
+    assert!(bytes.contains(&answers), "{bytes}");
+}
+
+#[test]
+fn texts_from_outside_add_no_header() {
+    let mail = writer().write(&notice(vec![hostile()]), &to()).unwrap();
+    let text = String::from_utf8(mail.bytes).unwrap();
+    let (headers, _) = text.split_once("\r\n\r\n").unwrap();
+    assert!(!headers.contains("\r\nBcc"), "{headers}");
+    let (_, html) = text.split_once("<!DOCTYPE html>").unwrap();
+    assert!(!html.contains("<script>"), "{html}");
+}
+
+#[test]
+fn own_templates_replace_the_built_in_ones_and_are_checked() {
+    let folder = tempfile::tempdir().unwrap();
+    let new = || writer_with(folder.path());
+    let why = format!("{:#}", new().unwrap_err());
+    assert!(why.contains("neither mail.txt nor mail.html"), "{why}");
+    let own = "{% if single %}{{ single.object_id }}!{% endif %}";
+    std::fs::write(folder.path().join("mail.txt"), own).unwrap();
+    let mail = new().unwrap().write(&notice(vec![state()]), &to()).unwrap();
+    assert!(
+        String::from_utf8(mail.bytes)
+            .unwrap()
+            .contains("\r\n\r\nshop.example.com!\r\n")
+    );
+    // The second one fails only if the mail is about several objects. The last one has a misspelt name.
+    for wrong in [
+        "{{ single.",
+        "{{ single.known.length }}",
+        "{% if single %}{{ single.objekt_id }}{% endif %}",
+    ] {
+        std::fs::write(folder.path().join("mail.txt"), wrong).unwrap();
+        assert!(format!("{:#}", new().unwrap_err()).contains("mail.txt"));
+    }
+}
+
+#[test]
+fn the_built_in_template_replaces_one_that_fails() {
+    let folder = tempfile::tempdir().unwrap();
+    let own = "{% if single.override %}{{ single.override.note.text.length }}{% endif %}";
+    std::fs::write(folder.path().join("mail.txt"), own).unwrap();
+    let writer = writer_with(folder.path()).unwrap();
+    let mail = writer.write(&notice(vec![overridden()]), &to()).unwrap();
+    assert!(String::from_utf8(mail.bytes).unwrap().contains("Override:"));
+}

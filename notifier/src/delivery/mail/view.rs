@@ -1,0 +1,443 @@
+//! The variables of the templates.
+
+use common::schema::{Basis, Evidence, Severity, State};
+use itertools::Itertools as _;
+use jiff::{Timestamp, tz::TimeZone};
+use serde::Serialize;
+
+use crate::{
+    Config,
+    audience::{DELETED, Level, page_of},
+    knowledge::notice::{Item, Notice},
+};
+
+/// Maximum number of characters of a text from outside.
+const LONGEST_TEXT: usize = 200;
+/// Evidence that was published longer ago than this, in ms, is shown with the time of its state. The attack can have grown
+/// since then, because higher rates alone are not published.
+const FRESH_MS: i64 = 60_000;
+/// Maximum number of objects in a subject.
+const NAMED: usize = 3;
+
+#[derive(Debug, Serialize)]
+pub(super) struct View {
+    application_id: String,
+    pub(super) subject: String,
+    is_reminder: bool,
+    /// The objects by verdict, the most serious first.
+    groups: Vec<Group>,
+    /// The object, if the notice has only one.
+    single: Option<Object>,
+    /// The runbooks and contacts for the objects, if the notice has several.
+    guides: Vec<Guide>,
+    /// The number of objects that follow in the next mails.
+    left_out: usize,
+    others_open: usize,
+    api_url: Option<String>,
+}
+
+/// What the routes say about some of the objects.
+#[derive(Debug, Serialize)]
+struct Guide {
+    runbook: Option<String>,
+    contact: Option<String>,
+    /// The first objects; `None` if this is for all of them.
+    objects: Option<String>,
+}
+
+/// The objects with one verdict.
+#[derive(Debug, Default, Serialize)]
+struct Group {
+    verdict: String,
+    /// See [`Object::title`].
+    title: String,
+    /// Does the recipient know these incidents? Always `false` in a reminder, where it is true for all groups.
+    is_known: bool,
+    colour: &'static str,
+    count: usize,
+    objects: Vec<Object>,
+    /// The number of objects that are not in `objects`.
+    more: usize,
+    /// The ids of the first objects.
+    names: String,
+    #[serde(skip)]
+    ids: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+struct Object {
+    object_id: String,
+    verdict: String,
+    /// The verdict, or why it is not known whether the alarm goes on: `AGENTS SILENT` or `AGENTS DISAGREE`.
+    title: String,
+    colour: &'static str,
+    /// Is the incident over?
+    is_over: bool,
+    /// The verdict that the recipient was told last.
+    known: Option<String>,
+    since: String,
+    started: String,
+    /// How long the incident lasted; empty if that is not known.
+    lasted: String,
+    /// A part of a sentence: `since TIME`, `since TIME; UNDER ATTACK before, began at TIME`, `after 14 min, at TIME` or
+    /// `at TIME`.
+    when: String,
+    /// The verdict before the object became undetermined, if that was an alarm.
+    before: Option<String>,
+    /// Since when the alarm pauses.
+    paused: Option<String>,
+    /// Who took the incident first, as in `ann after 2 min`.
+    taken: Option<String>,
+    /// Earlier incidents whose end the recipient was not told of.
+    earlier: Option<String>,
+    evidence: Option<String>,
+    /// `false` if the incident goes on and its evidence is older than [`FRESH_MS`]. The subject then does not show the
+    /// evidence.
+    #[serde(skip)]
+    is_fresh: bool,
+    /// How many agents report, and how many of them agree with the verdict; `None` for a deleted object.
+    agents: Option<String>,
+    reason: String,
+    #[serde(rename = "override")]
+    override_: Option<Order>,
+    acknowledgement: Option<Order>,
+    runbook: Option<String>,
+    contact: Option<String>,
+    url: Option<String>,
+    header: String,
+    votes: Vec<Vote>,
+    more_votes: usize,
+}
+
+/// An override or an acknowledgement.
+#[derive(Debug, Clone, Serialize)]
+struct Order {
+    verdict: Option<String>,
+    operator: String,
+    note: Option<String>,
+    set_at: String,
+    until: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+struct Vote {
+    agent_id: String,
+    verdict: String,
+    weight: i64,
+    age: String,
+    line: String,
+}
+
+impl View {
+    pub(super) fn of(config: &Config, notice: &Notice) -> Self {
+        let zone = notice.time_zone.as_deref().map(TimeZone::get);
+        let clock = Clock((zone.and_then(Result::ok)).unwrap_or_else(|| config.time_zone.clone()));
+        let describe = |item| Object::of(config, &clock, item, notice.at_ms);
+        let objects: Vec<Object> = notice.items.iter().map(describe).collect();
+        let groups = groups(notice, &objects);
+        Self {
+            application_id: config.application_id.clone(),
+            subject: subject(notice, &groups),
+            is_reminder: notice.is_reminder,
+            guides: guides(&objects),
+            left_out: notice.left_out,
+            single: objects.into_iter().exactly_one().ok(),
+            groups,
+            others_open: notice.others_open,
+            api_url: config.api_url.clone(),
+        }
+    }
+}
+
+/// Groups all objects of `notice`. `objects` describes the first of them.
+fn groups(notice: &Notice, objects: &[Object]) -> Vec<Group> {
+    let mut groups: Vec<Group> = Vec::new();
+    for (at, cover) in notice.covers.iter().enumerate() {
+        let (verdict, object) = (words(&cover.verdict), objects.get(at));
+        // With news, a notice can also remind of incidents that the recipient knows.
+        let is_told = |o: &Object| o.known.as_ref() == Some(&verdict) && o.earlier.is_none();
+        let has_news = !notice.is_reminder && notice.covers.len() > 1;
+        let is_known = has_news && cover.is_open && object.is_some_and(is_told);
+        let fits = |group: &Group| {
+            (&group.verdict, group.is_known) == (&verdict, is_known)
+                && object.is_none_or(|object| object.title == group.title)
+        };
+        let at = groups.iter().position(fits).unwrap_or_else(|| {
+            let level = match cover.is_open {
+                true => Level::named(&cover.verdict),
+                false => Level::Normal,
+            };
+            groups.push(Group {
+                title: object.map_or(&verdict, |object| &object.title).clone(),
+                verdict,
+                is_known,
+                colour: object.map_or(colour(level, None), |object| object.colour),
+                ..Group::default()
+            });
+            groups.len() - 1
+        });
+        groups[at].ids.push(one_line(&cover.object_id));
+        groups[at].objects.extend(object.cloned());
+    }
+    for group in &mut groups {
+        (group.count, group.names) = (group.ids.len(), some_of(&group.ids));
+        group.more = group.count - group.objects.len();
+    }
+    groups
+}
+
+/// The runbooks and contacts of the routes, each with its objects. Objects whose incident is over are left out.
+fn guides(objects: &[Object]) -> Vec<Guide> {
+    let open = || objects.iter().filter(|object| !object.is_over);
+    let texts = |object: &Object| (object.runbook.clone(), object.contact.clone());
+    let is_for_all = open().map(texts).all_equal();
+    let guides = open().map(texts).unique().filter(|t| *t != (None, None));
+    let guides = guides.map(|guide| {
+        let own = open().filter(|object| texts(object) == guide);
+        let names: Vec<String> = own.map(|object| object.object_id.clone()).collect();
+        Guide {
+            runbook: guide.0,
+            contact: guide.1,
+            objects: (!is_for_all).then(|| some_of(&names)),
+        }
+    });
+    guides.collect()
+}
+
+/// The first names of a list.
+fn some_of(names: &[String]) -> String {
+    let dots = if names.len() > NAMED { ", …" } else { "" };
+    format!("{}{dots}", names.iter().take(NAMED).join(", "))
+}
+
+/// The subject. It begins with verdict and object, because phones show only its beginning.
+fn subject(notice: &Notice, groups: &[Group]) -> String {
+    let mut parts = groups.iter().map(|group| {
+        let (title, count, names) = (&group.title, group.count, &group.names);
+        let still = if group.is_known { "STILL " } else { "" };
+        let more = if notice.left_out > 0 { "+" } else { "" };
+        let detail = match group.objects.first() {
+            _ if count > 1 => return format!("{still}{title} {count}{more} objects: {names}"),
+            Some(o) if o.is_over => (!o.lasted.is_empty()).then(|| format!(" after {}", o.lasted)),
+            Some(o) if o.before.is_some() => {
+                o.before.as_ref().map(|a| format!(", may still be {a}"))
+            }
+            Some(o) if o.is_fresh => o.evidence.as_ref().map(|evidence| format!(", {evidence}")),
+            _ => None,
+        };
+        format!("{still}{title} {names}{}", detail.unwrap_or_default())
+    });
+    let still = if notice.is_reminder { "STILL " } else { "" };
+    one_line(&format!("{still}{}", parts.join("; ")))
+}
+
+impl Object {
+    fn of(config: &Config, clock: &Clock, item: &Item, now_ms: i64) -> Self {
+        let state = &item.state;
+        let (header, votes) = votes(state);
+        let measured = item.evidence.as_ref().and_then(evidence);
+        let is_over = item.level() == Level::Normal;
+        let is_fresh = is_over || now_ms.saturating_sub(state.since_ms) < FRESH_MS;
+        let since = clock.show(item.changed_ms);
+        let started = clock.show(item.started_ms);
+        let before = item.lost_alarm.as_deref().map(words);
+        let taken = item.taken.as_ref().map(|taken| {
+            let after = lasted(taken.at_ms.saturating_sub(item.started_ms));
+            format!("{} after {after}", operator(taken.operator.as_deref()))
+        });
+        let lasted = match item.changed_ms.saturating_sub(item.started_ms) {
+            // Only the end is known, or there was no alarm.
+            ..=0 => String::new(),
+            ms => lasted(ms),
+        };
+        let earlier = item.earlier.as_ref().map(|earlier| {
+            let s = if earlier.count == 1 { "" } else { "s" };
+            let [from, until] = [earlier.from_ms, earlier.until_ms].map(|ms| clock.show(ms));
+            let (count, measured) = (earlier.count, earlier.evidence.as_ref().and_then(evidence));
+            let measured = measured.map_or(String::new(), |measured| format!(", {measured}"));
+            format!("{count} incident{s}, from {from} to {until}{measured}")
+        });
+        Self {
+            object_id: one_line(&state.object_id),
+            verdict: words(&state.verdict),
+            title: one_line(&item.title()),
+            paused: item.paused_ms.map(|ms| clock.show(ms)),
+            taken,
+            colour: colour(item.level(), state.severity),
+            is_over,
+            known: item.known.as_deref().map(words),
+            when: match (is_over, &before) {
+                (true, _) if lasted.is_empty() => format!("at {since}"),
+                (true, _) => format!("after {lasted}, at {since}"),
+                (false, Some(before)) => {
+                    format!("since {since}; {before} before, began at {started}")
+                }
+                (false, None) => format!("since {since}"),
+            },
+            since,
+            before,
+            started,
+            lasted,
+            earlier,
+            evidence: measured.map(|measured| match is_fresh {
+                true => measured,
+                false => format!("{measured} up to {}", clock.show(state.since_ms)),
+            }),
+            is_fresh,
+            agents: agents(state, item.votes()),
+            reason: reason(item).to_owned(),
+            override_: state.override_.as_ref().map(|o| Order {
+                verdict: Some(words(&o.verdict)),
+                ..clock.order(&o.operator, &o.note, (o.set_at_ms, o.expires_at_ms))
+            }),
+            acknowledgement: (state.acknowledgement.as_ref())
+                .map(|a| clock.order(&a.operator, &a.note, (a.set_at_ms, a.expires_at_ms))),
+            runbook: item.runbook.clone(),
+            contact: item.contact.clone(),
+            url: (config.api_url.as_ref()).map(|base| page_of(base, &state.object_id)),
+            header,
+            more_votes: item.agents.1.saturating_sub(votes.len()),
+            votes,
+        }
+    }
+}
+
+/// Colours with enough contrast on white and on black, for mail programs that change only the background.
+fn colour(level: Level, severity: Option<Severity>) -> &'static str {
+    match (level, severity) {
+        (Level::Normal, _) => "#1a8f42",
+        (Level::Unknown, _) | (_, Some(Severity::Warning)) => "#a86700",
+        (Level::Alarm, _) => "#e02f3a",
+    }
+}
+
+/// What the votes say; see [`Item::votes`].
+fn agents(state: &State, votes: (Option<usize>, usize)) -> Option<String> {
+    match (state.basis, votes) {
+        _ if state.verdict == DELETED => None,
+        (_, (_, 0)) => Some("none reports".to_owned()),
+        (Basis::Votes | Basis::Override, (Some(agree), all)) => {
+            Some(format!("{agree} of {all} say so"))
+        }
+        (_, (_, 1)) => Some("1 reports".to_owned()),
+        (_, (_, all)) => Some(format!("{all} report")),
+    }
+}
+
+fn reason(item: &Item) -> &'static str {
+    match item.state.basis {
+        _ if item.state.verdict == DELETED => "an operator has deleted it",
+        _ if item.paused_ms.is_some() => "the alarm pauses, and may come back",
+        Basis::Override => "an operator has set it",
+        Basis::Tie | Basis::NoQuorum if item.level() == Level::Normal => {
+            "the alarm has not come back"
+        }
+        Basis::Tie => "the agents disagree",
+        Basis::NoQuorum => "too few agents report",
+        Basis::Votes => "the agents decide",
+    }
+}
+
+/// Shows the evidence as in `http-flood 48,000/s`.
+fn evidence(evidence: &Evidence) -> Option<String> {
+    let kind = evidence.kind.as_deref().map(one_line);
+    let rate = evidence.peak_rate.map(|rate| thousands(rate) + "/s");
+    let parts = [kind, rate].into_iter().flatten().join(" ");
+    (!parts.is_empty()).then_some(parts)
+}
+
+fn operator(name: Option<&str>) -> String {
+    name.map_or("somebody".into(), one_line)
+}
+
+/// A verdict for people: `UNDER ATTACK`.
+fn words(verdict: &str) -> String {
+    one_line(verdict).replace('_', " ")
+}
+
+/// `48000` as `48,000`.
+fn thousands(number: i64) -> String {
+    let digits = number.unsigned_abs().to_string();
+    let groups = digits.as_bytes().rchunks(3).rev();
+    let sign = if number < 0 { "-" } else { "" };
+    format!("{sign}{}", groups.map(String::from_utf8_lossy).join(","))
+}
+
+/// A duration as people say it: `45 s`, `14 min`, `2 h 5 min`, `3 days`.
+fn lasted(ms: i64) -> String {
+    let seconds = ms.max(0) / 1_000;
+    match seconds {
+        ..60 => format!("{seconds} s"),
+        60..3_600 => format!("{} min", seconds / 60),
+        3_600..172_800 => match seconds / 60 % 60 {
+            0 => format!("{} h", seconds / 3_600),
+            minutes => format!("{} h {minutes} min", seconds / 3_600),
+        },
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// Shows times in the zone of a recipient.
+struct Clock(TimeZone);
+
+impl Clock {
+    /// An operator's order that holds from `ms.0` until `ms.1`. A line break in its note becomes a space.
+    fn order(&self, name: &Option<String>, note: &Option<String>, ms: (i64, Option<i64>)) -> Order {
+        Order {
+            verdict: None,
+            operator: operator(name.as_deref()),
+            note: (note.as_ref()).map(|note| one_line(&note.split_whitespace().join(" "))),
+            set_at: self.show(ms.0),
+            until: ms.1.map(|ms| self.show(ms)),
+        }
+    }
+
+    fn show(&self, ms: i64) -> String {
+        let Ok(time) = Timestamp::from_millisecond(ms) else {
+            return format!("{ms} ms since 1970");
+        };
+        let time = time.to_zoned(self.0.clone());
+        time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string()
+    }
+}
+
+/// The header of the text table, and the votes with their lines.
+fn votes(state: &State) -> (String, Vec<Vote>) {
+    let shown = state.votes.iter().map(|vote| Vote {
+        agent_id: one_line(&vote.agent_id),
+        verdict: words(&vote.verdict),
+        weight: vote.weight,
+        age: lasted(state.since_ms.saturating_sub(vote.observed_at_ms)),
+        line: String::new(),
+    });
+    let mut votes: Vec<Vote> = shown.collect();
+    let width = |title: &str, of: fn(&Vote) -> &str| {
+        let widths = votes.iter().map(|vote| of(vote).chars().count());
+        widths.max().unwrap_or(0).max(title.len())
+    };
+    let agent = width("AGENT", |vote| &vote.agent_id);
+    let verdict = width("SAYS", |vote| &vote.verdict);
+    let row = |a: &str, v: &str, weight: &str, age: &str| {
+        format!("{a:agent$}  {v:verdict$}  {weight:>6}  {age:>8}")
+    };
+    let header = row("AGENT", "SAYS", "WEIGHT", "BEFORE");
+    for vote in &mut votes {
+        let weight = vote.weight.to_string();
+        vote.line = row(&vote.agent_id, &vote.verdict, &weight, &vote.age);
+    }
+    (header, votes)
+}
+
+/// A text from outside as one short line. Characters that break a line or change its direction are replaced.
+fn one_line(text: &str) -> String {
+    let harmful = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    let line: String = text.chars().take(LONGEST_TEXT).collect();
+    let dots = if line.len() < text.len() { "…" } else { "" };
+    line.replace(harmful, "\u{fffd}") + dots
+}
+
+#[cfg(test)]
+mod tests;

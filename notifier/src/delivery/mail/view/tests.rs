@@ -1,0 +1,97 @@
+use super::*;
+
+#[test]
+fn each_runbook_has_its_objects() {
+    let config = crate::delivery::mail::tests::config();
+    let shown = |runbooks: &[(&str, Option<&str>)]| -> Vec<String> {
+        let states = runbooks.iter().map(|(id, _)| State {
+            object_id: (*id).to_owned(),
+            ..crate::delivery::mail::tests::state()
+        });
+        let mut notice = crate::delivery::mail::tests::notice(states.collect());
+        for (item, (_, runbook)) in notice.items.iter_mut().zip(runbooks) {
+            (item.runbook, item.contact) = (runbook.map(Into::into), None);
+        }
+        let guides = View::of(&config, &notice).guides.into_iter();
+        let text = guides.map(|guide| format!("{:?} {:?}", guide.runbook, guide.objects));
+        text.collect()
+    };
+    let all = [("a", Some("A")), ("b", Some("A"))];
+    assert_eq!(shown(&all), [r#"Some("A") None"#]);
+    let some = [
+        ("a", Some("A")),
+        ("b", None),
+        ("c", Some("C")),
+        ("d", Some("A")),
+    ];
+    let expected = [r#"Some("A") Some("a, d")"#, r#"Some("C") Some("c")"#];
+    assert_eq!(shown(&some), expected);
+    assert!(shown(&[("a", None), ("b", None)]).is_empty());
+}
+
+#[test]
+fn agents_and_reason_fit_to_the_verdict() {
+    let state = |verdict: &str, basis| State {
+        verdict: verdict.to_owned(),
+        basis,
+        ..crate::delivery::mail::tests::state()
+    };
+    let cases = [
+        (
+            "UNDER_ATTACK",
+            Basis::Votes,
+            (Some(4), 5),
+            Some("4 of 5 say so"),
+        ),
+        (
+            "CLEAR",
+            Basis::Override,
+            (Some(0), 5),
+            Some("0 of 5 say so"),
+        ),
+        ("DOWN", Basis::Votes, (None, 5), Some("5 report")),
+        ("UNDETERMINED", Basis::Tie, (Some(0), 4), Some("4 report")),
+        (
+            "UNDETERMINED",
+            Basis::NoQuorum,
+            (Some(0), 1),
+            Some("1 reports"),
+        ),
+        (
+            "UNDETERMINED",
+            Basis::NoQuorum,
+            (Some(0), 0),
+            Some("none reports"),
+        ),
+        (DELETED, Basis::Votes, (Some(0), 0), None),
+    ];
+    for (verdict, basis, votes, expected) in cases {
+        let shown = agents(&state(verdict, basis), votes);
+        assert_eq!(shown.as_deref(), expected, "{verdict} {basis:?}");
+    }
+    let deleted = crate::delivery::mail::tests::notice(vec![state(DELETED, Basis::Votes)]);
+    assert_eq!(reason(&deleted.items[0]), "an operator has deleted it");
+}
+
+#[test]
+fn numbers_and_durations_are_as_people_write_them() {
+    for (number, shown) in [
+        (0, "0"),
+        (999, "999"),
+        (48_000, "48,000"),
+        (-1_234_567, "-1,234,567"),
+    ] {
+        assert_eq!(thousands(number), shown);
+    }
+    for (seconds, shown) in [
+        (-5, "0 s"),
+        (59, "59 s"),
+        (60, "1 min"),
+        (3_599, "59 min"),
+        (3_600, "1 h"),
+        (7_500, "2 h 5 min"),
+        (172_800, "2 days"),
+    ] {
+        assert_eq!(lasted(seconds * 1_000), shown);
+    }
+}

@@ -1,0 +1,109 @@
+//! Turns notices into mails and HTTP requests, sends them, and keeps what must be known of them later.
+
+use std::fmt;
+
+use common::now_ms;
+
+mod alerts;
+pub(crate) mod archive;
+pub(crate) mod dead_letters;
+mod http;
+pub(crate) mod mail;
+pub(crate) mod mails;
+pub(crate) mod senders;
+pub(crate) mod smtp;
+
+use crate::{
+    Config,
+    audience::{Receiver, routes::Routes},
+    knowledge::{notice::Notice, recipient::Delivery},
+};
+
+/// The result of an attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Answer {
+    /// What the result means for the message.
+    pub delivery: Delivery,
+    /// The server's reply, or the error of the connection.
+    pub detail: String,
+    /// Does the result concern the notifier or the server, and not only this recipient or this message?
+    pub is_general: bool,
+    /// The code of the server's reply; 0 if there was none.
+    pub code: u16,
+}
+
+impl Answer {
+    /// An attempt has failed without a reply. Unless the message is refused, that concerns all recipients of the server.
+    pub(crate) fn failed(delivery: Delivery, detail: String) -> Self {
+        Self {
+            delivery,
+            detail,
+            is_general: delivery != Delivery::Refused,
+            code: 0,
+        }
+    }
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.detail)
+    }
+}
+
+/// A message that was sent, with the answer to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Attempt {
+    /// The answer of the server.
+    pub answer: Answer,
+    /// The message, as it was sent.
+    pub message: Vec<u8>,
+    /// Title of the message, for logs.
+    pub title: String,
+}
+
+/// Sends to all kinds of receivers.
+pub(crate) struct Courier {
+    /// Sends mails.
+    pub mails: mails::Mails,
+    http: http::Client,
+}
+
+impl Courier {
+    /// A courier with these settings. It does not connect yet.
+    pub(crate) fn new(config: &Config) -> anyhow::Result<Self> {
+        Ok(Self {
+            mails: mails::Mails::new(config)?,
+            http: http::Client::new(config),
+        })
+    }
+
+    /// Tries once to send `notice`.
+    pub(crate) async fn send(&self, to: &Receiver, notice: &Notice) -> Attempt {
+        match to {
+            Receiver::Mail(mailbox) => self.mails.send(mailbox, notice).await,
+            Receiver::Page(page) => self.http.send(page, notice).await,
+        }
+    }
+
+    /// Sends the bytes of an earlier message.
+    pub(crate) async fn send_again(&self, to: &Receiver, message: &[u8]) -> Answer {
+        match to {
+            Receiver::Mail(mailbox) => self.mails.attempt(mailbox, message).await,
+            Receiver::Page(page) => self.http.attempt(page, message.to_vec()).await,
+        }
+    }
+
+    /// Sends a message that is about no object.
+    pub(crate) async fn send_test(&self, to: &Receiver, routes: &Routes) -> anyhow::Result<Answer> {
+        Ok(match to {
+            Receiver::Mail(mailbox) => {
+                let mail = self.mails.writer.write_test(mailbox, now_ms())?;
+                self.mails.attempt(mailbox, &mail.bytes).await
+            }
+            Receiver::Page(page) => {
+                let notice = Notice::test(&to.address(), routes, now_ms());
+                self.http.send(page, &notice).await.answer
+            }
+        })
+    }
+}

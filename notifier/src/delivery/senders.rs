@@ -1,0 +1,173 @@
+//! Sends notices. Each recipient gets one notice at a time, in a task of its own.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ::metrics::{counter, histogram};
+use common::{now_ms, schema::IncidentMessage};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    task::JoinSet,
+};
+
+use super::{Attempt, Courier, dead_letters::DeadLetters};
+use crate::{
+    audience::{Address, Receiver},
+    health::{Health, Part},
+    knowledge::{notice::Notice, recipient::Delivery},
+    metrics,
+};
+
+/// After this time, `/readyz` says that the server does not answer. The mail no longer counts for the limit of
+/// connections then, so that other mails can be sent.
+const SLOW: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+
+/// The parts that all tasks share.
+pub(crate) struct Shared {
+    /// Sends messages.
+    pub courier: Courier,
+    /// Limits the number of concurrent connections to the mail server.
+    pub connections: Semaphore,
+    /// Stores messages that were refused, and records that are not states.
+    pub dead_letters: DeadLetters,
+    /// State for `/readyz`.
+    pub health: Health,
+}
+
+/// The outcome of a notice: its recipient, when it was written in ms since 1970, and what became of it.
+pub(crate) type Outcome = (Address, i64, Delivery);
+
+/// Starts a task for each notice, and collects the outcomes. Must be used in the context of a tokio runtime.
+pub(crate) struct Senders {
+    shared: Arc<Shared>,
+    archive: mpsc::Sender<IncidentMessage>,
+    tasks: JoinSet<Outcome>,
+    /// By recipient: when the notice that is being sent was written.
+    busy: HashMap<Address, i64>,
+    /// Outcomes that the journal does not have yet. After a failed transaction, the caller must process them again.
+    /// Otherwise, accepted messages would be sent again.
+    pub unstored: Vec<Outcome>,
+}
+
+impl Senders {
+    /// Creates the senders. `archive` gets a record for each incident in an accepted message.
+    pub(crate) fn new(shared: &Arc<Shared>, archive: mpsc::Sender<IncidentMessage>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            archive,
+            tasks: JoinSet::new(),
+            busy: HashMap::new(),
+            unstored: Vec::new(),
+        }
+    }
+
+    /// Starts to send `notice`, unless it is already being sent. [`Self::outcome`] returns its outcome.
+    pub(crate) fn send(&mut self, to: Receiver, notice: Notice) {
+        if self.busy.insert(to.address(), notice.at_ms) == Some(notice.at_ms) {
+            return;
+        }
+        let (shared, archive) = (Arc::clone(&self.shared), self.archive.clone());
+        self.tasks.spawn(async move {
+            let delivery = shared.send(&to, &notice).await;
+            let stories = notice.covers.into_iter().filter_map(|cover| cover.story);
+            for (incident_id, news) in stories.filter(|_| delivery == Delivery::Accepted) {
+                // The queue is full only if the archive cannot be written, and the log says that.
+                drop(archive.try_send(IncidentMessage {
+                    incident_id,
+                    recipient: to.to_string(),
+                    news,
+                    at_ms: now_ms(),
+                }));
+            }
+            (to.address(), notice.at_ms, delivery)
+        });
+    }
+
+    /// The next outcome, if there is one.
+    pub(crate) fn outcome(&mut self) -> Option<Outcome> {
+        let outcome = self.tasks.try_join_next()?.ok()?;
+        self.busy.remove(&outcome.0);
+        self.unstored.push(outcome.clone());
+        Some(outcome)
+    }
+
+    /// Is a notice being sent?
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.tasks.is_empty()
+    }
+
+    /// Aborts all notices that are being sent. The next active notifier sends them again. If that is this one, it still
+    /// knows which messages were accepted or refused for good.
+    pub(crate) fn abort(&mut self) {
+        while self.outcome().is_some() {}
+        (self.tasks, self.busy) = Default::default();
+        self.unstored.retain(|(.., delivery)| delivery.is_final());
+    }
+}
+
+impl Shared {
+    /// Sends `notice`, and reports the outcome to the log, the metrics and `/readyz`.
+    async fn send(&self, to: &Receiver, notice: &Notice) -> Delivery {
+        let (part, kind, mut permit) = match to {
+            Receiver::Mail(_) => (Part::SMTP, "mail", self.connections.acquire().await.ok()),
+            Receiver::Page(_) => (Part::WEBHOOKS, "alert", None),
+        };
+        let started = Instant::now();
+        let mut sending = std::pin::pin!(self.courier.send(to, notice));
+        let attempt = tokio::select! {
+            attempt = &mut sending => attempt,
+            () = tokio::time::sleep(SLOW) => {
+                drop(permit.take());
+                self.health.fails(part, &format!("no answer for {SLOW:?}"));
+                sending.await
+            }
+        };
+        // Let other mails use the connection now, because writing a dead letter takes long if Kafka does not answer.
+        drop(permit);
+        let Attempt { answer, title, .. } = &attempt;
+        match answer.is_general {
+            true => self.health.fails(part, answer),
+            false => self.health.works(part),
+        }
+        match answer.delivery {
+            Delivery::Accepted => {
+                tracing::info!(recipient = %to, title, "{kind} sent");
+                histogram!(metrics::MAIL_SECONDS).record(started.elapsed());
+                counter!(metrics::MAILS_SENT).increment(1);
+            }
+            Delivery::Refused => return self.give_up(to, &attempt).await,
+            Delivery::Retry | Delivery::Unknown => {
+                let kind = format!("{:?}", answer.delivery).to_lowercase();
+                tracing::warn!(recipient = %to, title, kind, "notice not accepted, trying again: {answer}");
+                counter!(metrics::MAIL_RETRIES, "kind" => kind).increment(1);
+            }
+        }
+        answer.delivery
+    }
+
+    /// Writes a refused message to the dead letters. If that is not possible, the message must be sent again.
+    async fn give_up(&self, to: &Receiver, attempt: &Attempt) -> Delivery {
+        let Attempt { answer, title, .. } = attempt;
+        tracing::error!(recipient = %to, title, "notice refused for good, writing it to the dead letters: {answer}");
+        self.health.refused();
+        let (letters, address) = (&self.dead_letters, to.address());
+        let detail = format!("{to}: {answer}: {title}");
+        if let Err(error) = letters
+            .write_message(&address, &attempt.message, &detail)
+            .await
+        {
+            let why = format!("the refused message to {to} cannot be written: {error:#}");
+            tracing::error!("{why}");
+            self.health.fails(Part::DEAD_LETTERS, &why);
+            return Delivery::Retry;
+        }
+        self.health.works(Part::DEAD_LETTERS);
+        Delivery::Refused
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,60 @@
+use super::*;
+use crate::{
+    Config,
+    delivery::mail::tests::{notice, state},
+    delivery::smtp::tests::TestServer,
+    tests::shared,
+};
+use common::config::try_parse;
+use rdkafka::mocking::MockCluster;
+use tokio::time::timeout;
+
+/// There is only one connection, and the schema registry that the dead letter needs does not answer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_that_cannot_be_written_does_not_stop_other_mails() {
+    let brokers = MockCluster::new(1).unwrap();
+    let replies = &[("RCPT TO:<large@", "552 5.3.4 too large")];
+    let server = TestServer::start(replies).await;
+    let bootstrap = brokers.bootstrap_servers();
+    let args = ["notifier", "--to=a@example.com", "--smtp-url", &server.url];
+    let args = args.into_iter().chain(["--bootstrap-servers", &bootstrap]);
+    let config: Config = try_parse(args.map(Into::into).collect()).unwrap();
+    let health = Health::starting();
+    let shared = Arc::new(shared(&config, &health));
+    let send = |to: &str| {
+        let (shared, to) = (Arc::clone(&shared), to.parse().unwrap());
+        let notice = notice(vec![state()]);
+        async move { shared.send(&to, &notice).await }
+    };
+    let refused = tokio::spawn(send("large@example.com"));
+    while health.notices().refused == 0 {
+        tokio::task::yield_now().await;
+    }
+    let sent = timeout(Duration::from_secs(30), send("a@example.com")).await;
+    assert_eq!(sent, Ok(Delivery::Accepted));
+    // The refused message could not be stored, so it is sent again.
+    assert_eq!(refused.await.unwrap(), Delivery::Retry);
+    assert!(!health.is_working(Part::DEAD_LETTERS));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_news_that_a_server_has_accepted_is_archived() {
+    let brokers = MockCluster::new(1).unwrap();
+    let server = TestServer::start(&[("RCPT TO:<busy@", "450 4.2.1 later")]).await;
+    let bootstrap = brokers.bootstrap_servers();
+    let args = ["notifier", "--to=a@example.com", "--smtp-url", &server.url];
+    let args = args.into_iter().chain(["--bootstrap-servers", &bootstrap]);
+    let config: Config = try_parse(args.map(Into::into).collect()).unwrap();
+    let (records, mut queue) = mpsc::channel(10);
+    let mut senders = Senders::new(&Arc::new(shared(&config, &Health::starting())), records);
+    let mut notice = notice(vec![state(), state()]);
+    notice.covers[1].story = Some(("17".to_owned(), "over".to_owned()));
+    for to in ["busy@example.com", "Ann <a@example.com>"] {
+        senders.send(to.parse().unwrap(), notice.clone());
+        senders.tasks.join_next().await;
+    }
+    let record = queue.try_recv().unwrap();
+    let found = [record.incident_id, record.recipient, record.news];
+    assert_eq!(found, ["17", "a@example.com", "over"]);
+    assert!(queue.is_empty());
+}

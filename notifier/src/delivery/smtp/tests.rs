@@ -1,0 +1,213 @@
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+};
+
+use super::*;
+use crate::delivery::mail::tests::{notice, state, writer};
+
+/// A mail server on a free port. `replies` has the replies that differ from the default, by the beginning of the
+/// command. The command `.` is the end of the content.
+pub(crate) struct TestServer {
+    pub(crate) url: String,
+    got: Arc<Got>,
+}
+
+struct Got {
+    /// The subject of each mail whose content has arrived.
+    subjects: Mutex<Vec<String>>,
+    /// The server needs a permit for each reply to the content of a mail.
+    permits: Semaphore,
+}
+
+const PERMITS: usize = 100;
+
+impl TestServer {
+    pub(crate) async fn start(replies: &'static [(&'static str, &'static str)]) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("smtp://{}", listener.local_addr().unwrap());
+        let got = Arc::new(Got {
+            subjects: Mutex::default(),
+            permits: Semaphore::new(PERMITS),
+        });
+        let shared = Arc::clone(&got);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                // This fails when the client disconnects.
+                drop(serve(stream, replies, &shared).await);
+            }
+        });
+        Self { url, got }
+    }
+
+    /// From now on, does not reply to the content of a mail.
+    pub(crate) fn hold(&self) {
+        self.got.permits.forget_permits(PERMITS);
+    }
+
+    /// Replies to the contents that wait.
+    pub(crate) fn release(&self) {
+        self.got.permits.add_permits(PERMITS);
+    }
+
+    /// The subjects of all contents so far.
+    pub(crate) fn subjects(&self) -> Vec<String> {
+        self.got.subjects.lock().clone()
+    }
+
+    /// Waits for the content of this number of mails.
+    pub(crate) async fn has_mails(&self, number: usize) {
+        let waiting = async {
+            while self.subjects().len() < number {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let waited = timeout(Duration::from_secs(30), waiting).await;
+        assert!(waited.is_ok(), "{:?}", self.subjects());
+    }
+
+    fn client(&self, flags: &[&str]) -> Client {
+        let args = ["notifier", "--to", "a@example.com", "--smtp-url", &self.url];
+        let args = args.iter().chain(flags).map(Into::into).collect();
+        let config: crate::Config = common::config::try_parse(args).unwrap();
+        Client::new(&config.smtp).unwrap()
+    }
+
+    async fn send(&self, to: &str, flags: &[&str]) -> Answer {
+        match self.client(flags).connect().await {
+            Ok(mut connection) => {
+                connection
+                    .send(&address(), &to.parse().unwrap(), &mail(to).bytes)
+                    .await
+                    .1
+            }
+            Err(answer) => answer,
+        }
+    }
+}
+
+async fn serve(stream: TcpStream, replies: &[(&str, &str)], got: &Got) -> std::io::Result<()> {
+    let mut stream = BufReader::new(stream);
+    stream.write_all(b"220 test\r\n").await?;
+    let mut is_content = false;
+    loop {
+        let mut line = String::new();
+        if stream.read_line(&mut line).await? == 0 {
+            return Ok(());
+        }
+        let line = line.trim_end();
+        if is_content && line != "." {
+            if let Some(subject) = line.strip_prefix("Subject: ") {
+                got.subjects.lock().push(subject.to_owned());
+            }
+            continue;
+        }
+        if is_content {
+            drop(got.permits.acquire().await);
+        }
+        let scripted = replies.iter().find(|(start, _)| line.starts_with(start));
+        let reply = match (scripted, line) {
+            (Some((_, reply)), _) => reply,
+            (None, "DATA") => "354 go on",
+            (None, _) => "250 2.0.0 fine",
+        };
+        is_content = reply.starts_with("354");
+        stream.write_all(format!("{reply}\r\n").as_bytes()).await?;
+    }
+}
+
+fn address() -> Address {
+    "a@example.com".parse().unwrap()
+}
+
+fn mail(to: &str) -> crate::delivery::mail::Mail {
+    writer()
+        .write(&notice(vec![state()]), &to.parse().unwrap())
+        .unwrap()
+}
+
+#[tokio::test]
+async fn only_a_refusal_of_the_recipient_or_the_content_is_final() {
+    let cases: [(&'static [(&str, &str)], Delivery); 7] = [
+        (&[], Delivery::Accepted),
+        (&[("EHLO", "550 5.7.1 who are you?")], Delivery::Retry),
+        (&[("MAIL", "550 no such sender")], Delivery::Retry),
+        (
+            &[("RCPT", "550 5.4.5 Daily quota exceeded")],
+            Delivery::Retry,
+        ),
+        (&[("RCPT", "550 5.1.1 no such user")], Delivery::Refused),
+        (
+            &[("DATA", "554 5.7.1 relay access denied")],
+            Delivery::Retry,
+        ),
+        (&[(".", "554 5.6.0 not readable")], Delivery::Refused),
+    ];
+    for (replies, verdict) in cases {
+        let server = TestServer::start(replies).await;
+        let answer = server.send("a@example.com", &[]).await;
+        assert_eq!(answer.delivery, verdict, "{replies:?}: {answer}");
+        let said = replies.first().map_or("250 2.0.0 fine", |(_, reply)| reply);
+        assert_eq!(answer.detail, said);
+    }
+}
+
+#[tokio::test]
+async fn a_short_timeout_does_not_cut_the_wait_after_the_content() {
+    let server = TestServer::start(&[]).await;
+    let mail = mail("a@example.com");
+    let mut connection = server.client(&[]).connect().await.unwrap();
+    connection.envelope(&address(), &address()).await.unwrap();
+    connection.deadline = Duration::ZERO;
+    let answer = connection.content(&mail.bytes).await;
+    assert_eq!(answer.delivery, Delivery::Accepted, "{answer}");
+}
+
+#[tokio::test]
+async fn the_greeting_has_the_name_of_the_setting() {
+    for (name, greeting) in [
+        ("mx.example.com", "EHLO mx.example.com"),
+        ("::1", "EHLO [IPv6:::1]"),
+    ] {
+        let replies = vec![(greeting, "250 fine"), ("EHLO", "550 another name")];
+        let server = TestServer::start(replies.leak()).await;
+        let answer = server.send("a@example.com", &["--smtp-hello", name]).await;
+        assert_eq!(answer.delivery, Delivery::Accepted, "{name}: {answer}");
+    }
+    assert!(hello("two words").is_err());
+}
+
+#[tokio::test]
+async fn a_scheme_that_does_not_fit_is_explained() {
+    let login = ["--smtp-user=ann", "--smtp-password=s3cret"];
+    for (scheme, flags, hint) in [
+        ("smtps", &[][..], "may need smtp+starttls://"),
+        ("smtp+starttls", &[][..], "may need smtps://"),
+        ("smtp", &login[..], "only with smtp+starttls://"),
+    ] {
+        let mut server = TestServer::start(&[]).await;
+        server.url = server.url.replacen("smtp", scheme, 1);
+        let answer = server.send("a@example.com", flags).await;
+        assert!(answer.detail.contains(hint), "{scheme}: {answer}");
+        assert_eq!(answer.delivery, Delivery::Retry);
+    }
+}
+
+#[tokio::test]
+async fn an_address_that_is_not_ascii_needs_a_server_that_takes_it() {
+    let server = TestServer::start(&[]).await;
+    let (plain, other): (_, Address) = (address(), "zoë@example.com".parse().unwrap());
+    for (from, to, delivery) in [
+        (&plain, &other, Delivery::Refused),
+        (&other, &plain, Delivery::Retry),
+    ] {
+        let mut connection = server.client(&[]).connect().await.unwrap();
+        let (_, answer) = connection.send(from, to, b"").await;
+        assert_eq!(answer.delivery, delivery, "{answer}");
+        assert!(answer.detail.contains("SMTPUTF8"), "{answer}");
+    }
+}

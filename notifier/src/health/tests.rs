@@ -1,0 +1,62 @@
+use super::*;
+
+#[tokio::test]
+async fn says_why_it_is_not_ready() {
+    let health = Health::starting();
+    let (status, text) = ready(State(health.clone())).await;
+    assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(text, "kafka: not a member of the group yet\n");
+    health.works(Part::KAFKA);
+    health.fails(Part::SMTP, &"connection refused");
+    health.fails(Part::REGISTRY, &"timed out");
+    let (_, text) = ready(State(health.clone())).await;
+    assert_eq!(
+        text,
+        "smtp: connection refused\nschema registry: timed out\n"
+    );
+    health.works(Part::SMTP);
+    health.works(Part::REGISTRY);
+    assert_eq!(ready(State(health)).await.0, StatusCode::OK);
+}
+
+#[test]
+fn a_complaint_is_outdated_when_the_part_is_no_longer_tried() {
+    let health = Health::starting();
+    let (hour, no_time) = (Duration::from_secs(3_600), Duration::ZERO);
+    assert!(!health.is_outdated(Part::SMTP, no_time), "it works");
+    health.fails(Part::SMTP, &"connection refused");
+    assert!(
+        health.is_outdated(Part::SMTP, hour),
+        "another notifier is active"
+    );
+    health.set_load(Some(Load::default()));
+    assert!(!health.is_outdated(Part::SMTP, hour));
+    assert!(health.is_outdated(Part::SMTP, no_time));
+}
+
+#[tokio::test]
+async fn tells_the_page_what_waits_while_it_is_active() {
+    let health = Health::starting();
+    health.works(Part::KAFKA);
+    health.fails(Part::SMTP, &"connection refused");
+    health.set_load(Some(Load {
+        waiting: vec![2_000, 1_000, 3_000],
+        ..Load::default()
+    }));
+    health.refused();
+    let Json(shown) = notices(State(health.clone())).await;
+    let expected = Notices {
+        is_active: true,
+        waiting: 3,
+        waiting_since_ms: Some(1_000),
+        refused: 1,
+        problems: vec!["smtp: connection refused".to_owned()],
+    };
+    assert_eq!(shown, expected);
+    health.set_load(None);
+    let shown = health.notices();
+    assert_eq!(
+        (shown.is_active, shown.waiting, shown.refused),
+        (false, 0, 1)
+    );
+}

@@ -1,0 +1,255 @@
+//! The content of one message.
+
+use std::collections::BTreeMap;
+
+use common::schema::{Basis, Evidence, Severity, State, Taken, UNDETERMINED};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Timing,
+    missing::{Case, Earlier, Known, News},
+    truth::{Truth, normal_state},
+};
+use crate::audience::{Kind, Level, routes::Routes};
+
+/// Maximum number of objects that a mail describes. The others are only counted.
+pub(crate) const LISTED: usize = 500;
+/// Maximum number of objects in one notice. The row of a recipient must fit into a Kafka record.
+pub(super) const COVERED: usize = 5_000;
+/// Maximum number of alerts in one notice to a webhook or an Alertmanager, which get the whole state of each.
+pub(super) const ALERTS: usize = 1_000;
+
+/// A message to one recipient: either all news that the recipient does not have yet, or a reminder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Notice {
+    /// When the notice was written, in ms since 1970. A recipient gets one notice at a time, so this time identifies it.
+    pub at_ms: i64,
+    /// Is the notice a reminder of incidents that are not acknowledged?
+    pub is_reminder: bool,
+    /// The number of objects with bad news, including those that did not fit into the notice.
+    pub bad: usize,
+    /// All objects of the notice, the most serious and newest first.
+    pub covers: Vec<Cover>,
+    /// The descriptions of the first objects in `covers`. A mail has at most [`LISTED`].
+    pub items: Vec<Item>,
+    /// When the first notices about these incidents were written, in ms since 1970.
+    pub threads: Vec<i64>,
+    /// The number of other open incidents that the recipient was told of.
+    pub others_open: usize,
+    /// The number of objects that did not fit into this notice.
+    pub left_out: usize,
+    /// The time zone of the recipient, from its routes.
+    pub time_zone: Option<String>,
+    /// The name of a webhook's receiver, from its routes.
+    pub receiver: Option<String>,
+}
+
+/// An object, with what a notice says about it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cover {
+    /// Id of the object.
+    pub object_id: String,
+    /// The verdict that the recipient is told.
+    pub verdict: String,
+    /// Does the trouble go on?
+    pub is_open: bool,
+    /// When the trouble began, in ms since 1970. `None` in a notice of an earlier release.
+    pub started_ms: Option<i64>,
+    /// The id of the incident and the news in words, for the archive. `None` without an incident, and for a repetition.
+    pub story: Option<(String, String)>,
+}
+
+/// The description of an object in a notice. Times are in ms since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Item {
+    /// The state, with the verdict that the recipient is told. It has votes only if the notice has no other object.
+    pub state: State,
+    /// The verdict that the recipient was told last; `None` if it was not told of the incident.
+    pub known: Option<String>,
+    /// When the incident began.
+    pub started_ms: i64,
+    /// When the object got the verdict. For an alarm that has paused, the time of its first beginning.
+    pub changed_ms: i64,
+    /// Since when the trouble pauses, if it does.
+    pub paused_ms: Option<i64>,
+    /// The verdict of the alarm that may go on while the object is undetermined.
+    pub lost_alarm: Option<String>,
+    /// Who took the incident first, and when.
+    pub taken: Option<Taken>,
+    /// Earlier incidents of the object whose end the recipient was not told of.
+    pub earlier: Option<Earlier>,
+    /// What the agents measured during the incident.
+    pub evidence: Option<Evidence>,
+    /// The number of votes for the verdict, and of all votes.
+    pub agents: (usize, usize),
+    /// What to do, from the route.
+    pub runbook: Option<String>,
+    /// Whom to ask, from the route.
+    pub contact: Option<String>,
+    /// The alert, for a webhook or an Alertmanager.
+    pub alert: Option<Alert>,
+    /// The alert that ends because `alert` has a higher severity.
+    pub replaced: Option<Alert>,
+}
+
+/// The parts by which pagers recognise an alert. They stay the same from its beginning to its end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Alert {
+    /// The verdict in the summary.
+    pub verdict: String,
+    /// The label `severity`, and the labels of the routes.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl Alert {
+    /// An alert as earlier releases have sent it, without further labels. Pagers must recognise its end.
+    pub(crate) fn of(verdict: &str) -> Self {
+        let (verdict, labels) = (verdict.to_owned(), BTreeMap::new());
+        Self { verdict, labels }
+    }
+}
+
+impl Case<'_> {
+    /// What a notice at `now_ms` says about the object. `news` is the reason why the notice has the object.
+    pub(super) fn describe(&self, news: News, now_ms: i64) -> (Cover, Item) {
+        let (truth, known) = (self.truth, self.known);
+        let mut state = truth.state.clone();
+        let incident = state.incident.take();
+        let (mut started_ms, mut changed_ms) = (truth.started_ms, truth.changed_ms);
+        let (mut agents, mut paused_ms) = (truth.agents, None);
+        if self.is_trouble() {
+            if truth.level() == Level::Alarm && incident.iter().any(|i| i.pause_count > 0) {
+                changed_ms = started_ms;
+            }
+        } else if known.lacks_end() && now_ms < self.end_ms() {
+            let verdict = known.verdict.as_ref().filter(|_| known.is_open);
+            let verdict = verdict.or(truth.last_alarm.as_ref());
+            state.verdict = verdict.map_or(UNDETERMINED, String::as_str).to_owned();
+            let severity = incident.as_ref().map(|incident| incident.severity);
+            state.severity = severity.filter(|_| state.verdict != UNDETERMINED);
+            (paused_ms, changed_ms, agents.0) =
+                (truth.ended_ms.or(Some(changed_ms)), started_ms, 0);
+        } else {
+            state.verdict = self.normal_verdict().to_owned();
+            state.severity = Some(Severity::Normal);
+            // The agents can have come back long after the incident. That has no duration.
+            let is_later = known.verdict.as_deref() == Some(UNDETERMINED)
+                && truth.level() == Level::Normal
+                && truth.over_ms().is_some_and(|over_ms| over_ms < changed_ms);
+            match is_later {
+                true => started_ms = changed_ms,
+                false => changed_ms = truth.ended_ms.unwrap_or(changed_ms),
+            }
+        }
+        let is_open = Level::of(&state) != Level::Normal;
+        let (alert, replaced) = self.alert(&state);
+        let item = Item {
+            known: known.verdict.clone(),
+            started_ms,
+            changed_ms,
+            paused_ms,
+            lost_alarm: truth.lost_alarm().map(str::to_owned),
+            taken: incident.as_ref().and_then(|i| i.taken.clone()),
+            earlier: known.earlier.clone(),
+            evidence: truth.evidence.clone(),
+            agents,
+            runbook: self.routes.iter().find_map(|route| route.runbook.clone()),
+            contact: self.routes.iter().find_map(|route| route.contact.clone()),
+            alert: Some(alert).filter(|_| self.kind != Kind::Person),
+            replaced,
+            state,
+        };
+        let is_same = known.verdict.as_ref() == Some(&item.state.verdict);
+        let words = match news {
+            News::Repeat if is_same || !known.is_open => None,
+            News::Reminder => Some("reminder".to_owned()),
+            _ if is_open => Some(item.title()),
+            _ => Some("over".to_owned()),
+        };
+        let cover = Cover {
+            object_id: item.state.object_id.clone(),
+            verdict: item.state.verdict.clone(),
+            is_open,
+            started_ms: Some(truth.started_ms),
+            story: incident.map(|incident| incident.id).zip(words),
+        };
+        (cover, item)
+    }
+
+    /// The alert for `state`, and the one that it replaces. An alert keeps its labels unless a warning becomes critical.
+    fn alert(&self, state: &State) -> (Alert, Option<Alert>) {
+        let incident = self.truth.state.incident.as_ref();
+        let severity = match incident.map(|incident| incident.severity) {
+            Some(Severity::Critical) => "critical",
+            _ => "warning",
+        };
+        // The first route takes precedence.
+        let labels = self.routes.iter().rev().flat_map(|r| r.labels.clone());
+        let default = [("severity".to_owned(), severity.to_owned())];
+        let new = Alert {
+            verdict: incident.map_or(&state.verdict, |i| &i.verdict).clone(),
+            labels: default.into_iter().chain(labels).collect(),
+        };
+        let is =
+            |alert: &Alert, severity| alert.labels.get("severity").is_some_and(|s| s == severity);
+        match self.known.alert.clone() {
+            Some(old) if is(&old, "warning") && is(&new, "critical") => (new, Some(old)),
+            old => (old.unwrap_or(new), None),
+        }
+    }
+}
+
+impl Notice {
+    /// A notice that tests the recipient `to`. It reports an incident that is already over, so that no pager rings.
+    pub(crate) fn test(to: &str, routes: &Routes, now_ms: i64) -> Self {
+        let state = normal_state("test-of-the-notifier", "test", "TEST", now_ms);
+        let (timing, known) = (Timing::default(), Known::default());
+        let (truth, own) = (
+            Truth::new(state, &timing, now_ms),
+            Vec::from_iter(routes.of(to)),
+        );
+        let case = Case::new(&truth, &known, to, &own, timing);
+        let (cover, item) = case.describe(News::End, now_ms);
+        Self {
+            covers: vec![cover],
+            items: vec![item],
+            ..Self::empty(to, routes, now_ms)
+        }
+    }
+
+    /// A notice for `to` without objects.
+    pub(super) fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
+        Self {
+            at_ms,
+            time_zone: routes.of(to).find_map(|route| route.time_zone.clone()),
+            receiver: routes.of(to).find_map(|route| route.receiver.clone()),
+            ..Self::default()
+        }
+    }
+}
+
+impl Item {
+    /// The number of votes for the verdict, and of all votes. If the votes have decided, but none is for the verdict, then
+    /// votes are not verdicts in this scenario, but for example numbers. The first number is then `None`.
+    pub(crate) fn votes(&self) -> (Option<usize>, usize) {
+        match (self.state.basis, self.agents) {
+            (Basis::Votes, (0, all)) => (None, all),
+            (_, (agree, all)) => (Some(agree), all),
+        }
+    }
+
+    /// How serious the state is.
+    pub(crate) fn level(&self) -> Level {
+        Level::of(&self.state)
+    }
+
+    /// The verdict in words, or why it is not known whether the alarm goes on.
+    pub(crate) fn title(&self) -> String {
+        match (&self.lost_alarm, self.state.basis) {
+            (None, _) => self.state.verdict.replace('_', " "),
+            (Some(_), Basis::Tie) => "AGENTS DISAGREE".to_owned(),
+            (Some(_), _) => "AGENTS SILENT".to_owned(),
+        }
+    }
+}
