@@ -90,6 +90,17 @@ install_postfix() { # for one of the end-to-end tests; needs Debian and root
   echo "Postfix cannot be installed here. The story about it will be NOT TESTED."
 }
 
+install_alertmanager() { # for the story of a night on call; needs Debian and root
+  if [ -x /usr/bin/prometheus-alertmanager ]; then return; fi
+  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
+    # Debian would start an Alertmanager that listens on all addresses. The story starts its own.
+    mkdir -p /etc/systemd/system && ln -sf /dev/null /etc/systemd/system/prometheus-alertmanager.service
+    apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
+      prometheus-alertmanager >/dev/null && return
+  fi
+  echo "Alertmanager cannot be installed here. The story with it will be NOT TESTED."
+}
+
 install_chromium() { # for the stories about the page; needs Debian and root
   if [ -x /usr/bin/chromium ] && [ -x /usr/bin/chromedriver ]; then return; fi
   if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
@@ -132,6 +143,7 @@ stage "doc tests" cargo test --locked --workspace --doc
 stage "a new scenario" try_new_scenario
 stage "the test servers' own tests" cargo test --locked --workspace "${of_servers[@]}"
 stage "Postfix for a story" install_postfix
+stage "Alertmanager for a story" install_alertmanager
 stage "Chromium for some stories" install_chromium
 stage "all stories, on real servers" "$target/debug/test-servers" exec -- cargo test --locked --workspace "${stories[@]}"
 stage "a story for each promise, on Kafka 3.7" test_promises_on_older_kafka

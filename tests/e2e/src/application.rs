@@ -153,7 +153,8 @@ impl Application {
     }
 
     /// Starts a notifier that sends mails to the server at `smtp_url`. `routes` is the content of its routes file. It
-    /// sends mails without the usual delay, unless `flags` set one.
+    /// sends mails without the usual delay, unless `flags` set one. With an empty `keep-firing-for`, the state service
+    /// decides when an incident is over.
     ///
     /// # Errors
     /// The program cannot be built or started.
@@ -176,7 +177,9 @@ impl Application {
             ("group-interval", "0s"),
             ("keep-firing-for", "0s"),
         ]);
-        Service::start(self.plan(name, "notifier", command_line(&defaults, flags)))
+        let mut arguments = command_line(&defaults, flags);
+        arguments.retain(|argument| argument != "--keep-firing-for=");
+        Service::start(self.plan(name, "notifier", arguments))
     }
 
     /// Starts `agent-sim` with these arguments, such as `["simulate", "--agents", "5"]`. `name` becomes the name of its

@@ -22,6 +22,7 @@ mod mail_faults;
 mod metrics;
 mod million;
 mod mistakes;
+mod night;
 mod notes;
 mod notifiers;
 mod outages;
