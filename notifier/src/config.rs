@@ -81,7 +81,8 @@ pub struct Config {
         long,
         env = "NOTIFIER_LISTEN",
         value_name = "ADDRESS:PORT",
-        default_value = "127.0.0.1:8090"
+        default_value = "127.0.0.1:8090",
+        value_parser = common::http::server::listen_address
     )]
     pub listen: SocketAddr,
     /// Who may do what

@@ -7,7 +7,13 @@ use std::{
 };
 
 use ::metrics::gauge;
-use axum::{Json, Router, extract::State, http::StatusCode, middleware, routing::get};
+use axum::{
+    Json, Router,
+    extract::{Query, State},
+    http::StatusCode,
+    middleware,
+    routing::get,
+};
 use common::{
     http::{access, server},
     metrics::recorder,
@@ -15,10 +21,14 @@ use common::{
     shutdown::Shutdown,
 };
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::metrics;
+use crate::{
+    audience::routes::{Latest, Route},
+    metrics,
+};
 
 /// Something that must work so that notices can be sent: its place and its name on `/readyz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,13 +150,20 @@ impl Health {
     }
 
     /// Answers requests until `stop`.
-    pub(crate) async fn serve(self, socket: TcpListener, access: access::Access, stop: Shutdown) {
+    pub(crate) async fn serve(
+        self,
+        socket: TcpListener,
+        routes: Latest,
+        access: access::Access,
+        stop: Shutdown,
+    ) {
         let rules = (access.clone(), access::Internal(&[]));
         let router = Router::new()
             .route("/livez", get(async || "alive\n"))
             .route("/readyz", get(ready))
             .route("/metrics", get(async || recorder().render()))
             .route("/v1/notices", get(notices))
+            .route("/v1/notices/routes", get(advice).with_state(routes))
             .with_state(self)
             .layer(middleware::from_fn_with_state(rules, access::check));
         server::serve(socket, router, server::Limits::of_process(), access, stop).await;
@@ -155,6 +172,17 @@ impl Health {
 
 async fn notices(State(health): State<Health>) -> Json<Notices> {
     Json(health.notices())
+}
+
+#[derive(Deserialize)]
+struct About {
+    object: String,
+}
+
+/// What the routes of an object advise the person on call. Recipients are left out, because a URL can be a secret.
+async fn advice(State(routes): State<Latest>, Query(about): Query<About>) -> Json<Value> {
+    let show = |r: &Route| json!({"name": r.name, "runbook": r.runbook, "contact": r.contact});
+    Json(json!({"routes": Vec::from_iter(routes.borrow().of_object(&about.object).map(show))}))
 }
 
 async fn ready(State(health): State<Health>) -> (StatusCode, String) {

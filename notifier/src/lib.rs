@@ -20,7 +20,6 @@ use common::{
     http::access::Access, record::Reader, registry::Registry, shutdown::Shutdown, topics,
 };
 use tokio::{
-    net::TcpListener,
     signal::unix::{SignalKind, signal},
     sync::{Semaphore, mpsc, watch},
     time::{sleep, timeout},
@@ -71,15 +70,23 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     let journal = active::journal::settings(&config.kafka, &config.journal());
     config.kafka.tell_overwritten(&journal);
     let health = Health::starting();
-    let listener = TcpListener::bind(config.listen).await;
+    let listener = common::http::server::listen(config.listen).await;
     let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
     let address = listener.local_addr()?;
     tracing::info!(%address, "listening");
     let access = Access::read(&config.access)?;
+    // The file can change while this notifier waits for Kafka.
+    let routes_text = read_file(&config);
+    let current = watch::Sender::new(config.routes()?);
     // Health checks are answered until the last mail is finished.
     let closed = Shutdown::new();
-    let server = tokio::spawn(health.clone().serve(listener, access, closed.clone()));
-    let notified = notify(config, health, shutdown).await;
+    let server = tokio::spawn(health.clone().serve(
+        listener,
+        current.subscribe(),
+        access,
+        closed.clone(),
+    ));
+    let notified = notify(config, routes_text, current, health, shutdown).await;
     closed.cancel();
     match timeout(LAST_ANSWERS, server).await {
         Ok(ended) => ended.context("the HTTP server")?,
@@ -88,10 +95,13 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     notified
 }
 
-async fn notify(config: Config, health: Health, shutdown: Shutdown) -> Result<()> {
-    // The file can change while this notifier waits for Kafka.
-    let routes_text = read_file(&config);
-    let current = watch::Sender::new(config.routes()?);
+async fn notify(
+    config: Config,
+    routes_text: Option<Vec<u8>>,
+    current: watch::Sender<Routes>,
+    health: Health,
+    shutdown: Shutdown,
+) -> Result<()> {
     let parts = tokio::select! {
         parts = start(&config, current.subscribe(), &health) => parts?,
         () = shutdown.cancelled() => return Ok(()),

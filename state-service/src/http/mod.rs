@@ -218,6 +218,7 @@ fn scenario_router<S: Scenario>() -> Router<Shared<S>> {
         .route("/v1/incidents/{id}", get(incidents::get::<S>))
         .route("/v1/watch", get(watch::watch::<S>))
         .route("/v1/notices", get(notices::notices::<S>))
+        .route("/v1/notices/routes", get(notices::routes::<S>))
         .route(
             "/v1/objects/{id}",
             get(objects::get::<S>)

@@ -1,10 +1,10 @@
-//! Passes on what the notifier says about mails that wait, so that the page can show it.
+//! Passes on what the notifier says about mails that wait and about routes, so that the page can show it.
 
 use std::time::Duration;
 
 use axum::{
     Json,
-    extract::State,
+    extract::{RawQuery, State},
     http::{Method, StatusCode},
 };
 use common::config::secret::without_login;
@@ -21,6 +21,26 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// GET /v1/notices: the answer of the active notifier.
 pub(crate) async fn notices<S: Scenario>(
     State(shared): State<Shared<S>>,
+) -> Result<Json<Value>, Problem> {
+    ask(&shared, "/v1/notices", |answer| answer["is_active"] == true).await
+}
+
+/// GET /v1/notices/routes?object=ID: the runbooks and contacts of an object, from any notifier.
+pub(crate) async fn routes<S: Scenario>(
+    State(shared): State<Shared<S>>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<Value>, Problem> {
+    let query = query.filter(|query| query.starts_with("object=") && !query.contains('&'));
+    let query =
+        query.ok_or_else(|| Problem::bad_request("name the object: ?object=shop.example.com"))?;
+    ask(&shared, &format!("/v1/notices/routes?{query}"), |_| true).await
+}
+
+/// Asks one notifier after the other, until an answer `is_wanted`.
+async fn ask<S: Scenario>(
+    shared: &Shared<S>,
+    path: &str,
+    is_wanted: fn(&Value) -> bool,
 ) -> Result<Json<Value>, Problem> {
     let app = shared.app()?;
     if app.notifier_urls.is_empty() {
@@ -39,12 +59,12 @@ pub(crate) async fn notices<S: Scenario>(
             let request = app
                 .cluster
                 .client
-                .request(Method::GET, format!("{url}/v1/notices"));
+                .request(Method::GET, format!("{url}{path}"));
             let answer = request.await?.timeout(ANSWER_WITHIN).send().await?;
             answer.error_for_status()?.json::<Value>().await
         };
         match answer.await {
-            Ok(notices) if notices["is_active"] == true => return Ok(Json(notices)),
+            Ok(answer) if is_wanted(&answer) => return Ok(Json(answer)),
             Ok(_) => others.push(format!("{shown} stands by")),
             Err(error) if error.status() == Some(StatusCode::UNAUTHORIZED) => {
                 others.push(format!(

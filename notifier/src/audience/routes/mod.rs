@@ -21,7 +21,7 @@ pub(crate) const LONGEST_LABELS: usize = 500;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Route {
     /// Name of the route, as `notifier routes` shows it.
-    name: String,
+    pub name: String,
     /// The recipients, by address.
     recipients: BTreeMap<Address, Receiver>,
     /// The changes that begin an incident for the recipients. `None`: each alarm.
@@ -87,22 +87,26 @@ impl Routes {
         self.0.iter().find_map(|route| route.recipients.get(to))
     }
 
-    /// The recipients that are told of this object, with their routes. If its id is a host name, patterns match it in any
-    /// spelling. The rule is the same for all scenarios.
+    /// The recipients that are told of this object, with their routes.
     pub(crate) fn recipients_of(&self, object_id: &str) -> BTreeMap<Address, Vec<&Route>> {
-        let host = host_name(object_id, AsciiDenyList::URL);
-        let is_concerned = |route: &&Route| {
-            let is_host = |host| route.hosts.is_match(host);
-            (route.objects.as_ref()).is_none_or(|objects| objects.is_match(object_id))
-                || host.as_ref().is_some_and(is_host)
-        };
         let mut found: BTreeMap<Address, Vec<&Route>> = BTreeMap::new();
-        for route in self.0.iter().filter(is_concerned) {
+        for route in self.of_object(object_id) {
             for to in route.recipients.keys() {
                 found.entry(to.clone()).or_default().push(route);
             }
         }
         found
+    }
+
+    /// The routes of an object. If its id is a host name, patterns match it in any spelling. The rule is the same for all
+    /// scenarios.
+    pub(crate) fn of_object(&self, object_id: &str) -> impl Iterator<Item = &Route> {
+        let host = host_name(object_id, AsciiDenyList::URL);
+        self.0.iter().filter(move |route| {
+            let is_host = |host| route.hosts.is_match(host);
+            (route.objects.as_ref()).is_none_or(|objects| objects.is_match(object_id))
+                || host.as_ref().is_some_and(is_host)
+        })
     }
 
     /// All routes of a recipient.
@@ -283,12 +287,21 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
     fits.ok_or_else(|| format!("more than {LONGEST_LABELS} bytes"))
 }
 
-/// One spelling for all spellings of a host name, or of a pattern for host names: lower case, no final dot, and no
-/// Punycode. `None` if `text` is not a host name, for example because it has a character of `refused`.
+/// One spelling for all spellings of a site, or of a pattern for sites: lower case, no Punycode, and no scheme, usual port,
+/// final dot or slash. `None` if `text` is not a site, for example because it has a character of `refused`.
 fn host_name(text: &str, refused: AsciiDenyList) -> Option<String> {
+    let rest = text
+        .strip_prefix("https://")
+        .or(text.strip_prefix("http://"));
+    let text = rest.unwrap_or(text).trim_end_matches('/');
+    let port = (text.rsplit_once(':')).and_then(|(name, port)| Some((name, port.parse().ok()?)));
+    let (text, port): (_, u16) = port.unwrap_or((text, 443));
     let text = text.strip_suffix('.').unwrap_or(text);
     let (name, valid) = Uts46::new().to_unicode(text.as_bytes(), refused, Hyphens::Allow);
-    valid.ok().map(|()| name.into_owned())
+    valid.ok().map(|()| match port {
+        80 | 443 => name.into_owned(),
+        port => format!("{name}:{port}"),
+    })
 }
 
 /// The pattern in `text`. Brackets around an IPv6 address belong to the address. Other brackets are a set of characters.

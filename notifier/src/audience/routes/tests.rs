@@ -139,6 +139,15 @@ fn patterns_match_a_host_name_in_any_spelling() {
         ("[Z-a]", "Z", true),
         ("shop.example.com", "shop.example.org", false),
         ("FRA-*", "fra-ams", true),
+        ("https://*.example.com/", "shop.example.com", true),
+        ("shop.example.com:443", "shop.example.com", true),
+        (
+            "https://Shop.example.com:8443/",
+            "shop.example.com:8443",
+            true,
+        ),
+        ("shop.example.com", "shop.example.com:8443", false),
+        ("*:*", "shop.example.com", false),
         // These are not host names, so they are different objects.
         ("shop/checkout", "Shop/Checkout", false),
         ("2001:DB8::/32", "2001:db8::/32", false),

@@ -155,7 +155,7 @@ async fn an_operator_learns_why_a_command_has_no_effect() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_active_notifier_says_which_mails_wait() -> Result<()> {
     story("notices", async |app| {
-        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
+        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']\nobjects = ['a*']\ncontact = 'desk'";
         // Nothing listens at this address, neither a mail server nor a notifier.
         let unused = "127.0.0.1:1";
         let smtp = format!("smtp://{unused}");
@@ -170,6 +170,12 @@ async fn the_active_notifier_says_which_mails_wait() -> Result<()> {
         });
         let problems = found.await?.body["problems"].to_string();
         ensure!(problems.contains("smtp: "), "{problems}");
+        let all = serde_json::json!([{"name": "all", "runbook": null, "contact": "desk"}]);
+        for (object, expected) in [("a%2Fb", all), ("b", serde_json::json!([]))] {
+            let path = format!("/v1/notices/routes?object={object}");
+            let found = api.request(Method::GET, &path, None).await?;
+            ensure!(found.body["routes"] == expected, "{found:?}");
+        }
         notifier.kill().await?;
         let gone = notices().await?;
         let detail = gone.body["detail"].as_str().unwrap_or_default();
