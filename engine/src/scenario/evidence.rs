@@ -8,7 +8,7 @@ use std::sync::Arc;
 use common::{avro::Schema, schema::Evidence, wire};
 
 use super::{
-    ScenarioProcessor,
+    Codecs, ScenarioProcessor,
     general::{Scenario, VoteValue},
     votes::Votes,
 };
@@ -76,11 +76,23 @@ pub(super) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<
 }
 
 impl<S: Scenario> ScenarioProcessor<S> {
+    /// See [`Codecs::measure_votes`].
+    pub(super) fn measure_votes(&self, votes: &Votes, found: impl FnMut(Measurement<'_>, i64)) {
+        self.codecs.measure_votes(&self.scenario, votes, found);
+    }
+}
+
+impl<S: Scenario> Codecs<S> {
     /// Passes the measurement and the time of each fresh report of trouble to `found`. A report whose schema this process
     /// has not looked up yet is skipped. That can only happen right after a takeover, until the agent's next report.
     #[cold]
-    pub(super) fn measure_votes(&self, votes: &Votes, mut found: impl FnMut(Measurement<'_>, i64)) {
-        let Some(registry) = &self.codecs.registry else {
+    pub(super) fn measure_votes(
+        &self,
+        scenario: &S,
+        votes: &Votes,
+        mut found: impl FnMut(Measurement<'_>, i64),
+    ) {
+        let Some(registry) = &self.registry else {
             return;
         };
         let mut schema = None;
@@ -102,9 +114,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 .or_else(|| registry.known(id));
             let mut converted = Vec::new();
             if let Some(writer) = &schema
-                && let Ok(report) = self.codecs.report.read(writer, datum, &mut converted)
+                && let Ok(report) = self.report.read(writer, datum, &mut converted)
             {
-                found(self.scenario.measurement(&report), vote.observed_at_ms);
+                found(scenario.measurement(&report), vote.observed_at_ms);
             }
         }
     }

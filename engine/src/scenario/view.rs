@@ -9,12 +9,12 @@ use common::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Opinion, Verdict as _,
+    Codecs, Opinion, Verdict as _, evidence,
     general::{Scenario, VoteValue},
     history,
     object::{
-        Current, Object, OverrideRow, Stored, VoteOutcome, class, class_of_row, may_have_incident,
-        verdict_at, verdict_index,
+        Current, Object, OverrideRow, Stored, VoteOutcome, class, class_of_row, is_overridden,
+        may_have_incident, verdict_at, verdict_index,
     },
 };
 use crate::{
@@ -79,6 +79,69 @@ pub fn state_with_incident<S: Scenario>(
         return Ok(None);
     }
     Ok(state::<S>(object_id, row)?.filter(|state| state.incident.is_some()))
+}
+
+/// An object that is in trouble, with what its agents report now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alarm {
+    /// Id of the object.
+    pub object_id: String,
+    /// The version of its state.
+    pub version: i64,
+    /// The highest rate in the fresh reports of trouble.
+    pub rate: Option<i64>,
+    /// The kind of trouble in the report with that rate.
+    pub kind: Option<String>,
+    /// The highest rate of the open incident.
+    pub peak_rate: Option<i64>,
+    /// The alarm that the votes would decide, if an operator has set a normal verdict instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overruled: Option<String>,
+    /// The state, if its verdict is not an alarm. A client that watches the alarms has all other states.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<State>,
+}
+
+/// The present trouble of the object in a stored row. `None` unless the object has an alarm, an open incident, or an
+/// override that hides an alarm. Most other rows are not decoded.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn alarm<S: Scenario>(
+    scenario: &S,
+    codecs: &Codecs<S>,
+    object_id: &str,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<Option<Alarm>, String> {
+    let is_alarm = |verdict| severity::<S>(verdict) > Some(Severity::Normal);
+    if !may_have_incident(row) && !is_alarm(class_of_row(row)) && !is_overridden(row) {
+        return Ok(None);
+    }
+    let object = Object::<S>::decode(row)?;
+    let Some(current) = &object.current else {
+        return Ok(None);
+    };
+    let has_alarm = is_alarm(current.verdict);
+    let voted = object.vote(scenario, now_ms).parts().0.map(verdict_index);
+    let is_overruled = current.basis == Basis::Override && !has_alarm && is_alarm(voted);
+    if !has_alarm && !is_overruled && object.incident.is_none() {
+        return Ok(None);
+    }
+    let mut highest = None;
+    codecs.measure_votes(scenario, &object.votes, |measured, _| {
+        evidence::raise(&mut highest, measured);
+    });
+    let peak = object.incident.as_ref().and_then(|open| open.peak.as_ref());
+    Ok(Some(Alarm {
+        object_id: object_id.to_owned(),
+        version: current.version,
+        rate: highest.as_ref().and_then(|highest| highest.peak_rate),
+        kind: highest.and_then(|highest| highest.kind),
+        peak_rate: peak.and_then(|peak| peak.rate),
+        overruled: is_overruled.then(|| name::<S>(voted).to_owned()),
+        state: (!has_alarm).then(|| to_state(object_id, current, &object)),
+    }))
 }
 
 /// A transition of an object, as the API shows it: with the name of the verdict instead of its index.
@@ -173,6 +236,50 @@ pub fn votes_needed<S: Scenario>(
             object.decide(scenario, Cause::Vote, now_ms, false);
         }
         needed.insert(verdict.name(), is_result(&object).then_some(votes));
+    }
+    Ok(needed)
+}
+
+/// For each verdict, how many of the agents with a fresh vote must vote for it to make it the object's verdict. Agents
+/// with a higher weight are the first to change their vote. `None` if all agents, or 100 changed votes, are not enough.
+/// The result is empty if agents do not vote for verdicts.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn agents_needed<S: Scenario>(
+    scenario: &S,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<BTreeMap<&'static str, Option<usize>>, String> {
+    let mut slots = Stored::decode(row).map_err(|e| e.to_string())?.slots;
+    slots.retain(|slot| slot.counted);
+    slots.sort_by_key(|slot| std::cmp::Reverse(slot.weight));
+    let mut needed = BTreeMap::new();
+    for verdict in S::Verdict::ALL {
+        let index = verdict_index(*verdict);
+        let Some(value) = S::Vote::from_index(index).filter(|v| v.label() == verdict.name()) else {
+            continue;
+        };
+        let mut object = Object::<S>::decode(row)?;
+        let is_result = |object: &Object<S>| {
+            let current = object.current.as_ref();
+            current.and_then(|current| current.verdict) == Some(index)
+        };
+        let mut agents = slots.iter().filter(|slot| slot.verdict == index).count();
+        let others = slots.iter().filter(|slot| slot.verdict != index);
+        for (slot, _) in others.zip(0..MOST_VOTES) {
+            if is_result(&object) {
+                break;
+            }
+            agents += 1;
+            let at_ms = now_ms.max(slot.observed_at_ms.saturating_add(1));
+            let vote = Opinion::new("", &slot.agent_id, value, at_ms).with_weight(slot.weight);
+            if let VoteOutcome::Newer(position) = object.check(&vote) {
+                object.apply(position, &vote, scenario.freshness_ms(), now_ms, &[]);
+            }
+            object.decide(scenario, Cause::Vote, now_ms, false);
+        }
+        needed.insert(verdict.name(), is_result(&object).then_some(agents));
     }
     Ok(needed)
 }

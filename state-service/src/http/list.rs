@@ -33,7 +33,7 @@ pub(crate) struct ListOptions {
     /// Return only objects with one of these verdicts, which are separated by commas.
     pub(super) verdict: Option<String>,
     /// Return only objects with an open incident.
-    incident: Option<Open>,
+    pub(super) incident: Option<Open>,
     /// Return only objects whose id is greater than this one. Clients take it from `next` of the previous page.
     pub(super) after: Option<String>,
     /// Maximum number of objects to return.
@@ -49,7 +49,7 @@ pub(crate) struct ListOptions {
 /// The only value of the parameter `incident`.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Open {
+pub(super) enum Open {
     Open,
 }
 
@@ -73,6 +73,9 @@ impl ListOptions {
 
 /// An object in a list.
 pub(super) trait Listed {
+    /// The path under which other instances have the list.
+    const PATH: &str = "/v1/objects";
+
     /// The id by which the list is sorted.
     fn object_id(&self) -> &str;
 }
@@ -224,7 +227,7 @@ pub(super) async fn collect<T: Listed + DeserializeOwned>(
             partial: false,
         })
     };
-    let path = list_path(options, limit);
+    let path = format!("{}?{}", T::PATH, list_query(options, limit));
     let found = gather(cluster, headers, &path, tolerance, read).await?;
     let parts = found.parts.into_iter();
     let objects = parts.flat_map(|part: Page<T>| part.objects).collect();
@@ -255,9 +258,9 @@ fn tolerance(stale: Option<&str>, partial: bool) -> Result<Tolerance, Problem> {
     Ok(Tolerance { stale, partial })
 }
 
-/// The path of a list request to another instance. The request is for one object more than fits on the page. If that
+/// The query of a list request to another instance. The request is for one object more than fits on the page. If that
 /// object exists, there is a next page.
-fn list_path(options: &ListOptions, limit: usize) -> String {
+fn list_query(options: &ListOptions, limit: usize) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.append_pair("limit", &(limit + 1).to_string());
     for (name, value) in [
@@ -273,7 +276,7 @@ fn list_path(options: &ListOptions, limit: usize) -> String {
             query.append_pair(name, value);
         }
     }
-    format!("/v1/objects?{}", query.finish())
+    query.finish()
 }
 
 /// Reads up to `limit` + 1 objects after the id `after` from the store of each task.

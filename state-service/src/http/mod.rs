@@ -34,11 +34,13 @@ use crate::{
     news::News,
 };
 
+mod alarms;
 mod body;
 mod gather;
 mod health;
 mod incidents;
 mod list;
+mod many;
 mod notes;
 mod notices;
 pub(crate) mod objects;
@@ -212,7 +214,8 @@ fn read_object<S: Scenario>(
 
 fn scenario_router<S: Scenario>() -> Router<Shared<S>> {
     Router::new()
-        .route("/v1/objects", get(list::list::<S>))
+        .route("/v1/objects", get(list::list::<S>).patch(many::patch::<S>))
+        .route(alarms::PATH, get(alarms::list::<S>))
         .route("/v1/summary", get(list::summary::<S>))
         .route("/v1/incidents", get(incidents::list::<S>))
         .route("/v1/incidents/{id}", get(incidents::get::<S>))
@@ -233,6 +236,10 @@ fn scenario_router<S: Scenario>() -> Router<Shared<S>> {
         .route(
             "/v1/objects/{id}/votes-needed",
             get(objects::votes_needed::<S>),
+        )
+        .route(
+            "/v1/objects/{id}/agents-needed",
+            get(objects::agents_needed::<S>),
         )
         .route("/v1/objects/{id}/override", delete(writes::clear::<S>))
         .route(
@@ -308,7 +315,7 @@ async fn answer_or_hand_over<A>(
     let headers = request.headers();
     let is_read = method == Method::GET || method == Method::HEAD;
     let path = uri.path();
-    let starts = ["/v1/objects", "/v1/summary", "/v1/incidents"];
+    let starts = ["/v1/objects", "/v1/summary", "/v1/incidents", alarms::PATH];
     let is_about_objects = starts.iter().any(|start| path.starts_with(start));
     let is_passed_on = is_read && is_about_objects && !cluster::is_hop(headers);
     let is_handed_over = cluster::is_handed_over(headers);

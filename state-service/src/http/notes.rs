@@ -27,11 +27,11 @@ use super::{
 #[serde(deny_unknown_fields)]
 pub(crate) struct Note {
     /// Name of the operator.
-    operator: Option<String>,
+    pub(super) operator: Option<String>,
     /// The operator's note for others who read the state.
-    note: Option<String>,
+    pub(super) note: Option<String>,
     /// How long the acknowledgement or the silence lasts, such as `15m`.
-    expires_in: Option<String>,
+    pub(super) expires_in: Option<String>,
 }
 
 /// PUT /v1/objects/{id}/acknowledgement: acknowledges an object.

@@ -176,6 +176,27 @@ pub(crate) async fn votes_needed<S: Scenario>(
     }
 }
 
+/// GET /v1/objects/{id}/agents-needed: how many of the agents must agree to change the verdict.
+pub(crate) async fn agents_needed<S: Scenario>(
+    State(shared): State<Shared<S>>,
+    hop: Hop,
+    id: Result<Path<String>, PathRejection>,
+    options: Result<Query<ReadOptions>, QueryRejection>,
+) -> Result<Response, Problem> {
+    let app = shared.app()?;
+    let read = Read::of(&app, hop, id, options, "/agents-needed").await?;
+    match read.find(&app.cluster).await? {
+        Found::There(response) => Ok(response),
+        Found::Here(_, row) => {
+            with_state(row.as_deref(), &read.id)?;
+            let row = row.unwrap_or_default();
+            let needed = view::agents_needed::<S>(&app.scenario, &row, now_ms());
+            let needed = needed.map_err(|e| Problem::internal(&e))?;
+            Ok(Json(needed).into_response())
+        }
+    }
+}
+
 async fn report_view<S: Scenario>(app: &App<S>, slot: Slot) -> Result<ReportView, Problem> {
     let (schema_id, datum) = wire::split(&slot.report).map_err(|e| Problem::internal(&e))?;
     let writer = app.registry.resolve(schema_id).await;

@@ -32,23 +32,23 @@ use crate::commands::{NotWritten, Position};
 #[serde(deny_unknown_fields)]
 pub(crate) struct Set {
     /// The verdict to set: one of the scenario's verdicts.
-    verdict: String,
+    pub(super) verdict: String,
     /// Name of the operator.
-    operator: Option<String>,
+    pub(super) operator: Option<String>,
     /// The operator's reason for the override.
-    note: Option<String>,
+    pub(super) note: Option<String>,
     /// How long the override lasts, such as `15m`. Without this field, it lasts until an operator ends it.
-    expires_in: Option<String>,
+    pub(super) expires_in: Option<String>,
 }
 
 /// Query parameters of a request that changes an object.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct WriteOptions {
     /// How long to wait until the command is applied, such as `5s`. Without this parameter, the answer is sent at once.
     pub(super) wait: Option<String>,
     /// Name of the operator, for requests without a body.
-    operator: Option<String>,
+    pub(super) operator: Option<String>,
     /// Name of the user who has logged in.
     #[serde(skip)]
     caller: Option<String>,

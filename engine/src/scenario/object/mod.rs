@@ -21,7 +21,7 @@ use super::{
 mod row;
 mod stored;
 
-pub(super) use row::{class, class_of_row, may_have_incident};
+pub(super) use row::{class, class_of_row, is_overridden, may_have_incident};
 pub use stored::{Slot, Stored};
 
 /// Maximum size of all votes of an object, in bytes. It ensures that the object's row and its published state, which

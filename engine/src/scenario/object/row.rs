@@ -204,6 +204,14 @@ pub(in crate::scenario) fn may_have_incident(row: &[u8]) -> bool {
     row.first() == Some(&LAYOUT_WITH_INCIDENT)
 }
 
+/// Has an operator set the verdict of the object in this row? The votes are not decoded.
+pub(in crate::scenario) fn is_overridden(row: &[u8]) -> bool {
+    let head = split_layout(row).ok();
+    let head = head.and_then(|(_, rest)| postcard::take_from_bytes::<Head>(rest).ok());
+    let current = head.and_then(|((_, current, _), _)| current);
+    current.is_some_and(|current| current.basis == common::schema::Basis::Override)
+}
+
 /// The class by which objects are counted: the index of the verdict, or [`u8::MAX`] if the verdict is undetermined.
 pub(in crate::scenario) fn class(verdict: Option<u8>) -> u8 {
     verdict.unwrap_or(u8::MAX)
