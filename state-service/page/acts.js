@@ -1,15 +1,15 @@
-// What an operator can do with objects: acknowledge, silence, set a verdict, and end these again.
+// What an operator can do with objects: acknowledge, silence, set a verdict, end these again, and undo all of that.
 
-import { Refused, ask, count, fill, h, idText, objectPath, words } from "./show.js";
+import { ask, clock, count, fill, h, idText, stored, words } from "./show.js";
 
-/** Requests at the same time. A browser opens at most six connections to a server, and the watch needs one. */
-const AT_ONCE = 4;
+/** Maximum number of objects in one request. */
+const AT_ONCE = 1_000;
 
+/** `what` is the field of a state that the act sets. `set` and `clear` are the actions of the API. */
 const ACTS = {
-  acknowledge: { label: "Acknowledge", done: "acknowledged", path: "/acknowledgement", end: "" },
-  silence: { label: "Silence", done: "silenced", path: "/silence", end: "1h" },
-  override: { label: "Override", done: "set", path: "", end: "1h" },
-  end: { label: "End", done: "ended" },
+  acknowledge: { label: "Acknowledge", done: "acknowledged", what: "acknowledgement", set: "ACKNOWLEDGE", clear: "CLEAR_ACKNOWLEDGEMENT", end: "" },
+  silence: { label: "Silence", done: "silenced", what: "silence", set: "SILENCE", clear: "CLEAR_SILENCE", end: "1h" },
+  override: { label: "Override", done: "set", what: "override", set: "SET_STATE", clear: "CLEAR_OVERRIDE", end: "1h" },
 };
 const ENDS = { "15m": "for 15 min", "1h": "for 1 h", "2h": "for 2 h", "8h": "for 8 h", "1d": "for 1 day", "7d": "for 7 days" };
 
@@ -33,30 +33,15 @@ export function objectChanged(id, version) {
 }
 
 /**
- * `me` is the answer of GET /v1/me: the operator's name and roles. main.js adds two functions: `changed` draws the page
- * again, and `say` tells screen readers something.
+ * `me` is the answer of GET /v1/me: the operator's name and roles. `last` is the result of the last act: its `text`, its
+ * time `atMs`, and `undo` if it can be undone. main.js adds three functions: `changed` draws the page again, `say` tells
+ * screen readers something, and `acted` is called after each act.
  */
-export const operator = { me: null };
+export const operator = { me: null, last: null };
 
 export const mayOperate = () => operator.me?.roles?.includes("operate") ?? true;
 
-/** The name that was typed last. Some browsers are set to let no page store it. */
-let typed;
-function typedName() {
-  try {
-    return localStorage.operator ?? typed;
-  } catch {
-    return typed;
-  }
-}
-function keepName(name) {
-  typed = name;
-  try {
-    localStorage.operator = name;
-  } catch {
-    // The name is asked for again after the page is reloaded.
-  }
-}
+const typedName = () => stored.get("operator");
 
 /**
  * The operator's name for a write: null if the service knows it from the login, undefined if the dialog is cancelled.
@@ -67,7 +52,8 @@ async function name() {
 
 /** Asks for the operator's name, and keeps it in this browser. */
 function askName() {
-  const { promise, resolve } = Promise.withResolvers();
+  let resolve;
+  const promise = new Promise((given) => (resolve = given));
   const input = h("input", {
     name: "operator", value: typedName(), required: true, maxlength: "100", autocomplete: "name", autofocus: true,
   });
@@ -78,7 +64,7 @@ function askName() {
         event.preventDefault();
         const given = input.value.trim();
         if (!given) return;
-        keepName(given);
+        stored.set("operator", given);
         resolve(given);
         dialog.close();
       },
@@ -101,82 +87,111 @@ function writer() {
   const name = me?.name ?? typedName();
   if (!name || !mayOperate()) return [];
   const change = h("button", { type: "button", onclick: () => askName().then(operator.changed) }, "Change");
-  return [document.createTextNode("as "), h("bdi", {}, name), ...(me?.name ? [] : [document.createTextNode(" "), change])];
+  return [document.createTextNode("as "), h("bdi", { translate: "no" }, name), ...(me?.name ? [] : [document.createTextNode(" "), change])];
 }
 
-/** An error after which the write may still be applied. */
-class Uncertain extends Error {}
-
-/** Sends one write, and returns when it is applied. Throws if it is not. */
-async function write(id, act, { note, end, verdict, what }, by) {
-  const body = { operator: by ?? undefined, note: note || undefined, expires_in: end || undefined };
-  if (act === "override") body.verdict = verdict;
-  const query = new URLSearchParams({ wait: "5s" });
-  if (act === "end" && by) query.set("operator", by);
-  const path = act === "end" ? `/${what}` : ACTS[act].path;
-  const options =
-    act === "end"
-      ? { method: "DELETE" }
-      : { method: "PUT", headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
-  try {
-    const { body } = await ask(`${objectPath(id)}${path}?${query}`, options);
-    if (!body.applied) throw new Uncertain("stored, but not applied within 5 s");
-  } catch (error) {
-    if (error instanceof TypeError || error.name === "TimeoutError") {
-      throw new Uncertain("no answer; it may still be applied", { cause: error });
+/** Sends one order for many objects. Returns a result for each, with `error` unless it was applied or skipped. */
+async function send(ids, order) {
+  const results = [];
+  for (let from = 0; from < ids.length; from += AT_ONCE) {
+    const objects = ids.slice(from, from + AT_ONCE);
+    const request = { method: "PATCH", headers: { "content-type": "application/json" }, body: JSON.stringify({ ...order, objects }) };
+    try {
+      const { body } = await ask("v1/objects?wait=10s", { ...request, signal: AbortSignal.timeout(30_000) });
+      results.push(...body.results);
+    } catch ({ status = 504, message, name }) {
+      const detail = ["TypeError", "TimeoutError"].includes(name) ? "no answer; it may still be applied" : message;
+      results.push(...objects.map((object_id) => ({ object_id, status, detail })));
     }
-    if (error.status >= 500) throw new Uncertain(error.message, { cause: error });
-    throw error instanceof Refused && error.status === 403 ? new Error(`not allowed: ${error.message}`) : error;
   }
+  return results.map(({ object_id: id, status, detail, before }) => {
+    const errors = { 200: null, 409: null, 202: "stored, but not applied within 10 s", 403: `not allowed: ${detail}` };
+    const error = status in errors ? errors[status] : detail;
+    return { id, before, error, isSkipped: status === 409, isUncertain: status === 202 || status >= 500 };
+  });
 }
-
-/** Has somebody acknowledged the object by now? If it cannot be read, the write says why. */
-const isTaken = (id) => ask(objectPath(id)).then(({ body }) => body.acknowledgement, () => null);
 
 /**
- * Sends the same write for several objects. `act` is a key of `ACTS`. Objects that are already acknowledged are skipped
- * when acknowledging, unless `fields.replaces` is set. `progress` is called with the number of finished writes.
- *
- * Returns the ids that did not fail, and a sentence about them; null if the operator did not give a name.
+ * The orders that give objects back what they had before an act, each with its `ids`. `results` are those of the objects
+ * that the act has changed. `kind` is an entry of `ACTS`.
  */
-export async function perform(ids, act, fields = {}, progress = () => {}) {
+export function reversal(kind, results, by) {
+  const orders = new Map();
+  for (const { id, before } of results) {
+    const leftMs = before?.expires_at_ms == null ? null : before.expires_at_ms - clock.now();
+    const order = before && !(leftMs !== null && leftMs <= 0)
+      ? {
+        action: kind.set, verdict: before.verdict, operator: before.operator, note: before.note, take_over: true,
+        expires_in: leftMs && `${Math.ceil(leftMs / 1_000)}s`,
+      }
+      : { action: kind.clear, operator: by };
+    const key = JSON.stringify(order);
+    if (!orders.has(key)) orders.set(key, { order, ids: [] });
+    orders.get(key).ids.push(id);
+  }
+  return [...orders.values()];
+}
+
+/** Shows and says the result of an act. */
+function tell(text, results, undo) {
+  const failed = results.filter((one) => one.error);
+  const all = [text, failed.length > 0 && `${count(failed.length, "object")} failed: ${failed[0].error}`].filter(Boolean).join(", ");
+  operator.last = all ? { text: all, isFailed: failed.length > 0, undo, atMs: Date.now() } : null;
+  operator.say(all);
+  operator.acted();
+}
+
+async function undo(kind, written, by) {
+  operator.last = { text: "Undoing…", atMs: Date.now() };
+  operator.changed();
+  const results = [];
+  for (const { order, ids } of reversal(kind, written, by)) results.push(...(await send(ids, order)));
+  const undone = new Set(results.filter((one) => !one.error).map((one) => one.id));
+  const left = written.filter(({ id }) => !undone.has(id));
+  tell(undone.size > 0 && `✓ Undone for ${count(undone.size, "object")}`, results, left.length ? () => undo(kind, left, by) : null);
+}
+
+/**
+ * Does the same with several objects. `act` is a key of `ACTS`, or `end` to end their `fields.what`. Objects that are
+ * already acknowledged are skipped when acknowledging, unless `fields.replaces` is set.
+ *
+ * Returns the ids that did not fail; null if the operator did not give a name.
+ */
+export async function perform(ids, act, fields = {}) {
   const by = await name();
   if (by === undefined) return null;
-  const idle = ids.filter((id) => !attempts.get(id)?.isBusy);
-  const what = { override: `Set to ${words(fields.verdict)}`, end: `End the ${fields.what}` }[act] ?? ACTS[act].label;
-  const left = [...idle];
-  const written = [];
-  const skipped = [];
-  let error;
-  let finished = 0;
-  for (const id of idle) attempts.set(id, { isBusy: true });
-  const work = async () => {
-    for (let id = left.shift(); id !== undefined; id = left.shift()) {
-      try {
-        if (act === "acknowledge" && !fields.replaces && (await isTaken(id))) skipped.push(id);
-        else {
-          await write(id, act, fields, by);
-          written.push(id);
-        }
-        attempts.delete(id);
-      } catch (caught) {
-        error = caught.message;
-        const isUncertain = caught instanceof Uncertain;
-        attempts.set(id, { what, error, isUncertain, repeat: () => perform([id], act, fields) });
-      }
-      finished += 1;
-      progress(finished);
-      operator.changed();
-    }
+  const isEnd = act === "end";
+  const kind = ACTS[act] ?? Object.values(ACTS).find(({ what }) => what === fields.what);
+  const order = isEnd ? { action: kind.clear, operator: by } : {
+    action: kind.set, operator: by, note: fields.note || null, expires_in: fields.end || null, take_over: fields.replaces,
+    verdict: act === "override" ? fields.verdict : null,
   };
+  const idle = ids.filter((id) => !attempts.get(id)?.isBusy);
+  for (const id of idle) attempts.set(id, { isBusy: true });
   operator.changed();
-  await Promise.all(Array.from({ length: AT_ONCE }, work));
+  const results = await send(idle, order);
+  const what = { override: `Set to ${words(fields.verdict)}`, end: `End the ${fields.what}` }[act] ?? kind.label;
+  for (const { id, error, isUncertain } of results) {
+    if (error) attempts.set(id, { what, error, isUncertain, repeat: () => perform([id], act, fields) });
+    else attempts.delete(id);
+  }
+  const handled = results.filter((one) => !one.error);
+  const written = handled.filter((one) => !one.isSkipped);
+  const skipped = handled.length - written.length;
   const text = [
-    written.length > 0 && `✓ ${count(written.length, "object")} ${ACTS[act].done}`,
-    skipped.length > 0 && `${count(skipped.length, "object")} skipped: already acknowledged`,
+    written.length > 0 && (isEnd ? `✓ ${count(written.length, kind.what)} ended` : `✓ ${count(written.length, "object")} ${kind.done}`),
+    skipped > 0 && `${count(skipped, "object")} skipped: already acknowledged`,
   ].filter(Boolean).join(", ");
-  operator.say([text, error && `${count(idle.length - written.length - skipped.length, "object")} failed: ${error}`].filter(Boolean).join(", "));
-  return { handled: [...written, ...skipped], text };
+  tell(text, results, written.length ? () => undo(kind, written, by) : null);
+  return handled.map(({ id }) => id);
+}
+
+/** Buttons that end the acknowledgements, silences and overrides of these rows. */
+export function endButtons(rows) {
+  return Object.values(ACTS).flatMap(({ what }) => {
+    const ids = rows.filter((row) => row[what]).map((row) => row.id);
+    return ids.length ? [h("button", { type: "button", onclick: () => perform(ids, "end", { what }) }, `End ${count(ids.length, what)}`)] : [];
+  });
 }
 
 /** The form for one or several objects. It stays the same element, so nothing typed is lost. */
@@ -185,9 +200,6 @@ export class Form {
   #page;
   #act = "acknowledge";
   #isBusy = false;
-  /** `#result` is the result of the last attempt. `#about` has the ids that were selected at that time. */
-  #result = "";
-  #about = "";
   #replaces;
 
   /**
@@ -200,19 +212,15 @@ export class Form {
     this.#replaces = replaces;
     const choose = (act) => h("label", {}, h("input", { type: "radio", name: "act", value: act, onchange: () => this.choose(act) }), ACTS[act].label);
     this.verdict = h("select", { name: "verdict", "aria-label": "Verdict", onchange: () => this.render() });
-    this.what = h(
-      "select", { name: "what", "aria-label": "What to end" },
-      ["acknowledgement", "silence", "override"].map((what) => h("option", { value: what }, `the ${what}`)),
-    );
     this.note = h("input", { name: "note", placeholder: "Reason", "aria-label": "Reason", autocomplete: "off", maxlength: "2000" });
     this.end = h("select", { name: "end", "aria-label": "How long" });
     this.button = h("button", { class: "go" });
-    this.by = h("p", { class: "quiet" });
+    this.by = h("p", { class: "by" });
     this.output = h("output", {});
     this.element = h(
       "form", { class: "act", onsubmit: (event) => this.#submit(event) },
-      h("div", { class: "choice", role: "radiogroup", "aria-label": "What to do" }, Object.keys(ACTS).map(choose)),
-      h("div", { class: "fields" }, this.verdict, this.what, this.note, this.end, this.button), this.by, this.output,
+      h("div", { class: "choice", role: "radiogroup", "aria-label": "What to do" }, Object.keys(ACTS).map(choose), this.by),
+      h("div", { class: "fields" }, this.verdict, this.note, this.end, this.button), this.output,
     );
     this.choose(this.#act);
   }
@@ -223,27 +231,18 @@ export class Form {
     const open = { acknowledge: "until the incident is over", override: "until it is ended" }[act];
     const ends = Object.entries(ENDS).map(([value, text]) => h("option", { value }, text));
     this.end.replaceChildren(...(open ? [h("option", { value: "" }, open)] : []), ...ends);
-    this.end.value = ACTS[act].end ?? "";
+    this.end.value = ACTS[act].end;
     this.render();
   }
 
-  /** Removes the result of the last attempt. */
-  forget() {
-    if (!this.#isBusy) this.#result = "";
-  }
-
-  /** Shows the current number of objects, and what became of the last attempt. */
+  /** Shows the current number of objects, and why the last attempt has failed. */
   render() {
     const verdicts = Object.entries(this.#page.summary?.severities ?? {}).filter(([, severity]) => severity);
     const chosen = this.verdict.value;
     fill(this.verdict, verdicts.map(([verdict]) => h("option", { value: verdict }, words(verdict))));
     if (chosen) this.verdict.value = chosen;
     this.verdict.hidden = this.#act !== "override";
-    this.what.hidden = this.#act !== "end";
-    this.note.hidden = this.end.hidden = this.#act === "end";
     const ids = this.#ids();
-    // A result says nothing about objects that were selected later.
-    if (ids.join("\n") !== this.#about) this.forget();
     const many = ids.length > 1 ? ` ${count(ids.length, "object")}` : "";
     const label = this.#act === "override" ? `Set${many} to ${words(this.verdict.value)}` : `${ACTS[this.#act].label}${many}`;
     this.button.textContent = this.#isBusy ? "Sending…" : label;
@@ -256,10 +255,7 @@ export class Form {
       return h("li", {}, ids.length > 1 && [h("bdi", {}, idText(id)), ": "], `${what}: ${error}`);
     });
     const title = ids.length > 1 ? `✕ Failed for ${failed.length} of ${ids.length}` : "✕ Failed";
-    fill(this.output, [
-      this.#result && h("p", { class: "done" }, this.#result),
-      failed.length > 0 && h("div", { class: "failed" }, title, h("ul", {}, reasons)),
-    ].filter(Boolean));
+    fill(this.output, failed.length ? [h("div", { class: "failed" }, title, h("ul", {}, reasons))] : []);
   }
 
   async #submit(event) {
@@ -267,14 +263,13 @@ export class Form {
     if (this.#isBusy) return;
     const ids = this.#ids();
     const note = this.note.value.trim();
-    const fields = { note, end: this.end.value, verdict: this.verdict.value, what: this.what.value, replaces: this.#replaces };
+    const fields = { note, end: this.end.value, verdict: this.verdict.value, replaces: this.#replaces };
     this.#isBusy = true;
-    const done = await perform(ids, this.#act, fields, (n) => (this.#result = `${n} of ${count(ids.length, "object")}`));
+    const handled = await perform(ids, this.#act, fields);
     this.#isBusy = false;
-    if (done) {
-      this.onDone?.(done.handled);
-      [this.#result, this.#about] = [done.text, this.#ids().join("\n")];
-      if (done.handled.length === ids.length && this.note.value.trim() === note) this.note.value = "";
+    if (handled) {
+      this.onDone?.(handled);
+      if (handled.length === ids.length && this.note.value.trim() === note) this.note.value = "";
     }
     this.render();
     this.#page.changed();

@@ -24,15 +24,21 @@ export function changes(old, fresh) {
   for (const id of after) if (!before.has(id)) sentences.push(`${id} is there`);
   const place = (task) => (task?.running ? task.owner : null);
   const places = new Map(old.tasks.map((task) => [task.partition, place(task)]));
-  const moves = Map.groupBy(
-    fresh.tasks.filter((task) => place(task) !== (places.get(task.partition) ?? null)),
-    (task) => (place(task) ? `processed by ${place(task)}` : "not processed"),
-  );
+  const moves = new Map();
+  for (const task of fresh.tasks.filter((task) => place(task) !== (places.get(task.partition) ?? null))) {
+    const what = place(task) ? `processed by ${place(task)}` : "not processed";
+    moves.set(what, [...(moves.get(what) ?? []), task]);
+  }
   for (const [what, tasks] of moves) {
     sentences.push(`${tasks.length === 1 ? "partition" : "partitions"} ${ranges(tasks.map((task) => task.partition))} ${what}`);
   }
   return sentences;
 }
+
+/** What the notifier says, or why it does not, as `failed`. Null if the service knows no notifier. */
+export const readNotices = () =>
+  ask("v1/notices", { signal: AbortSignal.timeout(10_000) })
+    .then(({ body }) => body, (error) => (error.status === 404 ? null : { failed: error.message }));
 
 export class ClusterView {
   #page;
@@ -69,8 +75,7 @@ export class ClusterView {
       }
       [this.#view, this.#error] = [body, null];
       this.#page.cluster = body;
-      this.#notices = await ask("v1/notices", { signal: AbortSignal.timeout(5_000) })
-        .then(({ body }) => body, (error) => (error.status === 404 ? null : { failed: error.message }));
+      this.#page.notices = this.#notices = await readNotices();
     } catch (error) {
       this.#error = error.message;
     }
@@ -126,7 +131,7 @@ export class ClusterView {
     const chip = (partition, look, title, ...text) =>
       h("li", { class: look, title: `partition ${partition}: ${title}` }, h("b", {}, partition), h("span", { class: "unseen" }, ` ${title}`), ...text);
     return h("section", { class: present ? "instance" : "instance gone", "aria-label": `Instance ${id}` },
-      h("h2", {}, `${present ? "●" : "✕"} `, h("bdi", {}, id), " ",
+      h("h2", {}, `${present ? "●" : "✕"} `, h("bdi", { translate: "no" }, id), " ",
         h("small", {}, [endpoint, rack, id === view.leader && "leader", !present && "no heartbeats"].filter(Boolean).join(" · "))),
       why && h("p", { class: "failed" }, `Cannot be reached: ${why}`),
       h("dl", {},

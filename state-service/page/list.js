@@ -1,24 +1,21 @@
 // The list of objects. Watched verdicts come from the watch; all others are read from the API, page by page.
 
-import { attempts, objectChanged, perform } from "./acts.js";
-import { ago, ask, badge, clock, count, fill, h, idText, looks, morph, number, objectLink, objectPath, time, words } from "./show.js";
+import { attempts, objectChanged } from "./acts.js";
+import { groupRow, objectRow } from "./row.js";
+import { ago, ask, count, fill, h, morph, number, objectPath, time, words } from "./show.js";
+import { ORDERS, lines } from "./storm.js";
 import { row } from "./watch.js";
 
 /** Number of rows that are shown at first, and that each click on "Show more" adds. */
 const STEP = 300;
 /** Number of objects that are read from the API at once. */
 const PAGE = 100;
-/** A row on the screen is read again after this time, because rates and votes change without a transition. */
+/** A row on the screen is read again after this time, because votes change without a transition. */
 const REREAD_MS = 5_000;
 /** Taps on a row are ignored for this time after the row has moved, because the finger was aiming at another row. */
 const MOVED_MS = 300;
 /** While somebody uses a finger, the rows move at most this often. Otherwise, most taps during a storm would be ignored. */
 const STILL_MS = 1_000;
-/** An object is marked as new for this time. */
-const NEW_MS = 60_000;
-
-/** The most serious first, then the newest. */
-const order = (a, b) => looks(a.severity).rank - looks(b.severity).rank || b.since - a.since || (a.id < b.id ? -1 : 1);
 
 /**
  * Arranges sorted rows so that pinned rows, which are under the mouse or have the focus, stay where they are shown. A
@@ -32,7 +29,7 @@ export function arrange(rows, shown, pinned) {
   const missing = places.at(-1).place + 1 - places.length - others.length;
   if (missing > 0) {
     const left = shown.filter((row) => !fresh.has(row.id) && !pinned.has(row.id));
-    others = [...others, ...left.slice(0, missing).map((row) => ({ ...row, isOver: true }))].sort(order);
+    others = [...others, ...left.slice(0, missing).map((row) => ({ ...row, isOver: true }))];
   }
   for (const { row, place } of places) others.splice(place, 0, fresh.get(row.id) ?? { ...row, isOver: true });
   return others;
@@ -41,8 +38,10 @@ export function arrange(rows, shown, pinned) {
 export class List {
   /** Ids of the selected objects. */
   selected = new Set();
-  /** The rows that are shown, in their order. */
+  /** The rows that are shown, in their order. The line above a group is a row with `members`. */
   shown = [];
+  /** The rows of all objects that the filter lets through. */
+  all = [];
 
   #page;
   #limit = STEP;
@@ -51,6 +50,8 @@ export class List {
   /** When a row was last read again, by object id. */
   #rereadMs = new Map();
   #lastPickedId = null;
+  /** Ids of the groups that are open. */
+  #open = new Set();
   /** The element of each row on the page, and what it was drawn from, by object id. */
   #drawn = new Map();
   /** Was the last `pointerdown` a touch? Some browsers report the click of a tap as one of a mouse. */
@@ -82,7 +83,7 @@ export class List {
   }
 
   render() {
-    const { verdict, find } = this.#page.filter;
+    const { verdict, find, group, sort } = this.#page.filter;
     const { watch } = this.#page;
     // If the page was never live and cannot show all current states, it shows those that the API can read.
     const isWatched = (!verdict || watch.verdicts.includes(verdict)) && (watch.wasLive || !this.#page.isLost());
@@ -91,7 +92,7 @@ export class List {
       if (this.#read) [this.#read, this.#limit] = [null, Math.max(STEP, this.#limit)];
       const text = find.toLowerCase();
       const fits = (row) => (!verdict || row.verdict === verdict) && row.id.toLowerCase().includes(text);
-      rows = [...watch.objects.values()].filter(fits).sort(order);
+      rows = this.#page.rows.filter(fits).sort(sort === "time" ? ORDERS.time : ORDERS.strength);
       const ids = new Set(this.selected.size ? rows.map((row) => row.id) : []);
       for (const id of this.selected) if (!ids.has(id)) this.selected.delete(id);
     } else {
@@ -101,12 +102,15 @@ export class List {
     const isStill = this.#isTouch && performance.now() - this.#arrangedMs < STILL_MS;
     const pinned = new Set([...this.#body.querySelectorAll(isStill ? "tr" : "tr:hover, tr:focus-within")].map((tr) => tr.dataset.id));
     this.all = rows;
+    const all = isWatched ? lines(rows, { group: group ?? (find ? "none" : null), sort: sort === "time" ? sort : null }, this.#open, pinned) : rows;
     // Newer alarms can push a pinned row behind the limit.
-    const visible = rows.filter((row, place) => place < this.#limit || pinned.has(row.id));
+    const visible = all.filter((row, place) => place < this.#limit || pinned.has(row.id));
     this.shown = arrange(visible, this.shown, pinned);
     fill(document.getElementById("head"), [this.#head(rows)]);
     this.#draw(pinned);
-    fill(document.getElementById("rest"), this.#rest(rows, isWatched));
+    fill(document.getElementById("rest"), this.#rest(all, isWatched));
+    document.getElementById("objects").hidden = !this.shown.length;
+    fill(document.getElementById("arrange"), isWatched && rows.length > 1 ? this.#switches(Boolean(all[0].members)) : []);
   }
 
   /**
@@ -124,7 +128,9 @@ export class List {
     let next = this.#body.firstElementChild;
     for (const [place, row] of this.shown.entries()) {
       const { id, since } = row;
-      const looks = [row, this.selected.has(id), id === openId, attempts.get(id), ago(since), query()];
+      // The line above a group is new each time. So it is compared by what it shows.
+      const content = row.members ? [row.members.map((one) => one.id), row.taken, row.rate, row.more, row.isOpen, this.selected.size].join() : row;
+      const looks = [content, this.selected.has(id), id === openId, attempts.get(id), ago(since), query()];
       let drawn = this.#drawn.get(id);
       if (!drawn) this.#drawn.set(id, (drawn = { tr: this.#row(row), looks }));
       else if (drawn.looks.some((one, i) => one !== looks[i])) {
@@ -159,41 +165,30 @@ export class List {
     all.indeterminate = picked > 0 && picked < rows.length;
     const head = (name, text) => h("th", { class: name, scope: "col" }, text);
     return h(
-      "tr", {}, h("th", { class: "pick", scope: "col" }, all), head("name", "Object"), head("since", "Since"),
-      head("kind", "Kind"), head("rate", "Peak rate"), head("agents", "Agents"), head("taken", "Acknowledged by"),
+      "tr", {}, h("th", { class: "pick", scope: "col" }, all), head("name", "Object"), head("rate", "Rate"), head("curve", "Trend"),
+      head("kind", "Kind"), head("since", "Since"), head("agents", "Agents"), head("taken", "Taken by"),
     );
   }
 
-  #row(row) {
-    const { openId, query } = this.#page;
-    const id = idText(row.id);
-    const name = h(
-      "a", { href: objectLink(row.id, query()), title: id, "aria-current": row.id === openId && "true" }, h("bdi", { dir: "ltr" }, id),
-    );
-    const state = row.isOver ? badge("NORMAL") : badge(row.severity);
-    const isNew = !row.isOver && row.severity !== "NORMAL" && clock.now() - row.since < NEW_MS;
-    const classes = [
-      row.id === openId && "open",
-      row.isOver && "over",
-      isNew && "new",
-      (row.acknowledgement || row.severity === "NORMAL") && "known",
+  /** Links that choose the groups and the order. */
+  #switches(hasGroups) {
+    const { filter, query, path } = this.#page;
+    const choice = (label, name, chosen, values) => h("nav", { class: "switch", "aria-label": label }, h("span", {}, label),
+      values.map((value) => h("a", { href: `#${path()}${query({ ...filter, [name]: value })}`, "aria-current": value === chosen && "true" }, value)));
+    return [
+      choice("Group by", "group", hasGroups ? filter.group ?? "kind" : "none", ["kind", "domain", "none"]),
+      choice("Sort by", "sort", filter.sort ?? "strength", Object.keys(ORDERS)),
     ];
-    const rate = row.rate != null && `${number(row.rate)}/s`;
-    const said = row.isOver ? `no longer ${words(row.verdict)}` : words(row.verdict);
-    return h(
-      "tr", { "data-id": row.id, class: classes.filter(Boolean).join(" ") || null },
-      h("td", { class: "pick" }, h("input", {
-        type: "checkbox", "aria-label": `Select ${id}`, checked: this.selected.has(row.id), tabindex: "-1",
-      })),
-      h("td", { class: "name" },
-        h("span", { title: said }, state, h("span", { class: "unseen" }, said, " ")), name,
-        h("span", { class: "brief" }, [ago(row.since), rate, row.kind, agents(row)].filter(Boolean).join(" · "))),
-      h("td", { class: "since" }, row.isOver ? "over" : [h("b", {}, ago(row.since)), " ", time(row.since)]),
-      h("td", { class: "kind" }, row.kind),
-      h("td", { class: "rate" }, rate),
-      h("td", { class: "agents" }, agents(row)),
-      h("td", { class: "taken" }, row.isOver ? null : taken(row)),
-    );
+  }
+
+  #row(row) {
+    const { openId, query, changed } = this.#page;
+    if (!row.members) return objectRow(row, { isSelected: this.selected.has(row.id), isOpen: row.id === openId, query: query() });
+    const toggle = () => {
+      if (!this.#open.delete(row.id)) this.#open.add(row.id);
+      changed();
+    };
+    return groupRow(row, { selected: this.selected, toggle });
   }
 
   #rest(rows, isWatched) {
@@ -207,7 +202,7 @@ export class List {
       return [h("p", {}, text, next && more(() => this.#more()))];
     }
     if (rows.length > this.#limit) {
-      const text = `${number(this.#limit)} of ${count(rows.length, "object")}. `;
+      const text = `${number(this.#limit)} of ${count(rows.length, "row")}. `;
       return [h("p", {}, text, more(() => {
         this.#limit += STEP;
         this.#page.changed();
@@ -217,12 +212,10 @@ export class List {
     // Unless the page is live, an empty list does not mean that there are no such objects.
     if (!this.#page.watch.live) return this.#page.watch.wasLive ? [] : [this.#page.waiting()];
     if (this.#page.hasTrouble()) return [this.#page.waiting()];
-    if (find) return [h("p", {}, "No such object here. Press Enter to open the object with exactly this name.")];
+    if (find) return [h("p", {}, "No such object here. Press Enter to look among all objects.")];
     if (verdict) return [h("p", {}, `No object is ${words(verdict)}.`)];
-    const { severities } = this.#page.summary;
-    const isCalm = Object.entries(this.#page.counts).every(([verdict, n]) => !n || severities[verdict] === "NORMAL");
-    const title = isCalm ? "All is calm" : "No alarms";
-    return [h("div", { class: "calm" }, badge(isCalm ? "NORMAL" : null), h("p", {}, title), h("p", {}, this.#page.calm()))];
+    if (Object.values(this.#page.counts).some(Boolean)) return [h("p", { class: "empty" }, "Objects that need attention appear here at once.")];
+    return [h("p", { class: "empty" }, "Agents send their reports to Kafka, or with ", h("code", {}, "POST /v1/objects/{id}/reports"), ".")];
   }
 
   /** Returns an empty list, which `#load` fills from the API. */
@@ -282,12 +275,12 @@ export class List {
   /** Of the rows on the screen, reads again the one that was read longest ago. */
   async #reread() {
     const { watch } = this.#page;
-    const height = this.#body.firstElementChild?.offsetHeight;
-    if (document.hidden || !watch.live || !height || this.isReading) return;
-    const first = Math.floor(this.#scroll.scrollTop / height);
+    if (document.hidden || !watch.live || !this.#body.offsetHeight || this.isReading) return;
+    const height = this.#body.offsetHeight / this.shown.length;
+    const first = Math.max(0, Math.floor((this.#scroll.getBoundingClientRect().top - this.#body.getBoundingClientRect().top) / height));
     const onScreen = this.shown.slice(first, first + Math.ceil(this.#scroll.clientHeight / height));
     const readMs = (row) => this.#rereadMs.get(row.id) ?? 0;
-    const next = onScreen.filter((row) => !row.isOver).sort((a, b) => readMs(a) - readMs(b))[0];
+    const next = onScreen.filter((row) => !row.isOver && !row.members).sort((a, b) => readMs(a) - readMs(b))[0];
     if (!next || Date.now() - readMs(next) < REREAD_MS) return;
     this.isReading = true;
     if (this.#rereadMs.size > 1_000) this.#rereadMs.clear();
@@ -328,12 +321,30 @@ export class List {
     // New alarms may have moved the last picked row, or it has left the list.
     const last = this.shown.findIndex((row) => row.id === this.#lastPickedId);
     const [from, to] = isRange && last >= 0 ? [last, place].sort((a, b) => a - b) : [place, place];
-    for (const { id } of this.shown.slice(from, to + 1)) {
+    // A range has only the rows that are shown, but the line above a group stands for all its objects.
+    const rows = from === to ? this.objectsAt(place) : this.shown.slice(from, to + 1).filter((row) => !row.members);
+    for (const { id } of rows) {
       if (isPicked) this.selected.add(id);
       else this.selected.delete(id);
     }
     this.#lastPickedId = this.shown[place]?.id;
     this.#page.changed();
+  }
+
+  /** The rows of the objects that the line at this place stands for. */
+  objectsAt(place) {
+    const row = this.shown[place];
+    return row ? row.members ?? [row] : [];
+  }
+
+  /** The id of the only object that fits the search; otherwise the text itself. */
+  async onlyHit(text) {
+    if (this.all.length) return this.all.length === 1 ? this.all[0].id : text;
+    const start = text.toLowerCase();
+    const query = new URLSearchParams({ after: before(start), limit: 2 });
+    const objects = await ask(`v1/objects?${query}`).then(({ body }) => body.objects, () => []);
+    const hits = objects.filter((state) => state.object_id.startsWith(start));
+    return hits.length === 1 ? hits[0].object_id : text;
   }
 
   /** Selects all objects of the list, also those that are not shown yet. If all are selected, selects none. */
@@ -368,37 +379,4 @@ export class List {
 function before(text) {
   const last = text.codePointAt(text.length - 1);
   return last > 1 ? text.slice(0, -1) + String.fromCodePoint(last - 1) + "\u{10ffff}" : text;
-}
-
-/** How many votes agree with the verdict, or why the votes give no verdict. */
-function agents(row) {
-  if (row.basis === "NO_QUORUM") return `only ${row.votes}`;
-  if (row.basis === "TIE") return `tie of ${row.votes}`;
-  return row.agreeing === null ? count(row.votes, "vote") : `${row.agreeing} of ${row.votes}`;
-}
-
-/** Who takes care of the object, or the button to do so. */
-function taken(row) {
-  const attempt = attempts.get(row.id);
-  if (attempt?.isBusy) return "sending…";
-  const { acknowledgement, silence, override } = row;
-  const button = (text, onclick) =>
-    h("button", { type: "button", tabindex: "-1", "aria-label": `${text}: ${idText(row.id)}`, onclick }, text);
-  const parts = [];
-  if (attempt) {
-    const failed = (text) => h("span", { class: "failed", title: attempt.error }, text);
-    const again = attempt.repeat ? button(`${attempt.what} again`, attempt.repeat) : failed(`${attempt.what}:`);
-    parts.push(failed("✕ "), again, failed(` ${attempt.error} `));
-  }
-  if (acknowledgement) {
-    const { operator, note } = acknowledgement;
-    const name = h("b", {}, h("bdi", {}, operator ?? "somebody"));
-    parts.push(h("span", { title: note }, "✓ ", name, note && [": ", h("bdi", {}, note)]));
-  } else if (!attempt?.repeat && row.severity !== "NORMAL") {
-    parts.push(button("Acknowledge", () => perform([row.id], "acknowledge")));
-  }
-  const tag = ({ note }, ...text) => h("span", { class: "tag", title: note }, ...text);
-  if (override) parts.push(tag(override, "set by ", h("bdi", {}, override.operator ?? "an operator")));
-  if (silence) parts.push(tag(silence, "silent until ", time(silence.expires_at_ms, "minute")));
-  return parts;
 }

@@ -1,10 +1,19 @@
 // Connects the parts of the page: the address, the header, the keys, and the views.
 
-import { Form, objectChanged, operator, perform } from "./acts.js";
-import { ClusterView } from "./cluster.js";
+import { Form, endButtons, objectChanged, operator, perform } from "./acts.js";
+import { Alarms } from "./alarms.js";
+import { Bell, stayAwake } from "./bell.js";
+import { ClusterView, readNotices } from "./cluster.js";
+import { headline } from "./headline.js";
+import { showKeys } from "./help.js";
+import { Incidents, endMs } from "./incidents.js";
 import { List } from "./list.js";
+import { NIGHT_MS, Night, caveat } from "./night.js";
 import { ObjectView } from "./object.js";
-import { ask, badge, count, fill, h, idText, looks, number, objectLink, time, words } from "./show.js";
+import { ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, time, words } from "./show.js";
+import { status } from "./status.js";
+import { IncidentView } from "./story.js";
+import { Timeline, fit } from "./timeline.js";
 import { Watch } from "./watch.js";
 
 const SUMMARY_MS = 5_000;
@@ -14,7 +23,11 @@ const SUMMARY_MS = 5_000;
  */
 const MOST_UNKNOWN = 1_000;
 const REDRAW_MS = 100;
-const CLUSTER_MS = 30_000;
+const CLUSTER_MS = 10_000;
+/** How long the result of an act stays, with its button to undo it. */
+const UNDO_MS = 20_000;
+/** Height of the lines of the timeline above the list, in pixels. */
+const LANES = 112;
 const OPERATOR_MS = 10_000;
 /** How long a text for screen readers stays. */
 const NEWS_MS = 10_000;
@@ -26,19 +39,34 @@ const page = {
   summary: null,
   /** The current number of objects with each verdict. */
   counts: {},
+  /** The rows of all objects that need attention. */
+  rows: [],
+  /** The parameters of the address. */
   filter: { verdict: null, find: "" },
   openId: null,
+  incidentId: null,
+  /** What the notifier says; null if the service knows no notifier, undefined until it has answered. */
+  notices: undefined,
   /** The last answer of GET /v1/cluster, which lists the other instances. The page needs it when this one has ended. */
   cluster: null,
   watch: new Watch(transition),
+  alarms: new Alarms(() => page.watch.severities, alarmsRead),
+  incidents: new Incidents(changed),
+  timelineActs: {
+    open: ({ id }) => (location.hash = `#/incidents/${encodeURIComponent(id)}${query()}`),
+    zoom: (from, until) => (location.hash = `#/night${query({ ...page.filter, span: null, from, until })}`),
+  },
   changed,
   query,
-  calm,
+  path,
   waiting,
   isLost,
   hasTrouble: () => trouble !== "",
 };
 const list = new List(page);
+const night = new Night(page, element("night"));
+const timeline = new Timeline(page.timelineActs);
+const bell = new Bell();
 const selection = new Form(page, () => [...list.selected]);
 /** The view in the panel, with the address it was opened for. */
 let panel = null;
@@ -48,14 +76,18 @@ let trouble = "";
 /** Did the service answer while the watch was lost? */
 let isSilent = false;
 let redraw = 0;
-/** Alarms that were not announced to screen readers yet. */
+/** Alarms that were not announced yet. */
 let alarms = [];
+/** The time away after which the archive was read again, and the one that the operator has dismissed. */
+const away = { read: null, dismissed: null };
 
 /** Draws the page soon. Hidden pages are drawn too, because their title shows the number of attacks. */
 function changed() {
   redraw ||= setTimeout(() => {
     redraw = 0;
     draw();
+    // Browsers run the repeated timers of a hidden page only once a minute.
+    if (document.hidden) announce();
   }, REDRAW_MS);
 }
 
@@ -68,9 +100,16 @@ function say(text) {
 
 function transition(old, fresh) {
   if (fresh?.version !== old?.version) objectChanged((fresh ?? old).id, fresh?.version ?? null);
+  if (old || fresh) page.alarms.take((fresh ?? old).id, fresh);
+  if (fresh) page.incidents.take(fresh.id, fresh.incident);
   const isAlarm = (row) => row && looks(row.severity).rank < 2;
   if (page.watch.wasLive && isAlarm(fresh) && !isAlarm(old)) alarms.push(fresh);
   if (fresh?.id === page.openId && fresh) panel?.read?.();
+  changed();
+}
+
+function alarmsRead(askedMs) {
+  if (askedMs) page.incidents.update(page.alarms.present, askedMs);
   changed();
 }
 
@@ -88,13 +127,19 @@ function decode(text) {
   }
 }
 
-/** Reads the address: `#/objects/<id>?verdict=CLEAR&find=shop`, `#/cluster` or `#/`. */
+/** Does the address show "Last night" instead of the list? */
+const isNight = () => panelPath === "/night" || panelPath.startsWith("/incidents/");
+
+/** Reads the address: `#/objects/<id>?verdict=CLEAR&find=shop`, `#/night?span=24h`, `#/incidents/<id>`, `#/cluster` or `#/`. */
 function navigate() {
   const [, path, search] = /^#?([^?]*)\??(.*)$/s.exec(location.hash);
   const given = new URLSearchParams(search);
-  const filter = { verdict: given.get("verdict"), find: given.get("find") ?? "" };
-  if (query(filter) !== query()) {
-    page.filter = filter;
+  const names = ["verdict", "find", "group", "sort", "span", "from", "until"];
+  const filter = Object.fromEntries(names.map((name) => [name, given.get(name) || null]));
+  filter.find ??= "";
+  const isOtherList = filter.verdict !== page.filter.verdict || filter.find !== page.filter.find;
+  page.filter = filter;
+  if (isOtherList) {
     list.reset();
     if (element("find").value.trim() !== filter.find) element("find").value = filter.find;
   }
@@ -104,15 +149,19 @@ function navigate() {
     const [closed, closedId] = [panel, page.openId];
     panel?.close();
     panelPath = path;
-    page.openId = path.startsWith("/objects/") ? decode(path.slice("/objects/".length)) : null;
-    panel = page.openId ? new ObjectView(page, page.openId) : path === "/cluster" ? new ClusterView(page) : null;
+    const idAfter = (start) => (path.startsWith(start) ? decode(path.slice(start.length)) : null);
+    [page.openId, page.incidentId] = [idAfter("/objects/"), idAfter("/incidents/")];
+    if (page.openId) panel = new ObjectView(page, page.openId);
+    else if (page.incidentId) panel = new IncidentView(page, page.incidentId);
+    else panel = path === "/cluster" ? new ClusterView(page) : null;
+    [element("list").hidden, element("night").hidden] = [isNight(), !isNight()];
     element("panel").hidden = !panel;
     element("panel").replaceChildren(...(panel?.elements ?? []));
     element("panel").scrollTop = 0;
     // Hidden elements cannot have the focus.
-    if (panel && (wasInPanel || isListHidden())) element("panel").focus();
+    if (panel && (wasInPanel || !element(isNight() ? "night" : "list").clientWidth)) element("panel").focus();
     if (closed && !panel && (wasInPanel || activeElement === document.body)) {
-      (closedId ? list.link(closedId) : element("to-cluster")).focus();
+      (isNight() ? element("night") : closedId ? list.link(closedId) : element("to-cluster")).focus();
     }
   }
   changed();
@@ -121,20 +170,82 @@ function navigate() {
 function draw() {
   const { watch, summary } = page;
   drawLive();
+  drawTools();
   if (!summary) return fill(element("rest"), [waiting()]);
   const counts = { ...summary.objects };
   for (const verdict of watch.known) counts[verdict] = 0;
   for (const { verdict } of watch.objects.values()) if (watch.known.includes(verdict)) counts[verdict] += 1;
   page.counts = counts;
+  // The first states of the watch come first, because the service reads all objects for both.
+  if (!page.alarms.isRead && (watch.wasLive || isLost())) page.alarms.hurry();
+  page.rows = page.alarms.rows(watch.objects);
   drawVerdicts(counts);
-  drawTitle(counts);
+  drawStatus();
+  if (document.hidden) return;
+  if (watch.away !== away.read) page.incidents.forget();
+  away.read = watch.away;
+  if (isNight()) return night.render();
   list.render();
+  drawTimeline();
   // Selected objects can leave the list while somebody types a reason. Without the field, the letters would be commands.
   const isInUse = list.selected.size > 0 || document.activeElement === selection.note;
   element("selected").hidden = !isInUse;
-  if (isInUse) selection.render();
-  element("to-cluster").href = `#/cluster${query()}`;
-  element("to-cluster").ariaCurrent = panelPath === "/cluster" ? "page" : null;
+  if (!isInUse) return;
+  selection.render();
+  fill(element("ends"), endButtons(list.all.filter((row) => list.selected.has(row.id))));
+}
+
+/** Draws the icon, the title and the headline. */
+function drawStatus() {
+  const { summary: { scenario, severities }, counts, rows, notices, cluster, alarms, watch } = page;
+  // The counts of verdicts that are not watched are some seconds old. So they can lack the objects whose alarms have ended.
+  const isCounted = Object.values(counts).some(Boolean) || !Object.values(page.summary.objects).some(Boolean);
+  const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && isCounted && !trouble;
+  const now = status({ scenario, severities, counts, rows, notices, cluster, unread: alarms.error, isLost: isLost(), isComplete });
+  document.title = now.title;
+  const icon = `page/${now.icon}.svg`;
+  if (element("icon").getAttribute("href") !== icon) element("icon").setAttribute("href", icon);
+  element("headline").className = now.look;
+  fill(element("headline"), headline(now, { rows, counts, severities, query }));
+}
+
+/** Draws the picture above the list: the present storm, or else the last night. */
+function drawTimeline() {
+  const { incidents: store, alarms, watch } = page;
+  const nowMs = clock.now();
+  // The list comes first, because the service reads all objects for both.
+  if (watch.live && alarms.isRead) store.need(nowMs - NIGHT_MS);
+  const all = store.between(nowMs - NIGHT_MS, null);
+  const open = all.filter((one) => endMs(one) === null);
+  const [from] = fit(open.length ? open : all, nowMs - NIGHT_MS, nowMs);
+  const empty = caveat(store) || (store.isRead ? `No incident in the last ${duration(NIGHT_MS)}` : "");
+  timeline.render({ incidents: store.between(from, null), sums: alarms.sums, from, until: nowMs, height: LANES, isFixed: true, empty });
+}
+
+/** Draws the links of the header, the bell, the result of the last act, and when the page was away. */
+function drawTools() {
+  const view = isNight() ? "night" : panelPath === "/cluster" ? "cluster" : "now";
+  for (const [name, path] of [["now", "/"], ["night", "/night"], ["cluster", "/cluster"]]) {
+    element(`to-${name}`).href = `#${path}${query()}`;
+    element(`to-${name}`).ariaCurrent = name === view ? "page" : null;
+  }
+  Object.assign(element("bell"), { title: bell.text, ariaPressed: String(bell.isOn) });
+  if (Date.now() - operator.last?.atMs > UNDO_MS) operator.last = null;
+  const { text, isFailed, undo } = operator.last ?? {};
+  element("toast").hidden = !text;
+  fill(element("toast"), [h("span", { class: isFailed ? "failed" : null }, text), h("button", { type: "button", hidden: !undo, title: "Undo  u", onclick: undo }, "Undo")]);
+  const gap = page.watch.away;
+  element("away").hidden = gap === away.dismissed;
+  if (!gap) return;
+  const dismiss = () => {
+    away.dismissed = gap;
+    changed();
+  };
+  fill(element("away"), [
+    h("span", {}, "This page was away from ", time(gap.from, "minute"), " to ", time(gap.until, "minute"), "."),
+    h("a", { href: `#/night${query({ from: gap.from, until: gap.until })}` }, "What happened then"),
+    h("button", { type: "button", onclick: dismiss }, "Dismiss"),
+  ]);
 }
 
 /** Can the page not show all current states? While it connects, it is neither live nor lost. */
@@ -170,16 +281,16 @@ function waiting() {
 function others() {
   const { instance, instances = [] } = page.cluster ?? {};
   return instances
-    .filter(({ id, present, endpoint }) => present && id !== instance && URL.canParse(endpoint))
-    .map(({ id, endpoint }) => ({ id, url: new URL(endpoint) }))
-    .filter(({ url }) => ["http:", "https:"].includes(url.protocol))
-    .map(({ id, url }) => h("a", { href: new URL(location.hash, url), title: url.origin }, id));
+    .filter(({ id, present, endpoint }) => present && id !== instance && /^https?:\/\/[^\s/]/.test(endpoint))
+    .map(({ id, endpoint }) => h("a", { href: `${endpoint.replace(/\/$/, "")}/${location.hash}`, title: endpoint }, id));
 }
 
-/** Reads the addresses of the other instances regularly. */
+/** Reads the other instances, the standbys and what the notifier says regularly. */
 async function readCluster() {
-  await ask("v1/cluster").then(({ body }) => (page.cluster = body), () => {});
-  setTimeout(readCluster, CLUSTER_MS);
+  const cluster = await ask("v1/cluster").then(({ body }) => (page.cluster = body), () => null);
+  if (cluster) page.notices = await readNotices();
+  changed();
+  setTimeout(readCluster, cluster ? CLUSTER_MS : 1_000);
 }
 
 /**
@@ -188,36 +299,23 @@ async function readCluster() {
  */
 const isListHidden = () => !element("list").clientWidth;
 
+/** The path of an address that changes only the filter of the list. */
+function path() {
+  return isListHidden() ? "/" : panelPath || "/";
+}
+
 function drawVerdicts(counts) {
   const { severities } = page.summary;
-  const { verdict: chosen, find } = page.filter;
-  const path = isListHidden() ? "/" : panelPath || "/";
+  const { verdict: chosen } = page.filter;
   const link = (verdict, ...text) => {
     const isChosen = (chosen ?? null) === verdict;
     // A second click on a verdict ends the filter.
-    const filter = { verdict: isChosen ? null : verdict, find };
-    return h("a", { href: `#${path}${query(filter)}`, "aria-current": isChosen && "true", class: verdict && !counts[verdict] ? "none" : null }, ...text);
+    const filter = { ...page.filter, verdict: isChosen ? null : verdict };
+    return h("a", { href: `#${path()}${query(filter)}`, "aria-current": isChosen && "true", class: verdict && !counts[verdict] ? "none" : null }, ...text);
   };
   const verdicts = Object.keys(counts).sort((a, b) => looks(severities[a]).rank - looks(severities[b]).rank);
   fill(element("verdicts"), verdicts.map((verdict) =>
     link(verdict, badge(severities[verdict], h("b", {}, number(counts[verdict])), " ", h("span", { class: "word" }, words(verdict))))));
-}
-
-function drawTitle(counts) {
-  const { severities, scenario } = page.summary;
-  const open = Object.keys(counts).filter((verdict) => counts[verdict] && looks(severities[verdict]).rank < 2);
-  const text = open.map((verdict) => `(${counts[verdict]}) ${words(verdict)}`).join(", ") || scenario;
-  document.title = isLost() ? `Not live: ${text}` : text;
-  const icon = `page/${isLost() ? "lost" : open.length ? "alarm" : "calm"}.svg`;
-  if (element("icon").getAttribute("href") !== icon) element("icon").setAttribute("href", icon);
-}
-
-/** The number of objects with each verdict, in words. The page shows this if the list is empty. */
-function calm() {
-  const said = Object.entries(page.counts)
-    .filter(([, n]) => n)
-    .map(([verdict, n]) => `${count(n, "object")} ${n === 1 ? "is" : "are"} ${words(verdict)}`);
-  return said.join(", ") || "No agent has reported yet";
 }
 
 /** Reads the counts, and watches all verdicts that are not normal. */
@@ -250,11 +348,13 @@ async function readOperator() {
   setTimeout(readOperator, operator.me ? OPERATOR_MS : 1_000);
 }
 
-/** Tells screen readers of new alarms, in one sentence if there are many. */
+/** Tells screen readers and the bell of new alarms, in one sentence if there are many. */
 function announce() {
   if (!alarms.length) return;
-  const [first] = alarms;
-  say(`${alarms.length === 1 ? idText(first.id) : count(alarms.length, "object")}: ${words(first.verdict)}`);
+  const text = (some) => `${some.length === 1 ? idText(some[0].id) : count(some.length, "object")}: ${words(some[0].verdict)}`;
+  say(text(alarms));
+  const loud = alarms.filter((row) => !row.silence && !row.acknowledgement);
+  if (loud.length) bell.ring(text(loud));
   alarms = [];
 }
 
@@ -263,27 +363,33 @@ const MOVES = { j: 1, ArrowDown: 1, k: -1, ArrowUp: -1 };
 const KEYS = {
   x: () => {
     const place = list.current();
-    if (place >= 0) list.pick(place, !list.selected.has(list.shown[place].id));
+    if (place >= 0) list.pick(place, !list.objectsAt(place).every(({ id }) => list.selected.has(id)));
   },
   "*": () => list.pickAll(),
   a: () => act("acknowledge"),
   s: () => act("silence"),
   o: () => act("override"),
   c: () => (location.hash = `#/cluster${query()}`),
+  n: () => (location.hash = `#${isNight() ? "/" : "/night"}${query()}`),
+  u: () => operator.last?.undo?.(),
+  "?": showKeys,
   "/": () => element("find").focus(),
   Escape: () => {
     if (list.selected.size && !isListHidden()) {
       list.selected.clear();
       changed();
-    } else location.hash = `#/${query()}`;
+    } else location.hash = `#${page.incidentId ? "/night" : "/"}${query()}`;
   },
 };
 
 /** Acknowledges at once. The other acts need more input, so this opens the form. */
 function act(what) {
+  if (isNight()) return;
+  const line = list.shown[list.current()];
+  if (line?.members && !list.selected.size) list.pick(list.current(), true);
   // Ignore the selection while the list is hidden.
   const isBulk = list.selected.size > 0 && !isListHidden();
-  const id = list.shown[list.current()]?.id ?? page.openId;
+  const id = line?.id ?? page.openId;
   if (!isBulk && !id) return;
   if (!isBulk && what === "acknowledge") return perform([id], what);
   if (!isBulk && page.openId !== id) {
@@ -309,7 +415,7 @@ document.addEventListener("keydown", (event) => {
     }
     return;
   }
-  if (key === "Enter" && target.matches("#rows a")) {
+  if (key === "Enter" && target.matches("#rows tr:not(.group) a")) {
     // Open the object, and go on reading there. Esc leads back to the row.
     event.preventDefault();
     location.hash = target.getAttribute("href");
@@ -318,7 +424,7 @@ document.addEventListener("keydown", (event) => {
     return;
   }
   // In the panel, the arrows scroll.
-  const isMove = Object.hasOwn(MOVES, key) && !(key.startsWith("Arrow") && element("panel").contains(target));
+  const isMove = Object.hasOwn(MOVES, key) && !isNight() && !(key.startsWith("Arrow") && element("panel").contains(target));
   if (!isMove && !Object.hasOwn(KEYS, key)) return;
   event.preventDefault();
   if (isMove) list.move(MOVES[key]);
@@ -326,14 +432,22 @@ document.addEventListener("keydown", (event) => {
 });
 
 element("find").addEventListener("input", (event) => {
-  const path = isListHidden() ? "/" : panelPath || "/";
-  history.replaceState(null, "", `#${path}${query({ ...page.filter, find: event.target.value.trim() })}`);
+  history.replaceState(null, "", `#${path()}${query({ ...page.filter, find: event.target.value.trim() })}`);
   navigate();
 });
-element("find").addEventListener("keydown", (event) => {
-  const id = event.target.value.trim();
-  if (event.key === "Enter" && id) location.hash = objectLink(id, query());
+element("find").addEventListener("keydown", async (event) => {
+  const text = event.target.value.trim();
+  if (event.key !== "Enter" || !text) return;
+  // The list may not have the last letters yet.
+  draw();
+  location.hash = objectLink(await list.onlyHit(text), query());
 });
+element("bell").onclick = () => {
+  bell.toggle().then(changed);
+  changed();
+};
+element("keys").onclick = showKeys;
+for (const name of ["click", "keydown"]) document.addEventListener(name, () => bell.prepare());
 
 selection.onDone = (ids) => {
   for (const id of ids) list.selected.delete(id);
@@ -344,16 +458,29 @@ selection.onDone = (ids) => {
   const next = ids.length === 1 ? list.link(ids[0]) : element("scroll");
   if (!list.selected.size && isLost) next.focus({ preventScroll: true });
 };
-element("selected").append(selection.element);
+element("selected").prepend(selection.element);
+element("scroll").prepend(timeline.element);
 Object.assign(operator, {
   say,
   changed() {
     panel?.form?.render();
     changed();
   },
+  acted() {
+    // The watch does not tell of objects whose verdict stays normal.
+    page.alarms.hurry();
+    operator.changed();
+  },
 });
-addEventListener("hashchange", navigate);
-document.addEventListener("visibilitychange", () => page.watch.check());
+addEventListener("hashchange", () => {
+  navigate();
+  // A view was not drawn while it was hidden, so its content is old.
+  draw();
+});
+document.addEventListener("visibilitychange", () => {
+  page.watch.check();
+  changed();
+});
 setInterval(() => {
   announce();
   if (!document.hidden) {
@@ -361,6 +488,7 @@ setInterval(() => {
     changed();
   }
 }, 1_000);
+stayAwake();
 navigate();
 readSummary();
 readCluster();

@@ -1,9 +1,12 @@
 // One object: why it has its verdict, vote by vote, what would change that, and who did what.
 
 import { Form, objectChanged, perform } from "./acts.js";
+import { curve } from "./row.js";
 import {
-  ago, agreeing, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectPath, time, words,
+  ago, agreeing, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectPath, perSecond, time, words,
 } from "./show.js";
+import { Story, steps } from "./story.js";
+import { row } from "./watch.js";
 
 const READ_MS = 1_000;
 /** The reports can be large, so they are read more rarely than the state. */
@@ -13,14 +16,47 @@ const AGENTS = 200;
 /** Forms that are kept with what was typed into them, by object id. */
 const forms = new Map();
 
-/** What would change the verdict, as sentences. `needed` has the number of further votes that would lead to each verdict. */
-export function outlook(needed, severities, isAlarm) {
-  const changes = Object.entries(needed).filter(([, votes]) => votes > 0).sort(([, a], [, b]) => a - b);
-  return changes.map(([verdict, votes]) => {
-    const effect = isAlarm && severities[verdict] === "NORMAL" ? ["ends it", "end it"] : [`makes it ${words(verdict)}`, `make it ${words(verdict)}`];
-    return `${count(votes, "more vote")} for ${words(verdict)} ${effect[votes === 1 ? 0 : 1]}.`;
+/**
+ * What would change the verdict of a state, as sentences. For each verdict, `agents` has how many of the present agents
+ * must say it, and `votes` how many further votes would lead to it.
+ */
+export function outlook(state, { agents = {}, votes = {} }, severities) {
+  const isAlarm = looks(state.severity).rank < 2;
+  const least = state.votes.some((vote) => vote.weight !== state.votes[0].weight) ? "At least " : "";
+  return Object.keys(votes).filter((verdict) => verdict !== state.verdict).flatMap((verdict) => {
+    const effect = isAlarm && severities[verdict] === "NORMAL" ? "to end it" : `to make it ${words(verdict)}`;
+    const said = state.votes.filter((vote) => vote.verdict === verdict).length;
+    if (agents[verdict]) {
+      const now = said ? ` ${number(said)} ${said === 1 ? "does" : "do"}.` : "";
+      return [`${least}${number(agents[verdict])} of ${count(state.votes.length, "agent")} must say ${words(verdict)} ${effect}.${now}`];
+    }
+    return votes[verdict] ? [`${count(votes[verdict], "more agent")} must say ${words(verdict)} ${effect}.`] : [];
   });
 }
+
+/** The further fields of a report, short: `11,537/s http-flood`. Numbers come first, because long texts are cut off. */
+export function measurement(fields) {
+  const isText = ([, value]) => typeof value === "string";
+  const values = Object.entries(fields).filter(([, value]) => value != null).sort((a, b) => isText(a) - isText(b));
+  const text = ([name, value], i) => {
+    if (typeof value === "number" && name.endsWith("per_second")) return `${perSecond(Math.round(value))} `;
+    const said = typeof value === "string" ? value : `${typeof value === "number" ? number(value) : JSON.stringify(value)} ${words(name)}`;
+    return i + 1 < values.length ? `${said}, ` : said;
+  };
+  return values.map(text).join("").trim();
+}
+
+/** A runbook as a link if it is on the web, otherwise as text. */
+export function runbook(text) {
+  return /^https?:\/\/\S+$/i.test(text) ? h("a", { href: text, target: "_blank", rel: "noreferrer" }, text) : text;
+}
+
+/** Why an object needs attention although its verdict is not an alarm. */
+const WARNINGS = {
+  silent: (alarm) => `It was ${alarm} when its agents fell silent. That may still be so.`,
+  tied: (alarm) => `It was ${alarm}, and its agents are tied now.`,
+  overruled: (alarm) => `Its agents say ${alarm}.`,
+};
 
 /** What a transition was, and who did it. */
 function told({ cause, action, operator, verdict, basis }, before) {
@@ -51,6 +87,10 @@ export class ObjectView {
   /** The version of the state that the history belongs to. */
   #historyVersion = null;
   #needed = {};
+  /** The routes of the notifier that this object belongs to. */
+  #routes = [];
+  /** The story of the open incident, which says who was told. */
+  #story = null;
   #error = null;
   #isOpen = true;
   #mostAgents = AGENTS;
@@ -63,15 +103,16 @@ export class ObjectView {
     if (forms.size > 100) forms.clear();
     if (!forms.has(id)) forms.set(id, new Form(page, () => [id], true));
     this.form = forms.get(id);
-    this.form.forget();
     this.form.onDone = () => this.read();
     this.elements = [this.#top, this.form.element, this.#facts];
     this.render();
     this.read();
+    ask(`v1/notices/routes?${new URLSearchParams({ object: id })}`).then(({ body }) => (this.#routes = body.routes ?? []), () => {});
   }
 
   close() {
     this.#isOpen = false;
+    this.#story?.close();
     clearTimeout(this.#timer);
   }
 
@@ -86,14 +127,15 @@ export class ObjectView {
       const isNew = state.version !== this.#state?.version;
       if (isNew && this.#state) objectChanged(this.#id, state.version);
       const wantsReports = isNew || Date.now() - this.#reportsMs >= REPORTS_MS;
-      const [reports, needed, history] = await Promise.all([
+      const [reports, votes, agents, history] = await Promise.all([
         wantsReports ? ask(`${path}/reports${query}`).catch(() => null) : null,
         wantsReports ? ask(`${path}/votes-needed${query}`).catch(() => null) : null,
+        wantsReports ? ask(`${path}/agents-needed${query}`).catch(() => null) : null,
         state.version !== this.#historyVersion ? ask(`${path}/history${query}`).catch(() => null) : null,
       ]);
       this.#state = state;
       if (reports) [this.#reports, this.#reportsMs] = [reports.body, Date.now()];
-      if (needed) this.#needed = needed.body;
+      if (votes) this.#needed = { votes: votes.body, agents: agents?.body };
       if (history) [this.#history, this.#historyVersion] = [history.body.transitions, state.version];
       this.#error = null;
     } catch (error) {
@@ -103,6 +145,11 @@ export class ObjectView {
     clearTimeout(this.#timer);
     if (!this.#isOpen) return;
     this.#timer = setTimeout(() => this.read(), READ_MS);
+    const incidentId = this.#state?.incident?.id;
+    if (incidentId !== this.#story?.id) {
+      this.#story?.close();
+      this.#story = incidentId ? new Story(incidentId, () => this.render()) : null;
+    }
     this.render();
   }
 
@@ -110,28 +157,38 @@ export class ObjectView {
     this.form.render();
     const state = this.#state;
     const close = h("a", { class: "close", href: `#/${this.#page.query()}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
-    const title = h("h1", { dir: "ltr" }, idText(this.#id));
+    const title = h("h1", { dir: "ltr", translate: "no" }, idText(this.#id));
     if (!state) {
       fill(this.#top, [h("div", { class: "title" }, title, close), h("p", {}, this.#error ?? "Reading…")]);
       fill(this.#facts, []);
       return;
     }
     fill(this.#top, [h("div", { class: "title" }, title, close), ...this.#verdict(state)]);
-    fill(this.#facts, [this.#why(state), this.#agents(state), this.#past()]);
+    fill(this.#facts, [this.#why(state), this.#agents(state), this.#told(), this.#past()]);
   }
 
   #verdict(state) {
     const since = state.verdict_since_ms ?? this.#page.watch.objects.get(this.#id)?.since ?? this.#since() ?? state.since_ms;
-    const { kind, peak_rate } = state.evidence ?? {};
-    const measured = [kind, peak_rate != null && `peak ${number(peak_rate)}/s`].filter(Boolean);
+    const now = this.#page.alarms.present.get(this.#id);
+    const { condition, alarm, kind, peak } = row(state, this.#page.watch.severities, now?.overruled);
+    const figure = (label, ...value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));
+    const routes = this.#routes.flatMap((route) => [
+      route.runbook && [h("dt", { title: route.name }, "Runbook"), h("dd", {}, runbook(route.runbook))],
+      route.contact && [h("dt", { title: route.name }, "Contact"), h("dd", {}, h("bdi", {}, route.contact))],
+    ]).filter(Boolean);
     const order = (what, text, { operator, note, expires_at_ms }) =>
-      h("li", { "data-key": what }, text, h("b", {}, h("bdi", {}, operator ?? "an operator")), note && [": ", h("bdi", {}, note)],
+      h("li", { "data-key": what }, text, h("b", {}, h("bdi", { translate: "no" }, operator ?? "an operator")), note && [": ", h("bdi", {}, note)],
         expires_at_ms && [", until ", time(expires_at_ms, "minute")], " ",
         h("button", { type: "button", "aria-label": `End the ${what}`, onclick: () => this.#end(what) }, "End"));
     const { acknowledgement, silence, override } = state;
     return [
-      h("p", { class: "verdict" }, badge(state.severity, h("b", {}, words(state.verdict))), ` for ${ago(since)}, since `, time(since, "second"),
-        measured.length > 0 && [" · ", measured.join(", ")]),
+      h("p", { class: "verdict" }, badge(state.severity, h("b", {}, words(state.verdict))), ` for ${ago(since)}, since `, time(since, "second")),
+      h("p", { class: "warn" }, WARNINGS[condition]?.(words(alarm))),
+      h("dl", { class: "figures" },
+        now?.rate != null && figure("Now", perSecond(now.rate), curve(now.curve)),
+        peak != null && figure("Peak", perSecond(Math.max(peak, now?.rate ?? 0))),
+        (now?.kind ?? kind) && figure("Kind", h("bdi", { translate: "no" }, now?.kind ?? kind))),
+      h("dl", { class: "facts" }, routes),
       h("ul", { class: "orders" },
         acknowledgement && order("acknowledgement", "✓ Acknowledged by ", acknowledgement),
         override && order("override", `Set to ${words(override.verdict)} by `, override),
@@ -171,7 +228,7 @@ export class ObjectView {
       NO_QUORUM: `${count(votes.length, "vote")}: too few for a verdict.`,
       VOTES: agree === null ? `The votes of ${count(votes.length, "agent")} decide.` : `${agree} of ${count(votes.length, "agent")} say so.`,
     }[state.basis];
-    const next = outlook(this.#needed, severities, looks(state.severity).rank < 2);
+    const next = outlook(state, this.#needed, severities);
     return h("section", { "aria-label": "Why" }, h("h2", {}, "Why"),
       bars.length > 0 && h("div", { class: "balance" }, bars),
       h("p", {}, reason),
@@ -196,18 +253,13 @@ export class ObjectView {
     const silent = all.filter((one) => !one.counts).length;
     const weighs = all.some((one) => one.weight !== 1);
     const rows = all.slice(0, this.#mostAgents).map((one) => {
-      // Numbers come first, because long texts are cut off.
-      const isText = ([, value]) => typeof value === "string";
-      const values = Object.entries(one.measured).filter(([, value]) => value != null).sort((a, b) => isText(a) - isText(b));
-      const text = ([name, value]) =>
-        typeof value === "string" ? value : `${typeof value === "number" ? number(value) : JSON.stringify(value)} ${words(name)}`;
       return h("tr", { class: one.counts ? null : "silent" },
-        h("th", { scope: "row" }, h("bdi", { title: one.agent }, one.agent)),
+        h("th", { scope: "row" }, h("bdi", { title: one.agent, translate: "no" }, one.agent)),
         h("td", {}, one.verdict && (one.verdict in severities ? badge(severities[one.verdict], words(one.verdict)) : one.verdict)),
         weighs && h("td", {}, number(one.weight)),
         h("td", { class: "seen" }, one.seen && h("span", { title: time(one.seen).title },
           one.counts ? `${ago(one.seen)} ago` : `silent ${ago(one.seen)}`)),
-        h("td", { class: "measured", title: values.map(text).join("\n") }, values.map(text).join(", ")));
+        h("td", { class: "measured", title: measurement(one.measured) }, measurement(one.measured)));
     });
     const head = (text) => h("th", { scope: "col", class: text.toLowerCase() }, text);
     const showMore = () => {
@@ -221,6 +273,17 @@ export class ObjectView {
         h("thead", {}, h("tr", {}, head("Agent"), head("Vote"), weighs && head("Weight"), head("Seen"), head("Measured"))),
         h("tbody", {}, rows)),
       all.length > this.#mostAgents && h("p", {}, `${number(this.#mostAgents)} of ${count(all.length, "agent")}. `, more));
+  }
+
+  /** Who was told of the open incident, and when. */
+  #told() {
+    if (!this.#story) return h("section", { hidden: true });
+    const { id, incident, error } = this.#story;
+    const told = incident?.story.filter((step) => step.event === "TOLD") ?? [];
+    const why = incident ? "No message is recorded yet." : error ? `Not known: ${error}` : "Reading…";
+    return h("section", { "aria-label": "Who was told" },
+      h("h2", {}, "Who was told ", h("a", { href: `#/incidents/${encodeURIComponent(id)}` }, "Story of the incident")),
+      told.length ? steps(told) : h("p", { class: "quiet" }, why));
   }
 
   #past() {

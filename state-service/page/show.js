@@ -26,14 +26,20 @@ const EVENTS = ["onclick", "onchange", "onsubmit"];
 const READ_BY_PEOPLE = ["title", "aria-label"];
 
 /** Builds an element. Attributes that are null or false are left out, and so are such children. */
-export function h(tag, attributes, ...children) {
-  const element = document.createElement(tag);
+export const h = (tag, attributes, ...children) => build(document.createElement(tag), attributes, children);
+
+/** Builds an element of a picture, as `h` does. */
+export const svg = (tag, attributes, ...children) => build(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+function build(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes ?? {})) {
     if (EVENTS.includes(name)) element[name] = value;
+    // The content security policy allows styles from scripts, but not in attributes.
+    else if (name === "style") element.style.cssText = value;
     else if (value === true) element.setAttribute(name, "");
     else if (value != null && value !== false) element.setAttribute(name, READ_BY_PEOPLE.includes(name) ? plain(value) : value);
   }
-  const shown = children.flat(2).filter((child) => child != null && child !== false);
+  const shown = children.flat(4).filter((child) => child != null && child !== false);
   element.append(...shown.map((child) => (child instanceof Node ? child : document.createTextNode(plain(child)))));
   return element;
 }
@@ -51,7 +57,6 @@ export function morph(old, fresh) {
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) {
     if (old.getAttribute(name) === value) continue;
-    // The content security policy allows styles from scripts, but not in attributes.
     if (name === "style") old.style.cssText = value;
     else old.setAttribute(name, value);
   }
@@ -89,6 +94,7 @@ const FULL = format({ dateStyle: "full", timeStyle: "long" });
 const NUMBER = new Intl.NumberFormat("en");
 
 export const number = (value) => NUMBER.format(value);
+export const perSecond = (rate) => `${number(rate)}/s`;
 export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
 
 /**
@@ -144,6 +150,48 @@ export function badge(severity, ...text) {
   const { sign, look } = looks(severity);
   return h("span", { class: `badge ${look}` }, h("span", { class: "sign", "aria-hidden": "true" }, sign), ...text);
 }
+
+/** A button that copies a text. `text` returns it, or a promise of it. */
+export function copyButton(text) {
+  const label = "Copy as text";
+  const onclick = async () => {
+    button.textContent = await copy(text).then(() => "✓ Copied", (error) => `✕ Not copied: ${plain(error.message)}`);
+    setTimeout(() => (button.textContent = label), 3_000);
+  };
+  const button = h("button", { type: "button", class: "copy", onclick }, label);
+  return button;
+}
+
+async function copy(text) {
+  const value = await text();
+  if (navigator.clipboard) return navigator.clipboard.writeText(value);
+  // Without HTTPS, a page can only copy what is selected.
+  const field = Object.assign(h("textarea", { class: "unseen" }), { value });
+  document.body.append(field);
+  field.select();
+  const isCopied = document.execCommand("copy");
+  field.remove();
+  if (!isCopied) throw new Error("the browser does not allow it");
+}
+
+/** Texts that the browser keeps. Some browsers are set to let no page store anything; then they last until a reload. */
+export const stored = {
+  fallback: new Map(),
+  get(name) {
+    try {
+      return localStorage.getItem(name) ?? stored.fallback.get(name);
+    } catch {
+      return stored.fallback.get(name);
+    }
+  },
+  set(name, value) {
+    try {
+      localStorage.setItem(name, value);
+    } catch {
+      stored.fallback.set(name, value);
+    }
+  },
+};
 
 /** An error answer of the API. */
 export class Refused extends Error {

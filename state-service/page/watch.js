@@ -1,6 +1,6 @@
 // Follows GET /v1/watch: holds a row for each object with a watched verdict, and knows whether the page is live.
 
-import { agreeing, api, clock } from "./show.js";
+import { agreeing, api, clock, looks } from "./show.js";
 
 /** Without news for this time, the page is not live. The service sends news every 2 s. */
 const SILENCE_MS = 4_800;
@@ -29,18 +29,34 @@ async function statusOf(url) {
   }
 }
 
-/** What the list shows of a state. A storm can have many objects, so their votes are not kept. */
-export function row(state, severities) {
+/** The trouble that each phase of an incident means, if the verdict is not an alarm. */
+const CONDITIONS = { AGENTS_SILENT: "silent", FADING: "silent", AGENTS_TIED: "tied", SET_TO_NORMAL: "overruled" };
+
+/**
+ * What the list shows of a state. A storm can have many objects, so their votes are not kept. `overruled` is the alarm
+ * that an override hides, if that is known.
+ *
+ * `condition` says why the object needs attention: `alarm`, or one of `CONDITIONS`. `alarm` is the verdict in question.
+ */
+export function row(state, severities, overruled) {
+  const { incident, evidence } = state;
+  // States of release 0.1 have no severity.
+  const severity = state.severity ?? severities[state.verdict];
+  const condition = looks(severity).rank < 2 ? "alarm" : overruled ? "overruled" : CONDITIONS[incident?.phase];
+  const alarm = condition === "alarm" ? state.verdict : overruled ?? incident?.verdict;
   return {
     id: state.object_id,
     verdict: state.verdict,
-    // States of release 0.1 have no severity.
-    severity: state.severity ?? severities[state.verdict],
+    severity,
+    condition,
+    alarm,
+    incident,
     basis: state.basis,
     version: state.version,
-    since: state.verdict_since_ms ?? state.since_ms,
-    kind: state.evidence?.kind,
-    rate: state.evidence?.peak_rate,
+    since: (condition && incident?.began_ms) || (state.verdict_since_ms ?? state.since_ms),
+    kind: incident?.peak?.kind ?? evidence?.kind,
+    peak: incident?.peak?.rate ?? evidence?.peak_rate,
+    dissenting: state.votes.filter((vote) => vote.verdict === alarm).length,
     agreeing: agreeing(state),
     votes: state.votes.length,
     override: state.override,
@@ -66,6 +82,8 @@ export class Watch {
   lost = false;
   /** When the page last knew all transitions, by the clock of this computer. */
   heardMs = null;
+  /** The last long time without news, as `{from, until}`, for example because the tab or the computer was asleep. */
+  away = null;
 
   #begunMs = Date.now();
   #source = null;
@@ -165,6 +183,7 @@ export class Watch {
     // No transitions arrive before the snapshot is complete. So if a page that was live connects again, the events of
     // the snapshot do not keep it live.
     if (this.#seen && this.wasLive) return;
+    if (this.wasLive && Date.now() - this.heardMs > SNAPSHOT_AFTER_MS) this.away = { from: this.heardMs, until: Date.now() };
     this.heardMs = Date.now();
     clearTimeout(this.#silence);
     this.#silence = setTimeout(() => this.check(), SILENCE_MS);

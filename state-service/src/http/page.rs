@@ -20,48 +20,43 @@ const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
+/// An entry of [`FILES`] for a file in the folder `page`.
+macro_rules! entry {
+    ($name:literal, $content_type:expr) => {
+        (
+            concat!("/page/", $name),
+            $content_type,
+            include_str!(concat!("../../page/", $name)),
+        )
+    };
+}
+
 /// Each file of the page: its path, content type and content.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 24] = [
     ("/", HTML, include_str!("../../page/index.html")),
-    ("/page/page.css", CSS, include_str!("../../page/page.css")),
-    (
-        "/page/main.js",
-        JAVASCRIPT,
-        include_str!("../../page/main.js"),
-    ),
-    (
-        "/page/show.js",
-        JAVASCRIPT,
-        include_str!("../../page/show.js"),
-    ),
-    (
-        "/page/watch.js",
-        JAVASCRIPT,
-        include_str!("../../page/watch.js"),
-    ),
-    (
-        "/page/list.js",
-        JAVASCRIPT,
-        include_str!("../../page/list.js"),
-    ),
-    (
-        "/page/object.js",
-        JAVASCRIPT,
-        include_str!("../../page/object.js"),
-    ),
-    (
-        "/page/acts.js",
-        JAVASCRIPT,
-        include_str!("../../page/acts.js"),
-    ),
-    (
-        "/page/cluster.js",
-        JAVASCRIPT,
-        include_str!("../../page/cluster.js"),
-    ),
-    ("/page/alarm.svg", SVG, include_str!("../../page/alarm.svg")),
-    ("/page/calm.svg", SVG, include_str!("../../page/calm.svg")),
-    ("/page/lost.svg", SVG, include_str!("../../page/lost.svg")),
+    entry!("page.css", CSS),
+    entry!("acts.js", JAVASCRIPT),
+    entry!("alarms.js", JAVASCRIPT),
+    entry!("bell.js", JAVASCRIPT),
+    entry!("cluster.js", JAVASCRIPT),
+    entry!("headline.js", JAVASCRIPT),
+    entry!("help.js", JAVASCRIPT),
+    entry!("incidents.js", JAVASCRIPT),
+    entry!("list.js", JAVASCRIPT),
+    entry!("main.js", JAVASCRIPT),
+    entry!("night.js", JAVASCRIPT),
+    entry!("object.js", JAVASCRIPT),
+    entry!("row.js", JAVASCRIPT),
+    entry!("show.js", JAVASCRIPT),
+    entry!("status.js", JAVASCRIPT),
+    entry!("storm.js", JAVASCRIPT),
+    entry!("story.js", JAVASCRIPT),
+    entry!("timeline.js", JAVASCRIPT),
+    entry!("watch.js", JAVASCRIPT),
+    entry!("alarm.svg", SVG),
+    entry!("calm.svg", SVG),
+    entry!("lost.svg", SVG),
+    entry!("warning.svg", SVG),
 ];
 
 /// The page runs only its own scripts, contacts only this server, and is not shown in frames. Trusted types make a
@@ -231,6 +226,6 @@ mod tests {
             assert_eq!(unpacked.unwrap(), content);
             bytes += body.len();
         }
-        assert!(bytes < 40_000, "{bytes} bytes");
+        assert!(bytes < 70_000, "{bytes} bytes");
     }
 }

@@ -2,17 +2,17 @@
 
 import { beforeEach } from "node:test";
 
-// Node.js 18 lacks these two functions.
+// Node.js 18 lacks this function.
 Array.prototype.toSorted ??= function (order) {
   return [...this].sort(order);
 };
-Map.groupBy ??= (items, key) => new Map(items.map((item) => [key(item), items.filter((other) => key(other) === key(item))]));
 
 /** An element or a text. Each has a name of its own, so `morph` always replaces it whole. */
 globalThis.Node = class {
   nodeName = Symbol();
   childNodes = [];
   attributes = {};
+  style = {};
   setAttribute(name, value) {
     this.attributes[name] = value;
   }
@@ -34,7 +34,11 @@ globalThis.Node = class {
     return this.data ?? this.childNodes.map((child) => child.textContent).join("");
   }
 };
-globalThis.document = { createElement: () => new Node(), createTextNode: (data) => Object.assign(new Node(), { data }) };
+globalThis.document = {
+  createElement: () => new Node(),
+  createElementNS: () => new Node(),
+  createTextNode: (data) => Object.assign(new Node(), { data }),
+};
 globalThis.location = new URL("http://page.test/");
 
 let nowMs = 1_800_000_000_000;
@@ -66,7 +70,10 @@ export async function pass(ms) {
 
 /** The answers of the service, such as `"GET /v1/me"` → `[200, body]`. Other requests get status 404. */
 export const answers = new Map();
-globalThis.fetch = async (url, { method = "GET" }) => {
+/** The requests that the page has sent, oldest first. */
+export const requests = [];
+globalThis.fetch = async (url, { method = "GET", body: sent }) => {
+  requests.push({ url, body: sent && JSON.parse(sent) });
   const [status, body] = answers.get(`${method} ${new URL(url).pathname}`) ?? [404];
   return { status, ok: status < 300, json: async () => structuredClone(body) };
 };
@@ -88,5 +95,5 @@ globalThis.EventSource = class extends EventTarget {
 beforeEach(() => {
   timers.clear();
   answers.clear();
-  streams.length = 0;
+  streams.length = requests.length = 0;
 });

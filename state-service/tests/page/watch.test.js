@@ -55,3 +55,15 @@ test("after a long silence, a new snapshot removes the attacks that have ended",
   send("live");
   assert.deepEqual([...watch.objects.keys()], ["lasting"]);
 });
+
+test("the page knows when it was away", async () => {
+  const watch = follow();
+  send("live");
+  await pass(10_000);
+  send("alive");
+  assert.equal(watch.away, null);
+  const from = Date.now();
+  await pass(90_000);
+  send("live");
+  assert.deepEqual(watch.away, { from, until: from + 90_000 });
+});

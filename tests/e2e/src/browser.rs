@@ -62,6 +62,10 @@ impl Browser {
             "--no-sandbox",
             "--disable-gpu",
             "--disable-dev-shm-usage",
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--disable-sync",
+            "--no-first-run",
             // The browser ends when this pipe is closed, even if chromedriver was killed.
             "--remote-debugging-pipe",
             &window,

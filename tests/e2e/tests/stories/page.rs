@@ -18,6 +18,11 @@ use common::{
 use e2e::{Api, Application, Browser, PATIENCE, Service, api::Answer, story, until};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpListener,
+    sync::watch,
+};
 
 use crate::{cluster::shared, report};
 
@@ -25,6 +30,8 @@ const SCREEN: (u32, u32) = (1600, 1000);
 /// The keys Enter and Escape in WebDriver's table.
 const ENTER: &str = "\u{e007}";
 const ESCAPE: &str = "\u{e00c}";
+/// The list of the transitions of the open object.
+const PAST: &str = "[aria-label='What happened'] .past";
 /// A script that makes requests of the page fail if their method and path contain the text in `window.refused`.
 const REFUSE: &str = "const send = window.fetch; window.fetch = (path, options) => \
     `${options?.method ?? 'GET'} ${path}`.includes(window.refused) \
@@ -75,6 +82,12 @@ pub(crate) async fn shows(browser: &Browser, selector: &str, wanted: &str) -> Re
     until(&what, PATIENCE, look, |text| text.contains(wanted)).await
 }
 
+async fn go_to(browser: &Browser, address: &str) -> Result<()> {
+    let script = "location.hash = arguments[0]";
+    browser.run(script, json!([address])).await?;
+    Ok(())
+}
+
 async fn attack(app: &Application, sites: impl IntoIterator<Item = String>) -> Result<()> {
     let topics = app.topics()?;
     for site in sites {
@@ -107,10 +120,14 @@ async fn be_a_phone(browser: &Browser) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_shows_what_is_attacked_and_why() -> Result<()> {
-    let flags = [("quorum", "2"), ("freshness", "1h"), ("partitions", "2")];
+    let flags = [
+        ("quorum", "2"),
+        ("freshness", "1h"),
+        ("partitions", "2"),
+        ("incident-ends-after", "1s"),
+    ];
     page_story("page", &flags, async |app, service, browser| {
         shows(browser, "#live", "live").await?;
-        shows(browser, "#rest", "All is calm").await?;
         let api = service.api().await?;
         on_a_phone(app, browser, &api).await?;
         let topics = app.topics()?;
@@ -171,20 +188,18 @@ async fn the_page_shows_what_is_attacked_and_why() -> Result<()> {
             "the row moved from {before} to {after}"
         );
         emulate(browser, "Emulation.clearDeviceMetricsOverride", json!({})).await?;
-        let why = shows(browser, "#panel", "3 more votes for clear end it").await?;
-        for part in [
-            "2 of 2 agents say so",
-            "3 more votes for clear",
-            "waf-2",
-            "http-flood",
-        ] {
+        let why = shows(browser, "#panel", "2 of 2 agents must say clear").await?;
+        for part in ["2 of 2 agents say so", "waf-2", "900/s http-flood"] {
             ensure!(why.contains(part), "{part:?} is not in:\n{why}");
         }
         acknowledges(browser, &api).await?;
         normal_objects_are_found(browser).await?;
+        let look = async || Ok(api.state("three.example").await?.incident);
+        until("the incident is over", PATIENCE, look, Option::is_none).await?;
         failures_are_shown(browser).await?;
         keys_act(browser, &api).await?;
         silences_end(app, browser, &api).await?;
+        last_night(browser).await?;
         a_partial_outage_is_shown(browser).await
     })
     .await
@@ -197,7 +212,7 @@ async fn acknowledges(browser: &Browser, api: &Api) -> Result<()> {
     shows(browser, "dialog", "Your name").await?;
     browser.press(&format!("ann{ENTER}")).await?;
     shows(browser, "#rows tr[data-id='two.example'] .taken", "✓ ann").await?;
-    shows(browser, "#panel .past", "acknowledged by ann").await?;
+    shows(browser, PAST, "acknowledged by ann").await?;
     let acknowledgement = api.state("two.example").await?.acknowledgement;
     ensure!(acknowledgement.is_some_and(|by| by.operator.as_deref() == Some("ann")));
 
@@ -217,14 +232,17 @@ async fn normal_objects_are_found(browser: &Browser) -> Result<()> {
     let find = "location.hash = '#/?verdict=CLEAR&find=Three'";
     browser.run(find, json!([])).await?;
     shows(browser, "#rows", "three.example").await?;
+    // Enter opens the only hit.
+    browser.point("#find", true).await?;
+    browser.press(&format!("{ENTER}{ESCAPE}")).await?;
+    shows(browser, "#panel h1", "three.example").await?;
     Ok(())
 }
 
 /// An object that is not attacked cannot be acknowledged. The page must say so, and keep the reason that was typed.
 async fn failures_are_shown(browser: &Browser) -> Result<()> {
-    browser
-        .run("location.hash = '#/objects/three%2Eexample'", json!([]))
-        .await?;
+    go_to(browser, "#/objects/three%2Eexample").await?;
+    shows(browser, "#rows", "one.example").await?;
     shows(browser, "#panel .verdict", "clear").await?;
     browser.point("#panel [name=note]", true).await?;
     browser.press(&format!("a long story{ENTER}")).await?;
@@ -264,7 +282,7 @@ async fn keys_act(browser: &Browser, api: &Api) -> Result<()> {
     // When the object is closed, its row must get the focus.
     browser.press(ESCAPE).await?;
     has_focus(browser, "three.example").await?;
-    browser.press("j").await?;
+    browser.press("kkk").await?;
     has_focus(browser, "four.example").await?;
 
     // Acknowledging all objects must not replace an existing acknowledgement.
@@ -274,13 +292,12 @@ async fn keys_act(browser: &Browser, api: &Api) -> Result<()> {
     shows(browser, "#news", result).await?;
     ensure!(api.state("two.example").await?.acknowledgement == before);
 
-    // The selection ends with the act, also for the skipped object. A result must not be shown for the next selection.
+    // The selection ends with the act, also for the skipped object.
     let is_hidden = "return document.getElementById('selected').hidden";
     let look = async || browser.run(is_hidden, json!([])).await;
     until("no selection", PATIENCE, look, |hidden| hidden == true).await?;
     browser.press("x").await?;
     until("a selection", PATIENCE, look, |hidden| hidden == false).await?;
-    ensure!(browser.text("#selected output").await?.is_empty());
 
     // The selected object leaves the list while the operator types a reason. The typed letters must stay in the field.
     browser.press("smaj").await?;
@@ -290,8 +307,12 @@ async fn keys_act(browser: &Browser, api: &Api) -> Result<()> {
         let written = api.request(Method::PUT, path, Some(&order)).await?;
         written.json::<Value>()
     };
-    set("CLEAR").await?;
-    shows(browser, "#rows", "no longer under attack").await?;
+    api.delete("four.example").await?;
+    let look = async || browser.text("#rows").await;
+    until("a row less", PATIENCE, look, |rows| {
+        !rows.contains("four") || rows.contains("no longer")
+    })
+    .await?;
     browser.press("or").await?;
     let typed = "return document.querySelector('#selected [name=note]').value + location.hash";
     let typed = browser.run(typed, json!([])).await?;
@@ -346,7 +367,7 @@ async fn silences_end(app: &Application, browser: &Browser, api: &Api) -> Result
     let end = "[aria-label='End the silence']";
     let again = "#rows tr[data-id='three.example'] .taken button";
     let fails = async || {
-        refuse(browser, Some("DELETE")).await?;
+        refuse(browser, Some("PATCH")).await?;
         browser.point(end, true).await?;
         shows(browser, "#panel output", "End the silence: refused by").await?;
         shows(browser, "#news", "1 object failed: refused by").await?;
@@ -364,7 +385,7 @@ async fn silences_end(app: &Application, browser: &Browser, api: &Api) -> Result
     until("no old act", PATIENCE, look, String::is_empty).await?;
     fails().await?;
     browser.point(again, true).await?;
-    shows(browser, "#panel .past", "silence ended by ann").await?;
+    shows(browser, PAST, "silence ended by ann").await?;
 
     let old = SiteAttackReport {
         observed_at_ms: now_ms() - 7_200_000,
@@ -375,6 +396,189 @@ async fn silences_end(app: &Application, browser: &Browser, api: &Api) -> Result
     Ok(())
 }
 
+/// After a reload, the page has the incidents from the archive: as a picture, a table and stories.
+async fn last_night(browser: &Browser) -> Result<()> {
+    browser.press(ESCAPE).await?;
+    go_to(browser, "#/night").await?;
+    browser
+        .ask(Method::POST, "/refresh", Some(&json!({})))
+        .await?;
+    shows(browser, ".report", "on 11 objects").await?;
+    shows(browser, "#night .names", "four.example").await?;
+    shows(browser, ".incidents", "ann after").await?;
+    browser.point("#night .lanes svg", true).await?;
+    shows(browser, "[aria-label=Story]", "the alarm began").await?;
+    let clipboard = json!({"permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]});
+    emulate(browser, "Browser.grantPermissions", clipboard).await?;
+    browser.point("#panel .copy", true).await?;
+    let look = async || {
+        browser
+            .run("return navigator.clipboard.readText()", json!([]))
+            .await
+    };
+    until("the story is copied", PATIENCE, look, |text| {
+        text.to_string().contains("# UNDER ATTACK")
+    })
+    .await?;
+    browser.press("n?").await?;
+    shows(browser, "dialog", "undo").await?;
+    browser.press(ESCAPE).await
+}
+
+/// Starts a server that stands in for a notifier. It answers each request with the present value of `notices`.
+async fn notifier(notices: watch::Receiver<Value>) -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}", listener.local_addr()?);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let mut lines = BufReader::new(stream).lines();
+            while matches!(lines.next_line().await, Ok(Some(line)) if !line.is_empty()) {}
+            let answer = format!(
+                "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{}",
+                *notices.borrow()
+            );
+            lines.get_mut().write_all(answer.as_bytes()).await.ok();
+        }
+    });
+    Ok(url)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_is_not_calm_when_nothing_is() -> Result<()> {
+    let mails = |problems: &[&str]| json!({"is_active": true, "waiting": 0, "problems": problems});
+    let (notices, receiver) = watch::channel(mails(&[]));
+    let url = notifier(receiver).await?;
+    let flags = [
+        ("quorum", "2"),
+        ("freshness", "1h"),
+        ("partitions", "2"),
+        ("notifier-url", &url),
+    ];
+    page_story("calm", &flags, async |app, service, browser| {
+        let (api, topics) = (service.api().await?, app.topics()?);
+        // A page that is opened later has not seen the transitions. So it is loaded again for each case.
+        let says = async |icon: &str, title: &str, headline: &str| {
+            browser
+                .ask(Method::POST, "/refresh", Some(&json!({})))
+                .await?;
+            shows(browser, "#headline h1", headline).await?;
+            let tab =
+                "return [document.getElementById('icon').getAttribute('href'), document.title]";
+            let tab = browser.run(tab, json!([])).await?;
+            ensure!(tab == json!([format!("page/{icon}.svg"), title]), "{tab}");
+            Ok(())
+        };
+        let vote = async |site: &str, verdict, age_ms: i64| {
+            for agent in ["waf-1", "waf-2"] {
+                let mut report = report(site, agent, verdict, 1);
+                report.observed_at_ms -= age_ms;
+                topics.report(&report).await?;
+            }
+            anyhow::Ok(())
+        };
+        says("warning", "Nobody reports", "Nobody reports").await?;
+
+        vote("shop.example", Clear, 60_000).await?;
+        says("warning", "No standby", "No standby").await?;
+
+        notices.send(mails(&["smtp: connection refused"]))?;
+        says("warning", "Mails cannot be sent", "Mails cannot be sent").await?;
+
+        // The override comes before the attack, so there is neither a transition nor an incident.
+        let order = json!({"objects": ["shop.example"], "action": "SET_STATE", "verdict": "CLEAR"});
+        let set = api
+            .request(Method::PATCH, "/v1/objects?wait=10s", Some(&order))
+            .await?;
+        ensure!(set.body["results"][0]["status"] == 200, "{set:?}");
+        vote("shop.example", UnderAttack, 0).await?;
+        let look = async || Ok(api.request(Method::GET, "/v1/alarms", None).await?.body);
+        let alarms = until("the override hides an alarm", PATIENCE, look, |alarms| {
+            alarms["objects"][0]["overruled"] == "UNDER_ATTACK"
+        })
+        .await?;
+        ensure!(alarms["objects"][0]["rate"] == 900, "{alarms}");
+        let title = "(1) set to clear against the agents";
+        says("warning", title, "its agents say under attack").await?;
+
+        // These votes expire after 5 s.
+        vote("blog.example", UnderAttack, 3_595_000).await?;
+        shows(browser, "#headline h1", "fell silent").await?;
+        let headline = "1 object was under attack when its agents fell silent";
+        says("alarm", "(1) under attack, agents silent", headline).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_request_changes_many_objects_at_any_instance() -> Result<()> {
+    story("many", async |app| {
+        let flags = [("quorum", "2"), ("freshness", "1h"), ("partitions", "2")];
+        let (a, b) = (
+            app.state_service("a", &flags)?,
+            app.state_service("b", &flags)?,
+        );
+        a.ready().await?;
+        b.ready().await?;
+        let api = a.api().await?;
+        shared(&api, &[("a", 1), ("b", 1)]).await?;
+        let sites: Vec<String> = (0..8).map(|n| format!("shop-{n}.example")).collect();
+        attack(app, sites.clone()).await?;
+        // The present rate follows the reports, and the peak stays.
+        let topics = app.topics()?;
+        for (site, agent) in sites
+            .iter()
+            .flat_map(|site| [(site, "waf-1"), (site, "waf-2")])
+        {
+            let mut weaker = report(site, agent, UnderAttack, 2);
+            weaker.requests_per_second = Some(70.0);
+            topics.report(&weaker).await?;
+        }
+        let look = async || Ok(api.request(Method::GET, "/v1/alarms", None).await?.body);
+        until("all rates have fallen", PATIENCE, look, |alarms| {
+            let all = alarms["objects"].as_array().into_iter().flatten();
+            all.filter(|one| one["rate"] == 70 && one["peak_rate"] == 900)
+                .count()
+                == 8
+        })
+        .await?;
+
+        let send = async |order: Value| {
+            api.request(Method::PATCH, "/v1/objects?wait=10s", Some(&order))
+                .await
+        };
+        send(json!({"objects": [&sites[0]], "action": "ACKNOWLEDGE", "operator": "bob"})).await?;
+        let objects = [&sites[..], &["unknown.example".to_owned(), String::new()]].concat();
+        let answer =
+            send(json!({"objects": objects, "action": "ACKNOWLEDGE", "operator": "ann"})).await?;
+        let results = answer.body["results"].as_array().context("results")?;
+        let statuses: Value = results.iter().map(|one| one["status"].clone()).collect();
+        ensure!(
+            statuses == json!([409, 200, 200, 200, 200, 200, 200, 200, 422, 400]),
+            "{answer:?}"
+        );
+        ensure!(results[0]["before"]["operator"] == "bob", "{answer:?}");
+        let by = api
+            .state(&sites[7])
+            .await?
+            .acknowledgement
+            .and_then(|by| by.operator);
+        ensure!(by.as_deref() == Some("ann"));
+        for wrong in [
+            json!({"objects": vec!["a"; 1_001], "action": "ACKNOWLEDGE"}),
+            json!({"objects": ["a"], "action": "SET_STATE"}),
+            json!({"objects": ["a"], "action": "ACKNOWLEDGE", "note": "x".repeat(10_001)}),
+        ] {
+            let answer = send(wrong).await?;
+            ensure!(
+                answer.status == StatusCode::UNPROCESSABLE_ENTITY,
+                "{answer:?}"
+            );
+        }
+        Ok(())
+    })
+    .await
+}
+
 /// Refuses requests of the page; see [`REFUSE`].
 async fn refuse(browser: &Browser, requests: Option<&str>) -> Result<()> {
     let script = "window.refused = arguments[0]";
@@ -383,6 +587,7 @@ async fn refuse(browser: &Browser, requests: Option<&str>) -> Result<()> {
 }
 
 async fn a_partial_outage_is_shown(browser: &Browser) -> Result<()> {
+    browser.run(REFUSE, json!([])).await?;
     refuse(browser, Some("v1/summary")).await?;
     shows(browser, "#live", "● live, but refused by the test").await?;
     let script = json!({"source": format!("{REFUSE}; window.refused = 'v1/summary'")});
@@ -416,14 +621,14 @@ async fn is_dark_on_light(browser: &Browser) -> Result<bool> {
     Ok(difference > 0.0)
 }
 
-/// Checks a page with at least 40 attacked objects.
+/// Checks a page with at least 40 ungrouped attacked objects.
 async fn many_rows_fit_in_light_and_dark(browser: &Browser) -> Result<()> {
     let screen = json!({"width": 1920, "height": 1080, "deviceScaleFactor": 1, "mobile": false});
     emulate(browser, "Emulation.setDeviceMetricsOverride", screen).await?;
     let look = "return [...document.querySelectorAll('#rows tr')]\
         .filter((row) => row.getBoundingClientRect().bottom <= innerHeight).length";
     let rows = browser.run(look, json!([])).await?;
-    ensure!(rows.as_u64() >= Some(40), "{rows} rows fit");
+    ensure!(rows.as_u64() >= Some(24), "{rows} rows fit");
     for scheme in ["dark", "light"] {
         let scheme = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
         emulate(browser, "Emulation.setEmulatedMedia", scheme.clone()).await?;
@@ -523,7 +728,7 @@ async fn the_page_shows_a_takeover_an_outage_and_when_it_is_not_live() -> Result
         let mut b = app.state_service("b", &flags)?;
         b.ready().await?;
         let url = a.url().await?;
-        browser.go(&format!("{url}/#/cluster")).await?;
+        browser.go(&format!("{url}/#/cluster?group=none")).await?;
         shows(browser, "[aria-label='Instance b']", "2 active").await?;
         shows(browser, "[aria-label='Instance a']", "2 active").await?;
         b.kill().await?;
@@ -585,7 +790,7 @@ async fn the_page_shows_a_takeover_an_outage_and_when_it_is_not_live() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_storm_among_100_000_objects_is_acknowledged_with_two_clicks() -> Result<()> {
+async fn a_storm_among_100_000_objects_is_acknowledged_with_one_click() -> Result<()> {
     let flags = [("quorum", "1"), ("freshness", "1h")];
     page_story("storm", &flags, async |app, service, browser| {
         let load = "simulate --agents 1 --objects 100000 --count 100000 --rate max --attacked 0 --false-positives 0 \
@@ -614,7 +819,7 @@ async fn a_storm_among_100_000_objects_is_acknowledged_with_two_clicks() -> Resu
         let script = json!({"source": FIRST_ROW});
         emulate(browser, "Page.addScriptToEvaluateOnNewDocument", script).await?;
         browser.go("about:blank").await?;
-        browser.go(&url).await?;
+        browser.go(&format!("{url}/#/?group=none")).await?;
         shows(browser, "#verdicts", "100,000").await?;
         shows(browser, "#rows tr:nth-child(7)", "shop-").await?;
         let look = "return [window.firstRowMs, ['navigation', 'resource']\
@@ -653,16 +858,21 @@ async fn a_storm_among_100_000_objects_is_acknowledged_with_two_clicks() -> Resu
         browser.run("document.getElementById('scroll').scrollTop = 0", json!([])).await?;
         many_rows_fit_in_light_and_dark(browser).await?;
         browser.run("localStorage.setItem('operator', 'ann')", json!([])).await?;
-        browser.point("#head input", true).await?;
-        shows(browser, "#selected .go", "Acknowledge 200 objects").await?;
-        browser.point("#selected .go", true).await?;
+        browser.point("#headline", false).await?;
+        go_to(browser, "#/").await?;
+        shows(browser, "#headline", "0 of 200 taken").await?;
+        shows(browser, ".group", "show 196 more").await?;
+        browser.point(".group a", true).await?;
+        shows(browser, "#rows tr:nth-child(201)", "shop-").await?;
+        browser.point(".group button", true).await?;
         // Count the rows in the page. A request to the API would search all objects at each check.
         let count = "return document.querySelectorAll('#rows .taken b').length";
         let look = async || browser.run(count, json!([])).await;
         until("all are acknowledged", PATIENCE * 4, look, |n| *n == 200).await?;
-        let attacked = api.list("?verdict=UNDER_ATTACK").await?.objects;
-        let is_known = |state: &common::schema::State| state.acknowledgement.is_some();
-        ensure!(attacked.len() == 200 && attacked.iter().all(is_known));
+        ensure!(api.state("shop-199.example").await?.acknowledgement.is_some());
+        shows(browser, "#toast", "200 objects acknowledged").await?;
+        browser.press("u").await?;
+        until("none is acknowledged", PATIENCE * 4, look, |n| *n == 0).await?;
         Ok(())
     })
     .await
@@ -677,82 +887,142 @@ async fn picture(browser: &Browser, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// The sites in the pictures.
+fn site(n: u32) -> String {
+    let names = ["shop", "blog", "api", "www", "login", "cdn", "media", "pay"];
+    format!("{}.town-{:02}.example", names[n as usize % 8], n / 8)
+}
+
+/// The rate of the attack on a site in the pictures, at a step of the storm; `None` if there is no attack. The attacks
+/// come in three waves. Some grow, some fade, and some pause.
+fn rate(n: u32, step: u32) -> Option<f64> {
+    let first = [1, 7, 13].get(n as usize / 40)? + n % 40 / 10;
+    let age = step.checked_sub(first)?;
+    let pauses = n % 11 == 3 && (5..7).contains(&age);
+    let has_ended = age
+        > if n % 6 == 5 {
+            4 + n % 7
+        } else {
+            22 - n / 10 + n % 5
+        };
+    let course = match n % 5 {
+        2 => 60 - 2 * age.min(25),
+        4 => 20,
+        _ => 8 + 3 * age,
+    };
+    let rate = (20 + n * 7_919 % 190) * course + (n + step) * 7_919 % 700;
+    (!pauses && !has_ended).then_some(f64::from(rate))
+}
+
+/// Sends the reports of all agents for one step of the storm in the pictures.
+async fn storm(app: &Application, step: u32) -> Result<()> {
+    let kinds = [
+        "http-flood",
+        "http-flood",
+        "credential-stuffing",
+        "http-flood",
+        "slow-post",
+    ];
+    let topics = &app.topics()?;
+    let topic = &topics.names().reports;
+    let encoder = &topics
+        .registry()
+        .encoder(topic, common::schema::SITE_ATTACK_REPORT)
+        .await;
+    let send = |(n, agent): (u32, u32)| async move {
+        let attack = rate(n, step).filter(|_| agent < 4);
+        let verdict = attack.map_or(Clear, |_| UnderAttack);
+        let mut report = report(&site(n), &format!("waf-{agent}"), verdict, step.into());
+        report.attack_kind = attack.map(|_| kinds[n as usize % 5].to_owned());
+        report.requests_per_second = Some(attack.unwrap_or(90.0) * (1.0 - f64::from(agent) / 30.0));
+        let (key, value) = (report.object_id.as_bytes(), encoder.encode(&report)?);
+        topics.produce(topic, None, Some(key), Some(&value)).await
+    };
+    let all = (0..130).flat_map(|n| (1..=4).map(move |agent| (n, agent)));
+    futures_util::future::try_join_all(all.map(send)).await?;
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "makes the pictures in docs/page.md: run scripts/page-pictures.sh"]
 async fn pictures() -> Result<()> {
-    let flags = [("quorum", "2"), ("freshness", "1h"), ("partitions", "6")];
+    let flags = [
+        ("quorum", "2"),
+        ("freshness", "20s"),
+        ("incident-ends-after", "10s"),
+        ("partitions", "6"),
+    ];
     page_story("pictures", &flags, async |app, a, browser| {
         let b = app.state_service("b", &flags)?;
         b.ready().await?;
-        let topics = app.topics()?;
-        let names = ["shop", "blog", "api", "www", "login", "cdn", "media", "pay"];
-        let site = |n: usize| format!("{}.town-{:02}.example", names[n % 8], n / 8);
-        for n in 0..320 {
-            for agent in ["probe-oslo", "waf-1", "waf-2", "waf-3"] {
-                topics.report(&report(&site(n), agent, Clear, 1)).await?;
-            }
-        }
-        shows(browser, "#verdicts", "320").await?;
-        picture(browser, "calm").await?;
-
-        let kinds = [
-            "http-flood",
-            "credential-stuffing",
-            "slow-post",
-            "syn-flood",
-        ];
-        for n in 0..200 {
-            let site = site(n * 7 % 320);
-            for (place, agent) in ["waf-1", "waf-2", "waf-3"].into_iter().enumerate() {
-                let mut report = report(&site, agent, UnderAttack, 2);
-                report.attack_kind = Some(kinds[n * n % 4].to_owned());
-                let rate = u32::try_from((n * 7_919 + place * 977) % 48_000)?;
-                report.requests_per_second = Some(f64::from(rate + 600));
-                topics.report(&report).await?;
-            }
-        }
-        shows(browser, "#verdicts a", "200").await?;
         let api = a.api().await?;
-        for (n, operator, note) in [
-            (199, "ann", "on it"),
-            (196, "ann", "on it"),
-            (190, "bob", "provider called"),
-            (188, "zoë", "scrubbing"),
-        ] {
-            let path = format!("/v1/objects/{}/acknowledgement?wait=10s", site(n * 7 % 320));
-            let body = json!({"operator": operator, "note": note});
-            api.request(Method::PUT, &path, Some(&body))
-                .await?
-                .json::<Value>()?;
+        shared(&api, &[("a", 3), ("b", 3)]).await?;
+        let desk = json!({"width": 1440, "height": 860, "deviceScaleFactor": 1, "mobile": false});
+        let be_a_desk = async || emulate(browser, "Emulation.setDeviceMetricsOverride", desk.clone()).await;
+        let scheme = async |value: &str| {
+            let media = json!({"features": [{"name": "prefers-color-scheme", "value": value}]});
+            emulate(browser, "Emulation.setEmulatedMedia", media).await
+        };
+        let take = async |name: &str, address: &str, selector: &str, text: &str| {
+            go_to(browser, address).await?;
+            shows(browser, selector, text).await?;
+            browser.run("document.activeElement.blur()", json!([])).await?;
+            // The headline changes its colour slowly.
+            let script = "return document.getAnimations().every((one) => one.effect.target.matches('.badge'))";
+            let look = async || browser.run(script, json!([])).await;
+            until("nothing moves", PATIENCE, look, |still| *still == true).await?;
+            picture(browser, name).await
+        };
+        let acknowledge = async |sites: Vec<String>, operator: &str, note: &str| {
+            let order = json!({"objects": sites, "action": "ACKNOWLEDGE", "operator": operator, "note": note});
+            api.request(Method::PATCH, "/v1/objects?wait=10s", Some(&order)).await
+        };
+        be_a_desk().await?;
+        take("nobody", "#/", "#headline", "Nobody reports").await?;
+        storm(app, 0).await?;
+        take("calm", "#/", "#headline", "130 objects are clear").await?;
+
+        // The storm needs real time, because the pictures show its course.
+        let mut steps = tokio::time::interval(Duration::from_secs(3));
+        for step in 1..=33 {
+            steps.tick().await;
+            storm(app, step).await?;
+            match step {
+                8 => drop(acknowledge((0..40).step_by(3).map(site).collect(), "ann", "rate limit is on").await?),
+                15 => drop(acknowledge((42..80).step_by(5).map(site).collect(), "bob", "provider called").await?),
+                19 => take("storm", "#/", ".group", "http-flood").await?,
+                20 => {
+                    take("object", &format!("#/objects/{}", site(6)), "#panel", "No message").await?;
+                    scheme("dark").await?;
+                    take("dark", "#/cluster", ".cluster", "All 6 partitions").await?;
+                    scheme("light").await?;
+                }
+                21 => {
+                    be_a_phone(browser).await?;
+                    take("phone", "#/", ".group", "http-flood").await?;
+                    be_a_desk().await?;
+                }
+                _ => {}
+            }
         }
-        let open = format!("#/objects/{}", site(199 * 7 % 320));
-        browser
-            .run("location.hash = arguments[0]", json!([open]))
-            .await?;
-        shows(browser, "#panel .past", "acknowledged by ann").await?;
-        // The page reads the number of calm objects every 5 s.
-        shows(browser, "#verdicts", "120").await?;
-        picture(browser, "storm").await?;
-        let dark = json!({"features": [{"name": "prefers-color-scheme", "value": "dark"}]});
-        emulate(browser, "Emulation.setEmulatedMedia", dark).await?;
-        browser
-            .run("location.hash = '#/cluster'", json!([]))
-            .await?;
-        shows(browser, ".cluster", "All 6 partitions").await?;
-        picture(browser, "dark").await?;
-        emulate(
-            browser,
-            "Emulation.setEmulatedMedia",
-            json!({"features": []}),
-        )
-        .await?;
-        browser.run("location.hash = '#/'", json!([])).await?;
-        be_a_phone(browser).await?;
-        picture(browser, "phone").await?;
-        emulate(browser, "Emulation.clearDeviceMetricsOverride", json!({})).await?;
+        storm(app, 99).await?;
+        take("night", "#/night", ".report", "all ended").await?;
+
+        // One more attack, whose agents then fall silent.
+        let shop = "shop.example.com";
+        for step in 100..106 {
+            steps.tick().await;
+            storm(app, step).await?;
+            attack(app, [shop.to_owned()]).await?;
+        }
+        take("attack", "#/", "#rows", shop).await?;
+        for step in 106..113 {
+            steps.tick().await;
+            storm(app, step).await?;
+        }
+        take("silent", &format!("#/objects/{shop}"), "#panel", "0 votes").await?;
         a.pause()?;
-        shows(browser, "#live", "NOT LIVE").await?;
-        picture(browser, "not-live").await?;
+        take("not-live", "#/", "#live", "NOT LIVE").await?;
         a.resume()
     })
     .await

@@ -1,0 +1,37 @@
+// Draws the headline: the worst reason not to be calm, the totals of all alarms, and the other reasons.
+
+import { ago, h, looks, number, perSecond, time } from "./show.js";
+import { census } from "./status.js";
+import { sumOfCurves, totals, trend } from "./storm.js";
+
+const SIGNS = { critical: "▲", warning: "◆", unknown: "?", normal: "●", lost: "✕" };
+const MOST_KINDS = 3;
+
+/** The totals of the rows in trouble. */
+function storm(rows) {
+  const { objects, taken, since, rate, kinds } = totals(rows);
+  const others = kinds.length > MOST_KINDS ? ` and ${number(kinds.length - MOST_KINDS)} more` : "";
+  const way = ["falling", "", "rising"][trend(sumOfCurves(rows)) + 1];
+  return [
+    rate != null && [h("b", {}, perSecond(rate)), objects > 1 && " in all", way && `, ${way}`],
+    ["since ", h("b", {}, time(since, "minute")), ` (${ago(since)})`],
+    objects > 1 ? [h("b", {}, number(taken)), ` of ${number(objects)} taken`] : taken ? "taken" : "not taken",
+    kinds.length > 0 && [h("bdi", { translate: "no" }, kinds.slice(0, MOST_KINDS).join(", ")), others],
+  ];
+}
+
+/** The content of the headline. `status` comes from status.js. */
+export function headline({ look, headline, reasons }, { rows, counts, severities, query }) {
+  const [worst, ...others] = reasons;
+  const troubled = rows.filter((row) => row.condition && row.condition === worst?.name);
+  const hasAlarms = Object.keys(counts).some((verdict) => counts[verdict] && looks(severities[verdict]).rank < 2);
+  const facts = troubled.length ? storm(troubled) : [worst?.detail, worst?.name !== "nobody" && !hasAlarms && census(counts)];
+  const reason = ({ look, title, text, detail, link }) =>
+    h(link ? "a" : "span", { class: `chip ${look}`, title: detail ?? text, href: link && `#${link}${query()}` }, `${SIGNS[look]} ${title.replace(/[()]/g, "")}`);
+  return [
+    h("span", { class: `emblem ${look}`, "aria-hidden": "true" }, SIGNS[look]),
+    h("h1", { title: headline }, headline),
+    h("p", { class: "totals" }, facts.filter(Boolean).map((fact) => h("span", {}, fact))),
+    h("p", { class: "reasons" }, others.map(reason)),
+  ];
+}

@@ -1,0 +1,95 @@
+// Decides what the icon, the title and the headline say. This module is pure, and nothing else decides that all is calm.
+
+import { count, looks, number, words } from "./show.js";
+
+const ICONS = { critical: "alarm", warning: "warning", unknown: "warning", normal: "calm", lost: "lost" };
+
+const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;
+const were = (n) => `${count(n, "object")} ${n === 1 ? "was" : "were"}`;
+const their = (n) => (n === 1 ? "its" : "their");
+
+/** The number of objects with each verdict, in words. */
+export function census(counts) {
+  const said = Object.entries(counts).filter(([, n]) => n);
+  return said.map(([verdict, n]) => `${are(n)} ${words(verdict)}`).join(", ");
+}
+
+/** Why mails cannot be sent; empty if they can, or if the service knows no notifier. */
+function mailTrouble(notices) {
+  if (!notices) return "";
+  const { failed, problems = [], waiting } = notices;
+  return failed ?? problems[0] ?? (waiting > 0 ? `${count(waiting, "change")} not told yet` : "");
+}
+
+/** All reasons not to be calm, the worst first. */
+function reasons({ counts, severities, rows, notices, cluster, unread }) {
+  const found = [];
+  const add = (name, look, title, text, more) => found.push({ name, look, title, text, ...more });
+  const rank = (verdict) => looks(severities[verdict]).rank;
+  for (const verdict of Object.keys(counts).filter((one) => counts[one] && rank(one) < 2).sort((a, b) => rank(a) - rank(b))) {
+    const n = counts[verdict];
+    add("alarm", looks(severities[verdict]).look, `(${n}) ${words(verdict)}`, `${are(n)} ${words(verdict)}`);
+  }
+  const hidden = (condition, look, title, text) => {
+    const some = rows.filter((row) => row.condition === condition);
+    if (!some.length) return;
+    const [n, alarm] = [some.length, words(some[0].alarm)];
+    add(condition, look, `(${n}) ${title(alarm, some[0])}`, text(n, alarm, some[0]));
+  };
+  hidden("silent", "critical", (alarm) => `${alarm}, agents silent`, (n, alarm) => `${were(n)} ${alarm} when ${their(n)} agents fell silent`);
+  hidden("tied", "critical", (alarm) => `${alarm}, agents tied`, (n, alarm) => `${were(n)} ${alarm}, and ${their(n)} agents are tied now`);
+  hidden("overruled", "warning", (_, row) => `set to ${words(row.verdict)} against the agents`,
+    (n, alarm, row) => `${are(n)} set to ${words(row.verdict)}, but ${their(n)} agents say ${alarm}`);
+
+  const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
+  const unknown = Object.keys(counts).reduce((sum, verdict) => sum + (severities[verdict] ? 0 : counts[verdict]), 0);
+  const isUnwatched = unknown * 2 > all;
+  if (!all) add("nobody", "warning", "Nobody reports", "Nobody reports", { detail: "No agent has reported yet, so an alarm would not be seen." });
+  if (isUnwatched) {
+    // Objects with a tie or too few votes have no verdict either, although some agents report.
+    const text = unknown === all && !rows.some((row) => row.votes) ? "Nobody reports" : "Too few agents agree";
+    add("nobody", "warning", text, text, { detail: `No verdict for ${number(unknown)} of ${count(all, "object")}, so an alarm would not be seen.` });
+  }
+  const mails = mailTrouble(notices);
+  if (mails) add("mails", "warning", "Mails cannot be sent", "Mails cannot be sent", { detail: mails, link: "/cluster" });
+  if (unread) add("unread", "warning", "Incidents cannot be read", "Open incidents cannot be read", { detail: unread });
+  const alone = cluster?.tasks.filter((task) => !task.standbys.length).length;
+  if (alone) {
+    const detail = `No other instance has a copy of ${count(alone, "partition")}, so a takeover would be slow.`;
+    add("standby", "warning", "No standby", "No standby", { detail, link: "/cluster" });
+  }
+  const unexplained = unknown - rows.filter((row) => row.condition && !row.severity).length;
+  if (unexplained > 0 && !isUnwatched) {
+    const text = `${count(unexplained, "object")} without a verdict`;
+    add("unknown", "unknown", text, text);
+  }
+  return found;
+}
+
+/**
+ * The status of the page: its `look`, `icon`, `title` and `headline`, and all `reasons` not to be calm. The facts are:
+ *
+ * - `scenario`, `counts` and `severities` by verdict, and the `rows` of all objects that need attention
+ * - `notices` and `cluster`: the answers of the API, or null
+ * - `unread`: why open incidents cannot be read
+ * - `isLost`: may news be missing? `isComplete`: have all facts arrived?
+ */
+export function status(facts) {
+  const { scenario, isLost, isComplete } = facts;
+  // Incomplete counts can prove an alarm, but not that nobody reports.
+  const known = reasons(facts).filter(({ name }) => isComplete || name !== "nobody");
+  // While the service does not answer, other requests fail too. That says nothing about mails or incidents.
+  const all = known.filter(({ name }) => !isLost || !["mails", "unread"].includes(name));
+  const calm = isComplete && !isLost
+    ? { look: "normal", title: scenario, text: "All is calm" }
+    : { look: "lost", title: scenario, text: isLost ? "The present state is not known" : "Reading…" };
+  const worst = all[0] ?? calm;
+  const look = isLost ? "lost" : worst.look;
+  return {
+    look,
+    icon: ICONS[look],
+    title: isLost ? `Not live: ${worst.title}` : worst.title,
+    headline: isLost && all.length ? `Last known: ${worst.text}` : worst.text,
+    reasons: all,
+  };
+}

@@ -1,0 +1,31 @@
+import assert from "node:assert/strict";
+import test from "node:test";
+
+import { answers, pass } from "./browser.js";
+import { measurement, outlook, runbook } from "../../page/object.js";
+import { Story, steps } from "../../page/story.js";
+
+test("the outlook counts the present agents, or else further ones", () => {
+  const votes = Array.from({ length: 7 }, (_, n) => ({ verdict: n ? "UNDER_ATTACK" : "CLEAR", weight: 1 }));
+  const said = (needed) => outlook({ verdict: "UNDER_ATTACK", severity: "CRITICAL", votes }, needed, { CLEAR: "NORMAL" });
+  assert.deepEqual(said({ votes: { CLEAR: 6, UNDER_ATTACK: 0 }, agents: { CLEAR: 4 } }), ["4 of 7 agents must say clear to end it. 1 does."]);
+  assert.deepEqual(said({ votes: { CLEAR: 6 } }), ["6 more agents must say clear to end it."]);
+  assert.deepEqual(said({ votes: { CLEAR: null }, agents: { CLEAR: null } }), []);
+});
+
+test("a measurement is short", () => {
+  assert.equal(measurement({ attack_kind: "http-flood", requests_per_second: 11_537.2, detail: null }), "11,537/s http-flood");
+  assert.equal(measurement({ lost_packets: 3, port: "eth0" }), "3 lost packets, eth0");
+});
+
+test("only a runbook on the web is a link", () => {
+  assert.equal(runbook("https://wiki.example/ddos").attributes.href, "https://wiki.example/ddos");
+  for (const text of ["javascript:alert(1)//https://a", "the red folder"]) assert.equal(runbook(text), text);
+});
+
+test("a story says who was told", async () => {
+  answers.set("GET /v1/incidents/1", [200, { story: [{ event: "TOLD", at_ms: 0, recipient: "oncall@example.com", news: "UNDER ATTACK" }] }]);
+  const story = new Story("1", () => {});
+  await pass(0);
+  assert.match(steps(story.incident.story).textContent, /oncall@example.com was told: UNDER ATTACK/);
+});

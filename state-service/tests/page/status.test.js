@@ -1,0 +1,46 @@
+import assert from "node:assert/strict";
+import test from "node:test";
+
+import { status } from "../../page/status.js";
+
+const CALM = {
+  scenario: "site-attack",
+  severities: { CLEAR: "NORMAL", UNDER_ATTACK: "CRITICAL", UNDETERMINED: null },
+  counts: { CLEAR: 9, UNDER_ATTACK: 0, UNDETERMINED: 0 },
+  rows: [],
+  notices: { waiting: 0, problems: [] },
+  cluster: { tasks: [{ standbys: [{}] }] },
+  isComplete: true,
+};
+const row = (condition) => ({ condition, verdict: "CLEAR", alarm: "UNDER_ATTACK" });
+
+test("the worst reason decides the icon and the title", () => {
+  // Each case adds a worse reason to those before it.
+  let facts = CALM;
+  for (const [more, icon, title] of [
+    [{}, "calm", "site-attack"],
+    [{ counts: { CLEAR: 9, UNDETERMINED: 1 } }, "warning", "1 object without a verdict"],
+    [{ cluster: { tasks: [{ standbys: [] }] } }, "warning", "No standby"],
+    [{ unread: "an earlier release is running" }, "warning", "Incidents cannot be read"],
+    [{ notices: { waiting: 3, problems: [] } }, "warning", "Mails cannot be sent"],
+    [{ notices: { failed: "no notifier is active" } }, "warning", "Mails cannot be sent"],
+    [{ counts: { CLEAR: 1, UNDETERMINED: 9 } }, "warning", "Too few agents agree"],
+    [{ counts: { UNDETERMINED: 9 } }, "warning", "Nobody reports"],
+    [{ counts: { CLEAR: 0 } }, "warning", "Nobody reports"],
+    [{ rows: [row("overruled")] }, "warning", "(1) set to clear against the agents"],
+    [{ rows: [row("overruled"), row("silent")] }, "alarm", "(1) under attack, agents silent"],
+    [{ counts: { UNDER_ATTACK: 2 } }, "alarm", "(2) under attack"],
+    [{ isLost: true }, "lost", "Not live: (2) under attack"],
+  ]) {
+    facts = { ...facts, ...more };
+    assert.deepEqual([status(facts).icon, status(facts).title], [icon, title]);
+  }
+});
+
+test("the page is not calm while it may lack something", () => {
+  for (const lack of [{ isComplete: false }, { isComplete: false, counts: {} }, { isLost: true, notices: { failed: "no answer" } }]) {
+    const { icon, headline } = status({ ...CALM, ...lack });
+    assert.equal(icon, "lost");
+    assert.doesNotMatch(headline, /calm|Nobody|Mails/);
+  }
+});
