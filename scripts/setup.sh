@@ -160,6 +160,7 @@ if [ -z "$compile" ]; then
 # Written by \`make setup\`.
 [target.$host]
 rustflags = ["-Clink-arg=-Wl,-rpath,$folder"]
+rustdocflags = ["-Clink-arg=-Wl,-rpath,$folder"]
 
 # The tables below replace the build scripts of the crates that compile these libraries. The folder also has the file
 # that the build script of librocksdb-sys would generate.
