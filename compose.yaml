@@ -37,6 +37,8 @@ services:
     environment:
       <<: *clients
       PARTITIONS: "8"
+      # The pauses of the demo are short.
+      INCIDENT_ENDS_AFTER: 10s
       NOTIFIER_URL: http://notifier:8090
     # Instances share the volume; each claims a folder of its own in it.
     volumes: ["state:/var/lib/shared-state"]
@@ -69,7 +71,6 @@ services:
       # The attacks of the demo are short.
       NOTIFIER_GROUP_WAIT: 3s
       NOTIFIER_GROUP_INTERVAL: 10s
-      NOTIFIER_KEEP_FIRING_FOR: 10s
     # A folder, because editors replace a file, and the container would keep the old one.
     volumes: ["./demo/notifier:/etc/shared-state:ro"]
     depends_on:
