@@ -214,28 +214,17 @@ pub fn votes_needed<S: Scenario>(
     now_ms: i64,
 ) -> Result<BTreeMap<&'static str, Option<u32>>, String> {
     let mut needed = BTreeMap::new();
-    for verdict in S::Verdict::ALL {
-        let index = verdict_index(*verdict);
-        let Some(value) = S::Vote::from_index(index).filter(|v| v.label() == verdict.name()) else {
-            continue;
-        };
+    for (verdict, index, value) in votable::<S>() {
         let mut object = Object::<S>::decode(row)?;
-        let is_result = |object: &Object<S>| {
-            let current = object.current.as_ref();
-            current.and_then(|current| current.verdict) == Some(index)
-        };
         let mut votes = 0;
-        while !is_result(&object) && votes < MOST_VOTES {
+        while !has_verdict(&object, index) && votes < MOST_VOTES {
             votes += 1;
             // The id begins with a control character, so that it differs from the ids of real agents.
             let agent_id = format!("\u{1}{votes}");
             let vote = Opinion::new("", &agent_id, value, now_ms);
-            if let VoteOutcome::Newer(position) = object.check(&vote) {
-                object.apply(position, &vote, scenario.freshness_ms(), now_ms, &[]);
-            }
-            object.decide(scenario, Cause::Vote, now_ms, false);
+            try_vote(&mut object, scenario, &vote, now_ms);
         }
-        needed.insert(verdict.name(), is_result(&object).then_some(votes));
+        needed.insert(verdict.name(), has_verdict(&object, index).then_some(votes));
     }
     Ok(needed)
 }
@@ -251,37 +240,55 @@ pub fn agents_needed<S: Scenario>(
     row: &[u8],
     now_ms: i64,
 ) -> Result<BTreeMap<&'static str, Option<usize>>, String> {
-    let mut slots = Stored::decode(row).map_err(|e| e.to_string())?.slots;
+    let mut slots = Stored::decode(row)?.slots;
     slots.retain(|slot| slot.counted);
     slots.sort_by_key(|slot| std::cmp::Reverse(slot.weight));
     let mut needed = BTreeMap::new();
-    for verdict in S::Verdict::ALL {
-        let index = verdict_index(*verdict);
-        let Some(value) = S::Vote::from_index(index).filter(|v| v.label() == verdict.name()) else {
-            continue;
-        };
+    for (verdict, index, value) in votable::<S>() {
         let mut object = Object::<S>::decode(row)?;
-        let is_result = |object: &Object<S>| {
-            let current = object.current.as_ref();
-            current.and_then(|current| current.verdict) == Some(index)
-        };
         let mut agents = slots.iter().filter(|slot| slot.verdict == index).count();
         let others = slots.iter().filter(|slot| slot.verdict != index);
         for (slot, _) in others.zip(0..MOST_VOTES) {
-            if is_result(&object) {
+            if has_verdict(&object, index) {
                 break;
             }
             agents += 1;
             let at_ms = now_ms.max(slot.observed_at_ms.saturating_add(1));
             let vote = Opinion::new("", &slot.agent_id, value, at_ms).with_weight(slot.weight);
-            if let VoteOutcome::Newer(position) = object.check(&vote) {
-                object.apply(position, &vote, scenario.freshness_ms(), now_ms, &[]);
-            }
-            object.decide(scenario, Cause::Vote, now_ms, false);
+            try_vote(&mut object, scenario, &vote, now_ms);
         }
-        needed.insert(verdict.name(), is_result(&object).then_some(agents));
+        needed.insert(
+            verdict.name(),
+            has_verdict(&object, index).then_some(agents),
+        );
     }
     Ok(needed)
+}
+
+/// The verdicts that agents can vote for, each with its index and as a vote.
+fn votable<S: Scenario>() -> impl Iterator<Item = (S::Verdict, u8, S::Vote)> {
+    S::Verdict::ALL.iter().filter_map(|verdict| {
+        let index = verdict_index(*verdict);
+        let vote = S::Vote::from_index(index).filter(|vote| vote.label() == verdict.name())?;
+        Some((*verdict, index, vote))
+    })
+}
+
+fn has_verdict<S: Scenario>(object: &Object<S>, index: u8) -> bool {
+    object.current.as_ref().and_then(|current| current.verdict) == Some(index)
+}
+
+/// Adds an imagined vote to a copy of an object, and decides again.
+fn try_vote<S: Scenario>(
+    object: &mut Object<S>,
+    scenario: &S,
+    vote: &Opinion<'_, S::Vote>,
+    now_ms: i64,
+) {
+    if let VoteOutcome::Newer(position) = object.check(vote) {
+        object.apply(position, vote, scenario.freshness_ms(), now_ms, &[]);
+    }
+    object.decide(scenario, Cause::Vote, now_ms, false);
 }
 
 /// Counts some objects of a task's store by verdict. Returns the counts of all verdicts once all objects are counted,

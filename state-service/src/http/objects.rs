@@ -164,16 +164,7 @@ pub(crate) async fn votes_needed<S: Scenario>(
 ) -> Result<Response, Problem> {
     let app = shared.app()?;
     let read = Read::of(&app, hop, id, options, "/votes-needed").await?;
-    match read.find(&app.cluster).await? {
-        Found::There(response) => Ok(response),
-        Found::Here(_, row) => {
-            with_state(row.as_deref(), &read.id)?;
-            let row = row.unwrap_or_default();
-            let needed = view::votes_needed::<S>(&app.scenario, &row, now_ms());
-            let needed = needed.map_err(|e| Problem::internal(&e))?;
-            Ok(Json(needed).into_response())
-        }
-    }
+    needed(&app, read, view::votes_needed::<S>).await
 }
 
 /// GET /v1/objects/{id}/agents-needed: how many of the agents must agree to change the verdict.
@@ -185,14 +176,21 @@ pub(crate) async fn agents_needed<S: Scenario>(
 ) -> Result<Response, Problem> {
     let app = shared.app()?;
     let read = Read::of(&app, hop, id, options, "/agents-needed").await?;
+    needed(&app, read, view::agents_needed::<S>).await
+}
+
+/// Answers with what `count` computes from the scenario, the object's row and the time.
+async fn needed<S: Scenario, T: Serialize>(
+    app: &App<S>,
+    read: Read,
+    count: fn(&S, &[u8], i64) -> Result<T, String>,
+) -> Result<Response, Problem> {
     match read.find(&app.cluster).await? {
         Found::There(response) => Ok(response),
         Found::Here(_, row) => {
             with_state(row.as_deref(), &read.id)?;
-            let row = row.unwrap_or_default();
-            let needed = view::agents_needed::<S>(&app.scenario, &row, now_ms());
-            let needed = needed.map_err(|e| Problem::internal(&e))?;
-            Ok(Json(needed).into_response())
+            let needed = count(&app.scenario, &row.unwrap_or_default(), now_ms());
+            Ok(Json(needed.map_err(|e| Problem::internal(&e))?).into_response())
         }
     }
 }

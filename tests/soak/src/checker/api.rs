@@ -83,13 +83,14 @@ pub fn check(
     findings
 }
 
-/// Are both states equal, apart from votes and evidence? An instance returns the current votes and evidence, but a
-/// published state has those of its transition.
+/// Are both states equal, apart from votes, evidence and incident? An instance returns the current ones, but a published
+/// state has those of its transition.
 fn same(published: &State, answered: &State) -> bool {
     let (votes, evidence) = (answered.votes.clone(), answered.evidence.clone());
     State {
         votes,
         evidence,
+        incident: answered.incident.clone(),
         ..published.clone()
     } == *answered
 }
