@@ -153,3 +153,5 @@ else
   printf '\ninstructions are not counted: what is accepted was counted on Linux x86_64\n'
 fi
 stage "a cluster that is broken at random for 3 minutes" "$target/debug/soak" --minutes 3
+# The stages above select the whole workspace, whose tests turn on more features of dependencies than users get.
+stage "the programs, as make demo builds them" cargo build --locked -p demo -p state-service -p notifier -p agent-sim
