@@ -4,22 +4,22 @@ use std::{
     fs::File,
     io::{self, BufWriter, Write},
     path::PathBuf,
-    time::Instant,
 };
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use clap::Parser;
 use common::{
     config::Validate,
-    kafka, output,
-    past::{self, PATIENCE},
+    output,
+    past::{self, Topic},
     record::Record,
-    registry::{self, Registry},
+    registry::Registry,
     shutdown::Shutdown,
-    telemetry, wire,
+    telemetry,
+    time::moment_from_now,
+    wire,
 };
 use flate2::{Compression, write::GzEncoder};
-use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaError};
 use serde_json::Value;
 use tokio::runtime::Handle;
 
@@ -43,10 +43,10 @@ pub struct Config {
     #[arg(long, env = "AGENT_SIM_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The beginning: how long ago, or a time with its zone; default: the oldest report
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     pub since: Option<i64>,
     /// The end, written like --since; default: now
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     pub until: Option<i64>,
     /// Where the reports are
     #[command(flatten)]
@@ -54,10 +54,6 @@ pub struct Config {
     /// Settings of the logs
     #[command(flatten)]
     pub telemetry: telemetry::Args,
-}
-
-fn moment(text: &str) -> Result<i64, String> {
-    common::time::moment(text, common::now_ms())
 }
 
 impl Validate for Config {
@@ -76,28 +72,14 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
 
 /// One partition, with its next record.
 struct Partition {
-    consumer: kafka::Consumer,
-    end: i64,
+    topic: Topic,
     next: Option<Record>,
 }
 
 impl Partition {
     /// Returns the next record, and reads the one after it.
     fn advance(&mut self) -> anyhow::Result<Option<Record>> {
-        let began = Instant::now();
-        let after = loop {
-            match self.consumer.poll(PATIENCE) {
-                Some(Ok(message)) => {
-                    break Some(Record::of(&message)).filter(|record| record.offset < self.end);
-                }
-                Some(Err(KafkaError::PartitionEOF(_))) => break None,
-                // librdkafka tries again by itself.
-                Some(Err(error)) => {
-                    ensure!(began.elapsed() < PATIENCE, "cannot read the topic: {error}");
-                }
-                None => bail!("Kafka returns no records"),
-            }
-        };
+        let after = self.topic.next_record()?;
         Ok(std::mem::replace(&mut self.next, after))
     }
 }
@@ -108,24 +90,17 @@ fn record(config: &Config, shutdown: &Shutdown) -> anyhow::Result<()> {
         Registry::new(&config.connection.registry)?,
     );
     let settings = past::consumer(&config.connection.kafka, "agent-sim");
-    let offsets = past::offsets(
-        &kafka::create(&settings)?,
-        &topic,
-        config.since.unwrap_or_default(),
-    )?;
+    let offsets = Topic::open(&settings, &topic)?.offsets(config.since.unwrap_or_default())?;
     let mut partitions = Vec::new();
     for (number, offsets) in (0..)
         .zip(offsets)
         .filter(|(_, offsets)| !offsets.is_empty())
     {
-        let mut list = TopicPartitionList::new();
-        list.add_partition_offset(&topic, number, Offset::Offset(offsets.start))?;
         let mut partition = Partition {
-            consumer: kafka::create(&settings)?,
-            end: offsets.end,
+            topic: Topic::open(&settings, &topic)?,
             next: None,
         };
-        partition.consumer.assign(&list)?;
+        partition.topic.start([(number, offsets)])?;
         partition.advance()?;
         partitions.push(partition);
     }
@@ -191,14 +166,7 @@ fn report(registry: &Registry, record: &Record) -> anyhow::Result<Option<Value>>
     let Ok((id, datum)) = wire::split(record.value.as_deref().unwrap_or_default()) else {
         return Ok(None);
     };
-    let began = Instant::now();
-    loop {
-        match Handle::current().block_on(registry.resolve(id)) {
-            Ok(schema) if schema.name.starts_with("sharedstate.command.") => return Ok(None),
-            Ok(schema) => return Ok(schema.read(datum).ok()),
-            Err(registry::Error::Unknown { .. }) => return Ok(None),
-            Err(error) => ensure!(began.elapsed() < PATIENCE, "{error}"),
-        }
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    }
+    let schema = past::schema(registry, &Handle::current(), id)?.ok();
+    let schema = schema.filter(|schema| !schema.name.starts_with("sharedstate.command."));
+    Ok(schema.and_then(|schema| schema.read(datum).ok()))
 }

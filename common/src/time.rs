@@ -44,6 +44,14 @@ pub fn moment(text: &str, now_ms: i64) -> Result<i64, String> {
     })
 }
 
+/// [`moment`] at the present time, for a flag.
+///
+/// # Errors
+/// Says how to write it.
+pub fn moment_from_now(text: &str) -> Result<i64, String> {
+    moment(text, crate::now_ms())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

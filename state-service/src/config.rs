@@ -104,6 +104,7 @@ fn examples() -> String {
     format!(
         "Example: {program} --bootstrap-servers localhost:9092 --schema-registry-url http://localhost:8081\n\n\
          {program} backtest shows what other rules would have done; see {program} backtest --help.\n\n\
+         {program} verify recomputes the published states; see {program} verify --help.\n\n\
          {program} reset takes an application back to its beginning; see {program} reset --help.{files}"
     )
 }

@@ -34,6 +34,7 @@ mod commands;
 pub mod config;
 mod host;
 mod http;
+mod looking_back;
 mod mapping;
 mod memory_limit;
 pub mod metrics;
@@ -41,25 +42,41 @@ mod news;
 mod peers;
 pub mod processor;
 mod reset;
+mod rules;
 mod schemas;
 mod source_topic;
 mod topics;
+mod verify;
 
 pub use config::Config;
 
 /// The complete `main` of a state service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. With the
-/// argument `reset`, resets the application instead, and with `backtest` tries other rules on past reports.
-/// A panic ends the process (see [`common::panics`]).
+/// argument `reset`, resets the application instead. With `backtest`, tries other rules on past reports, and with `verify`,
+/// checks the published states. A panic ends the process (see [`common::panics`]).
 #[must_use]
 pub fn main<S: Scenario>() -> ExitCode {
     let mut args: Vec<OsString> = std::env::args_os().collect();
-    if args.get(1).is_some_and(|word| word == "backtest") {
-        args.remove(1);
-        let code = backtest::main::<S>(&args);
-        common::output::flush();
-        return code;
-    }
-    start::<Config<S>>(S::name(), |config| &config.telemetry, run)
+    let command = if args.len() > 1 {
+        args.remove(1)
+    } else {
+        OsString::new()
+    };
+    let code = match command.to_str() {
+        Some("backtest") => backtest::main::<S>(&args),
+        Some("verify") => verify::main::<S>(args),
+        _ => {
+            return start::<Config<S>>(
+                S::name(),
+                |config| &config.telemetry,
+                async |config, stop| {
+                    let texts = common::config::texts::<Config<S>>();
+                    run_with(config, texts.as_ref().map(rules::Rules::<S>::flags), stop).await
+                },
+            );
+        }
+    };
+    common::output::flush();
+    code
 }
 
 /// The `main` of a service with the settings `C`. `name` is its default application id, and `logs` returns the settings
@@ -102,8 +119,17 @@ fn small_pages() {
 /// The service cannot start or continue, for example because its address is in use, or a topic has wrong settings. If
 /// the brokers or the registry do not answer, the service waits instead of failing.
 pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::Result<()> {
+    run_with(config, None, shutdown).await
+}
+
+/// `flags` are the rules in `config` as texts, if they are known.
+async fn run_with<S: Scenario>(
+    config: Config<S>,
+    flags: Option<Vec<String>>,
+    shutdown: Shutdown,
+) -> anyhow::Result<()> {
     let host = Host::open(config.common(), S::name(), http::routes::<S>(), &shutdown).await?;
-    let starting = prepare(&config, &host);
+    let starting = prepare(&config, flags, &host);
     let result = host.run(starting, metrics::count_objects::<S>).await;
     host.close().await;
     result
@@ -112,6 +138,7 @@ pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::
 /// Waits for Kafka and the schema registry, and starts the engine.
 async fn prepare<S: Scenario>(
     config: &Config<S>,
+    flags: Option<Vec<String>>,
     host: &Host<http::App<S>>,
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
     let mappings = config.read_mappings();
@@ -142,6 +169,19 @@ async fn prepare<S: Scenario>(
             Err(why.clone())
         }
     };
+    if let Some(flags) = flags.filter(|_| archive.is_ok()) {
+        let started = common::schema::RulesInForce {
+            instance: identity.instance_id.clone(),
+            started_ms: common::now_ms(),
+            flags,
+        };
+        tokio::spawn(rules::publish(
+            config.kafka.clone(),
+            registry.clone(),
+            names.incidents.clone(),
+            started,
+        ));
+    }
     let (rules, processor_codecs) = (Arc::clone(&scenario), Arc::clone(&codecs));
     let late = Arc::new(LateReports::default());
     let processor_late = Arc::clone(&late);

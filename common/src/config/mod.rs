@@ -9,7 +9,7 @@
 
 use std::{ffi::OsString, ops::Range, path::Path};
 
-use clap::{Arg, Command, Parser, error::ErrorKind};
+use clap::{Arg, ArgMatches, Command, Parser, error::ErrorKind};
 use serde::de::DeserializeOwned;
 use toml::{
     Spanned,
@@ -98,6 +98,22 @@ fn try_parse_part<T: Parser + Validate>(
     args: Vec<OsString>,
     whole: Option<&Command>,
 ) -> Result<T, Error> {
+    let config = T::from_arg_matches(&matches::<T>(args, whole)?).map_err(Error::Clap)?;
+    let mistakes = config.validate();
+    if mistakes.is_empty() {
+        Ok(config)
+    } else {
+        Err(Error::Invalid(mistakes))
+    }
+}
+
+/// The settings of this process as texts, from wherever they come; `None` if they have mistakes.
+#[must_use]
+pub fn texts<T: Parser>() -> Option<ArgMatches> {
+    matches::<T>(std::env::args_os().collect(), None).ok()
+}
+
+fn matches<T: Parser>(args: Vec<OsString>, whole: Option<&Command>) -> Result<ArgMatches, Error> {
     let asked = T::command().try_get_matches_from(&args).err();
     let is_help =
         |e: &clap::Error| matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
@@ -123,14 +139,7 @@ fn try_parse_part<T: Parser + Validate>(
         return Err(Error::Invalid(mistakes));
     }
     let (command, args) = spread_lists(command, args);
-    let matches = command.try_get_matches_from(args).map_err(Error::Clap)?;
-    let config = T::from_arg_matches(&matches).map_err(Error::Clap)?;
-    let mistakes = config.validate();
-    if mistakes.is_empty() {
-        Ok(config)
-    } else {
-        Err(Error::Invalid(mistakes))
-    }
+    command.try_get_matches_from(args).map_err(Error::Clap)
 }
 
 /// The value of the setting's environment variable; `None` if the variable is empty or not set.

@@ -11,6 +11,8 @@ use crate::avro::put;
 pub const INCIDENT_EVENT: &str = include_str!("../../schemas/incident-event.avsc");
 /// Avro schema of [`IncidentMessage`].
 pub const INCIDENT_MESSAGE: &str = include_str!("../../schemas/incident-message.avsc");
+/// Avro schema of [`RulesInForce`].
+pub const RULES_IN_FORCE: &str = include_str!("../../schemas/rules-in-force.avsc");
 
 /// An alarm with its pauses. It is over when the object has been normal for some time, by default a minute.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +150,17 @@ pub struct IncidentMessage {
     pub news: String,
     /// When the server accepted the message, in ms since 1970.
     pub at_ms: i64,
+}
+
+/// A record of the incidents topic: the rules with which an instance has started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RulesInForce {
+    /// Id of the instance.
+    pub instance: String,
+    /// When it started, in ms since 1970.
+    pub started_ms: i64,
+    /// The flags of the scenario and `incident-ends-after`, with their values: `quorum=2`.
+    pub flags: Vec<String>,
 }
 
 put::enums!(Phase, Event);

@@ -15,7 +15,7 @@ mod site_attack;
 pub use commands::*;
 pub use incident::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,
-    Pause, Peak, Phase, Taken,
+    Pause, Peak, Phase, RULES_IN_FORCE, RulesInForce, Taken,
 };
 pub use site_attack::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,

@@ -6,10 +6,11 @@ use serde_json::Value;
 
 use super::*;
 
-const ALL: [(&str, &str); 12] = [
+const ALL: [(&str, &str); 13] = [
     ("state", STATE),
     ("incident-event", INCIDENT_EVENT),
     ("incident-message", INCIDENT_MESSAGE),
+    ("rules-in-force", RULES_IN_FORCE),
     ("set-state", SET_STATE),
     ("clear-override", CLEAR_OVERRIDE),
     ("set-acknowledgement", SET_ACKNOWLEDGEMENT),

@@ -113,6 +113,17 @@ impl History {
         known.push(&Transition::to(now, command));
     }
 
+    /// A history with one transition.
+    pub(super) fn only(current: &Current, verdict_since_ms: i64) -> Box<Self> {
+        let mut history = Box::new(Self {
+            verdict_since_ms,
+            count: 0,
+            packed: Vec::new(),
+        });
+        history.push(&Transition::to(current, None));
+        history
+    }
+
     fn begin(history: &mut Option<Box<Self>>, verdict_since_ms: i64) -> &mut Self {
         history.insert(Box::new(Self {
             verdict_since_ms,

@@ -25,6 +25,7 @@ pub mod replay;
 mod trouble;
 mod update;
 mod verdicts;
+pub mod verify;
 pub mod view;
 mod votes;
 

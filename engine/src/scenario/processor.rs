@@ -184,6 +184,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
         self
     }
 
+    /// Does not log reports that are too old to count.
+    #[must_use]
+    pub fn without_warnings(self) -> Self {
+        self.warns_again_ms.set(i64::MAX);
+        self
+    }
+
     fn report(
         &self,
         record: &Record<'_>,

@@ -104,6 +104,9 @@ impl Archive {
 
     /// Returns `None` for a record that is neither an event nor a message. Later releases may write other records.
     async fn decode(&self, record: &Record) -> anyhow::Result<Option<Entry>> {
+        if record.key.as_deref() == Some(crate::rules::KEY.as_bytes()) {
+            return Ok(None);
+        }
         let value = record.value.as_deref().unwrap_or_default();
         let read = match self.events.read(value).await {
             Err(record::Error::Undecodable("unexpected-type", _)) => {

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, fmt, ops::Range, time::Duration};
 
 use common::schema::Incident;
-use jiff::Timestamp;
 use serde::Serialize;
 
 use super::sources::Read;
+use crate::looking_back::time;
 
 /// The text lists at most this number of incidents of each kind.
 const LISTED: usize = 20;
@@ -139,11 +139,6 @@ fn more(f: &mut fmt::Formatter<'_>, rows: usize) -> fmt::Result {
         0 => Ok(()),
         more => write!(f, "\n  and {more} more; --json lists all"),
     }
-}
-
-pub(super) fn time(at_ms: i64) -> String {
-    let at = Timestamp::from_millisecond(at_ms).unwrap_or_default();
-    at.strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
 /// A length of time without its sign: in tenths of a second below ten seconds.

@@ -1,24 +1,26 @@
 //! The command `backtest`: runs today's rules and new ones over past reports, and compares their incidents.
 
-use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
+use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::Arc};
 
 use anyhow::Context as _;
-use clap::{Args as _, CommandFactory as _, Parser};
+use clap::{CommandFactory as _, Parser};
 use common::{
-    avro::{Encoder, Schema},
     config::{Validate, parse_part, program},
-    kafka, output,
-    registry::{self, Registry},
-    schema, telemetry,
-    topics::{Names, check_application_id},
+    output, schema,
+    time::moment_from_now,
 };
 use engine::{
-    scenario::{Codecs, ScenarioProcessor, general::Scenario, replay::Replay},
+    scenario::{Codecs, general::Scenario, replay::Replay},
     store::memory::Pool,
     task::{
         self,
         intake::{Limits, MAX_RECORD_BYTES},
     },
+};
+
+use crate::{
+    looking_back::{self, Application, encoder},
+    rules::Rules,
 };
 
 mod comparison;
@@ -42,10 +44,10 @@ const OBJECTS_BYTES: usize = 32 << 20;
 #[group(skip)]
 struct Config<S: Scenario> {
     /// The beginning: how long ago, or a time with its zone; default: 24h, or all of a recording
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     since: Option<i64>,
     /// The end, written like --since; default: now, or the end of a recording
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     until: Option<i64>,
     /// Read this recording instead of the reports topic: one report on each line, as JSON
     #[arg(long, value_name = "FILE")]
@@ -59,35 +61,15 @@ struct Config<S: Scenario> {
     /// Draw the incidents of both rules into this SVG file
     #[arg(long, value_name = "FILE")]
     picture: Option<PathBuf>,
-    /// Read at most this number of records a second, to spare the brokers
-    #[arg(long, value_name = "RECORDS", default_value_t = 500_000, value_parser = clap::value_parser!(u32).range(1..))]
-    max_rate: u32,
-    /// TOML file with the settings of the service
-    #[arg(long, env = "CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Application whose reports are read; default: the scenario's name
-    #[arg(long, env = "APPLICATION_ID", value_name = "NAME", value_parser = check_application_id)]
-    application_id: Option<String>,
-    /// An incident is over when its object has been normal for this time
-    #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
-    incident_ends_after: Duration,
     #[command(flatten)]
-    rules: S::Rules,
+    application: looking_back::Args,
     #[command(flatten)]
-    kafka: kafka::Args,
-    #[command(flatten)]
-    registry: registry::Args,
-    #[command(flatten)]
-    telemetry: telemetry::Args,
-}
-
-fn moment(text: &str) -> Result<i64, String> {
-    common::time::moment(text, common::now_ms())
+    rules: Rules<S>,
 }
 
 impl<S: Scenario> Validate for Config<S> {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = S::check(&self.rules);
+        let mut mistakes = S::check(&self.rules.scenario);
         if self
             .since
             .zip(self.until)
@@ -152,34 +134,32 @@ fn both(args: &[OsString], rules: &clap::Command) -> [Vec<OsString>; 2] {
 
 /// Runs the command. `args` are without the word `backtest`.
 pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
-    let rules = S::Rules::augment_args(clap::Command::new("rules"));
-    let rules = rules.arg(clap::Arg::new("ends").long("incident-ends-after"));
     let service = crate::Config::<S>::command();
-    let configs: [Config<S>; 2] = both(args, &rules).map(|args| parse_part(args, &service));
-    telemetry::init(&configs[0].telemetry);
-    // A service on the same machine gets the processor first.
-    _ = rustix::process::nice(10);
-    match run(&configs) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            output::complain(format!("backtest: {}", kafka::explain(&error)));
-            ExitCode::FAILURE
-        }
-    }
+    let configs: [Config<S>; 2] =
+        both(args, &Rules::<S>::command()).map(|args| parse_part(args, &service));
+    configs[0]
+        .application
+        .run(("backtest", S::name()), ExitCode::FAILURE, |application| {
+            run(&configs, application).map(|()| ExitCode::SUCCESS)
+        })
 }
 
-fn run<S: Scenario>(configs: &[Config<S>; 2]) -> anyhow::Result<()> {
+fn run<S: Scenario>(configs: &[Config<S>; 2], application: &Application) -> anyhow::Result<()> {
     let config = &configs[0];
-    let runtime = tokio::runtime::Runtime::new()?;
-    let _in_runtime = runtime.enter();
-    let bench = Bench::new(configs)?;
+    let codecs =
+        Codecs::new(encoder(schema::STATE)?)?.with_archive(encoder(schema::INCIDENT_EVENT)?);
+    let bench = Bench {
+        rules: configs.each_ref().map(|config| &config.rules),
+        codecs: Arc::new(codecs.with_registry(application.registry.clone())),
+        application,
+    };
     let read = match &config.recording {
         Some(path) => sources::recording(&bench, path, config.since, config.until)
             .with_context(|| path.display().to_string())?,
         None => {
             let until_ms = config.until.unwrap_or(i64::MAX).min(common::now_ms());
             let since_ms = config.since.unwrap_or(until_ms - 86_400_000);
-            sources::topic(&bench, &config.kafka, config.max_rate, since_ms..until_ms)?
+            sources::topic(&bench, since_ms..until_ms)?
         }
     };
     let comparison = Comparison::of(read);
@@ -195,49 +175,27 @@ fn run<S: Scenario>(configs: &[Config<S>; 2]) -> anyhow::Result<()> {
 }
 
 /// Makes the replays for today's rules and for the new ones.
-struct Bench<S: Scenario> {
-    /// Each scenario, with the time after which its incidents end, in ms.
-    rules: [(Arc<S>, i64); 2],
+struct Bench<'b, S: Scenario> {
+    rules: [&'b Rules<S>; 2],
     codecs: Arc<Codecs<S>>,
-    registry: Registry,
-    names: Names,
+    application: &'b Application,
 }
 
-impl<S: Scenario> Bench<S> {
-    fn new(configs: &[Config<S>; 2]) -> anyhow::Result<Self> {
-        let registry = Registry::new(&configs[0].registry)?;
-        let codecs =
-            Codecs::new(encoder(schema::STATE)?)?.with_archive(encoder(schema::INCIDENT_EVENT)?);
-        let rules = |config: &Config<S>| {
-            let calm_for_ms = i64::try_from(config.incident_ends_after.as_millis());
-            (
-                Arc::new(S::new(config.rules.clone())),
-                calm_for_ms.unwrap_or(i64::MAX),
-            )
-        };
-        Ok(Self {
-            rules: configs.each_ref().map(rules),
-            codecs: Arc::new(codecs.with_registry(registry.clone())),
-            registry,
-            names: Names::of(configs[0].application_id.as_deref().unwrap_or(S::name())),
-        })
-    }
-
+impl<S: Scenario> Bench<'_, S> {
     /// The replay begins this much earlier than asked, in ms, so that it has the votes and incidents of the beginning.
     fn earlier_ms(&self) -> i64 {
-        let needs = |(scenario, calm_for_ms): &(Arc<S>, i64)| {
-            scenario.freshness_ms().saturating_add(*calm_for_ms)
+        let needs = |rules: &Rules<S>| {
+            S::new(rules.scenario.clone())
+                .freshness_ms()
+                .saturating_add(rules.calm_for_ms())
         };
-        self.rules.iter().map(needs).max().unwrap_or_default()
+        needs(self.rules[0]).max(needs(self.rules[1]))
     }
 
     fn replays(&self, partition: u32, partitions: u32) -> anyhow::Result<[Replay<S>; 2]> {
-        let replay = |(scenario, calm_for_ms): &(Arc<S>, i64)| {
-            // The sources leave out what the service has refused for its time.
-            let processor =
-                ScenarioProcessor::new(Arc::clone(scenario), Arc::clone(&self.codecs), i64::MAX);
+        let replay = |rules: &Rules<S>| {
             let settings = task::Settings {
-                source_topic: self.names.reports.as_str().into(),
+                source_topic: self.application.names.reports.as_str().into(),
                 partitions,
                 limits: Limits {
                     object_id_bytes: usize::MAX,
@@ -247,18 +205,13 @@ impl<S: Scenario> Bench<S> {
                 objects: Pool::of(OBJECTS_BYTES),
             };
             anyhow::Ok(Replay::new(
-                processor.with_calm_for(*calm_for_ms),
+                rules.processor(&self.codecs),
                 partition,
                 settings,
             )?)
         };
-        Ok([replay(&self.rules[0])?, replay(&self.rules[1])?])
+        Ok([replay(self.rules[0])?, replay(self.rules[1])?])
     }
-}
-
-/// An encoder whose schema is not registered.
-fn encoder<T: serde::Serialize>(schema: &str) -> anyhow::Result<Encoder<T>> {
-    Ok(Encoder::new(Arc::new(Schema::parse(0, schema)?)))
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 
 use std::{collections::HashMap, fmt::Write as _};
 
-use super::comparison::{Comparison, Trouble, shown, span, time};
+use super::comparison::{Comparison, Trouble, shown, span};
+use crate::looking_back::time;
 
 /// At most this number of objects is drawn. Those for which the rules differ come first.
 const MOST_OBJECTS: usize = 200;

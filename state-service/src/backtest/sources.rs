@@ -1,7 +1,6 @@
 //! Feeds the replays from the reports topic, or from a recording.
 
 use std::{
-    collections::HashSet,
     fs::File,
     io::{BufRead, BufReader},
     ops::Range,
@@ -10,15 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use common::{
     avro::{Encoder, Schema},
-    kafka, output,
     past::{self, PATIENCE},
-    record::Reader,
-    registry::{self, Registry},
-    schema::{DEAD_LETTER, DeadLetter},
-    states::{Next, States},
+    registry::Registry,
     wire,
 };
 use engine::{
@@ -62,37 +57,26 @@ struct Waiting<'r>(&'r Registry);
 
 impl Schemas for Waiting<'_> {
     fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>> {
-        let began = Instant::now();
-        loop {
-            match Handle::current().block_on(self.0.resolve(id)) {
-                Ok(schema) => return Some(Ok(schema)),
-                Err(error @ registry::Error::Unknown { .. }) => {
-                    return Some(Err(error.to_string()));
-                }
-                Err(_) if began.elapsed() > PATIENCE => return None,
-                Err(_) => std::thread::sleep(Duration::from_millis(200)),
-            }
-        }
+        past::schema(self.0, &Handle::current(), id).ok()
     }
 }
 
 /// Replays the reports topic, one partition after the other. A record is processed at the time of its timestamp.
-pub(super) fn topic<S: Scenario>(
-    bench: &Bench<S>,
-    kafka: &kafka::Args,
-    max_rate: u32,
-    time: Range<i64>,
-) -> anyhow::Result<Read> {
+pub(super) fn topic<S: Scenario>(bench: &Bench<'_, S>, time: Range<i64>) -> anyhow::Result<Read> {
+    let application = bench.application;
     let (topic, from_ms) = (
-        &bench.names.reports,
+        &application.names.reports,
         time.start.saturating_sub(bench.earlier_ms()),
     );
-    let config = past::consumer(kafka, "backtest");
-    let mut fetcher = Fetcher::new(&config, BATCH)?;
-    let offsets = past::offsets(fetcher.consumer(), topic, from_ms)?;
+    let offsets = application.open(topic)?.offsets(from_ms)?;
     // The reports topic can have more partitions than the state. The service has forwarded their records.
-    let partitions = past::offsets(fetcher.consumer(), &bench.names.states, from_ms)?.len();
-    let from_the_future = from_the_future(bench, &config, from_ms)?;
+    let partitions = application.open(&application.names.states)?.partitions();
+    // The timestamp of a record whose agent's clock was ahead would move the clock of the replay.
+    let from_the_future = application.rejected(from_ms, |letter| {
+        letter.reason == Reason::FromTheFuture.name()
+    })?;
+    // Batches take much less time than single records.
+    let mut fetcher = Fetcher::new(&application.consumer, BATCH)?;
     let (mut read, mut first_ms) = (
         Read {
             time: time.clone(),
@@ -105,7 +89,7 @@ pub(super) fn topic<S: Scenario>(
         .take(partitions)
         .map(|offsets| offsets.end - offsets.start)
         .sum();
-    let (began, mut told) = (Instant::now(), Instant::now());
+    let mut pace = application.pace(all);
     for (partition, offsets) in (0..)
         .zip(offsets)
         .take(partitions)
@@ -131,7 +115,11 @@ pub(super) fn topic<S: Scenario>(
                         let at_ms = record.timestamp_ms.unwrap_or_default();
                         is_done = record.offset >= offsets.end || at_ms > time.end;
                         for replay in replays.iter_mut().filter(|_| !is_done) {
-                            replay.feed(&record, at_ms, &mut Waiting(&bench.registry))?;
+                            replay.feed(
+                                &record,
+                                at_ms,
+                                &mut Waiting(&bench.application.registry),
+                            )?;
                         }
                         read.records += u64::from(!is_done);
                         first_ms = first_ms.min(at_ms);
@@ -147,14 +135,8 @@ pub(super) fn topic<S: Scenario>(
                 .iter()
                 .any(|fetched| matches!(fetched, Fetched::Record(..)))
             {
-                std::thread::sleep(
-                    (Duration::from_secs(read.records) / max_rate).saturating_sub(began.elapsed()),
-                );
+                pace.keep(read.records);
                 heard = Instant::now();
-            }
-            if told.elapsed() >= Duration::from_secs(10) {
-                told = Instant::now();
-                output::complain(format!("{} of at most {all} records", read.records));
             }
         }
         fetcher.unassign(topic, partition)?;
@@ -164,36 +146,9 @@ pub(super) fn topic<S: Scenario>(
     Ok(read)
 }
 
-/// The partition and offset of each record that the service has refused because its agent's clock was ahead. The timestamp
-/// of such a record would move the clock of the replay.
-fn from_the_future<S: Scenario>(
-    bench: &Bench<S>,
-    config: &rdkafka::ClientConfig,
-    since_ms: i64,
-) -> anyhow::Result<HashSet<(u32, i64)>> {
-    let letters = Reader::<DeadLetter>::new(DEAD_LETTER, bench.registry.clone())?;
-    let (mut topic, _) = States::open_since(config, &bench.names.dead_letters, since_ms.max(0))?;
-    let mut found = HashSet::new();
-    while !topic.has_caught_up() {
-        match topic.next(PATIENCE) {
-            Next::Record(record) => {
-                let letter =
-                    Handle::current().block_on(letters.read(&record.value.unwrap_or_default()));
-                let letter = letter
-                    .ok()
-                    .filter(|letter| letter.reason == Reason::FromTheFuture.name());
-                found.extend(letter.map(|letter| (letter.partition.unsigned_abs(), letter.offset)));
-            }
-            Next::End(_) => {}
-            Next::Nothing => bail!("cannot read topic {}", bench.names.dead_letters),
-        }
-    }
-    Ok(found)
-}
-
 /// Replays a recording. A report is processed at the time of its observation.
 pub(super) fn recording<S: Scenario>(
-    bench: &Bench<S>,
+    bench: &Bench<'_, S>,
     path: &Path,
     since_ms: Option<i64>,
     until_ms: Option<i64>,
@@ -206,7 +161,9 @@ pub(super) fn recording<S: Scenario>(
         }
         _ => Box::new(file),
     };
-    let reports = Encoder::<S::Report>::new(bench.registry.remember(1, S::report_schema())?);
+    let reports =
+        Encoder::<S::Report>::new(bench.application.registry.remember(1, S::report_schema())?);
+    let scenario = S::new(bench.rules[0].scenario.clone());
     let mut replays = bench.replays(0, 1)?;
     let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
     for (line, number) in lines.lines().zip(1..) {
@@ -219,11 +176,10 @@ pub(super) fn recording<S: Scenario>(
             let fields = serde_json::from_str(line).map_err(|error| error.to_string())?;
             let report: S::Report = crate::http::reports::read(fields, &[])?;
             let value = reports.encode(&report).map_err(|error| error.to_string())?;
-            let (object, _, at_ms) = bench.codecs.check(
-                &bench.rules[0].0,
-                reports.schema(),
-                &value[wire::HEADER_LEN..],
-            )?;
+            let (object, _, at_ms) =
+                bench
+                    .codecs
+                    .check(&scenario, reports.schema(), &value[wire::HEADER_LEN..])?;
             Ok::<_, String>((object, at_ms, value))
         };
         let (object, at_ms, value) =
@@ -238,7 +194,7 @@ pub(super) fn recording<S: Scenario>(
             value: Some(&value),
         };
         for replay in &mut replays {
-            replay.feed(&record, at_ms, &mut Waiting(&bench.registry))?;
+            replay.feed(&record, at_ms, &mut Waiting(&bench.application.registry))?;
         }
         (records, first_ms, last_ms) = (records + 1, first_ms.min(at_ms), last_ms.max(at_ms));
     }

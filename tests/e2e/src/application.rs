@@ -195,6 +195,34 @@ impl Application {
         Agents::start(self.plan(name, "agent-sim", line))
     }
 
+    /// Runs a command of a program to its end. Returns its exit code, and all that it has printed.
+    ///
+    /// # Errors
+    /// The program cannot be built or started.
+    pub async fn command(
+        &self,
+        program: &str,
+        arguments: &[&str],
+    ) -> Result<(Option<i32>, String)> {
+        let mut command = tokio::process::Command::new(crate::binary(program)?);
+        command
+            .args(arguments)
+            .current_dir(self.folder())
+            .kill_on_drop(true);
+        command
+            .env("APPLICATION_ID", self.id())
+            .env("KAFKA_BOOTSTRAP", self.bootstrap());
+        let output = command
+            .env("SCHEMA_REGISTRY_URL", self.registry_url())
+            .output()
+            .await?;
+        let said = [output.stderr, output.stdout].concat();
+        Ok((
+            output.status.code(),
+            String::from_utf8_lossy(&said).into_owned(),
+        ))
+    }
+
     /// The last lines of each log in the folder, with the name of its file.
     pub fn tails(&self) -> String {
         let mut text = format!("the folder with all logs: {}\n", self.folder().display());

@@ -43,6 +43,18 @@ pub struct Record {
     pub timestamp_ms: Option<i64>,
 }
 
+impl From<common::record::Record> for Record {
+    fn from(record: common::record::Record) -> Self {
+        Self {
+            partition: record.partition,
+            offset: record.offset,
+            key: record.key,
+            value: record.value,
+            timestamp_ms: record.timestamp_ms,
+        }
+    }
+}
+
 impl Record {
     /// The key as text; empty if the record has none.
     pub fn key_text(&self) -> String {

@@ -220,7 +220,7 @@ impl Run {
         }
     }
 
-    /// Stops all instances with SIGTERM, and compares their stores with the changelog.
+    /// Stops all instances with SIGTERM, runs `state-service verify`, and compares the stores with the changelog.
     async fn end(&mut self) -> Result<()> {
         let mut findings = self.caught_up().await;
         for instance in &self.world.instances {
@@ -238,6 +238,8 @@ impl Run {
             findings.push(Finding::new(Class::Wrong, "healing", what));
         }
         self.found(findings);
+        let verified = self.world.verify().await?;
+        self.found(verified);
         let states = self.world.state_dirs()?;
         let mut checker = self.checker.take().context("the checker is at work")?;
         let stores = move || {

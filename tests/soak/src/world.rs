@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use test_servers::{Kafka, KafkaOptions, Registry};
 
 use crate::checker::source::{Limits, Reader};
-use crate::checker::{Checker, Place};
+use crate::checker::{Checker, Class, Finding, Place};
 use crate::generator::{HEAVY, History, Schemas, Shape, bad};
 use crate::instance::Instance;
 use crate::model::Rules;
@@ -165,6 +165,22 @@ impl World {
             }
         }
         Err(last)
+    }
+
+    /// Runs `state-service verify` as a user would. It must find each transition right.
+    ///
+    /// # Errors
+    /// The program cannot be started.
+    pub async fn verify(&self) -> Result<Vec<Finding>> {
+        let (code, said) = self
+            .app
+            .command("state-service", &["verify", "--since", "7d"])
+            .await?;
+        println!("verify: {said}");
+        let is_right = code == Some(0) && !said.contains("Not checked");
+        Ok(Vec::from_iter(
+            (!is_right).then(|| Finding::new(Class::Wrong, "verify", said)),
+        ))
     }
 
     /// The state folders of all instances, including those that joined later.

@@ -350,6 +350,14 @@ impl<S: Scenario> Object<S> {
         verdict_since_ms(self.current.as_ref(), self.history.as_deref())
     }
 
+    /// Replaces the history by the current state, whose verdict has held since `verdict_since_ms`.
+    pub(super) fn set_verdict_since(&mut self, verdict_since_ms: i64) {
+        self.history = self
+            .current
+            .as_ref()
+            .map(|current| History::only(current, verdict_since_ms));
+    }
+
     /// Adds the last transition to the history. The first release cannot read a row with a history. So while an instance
     /// of that release is running (`upgraded` is `false`), only objects that already have a history are changed.
     pub(super) fn remember(

@@ -10,7 +10,7 @@ use common::{
         SiteAttackVerdict::{Clear, UnderAttack},
     },
 };
-use e2e::{Application, PATIENCE, binary, story, until};
+use e2e::{Application, PATIENCE, story, until};
 use rdkafka::producer::FutureRecord;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -19,21 +19,11 @@ use crate::report;
 
 /// Runs the command, and returns what it prints.
 async fn backtest(app: &Application, args: &[&str]) -> Result<String> {
-    let output = tokio::process::Command::new(binary("state-service")?)
-        .arg("backtest")
-        .args(args)
-        .current_dir(app.folder())
-        .env("APPLICATION_ID", app.id())
-        .env("KAFKA_BOOTSTRAP", app.bootstrap())
-        .env("SCHEMA_REGISTRY_URL", app.registry_url())
-        .output()
+    let (code, said) = app
+        .command("state-service", &[&["backtest"], args].concat())
         .await?;
-    ensure!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(String::from_utf8(output.stdout)?)
+    ensure!(code == Some(0), "{said}");
+    Ok(said)
 }
 
 /// For each object, its numbers of incidents with today's rules and with the new ones.

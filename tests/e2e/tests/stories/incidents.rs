@@ -217,13 +217,21 @@ async fn any_instance_tells_an_incident_that_has_outlived_its_owner() -> Result<
                 .is_some_and(|text| text.contains("`ann` took it")),
             "{text}"
         );
-        let records = topics
-            .decoded::<IncidentEvent>(&topics.names().incidents, INCIDENT_EVENT)
-            .await?;
-        let of_site = records
-            .into_iter()
-            .filter(|(record, _)| record.key_text() == id);
-        let events: Vec<_> = of_site.flat_map(|(_, e)| e).map(|e| e.event).collect();
+        let reader = common::record::Reader::<IncidentEvent>::new(
+            INCIDENT_EVENT,
+            topics.registry().clone(),
+        )?;
+        let mut events = Vec::new();
+        for record in topics.read(&topics.names().incidents).await? {
+            if record.key_text() == id {
+                events.extend(
+                    reader
+                        .read(&record.value.unwrap_or_default())
+                        .await
+                        .map(|read| read.event),
+                );
+            }
+        }
         ensure!(
             events == [Event::Began, Event::Taken, Event::Over],
             "{events:?}"

@@ -45,6 +45,7 @@ mod standbys;
 mod stores;
 mod takeovers;
 mod timers;
+mod verify;
 mod watch;
 
 use common::schema::{SiteAttackReport, SiteAttackVerdict};

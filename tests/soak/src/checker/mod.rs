@@ -92,7 +92,7 @@ impl Checker {
     /// A Kafka client cannot be created with these settings.
     pub fn new(place: Place, reader: Reader, rules: Rules) -> Result<Self> {
         let names = Names::of(&place.application_id);
-        let tail = |topic: &str| Tail::new(&place.kafka, topic, place.partitions);
+        let tail = |topic: &str| Tail::new(&place.kafka, topic);
         Ok(Self {
             state: Decoder::new(STATE)?,
             dead_letter: Decoder::new(DEAD_LETTER)?,

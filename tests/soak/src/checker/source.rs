@@ -3,12 +3,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use common::avro::{Decoder, Error as AvroError, Schema};
 use common::partitioner::partition_of;
-use common::registry::{self, Registry};
+use common::registry::Registry;
 use common::schema::{
     CLEAR_OVERRIDE, ClearOverride, DELETE_OBJECT, DeleteObject, SET_STATE, SITE_ATTACK_REPORT,
     SetState, SiteAttackReport, SiteAttackVerdict, Verdict as _,
@@ -122,17 +121,7 @@ impl Reader {
         if let Some(known) = self.schemas.get(&id) {
             return Ok(known.clone());
         }
-        // A new schema can be unknown for some seconds, until all nodes of the registry have it. The registry client
-        // waits for this time before it reports the schema as unknown. So the deadline must be later.
-        let deadline = Instant::now() + registry::LEARNS_WITHIN * 2;
-        let found = loop {
-            match self.runtime.block_on(self.registry.resolve(id)) {
-                Ok(schema) => break Some(schema),
-                Err(registry::Error::Unknown { .. }) => break None,
-                Err(error) if Instant::now() > deadline => return Err(error.into()),
-                Err(_) => std::thread::sleep(Duration::from_millis(200)),
-            }
-        };
+        let found = common::past::schema(&self.registry, &self.runtime, id)?.ok();
         self.schemas.insert(id, found.clone());
         Ok(found)
     }

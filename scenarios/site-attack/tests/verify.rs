@@ -1,0 +1,416 @@
+//! The verifier accepts all that a task publishes, however late it processes its records, and finds what is changed.
+
+#![cfg(test)]
+
+use std::sync::Arc;
+
+use common::{
+    avro::{Encoder, Schema},
+    schema::{
+        Basis, COMMAND_SCHEMAS, Cause, ClearAcknowledgement, ClearOverride, ClearSilence, Command,
+        DeleteObject, SITE_ATTACK_REPORT, STATE, SetAcknowledgement, SetSilence, SetState,
+        SiteAttackReport,
+        SiteAttackVerdict::{self, Clear, UnderAttack},
+        State,
+    },
+};
+use engine::{
+    scenario::{
+        Codecs, ScenarioProcessor,
+        general::{Case, Decision, Opinion, Scenario, majority},
+        verify::{Anchor, Input, Outcome, Partition, Past, Published, Times, Tolerance, Verifier},
+    },
+    testing::{Random, TestDriver},
+};
+use site_attack::SiteAttack;
+
+const SITE: &str = "shop.example.com";
+const START_MS: i64 = 1_800_000_000_000;
+const TOLERANCE: Tolerance = Tolerance {
+    skew_ms: 10_000,
+    late_ms: 30_000,
+};
+
+/// A scenario that looks at the time and at its previous verdict.
+struct Fading;
+
+impl Scenario for Fading {
+    const NAME: &'static str = "fading";
+    const REPORT_SCHEMA: &'static str = SITE_ATTACK_REPORT;
+    type Report = SiteAttackReport;
+    type Read<'r> = SiteAttackReport;
+    type Vote = u8;
+    type Verdict = SiteAttackVerdict;
+    type Tally = ();
+    type Rules = majority::Rules;
+
+    fn new(_: Self::Rules) -> Self {
+        Self
+    }
+
+    fn opinion<'r>(&self, report: &'r SiteAttackReport) -> Result<Opinion<'r, u8>, String> {
+        Ok(Opinion {
+            object_id: &report.object_id,
+            agent_id: &report.agent_id,
+            verdict: u8::from(report.verdict == UnderAttack) * 10,
+            weight: 1,
+            observed_at_ms: report.observed_at_ms,
+            sequence: report.sequence,
+        })
+    }
+
+    fn freshness_ms(&self) -> i64 {
+        60_000
+    }
+
+    fn decide(&self, case: &Case<'_, Self>) -> Decision<SiteAttackVerdict> {
+        let limit = if case.was(UnderAttack) { 2.0 } else { 5.0 };
+        Decision::Verdict(if case.fading_mean() >= limit {
+            UnderAttack
+        } else {
+            Clear
+        })
+    }
+
+    fn decides_every_ms(&self) -> Option<i64> {
+        Some(1_000)
+    }
+}
+
+/// A task, and what the topics have about it.
+struct Run<S: Scenario> {
+    driver: TestDriver<S>,
+    inputs: Vec<Input>,
+    states: Vec<Published>,
+}
+
+impl<S: Scenario> Run<S> {
+    /// Runs a random history, with late and repeated reports, all commands, and outages.
+    fn random(seed: u64) -> Self {
+        let mut run = Self {
+            driver: TestDriver::new(S::new(rules::<S>()), START_MS),
+            inputs: Vec::new(),
+            states: Vec::new(),
+        };
+        let (mut random, mut written_ms, mut verdict) = (Random::new(seed), START_MS, Clear);
+        for sequence in 0..120 {
+            written_ms += random.pick(&[0, 1, 700, 3_000, 9_000, 9_000, 25_000, 59_999]);
+            let outage_ms = if random.below(25) == 0 {
+                random.pick(&[20_000, 200_000])
+            } else {
+                0
+            };
+            let now_ms = run
+                .driver
+                .now_ms()
+                .max(written_ms + outage_ms + random.pick(&[0, 3, 150]));
+            run.driver.hold_timers(outage_ms > 0);
+            run.driver.advance_to(now_ms);
+            // After an outage, a record can come before the timer.
+            run.driver
+                .hold_timers(outage_ms > 0 && random.below(2) == 0);
+            if random.below(6) == 0 {
+                verdict = random.pick(&[Clear, UnderAttack]);
+            }
+            if random.below(6) == 0 {
+                run.command(&mut random, written_ms);
+            } else {
+                let report = SiteAttackReport {
+                    object_id: SITE.to_owned(),
+                    agent_id: random.pick(&["a", "b", "c", "d"]).to_owned(),
+                    verdict: random.pick(&[verdict, verdict, verdict, verdict, Clear, UnderAttack]),
+                    observed_at_ms: written_ms
+                        - random.pick(&[0, 0, 0, 40, -4_000, 30_000, 59_900, 70_000]),
+                    sequence,
+                    attack_kind: None,
+                    requests_per_second: None,
+                    detail: None,
+                };
+                run.write((100, SITE_ATTACK_REPORT), &report, written_ms);
+            }
+            run.driver.hold_timers(false);
+        }
+        run.driver.advance_to(run.driver.now_ms() + 600_000);
+        run.collect();
+        run
+    }
+
+    fn command(&mut self, random: &mut Random, issued_at_ms: i64) {
+        let (object_id, operator, note) = (SITE.to_owned(), None, None);
+        let expires_at_ms = random
+            .pick(&[None, Some(100), Some(30_000), Some(200_000)])
+            .map(|ms| issued_at_ms + ms);
+        let verdict = random.pick(&["CLEAR", "UNDER_ATTACK"]).to_owned();
+        macro_rules! send {
+            ($id:literal, $command:ident { $($fields:tt)* }) => {
+                self.write(($id, COMMAND_SCHEMAS[$command::INDEX]), &$command { object_id, operator, issued_at_ms, $($fields)* }, issued_at_ms)
+            };
+        }
+        match random.below(11) {
+            0 | 1 => send!(
+                101,
+                SetState {
+                    verdict,
+                    note,
+                    expires_at_ms
+                }
+            ),
+            2 | 3 => send!(102, ClearOverride {}),
+            4..=6 => send!(
+                103,
+                SetAcknowledgement {
+                    note,
+                    expires_at_ms
+                }
+            ),
+            7 => send!(104, ClearAcknowledgement {}),
+            8 => send!(
+                105,
+                SetSilence {
+                    note,
+                    expires_at_ms: expires_at_ms.unwrap_or(issued_at_ms + 90_000)
+                }
+            ),
+            9 => send!(106, ClearSilence {}),
+            _ => send!(107, DeleteObject {}),
+        }
+    }
+
+    fn write<T: serde::Serialize>(
+        &mut self,
+        (id, schema): (u32, &str),
+        value: &T,
+        written_ms: i64,
+    ) {
+        let known = self.inputs.iter().find(|input| input.schema.id == id);
+        let schema = known.map_or_else(
+            || self.driver.register(id, schema),
+            |input| Arc::clone(&input.schema),
+        );
+        let value = self.driver.encode(id, value);
+        self.driver.raw(Some(SITE.as_bytes()), Some(&value));
+        self.collect();
+        if self.driver.dead_letters().is_empty() {
+            self.inputs.push(Input {
+                offset: i64::try_from(self.inputs.len()).unwrap(),
+                written_ms,
+                schema,
+                value: value.into(),
+            });
+        }
+    }
+
+    fn collect(&mut self) {
+        for (_, state) in self.driver.transitions() {
+            self.states.push(Published {
+                offset: i64::try_from(self.states.len()).unwrap(),
+                written_ms: state
+                    .as_ref()
+                    .map_or(self.driver.now_ms(), |state| state.since_ms)
+                    + 20,
+                state: Ok(state),
+            });
+        }
+    }
+
+    /// Checks `states` from the index `first` on. Returns the offset and the text of all that is not right.
+    fn check(
+        &self,
+        verifier: &mut Verifier<S>,
+        states: &[Published],
+        first: usize,
+    ) -> Vec<(i64, String)> {
+        let since_ms = if first == 0 {
+            START_MS
+        } else {
+            states[first].written_ms
+        };
+        let unread = self
+            .inputs
+            .partition_point(|input| input.written_ms < since_ms - verifier.earlier_ms());
+        let end_ms = self.driver.now_ms();
+        let at_work = self
+            .states
+            .iter()
+            .map(|state| state.written_ms)
+            .chain([end_ms - 60_000, end_ms]);
+        let mut partition = Partition {
+            since_ms,
+            has_earlier_records: unread > 0,
+            whole_from: 0,
+            times: Times::new(at_work.collect()),
+        };
+        let past = Past {
+            object_id: SITE,
+            inputs: &self.inputs[unread..],
+            before: states[..first].last(),
+            states: &states[first..],
+        };
+        let checked = verifier.check(&past, &partition).unwrap();
+        let wrong = past
+            .states
+            .iter()
+            .zip(&checked.outcomes)
+            .filter(|(_, outcome)| **outcome != Outcome::Right);
+        let mut wrong: Vec<_> = wrong
+            .map(|(state, outcome)| (state.offset, format!("{outcome:?}")))
+            .collect();
+        partition.times.add([Anchor {
+            offset: i64::MAX,
+            at_ms: end_ms - 600_000,
+        }]);
+        let missing = verifier
+            .missing(SITE, past.inputs, &partition, checked)
+            .unwrap();
+        wrong.extend(missing.map(|(_, what)| (-1, what)));
+        wrong
+    }
+}
+
+fn rules<S: Scenario>() -> S::Rules {
+    use engine::clap::{Args as _, Command, FromArgMatches as _};
+    let matches = S::Rules::augment_args(Command::new("test")).get_matches_from(["test"]);
+    S::Rules::from_arg_matches(&matches).unwrap()
+}
+
+fn verifier<S: Scenario>() -> Verifier<S> {
+    let codecs = Codecs::new(Encoder::new(Arc::new(Schema::parse(0, STATE).unwrap()))).unwrap();
+    let processor =
+        ScenarioProcessor::new(Arc::new(S::new(rules::<S>())), Arc::new(codecs), i64::MAX);
+    Verifier::new(processor, Vec::new(), TOLERANCE).unwrap()
+}
+
+fn seeds(usual: u64) -> std::ops::Range<u64> {
+    0..std::env::var("VERIFY_SEEDS").map_or(usual, |seeds| seeds.parse().unwrap())
+}
+
+fn everything_is_right<S: Scenario>(usual: u64) {
+    let (mut verifier, mut wrong) = (verifier::<S>(), Vec::new());
+    for seed in seeds(usual) {
+        let run = Run::<S>::random(seed);
+        assert!(run.states.len() > 5, "seed {seed}");
+        let first = run.states.len() / 2;
+        let whole = run.check(&mut verifier, &run.states, 0);
+        // An outage can hide the records of the first states.
+        let half = run.check(&mut verifier, &run.states, first);
+        let half = half
+            .into_iter()
+            .filter(|(_, what)| what != "Unchecked(EarlierRecord)");
+        wrong.extend(
+            whole
+                .into_iter()
+                .map(|one| (seed, 0, one))
+                .chain(half.map(|one| (seed, first, one))),
+        );
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn what_a_majority_publishes_is_right() {
+    everything_is_right::<SiteAttack>(30);
+}
+
+#[test]
+fn what_a_scenario_that_looks_at_the_time_publishes_is_right() {
+    everything_is_right::<Fading>(6);
+}
+
+#[test]
+fn a_changed_state_is_one_difference() {
+    type Damage = (&'static str, fn(&mut State));
+    let damages: [Damage; 6] = [
+        ("verdict", |state| {
+            state.verdict = if state.verdict == "CLEAR" {
+                "UNDER_ATTACK"
+            } else {
+                "CLEAR"
+            }
+            .into();
+        }),
+        ("version", |state| state.version += 1),
+        ("basis", |state| {
+            state.basis = if state.basis == Basis::Tie {
+                Basis::Votes
+            } else {
+                Basis::Tie
+            }
+        }),
+        ("previous_verdict", |state| {
+            state.previous_verdict = Some("OTHER".into());
+        }),
+        ("vote", |state| {
+            state
+                .votes
+                .iter_mut()
+                .for_each(|vote| vote.sequence += 1_000);
+        }),
+        ("vote", |state| {
+            state.votes.iter_mut().for_each(|vote| vote.weight = 2);
+        }),
+    ];
+    let mut verifier = verifier::<SiteAttack>();
+    for seed in seeds(4) {
+        let (run, mut random) = (Run::<SiteAttack>::random(seed), Random::new(seed));
+        let has_votes =
+            |state: &&Published| matches!(&state.state, Ok(Some(state)) if !state.votes.is_empty());
+        let offsets: Vec<i64> = run
+            .states
+            .iter()
+            .filter(has_votes)
+            .map(|state| state.offset)
+            .collect();
+        for (field, damage) in damages {
+            let (mut states, offset) = (run.states.clone(), random.pick(&offsets));
+            damage(
+                states[usize::try_from(offset).unwrap()]
+                    .state
+                    .as_mut()
+                    .unwrap()
+                    .as_mut()
+                    .unwrap(),
+            );
+            let found = run.check(&mut verifier, &states, 0);
+            assert!(
+                matches!(&found[..], [(at, what)] if *at == offset && what.contains(field)),
+                "seed {seed}, {field} at {offset}: {found:#?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn missing_and_repeated_states_are_found() {
+    let (mut verifier, mut expiries) = (verifier::<SiteAttack>(), 0);
+    for seed in seeds(6) {
+        let run = Run::<SiteAttack>::random(seed);
+        let is_inner = |at: &usize| {
+            run.states[*at..][..2]
+                .iter()
+                .all(|state| matches!(state.state, Ok(Some(_))))
+        };
+        let at = (run.states.len() / 2..run.states.len() - 1)
+            .find(is_inner)
+            .unwrap();
+        let (mut lost, mut repeated) = (run.states.clone(), run.states.clone());
+        lost.remove(at);
+        repeated.insert(at, run.states[at].clone());
+        for states in [lost, repeated] {
+            let found = run.check(&mut verifier, &states, 0);
+            assert!(
+                matches!(&found[..], [(_, what)] if what.contains("missing, or was published twice")),
+                "seed {seed}: {found:#?}"
+            );
+        }
+        let (last, others) = run.states.split_last().unwrap();
+        if matches!(&last.state, Ok(Some(state)) if state.cause == Cause::Expiry) {
+            let found = run.check(&mut verifier, others, 0);
+            assert!(
+                matches!(&found[..], [(-1, what)] if what.contains("not published")),
+                "seed {seed}: {found:#?}"
+            );
+            expiries += 1;
+        }
+    }
+    assert!(expiries > 0);
+}
