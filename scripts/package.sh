@@ -26,7 +26,8 @@ command -v cargo-deb >/dev/null || cargo install --locked --debug --no-default-f
 programs=${1:-$target/release}
 if [ $# = 0 ]; then
   ROCKSDB_COMPILE=1 scripts/setup.sh
-  cargo build --locked --release "${!packages[@]/#/--package=}"
+  names=("${!packages[@]}")
+  cargo build --locked --release "${names[@]/#/--package=}"
 fi
 
 work=$(mktemp -d)
