@@ -96,6 +96,8 @@ pub struct Sender {
     producer: kafka::Producer,
     encoder: Encoder<SiteAttackReport>,
     topic: String,
+    /// Is the time of observation the timestamp of a record? If not, that is the time of sending.
+    has_old_times: bool,
 }
 
 impl Sender {
@@ -118,7 +120,15 @@ impl Sender {
             producer,
             encoder: encoder(app).await?,
             topic: Names::of(app.id()).reports,
+            has_old_times: false,
         })
+    }
+
+    /// Gives each record the time of its observation as its timestamp.
+    #[must_use]
+    pub fn with_times_of_observation(mut self) -> Self {
+        self.has_old_times = true;
+        self
     }
 
     /// Queues a report for sending. Blocks only if the queue is full.
@@ -130,6 +140,7 @@ impl Sender {
         let mut record = BaseRecord::to(&self.topic)
             .key(report.object_id.as_bytes())
             .payload(&value);
+        record.timestamp = self.has_old_times.then_some(report.observed_at_ms);
         loop {
             match self.producer.send(record) {
                 Ok(()) => return Ok(()),

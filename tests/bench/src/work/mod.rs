@@ -1,7 +1,9 @@
 //! The kinds of work with which the two systems are measured.
 
 pub mod agents;
+pub mod backtest;
 pub mod check;
+mod command;
 pub mod distance;
 pub mod drain;
 pub mod growth;
@@ -43,11 +45,13 @@ pub enum Work {
     Notifier,
     /// Requests to the API
     Requests,
+    /// Other rules are tried on past reports
+    Backtest,
 }
 
 impl Work {
     /// All kinds of work, in the order in which they are measured.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Drain,
         Self::Idle,
         Self::Restore,
@@ -58,6 +62,7 @@ impl Work {
         Self::Latency,
         Self::Notifier,
         Self::Requests,
+        Self::Backtest,
     ];
 
     /// Name of the kind of work in results.
@@ -74,6 +79,7 @@ impl Work {
             Self::Agents => "agents",
             Self::Notifier => "notifier",
             Self::Requests => "requests",
+            Self::Backtest => "backtest",
         }
     }
 
@@ -91,6 +97,7 @@ impl Work {
             Self::Agents => (0.0, agents::SECONDS),
             Self::Notifier => (0.0, notifier::SECONDS),
             Self::Requests => (0.0, requests::SECONDS),
+            Self::Backtest => backtest::SECONDS,
         };
         once + round * rounds as f64
     }
@@ -111,6 +118,7 @@ impl Work {
             Self::Agents => agents::run(run).await,
             Self::Notifier => notifier::run(run).await,
             Self::Requests => requests::run(run).await,
+            Self::Backtest => backtest::run(run).await,
         }
     }
 }
