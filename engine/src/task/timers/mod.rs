@@ -89,7 +89,7 @@ impl Timers {
         let (mut due, next_ms) = self.next_due(now_ms, limit)?;
         self.next_due_ms = next_ms;
         let range = due.iter().position(|(_, key)| Range::of(key).is_some());
-        // Timers after a range are left for the next call, because timers of the range's objects may be due earlier.
+        // Timers after a range must wait, because timers of the range's objects may be due earlier.
         let behind = due.split_off(range.unwrap_or(due.len()));
         let mut left = limit;
         for (due_ms, key) in &behind {
@@ -101,6 +101,11 @@ impl Timers {
         }
         for (due_ms, key) in &due {
             self.cancel(key, *due_ms);
+        }
+        // If the ranges were small, their timers fire now, so that no record comes before them.
+        let left = left.saturating_sub(due.len());
+        if !behind.is_empty() && left > 0 {
+            due.extend(self.take_due(now_ms, left)?);
         }
         Ok(due)
     }

@@ -103,9 +103,16 @@ fn a_due_range_skips_objects_that_were_updated_since() {
         object(b"d", 50),
         armed(50, &range),
     ]);
-    assert_eq!(timers.take_due(ms(50), 10).unwrap(), []);
+    assert_eq!(
+        timers.take_due(ms(50), 10).unwrap(),
+        [(ms(50), b"c".to_vec())]
+    );
     let dissolved = (row_key(ms(50), &range).to_vec(), None);
-    let expected = [armed(50, b"c"), dissolved, armed(60, b"a")];
+    let expected = [
+        (row_key(ms(50), b"c").to_vec(), None),
+        dissolved,
+        armed(60, b"a"),
+    ];
     assert_eq!(close_epoch(&mut timers), expected);
 }
 
@@ -120,13 +127,10 @@ fn timers_behind_a_range_wait_until_it_is_expanded() {
         armed(50, &range(b"a", b"b", 70)),
         armed(60, b"y"),
     ]);
-    let mut taken = Vec::new();
-    while timers.is_due(ms(90)) {
-        let due = timers.take_due(ms(90), 10).unwrap();
-        taken.push(due.into_iter().map(|(_, key)| key).collect::<Vec<_>>());
-    }
-    let expected: [&[&[u8]]; 2] = [&[b"x"], &[b"b", b"y", b"a"]];
-    assert_eq!(taken, expected);
+    // One call takes all, because a worker processes records between two calls.
+    let due = timers.take_due(ms(90), 10).unwrap();
+    let taken: Vec<_> = due.into_iter().map(|(_, key)| key).collect();
+    assert_eq!(taken, [b"x", b"b", b"y", b"a"]);
 }
 
 /// Reads the timer from the value of a test object, which is one byte, or empty if the object has no timer. Some times
