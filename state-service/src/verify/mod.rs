@@ -2,7 +2,6 @@
 
 use std::{ffi::OsString, process::ExitCode, sync::Arc, time::Duration};
 
-use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser};
 use common::{
     avro::Decoder,
@@ -121,10 +120,15 @@ fn verifier<S: Scenario>(
     let codecs = Arc::new(Codecs::new(encoder(schema::STATE)?)?);
     let mut known = Vec::new();
     for start in &starts {
-        let rules = Rules::<S>::of(&start.flags).map_err(|why| anyhow!(why));
-        let rules =
-            rules.with_context(|| format!("cannot use the rules of {}", time(start.started_ms)))?;
-        known.push((start.started_ms, rules.processor(&codecs)));
+        // A file with rules can be on another machine, and a flag can be gone.
+        let rules = Rules::<S>::of(&start.flags).inspect_err(|why| {
+            let since = time(start.started_ms);
+            summary.note(format!("The rules of {since} come from the flags, because the archived ones cannot be used: {why}"));
+        });
+        known.push((
+            start.started_ms,
+            rules.as_ref().unwrap_or(&config.rules).processor(&codecs),
+        ));
     }
     for pair in starts
         .windows(2)

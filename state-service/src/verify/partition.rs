@@ -100,7 +100,6 @@ impl<S: Scenario> Check<'_, S> {
             let states = read_states(&mut states, &mut partition)?;
             self.partition(&mut reports, (number, wanted), &states, &mut partition)?;
         }
-        self.summary.reports = reports.read;
         Ok(())
     }
 
@@ -139,8 +138,10 @@ impl<S: Scenario> Check<'_, S> {
             let has =
                 |share: Share, id: &str| hasher.hash_one(id) % share.divisor == share.remainder;
             let (mut inputs, mut bytes) = (HashMap::<String, Vec<Input>>::new(), 0);
+            let is_first_reading = share.divisor == 1;
             reports.topic.start([(number, offsets.clone())])?;
             while let Some(record) = reports.topic.next_record()? {
+                self.summary.reports += u64::from(is_first_reading);
                 let Some((id, input)) = self
                     .input(reports, states, record)?
                     .filter(|(id, _)| has(share, id))

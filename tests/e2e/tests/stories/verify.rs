@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use common::{
     kafka,
     schema::{
-        Basis, STATE,
+        Basis, RULES_IN_FORCE, RulesInForce, STATE,
         SiteAttackVerdict::{self, Clear, UnderAttack},
     },
 };
@@ -29,10 +29,10 @@ async fn vote(
         let mut reports = Vec::from_iter(
             (0..SITES).map(|n| report(&format!("https://Shop-{n}.example/"), agent, verdict, 1)),
         );
-        // Together, the reports need more than 1 MiB.
+        // The reports of a partition need more than 1 MiB.
         reports
             .iter_mut()
-            .for_each(|report| report.detail = Some("x".repeat(5_000)));
+            .for_each(|report| report.detail = Some("x".repeat(9_000)));
         try_join_all(reports.iter().map(|report| topics.report(report))).await?;
     }
     let look = async || Ok(topics.read(&topics.names().states).await?.len());
@@ -132,8 +132,11 @@ async fn all_states_are_right_and_100_damaged_ones_are_named() -> Result<()> {
                 Some(b"?"),
             )
             .await?;
+        let mut counts = BTreeSet::new();
         for flags in [&[][..], &["--reports-mb", "1"]] {
             let (code, said) = verify(flags).await?;
+            counts.extend(said.split_once("UTC: ").map(|(_, rest)| rest.to_owned()));
+            ensure!(counts.len() == 1, "{counts:?}");
             ensure!(
                 code == Some(0) && said.ends_with("Right: 300 transitions\nDifferences: 0\n"),
                 "{said}"
@@ -174,6 +177,26 @@ async fn all_states_are_right_and_100_damaged_ones_are_named() -> Result<()> {
         let (code, said) = until("the change is named", PATIENCE, look, knows).await?;
         ensure!(
             code == Some(0) && said.ends_with("Right: 400 transitions\nDifferences: 0\n"),
+            "{said}"
+        );
+
+        let unknown = RulesInForce {
+            instance: "b".to_owned(),
+            started_ms: common::now_ms(),
+            flags: vec!["colour=red".to_owned()],
+        };
+        let archive = &topics.names().incidents;
+        let value = topics
+            .registry()
+            .encoder(archive, RULES_IN_FORCE)
+            .await
+            .encode(&unknown)?;
+        topics
+            .produce(archive, None, Some(b"rules"), Some(&value))
+            .await?;
+        let (code, said) = verify(&[]).await?;
+        ensure!(
+            code == Some(0) && said.contains("come from the flags"),
             "{said}"
         );
 
