@@ -167,7 +167,7 @@ impl Checker {
         );
         findings.extend(letters.check(reports, &source));
         findings.extend(self.ledger.check_sent_on());
-        findings.extend(self.check_rows(until_ms - grace_ms)?);
+        findings.extend(self.check_rows(complete_ms - grace_ms)?);
         self.checked += source.len() as u64;
         Ok(findings)
     }
