@@ -53,9 +53,10 @@ pub(super) async fn measure(
     })?;
     let mut usage = Usage::default();
     let status = loop {
-        // If the process has just ended, its CPU time cannot be read. Keep the last values.
+        // If the process has just ended, its CPU time and memory cannot be read. Keep the last values.
         if let Ok(now) = Usage::of(process.pid())
             && now.cpu_s >= usage.cpu_s
+            && now.peak_rss_mib > 0
         {
             usage = now;
         }
