@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures the page with 100,000 objects, of which 1,000 are attacked: the time until the first screen, and the page's memory
-# during an hour of storm. Needs chromium and chromium-driver.
+# Measures the page with 100,000 objects, of which 1,000 are attacked: the time until the first screen and until a
+# transition shows, and the page's memory during an hour of storm. Needs chromium and chromium-driver.
 #
 #   scripts/page-storm.sh [MINUTES] [--release]    sends the events of the hour within MINUTES
 set -euo pipefail

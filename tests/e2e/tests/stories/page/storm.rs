@@ -195,6 +195,11 @@ async fn an_hour_of_storm_is_measured() -> Result<()> {
             shows(browser, ".names", "1,000 objects").await?;
         }
 
+        println!(
+            "from a report to the screen: {:?} ms",
+            times_until_shown(app, browser).await?
+        );
+
         let mut steps = tokio::time::interval(Duration::from_mins(minutes) / STEPS);
         let mut megabytes = 0.0;
         for step in 1..=STEPS {
@@ -223,6 +228,33 @@ async fn an_hour_of_storm_is_measured() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+/// Attacks nine more sites during a storm of 1,000. Returns the sorted times from each report to the frame that counts it.
+async fn times_until_shown(app: &Application, browser: &Browser) -> Result<Vec<i64>> {
+    let watch = "window.shownMs = {}; const look = () => { \
+        shownMs[document.getElementById('headline').textContent.match(/of 1,00(\\d) taken/)?.[1]] ??= Date.now(); \
+        requestAnimationFrame(look) }; look()";
+    browser.run(watch, json!([])).await?;
+    let (topics, mut times) = (app.topics()?, Vec::new());
+    // The first report looks up its schema.
+    topics
+        .report(&report("calm.example", "waf-1", Clear, 1))
+        .await?;
+    for n in 1..=9 {
+        let report = report(&format!("late-{n}.example"), "waf-1", UnderAttack, 1);
+        topics.report(&report).await?;
+        let look = async || {
+            Ok(browser
+                .run("return shownMs[arguments[0]]", json!([n]))
+                .await?
+                .as_i64())
+        };
+        let shown_ms = until("the attack is shown", PATIENCE, look, Option::is_some).await?;
+        times.extend(shown_ms.map(|shown_ms| shown_ms - report.observed_at_ms));
+    }
+    times.sort_unstable();
+    Ok(times)
 }
 
 /// Returns whether a text is darker than the page behind it.
