@@ -32,7 +32,9 @@ def require(topic):
 
 def schema_of(registry, topic):
     """The schema of reports that the state service has registered."""
-    subjects = [name for name in registry.get_subjects() if name.startswith(f"{topic}-") and ".command." not in name]
+    # Without a limit, Apicurio Registry lists only 1,000 subjects.
+    known = registry.get_subjects(limit=1_000_000)
+    subjects = [name for name in known if name.startswith(f"{topic}-") and ".command." not in name]
     if len(subjects) != 1:
         sys.exit(f"{topic} must have one schema of reports, but has these: {subjects}")
     return registry.get_latest_version(subjects[0]).schema.schema_str

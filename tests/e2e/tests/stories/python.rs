@@ -62,11 +62,25 @@ fn agent(app: &Application, python: &Path, args: &[&str]) -> Result<String> {
         .env("SCHEMA_REGISTRY_URL", app.registry_url()))
 }
 
+/// Gives the registry as many subjects as it lists by default, so that those of this application are not among them.
+async fn crowd(app: &Application) -> Result<()> {
+    let (client, url) = (reqwest::Client::new(), app.registry_url());
+    let listed = client.get(format!("{url}/subjects")).send().await?;
+    let topics = app.topics()?;
+    for number in listed.json::<Vec<String>>().await?.len()..1_000 {
+        let schema = r#"{"type": "record", "name": "Other", "fields": []}"#;
+        let topic = format!("crowd-{number}");
+        topics.registry().register(&topic, schema).await?;
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_python_agent_reports_and_reads_states() -> Result<()> {
     story("python", async |app| {
         let cache = Files::fetch().await?.cache;
         let python = tokio::task::spawn_blocking(move || python(&cache)).await??;
+        crowd(app).await?;
         let service = app.state_service("a", &[])?;
         service.ready().await?;
         for name in ["python-1", "python-2"] {
