@@ -22,7 +22,7 @@ use crate::{
     states::partitions,
 };
 
-/// Timeout of a request to Kafka.
+/// Timeout of a request to Kafka, and of all attempts to look a schema up.
 const CALL: Duration = Duration::from_secs(10);
 /// A reader gives up if it has made no progress for this time. An open transaction can hold it up for most of that.
 pub const PATIENCE: Duration = Duration::from_mins(1);
@@ -228,7 +228,7 @@ impl Topic {
 /// Looks a schema up, and waits for the answer. The inner error says that the registry does not have it.
 ///
 /// # Errors
-/// The registry does not answer for a minute.
+/// The registry does not answer for ten seconds.
 pub fn schema(
     registry: &Registry,
     runtime: &Handle,
@@ -242,7 +242,7 @@ pub fn schema(
         match runtime.block_on(registry.resolve(id)) {
             Ok(schema) => return Ok(Ok(schema)),
             Err(error @ registry::Error::Unknown { .. }) => return Ok(Err(error.to_string())),
-            Err(error) => ensure!(began.elapsed() < PATIENCE, "{error}"),
+            Err(error) => ensure!(began.elapsed() < CALL, "{error}"),
         }
         std::thread::sleep(Duration::from_millis(200));
     }

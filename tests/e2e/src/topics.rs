@@ -170,6 +170,23 @@ impl Topics {
         Ok(())
     }
 
+    /// Deletes all records of a topic, as its retention would.
+    ///
+    /// # Errors
+    /// The brokers refuse the request, or do not answer.
+    pub async fn empty(&self, topic: &str) -> Result<()> {
+        let mut ends = TopicPartitionList::new();
+        for partition in self.ends(topic).await?.into_keys() {
+            ends.add_partition_offset(topic, partition, Offset::End)?;
+        }
+        let admin: AdminClient<DefaultClientContext> = self.kafka.client("e2e").create()?;
+        let deleted = admin.delete_records(&ends, &AdminOptions::new()).await?;
+        for partition in deleted.elements() {
+            partition.error()?;
+        }
+        Ok(())
+    }
+
     /// Creates a compacted topic. If a topic with this name was just deleted, retries until it is gone.
     ///
     /// # Errors

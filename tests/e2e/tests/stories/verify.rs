@@ -11,12 +11,16 @@ use common::{
     },
 };
 use e2e::{Application, PATIENCE, story, topics::Topics, until};
+use faults::{KafkaProxy, proxy::ApiKey};
 use futures_util::future::try_join_all;
 use rdkafka::producer::FutureRecord;
+use test_servers::port::Port;
 
 use crate::report;
 
 const SITES: usize = 100;
+/// Kafka's code for `KAFKA_STORAGE_ERROR`.
+const STORAGE_ERROR: i16 = 56;
 
 /// Lets agents vote on all sites, and waits until the states topic has this number of records for each site.
 async fn vote(
@@ -203,6 +207,84 @@ async fn all_states_are_right_and_100_damaged_ones_are_named() -> Result<()> {
         let (code, said) = verify(&["--states-topic", "none"]).await?;
         ensure!(
             code == Some(2) && said.contains("cannot read topic none"),
+            "{said}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_kafka_has_dropped_or_does_not_return_is_no_difference() -> Result<()> {
+    story("verify-gaps", async |app| {
+        let verify = async |flags: &[&str]| {
+            app.command("state-service", &[&["verify"], flags].concat())
+                .await
+        };
+        let service = app.state_service("a", &[("partitions", "2"), ("freshness", "10m")])?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        vote(&topics, &["a"], Clear, 1).await?;
+        vote(&topics, &["b"], UnderAttack, 2).await?;
+        let is_right = |(code, said): &(_, String)| {
+            *code == Some(0) && said.ends_with("Right: 200 transitions\nDifferences: 0\n")
+        };
+        until(
+            "all is right",
+            PATIENCE,
+            async || verify(&[]).await,
+            is_right,
+        )
+        .await?;
+
+        let port = Port::reserve()?;
+        let nowhere = format!("http://127.0.0.1:{}", port.number());
+        let (broken, cut) = (
+            KafkaProxy::start(app.bootstrap()).await?,
+            KafkaProxy::start(app.bootstrap()).await?,
+        );
+        broken.fail_fetches(1, Some(STORAGE_ERROR));
+        cut.drop_answer(ApiKey::ListOffsets, 1);
+        cut.drop_answer(ApiKey::Fetch, 2);
+        let (no_registry, no_records, interrupted) = tokio::try_join!(
+            async { verify(&["--schema-registry-url", &nowhere]).await },
+            async { verify(&["--bootstrap-servers", broken.bootstrap()]).await },
+            async { verify(&["--bootstrap-servers", cut.bootstrap()]).await },
+        )?;
+        ensure!(
+            is_right(&interrupted) && cut.dropped() == 3,
+            "{interrupted:?}"
+        );
+        for ((code, said), why) in [(no_registry, "registry"), (no_records, "cannot read topic")] {
+            ensure!(code == Some(2) && said.contains(why), "{said}");
+        }
+
+        // Compaction leaves the last state of each site.
+        let copy = format!("{}.copy", app.id());
+        topics.create(&copy, 2).await?;
+        for (record, state) in topics.states().await? {
+            if state.is_some_and(|state| state.version == 2) {
+                let (key, value) = (record.key.as_deref(), record.value.as_deref());
+                topics
+                    .produce(&copy, Some(record.partition), key, value)
+                    .await?;
+            }
+        }
+        let (code, said) = verify(&["--states-topic", &copy]).await?;
+        ensure!(
+            code == Some(0)
+                && said.contains("Not checked: 100, because the state before is compacted"),
+            "{said}"
+        );
+
+        topics.empty(&topics.names().reports).await?;
+        let (code, said) = verify(&[]).await?;
+        ensure!(
+            code == Some(0)
+                && said
+                    .matches("Kafka has deleted its earlier reports")
+                    .count()
+                    == 2,
             "{said}"
         );
         Ok(())
