@@ -1,7 +1,7 @@
-//! An index of the few objects that readers ask for again and again, such as those with an alarm.
+//! An index of the marked objects, such as those with an alarm. With it, a list of them needs no scan of the store.
 //!
-//! The index is only in memory. The first reader builds it, so a store without such readers pays nothing. Commits add keys,
-//! and readers remove the keys whose rows are no longer marked.
+//! The index is only in memory, and is built when it is first read. A commit adds the keys of marked rows. A reader
+//! removes the keys whose rows are no longer marked.
 
 use std::{
     collections::BTreeMap,

@@ -63,7 +63,7 @@ struct Config<S: Scenario> {
     picture: Option<PathBuf>,
     #[command(flatten)]
     application: looking_back::Args,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Rules")]
     rules: Rules<S>,
 }
 

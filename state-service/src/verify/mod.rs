@@ -54,7 +54,7 @@ struct Config<S: Scenario> {
     reports_mb: u32,
     #[command(flatten)]
     application: looking_back::Args,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Rules")]
     rules: Rules<S>,
 }
 
