@@ -1,7 +1,7 @@
 //! An index of the marked objects, such as those with an alarm. With it, a list of them needs no scan of the store.
 //!
-//! The index is only in memory, and is built when it is first read. A commit adds the keys of marked rows. A reader
-//! removes the keys whose rows are no longer marked.
+//! The index is only in memory, and the first call of [`Store::scan_marked`] builds it. A commit adds the key of each
+//! marked row. If `scan_marked` finds a row without a mark, it deletes that key from the index.
 
 use std::{
     collections::BTreeMap,
