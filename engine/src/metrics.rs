@@ -34,6 +34,8 @@ metrics! {
         formerly_with("reports_ignored_total", "reason", "why");
     VOTES_EXPIRED = Counter "shared_state_votes_expired_total",
         "Votes that stopped counting because their agent fell silent";
+    OBJECTS_FORGOTTEN = Counter "shared_state_objects_forgotten_total",
+        "Objects that were removed because they had been idle for --forget-after";
     TRANSITIONS = Counter "shared_state_transitions_total",
         "Published changes of the state of an object",
         formerly("transitions_total");

@@ -15,7 +15,7 @@ use common::{
 };
 use engine::{kafka::transactional::transactional, scenario::general::Scenario};
 
-use crate::mapping::Mappings;
+use crate::{mapping::Mappings, rules::parse_lifetime};
 
 /// Turns the reports of agents into one trusted state per object, and answers a REST API on any instance
 ///
@@ -54,6 +54,13 @@ pub struct Config<S: Scenario> {
     /// An incident is over when its object has been normal for this time; a shorter pause belongs to the incident
     #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
     pub incident_ends_after: Duration,
+    /// A report with valid_until_ms counts for at most this time
+    #[arg(long, env = "MAX_VALIDITY", value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
+    pub max_validity: Duration,
+    /// Remove an object that has had no fresh vote, override, silence or open incident for this time; default: as in the
+    /// scenario's file, or never
+    #[arg(long, env = "FORGET_AFTER", value_name = "DURATION", value_parser = parse_lifetime)]
+    pub forget_after: Option<Duration>,
     /// URLs of the notifiers, with commas between them; the page then shows the mails that wait
     #[arg(
         long = "notifier-url",

@@ -129,8 +129,11 @@ async fn run_with<S: Scenario>(
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
     let host = Host::open(config.common(), S::name(), http::routes::<S>(), &shutdown).await?;
-    let starting = prepare(&config, flags, &host);
-    let result = host.run(starting, metrics::count_objects::<S>).await;
+    let scenario = Arc::new(S::new(config.rules.clone()));
+    let forgets = config.forget_after.is_some() || scenario.forget_after_ms().is_some();
+    let starting = prepare(&config, scenario, flags, &host);
+    let count = |query| metrics::count_objects::<S>(query, forgets);
+    let result = host.run(starting, count).await;
     host.close().await;
     result
 }
@@ -138,6 +141,7 @@ async fn run_with<S: Scenario>(
 /// Waits for Kafka and the schema registry, and starts the engine.
 async fn prepare<S: Scenario>(
     config: &Config<S>,
+    scenario: Arc<S>,
     flags: Option<Vec<String>>,
     host: &Host<http::App<S>>,
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
@@ -153,9 +157,11 @@ async fn prepare<S: Scenario>(
         dead_letters,
         mut commands,
         reports,
+        checks_schema_id,
     } = schemas;
     commands.partitions = Some(layout.partitions);
-    let scenario = Arc::new(S::new(config.rules.clone()));
+    let max_validity_ms = rules::as_ms(config.max_validity);
+    let forget_after_ms = config.forget_after.map(rules::as_ms);
     let max_skew_ms = i64::try_from(config.max_skew.as_millis())?;
     let calm_for_ms = i64::try_from(config.incident_ends_after.as_millis())?;
     let archive = match &layout.archive {
@@ -192,6 +198,8 @@ async fn prepare<S: Scenario>(
             max_skew_ms,
         )
         .with_calm_for(calm_for_ms)
+        .with_max_validity(max_validity_ms)
+        .with_forget_after(forget_after_ms)
         .with_late_reports(Arc::clone(&processor_late))
     });
     let started = host.start(identity, layout, &registry, dead_letters, factory);
@@ -206,6 +214,7 @@ async fn prepare<S: Scenario>(
         cluster: Arc::clone(&cluster),
         commands,
         reports,
+        checks_schema_id,
         codecs,
         registry,
         news,
@@ -214,6 +223,7 @@ async fn prepare<S: Scenario>(
         scenario,
         mappings,
         max_skew_ms,
+        max_validity_ms,
         longest_object_id: config.application.max_object_id_bytes,
         notifier_urls: config.notifier_urls.clone(),
     };

@@ -23,6 +23,13 @@ pub(crate) struct Rules<S: Scenario> {
     /// An incident is over when its object has been normal for this time
     #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
     incident_ends_after: Duration,
+    /// A report with valid_until_ms counts for at most this time
+    #[arg(long, env = "MAX_VALIDITY", value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
+    max_validity: Duration,
+    /// Remove an object that has had no fresh vote, override, silence or open incident for this time; default: as in the
+    /// scenario's file, or never
+    #[arg(long, env = "FORGET_AFTER", value_name = "DURATION", value_parser = parse_lifetime)]
+    forget_after: Option<Duration>,
     #[command(flatten)]
     pub(crate) scenario: S::Rules,
 }
@@ -82,7 +89,7 @@ impl<S: Scenario> Rules<S> {
 
     /// The time after which an incident ends, in ms.
     pub(crate) fn calm_for_ms(&self) -> i64 {
-        i64::try_from(self.incident_ends_after.as_millis()).unwrap_or(i64::MAX)
+        as_ms(self.incident_ends_after)
     }
 
     /// A processor for past records. It accepts all times, because the dead letters say what the service has refused.
@@ -91,8 +98,21 @@ impl<S: Scenario> Rules<S> {
         let processor = ScenarioProcessor::new(scenario, Arc::clone(codecs), i64::MAX);
         processor
             .with_calm_for(self.calm_for_ms())
+            .with_max_validity(as_ms(self.max_validity))
+            .with_forget_after(self.forget_after.map(as_ms))
             .without_warnings()
     }
+}
+
+pub(crate) fn as_ms(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Parses a time for which something is kept. It must not be 0, which other programs read as "for ever".
+pub(crate) fn parse_lifetime(text: &str) -> anyhow::Result<Duration> {
+    let duration = humantime::parse_duration(text)?;
+    anyhow::ensure!(duration.as_secs() >= 1, "must be at least 1s");
+    Ok(duration)
 }
 
 /// Writes the rules to `topic`. A failure is only logged, because the service works without that record.
@@ -136,11 +156,13 @@ mod tests {
         let flags = Tested::flags(&matches);
         assert_eq!(
             flags.join(" "),
-            "incident-ends-after=1m freshness=60s quorum=3 weight=a=2 weight=b=4"
+            "incident-ends-after=1m max-validity=7d freshness=60s quorum=3 weight=a=2 weight=b=4"
         );
         let rules = Tested::of(&flags).unwrap().scenario;
         assert_eq!((rules.quorum, rules.weight.len()), (3, 2));
         let unknown = Tested::of(&["colour=red".to_owned()]).err().unwrap();
         assert!(unknown.contains("--colour"), "{unknown}");
+        let at_once = Tested::of(&["forget-after=0s".to_owned()]).err().unwrap();
+        assert!(at_once.contains("at least 1s"), "{at_once}");
     }
 }

@@ -1,17 +1,23 @@
 //! Registers the schemas of the service, and creates the encoders and decoders that use them.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use common::{
     avro::Encoder,
     registry::{self, Registry},
-    schema,
+    schema::{self, CheckCodec},
     topics::Names,
 };
 use engine::scenario::{Codecs, general::Scenario};
 
 use crate::{commands::Commands, config::Config};
+
+/// Time between two attempts to register the schema of reports with checks.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Creates the client of the schema registry. This is done on another thread, because loading the system's certificates
 /// takes 0.1 s. The topics are checked at the same time.
@@ -30,6 +36,8 @@ pub(crate) struct Schemas<S: Scenario> {
     pub(crate) dead_letters: Encoder<schema::DeadLetter>,
     pub(crate) commands: Commands,
     pub(crate) reports: Encoder<S::Report>,
+    /// Id of the schema of reports with checks, once it is registered.
+    pub(crate) checks_schema_id: Arc<OnceLock<u32>>,
 }
 
 impl<S: Scenario> Schemas<S> {
@@ -57,6 +65,7 @@ impl<S: Scenario> Schemas<S> {
         let (codecs, events, dead_letters, commands) =
             tokio::try_join!(codecs, events, dead_letters, commands)?;
         let reports = registry.encoder(&names.reports, S::report_schema()).await;
+        let checks_schema_id = register_checks(&registry, codecs.checks(), names).await;
         tracing::debug!("the schemas are registered");
         Ok(Self {
             registry,
@@ -64,6 +73,46 @@ impl<S: Scenario> Schemas<S> {
             dead_letters,
             commands,
             reports,
+            checks_schema_id,
         })
     }
+}
+
+/// Registers the schema of reports with checks. If that fails, the service starts anyway and goes on trying, because a
+/// read-only registry that was filled for an earlier release lacks this schema.
+async fn register_checks(
+    registry: &Registry,
+    codec: &CheckCodec,
+    names: &Names,
+) -> Arc<OnceLock<u32>> {
+    for field in codec.shadowed() {
+        tracing::warn!(
+            field,
+            "the scenario's reports have their own field with this name, so it says nothing about checks"
+        );
+    }
+    let (registry, codec) = (registry.clone(), codec.clone());
+    let topic = CheckCodec::subject_topic(&names.reports);
+    let error = match registry.register(&topic, codec.schema()).await {
+        Ok(schema) => return Arc::new(schema.id.into()),
+        Err(error) => error,
+    };
+    tracing::warn!(
+        %error,
+        schema = codec.schema(),
+        "reports by HTTP lose check_id, began_at_ms and valid_until_ms until this schema is registered, retrying"
+    );
+    let id = Arc::new(OnceLock::new());
+    let wanted = Arc::downgrade(&id);
+    tokio::spawn(async move {
+        while wanted.upgrade().is_some_and(|id| id.get().is_none()) {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            let registered = registry.register(&topic, codec.schema()).await;
+            if let (Ok(schema), Some(id)) = (registered, wanted.upgrade()) {
+                tracing::info!("the schema of reports with checks is registered");
+                id.get_or_init(|| schema.id);
+            }
+        }
+    });
+    id
 }

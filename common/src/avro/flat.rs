@@ -31,7 +31,7 @@ struct Names {
     same: AtomicUsize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 enum Kind {
     Boolean,
     Int,
@@ -74,6 +74,32 @@ impl Flat {
         let value = T::deserialize(record).map_err(malformed)?;
         super::whole(rest.len() as u64)?;
         Ok(value)
+    }
+
+    /// The part of `datum` that has the fields of `shorter`. `None` if this record does not begin with exactly these
+    /// fields, or if the datum is malformed.
+    pub(super) fn first_fields<'de>(&self, shorter: &Self, datum: &'de [u8]) -> Option<&'de [u8]> {
+        let has_names = self.names.names.starts_with(&shorter.names.names);
+        if !has_names || !self.kinds.starts_with(&shorter.kinds) {
+            return None;
+        }
+        let skip = |kinds: &[Kind], mut rest: &'de [u8]| {
+            for kind in kinds {
+                let rest = &mut rest;
+                de::IgnoredAny::deserialize(Value { kind, rest }).ok()?;
+            }
+            Some(rest)
+        };
+        let (first, appended) = self.kinds.split_at(shorter.kinds.len());
+        let rest = skip(first, datum)?;
+        let is_whole = skip(appended, rest)?.is_empty();
+        is_whole.then(|| &datum[..datum.len() - rest.len()])
+    }
+}
+
+impl PartialEq for Names {
+    fn eq(&self, other: &Self) -> bool {
+        self.names == other.names
     }
 }
 

@@ -128,6 +128,11 @@ impl Schema {
         })
     }
 
+    /// Does the record have a field with this name?
+    pub(crate) fn has_field(&self, name: &str) -> bool {
+        matches!(&self.avro, apache_avro::Schema::Record(record) if record.lookup.contains_key(name))
+    }
+
     /// Decodes a datum of this schema into `T`, which may have only some of the schema's fields. Other fields are
     /// ignored.
     ///
@@ -169,6 +174,13 @@ impl<T: DeserializeOwned> Decoder<T> {
         &self.reader.name
     }
 
+    /// Does `writer` encode data exactly as the schema of `T` does?
+    #[must_use]
+    #[inline(always)]
+    pub fn is_same(&self, writer: &Schema) -> bool {
+        writer.form == self.reader.form
+    }
+
     /// Decodes a datum that was written with the schema `writer`. The datum has no Confluent header.
     ///
     /// # Errors
@@ -191,8 +203,12 @@ impl<T: DeserializeOwned> Decoder<T> {
         datum: &'d [u8],
         scratch: &'d mut Vec<u8>,
     ) -> Result<R, Error> {
-        if writer.form == self.reader.form {
+        if self.is_same(writer) {
             return exact(&self.reader, datum);
+        }
+        if let Some(first_fields) = without_appended_fields(writer, &self.reader, datum) {
+            return exact(&self.reader, first_fields)
+                .map_err(|e| Error::Unresolvable(e.to_string()));
         }
         let value = resolved(writer, &self.reader, datum)?;
         *scratch = apache_avro::writer::datum::GenericDatumWriter::builder(&self.reader.avro)
@@ -201,6 +217,20 @@ impl<T: DeserializeOwned> Decoder<T> {
             .map_err(|e| Error::Unresolvable(e.to_string()))?;
         exact(&self.reader, scratch).map_err(|e| Error::Unresolvable(e.to_string()))
     }
+}
+
+/// The part of a valid datum that has the reader's fields, if the writer has only appended further ones. That is how most
+/// schemas evolve, and it needs no conversion.
+#[inline(never)]
+fn without_appended_fields<'d>(
+    writer: &Schema,
+    reader: &Schema,
+    datum: &'d [u8],
+) -> Option<&'d [u8]> {
+    writer
+        .flat
+        .as_ref()?
+        .first_fields(reader.flat.as_ref()?, datum)
 }
 
 /// Decodes a datum with the writer's schema, and converts it to the reader's schema.

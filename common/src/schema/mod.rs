@@ -8,10 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::avro::put;
 
+mod check;
 mod commands;
 mod incident;
 mod site_attack;
 
+pub use check::{CheckCodec, CheckFields, InvalidCheck};
 pub use commands::*;
 pub use incident::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,

@@ -11,6 +11,7 @@ use std::borrow::Cow;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
+    checks::Checks,
     object::expiry,
     votes::{Vote as StoredVote, Votes},
 };
@@ -106,6 +107,18 @@ pub trait Scenario: Send + Sync + 'static {
     fn decides_every_ms(&self) -> Option<i64> {
         None
     }
+
+    /// Is an object normal if it has no fresh votes and [`Self::decide`] has no verdict for it? Return `true` if agents
+    /// report only when something changes. An open alarm whose votes expire still stays open.
+    fn is_normal_without_votes(&self) -> bool {
+        false
+    }
+
+    /// An object is removed when it has had no fresh vote, override, silence or incident for this time, in ms. The flag
+    /// `--forget-after` replaces this. By default, objects are kept.
+    fn forget_after_ms(&self) -> Option<i64> {
+        None
+    }
 }
 
 /// What a decision is based on.
@@ -118,6 +131,7 @@ pub struct Case<'c, S: Scenario> {
     pub now_ms: i64,
     pub(super) freshness_ms: i64,
     pub(super) votes: &'c Votes,
+    pub(super) checks: Option<&'c Checks>,
 }
 
 /// The result of the previous decision about an object.
@@ -161,8 +175,10 @@ impl<'c, S: Scenario> Case<'c, S> {
         let (now_ms, freshness_ms) = (self.now_ms, self.freshness_ms);
         // After a restart with a shorter freshness, votes can still be marked as counted although they are not fresh
         // any more.
+        let checks = self.checks;
         let is_fresh = move |vote: &StoredVote<'_>| {
-            vote.counted && expiry(vote.observed_at_ms, freshness_ms) > now_ms
+            let has_checks = || checks.is_some_and(|checks| checks.of(vote.agent).is_some());
+            vote.counted && (expiry(vote.observed_at_ms, freshness_ms) > now_ms || has_checks())
         };
         let fresh = self.votes.iter().filter(is_fresh);
         fresh.filter_map(read)
@@ -170,15 +186,15 @@ impl<'c, S: Scenario> Case<'c, S> {
 }
 
 impl<S: Scenario<Vote = u8>> Case<'_, S> {
-    /// The weighted mean of all fresh votes. The value of each vote decreases evenly, and reaches 0 when the vote
-    /// expires. Returns 0 without votes.
+    /// The weighted mean of all fresh votes. The value of each vote decreases evenly, and reaches 0 after the
+    /// freshness of votes. Returns 0 without votes.
     #[must_use]
     pub fn fading_mean(&self) -> f64 {
         let (mut sum, mut all) = (0.0, 0.0);
         for vote in self.votes() {
             // The clock of an agent can be ahead.
             let age_ms = (self.now_ms - vote.observed_at_ms).max(0);
-            let left_ms = self.freshness_ms - age_ms;
+            let left_ms = (self.freshness_ms - age_ms).max(0);
             // Sum whole numbers, and divide only once at the end. This keeps rounding errors small.
             sum += f64::from(vote.value) * f64::from(vote.weight) * left_ms as f64;
             all += f64::from(vote.weight) * self.freshness_ms as f64;

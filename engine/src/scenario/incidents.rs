@@ -48,10 +48,12 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let Some(sight) = self.sight(object, cause) else {
             return;
         };
+        let extra_calm_ms = self.extra_calm_ms.unwrap_or(0);
+        let calm_for_ms = self.processor.calm_for_ms.saturating_add(extra_calm_ms);
         match (&mut object.incident, sight) {
             (Some(incident), _) => {
                 // The operator has taken a less serious alarm than this one.
-                if incident.see(sight, self.now_ms, self.processor.calm_for_ms) {
+                if incident.see(sight, self.now_ms, calm_for_ms) {
                     object.acknowledgement = None;
                 }
             }
@@ -77,7 +79,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             }
             (Some(_), Basis::Override) if agents_say_alarm() => Sight::SetToNormal,
             (Some(_), Basis::Override) => Sight::Normal,
-            (Some(_), _) if cause == Cause::Vote => Sight::Normal,
+            (Some(_), _) if cause == Cause::Vote || self.extra_calm_ms.is_some() => Sight::Normal,
             (Some(_), _) => Sight::NormalByExpiry,
             (None, Basis::Tie) => Sight::Tied,
             (None, _) => Sight::Silent,
@@ -112,6 +114,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             at_ms: at_ms.min(began_ms),
         });
         object.trouble.forget();
+        if let Some(checks) = &mut object.checks {
+            checks.clear_recurrences();
+        }
         let mut evidence = None;
         self.processor
             .measure_votes(&object.votes, |measured, at_ms| {
@@ -147,6 +152,17 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         };
         self.end_incident(*incident, Event::Over, None);
         object.acknowledgement.take().is_some()
+    }
+
+    /// Ends the incident of an outage whose end was not reported, so that the present alarm gets its own.
+    #[cold]
+    pub(super) fn begin_new_outage(&mut self, object: &mut Object<S>) {
+        // The time at which an incident begins is part of its id.
+        if let Some(incident) = object.incident.take_if(|old| old.began_ms < self.now_ms) {
+            self.end_incident(*incident, Event::Over, None);
+            (object.acknowledgement, object.evidence) = (None, None);
+            self.is_new_outage = true;
+        }
     }
 
     /// Writes the last record of an incident.

@@ -15,8 +15,7 @@ pub struct KOfN {
     /// Quorum, freshness and weights
     #[command(flatten)]
     pub rules: Rules,
-    /// This alarm needs K fresh votes, whatever the other agents say; repeatable. With --quorum 0, an object without any
-    /// votes is then normal
+    /// This alarm needs K fresh votes, whatever the other agents say; repeatable
     #[arg(long, env = "VOTES_FOR", value_name = "VERDICT=K", value_delimiter = ',', value_parser = Self::parse_votes)]
     pub votes_for: Vec<(String, u32)>,
 }
@@ -94,13 +93,10 @@ impl KOfN {
                 _ => {}
             }
         }
-        let calm = || V::all().iter().find(|v| v.severity() == Severity::Normal);
         match (reached, leading) {
             (Some(alarm), _) => Decision::Verdict(alarm),
             (None, Some(leading)) if count.votes() >= self.quorum => leading,
-            (None, None) if self.quorum == 0 => {
-                calm().map_or(Decision::NoQuorum, |calm| Decision::Verdict(*calm))
-            }
+            (None, None) if self.quorum == 0 => Decision::normal(),
             _ => Decision::NoQuorum,
         }
     }

@@ -15,7 +15,8 @@ pub struct Rules {
     /// How long a report counts; the vote of an agent that is silent for longer expires
     #[arg(long, env = "FRESHNESS", value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
     pub freshness: Duration,
-    /// Minimum number of fresh votes for a verdict; with fewer, the state is UNDETERMINED
+    /// Minimum number of fresh votes for a verdict; with fewer, the state is UNDETERMINED. With 0, an object without votes
+    /// is normal, so silence ends an alarm
     #[arg(long, env = "QUORUM", value_name = "VOTES", default_value_t = 2)]
     pub quorum: u32,
     /// Weight of an agent's vote, from its next report on (default 1); repeatable
@@ -69,7 +70,8 @@ impl Rules {
         Opinion::new(object_id, agent_id, value, observed_at_ms).with_weight(weight)
     }
 
-    /// Returns the verdict with the largest total weight, if there is a quorum and no tie.
+    /// Returns the verdict with the largest total weight, if there is a quorum and no tie. With the quorum 0, no votes mean
+    /// the first normal verdict.
     #[must_use]
     pub fn decide<V: Verdict>(&self, count: &Count<V>) -> Decision<V> {
         if count.votes < self.quorum {
@@ -83,7 +85,11 @@ impl Rules {
                 leading = Decision::Tie;
             }
         }
-        leading
+        match (most, self.quorum) {
+            (0, 0) => Decision::normal(),
+            (0, _) => Decision::NoQuorum,
+            _ => leading,
+        }
     }
 }
 

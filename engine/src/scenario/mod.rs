@@ -10,8 +10,10 @@ use common::schema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub mod address;
+mod checks;
 mod commands;
 mod evidence;
+mod forgetting;
 pub mod general;
 pub mod histogram;
 pub mod history;
@@ -22,6 +24,7 @@ pub mod majority;
 pub mod object;
 mod processor;
 pub mod replay;
+mod reports;
 mod trouble;
 mod update;
 mod verdicts;
@@ -32,7 +35,8 @@ mod votes;
 pub use common::schema::{Severity, Verdict};
 pub use evidence::Measurement;
 use general::Case;
-pub use processor::{Codecs, ScenarioProcessor, check_time};
+pub use processor::{Codecs, ScenarioProcessor};
+pub use reports::check_time;
 
 /// Implement this trait to create a shared-state service.
 pub trait Scenario: Send + Sync + 'static {
@@ -200,6 +204,12 @@ pub enum Decision<V> {
 }
 
 impl<V: Verdict> Decision<V> {
+    /// The first normal verdict, if there is one.
+    fn normal() -> Self {
+        let normal = V::all().iter().find(|v| v.severity() == Severity::Normal);
+        normal.map_or(Self::NoQuorum, |normal| Self::Verdict(*normal))
+    }
+
     fn parts(self) -> (Option<V>, schema::Basis) {
         match self {
             Self::Verdict(verdict) => (Some(verdict), schema::Basis::Votes),

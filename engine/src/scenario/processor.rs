@@ -6,26 +6,23 @@ use common::{
     avro::{Decoder, Encoder, Error as AvroError},
     incident::CALM_FOR_MS,
     registry::Registry,
-    schema::{self, Cause, CommandDecoder, IncidentEvent, State},
-    time::other_unit,
+    schema::{self, CheckCodec, CommandDecoder, IncidentEvent, State},
 };
 
-use super::{
-    Opinion, commands, evidence,
-    general::{Scenario, VoteValue as _},
-    late::{LateReport, LateReports},
-    object::{MAX_VOTES_BYTES, Object, VoteOutcome},
-    update::ObjectUpdate,
-};
+use super::{commands, general::Scenario, late::LateReports, object::Object};
 use crate::{
-    metrics::{REPORTS_IGNORED, TRANSITIONS, VOTES_EXPIRED},
-    task::processor::{Context, Event, Failure, Processor, Reason, Record, Rejected},
+    metrics::{OBJECTS_FORGOTTEN, REPORTS_IGNORED, TRANSITIONS, VOTES_EXPIRED},
+    task::processor::{Context, Event, Failure, Processor, Reason, Rejected},
 };
+
+/// By default, a report counts for at most a week, whatever it says; in ms.
+const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
 
 /// Decodes the records of the source topic and encodes states. Shared by all tasks.
 #[derive(Debug)]
 pub struct Codecs<S: Scenario> {
     pub(super) report: Decoder<S::Report>,
+    pub(crate) checks: CheckCodec,
     pub(super) commands: CommandDecoder,
     pub(super) state: Encoder<State>,
     /// `None` if the application has no archive of incidents.
@@ -42,6 +39,7 @@ impl<S: Scenario> Codecs<S> {
     pub fn new(state: Encoder<State>) -> Result<Self, AvroError> {
         Ok(Self {
             report: Decoder::new(S::report_schema())?,
+            checks: CheckCodec::new(S::report_schema())?,
             commands: CommandDecoder::new()?,
             state,
             events: None,
@@ -77,6 +75,12 @@ impl<S: Scenario> Codecs<S> {
             registry.encoder(&topics.states, schema::STATE),
         );
         Ok(Self::new(state)?.with_registry(registry.clone()))
+    }
+
+    /// Reads and writes what reports say about their checks.
+    #[must_use]
+    pub fn checks(&self) -> &CheckCodec {
+        &self.checks
     }
 
     /// Reads a report without copying its texts. `converted` is a buffer that the result may borrow.
@@ -128,23 +132,30 @@ impl<S: Scenario> Codecs<S> {
 pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) scenario: Arc<S>,
     pub(crate) codecs: Arc<Codecs<S>>,
-    max_skew_ms: i64,
+    pub(super) max_skew_ms: i64,
+    /// A report counts for at most this time, in ms.
+    pub(super) max_validity_ms: i64,
+    /// An idle object is removed after this time, in ms.
+    pub(super) forget_after_ms: Option<i64>,
+    /// Are checks stored even if [`Context::layout`] is that of an earlier release?
+    pub(super) ignores_layout: bool,
     /// An incident is over when its object has been normal for this time, in ms.
     pub(super) calm_for_ms: i64,
     pub(super) counters: Counters,
     /// When a late report may be logged again, in ms since 1970.
-    warns_again_ms: Cell<i64>,
-    late: Arc<LateReports>,
+    pub(super) warns_again_ms: Cell<i64>,
+    pub(super) late: Arc<LateReports>,
     /// When a report was last added to `late`, in ms since 1970.
-    late_added_ms: Cell<i64>,
+    pub(super) late_added_ms: Cell<i64>,
 }
 
 /// Metrics handles. They are looked up once, because a lookup takes longer than processing a report.
 pub(super) struct Counters {
     pub(super) transitions: metrics::Counter,
-    repeated: metrics::Counter,
-    outdated: metrics::Counter,
-    late: metrics::Counter,
+    pub(super) repeated: metrics::Counter,
+    pub(super) outdated: metrics::Counter,
+    pub(super) late: metrics::Counter,
+    pub(super) forgotten: metrics::Counter,
     pub(super) expired: metrics::Counter,
 }
 
@@ -153,6 +164,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[must_use]
     pub fn new(scenario: Arc<S>, codecs: Arc<Codecs<S>>, max_skew_ms: i64) -> Self {
         Self {
+            forget_after_ms: scenario.forget_after_ms(),
+            max_validity_ms: MAX_VALIDITY_MS,
+            ignores_layout: false,
             scenario,
             codecs,
             max_skew_ms,
@@ -166,6 +180,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 outdated: metrics::counter!(REPORTS_IGNORED, "reason" => "outdated"),
                 late: metrics::counter!(REPORTS_IGNORED, "reason" => "late"),
                 expired: metrics::counter!(VOTES_EXPIRED),
+                forgotten: metrics::counter!(OBJECTS_FORGOTTEN),
             },
         }
     }
@@ -174,6 +189,21 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[must_use]
     pub fn with_calm_for(mut self, calm_for_ms: i64) -> Self {
         self.calm_for_ms = calm_for_ms;
+        self
+    }
+
+    /// Sets the longest time for which a report with `valid_until_ms` counts, in ms. The default is a week.
+    #[must_use]
+    pub fn with_max_validity(mut self, max_validity_ms: i64) -> Self {
+        self.max_validity_ms = max_validity_ms;
+        self
+    }
+
+    /// Removes objects that have had no fresh vote, override, silence or incident for this time, in ms. With `None`,
+    /// [`Scenario::forget_after_ms`] decides.
+    #[must_use]
+    pub fn with_forget_after(mut self, forget_after_ms: Option<i64>) -> Self {
+        self.forget_after_ms = forget_after_ms.or(self.scenario.forget_after_ms());
         self
     }
 
@@ -191,162 +221,22 @@ impl<S: Scenario> ScenarioProcessor<S> {
         self
     }
 
-    fn report(
-        &self,
-        record: &Record<'_>,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let mut scratch = Vec::new();
-        let decoder = &self.codecs.report;
-        let report = decoder.read::<S::Read<'_>>(record.schema, record.datum, &mut scratch);
-        // The report is borrowed, because moving it out of the result would copy it.
-        let report = report.as_ref().map_err(|e| Rejected::from(e.clone()))?;
-        let opinion = self.scenario.opinion(report);
-        let opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
-        same_key::<S>(record.key, opinion.object_id)?;
-        check_time(
-            opinion.agent_id,
-            opinion.observed_at_ms,
-            context.now_ms,
-            self.max_skew_ms,
-        )?;
-        let freshness_ms = self.scenario.freshness_ms();
-        let (mut update, objects) = ObjectUpdate::begin(self, record.key, context);
-        let entry = objects.entry(record.key)?;
-        let new;
-        let object = match entry.get() {
-            Some(object) => object,
-            None => {
-                if let Some(key) = other_spelling::<S>(record.key, opinion.object_id) {
-                    context.process_under(key);
-                    return Ok(());
-                }
-                new = Object::default();
-                &new
-            }
-        };
-        let position = match object.check(&opinion) {
-            VoteOutcome::Newer(position) => position,
-            VoteOutcome::Repeated => {
-                self.counters.repeated.increment(1);
-                return Ok(());
-            }
-            VoteOutcome::Outdated => {
-                self.counters.outdated.increment(1);
-                return Ok(());
-            }
-        };
-        if !object.has_room(position, opinion.agent_id, record.value) {
-            return Err(full(opinion.agent_id).into());
-        }
-        let object = entry.get_mut_or(Object::default);
-        let now_ms = update.now_ms;
-        object.apply(position, &opinion, freshness_ms, now_ms, record.value);
-        let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
-        let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
-        if expires_at_ms.is_none() {
-            self.count_late(&opinion, now_ms);
-        } else if !opinion.verdict.is_normal() {
-            let measure = || self.scenario.measurement(report);
-            if update.upgraded && !object.is_normal() {
-                evidence::raise(&mut object.evidence, measure());
-            }
-            update.note_trouble(object, position, &opinion, measure);
-        }
-        update.finish(object, Cause::Vote, expires_at_ms);
-        Ok(())
-    }
-
-    /// Counts a report that is too old for a vote. Logs one such report a minute.
-    #[cold]
-    fn count_late(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64) {
-        self.counters.late.increment(1);
-        // In a backlog, all reports are late. So note at most one in each ms.
-        if self.late_added_ms.replace(now_ms) != now_ms {
-            self.late.add(LateReport {
-                agent_id: opinion.agent_id.to_owned(),
-                object_id: opinion.object_id.to_owned(),
-                age_ms: now_ms.saturating_sub(opinion.observed_at_ms),
-                at_ms: now_ms,
-            });
-        }
-        if now_ms >= self.warns_again_ms.get() {
-            self.warns_again_ms.set(now_ms.saturating_add(60_000));
-            tracing::warn!(
-                agent_id = opinion.agent_id,
-                object_id = opinion.object_id,
-                age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,
-                "a report is older than --freshness and does not count: the agent's clock is behind, or the report \
-                 has waited in Kafka"
-            );
-        }
-    }
-
     fn timer(
         &self,
         key: &[u8],
         due_ms: i64,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
-        let (mut update, objects) = ObjectUpdate::begin(self, key, context);
-        let entry = objects.entry(key)?;
-        if entry.get().is_some_and(|o| o.timer_ms == Some(due_ms))
-            && let Some(object) = entry.get_mut()
-        {
-            object.timer_ms = None;
-            update.finish(object, Cause::Expiry, None);
-            if object.is_empty() {
-                entry.remove();
-            }
+        let object = context.objects.entry(key)?.get();
+        if object.is_some_and(|object| object.timer_ms == Some(due_ms)) {
+            self.wake(key, context)?;
         }
         Ok(())
     }
 }
 
-/// Rejects an observation from the future, and a time that is not in milliseconds.
-///
-/// # Errors
-/// Says what is wrong with the time.
-#[inline]
-pub fn check_time(
-    agent_id: &str,
-    observed_at_ms: i64,
-    now_ms: i64,
-    max_skew_ms: i64,
-) -> Result<(), Rejected> {
-    if let Some(unit) = other_unit(observed_at_ms) {
-        return Err(Rejected::new(
-            Reason::Malformed,
-            format!(
-                "agent {agent_id} reported the time {observed_at_ms}, which seems to be in {unit}: \
-                     it must be in milliseconds since 1970"
-            ),
-        ));
-    }
-    let ahead_ms = observed_at_ms.saturating_sub(now_ms);
-    if ahead_ms <= max_skew_ms {
-        return Ok(());
-    }
-    Err(Rejected::new(
-        Reason::FromTheFuture,
-        format!(
-            "agent {agent_id} reported an observation {ahead_ms} ms in the future, more than the {max_skew_ms} ms allowed: check its clock"
-        ),
-    ))
-}
-
-fn full(agent_id: &str) -> Rejected {
-    Rejected::new(
-        Reason::ObjectTooLarge,
-        format!(
-            "with this report of agent {agent_id}, the reports of all agents would exceed the \
-             {MAX_VOTES_BYTES} bytes that an object may hold: send smaller reports, or delete the object"
-        ),
-    )
-}
-
 #[inline(always)]
-fn same_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Rejected> {
+pub(super) fn same_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Rejected> {
     match key == object_id.as_bytes() {
         true => Ok(()),
         false => is_canonical_key::<S>(key, object_id),
@@ -386,7 +276,7 @@ pub(super) fn is_for_another_key<S: Scenario>(
 
 /// Returns the canonical spelling of an object id if `key` has another spelling. Call this only if no object is stored
 /// under `key`, because an existing object keeps its key.
-fn other_spelling<S: Scenario>(key: &[u8], object_id: &str) -> Option<Vec<u8>> {
+pub(super) fn other_spelling<S: Scenario>(key: &[u8], object_id: &str) -> Option<Vec<u8>> {
     let canonical = S::canonical(object_id);
     // The canonical spelling must be its own canonical spelling. Otherwise, the record would be forwarded forever.
     let is_final = canonical.as_bytes() != key && S::canonical(&canonical) == canonical;
@@ -403,6 +293,7 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     ) -> Result<(), Failure> {
         let record = match event {
             Event::Timer { key, due_ms } => return self.timer(key, due_ms, context),
+            Event::Revisit { key } => return self.revisit(key, context),
             Event::Record(record) => record,
         };
         if record.schema.name == self.codecs.report.name() {
@@ -410,5 +301,13 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
         } else {
             commands::process(self, &record, context)
         }
+    }
+
+    fn revisits(&self) -> bool {
+        self.forget_after_ms.is_some() || self.scenario.is_normal_without_votes()
+    }
+
+    fn needs_revisit(&self, row: &[u8], now_ms: i64) -> bool {
+        self.is_neglected(row, now_ms)
     }
 }

@@ -60,6 +60,13 @@ impl Trouble {
         }
     }
 
+    /// Call this when the votes at these sorted positions were removed. The first one must not be among them.
+    pub(super) fn close_gaps(&mut self, removed: &[usize]) {
+        if self.first_vote != NONE {
+            self.first_vote -= to_u32(removed.partition_point(|at| to_u32(*at) < self.first_vote));
+        }
+    }
+
     /// Notes a report of trouble, unless an earlier one is known.
     #[inline]
     pub(super) fn begin(&mut self, first: First) {

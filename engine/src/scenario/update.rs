@@ -7,7 +7,7 @@ use super::{
     view,
 };
 use crate::{
-    store::OBJECT_LAYOUT,
+    store::INCIDENT_LAYOUT,
     task::{epoch::Outputs, objects::Objects, processor::Context, timers::Timers},
 };
 
@@ -23,6 +23,11 @@ pub(super) struct ObjectUpdate<'a, S: Scenario> {
     pub(super) begins_incidents: bool,
     /// The operator's command that changes the object, if any. It becomes part of the object's history.
     pub(super) command: Option<Command>,
+    /// Set if trouble has reached the end that its agent announced: how much longer than usual the incident waits for it to
+    /// come back, in ms.
+    pub(super) extra_calm_ms: Option<i64>,
+    /// Has a new outage begun, although the verdict may be the same?
+    pub(super) is_new_outage: bool,
     timers: &'a mut Timers,
     pub(super) outputs: &'a mut Outputs,
 }
@@ -40,8 +45,10 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             key,
             now_ms: context.now_ms,
             upgraded: context.upgraded,
-            begins_incidents: context.layout >= OBJECT_LAYOUT,
+            begins_incidents: context.layout >= INCIDENT_LAYOUT,
             command: None,
+            extra_calm_ms: None,
+            is_new_outage: false,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,
         };
@@ -66,16 +73,26 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let has_state = !object.is_only_silenced();
         // Before the timer is due, nothing has expired, so only `expires_at_ms` can require an earlier timer.
         let mut first_expiry_ms = expires_at_ms;
-        let mut note_expired = false;
+        let mut must_publish = self.is_new_outage;
+        let mut active_ms = i64::MIN;
         let mut decides_again_ms = None;
         let is_due = object.timer_ms.is_none_or(|armed_ms| armed_ms <= now_ms);
         if is_due {
             let freshness_ms = scenario.freshness_ms();
-            let expired = object.expire(freshness_ms, now_ms);
+            let mut expired = object.expire(freshness_ms, now_ms);
+            if object.checks.is_some() {
+                let (votes, extra_calm_ms) = object.expire_checks(freshness_ms, now_ms);
+                expired.votes += votes;
+                self.extra_calm_ms = self.extra_calm_ms.max(extra_calm_ms);
+            }
             if expired.votes > 0 {
                 self.processor.counters.expired.increment(expired.votes);
             }
-            note_expired = self.end_incident_if_over(object) || expired.note;
+            if expired.votes > 0 || object.incident.is_some() {
+                active_ms = now_ms;
+            }
+            object.prune();
+            must_publish |= self.end_incident_if_over(object) || expired.note;
             first_expiry_ms = object.first_expiry_ms(freshness_ms);
             if let Some(every_ms) = scenario.decides_every_ms() {
                 let again_ms = now_ms.saturating_add(every_ms.max(1));
@@ -83,10 +100,13 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 decides_again_ms = Some(again_ms);
             }
         }
-        let replaced = has_state.then(|| object.decide(scenario, cause, now_ms, note_expired));
+        let replaced = has_state.then(|| object.decide(scenario, cause, now_ms, must_publish));
         let replaced = replaced.flatten();
         if let Some(replaced) = &replaced {
             object.remember(replaced, self.command.take(), self.upgraded);
+            if self.is_new_outage {
+                object.restart_verdict(now_ms);
+            }
         }
         // An alarm that goes on changes nothing in its incident. Most reports about objects with an incident are such.
         let incident = object.incident.as_ref();
@@ -102,6 +122,8 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let decides_again_ms = decides_again_ms.filter(|_| object.is_alarm_by_votes());
         if let Some(first_ms) = first_expiry_ms.or(decides_again_ms) {
             self.set_timer(object, first_ms);
+        } else if is_due && let Some(at_ms) = self.processor.forgets_at_ms(object, active_ms) {
+            self.set_timer(object, at_ms);
         }
     }
 

@@ -13,8 +13,8 @@ use super::{
     general::{Scenario, VoteValue},
     history,
     object::{
-        Current, Object, OverrideRow, Stored, VoteOutcome, class, class_of_row, is_overridden,
-        may_have_incident, verdict_at, verdict_index,
+        Current, Object, OverrideRow, Stored, VoteOutcome, class_of_row, has_incident,
+        is_overridden, split_class, verdict_at, verdict_index, verdict_of_row,
     },
 };
 use crate::{
@@ -98,18 +98,26 @@ pub fn state_with_incident<S: Scenario>(
     row: &[u8],
     now_ms: i64,
 ) -> Result<Option<State>, String> {
-    if !may_have_incident(row) {
+    if !has_incident(row) {
         return Ok(None);
     }
     Ok(state_with_why(scenario, object_id, row, now_ms)?.filter(|state| state.incident.is_some()))
 }
 
-/// Is the object in a stored row anything but plainly normal? That holds if its verdict is not normal, if it may have an
+/// Is the object in a stored row anything but plainly normal? That holds if its verdict is not normal, if it has an
 /// incident, or if it has an override. The votes are not decoded.
 #[must_use]
 pub fn is_unusual<S: Scenario>(row: &[u8]) -> bool {
-    may_have_incident(row)
-        || severity::<S>(class_of_row(row)) != Some(Severity::Normal)
+    has_incident(row)
+        || severity::<S>(verdict_of_row(row).flatten()) != Some(Severity::Normal)
+        || is_overridden(row)
+}
+
+/// Like [`is_unusual`], but an undetermined verdict alone does not count. There can be millions of such objects.
+#[must_use]
+pub fn may_be_in_trouble<S: Scenario>(row: &[u8]) -> bool {
+    has_incident(row)
+        || severity::<S>(verdict_of_row(row).flatten()) > Some(Severity::Normal)
         || is_overridden(row)
 }
 
@@ -147,7 +155,7 @@ pub fn alarm<S: Scenario>(
     now_ms: i64,
 ) -> Result<Option<Alarm>, String> {
     let is_alarm = |verdict| severity::<S>(verdict) > Some(Severity::Normal);
-    if !may_have_incident(row) && !is_alarm(class_of_row(row)) && !is_overridden(row) {
+    if !may_be_in_trouble::<S>(row) {
         return Ok(None);
     }
     let object = Object::<S>::decode(row)?;
@@ -234,8 +242,7 @@ pub fn verdicts<S: Scenario>() -> impl Iterator<Item = &'static str> {
 /// The name of the verdict in an object's stored row; `None` before the first decision.
 #[must_use]
 pub fn verdict<S: Scenario>(row: &[u8]) -> Option<&'static str> {
-    let class = class_of_row(row)?;
-    Some(name::<S>(Some(class)))
+    verdict_of_row(row).map(name::<S>)
 }
 
 /// Maximum number of votes that [`votes_needed`] tries.
@@ -336,20 +343,24 @@ fn try_vote<S: Scenario>(
 /// # Errors
 /// If the store fails.
 pub fn count<S: Scenario>(store: &Store) -> Result<Option<BTreeMap<&'static str, u64>>, Error> {
-    if !store.count_some(class_of_row)? {
+    if !store.count_some(class_of_row::<S>)? {
         return Ok(None);
     }
-    let counts = store.counts().unwrap_or_default();
-    let mut undetermined: u64 = counts.values().sum();
-    let mut found = BTreeMap::new();
-    for index in (0..S::Verdict::all().len()).map(|index| u8::try_from(index).ok()) {
-        let count = counts.get(&class(index)).copied().unwrap_or_default();
-        undetermined -= count;
-        found.insert(name::<S>(index), count);
+    let mut found: BTreeMap<_, _> = verdicts::<S>().map(|verdict| (verdict, 0)).collect();
+    for (class, count) in store.counts().unwrap_or_default() {
+        let (index, _) = split_class::<S>(class);
+        *found.entry(name::<S>(Some(index))).or_default() += count;
     }
-    // A verdict that only another release knows counts as undetermined.
-    found.insert(name::<S>(None), undetermined);
     Ok(Some(found))
+}
+
+/// The number of objects in a task's store that have no fresh vote, override or silence, and that no setting will remove.
+/// It is 0 until [`count`] has returned the counts.
+#[must_use]
+pub fn count_idle<S: Scenario>(store: &Store) -> u64 {
+    let counts = store.counts().unwrap_or_default().into_iter();
+    let idle = counts.filter(|(class, _)| split_class::<S>(*class).1);
+    idle.map(|(_, count)| count).sum()
 }
 
 fn override_<S: Scenario>(row: &OverrideRow) -> Override {

@@ -26,8 +26,8 @@ pub(super) struct Counts {
     /// The rows before this key are counted; `None` if all are.
     next: Option<Vec<u8>>,
     by_class: BTreeMap<Class, u64>,
-    /// The index is here because it follows the same commits as the counts, and is reset with them.
-    pub(super) marks: Option<Marks>,
+    /// The indexes are here because they follow the same commits as the counts, and are reset with them.
+    pub(super) marks: Vec<Marks>,
 }
 
 impl Default for Counts {
@@ -35,7 +35,7 @@ impl Default for Counts {
         Self {
             next: Some(vec![OBJECT]),
             by_class: BTreeMap::new(),
-            marks: None,
+            marks: Vec::new(),
         }
     }
 }
@@ -50,7 +50,7 @@ impl Counts {
     /// Adjusts the counts to a commit. Skips rows that are not counted yet, because [`Store::count_some`] will count
     /// them.
     pub(super) fn commit(&mut self, rows: &Rows, changes: &[ClassChange]) {
-        self.marks = self.marks.take().and_then(|marks| marks.after(rows));
+        self.marks.retain_mut(|marks| marks.commit(rows));
         for change in changes {
             let mut row = rows.range(change.row..change.row + 1);
             let is_counted = |(key, _): (&[u8], _)| match &self.next {

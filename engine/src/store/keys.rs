@@ -4,7 +4,11 @@
 pub const OBJECT: u8 = b'o';
 /// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
 /// instances can read it (see [`Context::layout`](crate::task::processor::Context::layout)).
-pub const OBJECT_LAYOUT: u8 = 6;
+pub const OBJECT_LAYOUT: u8 = CHECKS_LAYOUT;
+/// The layout of objects whose agents have checks.
+pub(crate) const CHECKS_LAYOUT: u8 = 7;
+/// The layout of objects from which on they can have an incident.
+pub const INCIDENT_LAYOUT: u8 = 6;
 /// The layout of objects from which on they can have an acknowledgement, a silence, evidence and a history.
 pub const UPGRADED_OBJECT_LAYOUT: u8 = 5;
 /// The layout of objects that all releases read.

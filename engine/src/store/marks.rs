@@ -28,20 +28,27 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// Adds the marked rows of a commit. Returns `None` if the index has become too large.
-    pub(super) fn after(mut self, rows: &Rows) -> Option<Self> {
+    /// Adds the marked rows of a commit. Returns `false` if the index has become too large.
+    pub(super) fn commit(&mut self, rows: &Rows) -> bool {
         self.commits += 1;
         for (key, row) in rows.iter() {
             if is_object(key) && row.is_some_and(self.is_marked) {
                 self.keys.insert(key.to_vec(), self.commits);
             }
         }
-        (self.keys.len() <= MOST).then_some(self)
+        self.keys.len() <= MOST
+    }
+
+    /// The index for `is_marked`, if there is one.
+    fn find(all: &mut [Self], is_marked: IsMarked) -> Option<&mut Self> {
+        // If a function has two addresses, it only gets two indexes.
+        all.iter_mut()
+            .find(|marks| std::ptr::fn_addr_eq(marks.is_marked, is_marked))
     }
 }
 
 impl Store {
-    /// Like [`Self::scan`] for objects, but visits only marked rows. All calls for a store must pass the same `is_marked`.
+    /// Like [`Self::scan`] for objects, but visits only marked rows. Each function `is_marked` has its own index.
     /// The first call reads all rows, and so does each call while more than 10,000 are marked.
     ///
     /// # Errors
@@ -62,9 +69,7 @@ impl Store {
                 None => {
                     // A commit may have marked the row again since it was read.
                     let mut counts = self.counts.lock();
-                    if let Some(marks) = counts
-                        .marks
-                        .as_mut()
+                    if let Some(marks) = Marks::find(&mut counts.marks, is_marked)
                         .filter(|marks| marks.keys.get(&key) == Some(&commit))
                     {
                         marks.keys.remove(&key);
@@ -86,17 +91,18 @@ impl Store {
             // No commit can change the rows while this guard is held.
             let memtables = self.memtables();
             let mut counts = self.counts.lock();
-            if std::mem::take(&mut is_first) && counts.marks.is_none() {
+            if std::mem::take(&mut is_first) && Marks::find(&mut counts.marks, is_marked).is_none()
+            {
                 // The numbers of commits must not repeat those of an earlier index, which a reader may still have.
                 let commits = GENERATION.fetch_add(1 << 32, Ordering::Relaxed);
-                counts.marks = Some(Marks {
+                counts.marks.push(Marks {
                     is_marked,
                     next: Some(vec![OBJECT]),
                     keys: BTreeMap::new(),
                     commits,
                 });
             }
-            let Some(marks) = &mut counts.marks else {
+            let Some(marks) = Marks::find(&mut counts.marks, is_marked) else {
                 return Ok(None);
             };
             let Some(next) = marks.next.clone() else {
@@ -111,7 +117,7 @@ impl Store {
                 }
                 true
             })?;
-            counts.marks.take_if(|marks| marks.keys.len() > MOST);
+            counts.marks.retain(|marks| marks.keys.len() <= MOST);
         }
     }
 }
@@ -130,6 +136,43 @@ mod tests {
 
     fn is_marked(row: &[u8]) -> bool {
         row == [1]
+    }
+
+    #[test]
+    fn an_index_that_is_too_large_leaves_the_others_alone() {
+        let store = Store::open(
+            &Shared::in_memory().unwrap(),
+            Path::new("/marks"),
+            "test",
+            0,
+        )
+        .unwrap();
+        let mut rows = Rows::default();
+        for id in 0..120 {
+            rows.push(&row_key(OBJECT, &[id]), Some(&[u8::from(id == 7)]));
+        }
+        store
+            .apply_committed(&rows, &Rows::default(), 0, 1, &[])
+            .unwrap();
+        let cases: [(IsMarked, usize); 2] = [(is_marked, 1), (|_| true, 120)];
+        for (is_marked, expected) in cases {
+            let mut found = 0;
+            let count = |_: &[u8], _: &[u8]| {
+                found += 1;
+                true
+            };
+            store.scan_marked(is_marked, &[OBJECT], count).unwrap();
+            assert_eq!(found, expected);
+        }
+        let sizes = Vec::from_iter(
+            store
+                .counts
+                .lock()
+                .marks
+                .iter()
+                .map(|marks| marks.keys.len()),
+        );
+        assert_eq!(sizes, [1]);
     }
 
     proptest! {

@@ -49,9 +49,10 @@ pub use counts::{Class, ClassChange};
 pub use error::{Error, Trouble};
 pub use folder::{Folder, MAX_OFFLINE_MS, Reason, too_old};
 pub(crate) use key_filter::KeyFilter;
+pub(crate) use keys::CHECKS_LAYOUT;
 pub use keys::{
-    DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, UPGRADED_OBJECT_LAYOUT,
-    row_key,
+    DIGEST, FIRST_OBJECT_LAYOUT, INCIDENT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER,
+    UPGRADED_OBJECT_LAYOUT, row_key,
 };
 pub use marks::IsMarked;
 pub(crate) use running_digest::RunningDigest;

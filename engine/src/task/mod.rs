@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 use crate::{
     metrics::{DEAD_LETTERS, MISROUTED_RECORDS, TIMERS_FIRED},
     store::{
-        self, SOURCE, Store,
+        self, OBJECT, SOURCE, Store,
         digest::{self, Digest},
         keys::added_source_key,
         memory::Pool,
@@ -47,6 +47,8 @@ pub mod timers;
 
 /// Maximum number of timers fired in one call, so that records are not delayed when many objects expire together.
 const TIMERS_AT_ONCE: usize = 250;
+/// Maximum number of rows that one call reads to find values for [`Event::Revisit`].
+const ROWS_AT_ONCE: usize = 500;
 
 /// Settings that all tasks of an instance share.
 #[derive(Debug, Clone)]
@@ -138,6 +140,8 @@ pub struct Task<P: Processor> {
     committed_offset: i64,
     staged: Option<Arc<TaskEpoch>>,
     digests: Digests,
+    /// The next row to offer to [`Processor::needs_revisit`]; `None` if all were offered.
+    next_revisit: Option<Vec<u8>>,
     now_ms: i64,
 }
 
@@ -194,6 +198,7 @@ impl<P: Processor> Task<P> {
         let rows = store.digest()?;
         Ok(Self {
             partition,
+            next_revisit: processor.revisits().then(|| vec![OBJECT]),
             processor,
             objects: Objects::new(Arc::clone(&store), &settings.objects),
             settings,
@@ -492,25 +497,48 @@ impl<P: Processor> Task<P> {
         self.now_ms = now_ms;
         let due = self.timers.take_due(now_ms, TIMERS_AT_ONCE)?;
         for (due_ms, key) in &due {
-            let event = Event::Timer {
-                key,
-                due_ms: *due_ms,
-            };
-            let layout = self.layout.load(Ordering::Relaxed);
-            let mut context = Context {
-                now_ms,
-                upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
-                layout,
-                objects: &mut self.objects,
-                timers: &mut self.timers,
-                outputs: &mut self.outputs,
-                // A timer cannot be moved to another key.
-                other_key: &mut None,
-            };
-            self.processor.process(event, &mut context)?;
+            let due_ms = *due_ms;
+            self.process_without_record(Event::Timer { key, due_ms })?;
         }
         self.timers_fired.increment(due.len() as u64);
-        Ok(self.timers.is_due(now_ms))
+        if due.len() < TIMERS_AT_ONCE {
+            self.revisit_some()?;
+        }
+        Ok(self.timers.is_due(now_ms) || self.next_revisit.is_some())
+    }
+
+    /// Offers the next rows to the processor; see [`Processor::revisits`].
+    fn revisit_some(&mut self) -> Result<(), Failure> {
+        let Some(from) = self.next_revisit.take() else {
+            return Ok(());
+        };
+        let (mut keys, mut rows) = (Vec::new(), 0);
+        self.store.scan(&from, |key, row| {
+            rows += 1;
+            if rows > ROWS_AT_ONCE {
+                self.next_revisit = Some(key.to_vec());
+            } else if self.processor.needs_revisit(row, self.now_ms) {
+                keys.push(key[1..].to_vec());
+            }
+            rows <= ROWS_AT_ONCE
+        })?;
+        keys.iter()
+            .try_for_each(|key| self.process_without_record(Event::Revisit { key }))
+    }
+
+    fn process_without_record(&mut self, event: Event<'_>) -> Result<(), Failure> {
+        let layout = self.layout.load(Ordering::Relaxed);
+        let mut context = Context {
+            now_ms: self.now_ms,
+            upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
+            layout,
+            objects: &mut self.objects,
+            timers: &mut self.timers,
+            outputs: &mut self.outputs,
+            // Only a record can be moved to another key.
+            other_key: &mut None,
+        };
+        self.processor.process(event, &mut context)
     }
 
     /// A time before which no timer is due, in ms since 1970.
@@ -617,6 +645,7 @@ impl<P: Processor> Task<P> {
         self.staged = None;
         self.digests.rows = self.digests.committed;
         self.digests.since_last = None;
+        self.next_revisit = self.processor.revisits().then(|| vec![OBJECT]);
     }
 
     fn stage(&mut self, epoch: Option<Arc<TaskEpoch>>) {

@@ -57,6 +57,18 @@ pub trait Processor: Send + 'static {
         event: Event<'_>,
         context: &mut Context<'_, Self::Value>,
     ) -> Result<(), Failure>;
+
+    /// Must the task read all rows once after its start, to find values that were stored under other settings?
+    #[doc(hidden)]
+    fn revisits(&self) -> bool {
+        false
+    }
+
+    /// Does the processor need [`Event::Revisit`] for the value in this row?
+    #[doc(hidden)]
+    fn needs_revisit(&self, _row: &[u8], _now_ms: i64) -> bool {
+        false
+    }
 }
 
 /// An event for a processor.
@@ -72,6 +84,12 @@ pub enum Event<'a> {
         key: &'a [u8],
         /// The time to which the timer was set, in ms since 1970.
         due_ms: i64,
+    },
+    /// A value for which [`Processor::needs_revisit`] was true. It may have changed since.
+    #[doc(hidden)]
+    Revisit {
+        /// The key of the value.
+        key: &'a [u8],
     },
 }
 

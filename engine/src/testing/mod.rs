@@ -76,8 +76,8 @@ use common::{
     avro::{self, Encoder},
     registry::Registry,
     schema::{
-        self, ClearAcknowledgement, ClearOverride, ClearSilence, Command, DeleteObject,
-        IncidentEvent, SetAcknowledgement, SetSilence, SetState, State,
+        self, CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence, Command,
+        DeleteObject, IncidentEvent, SetAcknowledgement, SetSilence, SetState, State,
     },
     wire,
 };
@@ -97,6 +97,7 @@ use processor::{STATE, as_json};
 
 const REPORT: u32 = 1;
 const INCIDENT_EVENT: u32 = 11;
+const REPORT_WITH_CHECK: u32 = 12;
 
 /// The schema id of the command at this position of [`schema::COMMAND_SCHEMAS`]. Tests rely on the first seven ids.
 fn command_id(index: usize) -> u32 {
@@ -129,6 +130,9 @@ impl<S: Scenario> TestDriver<S> {
         let events = Encoder::new(schema(INCIDENT_EVENT, schema::INCIDENT_EVENT));
         let state = Encoder::new(schema(STATE, schema::STATE));
         let codecs = Codecs::new(state).expect("a record schema");
+        registry
+            .remember(REPORT_WITH_CHECK, codecs.checks().schema())
+            .expect("a record schema");
         let codecs = Arc::new(codecs.with_registry(registry.clone()).with_archive(events));
         let scenario = Arc::new(scenario);
         let create =
@@ -154,6 +158,22 @@ impl<S: Scenario> TestDriver<S> {
     pub fn report(&mut self, object_id: &str, report: &S::Report) {
         let value = self.encode(REPORT, report);
         self.raw(Some(object_id.as_bytes()), Some(&value));
+    }
+
+    /// Processes a report about `object_id` that names its check, or says when its trouble began or how long it holds.
+    pub fn report_check(&mut self, object_id: &str, report: &S::Report, check: &CheckFields) {
+        let value = self.encode(REPORT, report);
+        let value = self
+            .processor()
+            .codecs
+            .checks
+            .append(&value, check, REPORT_WITH_CHECK);
+        self.raw(Some(object_id.as_bytes()), Some(&value));
+    }
+
+    /// Commits, and restarts the task as with `--forget-after`. The time is in ms.
+    pub fn restart_with_forget_after(&mut self, forget_after_ms: i64) {
+        self.restart_with(move |processor| processor.with_forget_after(Some(forget_after_ms)));
     }
 
     /// Processes any command of an operator.

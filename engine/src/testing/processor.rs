@@ -46,7 +46,7 @@ const FIRST_OF_RECORDS: u32 = 1_000;
 /// table.
 pub struct ProcessorDriver<P: Processor> {
     task: Task<P>,
-    create: Box<dyn Fn() -> P + Send + Sync>,
+    create: Arc<dyn Fn() -> P + Send + Sync>,
     settings: Settings,
     pub(super) schemas: KnownSchemas,
     /// The schemas that [`Self::record`] has registered.
@@ -145,7 +145,7 @@ impl<P: Processor> ProcessorDriver<P> {
         let task = Task::new(0, settings.clone(), create(), Arc::new(store), 0);
         Self {
             task: task.expect("a store").with_layout(Arc::clone(&layout)),
-            create: Box::new(create),
+            create: Arc::new(create),
             settings,
             schemas: KnownSchemas(registry),
             of_records: Vec::new(),
@@ -164,6 +164,15 @@ impl<P: Processor> ProcessorDriver<P> {
     /// A new processor, as after a crash.
     pub(super) fn processor(&self) -> P {
         (self.create)()
+    }
+
+    /// Commits, and restarts the task with a processor that `change` has changed.
+    pub(super) fn restart_with(&mut self, change: impl Fn(P) -> P + Send + Sync + 'static) {
+        self.commit();
+        let before = Arc::clone(&self.create);
+        self.create = Arc::new(move || change(before()));
+        self.crash();
+        self.fire();
     }
 
     /// The last events and outputs, as a table. It is printed when a test fails.

@@ -1,6 +1,6 @@
 //! Reads and checks the file of a scenario.
 
-use std::{collections::BTreeMap, ops::Range, path::Path};
+use std::{collections::BTreeMap, ops::Range, path::Path, time::Duration};
 
 use engine::{
     scenario::majority::KOfN,
@@ -36,6 +36,8 @@ struct Written {
     rule: Option<Spanned<Rule>>,
     freshness: Option<Spanned<String>>,
     quorum: Option<u32>,
+    without_votes: Option<Spanned<WithoutVotes>>,
+    forget_after: Option<Spanned<String>>,
     verdicts: Spanned<Vec<WrittenVerdict>>,
     measurement: Option<Spanned<String>>,
     unit: Option<Spanned<String>>,
@@ -71,6 +73,14 @@ enum Rule {
     Mean,
 }
 
+/// The verdict of an object without fresh votes.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum WithoutVotes {
+    Undetermined,
+    Normal,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Type {
@@ -97,6 +107,8 @@ pub struct File {
     pub(crate) shape: Shape,
     pub(crate) votes: KOfN,
     pub(crate) thresholds: Option<Thresholds>,
+    pub(crate) is_normal_without_votes: bool,
+    pub(crate) forget_after: Option<Duration>,
 }
 
 impl File {
@@ -126,12 +138,16 @@ impl File {
                 written.check_fields(&mut mistakes);
                 let votes = written.votes(&mut mistakes);
                 let thresholds = written.thresholds(&mut mistakes);
+                let is_normal_without_votes = written.is_normal_without_votes(&mut mistakes);
+                let forget_after = written.forget_after(&mut mistakes);
                 if mistakes.0.is_empty() {
                     let shape = written.shape(thresholds.as_ref());
                     return Ok(Self {
                         shape,
                         votes,
                         thresholds,
+                        is_normal_without_votes,
+                        forget_after,
                     });
                 }
             }
@@ -198,6 +214,12 @@ impl File {
             "a vote counts for {freshness}, and the quorum is {}",
             votes.quorum
         ));
+        if self.is_normal_without_votes {
+            lines.push("an object without votes is normal, unless its alarm is open".to_owned());
+        }
+        if let Some(time) = self.forget_after.map(humantime::format_duration) {
+            lines.push(format!("an idle object is forgotten after {time}"));
+        }
         lines.join("\n")
     }
 }
@@ -325,6 +347,29 @@ impl Written {
                 .push((verdict.name.get_ref().clone(), *needs.get_ref()));
         }
         votes
+    }
+
+    fn is_normal_without_votes(&self, mistakes: &mut Mistakes) -> bool {
+        let Some(without_votes) = &self.without_votes else {
+            return false;
+        };
+        mistakes.unless(
+            self.quorum != Some(0),
+            without_votes.span(),
+            "without_votes: with quorum = 0, an object without votes is always normal, also during an alarm: leave one of the two out",
+        );
+        *without_votes.get_ref() == WithoutVotes::Normal
+    }
+
+    fn forget_after(&self, mistakes: &mut Mistakes) -> Option<Duration> {
+        let text = self.forget_after.as_ref()?;
+        let time = humantime::parse_duration(text.get_ref()).unwrap_or_default();
+        mistakes.unless(
+            time.as_secs() >= 1,
+            text.span(),
+            "forget_after: write a time of at least 1s, such as 30d",
+        );
+        Some(time)
     }
 
     fn thresholds(&self, mistakes: &mut Mistakes) -> Option<Thresholds> {

@@ -71,6 +71,8 @@ pub struct FromFile {
     votes: KOfN,
     /// `None` if agents vote for verdicts.
     thresholds: Option<Thresholds>,
+    is_normal_without_votes: bool,
+    forget_after: Option<Duration>,
 }
 
 /// The running count of an object's votes.
@@ -143,6 +145,8 @@ impl Scenario for FromFile {
         Self {
             votes: rules.votes(),
             thresholds: rules.scenario.thresholds.clone(),
+            is_normal_without_votes: rules.scenario.is_normal_without_votes,
+            forget_after: rules.scenario.forget_after,
         }
     }
 
@@ -202,6 +206,14 @@ impl Scenario for FromFile {
             }
             _ => Decision::NoQuorum,
         }
+    }
+
+    fn is_normal_without_votes(&self) -> bool {
+        self.is_normal_without_votes
+    }
+
+    fn forget_after_ms(&self) -> Option<i64> {
+        Some(i64::try_from(self.forget_after?.as_millis()).unwrap_or(i64::MAX))
     }
 
     fn why(&self, case: &Case<'_, Self>, verdict: Option<Level>) -> Option<String> {

@@ -11,7 +11,7 @@ use engine::{
         general::Scenario,
         view::{self, Alarm},
     },
-    store::OBJECT_LAYOUT,
+    store::INCIDENT_LAYOUT,
     task::processor::EARLIER_RELEASE,
 };
 
@@ -44,7 +44,7 @@ pub(crate) async fn list<S: Scenario>(
         return Err(Problem::bad_request(why));
     }
     // An instance of an earlier release does not have this route.
-    if app.cluster.query.object_layout() < OBJECT_LAYOUT && !cluster::is_hop(&headers) {
+    if app.cluster.query.object_layout() < INCIDENT_LAYOUT && !cluster::is_hop(&headers) {
         return Err(Problem::unavailable(EARLIER_RELEASE));
     }
     let now_ms = now_ms();
@@ -53,7 +53,7 @@ pub(crate) async fn list<S: Scenario>(
         &app.cluster,
         &headers,
         &options,
-        Some(view::is_unusual::<S>),
+        Some(view::may_be_in_trouble::<S>),
         read,
     );
     Ok(Json(page.await?))

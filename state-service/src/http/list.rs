@@ -9,7 +9,7 @@ use axum::{
 };
 use common::{
     now_ms,
-    schema::{self, Severity, Verdict as _},
+    schema::{self, Severity, UNDETERMINED, Verdict as _},
 };
 use engine::{
     instance::query::LocalTask,
@@ -18,7 +18,7 @@ use engine::{
         late::{LateReport, LateReports},
         view,
     },
-    store::{IsMarked, OBJECT, OBJECT_LAYOUT, row_key},
+    store::{INCIDENT_LAYOUT, IsMarked, OBJECT, row_key},
     task::processor::EARLIER_RELEASE,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -182,12 +182,16 @@ pub(super) async fn page<S: Scenario>(
             .iter()
             .filter(is_normal)
             .any(|verdict| filter.has(verdict.name()));
-        let only = (!wants_normal || options.incident.is_some())
-            .then_some(view::is_unusual::<S> as IsMarked);
+        let only: Option<IsMarked> =
+            if options.incident.is_some() || !wants_normal && !filter.has(UNDETERMINED) {
+                Some(view::may_be_in_trouble::<S>)
+            } else {
+                (!wants_normal).then_some(view::is_unusual::<S>)
+            };
         collect(&app.cluster, headers, options, only, read).await
     };
     // An instance of an earlier release would not understand the parameter `incident`.
-    let are_all_new = app.cluster.query.object_layout() >= OBJECT_LAYOUT;
+    let are_all_new = app.cluster.query.object_layout() >= INCIDENT_LAYOUT;
     if options.incident.is_some() && !are_all_new && !cluster::is_hop(headers) {
         return Err(Problem::unavailable(EARLIER_RELEASE));
     }
@@ -355,12 +359,19 @@ pub(crate) struct Summary {
     objects: u64,
     /// Number of objects with each verdict, in the order of the scenario.
     verdicts: Vec<VerdictCount>,
+    /// Number of objects without a fresh vote, override or silence that stay for ever, because `--forget-after` is not set.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    idle: u64,
     /// The agents whose reports have just come too late to count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     late: Vec<LateReport>,
     /// Are objects missing, because they cannot be read at the moment?
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     partial: bool,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// The number of objects with a verdict.
@@ -398,11 +409,13 @@ pub(crate) async fn summary<S: Scenario>(
         for task in tasks {
             add::<S>(&mut counts, task).map_err(|e| Problem::internal(&e))?;
         }
-        Ok(summary_of::<S>(&counts, &app.late))
+        let idle = tasks.iter().map(|task| view::count_idle::<S>(&task.store));
+        Ok(summary_of::<S>(&counts, idle.sum(), &app.late))
     };
     let found = gather(&app.cluster, &headers, &path, tolerance, read).await?;
     let mut counts = BTreeMap::new();
     let late = LateReports::default();
+    let idle = found.parts.iter().map(|part| part.idle).sum();
     for part in found.parts {
         part.late.into_iter().for_each(|report| late.add(report));
         for VerdictCount {
@@ -414,7 +427,7 @@ pub(crate) async fn summary<S: Scenario>(
             }
         }
     }
-    let mut summary = summary_of::<S>(&counts, &late);
+    let mut summary = summary_of::<S>(&counts, idle, &late);
     summary.partial = found.is_partial;
     Ok(Json(summary))
 }
@@ -436,7 +449,11 @@ pub(crate) fn add<S: Scenario>(
     Ok(())
 }
 
-fn summary_of<S: Scenario>(counts: &BTreeMap<&'static str, u64>, late: &LateReports) -> Summary {
+fn summary_of<S: Scenario>(
+    counts: &BTreeMap<&'static str, u64>,
+    idle: u64,
+    late: &LateReports,
+) -> Summary {
     let count = |verdict: &'static str| VerdictCount {
         verdict: verdict.to_owned(),
         severity: S::Verdict::named(verdict).map(S::Verdict::severity),
@@ -447,6 +464,7 @@ fn summary_of<S: Scenario>(counts: &BTreeMap<&'static str, u64>, late: &LateRepo
         unit: S::unit().to_owned(),
         objects: counts.values().sum(),
         verdicts: view::verdicts::<S>().map(count).collect(),
+        idle,
         late: late.recent(now_ms()),
         partial: false,
     }

@@ -77,6 +77,8 @@ pub(crate) struct App<S: Scenario> {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) commands: Commands,
     pub(crate) reports: Encoder<S::Report>,
+    /// See [`Schemas::checks_schema_id`](crate::schemas::Schemas::checks_schema_id).
+    pub(crate) checks_schema_id: Arc<std::sync::OnceLock<u32>>,
     pub(crate) codecs: Arc<Codecs<S>>,
     pub(crate) scenario: Arc<S>,
     pub(crate) registry: Registry,
@@ -87,6 +89,8 @@ pub(crate) struct App<S: Scenario> {
     pub(crate) mappings: Mappings,
     /// How far the clock of an agent may be ahead, in ms.
     pub(crate) max_skew_ms: i64,
+    /// The longest time for which a report counts, in ms.
+    pub(crate) max_validity_ms: i64,
     pub(crate) longest_object_id: usize,
     pub(crate) notifier_urls: Vec<String>,
 }

@@ -15,12 +15,16 @@ use axum::{
     http::{HeaderValue, Method, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use common::{now_ms, schema, wire};
+use common::{
+    now_ms,
+    schema::{self, CheckFields},
+    wire,
+};
 use engine::{
     instance::query::{LocalTask, Outcome},
     scenario::{
         general::Scenario,
-        object::{Slot, Stored},
+        object::{Stored, StoredCheck},
         view,
     },
     store::{OBJECT, row_key},
@@ -64,7 +68,23 @@ pub(crate) struct ReportView {
     /// Does the report count in the current vote? It does not if it is too old.
     counted: bool,
     weight: u32,
-    /// The fields of the report, as the agent sent them.
+    /// The fields of the report, as the agent sent them. For an agent with checks, it is that of the most serious one.
+    report: Value,
+    /// The agent's checks, sorted by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    checks: Vec<CheckView>,
+}
+
+/// The latest report about one check of an agent.
+#[derive(Debug, Serialize, Deserialize)]
+struct CheckView {
+    /// Null if the report names no check.
+    check_id: Option<String>,
+    /// Does the check report trouble that has not ended?
+    open: bool,
+    began_at_ms: Option<i64>,
+    valid_until_ms: Option<i64>,
+    /// The other fields of the report.
     report: Value,
 }
 
@@ -119,8 +139,30 @@ pub(crate) async fn reports<S: Scenario>(
         Found::Here(_, row) => {
             let stored = with_state(row.as_deref(), &read.id)?;
             let mut reports = Vec::with_capacity(stored.slots.len());
+            let checks = StoredCheck::decode_all(row.as_deref().unwrap_or_default());
+            let mut checks = checks
+                .map_err(|e| Problem::internal(&e))?
+                .into_iter()
+                .peekable();
             for slot in stored.slots {
-                reports.push(report_view(&app, slot).await?);
+                let mut view = ReportView {
+                    report: decode_report(&app, &slot.report).await?.0,
+                    agent_id: slot.agent_id,
+                    counted: slot.counted,
+                    weight: slot.weight,
+                    checks: Vec::new(),
+                };
+                while let Some(check) = checks.next_if(|check| check.agent_id == view.agent_id) {
+                    let (report, fields) = decode_report(&app, &check.report).await?;
+                    view.checks.push(CheckView {
+                        check_id: fields.check_id,
+                        open: check.is_open,
+                        began_at_ms: fields.began_at_ms,
+                        valid_until_ms: fields.valid_until_ms,
+                        report,
+                    });
+                }
+                reports.push(view);
             }
             Ok(Json(reports).into_response())
         }
@@ -197,18 +239,22 @@ async fn needed<S: Scenario, T: Serialize>(
     }
 }
 
-async fn report_view<S: Scenario>(app: &App<S>, slot: Slot) -> Result<ReportView, Problem> {
-    let (schema_id, datum) = wire::split(&slot.report).map_err(|e| Problem::internal(&e))?;
+/// The scenario's fields of a stored report, and what it says about its check.
+async fn decode_report<S: Scenario>(
+    app: &App<S>,
+    value: &[u8],
+) -> Result<(Value, CheckFields), Problem> {
+    let (schema_id, datum) = wire::split(value).map_err(|e| Problem::internal(&e))?;
     let writer = app.registry.resolve(schema_id).await;
     let writer = writer.map_err(|e| Problem::unavailable(e.to_string()))?;
     let report = app.codecs.report(&writer, datum);
     let report = report.map_err(|e| Problem::internal(&e))?;
-    Ok(ReportView {
-        agent_id: slot.agent_id,
-        counted: slot.counted,
-        weight: slot.weight,
-        report: serde_json::to_value(report).map_err(|e| Problem::internal(&e))?,
-    })
+    let report = serde_json::to_value(report).map_err(|e| Problem::internal(&e))?;
+    // An earlier release has stored reports without looking at these fields.
+    Ok((
+        report,
+        app.codecs.checks().read(&writer, datum).unwrap_or_default(),
+    ))
 }
 
 /// A request to read one object, on this instance or on the one that owns the object.

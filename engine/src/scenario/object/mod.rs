@@ -5,28 +5,30 @@
 //! [`view`](super::view).
 
 use common::{
-    schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Severity, Silence},
+    schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Phase, Severity, Silence},
     topics::LARGEST_RECORD_BYTES,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
     Decision, Opinion, Tally as _, Verdict,
+    checks::Checks,
     general::{Case, Previous, Scenario, VoteValue},
     history::{Command, History},
     trouble::Trouble,
     votes::{Ballot, Votes},
 };
 
+mod checks;
+mod pruning;
 mod row;
 mod stored;
 
-pub(super) use row::{class, class_of_row, is_overridden, may_have_incident};
-pub use stored::{Slot, Stored};
+pub(super) use checks::CheckRefusal;
+pub(super) use pruning::MAX_VOTES_BYTES;
+pub(super) use row::{class_of_row, has_incident, is_overridden, split_class, verdict_of_row};
+pub use stored::{Slot, Stored, StoredCheck};
 
-/// Maximum size of all votes of an object, in bytes. It ensures that the object's row and its published state, which
-/// has the votes too, fit into a Kafka record.
-pub(super) const MAX_VOTES_BYTES: usize = LARGEST_RECORD_BYTES / 2;
 /// Maximum size of a command that sets an override, an acknowledgement or a silence, in bytes. Its texts become part of
 /// the object's row and published state, which must fit into a Kafka record.
 pub(super) const MAX_COMMAND_BYTES: usize = LARGEST_RECORD_BYTES / 8;
@@ -87,6 +89,8 @@ pub struct Object<S: Scenario> {
     pub(super) trouble: Trouble,
     history: Option<Box<History>>,
     pub(super) votes: Votes,
+    /// `None` unless an agent has checks.
+    pub(super) checks: Option<Box<Checks>>,
     tally: S::Tally,
 }
 
@@ -156,6 +160,7 @@ impl<S: Scenario> Default for Object<S> {
             trouble: Trouble::default(),
             history: None,
             votes: Votes::default(),
+            checks: None,
             tally: S::Tally::default(),
         }
     }
@@ -182,11 +187,11 @@ impl<S: Scenario> Object<S> {
         }
     }
 
-    /// Are the votes within their size limit if this report is stored? `at` comes from [`Self::check`].
-    #[must_use]
-    pub fn has_room(&self, at: VotePosition, agent_id: &str, report: &[u8]) -> bool {
-        self.votes
-            .has_room(at.vote, agent_id, report, MAX_VOTES_BYTES)
+    /// The position of an agent's vote, existing or new.
+    fn position_of(&self, agent_id: &str) -> VotePosition {
+        let vote = self.votes.find(agent_id);
+        let ballot = vote.ok().and_then(|at| self.votes.head(at).ballot());
+        VotePosition { vote, ballot }
     }
 
     /// Stores a report as its agent's latest. `at` comes from [`Self::check`]. The vote counts if it is fresh at
@@ -201,16 +206,30 @@ impl<S: Scenario> Object<S> {
         report: &[u8],
     ) {
         let counted = expiry(opinion.observed_at_ms, freshness_ms) > now_ms;
-        let verdict = opinion.verdict.to_index();
+        let value = counted.then_some(opinion.verdict);
+        self.set_vote(at, opinion, opinion.verdict.to_index(), value, report);
+    }
+
+    /// Stores the vote of an agent with the index `verdict`. `value` is what it adds to the tally, if it counts.
+    #[inline(always)]
+    fn set_vote<V>(
+        &mut self,
+        at: VotePosition,
+        opinion: &Opinion<'_, V>,
+        verdict: u8,
+        value: Option<S::Vote>,
+        report: &[u8],
+    ) {
+        let counted = value.is_some();
         self.votes.put(at.vote, opinion, verdict, counted, report);
         let weight = opinion.weight;
         // Most reports repeat the agent's previous vote.
         if counted && at.ballot == Some(Ballot { verdict, weight }) {
             return;
         }
-        if counted {
-            self.tally.add(opinion.verdict, opinion.weight);
-            self.trouble.add(opinion.verdict);
+        if let Some(value) = value {
+            self.tally.add(value, weight);
+            self.trouble.add(value);
         }
         if let Err(position) = at.vote {
             self.trouble.make_room(position);
@@ -223,12 +242,16 @@ impl<S: Scenario> Object<S> {
         }
     }
 
-    /// Removes expired votes from the tally, and an expired override, acknowledgement or silence.
+    /// Removes expired votes from the tally, and an expired override, acknowledgement or silence. The votes of agents with
+    /// checks are left alone.
     pub fn expire(&mut self, freshness_ms: i64, now_ms: i64) -> Expired {
         let mut expired = Expired::default();
         for at in 0..self.votes.len() {
             let vote = self.votes.head(at);
-            if vote.counted && expiry(vote.observed_at_ms, freshness_ms) <= now_ms {
+            if vote.counted
+                && expiry(vote.observed_at_ms, freshness_ms) <= now_ms
+                && (self.checks.is_none() || !self.has_checks_of(self.votes.get(at).agent))
+            {
                 if let Some(verdict) = S::Vote::from_index(vote.verdict) {
                     self.tally.subtract(verdict, vote.weight);
                     self.trouble.subtract(verdict);
@@ -254,18 +277,25 @@ impl<S: Scenario> Object<S> {
         expired
     }
 
-    /// The earliest expiry of a vote, the override, the acknowledgement or the silence, in ms since 1970.
+    /// The earliest expiry of a vote, a check, the override, the acknowledgement or the silence, in ms since 1970.
     #[must_use]
     pub fn first_expiry_ms(&self, freshness_ms: i64) -> Option<i64> {
-        let votes = self.votes.iter().filter(|vote| vote.counted);
+        let votes = self.votes.iter();
         let votes = votes
+            .filter(|vote| vote.counted && !self.has_checks_of(vote.agent))
             .map(|vote| expiry(vote.observed_at_ms, freshness_ms))
             .min();
+        let checks = self.checks.as_ref().and_then(|checks| {
+            let expiries = checks
+                .iter()
+                .map(|(_, check)| check.expiry_ms(freshness_ms));
+            expiries.min()
+        });
         let override_ = self.override_.as_ref().and_then(|o| o.expires_at_ms);
         let acknowledgement = self.acknowledgement.as_ref();
         let acknowledgement = acknowledgement.and_then(|a| a.expires_at_ms);
         let silence = self.silence.as_ref().map(|s| s.expires_at_ms);
-        let all = [votes, override_, acknowledgement, silence];
+        let all = [votes, checks, override_, acknowledgement, silence];
         all.into_iter().flatten().min()
     }
 
@@ -309,7 +339,25 @@ impl<S: Scenario> Object<S> {
     /// What the fresh votes decide, whatever an operator has set.
     #[inline]
     pub(super) fn vote(&self, scenario: &S, now_ms: i64) -> Decision<S::Verdict> {
-        scenario.decide(&self.case(scenario, now_ms))
+        match scenario.decide(&self.case(scenario, now_ms)) {
+            Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
+            Decision::Verdict(verdict) => Decision::Verdict(verdict),
+            _ if !self.votes.iter().any(|vote| vote.counted) => self.without_votes(scenario),
+            undecided => undecided,
+        }
+    }
+
+    /// The decision without any fresh votes, if the scenario has no verdict for that. It is never a tie.
+    #[cold]
+    fn without_votes(&self, scenario: &S) -> Decision<S::Verdict> {
+        // The trouble may be the reason for the agents' silence.
+        let is_alarm_open = |open: &Incident| open.phase != Phase::Calm && !open.agents.is_empty();
+        if !scenario.is_normal_without_votes()
+            || self.incident.as_deref().is_some_and(is_alarm_open)
+        {
+            return Decision::NoQuorum;
+        }
+        Decision::normal()
     }
 
     /// Why the votes have their result, if the scenario says so and no operator has set the verdict.
@@ -333,6 +381,7 @@ impl<S: Scenario> Object<S> {
             now_ms,
             freshness_ms: scenario.freshness_ms(),
             votes: &self.votes,
+            checks: self.checks.as_deref(),
         }
     }
 
@@ -356,6 +405,13 @@ impl<S: Scenario> Object<S> {
             .current
             .as_ref()
             .map(|current| History::only(current, verdict_since_ms));
+    }
+
+    /// Makes the verdict count as new from `now_ms` on.
+    pub(super) fn restart_verdict(&mut self, now_ms: i64) {
+        if let Some(history) = &mut self.history {
+            history.verdict_since_ms = now_ms;
+        }
     }
 
     /// Adds the last transition to the history. The first release cannot read a row with a history. So while an instance

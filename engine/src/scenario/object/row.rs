@@ -1,7 +1,8 @@
 //! The stored form of an object: its row.
 //!
 //! A row has the oldest layout that can hold the object, so that earlier releases can read as many rows as possible. The
-//! tally is not stored, but computed when a row is read.
+//! tally is not stored, but computed when a row is read. A row with [`CHECKS_LAYOUT`] has the checks, and then a whole
+//! row of another layout.
 
 use common::{
     avro::put,
@@ -12,13 +13,16 @@ use serde::de::DeserializeOwned;
 use super::{Current, Object, OverrideRow};
 use crate::{
     scenario::{
-        Tally as _,
+        Tally as _, Verdict as _,
+        checks::Checks,
         general::{Scenario, VoteValue as _},
         history::History,
         trouble::{First, Trouble},
         votes::{Votes, packed},
     },
-    store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT},
+    store::{
+        CHECKS_LAYOUT, FIRST_OBJECT_LAYOUT, INCIDENT_LAYOUT, OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT,
+    },
     task::processor::Value,
 };
 
@@ -30,7 +34,7 @@ const LAYOUT_WITH_EXTRAS: u8 = 4;
 const LAYOUT_WITH_HISTORY: u8 = UPGRADED_OBJECT_LAYOUT;
 /// First byte of a row with an incident or a first report of trouble. It has the parts of [`LAYOUT_WITH_EXTRAS`], and may
 /// have a history.
-const LAYOUT_WITH_INCIDENT: u8 = OBJECT_LAYOUT;
+const LAYOUT_WITH_INCIDENT: u8 = INCIDENT_LAYOUT;
 /// The bits of the byte that says which further parts a row with [`LAYOUT_WITH_INCIDENT`] has.
 const HAS_FIRST: u8 = 1;
 const HAS_INCIDENT: u8 = 2;
@@ -54,6 +58,10 @@ impl<S: Scenario> Value for Object<S> {
         /// Serialising plain data cannot fail.
         fn cannot<T>(error: postcard::Error) -> T {
             unreachable!("a row serialises: {error}")
+        }
+        if let Some(checks) = &self.checks {
+            out.push(CHECKS_LAYOUT);
+            packed::put_bytes(out, &postcard::to_allocvec(checks).unwrap_or_else(cannot));
         }
         let extras = (&self.acknowledgement, &self.silence, &self.evidence);
         let has_extras = !matches!(extras, (None, None, None));
@@ -107,6 +115,7 @@ impl<S: Scenario> Value for Object<S> {
             incident,
             history,
             votes,
+            checks,
         } = read(bytes)?;
         let (mut tally, mut trouble) = (S::Tally::default(), Trouble::default());
         for vote in votes.iter().filter(|vote| vote.counted) {
@@ -131,6 +140,7 @@ impl<S: Scenario> Value for Object<S> {
             trouble,
             history: history.map(Box::new),
             votes,
+            checks,
             tally,
         })
     }
@@ -143,15 +153,20 @@ impl<S: Scenario> Value for Object<S> {
     fn heap_bytes(&self) -> usize {
         let history = self.history.as_ref();
         let history = history.map_or(0, |history| history.heap_bytes());
-        self.votes.heap_bytes() + self.tally.heap_bytes() + history + self.incident_bytes()
+        self.votes.heap_bytes()
+            + self.tally.heap_bytes()
+            + history
+            + self.incident_bytes()
+            + self.checks_bytes()
     }
 
     fn stored_bytes(&self) -> usize {
-        USUAL_HEAD_BYTES + self.votes.stored_bytes() + self.incident_bytes()
+        USUAL_HEAD_BYTES + self.votes.stored_bytes() + self.incident_bytes() + self.checks_bytes()
     }
 
     fn class(&self) -> Option<u8> {
-        Some(class(self.current.as_ref()?.verdict))
+        let is_idle = self.timer_ms.is_none() && self.override_.is_none();
+        Some(class::<S>(self.current.as_ref()?.verdict, is_idle))
     }
 
     fn glance(&self) -> usize {
@@ -199,30 +214,59 @@ impl<S: Scenario> Object<S> {
     }
 }
 
-/// Can the object in this row have an incident? Only the first byte is read.
-pub(in crate::scenario) fn may_have_incident(row: &[u8]) -> bool {
-    row.first() == Some(&LAYOUT_WITH_INCIDENT)
+/// Does the object in this row have an incident? The votes are not decoded.
+pub(in crate::scenario) fn has_incident(row: &[u8]) -> bool {
+    let Ok((layout @ LAYOUT_WITH_INCIDENT, mut rest)) = split_layout(row) else {
+        return false;
+    };
+    // A damaged row counts, so that the caller reads it and finds the error.
+    read_front(layout, &mut rest).map_or(true, |(.., parts)| parts & HAS_INCIDENT != 0)
+}
+
+fn head(row: &[u8]) -> Option<Head> {
+    let (_, rest) = split_layout(row).ok()?;
+    Some(postcard::take_from_bytes(rest).ok()?.0)
 }
 
 /// Has an operator set the verdict of the object in this row? The votes are not decoded.
 pub(in crate::scenario) fn is_overridden(row: &[u8]) -> bool {
-    let head = split_layout(row).ok();
-    let head = head.and_then(|(_, rest)| postcard::take_from_bytes::<Head>(rest).ok());
-    let current = head.and_then(|((_, current, _), _)| current);
+    let current = head(row).and_then(|(_, current, _)| current);
     current.is_some_and(|current| current.basis == common::schema::Basis::Override)
 }
 
-/// The class by which objects are counted: the index of the verdict, or [`u8::MAX`] if the verdict is undetermined.
-pub(in crate::scenario) fn class(verdict: Option<u8>) -> u8 {
-    verdict.unwrap_or(u8::MAX)
+/// [`Current::verdict`] of the object in a row, without decoding the votes. The outer `None` means that the object has no
+/// state yet, or that the row cannot be read.
+pub(in crate::scenario) fn verdict_of_row(row: &[u8]) -> Option<Option<u8>> {
+    Some(head(row)?.1?.verdict)
+}
+
+/// The bit of a class that marks idle objects: those without a timer or an override. Scenarios with so many verdicts that
+/// they need this bit do not count idle objects.
+const IDLE: u8 = 0x80;
+
+/// The class by which objects are counted: the index of the verdict, or the next one if the verdict is undetermined or
+/// known only to another release.
+#[inline]
+fn class<S: Scenario>(verdict: Option<u8>, is_idle: bool) -> u8 {
+    let undetermined = u8::try_from(S::Verdict::all().len()).unwrap_or(u8::MAX);
+    let index = verdict.unwrap_or(u8::MAX).min(undetermined);
+    index | (u8::from(is_idle && undetermined < IDLE) * IDLE)
+}
+
+/// The index of the verdict in a class, and whether its objects are idle.
+pub(in crate::scenario) fn split_class<S: Scenario>(class: u8) -> (u8, bool) {
+    let is_idle = class >= IDLE && S::Verdict::all().len() < IDLE.into();
+    (class - u8::from(is_idle) * IDLE, is_idle)
 }
 
 /// The class of the object in a row, without decoding the votes. `None` if the object has no state yet, or the row
 /// cannot be read.
-pub(in crate::scenario) fn class_of_row(row: &[u8]) -> Option<u8> {
-    let (_, rest) = split_layout(row).ok()?;
-    let ((_, current, _), _) = postcard::take_from_bytes::<Head>(rest).ok()?;
-    Some(class(current?.verdict))
+pub(in crate::scenario) fn class_of_row<S: Scenario>(row: &[u8]) -> Option<u8> {
+    let (timer_ms, current, has_override) = head(row)?;
+    Some(class::<S>(
+        current?.verdict,
+        timer_ms.is_none() && !has_override,
+    ))
 }
 
 /// The parts of a row.
@@ -234,12 +278,22 @@ pub(super) struct Row {
     incident: Option<Box<Incident>>,
     pub(super) history: Option<History>,
     pub(super) votes: Votes,
+    pub(super) checks: Option<Box<Checks>>,
 }
 
-/// Splits a row into its layout, which is the first byte, and the rest.
+/// Splits a row into its encoded checks, if it has any, and the rest.
+#[inline]
+fn split_checks(row: &[u8]) -> Result<(Option<&[u8]>, &[u8]), String> {
+    let Some((&CHECKS_LAYOUT, mut rest)) = row.split_first() else {
+        return Ok((None, row));
+    };
+    Ok((Some(packed::bytes(&mut rest)?), rest))
+}
+
+/// Skips the checks of a row, and splits what follows into its layout and the rest.
 fn split_layout(row: &[u8]) -> Result<(u8, &[u8]), String> {
-    match row.split_first() {
-        Some((layout @ &(LAYOUT..=OBJECT_LAYOUT), rest)) => Ok((*layout, rest)),
+    match split_checks(row)?.1.split_first() {
+        Some((layout @ &(LAYOUT..=LAYOUT_WITH_INCIDENT), rest)) => Ok((*layout, rest)),
         Some((layout, _)) => Err(format!(
             "layout {layout} was written by another version of this service; this one reads {LAYOUT} to \
              {OBJECT_LAYOUT}"
@@ -248,27 +302,40 @@ fn split_layout(row: &[u8]) -> Result<(u8, &[u8]), String> {
     }
 }
 
-pub(super) fn read(row: &[u8]) -> Result<Row, String> {
-    fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, String> {
-        let (part, after) = postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
-        *rest = after;
-        Ok(part)
-    }
-    let (layout, mut rest) = split_layout(row)?;
-    let head: Head = take(&mut rest)?;
+fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, String> {
+    let (part, after) = postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
+    *rest = after;
+    Ok(part)
+}
+
+/// Reads the first parts of a row, and the byte that says which further parts it has.
+#[inline]
+fn read_front(
+    layout: u8,
+    rest: &mut &[u8],
+) -> Result<(Head, Option<Box<OverrideRow>>, Extras, u8), String> {
+    let head: Head = take(rest)?;
     let override_ = match head.2 {
-        true => Some(take(&mut packed::bytes(&mut rest)?)?),
+        true => Some(take(&mut packed::bytes(rest)?)?),
         false => None,
     };
     let extras = match layout {
         LAYOUT => Extras::default(),
-        _ => take(&mut rest)?,
+        _ => take(rest)?,
     };
-    let parts: u8 = match layout {
-        LAYOUT_WITH_INCIDENT => take(&mut rest)?,
+    let parts = match layout {
+        LAYOUT_WITH_INCIDENT => take(rest)?,
         LAYOUT_WITH_HISTORY => HAS_HISTORY,
         _ => 0,
     };
+    Ok((head, override_, extras, parts))
+}
+
+pub(super) fn read(row: &[u8]) -> Result<Row, String> {
+    let checks = split_checks(row)?.0.map(Checks::decode).transpose();
+    let checks = checks.map_err(|e| e.to_string())?.map(Box::new);
+    let (layout, mut rest) = split_layout(row)?;
+    let (head, override_, extras, parts) = read_front(layout, &mut rest)?;
     let has = |part| parts & part != 0;
     let first = match has(HAS_FIRST) {
         true => Some(First {
@@ -287,5 +354,6 @@ pub(super) fn read(row: &[u8]) -> Result<Row, String> {
             .then(|| History::decode(&mut rest))
             .transpose()?,
         votes: Votes::decode(rest)?,
+        checks,
     })
 }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::scenario::{history::Transition, votes::Vote};
 
-/// The latest report of one agent.
+/// The vote of one agent: its latest report, or the latest one about its most serious check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slot {
     /// Id of the agent.
@@ -27,6 +27,35 @@ pub struct Slot {
     pub counted: bool,
     /// The report as it was sent, including its wire-format frame.
     pub report: Vec<u8>,
+}
+
+/// The latest report about one check of an agent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredCheck {
+    /// Id of the agent.
+    pub agent_id: String,
+    /// Does the check report trouble that has not ended?
+    pub is_open: bool,
+    /// The report as it was sent, including its wire-format frame.
+    pub report: Vec<u8>,
+}
+
+impl StoredCheck {
+    /// Decodes the checks in a row, sorted by agent and by check.
+    ///
+    /// # Errors
+    /// The row is damaged.
+    pub fn decode_all(row: &[u8]) -> anyhow::Result<Vec<Self>> {
+        let checks = read(row).map_err(anyhow::Error::msg)?.checks;
+        let checks = checks.iter().flat_map(|checks| checks.iter());
+        let stored = checks.map(|(agent_id, check)| Self {
+            agent_id: agent_id.to_owned(),
+            is_open: check.is_trouble,
+            report: check.report.clone(),
+        });
+        Ok(stored.collect())
+    }
 }
 
 /// A decoded row of the store.

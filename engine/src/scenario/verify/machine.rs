@@ -188,9 +188,14 @@ pub(super) struct Machine<S: Scenario> {
 
 impl<S: Scenario> Machine<S> {
     pub(super) fn new(
-        first: ScenarioProcessor<S>,
-        later: Vec<(i64, ScenarioProcessor<S>)>,
+        mut first: ScenarioProcessor<S>,
+        mut later: Vec<(i64, ScenarioProcessor<S>)>,
     ) -> Result<Self, Failure> {
+        // `step` uses the layout only to say whether incidents begin.
+        first.ignores_layout = true;
+        later
+            .iter_mut()
+            .for_each(|(_, rules)| rules.ignores_layout = true);
         let store = Arc::new(Store::open(
             &Shared::in_memory()?,
             Path::new("/verify"),
@@ -213,6 +218,28 @@ impl<S: Scenario> Machine<S> {
             .iter()
             .map(|(_, rules)| rules.scenario.freshness_ms());
         later.fold(self.first.scenario.freshness_ms(), i64::max)
+    }
+
+    pub(super) fn longest_validity_ms(&self) -> i64 {
+        let later = self.later.iter().map(|(_, rules)| rules.max_validity_ms);
+        later.fold(self.first.max_validity_ms, i64::max)
+    }
+
+    /// Do any of the rules remove idle objects?
+    pub(super) fn forgets(&self) -> bool {
+        let mut all = self
+            .later
+            .iter()
+            .map(|(_, rules)| rules)
+            .chain([&self.first]);
+        all.any(|rules| rules.forget_after_ms.is_some())
+    }
+
+    /// Does this record name a check, or say when its trouble began or how long it holds?
+    pub(super) fn is_about_check(&self, input: &Input) -> bool {
+        let datum = input.value.get(wire::HEADER_LEN..).unwrap_or_default();
+        let fields = self.first.codecs.checks.read(&input.schema, datum);
+        fields.is_ok_and(|fields| !fields.is_empty())
     }
 
     /// Says which state the next events lead to; `None` if there is none.
@@ -340,6 +367,8 @@ impl<S: Scenario> Machine<S> {
             .votes
             .iter()
             .map(|vote| expiry(vote.observed_at_ms, freshness_ms));
+        let checks = object.checks.iter().flat_map(|checks| checks.iter());
+        let votes = votes.chain(checks.map(|(_, check)| check.expiry_ms(freshness_ms)));
         let others = [
             object.override_.as_ref().and_then(|one| one.expires_at_ms),
             object

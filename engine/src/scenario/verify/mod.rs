@@ -171,6 +171,13 @@ impl<S: Scenario> Verifier<S> {
             .saturating_add(margin_ms)
     }
 
+    /// Like [`Self::earlier_ms`], if reports say how long they hold.
+    #[must_use]
+    pub fn earlier_with_validity_ms(&self) -> i64 {
+        self.earlier_ms()
+            .saturating_add(self.machine.longest_validity_ms())
+    }
+
     /// Checks the states of an object.
     ///
     /// # Errors

@@ -150,14 +150,28 @@ impl<S: Scenario> Verifier<S> {
             .take_while(|input| input.written_ms <= until_ms)
             .count();
         let mut starts = Vec::new();
-        place.now_ms = now_ms;
+        // What a report about a check does depends on its age. So these records are processed when they were written.
+        let mut earlier = inputs.iter().take(left);
+        let has_checks = earlier.any(|input| self.machine.is_about_check(input));
+        let at = |place: &Place| Place {
+            now_ms,
+            ..place.clone()
+        };
         loop {
             match published.map_or(&Ok(None), |published| &published.state) {
                 Ok(Some(state)) if left < MOST_STARTS || starts.is_empty() => {
-                    starts.push(place.with_state::<S>(state)?);
+                    let until_ms = if has_checks { state.since_ms } else { i64::MIN };
+                    let start = self.fire_until(past, place.clone(), until_ms)?;
+                    starts.push(at(&start).with_state::<S>(state)?);
                 }
-                Ok(None) if place.row.is_none() => starts.push(place.clone()),
-                Err(_) if starts.is_empty() => starts.push(place.clone()),
+                Ok(None) if place.row.is_none() => starts.push(at(&place)),
+                // The object may have been forgotten, so its earlier records do not matter.
+                Ok(None) if self.machine.forgets() && published.is_some() => starts.push(Place {
+                    position: place.position,
+                    now_ms,
+                    ..Place::default()
+                }),
+                Err(_) if starts.is_empty() => starts.push(at(&place)),
                 _ => {}
             }
             if left == 0 {
@@ -165,8 +179,26 @@ impl<S: Scenario> Verifier<S> {
             }
             left -= 1;
             let input = past.inputs.get(place.position);
-            place = self.machine.step(past.object_id, &place, input, now_ms)?.0;
+            let mut at_ms = now_ms;
+            if let Some(input) = input.filter(|input| has_checks && input.written_ms < now_ms) {
+                at_ms = input.written_ms;
+                place = self.fire_until(past, place, at_ms)?;
+            }
+            place = self.machine.step(past.object_id, &place, input, at_ms)?.0;
         }
+    }
+
+    /// Fires the timer until `until_ms`, whatever it publishes.
+    fn fire_until(
+        &mut self,
+        past: &Past<'_>,
+        mut place: Place,
+        until_ms: i64,
+    ) -> Result<Place, Failure> {
+        while let Some(due_ms) = place.timer_ms.filter(|due_ms| *due_ms <= until_ms) {
+            place = self.machine.step(past.object_id, &place, None, due_ms)?.0;
+        }
+        Ok(place)
     }
 
     /// Searches from `starts` for the event that has published a record.
@@ -241,16 +273,11 @@ impl<S: Scenario> Verifier<S> {
                         }
                         Err(stuck) => followed.stuck = Some(stuck),
                     },
-                    (None, Some(input)) => {
-                        let now_ms = self.earliest_ms(&place, input);
-                        let (after, effect) =
-                            self.machine
-                                .step(past.object_id, &place, Some(input), now_ms)?;
-                        if matches!(effect, Effect::Deletion) {
+                    (None, _) => {
+                        for after in self.deletions(past, partition, &place, input, at_ms)? {
                             add(&mut followed.right, after);
                         }
                     }
-                    (None, None) => {}
                 }
                 let Some(input) = input else { continue };
                 match self.quietly(past, partition, &place, input, at_ms)? {
@@ -260,6 +287,40 @@ impl<S: Scenario> Verifier<S> {
             }
         }
         Ok(followed)
+    }
+
+    /// The places after the object was deleted by `input`, or was forgotten by `at_ms`.
+    fn deletions(
+        &mut self,
+        past: &Past<'_>,
+        partition: &Partition,
+        place: &Place,
+        input: Option<&Input>,
+        at_ms: i64,
+    ) -> Result<Vec<Place>, Failure> {
+        let mut steps = Vec::new();
+        if let Some(input) = input {
+            let now_ms = self.earliest_ms(place, input);
+            steps.push(
+                self.machine
+                    .step(past.object_id, place, Some(input), now_ms)?,
+            );
+        }
+        if self.machine.forgets()
+            && let Ok(idle) = self.wait(past, partition, place, at_ms)?
+        {
+            let (after, effect) = self.machine.step(past.object_id, &idle, None, at_ms)?;
+            // `at_ms` is only the latest possible time, and the next record may be earlier.
+            steps.push((
+                Place {
+                    now_ms: idle.now_ms,
+                    ..after
+                },
+                effect,
+            ));
+        }
+        steps.retain(|(_, effect)| matches!(effect, Effect::Deletion));
+        Ok(steps.into_iter().map(|(after, _)| after).collect())
     }
 
     /// Follows the records after the last state. Returns when and why all places would have published another one.
@@ -381,6 +442,10 @@ impl<S: Scenario> Verifier<S> {
             let due_ms = due_ms.max(place.now_ms);
             let (mut after, mut effect) =
                 self.machine.step(past.object_id, &place, None, due_ms)?;
+            // An object may be forgotten late, because an outage or a new setting delays the beginning of its idle time.
+            if matches!(effect, Effect::Deletion) {
+                break;
+            }
             if !matches!(effect, Effect::Nothing) {
                 let Some(settled_ms) = settled_ms.filter(|settled_ms| *settled_ms >= due_ms) else {
                     break;

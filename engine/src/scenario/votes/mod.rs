@@ -43,6 +43,18 @@ pub(super) struct Vote<'v> {
     pub(super) report: [&'v [u8]; 2],
 }
 
+impl Vote<'_> {
+    /// Upper limit for the size of a vote with this report in a row, in bytes.
+    pub(super) fn estimate(agent_id: &str, report: &[u8]) -> usize {
+        agent_id.len() + report.len() + VOTE_BYTES
+    }
+
+    /// Upper limit for the size of this vote in a row, in bytes.
+    pub(super) fn estimated_bytes(&self) -> usize {
+        self.agent.len() + self.report.map(<[u8]>::len).iter().sum::<usize>() + 2 * VOTE_BYTES
+    }
+}
+
 impl Head {
     /// What the vote has added to the tally; `None` if it does not count.
     pub(super) fn ballot(&self) -> Option<Ballot> {
@@ -116,6 +128,38 @@ impl Votes {
         Head::read(&self.stored()[at..]).expect(VALID).0
     }
 
+    /// The vote at this position.
+    pub(super) fn get(&self, position: usize) -> Vote<'_> {
+        read(
+            &mut &self.stored()[self.start_of(position)..],
+            self.prefix(),
+        )
+        .expect(VALID)
+    }
+
+    /// Removes the votes at these positions, which are sorted, and frees their memory.
+    pub(super) fn remove(&mut self, positions: &[usize]) {
+        let kept = (0..self.len()).filter(|at| positions.binary_search(at).is_err());
+        let len = self.len() - positions.len();
+        if len == 0 {
+            *self = Self::default();
+            return;
+        }
+        let removed_bytes: usize = positions.iter().map(|at| self.len_of(*at)).sum();
+        let mut bytes = Vec::with_capacity(len * ENTRY_BYTES + self.stored_bytes() - removed_bytes);
+        bytes.resize(len * ENTRY_BYTES, 0);
+        bytes.extend_from_slice(self.prefix());
+        for (position, old) in kept.enumerate() {
+            let entry = entry(
+                bytes.len() - len * ENTRY_BYTES,
+                self.agent_at(self.index()[old]),
+            );
+            bytes[position * ENTRY_BYTES..][..ENTRY_BYTES].copy_from_slice(&entry);
+            bytes.extend_from_slice(&self.stored()[self.start_of(old)..self.start_of(old + 1)]);
+        }
+        (self.bytes, self.len, self.capacity) = (bytes, to_u32(len), to_u32(len));
+    }
+
     /// Marks a vote as removed from the tally.
     pub(super) fn uncount(&mut self, position: usize) {
         let at = self.index_bytes() + at(self.index()[position]);
@@ -171,6 +215,12 @@ impl Votes {
         self.bytes.capacity()
     }
 
+    /// Upper limit for the size of all votes in a row, in bytes. It depends only on the votes.
+    #[inline(always)]
+    pub(super) fn estimated_bytes(&self) -> usize {
+        self.stored().len() + self.len() * VOTE_BYTES
+    }
+
     /// Is there room for this report? Estimates the size of all votes in the object's stored row, and compares it with
     /// `limit`, in bytes. The estimate may be too high, but it depends only on the votes, so that all instances make
     /// the same decision.
@@ -182,8 +232,7 @@ impl Votes {
         report: &[u8],
         limit: usize,
     ) -> bool {
-        let all = self.stored().len() + self.len() * VOTE_BYTES;
-        let with_new = all + agent_id.len() + report.len() + VOTE_BYTES;
+        let with_new = self.estimated_bytes() + Vote::estimate(agent_id, report);
         // Usually, the new vote fits even if the old one is not subtracted. So the size of the old vote is computed
         // only if needed.
         let old = || position.map_or(0, |at| self.len_of(at) + VOTE_BYTES);

@@ -11,7 +11,7 @@ use axum::{
     http::StatusCode,
     response::Response,
 };
-use common::{http::access::Caller, wire};
+use common::{http::access::Caller, schema::InvalidCheck, wire};
 use engine::{scenario::general::Scenario, worker::now_ms};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -23,6 +23,9 @@ use super::{
 };
 
 pub(crate) mod batch;
+
+const CHECKS_NOT_REGISTERED: &str = "the report counts without check_id, began_at_ms and valid_until_ms, because the \
+    schema registry has not accepted the schema with these fields: see the log of the service";
 
 /// POST /v1/objects/{id}/reports: writes a report to the reports topic.
 pub(crate) async fn post<S: Scenario>(
@@ -53,7 +56,7 @@ struct Checked {
     observed_at_ms: i64,
     /// The value of the record.
     value: Vec<u8>,
-    /// Why the report will not count.
+    /// Why the report will not count as its agent expects.
     warning: Option<String>,
 }
 
@@ -64,14 +67,16 @@ fn wrong(why: String) -> Problem {
 /// Encodes and checks a report. `given` is as in [`read`], and `login` is the name of the sender.
 fn check<S: Scenario>(
     app: &App<S>,
-    fields: Map<String, Value>,
+    mut fields: Map<String, Value>,
     given: &[String],
     login: Option<&str>,
 ) -> Result<Checked, Problem> {
+    let invalid = |why: InvalidCheck| wrong(why.to_string());
+    let about_check = app.codecs.checks().take(&mut fields).map_err(invalid)?;
     let report: S::Report = read(fields.into(), given)
         .map_err(|why| wrong(format!("not a report of {}: {why}", S::name())))?;
     let value = app.reports.encode(&report);
-    let value = value.map_err(|e| wrong(e.to_string()))?;
+    let mut value = value.map_err(|e| wrong(e.to_string()))?;
     let checked = app.codecs.check(
         &app.scenario,
         app.reports.schema(),
@@ -85,8 +90,22 @@ fn check<S: Scenario>(
         let why = format!("{login:?} cannot report as {agent:?}");
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }
+    about_check.validate(observed_at_ms).map_err(invalid)?;
     let age_ms = now_ms().saturating_sub(observed_at_ms);
-    let warning = too_old(age_ms, app.scenario.freshness_ms());
+    let mut warning = match about_check.valid_until_ms {
+        None => too_old(age_ms, app.scenario.freshness_ms()),
+        Some(until_ms) => doubtful_validity(
+            age_ms,
+            until_ms.saturating_sub(observed_at_ms),
+            app.max_validity_ms,
+        ),
+    };
+    if !about_check.is_empty() {
+        match app.checks_schema_id.get() {
+            Some(id) => value = app.codecs.checks().append(&value, &about_check, *id),
+            None => warning = Some(CHECKS_NOT_REGISTERED.to_owned()),
+        }
+    }
     Ok(Checked {
         object,
         agent,
@@ -98,8 +117,6 @@ fn check<S: Scenario>(
 
 /// Says that a report of this age does not count; `None` if it does.
 fn too_old(age_ms: i64, freshness_ms: i64) -> Option<String> {
-    let shown =
-        |ms: i64| humantime::format_duration(Duration::from_secs(ms.unsigned_abs() / 1_000));
     (age_ms >= freshness_ms).then(|| {
         format!(
             "the report does not count: it was observed {} ago, and votes count for {} (--freshness). Check the agent's \
@@ -108,6 +125,24 @@ fn too_old(age_ms: i64, freshness_ms: i64) -> Option<String> {
             shown(freshness_ms)
         )
     })
+}
+
+/// Says that a report of this age and validity does not count for as long as it says; `None` if it does.
+fn doubtful_validity(age_ms: i64, validity_ms: i64, max_validity_ms: i64) -> Option<String> {
+    if validity_ms > max_validity_ms {
+        let limit = shown(max_validity_ms);
+        return Some(format!(
+            "the report counts for only {limit} (--max-validity), and its trouble does not end then"
+        ));
+    }
+    (age_ms > validity_ms).then(|| {
+        let ago = shown(age_ms - validity_ms);
+        format!("valid_until_ms passed {ago} ago: check the agent's clock and time zone")
+    })
+}
+
+fn shown(ms: i64) -> humantime::FormattedDuration {
+    humantime::format_duration(Duration::from_secs(ms.unsigned_abs() / 1_000))
 }
 
 /// Adds what a report lacks: the object, the agent who has logged in, the time, and a sequence number that grows.
@@ -188,6 +223,18 @@ mod tests {
         let own =
             json!({"object_id": "other", "agent_id": "a", "observed_at_ms": 1, "sequence": 2});
         assert_eq!(completed(own.clone(), Some("b")), own);
+    }
+
+    #[test]
+    fn a_validity_that_is_too_long_or_over_gets_a_warning() {
+        let warning = |age_ms, validity_ms| doubtful_validity(age_ms, validity_ms, 60_000);
+        assert_eq!(warning(1_000, 60_000), None);
+        assert!(
+            warning(0, 60_001)
+                .unwrap()
+                .contains("only 1m (--max-validity)")
+        );
+        assert!(warning(9_000, 4_000).unwrap().contains("passed 5s ago"));
     }
 
     #[test]

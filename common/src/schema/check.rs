@@ -1,0 +1,272 @@
+//! The optional fields that a report of any scenario can have: its check, when its trouble began, and how long it holds.
+//!
+//! They are not part of a scenario's Rust type or schema. They are found by name in the schema with which a report was
+//! written, so scenarios get them without a change.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::{
+    avro::{self, Schema, put::Put as _},
+    time::other_unit,
+    wire,
+};
+
+/// Maximum length of [`CheckFields::check_id`], in bytes.
+const MAX_CHECK_ID_BYTES: usize = 200;
+/// The name and the Avro type of each field.
+const FIELDS: [(&str, &str); 3] = [
+    ("check_id", "string"),
+    ("began_at_ms", "long"),
+    ("valid_until_ms", "long"),
+];
+
+/// What a report says about the check that it comes from. By default, nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CheckFields {
+    /// Which of the agent's checks the report is about. The agent's vote is the most serious of its open checks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check_id: Option<String>,
+    /// When the trouble began, in ms since 1970. A later time for the same check means that the earlier trouble has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub began_at_ms: Option<i64>,
+    /// Until when the report holds, in ms since 1970. It replaces the freshness of votes, and trouble ends then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub valid_until_ms: Option<i64>,
+}
+
+/// Why the [`CheckFields`] of a report are refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidCheck(String);
+
+impl CheckFields {
+    /// The fields of a report about the check `check_id`.
+    #[must_use]
+    pub fn named(check_id: &str) -> Self {
+        Self {
+            check_id: Some(check_id.to_owned()),
+            ..Self::default()
+        }
+    }
+
+    /// Sets when the trouble began, in ms since 1970.
+    #[must_use]
+    pub fn began_at(mut self, at_ms: i64) -> Self {
+        self.began_at_ms = Some(at_ms);
+        self
+    }
+
+    /// Sets until when the report holds, in ms since 1970.
+    #[must_use]
+    pub fn valid_until(mut self, at_ms: i64) -> Self {
+        self.valid_until_ms = Some(at_ms);
+        self
+    }
+
+    /// Is no field set?
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Validates the fields of a report that was observed at `observed_at_ms`.
+    ///
+    /// # Errors
+    /// Names the field and the rule that it breaks.
+    pub fn validate(&self, observed_at_ms: i64) -> Result<(), InvalidCheck> {
+        let refuse = |why| Err(InvalidCheck(why));
+        let id_bytes = self.check_id.as_ref().map_or(0, String::len);
+        if id_bytes > MAX_CHECK_ID_BYTES {
+            return refuse(format!(
+                "check_id has {id_bytes} bytes, more than the {MAX_CHECK_ID_BYTES} allowed"
+            ));
+        }
+        let began = ("began_at_ms", self.began_at_ms);
+        for (name, time) in [began, ("valid_until_ms", self.valid_until_ms)] {
+            if let Some(unit) = time.and_then(other_unit) {
+                return refuse(format!(
+                    "{name} seems to be in {unit}: it must be in milliseconds since 1970"
+                ));
+            }
+        }
+        for (name, time) in [began, ("observed_at_ms", Some(observed_at_ms))] {
+            if let Some((until_ms, at_ms)) = self.valid_until_ms.zip(time)
+                && until_ms < at_ms
+            {
+                return refuse(format!(
+                    "valid_until_ms ({until_ms}) is before {name} ({at_ms})"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads and writes the [`CheckFields`] of one scenario's reports. If the scenario's own schema has a field with one of
+/// their names, that field belongs to the scenario and is left alone.
+#[derive(Debug, Clone)]
+pub struct CheckCodec {
+    /// For each of [`FIELDS`]: does the scenario's schema leave this name free?
+    is_free: [bool; 3],
+    schema: String,
+}
+
+impl CheckCodec {
+    /// Creates the codec for the reports with the Avro schema `report_schema`.
+    ///
+    /// # Errors
+    /// The text is not the schema of a record.
+    pub fn new(report_schema: &str) -> Result<Self, avro::Error> {
+        let mut schema: Value = serde_json::from_str(report_schema)
+            .map_err(|error| avro::Error::Schema(error.to_string()))?;
+        let fields = schema.get_mut("fields").and_then(Value::as_array_mut);
+        let fields = fields.ok_or_else(|| avro::Error::Schema("it is not a record".into()))?;
+        let is_free = FIELDS.map(|(name, _)| fields.iter().all(|field| field["name"] != name));
+        for ((name, kind), _) in FIELDS.into_iter().zip(is_free).filter(|(_, free)| *free) {
+            fields.push(json!({"name": name, "type": ["null", kind], "default": null}));
+        }
+        let schema = schema.to_string();
+        Ok(Self { is_free, schema })
+    }
+
+    /// The scenario's schema, with the check fields appended.
+    #[must_use]
+    pub fn schema(&self) -> &str {
+        &self.schema
+    }
+
+    /// What stands for the topic in the subject of [`Self::schema`]. The schema has its own subject, because producers
+    /// that use the latest version of the reports' subject must still get the scenario's fields only.
+    #[must_use]
+    pub fn subject_topic(reports_topic: &str) -> String {
+        format!("{reports_topic}.checks")
+    }
+
+    /// The names of check fields that the scenario uses for its own fields.
+    pub fn shadowed(&self) -> impl Iterator<Item = &'static str> {
+        let fields = FIELDS.into_iter().zip(self.is_free);
+        fields.filter_map(|((name, _), is_free)| (!is_free).then_some(name))
+    }
+
+    /// Removes the check fields from a report in JSON, and returns them.
+    ///
+    /// # Errors
+    /// A field has the wrong type.
+    pub fn take(&self, report: &mut Map<String, Value>) -> Result<CheckFields, InvalidCheck> {
+        let mut fields = Map::new();
+        for ((name, _), is_free) in FIELDS.into_iter().zip(self.is_free) {
+            if is_free && let Some((name, value)) = report.shift_remove_entry(name) {
+                fields.insert(name, value);
+            }
+        }
+        let fields = serde_path_to_error::deserialize(Value::from(fields));
+        fields.map_err(|error| InvalidCheck(error.to_string()))
+    }
+
+    /// Reads the check fields of a datum that was written with the schema `writer`.
+    ///
+    /// # Errors
+    /// The datum is malformed, or a field has the wrong type.
+    pub fn read(&self, writer: &Schema, datum: &[u8]) -> Result<CheckFields, avro::Error> {
+        let mut names = FIELDS.into_iter().zip(self.is_free);
+        if !names.any(|((name, _), is_free)| is_free && writer.has_field(name)) {
+            return Ok(CheckFields::default());
+        }
+        if self.is_free == [true; 3] {
+            return writer.read(datum);
+        }
+        let fields = self.take(&mut writer.read(datum)?);
+        fields.map_err(|error| avro::Error::Unresolvable(error.0))
+    }
+
+    /// Adds `fields` to `report`, a framed value of the scenario's schema. `schema_id` is the id of [`Self::schema`].
+    #[must_use]
+    pub fn append(&self, report: &[u8], fields: &CheckFields, schema_id: u32) -> Vec<u8> {
+        let mut value = wire::header(schema_id);
+        value.extend_from_slice(report.get(wire::HEADER_LEN..).unwrap_or_default());
+        let [has_id, has_began, has_until] = self.is_free;
+        if has_id {
+            fields.check_id.put(&mut value);
+        }
+        if has_began {
+            fields.began_at_ms.put(&mut value);
+        }
+        if has_until {
+            fields.valid_until_ms.put(&mut value);
+        }
+        value
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::avro::{Decoder, Encoder};
+
+    const NOW: i64 = 1_700_000_000_000;
+
+    #[test]
+    fn impossible_values_are_refused() {
+        let fields = || CheckFields::named("probe");
+        let cases = [
+            (fields().began_at(NOW - 1).valid_until(NOW), ""),
+            // The clock of a monitor can be ahead of the time that its hook has given to the report.
+            (fields().began_at(NOW + 1), ""),
+            (CheckFields::named(&"x".repeat(200)), ""),
+            (CheckFields::named(&"x".repeat(201)), "check_id has 201"),
+            (fields().valid_until(NOW - 1), "is before observed_at_ms"),
+            (
+                fields().began_at(NOW + 2).valid_until(NOW + 1),
+                "is before began_at_ms",
+            ),
+            (fields().began_at(NOW / 1_000), "in seconds"),
+            (fields().valid_until(NOW * 1_000), "in microseconds"),
+        ];
+        for (fields, expected) in cases {
+            let why = fields.validate(NOW).err().map(|why| why.to_string());
+            assert_eq!(why.is_none(), expected.is_empty(), "{fields:?}");
+            assert!(why.unwrap_or_default().contains(expected), "{fields:?}");
+        }
+    }
+
+    #[test]
+    fn fields_are_read_as_written_and_a_scenario_keeps_its_own() {
+        let all = json!({"id": "a", "check_id": "probe", "valid_until_ms": NOW});
+        for (own_fields, check_id) in [
+            (json!([{"name": "id", "type": "string"}]), Some("probe")),
+            (
+                json!([{"name": "id", "type": "string"}, {"name": "check_id", "type": "string"}]),
+                None,
+            ),
+        ] {
+            let own = json!({"type": "record", "name": "R", "fields": own_fields}).to_string();
+            let codec = CheckCodec::new(&own).unwrap();
+            assert_eq!(codec.shadowed().count(), usize::from(check_id.is_none()));
+            let mut report = all.as_object().unwrap().clone();
+            let fields = codec.take(&mut report).unwrap();
+            assert_eq!(fields.check_id.as_deref(), check_id);
+            assert_eq!(fields.valid_until_ms, Some(NOW));
+
+            let plain = Encoder::new(Arc::new(Schema::parse(1, &own).unwrap()));
+            let value = codec.append(&plain.encode(&report).unwrap(), &fields, 2);
+            let (id, datum) = wire::split(&value).unwrap();
+            let writer = Schema::parse(id, codec.schema()).unwrap();
+            assert_eq!((id, codec.read(&writer, datum)), (2, Ok(fields)));
+            let decoder = Decoder::<Map<String, Value>>::new(&own).unwrap();
+            assert_eq!(decoder.decode(&writer, datum), Ok(report));
+            assert!(decoder.decode(&writer, &datum[..datum.len() - 1]).is_err());
+        }
+    }
+
+    #[test]
+    fn a_field_with_the_wrong_type_is_named() {
+        let codec = CheckCodec::new(r#"{"type": "record", "name": "R", "fields": []}"#).unwrap();
+        let mut report = json!({"began_at_ms": "today"}).as_object().unwrap().clone();
+        let why = codec.take(&mut report).unwrap_err().to_string();
+        assert!(why.starts_with("began_at_ms: invalid type"), "{why}");
+    }
+}
