@@ -20,4 +20,5 @@ configMapGenerator:
       - SMTP_URL=smtp://mail.example.com
       - NOTIFIER_FROM=shared-state@example.com
       - NOTIFIER_TO=on-call@example.com
+      - FORGET_AFTER=30d
       - LOG_FORMAT=json

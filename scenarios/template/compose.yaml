@@ -8,7 +8,7 @@
 services:
   my-scenario:
     build: { context: ., target: scenarios, args: { SCENARIOS: my-scenario } }
-    command: [my-scenario]
+    command: [my-scenario, --forget-after=30d]
     environment:
       KAFKA_BOOTSTRAP: kafka:19092
       SCHEMA_REGISTRY_URL: http://registry:8080/apis/ccompat/v7

@@ -158,7 +158,12 @@ impl CheckCodec {
         let mut fields = Map::new();
         for ((name, _), is_free) in FIELDS.into_iter().zip(self.is_free) {
             if is_free && let Some((name, value)) = report.shift_remove_entry(name) {
-                fields.insert(name, value);
+                // Some languages write all numbers with a point.
+                let whole = value
+                    .as_f64()
+                    .filter(|number| value.is_f64() && number.fract() == 0.0);
+                let whole = whole.and_then(|number| format!("{number:.0}").parse::<i64>().ok());
+                fields.insert(name, whole.map_or(value, Value::from));
             }
         }
         let fields = serde_path_to_error::deserialize(Value::from(fields));
@@ -235,7 +240,7 @@ mod tests {
 
     #[test]
     fn fields_are_read_as_written_and_a_scenario_keeps_its_own() {
-        let all = json!({"id": "a", "check_id": "probe", "valid_until_ms": NOW});
+        let all = json!({"id": "a", "check_id": "probe", "valid_until_ms": NOW as f64});
         for (own_fields, check_id) in [
             (json!([{"name": "id", "type": "string"}]), Some("probe")),
             (

@@ -161,6 +161,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if let Some(incident) = object.incident.take_if(|old| old.began_ms < self.now_ms) {
             self.end_incident(*incident, Event::Over, None);
             (object.acknowledgement, object.evidence) = (None, None);
+            if let Some(checks) = &mut object.checks {
+                checks.forget_earlier_beginnings();
+            }
             self.is_new_outage = true;
         }
     }

@@ -77,6 +77,9 @@ impl Rules {
         if count.votes < self.quorum {
             return Decision::NoQuorum;
         }
+        if count.votes == 0 {
+            return Decision::normal();
+        }
         let (mut leading, mut most) = (Decision::Tie, 0);
         for (verdict, weight) in V::all().iter().zip(&count.weights) {
             if *weight > most {
@@ -85,11 +88,7 @@ impl Rules {
                 leading = Decision::Tie;
             }
         }
-        match (most, self.quorum) {
-            (0, 0) => Decision::normal(),
-            (0, _) => Decision::NoQuorum,
-            _ => leading,
-        }
+        leading
     }
 }
 

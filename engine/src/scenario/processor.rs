@@ -137,8 +137,8 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(super) max_validity_ms: i64,
     /// An idle object is removed after this time, in ms.
     pub(super) forget_after_ms: Option<i64>,
-    /// Are checks stored even if [`Context::layout`] is that of an earlier release?
-    pub(super) ignores_layout: bool,
+    /// Set only while published states are verified.
+    pub(super) audit: Option<Audit>,
     /// An incident is over when its object has been normal for this time, in ms.
     pub(super) calm_for_ms: i64,
     pub(super) counters: Counters,
@@ -147,6 +147,12 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(super) late: Arc<LateReports>,
     /// When a report was last added to `late`, in ms since 1970.
     pub(super) late_added_ms: Cell<i64>,
+}
+
+/// What `verify` takes from the next published state, because it depends on the exact times of earlier records.
+pub(super) struct Audit {
+    /// When the incident of that state began, in ms since 1970.
+    pub(super) incident_began_ms: Option<i64>,
 }
 
 /// Metrics handles. They are looked up once, because a lookup takes longer than processing a report.
@@ -166,7 +172,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Self {
             forget_after_ms: scenario.forget_after_ms(),
             max_validity_ms: MAX_VALIDITY_MS,
-            ignores_layout: false,
+            audit: None,
             scenario,
             codecs,
             max_skew_ms,

@@ -119,7 +119,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
         };
         fields.validate(opinion.observed_at_ms).map_err(invalid)?;
         // An earlier release cannot read a row with checks. While one is running, reports count as they do there.
-        let can_store = layout >= CHECKS_LAYOUT || self.ignores_layout || object.checks.is_some();
+        // `verify` uses the layout only to say whether incidents begin.
+        let can_store = layout >= CHECKS_LAYOUT || self.audit.is_some() || object.checks.is_some();
         let is_check = !fields.is_empty() || object.has_checks_of(opinion.agent_id.as_bytes());
         Ok((can_store && is_check).then_some(fields))
     }
@@ -182,9 +183,16 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let object = entry.get_mut_or(Object::default);
         let applied = object.apply_check(&self.scenario, agent_id, check, now_ms);
         update.extra_calm_ms = applied.extra_calm_ms;
+        let is_new_outage = self.audit.as_ref().map_or(applied.is_new_outage, |audit| {
+            let is_open = object
+                .incident
+                .as_ref()
+                .is_some_and(|old| !old.is_over(now_ms));
+            is_open && audit.incident_began_ms == Some(now_ms)
+        });
         match applied.is_trouble {
             None => self.count_late(opinion, now_ms),
-            Some(true) if applied.is_new_outage => update.begin_new_outage(object),
+            Some(true) if is_new_outage => update.begin_new_outage(object),
             Some(true) => self.note_trouble(update, object, applied.position, report, opinion),
             Some(false) => {}
         }

@@ -155,8 +155,8 @@ fn outage<S: Scenario>(scenario: S) -> Vec<(String, Option<State>)> {
         (peak.rate, peak.kind.as_deref()),
         (Some(5_000), Some("timeout"))
     );
-    driver.advance_to(T0 + 2 * DAY_MS);
-    assert_eq!(driver.state(SITE).unwrap().verdict, "UNDETERMINED");
+    driver.advance_to(T0 + DAY_MS);
+    assert_eq!(driver.state(SITE).unwrap().incident, None);
     assert!(driver.dead_letters().is_empty());
     driver.transitions()
 }
@@ -191,7 +191,10 @@ fn two_decide<S: Scenario<Report: Clone>>(scenario: fn() -> S) {
 
 #[test]
 fn two_votes_decide_in_random_histories() {
-    two_decide(from_file);
+    two_decide(|| {
+        let text = include_str!("../site-down.toml").replace("without_votes", "# without_votes");
+        FromFile::new(File::parse(&text).unwrap().into())
+    });
     two_decide(compiled);
 }
 

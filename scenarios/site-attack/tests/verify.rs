@@ -7,9 +7,9 @@ use std::sync::Arc;
 use common::{
     avro::{Encoder, Schema},
     schema::{
-        Basis, COMMAND_SCHEMAS, Cause, ClearAcknowledgement, ClearOverride, ClearSilence, Command,
-        DeleteObject, SITE_ATTACK_REPORT, STATE, SetAcknowledgement, SetSilence, SetState,
-        SiteAttackReport,
+        Basis, COMMAND_SCHEMAS, Cause, CheckCodec, CheckFields, ClearAcknowledgement,
+        ClearOverride, ClearSilence, Command, DeleteObject, SITE_ATTACK_REPORT, STATE,
+        SetAcknowledgement, SetSilence, SetState, SiteAttackReport,
         SiteAttackVerdict::{self, Clear, UnderAttack},
         State,
     },
@@ -26,6 +26,7 @@ use site_attack::SiteAttack;
 
 const SITE: &str = "shop.example.com";
 const START_MS: i64 = 1_800_000_000_000;
+const FORGET_AFTER_MS: i64 = 30_000;
 const TOLERANCE: Tolerance = Tolerance {
     skew_ms: 10_000,
     late_ms: 30_000,
@@ -86,16 +87,24 @@ struct Run<S: Scenario> {
 
 impl<S: Scenario> Run<S> {
     /// Runs a random history, with late and repeated reports, all commands, and outages.
-    fn random(seed: u64) -> Self {
+    /// With `has_checks`, there are no outages, but reports are about checks, and idle objects are forgotten.
+    fn random(seed: u64, has_checks: bool) -> Self {
         let mut run = Self {
             driver: TestDriver::new(S::new(rules::<S>()), START_MS),
             inputs: Vec::new(),
             states: Vec::new(),
         };
         let (mut random, mut written_ms, mut verdict) = (Random::new(seed), START_MS, Clear);
+        if has_checks {
+            run.driver.restart_with_forget_after(FORGET_AFTER_MS);
+        }
+        let (codec, mut began_ms) = (CheckCodec::new(SITE_ATTACK_REPORT).unwrap(), START_MS);
         for sequence in 0..120 {
+            if has_checks && random.below(20) == 0 {
+                written_ms += 400_000;
+            }
             written_ms += random.pick(&[0, 1, 700, 3_000, 9_000, 9_000, 25_000, 59_999]);
-            let outage_ms = if random.below(25) == 0 {
+            let outage_ms = if random.below(25) == 0 && !has_checks {
                 random.pick(&[20_000, 200_000])
             } else {
                 0
@@ -126,7 +135,24 @@ impl<S: Scenario> Run<S> {
                     requests_per_second: None,
                     detail: None,
                 };
-                run.write((100, SITE_ATTACK_REPORT), &report, written_ms);
+                if has_checks {
+                    if random.below(8) == 0 {
+                        began_ms = written_ms - 70_000;
+                    }
+                    let mut check =
+                        CheckFields::named(random.pick(&["", "flood"])).began_at(began_ms - 70_000);
+                    check.valid_until_ms = random
+                        .pick(&[None, Some(20_000), Some(300_000)])
+                        .map(|ms| written_ms + ms);
+                    let mut fields = serde_json::to_value(&report).unwrap();
+                    fields["observed_at_ms"] = (written_ms - random.pick(&[0, 40])).into();
+                    fields["check_id"] = check.check_id.into();
+                    fields["began_at_ms"] = check.began_at_ms.into();
+                    fields["valid_until_ms"] = check.valid_until_ms.into();
+                    run.write((108, codec.schema()), &fields, written_ms);
+                } else {
+                    run.write((100, SITE_ATTACK_REPORT), &report, written_ms);
+                }
             }
             run.driver.hold_timers(false);
         }
@@ -213,6 +239,13 @@ impl<S: Scenario> Run<S> {
         }
     }
 
+    fn earlier_ms(&self, verifier: &Verifier<S>) -> i64 {
+        match self.inputs.iter().any(|input| input.schema.id == 108) {
+            true => verifier.earlier_with_validity_ms(),
+            false => verifier.earlier_ms(),
+        }
+    }
+
     /// Checks `states` from the index `first` on. Returns the offset and the text of all that is not right.
     fn check(
         &self,
@@ -227,7 +260,7 @@ impl<S: Scenario> Run<S> {
         };
         let unread = self
             .inputs
-            .partition_point(|input| input.written_ms < since_ms - verifier.earlier_ms());
+            .partition_point(|input| input.written_ms < since_ms - self.earlier_ms(verifier));
         let end_ms = self.driver.now_ms();
         let at_work = self
             .states
@@ -273,21 +306,29 @@ fn rules<S: Scenario>() -> S::Rules {
     S::Rules::from_arg_matches(&matches).unwrap()
 }
 
-fn verifier<S: Scenario>() -> Verifier<S> {
+fn verifier<S: Scenario>(forget_after_ms: Option<i64>) -> Verifier<S> {
     let codecs = Codecs::new(Encoder::new(Arc::new(Schema::parse(0, STATE).unwrap()))).unwrap();
     let processor =
         ScenarioProcessor::new(Arc::new(S::new(rules::<S>())), Arc::new(codecs), i64::MAX);
-    Verifier::new(processor, Vec::new(), TOLERANCE).unwrap()
+    Verifier::new(
+        processor.with_forget_after(forget_after_ms),
+        Vec::new(),
+        TOLERANCE,
+    )
+    .unwrap()
 }
 
 fn seeds(usual: u64) -> std::ops::Range<u64> {
     0..std::env::var("VERIFY_SEEDS").map_or(usual, |seeds| seeds.parse().unwrap())
 }
 
-fn everything_is_right<S: Scenario>(usual: u64) {
-    let (mut verifier, mut wrong) = (verifier::<S>(), Vec::new());
+fn everything_is_right<S: Scenario>(usual: u64, has_checks: bool) {
+    let (mut verifier, mut wrong) = (
+        verifier::<S>(has_checks.then_some(FORGET_AFTER_MS)),
+        Vec::new(),
+    );
     for seed in seeds(usual) {
-        let run = Run::<S>::random(seed);
+        let run = Run::<S>::random(seed, has_checks);
         assert!(run.states.len() > 5, "seed {seed}");
         let first = run.states.len() / 2;
         let whole = run.check(&mut verifier, &run.states, 0);
@@ -308,12 +349,27 @@ fn everything_is_right<S: Scenario>(usual: u64) {
 
 #[test]
 fn what_a_majority_publishes_is_right() {
-    everything_is_right::<SiteAttack>(30);
+    everything_is_right::<SiteAttack>(30, false);
+}
+
+#[test]
+fn what_checks_and_forgetting_publish_is_right() {
+    everything_is_right::<SiteAttack>(30, true);
+}
+
+#[test]
+fn an_object_that_was_forgotten_too_early_is_a_difference() {
+    let mut verifier = verifier::<SiteAttack>(Some(100 * FORGET_AFTER_MS));
+    let found = seeds(6).flat_map(|seed| {
+        let run = Run::<SiteAttack>::random(seed, true);
+        run.check(&mut verifier, &run.states, 0)
+    });
+    assert_ne!(found.count(), 0);
 }
 
 #[test]
 fn what_a_scenario_that_looks_at_the_time_publishes_is_right() {
-    everything_is_right::<Fading>(6);
+    everything_is_right::<Fading>(6, false);
 }
 
 #[test]
@@ -349,9 +405,9 @@ fn a_changed_state_is_one_difference() {
             state.votes.iter_mut().for_each(|vote| vote.weight = 2);
         }),
     ];
-    let mut verifier = verifier::<SiteAttack>();
+    let mut verifier = verifier::<SiteAttack>(None);
     for seed in seeds(4) {
-        let (run, mut random) = (Run::<SiteAttack>::random(seed), Random::new(seed));
+        let (run, mut random) = (Run::<SiteAttack>::random(seed, false), Random::new(seed));
         let has_votes =
             |state: &&Published| matches!(&state.state, Ok(Some(state)) if !state.votes.is_empty());
         let offsets: Vec<i64> = run
@@ -381,9 +437,9 @@ fn a_changed_state_is_one_difference() {
 
 #[test]
 fn missing_and_repeated_states_are_found() {
-    let (mut verifier, mut expiries) = (verifier::<SiteAttack>(), 0);
+    let (mut verifier, mut expiries) = (verifier::<SiteAttack>(None), 0);
     for seed in seeds(6) {
-        let run = Run::<SiteAttack>::random(seed);
+        let run = Run::<SiteAttack>::random(seed, false);
         let is_inner = |at: &usize| {
             run.states[*at..][..2]
                 .iter()

@@ -61,8 +61,31 @@ struct Share {
 }
 
 impl<S: Scenario> Check<'_, S> {
+    /// Checks all partitions. Reports can hold for days, but reading that far back is slow and rarely needed. So it is done
+    /// only if a first check has found differences.
     pub(super) fn all(&mut self, states_topic: &str) -> anyhow::Result<()> {
-        let from_ms = self.since_ms.saturating_sub(self.verifier.earlier_ms());
+        let unchecked = self.summary.clone();
+        let [near_ms, far_ms] = [
+            self.verifier.earlier_ms(),
+            self.verifier.earlier_with_validity_ms(),
+        ]
+        .map(|earlier_ms| self.since_ms.saturating_sub(earlier_ms).max(0));
+        self.with_reports_from(near_ms, states_topic)?;
+        if self.summary.has_differences() {
+            let reports = self.application.open(&self.application.names.reports)?;
+            let mut starts = reports
+                .offsets(far_ms)?
+                .into_iter()
+                .zip(reports.offsets(near_ms)?);
+            if starts.any(|(far, near)| far.start < near.start) {
+                *self.summary = unchecked;
+                self.with_reports_from(far_ms, states_topic)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn with_reports_from(&mut self, from_ms: i64, states_topic: &str) -> anyhow::Result<()> {
         // The ends are looked up in this order, so that each state has its records, and each record its dead letter.
         let mut states = self.application.open(states_topic)?;
         let published = states.offsets(0)?;

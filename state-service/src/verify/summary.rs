@@ -8,6 +8,7 @@ use engine::scenario::verify::{Outcome, Published, Unchecked};
 use crate::looking_back::time;
 
 /// The results of all objects.
+#[derive(Clone)]
 pub(super) struct Summary {
     since_ms: i64,
     /// Number of records that were read from the reports topic.

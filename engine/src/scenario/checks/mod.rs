@@ -16,6 +16,8 @@ pub(super) use check::{Check, Validity};
 
 /// Maximum number of checks of one agent about one object.
 pub(super) const MAX_CHECKS: usize = 100;
+/// If an open check has no known beginning, trouble that begins within this time belongs to the open incident; in ms.
+const JOIN_WINDOW_MS: i64 = 3_600_000;
 
 /// The checks of an object. Stored rows contain this type, so a change needs a new layout.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -103,7 +105,11 @@ impl Checks {
         };
         let (lasted_ms, was_end_missed) = match agent.get(&new.id) {
             Some(old) if old.is_trouble => {
-                if old.began_at_ms.is_none_or(|old_ms| old_ms >= began_ms) {
+                let joins_until_ms = old
+                    .observed_at_ms
+                    .max(incident.began_ms)
+                    .saturating_add(JOIN_WINDOW_MS);
+                if began_ms <= old.began_at_ms.unwrap_or(joins_until_ms) {
                     new.recurrence = old.recurrence;
                     return false;
                 }
@@ -138,6 +144,14 @@ impl Checks {
         let recurred: Vec<_> = recurred.collect();
         let mut all = recurred.iter().filter_map(|(_, check)| check.recurrence);
         all.any(|one| one.was_end_missed).then_some(recurred)
+    }
+
+    /// Call this when a new outage is found. The checks that have not recurred yet will report that outage later, which
+    /// must not look like yet another one.
+    pub(super) fn forget_earlier_beginnings(&mut self) {
+        let checks = self.agents.values_mut().flat_map(|agent| &mut agent.checks);
+        let earlier = checks.filter(|check| check.recurrence.is_none());
+        earlier.for_each(|check| check.began_at_ms = None);
     }
 
     /// Call this when an incident begins.

@@ -68,7 +68,7 @@ impl<S: Scenario> Object<S> {
             return Err(CheckRefusal::TooManyChecks);
         }
         let freed = agent.get(&new.id).map_or(0, Check::bytes);
-        let more = (agent_id.len() + new.bytes()).saturating_sub(agent_id.len().min(freed) + freed);
+        let more = new.bytes().saturating_sub(freed);
         match more == 0 || self.has_room_for_checks(more, freshness_ms, now_ms) {
             true => Ok(()),
             false => Err(CheckRefusal::ObjectFull),
@@ -114,6 +114,9 @@ impl<S: Scenario> Object<S> {
         let mut agent = agent.unwrap_or_else(|| self.first_checks(agent_id));
         // The timer can be late, and the report must meet the checks as they are now.
         let before = agent.expire(normal_vote::<S>(), freshness_ms, now_ms);
+        // Some monitors say when trouble began only in their first report of it.
+        let open = agent.get(&new.id).filter(|old| old.is_trouble);
+        new.began_at_ms = new.began_at_ms.or(open.and_then(|old| old.began_at_ms));
         let incident = self.incident.as_deref();
         let has_recurred = incident
             .filter(|open| !matches!(open.phase, Phase::Calm | Phase::Fading))

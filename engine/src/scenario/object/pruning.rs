@@ -52,9 +52,11 @@ impl<S: Scenario> Object<S> {
         self.votes.estimated_bytes() + self.reserved_for_checks() > MAX_VOTES_BYTES
     }
 
+    /// Does a vote still count when the object has handled its timer, if that is due?
     fn is_fresh(&self, vote: &Vote<'_>, freshness_ms: i64, now_ms: i64) -> bool {
         vote.counted
-            && (expiry(vote.observed_at_ms, freshness_ms) > now_ms
+            && (self.timer_ms.is_some_and(|due_ms| due_ms > now_ms)
+                || expiry(vote.observed_at_ms, freshness_ms) > now_ms
                 || self.has_checks_of(vote.agent))
     }
 

@@ -14,6 +14,7 @@ use crate::{
         ScenarioProcessor, Verdict as _,
         general::Scenario,
         object::{Current, Object, OverrideRow, expiry, verdict_index},
+        processor::Audit,
     },
     store::{OBJECT_LAYOUT, Shared, Store, UPGRADED_OBJECT_LAYOUT, memory::Pool},
     task::{
@@ -44,6 +45,8 @@ pub(super) struct Place {
 pub(super) struct Key {
     current: Option<Current>,
     counted: usize,
+    /// A checksum of the times at which checks end, because these can depend on when a report was processed.
+    check_ends: i64,
     /// When the override, the acknowledgement and the silence were set.
     commands: [Option<i64>; 3],
 }
@@ -65,6 +68,9 @@ impl Place {
         for vote in object.votes.iter() {
             place.newest_ms = place.newest_ms.max(vote.observed_at_ms);
             place.key.counted += usize::from(vote.counted);
+        }
+        for (_, check) in object.checks.iter().flat_map(|checks| checks.iter()) {
+            place.key.check_ends = place.key.check_ends.wrapping_add(check.expiry_ms(0));
         }
         place.key.current.clone_from(&object.current);
         place.key.commands = [
@@ -147,6 +153,8 @@ struct Next {
     at_ms: i64,
     /// Id of its incident.
     incident: Option<String>,
+    /// When its incident began, in ms since 1970.
+    incident_began_ms: Option<i64>,
     /// Do incidents begin? They do not while an earlier release is running.
     has_incidents: bool,
 }
@@ -188,14 +196,9 @@ pub(super) struct Machine<S: Scenario> {
 
 impl<S: Scenario> Machine<S> {
     pub(super) fn new(
-        mut first: ScenarioProcessor<S>,
-        mut later: Vec<(i64, ScenarioProcessor<S>)>,
+        first: ScenarioProcessor<S>,
+        later: Vec<(i64, ScenarioProcessor<S>)>,
     ) -> Result<Self, Failure> {
-        // `step` uses the layout only to say whether incidents begin.
-        first.ignores_layout = true;
-        later
-            .iter_mut()
-            .for_each(|(_, rules)| rules.ignores_layout = true);
         let store = Arc::new(Store::open(
             &Shared::in_memory()?,
             Path::new("/verify"),
@@ -247,6 +250,7 @@ impl<S: Scenario> Machine<S> {
         self.next = Next {
             at_ms: state.map_or(i64::MAX, |state| state.since_ms),
             incident: state.and_then(|state| Some(state.incident.as_ref()?.id.clone())),
+            incident_began_ms: state.and_then(|state| Some(state.incident.as_ref()?.began_ms)),
             has_incidents: state.is_none_or(|state| state.incident.is_some()),
         };
     }
@@ -319,10 +323,11 @@ impl<S: Scenario> Machine<S> {
             .later
             .iter_mut()
             .rfind(|(from_ms, _)| *from_ms <= now_ms);
-        match rules
-            .map_or(&mut self.first, |(_, rules)| rules)
-            .process(event, &mut context)
-        {
+        let processor = rules.map_or(&mut self.first, |(_, rules)| rules);
+        processor.audit = Some(Audit {
+            incident_began_ms: self.next.incident_began_ms,
+        });
+        match processor.process(event, &mut context) {
             Ok(()) | Err(Failure::Rejected(_)) => {}
             Err(failure) => return Err(failure),
         }

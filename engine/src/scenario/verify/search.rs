@@ -160,7 +160,7 @@ impl<S: Scenario> Verifier<S> {
         loop {
             match published.map_or(&Ok(None), |published| &published.state) {
                 Ok(Some(state)) if left < MOST_STARTS || starts.is_empty() => {
-                    let until_ms = if has_checks { state.since_ms } else { i64::MIN };
+                    let until_ms = if has_checks { now_ms } else { i64::MIN };
                     let start = self.fire_until(past, place.clone(), until_ms)?;
                     starts.push(at(&start).with_state::<S>(state)?);
                 }

@@ -1,6 +1,7 @@
 //! Tests the rules of the scenario.
 
 mod evidence;
+mod forgetting;
 mod incidents;
 mod model;
 mod operators;

@@ -1,6 +1,6 @@
 //! The rows of objects: what users have stored can be read by every later release.
 
-use common::schema::{Acknowledgement, Evidence, SetAcknowledgement, Silence};
+use common::schema::{Acknowledgement, CheckFields, Evidence, SetAcknowledgement, Silence};
 use engine::{
     scenario::{
         object::{Current, Object, OverrideRow, Stored, VoteOutcome},
@@ -146,9 +146,9 @@ fn acknowledgement_silence_and_evidence_are_stored() {
         assert!(Stored::decode(&WITH_EXTRAS[..cut]).is_err(), "cut at {cut}");
     }
     assert!(
-        Stored::decode(&[7, 0, 0, 0, 0, 0])
+        Stored::decode(&[8, 0, 0, 0, 0, 0])
             .unwrap_err()
-            .starts_with("layout 7")
+            .starts_with("layout 8")
     );
 }
 
@@ -211,6 +211,36 @@ fn incidents_are_stored_only_if_all_instances_can_read_them() {
                 "cut at {cut}"
             );
         }
+    }
+}
+
+/// The row of an agent with an open and a normal check, in layout 7.
+const WITH_CHECKS: &[u8] = b"";
+
+#[test]
+fn checks_are_stored_in_front_of_the_other_parts() {
+    let mut driver = driver(majority::Rules::default());
+    let flood = CheckFields::named("flood")
+        .began_at(T0 - 1)
+        .valid_until(T0 + 9_000);
+    driver.report_check(SITE, &report("a", UnderAttack, T0, 1), &flood);
+    driver.report(SITE, &report("a", Clear, T0, 2));
+    let written = row(&driver.value(SITE).unwrap());
+    assert_eq!(
+        written.escape_ascii().to_string(),
+        WITH_CHECKS.escape_ascii().to_string()
+    );
+    assert_eq!(
+        view::state::<SiteAttack>(SITE, WITH_CHECKS),
+        Ok(driver.state(SITE))
+    );
+    assert_eq!(
+        Object::<SiteAttack>::timer_ms(WITH_CHECKS),
+        Some(T0 + 9_000)
+    );
+    assert!(!view::may_be_in_trouble::<SiteAttack>(WITH_CHECKS));
+    for cut in 0..WITH_CHECKS.len() {
+        assert!(Stored::decode(&WITH_CHECKS[..cut]).is_err(), "cut at {cut}");
     }
 }
 

@@ -138,16 +138,16 @@ impl<A: Send + Sync + 'static> Operation<A> {
         self
     }
 
-    /// The body has some fields of `T`, and the handler adds the others.
+    /// The body has some fields of the report `T`, and the handler adds the others. It can also have the fields of checks.
     pub(crate) fn part_of<T: DeserializeOwned>(mut self) -> Self {
-        self.about.body = Some(part::<T>);
+        self.about.body = Some(report::<T>);
         self
     }
 
     /// Like [`Self::part_of`], but the body can also be an array.
     pub(crate) fn parts_of<T: DeserializeOwned>(mut self) -> Self {
         self.about.body =
-            Some(|| json!({"anyOf": [part::<T>(), {"type": "array", "items": part::<T>()}]}));
+            Some(|| json!({"anyOf": [report::<T>(), {"type": "array", "items": report::<T>()}]}));
         self
     }
 
@@ -183,9 +183,15 @@ impl<A: Send + Sync + 'static> Operation<A> {
 }
 
 /// The schema of `T`, without required fields.
-fn part<T: DeserializeOwned>() -> Value {
+fn report<T: DeserializeOwned>() -> Value {
     let mut schema = shape::of::<T>();
     schema["required"] = json!([]);
+    let checks = shape::of::<common::schema::CheckFields>();
+    if let Some(fields) = schema["properties"].as_object_mut() {
+        for (name, field) in checks["properties"].as_object().into_iter().flatten() {
+            fields.entry(name).or_insert_with(|| field.clone());
+        }
+    }
     schema
 }
 

@@ -11,6 +11,7 @@ mod backtest;
 mod bad_input;
 mod brokers;
 mod changelog;
+mod checks;
 mod clients;
 mod clocks;
 mod cluster;
