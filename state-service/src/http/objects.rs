@@ -71,7 +71,6 @@ pub(crate) struct ReportView {
     /// The fields of the report, as the agent sent them. For an agent with checks, it is that of the most serious one.
     report: Value,
     /// The agent's checks, sorted by id.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     checks: Vec<CheckView>,
 }
 
