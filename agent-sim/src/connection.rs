@@ -15,7 +15,7 @@ use common::{
 };
 use rdkafka::ClientConfig;
 
-use crate::schema::Schema;
+use crate::{checks::CheckWriter, schema::Schema};
 
 /// Name of the shipped scenario. It is also the default application id.
 const SITE_ATTACK: &str = "site-attack";
@@ -109,6 +109,15 @@ impl Args {
     /// The settings are invalid, or the brokers do not allow this user to write to the topic. Or the application cannot
     /// read reports with the schema `own`, or the registry refuses it.
     pub async fn ready(&self, own: Option<&str>) -> anyhow::Result<(Arc<avro::Schema>, Schema)> {
+        let (schema, fields, _) = self.ready_for_checks(own).await?;
+        Ok((schema, fields))
+    }
+
+    /// Like [`Self::ready`], and also returns the writer of check fields for that schema.
+    pub(crate) async fn ready_for_checks(
+        &self,
+        own: Option<&str>,
+    ) -> anyhow::Result<(Arc<avro::Schema>, Schema, CheckWriter)> {
         let registry = Registry::new(&self.registry)?;
         let topic = self.topic();
         let write = Need::topic(&topic, &[Operation::Write]);
@@ -120,7 +129,10 @@ impl Args {
             };
             let may_wait = began.elapsed() < REGISTERED_WITHIN;
             match self.schema(&registry, own, may_wait).await {
-                Ok(Some(schema)) => return Ok(schema),
+                Ok(Some((schema, found))) => {
+                    let checks = CheckWriter::new(registry, &topic, &found.text)?;
+                    return Ok((schema, found.fields, checks));
+                }
                 Ok(None) => tokio::time::sleep(Duration::from_millis(500)).await,
                 Err(error) if passes(&error) => {
                     tracing::warn!(%error, "the schema of reports is not known yet, trying again");
@@ -138,7 +150,7 @@ impl Args {
         registry: &Registry,
         own: Option<&str>,
         may_wait: bool,
-    ) -> anyhow::Result<Option<(Arc<avro::Schema>, Schema)>> {
+    ) -> anyhow::Result<Option<(Arc<avro::Schema>, Found)>> {
         let found = self.find_schema(registry, own).await?;
         if found.is_assumed && may_wait {
             return Ok(None);
@@ -148,7 +160,7 @@ impl Args {
             None => registry.register(&self.topic(), &found.text).await?,
         };
         found.warn_if_assumed(&self.application_id);
-        Ok(Some((schema, found.fields)))
+        Ok(Some((schema, found)))
     }
 
     /// Finds the schema that reports are written with. Registers nothing.

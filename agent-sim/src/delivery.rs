@@ -19,8 +19,10 @@ use rdkafka::{
         BaseRecord, DeliveryResult, Producer as _, ProducerContext, PurgeConfig, ThreadedProducer,
     },
 };
+use tokio::runtime::Handle;
 
 use crate::{
+    checks::CheckWriter,
     connection,
     profile::{Files, Profile},
     record::Record,
@@ -92,6 +94,8 @@ impl ProducerContext for Outcome {
 pub struct Delivery {
     producer: ThreadedProducer<Outcome>,
     encoder: Encoder<Record>,
+    checks: CheckWriter,
+    runtime: Handle,
     topic: String,
     /// What the reports contain.
     pub profile: Arc<Profile>,
@@ -103,7 +107,7 @@ impl Delivery {
     /// # Errors
     /// The settings or the profile are invalid, or the application cannot read these reports.
     pub async fn open(args: &connection::Args, files: &Files) -> anyhow::Result<Self> {
-        let (schema, fields) = args.ready(files.schema.as_deref()).await?;
+        let (schema, fields, checks) = args.ready_for_checks(files.schema.as_deref()).await?;
         let profile = files.profile(fields)?;
         let settings = args.producer();
         let outcome = Outcome {
@@ -117,6 +121,8 @@ impl Delivery {
         Ok(Self {
             producer,
             encoder: Encoder::new(schema),
+            checks,
+            runtime: Handle::current(),
             topic: args.topic(),
             profile,
         })
@@ -132,10 +138,15 @@ impl Delivery {
     /// the report was queued.
     ///
     /// # Errors
-    /// The report cannot be encoded, or the producer can no longer send anything. If librdkafka refuses only this
-    /// report, that is not an error here: the report counts as failed.
+    /// The report cannot be encoded, the schema for its check fields cannot be registered, or the producer can no longer
+    /// send anything. If librdkafka refuses only this report, that is not an error here: the report counts as failed.
     pub fn send(&self, report: &Record, shutdown: &Shutdown) -> anyhow::Result<bool> {
-        let value = self.encoder.encode(report)?;
+        let mut value = self.encoder.encode(report)?;
+        if !report.check.is_empty() {
+            value = self
+                .runtime
+                .block_on(self.checks.append(&value, &report.check))?;
+        }
         let mut record = BaseRecord::to(&self.topic)
             .key(report.object_id())
             .payload(&value);

@@ -11,6 +11,7 @@ use std::ffi::OsString;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use common::{config::parse_part, shutdown::Shutdown, telemetry};
 
+mod checks;
 pub mod connection;
 pub mod delivery;
 pub mod generator;

@@ -36,8 +36,10 @@ const MOST_UNKNOWN: usize = 20;
 ///
 /// The fields are those of the Avro schema of the application's reports. For site-attack, these are required: object_id,
 /// agent_id, verdict (CLEAR or UNDER_ATTACK), observed_at_ms and sequence. These are optional: attack_kind,
-/// requests_per_second and detail. Other fields are named once, and left out. Blank lines are skipped. Lines with mistakes
-/// are reported on standard error and skipped. The file may also be a JSON array, and may be compressed with gzip.
+/// requests_per_second and detail. A report of any scenario may also have check_id, began_at_ms and valid_until_ms; these
+/// two times are shifted with the time of observation. Other fields are named once, and left out. Blank lines are skipped.
+/// Lines with mistakes are reported on standard error and skipped. The file may also be a JSON array, and may be compressed
+/// with gzip.
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "agent-sim replay",
@@ -276,7 +278,7 @@ fn send_all(
             true => clock.now_ms(&report),
             false => now_ms(),
         };
-        report.set_observed_at_ms(times.retimed(observed, start_ms, now_ms));
+        times.retime(&mut report, start_ms, now_ms);
         if !delivery.send(&report, shutdown)? {
             break;
         }

@@ -8,9 +8,10 @@ use common::{
     avro::Encoder,
     config::Validate,
     kafka, output,
-    schema::{SiteAttackReport, SiteAttackVerdict},
+    schema::{CheckFields, SiteAttackReport, SiteAttackVerdict},
     shutdown::Shutdown,
     telemetry,
+    time::moment_from_now,
 };
 use rdkafka::producer::FutureRecord;
 
@@ -35,7 +36,10 @@ Examples:
     agent-sim report shop.example.com UNDER_ATTACK --agent bob
 
   One of them sees it end:
-    agent-sim report shop.example.com CLEAR --agent alice"
+    agent-sim report shop.example.com CLEAR --agent alice
+
+  One check of an agent sees an attack, which ends by itself in four hours:
+    agent-sim report shop.example.com UNDER_ATTACK --agent carol --check waf --valid-for 4h"
 )]
 pub struct Config {
     /// The site, for example shop.example.com
@@ -65,6 +69,16 @@ pub struct Config {
     /// Sequence number, to tell reports of the same ms apart; default: the time in ms
     #[arg(long, value_name = "N")]
     pub sequence: Option<i64>,
+    /// Which of the agent's checks the report is about; the agent's vote is its most serious open check
+    #[arg(long, value_name = "ID")]
+    pub check: Option<String>,
+    /// When the trouble began: how long ago, or a time with its zone. A later time than in the check's last report means a
+    /// new outage
+    #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
+    pub began: Option<i64>,
+    /// How long the report holds after its observation; an attack ends then. Default: the freshness of votes
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub valid_for: Option<Duration>,
     /// How long to retry
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
@@ -113,6 +127,20 @@ fn report(config: &Config, now_ms: i64) -> SiteAttackReport {
     }
 }
 
+/// The check fields of a report that was observed at `observed_at_ms`. Fails if the service would refuse them.
+fn check_fields(config: &Config, observed_at_ms: i64) -> anyhow::Result<CheckFields> {
+    let mut fields = CheckFields::default();
+    fields.check_id.clone_from(&config.check);
+    fields.began_at_ms = config.began;
+    if let Some(valid_for) = config.valid_for {
+        let ms = i64::try_from(valid_for.as_millis()).unwrap_or(i64::MAX);
+        fields.valid_until_ms = Some(observed_at_ms.saturating_add(ms));
+    }
+    let valid = fields.validate(observed_at_ms);
+    valid.context("--check, --began or --valid-for is wrong")?;
+    Ok(fields)
+}
+
 impl From<Observation> for SiteAttackReport {
     fn from(seen: Observation) -> Self {
         Self {
@@ -154,7 +182,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
 }
 
 async fn send(config: &Config) -> anyhow::Result<()> {
-    let (schema, _) = config.connection.ready(None).await?;
+    let (schema, _, checks) = config.connection.ready_for_checks(None).await?;
     ensure!(
         schema.name == SITE_ATTACK_RECORD,
         "the application {} reads {}, which this command cannot write: use `agent-sim replay -`",
@@ -165,7 +193,11 @@ async fn send(config: &Config) -> anyhow::Result<()> {
     let writer = kafka::Writer::new(&config.connection.producer())
         .context("the Kafka settings make no producer")?;
     let report = report(config, now_ms());
-    let value = encoder.encode(&report)?;
+    let mut value = encoder.encode(&report)?;
+    let fields = check_fields(config, report.observed_at_ms)?;
+    if !fields.is_empty() {
+        value = checks.append(&value, &fields).await?;
+    }
     let topic = config.connection.topic();
     let record = FutureRecord::to(&topic)
         .key(&report.object_id)
@@ -193,6 +225,22 @@ mod tests {
         }
         assert_eq!(parse_verdict("clear"), Ok(SiteAttackVerdict::Clear));
         assert!(parse_verdict("UNDETERMINED").is_err());
+    }
+
+    #[test]
+    fn flags_become_check_fields() {
+        let fields = |flags: &str| {
+            let args = format!("report a CLEAR --agent b {flags}");
+            let config = Config::try_parse_from(args.split_whitespace()).unwrap();
+            check_fields(&config, 5_000).map_err(|why| format!("{why:#}"))
+        };
+        assert_eq!(fields(""), Ok(CheckFields::default()));
+        assert_eq!(
+            fields("--check waf --began 4000 --valid-for 2s"),
+            Ok(CheckFields::named("waf").began_at(4_000).valid_until(7_000))
+        );
+        let why = fields("--began 9000 --valid-for 2s").unwrap_err();
+        assert!(why.contains("is before began_at_ms"), "{why}");
     }
 
     #[test]

@@ -1,11 +1,15 @@
 //! Reads and writes reports as lines of JSON, and computes their new times for a replay.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
-use common::time::other_unit;
+use common::{schema::CheckFields, time::other_unit};
+use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::{pace::Speed, profile::Profile, record::Record};
+use crate::{checks, pace::Speed, profile::Profile, record::Record};
 
 /// Parses a line of a recording; `None` if the line is blank.
 ///
@@ -37,7 +41,9 @@ pub fn parse_with(
         // Remove the line number from the error. It is always 1, because serde_json gets a single line.
         e.to_string().replace(" at line 1 column", " at column")
     })?;
-    fields.retain(|name, _| profile.schema.position(name).is_some() || is_mistake(name));
+    fields.retain(|name, _| {
+        profile.schema.position(name).is_some() || checks::is_field(name) || is_mistake(name)
+    });
     let report = Record::from_json(profile, fields)?;
     let time = report.observed_at_ms();
     if let Some(unit) = other_unit(time) {
@@ -54,7 +60,15 @@ pub fn parse_with(
 /// # Errors
 /// A number is infinite or NaN, which JSON cannot express.
 pub fn write(report: &Record) -> serde_json::Result<String> {
-    serde_json::to_string(report)
+    #[derive(Serialize)]
+    struct Line<'r> {
+        #[serde(flatten)]
+        report: &'r Record,
+        #[serde(flatten)]
+        check: &'r CheckFields,
+    }
+    let check = &report.check;
+    serde_json::to_string(&Line { report, check })
 }
 
 /// Computes when each report of a recording is sent, and its new time of observation. The order of the recording is
@@ -70,6 +84,8 @@ pub struct Replay {
     times: Option<(i64, i64)>,
     /// At maximum speed, the new times of the newest reports, by their recorded times.
     given: BTreeMap<i64, i64>,
+    /// At maximum speed, the new `began_at_ms` for each recorded one.
+    began: HashMap<i64, i64>,
 }
 
 /// Maximum number of reports whose new times [`Replay`] remembers at maximum speed. A report that is older than all of
@@ -86,6 +102,7 @@ impl Replay {
             shift,
             times: None,
             given: BTreeMap::new(),
+            began: HashMap::new(),
         }
     }
 
@@ -135,6 +152,24 @@ impl Replay {
                 start_ms.saturating_add(divide(since, times))
             }
         }
+    }
+
+    /// Gives a report its new time of observation (see [`Self::retimed`]), and moves `began_at_ms` and `valid_until_ms`
+    /// with it. Equal values of `began_at_ms` stay equal, because a later one would mean a new outage.
+    ///
+    /// At maximum speed, a report stays valid for as long as it was, and trouble begins with its first report.
+    pub(crate) fn retime(&mut self, report: &mut Record, start_ms: i64, now_ms: i64) {
+        let observed = report.observed_at_ms();
+        let new_ms = self.retimed(observed, start_ms, now_ms);
+        report.set_observed_at_ms(new_ms);
+        report.change_check_times(|[began, until]| match self.speed {
+            Speed::Max if self.shift => {
+                let until = until.map(|at| new_ms.saturating_add(at.saturating_sub(observed)));
+                let began = began.map(|at| *self.began.entry(at).or_insert(new_ms));
+                [began.map(|at| at.min(until.unwrap_or(at))), until]
+            }
+            _ => [began, until].map(|at| Some(self.retimed(at?, start_ms, now_ms))),
+        });
     }
 }
 

@@ -1,4 +1,4 @@
-use common::schema::{SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackVerdict};
+use common::schema::{CheckCodec, SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackVerdict};
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -76,6 +76,99 @@ fn says_what_is_wrong_with_a_line() {
     for (line, expected) in cases {
         let error = parse(line, &profile()).unwrap_err();
         assert!(error.starts_with(expected), "{error}");
+    }
+}
+
+/// A line with a report that was observed at `observed` and has the further fields `more`.
+fn line_with(observed: i64, more: &Value) -> String {
+    let mut line = json!({"object_id": "a", "agent_id": "b", "verdict": "CLEAR", "observed_at_ms": observed, "sequence": 1});
+    line.as_object_mut()
+        .unwrap()
+        .extend(more.as_object().unwrap().clone());
+    line.to_string()
+}
+
+#[test]
+fn check_fields_are_kept_or_refused() {
+    let read = |more: Value| parse(&line_with(5, &more), &profile()).map(Option::unwrap);
+    let report =
+        read(json!({"check_id": "waf", "began_at_ms": "3", "valid_until_ms": 9.0})).unwrap();
+    assert_eq!(
+        report.check,
+        CheckFields::named("waf").began_at(3).valid_until(9)
+    );
+    assert_eq!(
+        parse(&write(&report).unwrap(), &profile()),
+        Ok(Some(report))
+    );
+    assert_eq!(
+        read(json!({"check_id": null, "began_at_ms": ""})),
+        read(json!({}))
+    );
+    for (more, expected) in [
+        (json!({"check_id": 7}), "check_id: 7 is not a text"),
+        (
+            json!({"check_id": "x".repeat(201)}),
+            "check_id has 201 bytes",
+        ),
+        (
+            json!({"began_at_ms": "today"}),
+            "began_at_ms: \"today\" is not a whole number",
+        ),
+        (
+            json!({"valid_until_ms": 4}),
+            "valid_until_ms (4) is before observed_at_ms (5)",
+        ),
+        (
+            json!({"valid_until_ms": 1_769_860_800}),
+            "valid_until_ms seems to be in seconds",
+        ),
+    ] {
+        let error = read(more).unwrap_err();
+        assert!(error.starts_with(expected), "{error}");
+    }
+}
+
+#[test]
+fn the_times_of_a_check_move_with_its_reports() {
+    // The observation, the beginning and the end: two reports of one outage, and one of the next.
+    let recorded = [[100, 80, 500], [200, 80, 600], [900, 880, 1_300]];
+    let cases = [
+        (
+            Speed::Times(1.0),
+            true,
+            [[0, -20, 400], [100, -20, 500], [800, 780, 1_200]],
+        ),
+        (
+            Speed::Times(10.0),
+            true,
+            [[0, -2, 40], [10, -2, 50], [80, 78, 120]],
+        ),
+        (Speed::Max, true, [[0, 0, 400], [1, 0, 401], [2, 2, 402]]),
+        (Speed::Times(10.0), false, recorded),
+        (Speed::Max, false, recorded),
+    ];
+    let of_agent = Schema::parse(CheckCodec::new(SITE_ATTACK_REPORT).unwrap().schema(), &[]);
+    let of_agent = Arc::new(Profile::new(of_agent.unwrap(), Settings::default()).unwrap());
+    for profile in [profile(), of_agent] {
+        for (speed, shift, expected) in cases {
+            let mut replay = Replay::new(speed, shift);
+            let found = (0..)
+                .zip(recorded)
+                .map(|(now_ms, [observed, began, until])| {
+                    let line = line_with(
+                        observed,
+                        &json!({"began_at_ms": began, "valid_until_ms": until}),
+                    );
+                    let mut report = parse(&line, &profile).unwrap().unwrap();
+                    replay.due_ms(observed);
+                    replay.retime(&mut report, 0, now_ms);
+                    let sent: Value = serde_json::from_str(&write(&report).unwrap()).unwrap();
+                    ["observed_at_ms", "began_at_ms", "valid_until_ms"]
+                        .map(|name| sent[name].as_i64().unwrap())
+                });
+            assert_eq!(found.collect::<Vec<_>>(), expected, "{speed:?} {shift}");
+        }
     }
 }
 

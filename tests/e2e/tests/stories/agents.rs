@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use common::now_ms;
 use e2e::{Application, story};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 const LINK_REPORT: &str = r#"{"type": "record", "name": "LinkReport", "namespace": "example", "fields": [
     {"name": "object_id", "type": "string"},
@@ -90,7 +91,7 @@ async fn agents_write_what_the_application_reads() -> Result<()> {
         ensure!(why.contains("reads example.LinkReport, and not"), "{why}");
         // The application could read the next reports. But the registry accepts a new field only with a default value.
         let setting = format!("{}/config/{topic}-example.LinkReport", app.registry_url());
-        let backward = serde_json::json!({"compatibility": "BACKWARD"});
+        let backward = json!({"compatibility": "BACKWARD"});
         let answer = reqwest::Client::new().put(setting).json(&backward).send().await?;
         answer.error_for_status()?;
         let fields = r#""fields": ["#;
@@ -102,4 +103,76 @@ async fn agents_write_what_the_application_reads() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_fields_survive_replay_and_record() -> Result<()> {
+    story("link-checks", async |app| {
+        let topics = app.topics()?;
+        let topic = topics.names().reports.clone();
+        topics.create(&topic, 1).await?;
+        topics.registry().register(&topic, LINK_REPORT).await?;
+        let plain = r#"{"object_id":"a-b","agent_id":"me","observed_at_ms":500,"sequence":1,"health":"DOWN","ports":[]}"#;
+        let with = |fields: &str| plain.replace('}', &format!(",{fields}}}"));
+        let check = with(r#""check_id":"ping","began_at_ms":200,"valid_until_ms":9500"#);
+        let replay = async |name: &str, lines: &[&str]| {
+            fs::write(app.folder().join("in.ndjson"), lines.join("\n"))?;
+            app.agents(name, &["replay", "in.ndjson", "--strict"])?.finished().await
+        };
+        let subjects = async || anyhow::Ok(reqwest::get(format!("{}/subjects", app.registry_url())).await?.text().await?);
+        let subject = format!("{topic}.checks-");
+
+        replay("plain", &[plain]).await?;
+        ensure!(!subjects().await?.contains(&subject));
+        replay("check", &[&check]).await?;
+        ensure!(subjects().await?.contains(&subject));
+        let why = format!("{:?}", replay("bad", &["", &with(r#""valid_until_ms":499"#)]).await);
+        ensure!(why.contains("line 2: valid_until_ms (499) is before"), "{why}");
+
+        let [plain, check] = &recorded(app).await?[..] else {
+            anyhow::bail!("not two reports");
+        };
+        ensure!(plain.get("check_id").is_none(), "{plain}");
+        let at_ms = check["observed_at_ms"].as_i64().unwrap_or_default();
+        ensure!(at_ms > 9_500 && check_fields(check) == json!(["ping", at_ms - 300, at_ms + 9_000]), "{check}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_report_by_hand_names_its_check() -> Result<()> {
+    story("hand-checks", async |app| {
+        let topics = app.topics()?;
+        let topic = &topics.names().reports;
+        topics.create(topic, 1).await?;
+        topics.registry().register(topic, common::schema::SITE_ATTACK_REPORT).await?;
+        let report = "report a UNDER_ATTACK --agent=me --observed-at=500 --check=waf --began=200 --valid-for=9s";
+        let report: Vec<_> = report.split(' ').collect();
+        app.agents("report", &report)?.finished().await?;
+        let all: Vec<_> = recorded(app).await?.iter().map(check_fields).collect();
+        ensure!(all == [json!(["waf", 200, 9_500])], "{all:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// The reports that `agent-sim record` writes.
+async fn recorded(app: &Application) -> Result<Vec<Value>> {
+    app.agents("record", &["record", "out.ndjson"])?
+        .finished()
+        .await?;
+    let text = fs::read_to_string(app.folder().join("out.ndjson"))?;
+    Ok(text
+        .lines()
+        .map(serde_json::from_str)
+        .collect::<Result<_, _>>()?)
+}
+
+fn check_fields(report: &Value) -> Value {
+    json!([
+        report["check_id"],
+        report["began_at_ms"],
+        report["valid_until_ms"]
+    ])
 }
