@@ -92,13 +92,18 @@ impl<S: Scenario> Rules<S> {
         as_ms(self.incident_ends_after)
     }
 
+    /// The longest time for which a report with `valid_until_ms` counts, in ms.
+    pub(crate) fn max_validity_ms(&self) -> i64 {
+        as_ms(self.max_validity)
+    }
+
     /// A processor for past records. It accepts all times, because the dead letters say what the service has refused.
     pub(crate) fn processor(&self, codecs: &Arc<Codecs<S>>) -> ScenarioProcessor<S> {
         let scenario = Arc::new(S::new(self.scenario.clone()));
         let processor = ScenarioProcessor::new(scenario, Arc::clone(codecs), i64::MAX);
         processor
             .with_calm_for(self.calm_for_ms())
-            .with_max_validity(as_ms(self.max_validity))
+            .with_max_validity(self.max_validity_ms())
             .with_forget_after(self.forget_after.map(as_ms))
             .without_warnings()
     }

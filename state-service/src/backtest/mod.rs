@@ -1,6 +1,6 @@
 //! The command `backtest`: runs today's rules and new ones over past reports, and compares their incidents.
 
-use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::Arc};
+use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser};
@@ -26,6 +26,7 @@ use crate::{
 mod comparison;
 mod picture;
 mod sources;
+mod warm_up;
 
 use comparison::Comparison;
 
@@ -49,6 +50,10 @@ struct Config<S: Scenario> {
     /// The end, written like --since; default: now, or the end of a recording
     #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     until: Option<i64>,
+    /// Begin to read the topic this long before --since; default: one freshness and one --incident-ends-after, plus
+    /// --max-validity if earlier reports have valid_until_ms
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    warm_up: Option<Duration>,
     /// Read this recording instead of the reports topic: one report on each line, as JSON
     #[arg(long, value_name = "FILE")]
     recording: Option<PathBuf>,
@@ -81,8 +86,7 @@ impl<S: Scenario> Validate for Config<S> {
     }
 }
 
-/// Splits the arguments into those for today's rules and those for the new ones. `rules` has the flags of the scenario,
-/// and `--incident-ends-after`.
+/// Splits the arguments into those for today's rules and those for the new ones. `rules` has the flags of [`Rules`].
 fn both(args: &[OsString], rules: &clap::Command) -> [Vec<OsString>; 2] {
     let words: Vec<String> = args
         .iter()
@@ -159,7 +163,8 @@ fn run<S: Scenario>(configs: &[Config<S>; 2], application: &Application) -> anyh
         None => {
             let until_ms = config.until.unwrap_or(i64::MAX).min(common::now_ms());
             let since_ms = config.since.unwrap_or(until_ms - 86_400_000);
-            sources::topic(&bench, since_ms..until_ms)?
+            let from_ms = warm_up::begin_ms(&bench, since_ms, config.warm_up)?;
+            sources::topic(&bench, from_ms, since_ms..until_ms)?
         }
     };
     let comparison = Comparison::of(read);
@@ -182,7 +187,7 @@ struct Bench<'b, S: Scenario> {
 }
 
 impl<S: Scenario> Bench<'_, S> {
-    /// The replay begins this much earlier than asked, in ms, so that it has the votes and incidents of the beginning.
+    /// The shortest warm-up, in ms. It is enough for reports without `valid_until_ms`.
     fn earlier_ms(&self) -> i64 {
         let needs = |rules: &Rules<S>| {
             S::new(rules.scenario.clone())

@@ -25,6 +25,7 @@ use engine::{
     task::{Schemas, processor::Reason},
 };
 use flate2::bufread::MultiGzDecoder;
+use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::Bench;
@@ -61,13 +62,15 @@ impl Schemas for Waiting<'_> {
     }
 }
 
-/// Replays the reports topic, one partition after the other. A record is processed at the time of its timestamp.
-pub(super) fn topic<S: Scenario>(bench: &Bench<'_, S>, time: Range<i64>) -> anyhow::Result<Read> {
+/// Replays the reports topic from `from_ms` on, one partition after the other. A record is processed at the time of its
+/// timestamp.
+pub(super) fn topic<S: Scenario>(
+    bench: &Bench<'_, S>,
+    from_ms: i64,
+    time: Range<i64>,
+) -> anyhow::Result<Read> {
     let application = bench.application;
-    let (topic, from_ms) = (
-        &application.names.reports,
-        time.start.saturating_sub(bench.earlier_ms()),
-    );
+    let topic = &application.names.reports;
     let offsets = application.open(topic)?.offsets(from_ms)?;
     // The reports topic can have more partitions than the state. The service has forwarded their records.
     let partitions = application.open(&application.names.states)?.partitions();
@@ -163,6 +166,8 @@ pub(super) fn recording<S: Scenario>(
     };
     let reports =
         Encoder::<S::Report>::new(bench.application.registry.remember(1, S::report_schema())?);
+    let checks = bench.codecs.checks();
+    let with_checks = bench.application.registry.remember(2, checks.schema())?;
     let scenario = S::new(bench.rules[0].scenario.clone());
     let mut replays = bench.replays(0, 1)?;
     let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
@@ -173,13 +178,20 @@ pub(super) fn recording<S: Scenario>(
             continue;
         }
         let encode = || {
-            let fields = serde_json::from_str(line).map_err(|error| error.to_string())?;
+            let mut fields: Value =
+                serde_json::from_str(line).map_err(|error| error.to_string())?;
+            let check = fields.as_object_mut().map(|fields| checks.take(fields));
+            let check = check.transpose().map_err(|why| why.to_string())?;
             let report: S::Report = crate::http::reports::read(fields, &[])?;
-            let value = reports.encode(&report).map_err(|error| error.to_string())?;
+            let mut value = reports.encode(&report).map_err(|error| error.to_string())?;
             let (object, _, at_ms) =
                 bench
                     .codecs
                     .check(&scenario, reports.schema(), &value[wire::HEADER_LEN..])?;
+            if let Some(check) = check.filter(|check| !check.is_empty()) {
+                check.validate(at_ms).map_err(|why| why.to_string())?;
+                value = checks.append(&value, &check, with_checks.id);
+            }
             Ok::<_, String>((object, at_ms, value))
         };
         let (object, at_ms, value) =

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use common::{
     now_ms,
     schema::{
-        SITE_ATTACK_REPORT,
+        CheckCodec, CheckFields, SITE_ATTACK_REPORT,
         SiteAttackVerdict::{Clear, UnderAttack},
     },
 };
@@ -150,6 +150,114 @@ async fn a_higher_quorum_would_have_spared_a_false_alarm() -> Result<()> {
             let said = format!("{:?}", backtest(app, &args).await);
             ensure!(said.starts_with("Err") && said.contains(why), "{said}");
         }
+        Ok(())
+    })
+    .await
+}
+
+const HOUR_MS: i64 = 3_600_000;
+
+/// Creates the topics that `backtest` reads, for stories without a service.
+async fn create_topics(app: &Application) -> Result<()> {
+    let (topics, names) = (app.topics()?, app.names());
+    for topic in [&names.reports, &names.states, &names.dead_letters] {
+        topics.create(topic, 1).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_that_hold_for_hours_count_from_before_the_beginning() -> Result<()> {
+    story("backtest-checks", async |app| {
+        create_topics(app).await?;
+        let topics = app.topics()?;
+        let (topic, registry) = (&topics.names().reports, topics.registry());
+        let codec = CheckCodec::new(SITE_ATTACK_REPORT)?;
+        let schema = registry
+            .register(&CheckCodec::subject_topic(topic), codec.schema())
+            .await?;
+        let encoder = registry.encoder(topic, SITE_ATTACK_REPORT).await;
+        let kafka = common::kafka::Args {
+            bootstrap_servers: app.bootstrap().to_owned(),
+            kafka: Vec::new(),
+        };
+        let writer = common::kafka::Writer::new(&kafka.producer("past"))?;
+        // Five hours ago, two agents banned an address for a day. The end of another check does not end that.
+        let at_ms = now_ms() - 5 * HOUR_MS;
+        let ban = CheckFields::named("ban").valid_until(at_ms + 24 * HOUR_MS);
+        for (agent, verdict, sequence, check) in [
+            ("a", UnderAttack, 1, &ban),
+            ("b", UnderAttack, 1, &ban),
+            ("a", Clear, 2, &CheckFields::named("probe")),
+        ] {
+            let mut report = report("shop.example.com", agent, verdict, sequence);
+            report.observed_at_ms = at_ms;
+            let value = codec.append(&encoder.encode(&report)?, check, schema.id);
+            let record = FutureRecord::to(topic)
+                .key(&report.object_id)
+                .payload(&value);
+            writer.write(record.timestamp(at_ms)).await?;
+        }
+        app.agents("record", &["record", "bans.ndjson"])?
+            .finished()
+            .await?;
+
+        let new_rules = [
+            "--since=1h",
+            "--until=0s",
+            "--max-validity=2h",
+            "--forget-after=1h",
+            "--json",
+        ];
+        for source in ["--max-rate=1000", "--warm-up=6h", "--recording=bans.ndjson"] {
+            let said = backtest(app, &[&new_rules[..], &[source]].concat()).await?;
+            let trouble = &serde_json::from_str::<Value>(&said)?["troubles"][0];
+            let (today, new) = (&trouble["today"][0], &trouble["new"][0]);
+            ensure!(
+                today["began_ms"] == at_ms && today["phase"] == "ALARM",
+                "{source}: {said}"
+            );
+            ensure!(
+                new["phase"] == "AGENTS_SILENT" && new["phase_since_ms"] == at_ms + 2 * HOUR_MS,
+                "{source}: {said}"
+            );
+        }
+        let short = backtest(app, &["--since=1h", "--warm-up=0s", "--json"]).await?;
+        ensure!(counts(&short)? == json!({}), "{short}");
+
+        let recorded = std::fs::read_to_string(app.folder().join("bans.ndjson"))?;
+        let until = (at_ms + 24 * HOUR_MS).to_string();
+        for (wrong, why) in [
+            ("7", "valid_until_ms (7) is before"),
+            ("[]", "valid_until_ms: invalid type"),
+        ] {
+            std::fs::write(
+                app.folder().join("bad.ndjson"),
+                recorded.replace(&until, wrong),
+            )?;
+            let said = format!("{:?}", backtest(app, &["--recording=bad.ndjson"]).await);
+            ensure!(
+                said.contains(&format!("bad.ndjson: line 1: {why}")),
+                "{said}"
+            );
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_reports_without_a_validity_are_only_sampled() -> Result<()> {
+    story("backtest-sample", async |app| {
+        create_topics(app).await?;
+        let fleet = ["simulate", "--rate=max", "--count=50001"];
+        app.agents("fleet", &fleet)?.finished().await?;
+        let since = format!("--since={}", now_ms() + HOUR_MS);
+        let said = backtest(app, &[&since]).await?;
+        ensure!(
+            said.contains("UTC, 0 records") && said.contains("the 50000 records before that"),
+            "{said}"
+        );
         Ok(())
     })
     .await
