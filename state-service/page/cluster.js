@@ -4,6 +4,7 @@ import { ask, count, duration, fill, h, number, time } from "./show.js";
 
 const READ_MS = 1_000;
 const MOST_CHANGES = 50;
+const MANY_IDLE = 10_000;
 
 /** The partitions as text: `0-3, 7`. */
 function ranges(partitions) {
@@ -92,6 +93,7 @@ export class ClusterView {
     if (!view) return fill(this.#element, [title, error || h("p", {}, "Reading…")]);
     const idle = view.tasks.filter((task) => !task.running).map((task) => task.partition);
     const alone = view.tasks.filter((task) => !task.standbys.some((standby) => standby.lag === 0)).length;
+    const idleObjects = this.#page.summary?.idle ?? 0;
     fill(this.#element, [
       title,
       ...(error ? [error] : []),
@@ -101,6 +103,8 @@ export class ClusterView {
       ...view.instances.map((instance) => this.#instance(instance, view)),
       view.strangers.length > 0 && h("p", { class: "failed" }, `Other consumers in the group: ${view.strangers.join(", ")}`),
       this.#notices && h("section", { "aria-label": "Mails" }, h("h2", {}, "Mails"), this.#mails()),
+      idleObjects >= MANY_IDLE && h("section", { "aria-label": "Idle objects" }, h("h2", {}, "Idle objects"),
+        h("p", {}, `${count(idleObjects, "object")} have no fresh vote and are kept for ever. Set `, h("code", {}, "--forget-after"), " to remove them.")),
       h("section", { "aria-label": "Changes" }, h("h2", {}, "Changes"),
         this.#changes.length ? h("ol", { class: "past" }, this.#changes.map(({ text, ms }) => h("li", {}, time(ms, "second"), h("span", {}, text))))
           : h("p", { class: "quiet" }, "None since this view was opened.")),

@@ -328,7 +328,7 @@ async function readSummary() {
     const { body } = await ask("v1/summary?stale=1d&partial=true");
     const by = (field) => Object.fromEntries(body.verdicts.map((one) => [one.verdict, one[field]]));
     unit.text = body.unit ?? "/s";
-    page.summary = { scenario: body.scenario, objects: by("objects"), severities: by("severity"), late: body.late ?? [] };
+    page.summary = { scenario: body.scenario, objects: by("objects"), severities: by("severity"), late: body.late ?? [], idle: body.idle ?? 0 };
     page.watch.severities = page.summary.severities;
     const watched = body.verdicts.filter(({ verdict, severity, objects }) => {
       // A verdict that is already watched has twice the limit. Otherwise, the page could start and stop watching it all

@@ -46,6 +46,20 @@ export function measurement(fields) {
   return values.map(text).join("").trim();
 }
 
+/** The open checks of an agent as a list, each with its words and its end. Null if it has none. */
+export function openChecks(checks = []) {
+  const items = checks.filter((check) => check.open).map(({ check_id, valid_until_ms, report }) => {
+    const { object_id, agent_id, verdict, observed_at_ms, sequence, ...measured } = report;
+    const said = measurement(measured);
+    return h("li", {},
+      h("b", {}, check_id ? h("bdi", { translate: "no" }, check_id) : "unnamed check"),
+      verdict != null && `, ${words(verdict)}`,
+      said && [": ", h("bdi", { translate: "no" }, said)],
+      valid_until_ms != null && [", ends ", time(valid_until_ms, "minute")]);
+  });
+  return items.length ? h("ul", { "aria-label": "Open checks" }, items) : null;
+}
+
 /** A runbook as a link if it is on the web, otherwise as text. */
 export function runbook(text) {
   return /^https?:\/\/\S+$/i.test(text) ? h("a", { href: text, target: "_blank", rel: "noreferrer" }, text) : text;
@@ -247,10 +261,10 @@ export class ObjectView {
     const all = [
       ...this.#reports,
       ...state.votes.filter((vote) => !known.has(vote.agent_id)).map((vote) => ({ ...vote, report: {} })),
-    ].map(({ agent_id, weight, report }) => {
+    ].map(({ agent_id, weight, report, checks }) => {
       const vote = votes.get(agent_id);
       const { object_id, agent_id: _, verdict, observed_at_ms, sequence, ...measured } = report;
-      return { agent: agent_id, weight, counts: Boolean(vote), verdict: vote?.verdict ?? verdict, seen: vote?.observed_at_ms ?? observed_at_ms, measured };
+      return { agent: agent_id, weight, counts: Boolean(vote), verdict: vote?.verdict ?? verdict, seen: vote?.observed_at_ms ?? observed_at_ms, measured, checks };
     });
     const agrees = (one) => (one.verdict === state.verdict ? 0 : 1);
     all.sort((a, b) => b.counts - a.counts || agrees(a) - agrees(b) || (a.agent < b.agent ? -1 : 1));
@@ -258,13 +272,15 @@ export class ObjectView {
     const weighs = all.some((one) => one.weight !== 1);
     const rows = all.slice(0, this.#mostAgents).map((one) => {
       const lateMs = late.find(({ agent_id }) => agent_id === one.agent)?.age_ms;
-      return h("tr", { class: one.counts ? null : "silent" },
+      const checks = one.counts && openChecks(one.checks);
+      return [h("tr", { class: one.counts ? null : "silent" },
         h("th", { scope: "row" }, h("bdi", { title: one.agent, translate: "no" }, one.agent)),
         h("td", {}, one.verdict && (one.verdict in severities ? badge(severities[one.verdict], words(one.verdict)) : one.verdict)),
         weighs && h("td", {}, number(one.weight)),
         h("td", { class: "seen" }, one.seen && h("span", { title: time(one.seen).title },
           one.counts ? `${ago(one.seen)} ago` : lateMs ? `${duration(lateMs)} late` : `silent ${ago(one.seen)}`)),
-        h("td", { class: "measured", title: measurement(one.measured) }, measurement(one.measured)));
+        h("td", { class: "measured", title: measurement(one.measured) }, measurement(one.measured))),
+      checks && h("tr", { class: "checks" }, h("td", { colspan: weighs ? 5 : 4 }, checks))];
     });
     const head = (text) => h("th", { scope: "col", class: text.toLowerCase() }, text);
     const showMore = () => {

@@ -27,3 +27,14 @@ test("the view shows how far a takeover is, which standby is behind, and which m
   answers.set("GET /v1/notices", [200, { waiting: 3, waiting_since_ms: Date.now(), refused: 1, problems }]);
   await shows("Mails", /3 changes not told yet.*1 mail refused for good.*smtp: connection refused/);
 });
+
+test("many idle objects are named with the flag that removes them", async () => {
+  answers.set("GET /v1/cluster", [200, { instances: [], tasks: [], strangers: [] }]);
+  const page = { query: () => "", summary: { idle: 9_999 } };
+  const [view] = new ClusterView(page).elements;
+  await pass(1_000);
+  assert.doesNotMatch(view.textContent, /forget/);
+  page.summary.idle = 10_000;
+  await pass(1_000);
+  assert.match(view.textContent, /10,000 objects have no fresh vote.*--forget-after/);
+});

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { answers, pass } from "./browser.js";
-import { measurement, outlook, runbook } from "../../page/object.js";
+import { measurement, openChecks, outlook, runbook } from "../../page/object.js";
 import { Story, steps } from "../../page/story.js";
 
 test("the outlook counts the present agents, or else further ones", () => {
@@ -16,6 +16,19 @@ test("the outlook counts the present agents, or else further ones", () => {
 test("a measurement is short", () => {
   assert.equal(measurement({ attack_kind: "http-flood", requests_per_second: 11_537.2, detail: null }), "11,537/s http-flood");
   assert.equal(measurement({ lost_packets: 3, port: "eth0" }), "3 lost packets, eth0");
+});
+
+test("an agent's open checks are shown with their words and their end", () => {
+  const report = { agent_id: "a", verdict: "DOWN", observed_at_ms: 1, sequence: 1, detail: "<b>no answer</b>" };
+  const checks = [
+    { check_id: "certificate", open: false, valid_until_ms: null, report },
+    { check_id: "probe", open: true, valid_until_ms: Date.now() + 60_000, report },
+    { check_id: null, open: true, valid_until_ms: null, report: { ...report, detail: null } },
+  ];
+  const [probe, unnamed, ...others] = openChecks(checks).childNodes.map((item) => item.textContent);
+  assert.match(probe, /^probe, down: <b>no answer<\/b>, ends .*\d\d:\d\d$/);
+  assert.deepEqual([unnamed, others], ["unnamed check, down", []]);
+  for (const none of [undefined, checks.slice(0, 1)]) assert.equal(openChecks(none), null);
 });
 
 test("only a runbook on the web is a link", () => {
