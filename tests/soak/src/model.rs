@@ -4,8 +4,11 @@
 //! It shares no code with the engine or the scenario, and is as simple as possible: without timers, running counts or
 //! caches. Each decision is computed from the votes and the time, by these rules:
 //!
-//! - Each agent has one vote per object: its report with the greatest (`observed_at_ms`, `sequence`).
-//! - A vote counts until `observed_at_ms + freshness`.
+//! - Of each check of an agent, the report with the greatest (`observed_at_ms`, `sequence`) counts.
+//! - It counts until `observed_at_ms + freshness`, or else until its `valid_until_ms`, but at most for the maximum validity.
+//! - An attack whose `valid_until_ms` is within that maximum ends then. It becomes a vote for CLEAR that was observed at
+//!   that time, and counts for one freshness.
+//! - Each agent has one vote per object: its newest check that says UNDER_ATTACK, or else its newest check.
 //! - An override that is in force decides.
 //! - Without an override, the verdict with the greater weight decides. The verdict is undetermined if there are fewer
 //!   fresh votes than the quorum (NO_QUORUM), or if the weights are equal (TIE).
@@ -13,13 +16,19 @@
 //! - While the verdict is not CLEAR, and in the transition back to CLEAR, the state contains the highest rate of the
 //!   reports that said UNDER_ATTACK. Reports that were too old when they were processed do not count. The model does
 //!   not always know which ones were, so it only knows the lowest and the highest possible rate.
+//! - An object without a fresh vote, an override or an incident is forgotten after a while. The model has no incidents,
+//!   so it requires this only of objects that never were UNDER_ATTACK.
+//!
+//! The model has two preconditions. All reports of an agent about an object must count for the same length of time,
+//! because the service also refuses a report that is older than an expired check of its agent. And the service must
+//! notice an announced end within one freshness, or else the vote for CLEAR counts from an unknown time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::schema::{
-    Basis, Cause, Override, SetState, Severity, SiteAttackReport, SiteAttackVerdict, State,
-    UNDETERMINED, Verdict as _, Vote,
+    Basis, Cause, CheckFields, Override, SetState, Severity, SiteAttackReport, SiteAttackVerdict,
+    State, UNDETERMINED, Verdict as _, Vote,
 };
 
 /// The settings on which the decisions depend.
@@ -29,6 +38,10 @@ pub struct Rules {
     pub scenario: String,
     /// How long a vote counts, in ms.
     pub freshness_ms: i64,
+    /// How long a report with `valid_until_ms` counts at most, in ms.
+    pub max_validity_ms: i64,
+    /// After how long an idle object is forgotten, in ms; `None` if never.
+    pub forget_after_ms: Option<i64>,
     /// Minimum number of fresh votes for a verdict.
     pub quorum: usize,
     /// Weights of the agents' votes. An agent that is not listed has weight 1.
@@ -38,8 +51,8 @@ pub struct Rules {
 /// A valid record of the reports topic: what it changes about an object.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// An agent's report, and the value of its record.
-    Report(SiteAttackReport, Arc<[u8]>),
+    /// An agent's report, what it says about its check, and the value of its record.
+    Report(SiteAttackReport, CheckFields, Arc<[u8]>),
     /// A command that sets an override.
     Set(SetState),
     /// A command that ends the override.
@@ -59,15 +72,65 @@ pub enum Effect {
     Tombstone,
 }
 
-/// The latest report of one agent about an object.
+/// The latest report about one check of an agent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Heard {
-    /// The agent's vote.
+    /// The vote in the report.
     pub vote: Vote,
+    /// What the report says about its check.
+    pub check: CheckFields,
+    /// When its attack ends, in ms since 1970; `None` if it announces no end.
+    pub end_ms: Option<i64>,
+    /// When it stops counting, in ms since 1970.
+    pub expiry_ms: i64,
     /// The rate that the agent measured; `None` if its report says CLEAR.
     pub rate: Option<i64>,
     /// Value of the record with the report, byte for byte.
     pub bytes: Arc<[u8]>,
+}
+
+impl Heard {
+    /// Does the check report an attack that has not ended by the time `at_ms`?
+    pub fn is_open(&self, at_ms: i64) -> bool {
+        self.vote.verdict == SiteAttackVerdict::UnderAttack.name() && self.end(at_ms).is_none()
+    }
+
+    /// The vote of this check at the time `at_ms`.
+    pub fn vote_at(&self, at_ms: i64) -> Vote {
+        let mut vote = self.vote.clone();
+        if let Some(end_ms) = self.end(at_ms) {
+            vote.verdict = SiteAttackVerdict::Clear.name().to_owned();
+            vote.observed_at_ms = end_ms;
+        }
+        vote
+    }
+
+    /// The times at which the vote of this check changes or expires, in ms since 1970.
+    pub fn turning_points(&self) -> impl Iterator<Item = i64> + use<> {
+        self.end_ms.into_iter().chain([self.expiry_ms])
+    }
+
+    /// What orders the reports about a check.
+    pub fn order(&self) -> (i64, i64) {
+        (self.vote.observed_at_ms, self.vote.sequence)
+    }
+
+    fn end(&self, at_ms: i64) -> Option<i64> {
+        self.end_ms.filter(|end_ms| *end_ms <= at_ms)
+    }
+
+    fn slot(&self) -> (&str, Option<&str>) {
+        (&self.vote.agent_id, self.check.check_id.as_deref())
+    }
+}
+
+/// Of the checks of one agent, the one that is its vote at the time `at_ms`; `None` if all have expired.
+pub fn leading(checks: &[Arc<Heard>], at_ms: i64) -> Option<&Arc<Heard>> {
+    let fresh = checks.iter().filter(|heard| heard.expiry_ms > at_ms);
+    fresh.max_by_key(|heard| {
+        let observed_ms = heard.end(at_ms).unwrap_or(heard.vote.observed_at_ms);
+        (heard.is_open(at_ms), observed_ms, heard.vote.sequence)
+    })
 }
 
 /// The state of an object after its last transition.
@@ -93,7 +156,10 @@ pub struct Published {
 /// An object as the model knows it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Object {
-    votes: Vec<Arc<Heard>>,
+    /// Sorted by agent and by check.
+    checks: Vec<Arc<Heard>>,
+    /// Has the verdict ever been UNDER_ATTACK? Then the object may have an open incident.
+    was_attacked: bool,
     override_: Option<Arc<Override>>,
     published: Option<Published>,
     /// The highest rate that agents have reported since the verdict was last CLEAR. Reports that were too old are
@@ -102,9 +168,32 @@ pub struct Object {
 }
 
 impl Object {
-    /// The latest report of each agent, sorted by agent id. Expired ones are included.
-    pub fn votes(&self) -> &[Arc<Heard>] {
-        &self.votes
+    /// The checks of each agent, sorted by agent id. Expired ones are included.
+    pub fn agents(&self) -> impl Iterator<Item = &[Arc<Heard>]> {
+        self.checks
+            .chunk_by(|a, b| a.vote.agent_id == b.vote.agent_id)
+    }
+
+    /// The earliest time at which the object may be forgotten, in ms since 1970; `None` if it must stay.
+    pub fn forgettable_ms(&self, rules: &Rules) -> Option<i64> {
+        // A report that had expired on arrival never counted, so only the freshness after its observation is certain.
+        let stale = self
+            .checks
+            .iter()
+            .map(|heard| heard.vote.observed_at_ms + rules.freshness_ms);
+        let idle_ms = stale.fold(self.published.as_ref()?.since_ms, i64::max);
+        let at_ms = self
+            .expiries()
+            .fold(idle_ms + rules.forget_after_ms?, i64::max);
+        self.override_.is_none().then_some(at_ms)
+    }
+
+    /// From when the object is certainly idle, in ms since 1970; `None` if it has an override or may have an incident.
+    pub fn idle_ms(&self) -> Option<i64> {
+        let idle_ms = self
+            .expiries()
+            .fold(self.published.as_ref()?.since_ms, i64::max);
+        (self.override_.is_none() && !self.was_attacked).then_some(idle_ms)
     }
 
     /// The last override, until an operator ends it or its expiry is published.
@@ -138,9 +227,9 @@ impl Object {
             && *expected == without_evidence(found)
     }
 
-    /// The times at which the votes and the override of this object expire, in ms since 1970.
-    pub fn expiries(&self, rules: &Rules) -> impl Iterator<Item = i64> {
-        let votes = self.votes.iter().map(|heard| rules.expiry(&heard.vote));
+    /// The times at which the checks and the override of this object end or expire, in ms since 1970.
+    pub fn expiries(&self) -> impl Iterator<Item = i64> {
+        let votes = self.checks.iter().flat_map(|heard| heard.turning_points());
         let override_ = self.override_.as_ref().and_then(|o| o.expires_at_ms);
         votes.chain(override_)
     }
@@ -155,19 +244,16 @@ impl Object {
 
     /// The first time from `from_ms` on at which the last published state is no longer right.
     pub fn unsettled_from(&self, rules: &Rules, from_ms: i64) -> Option<i64> {
-        let mut moments: Vec<i64> = self.expiries(rules).filter(|at| *at > from_ms).collect();
+        let mut moments: Vec<i64> = self.expiries().filter(|at| *at > from_ms).collect();
         moments.push(from_ms);
         moments.sort_unstable();
         moments.into_iter().find(|at| !self.settled(rules, *at))
     }
 
     /// The votes that count at the time `at_ms`, sorted by agent id.
-    pub fn fresh(&self, rules: &Rules, at_ms: i64) -> Vec<Vote> {
-        let fresh = self.votes.iter().map(|heard| &heard.vote);
-        fresh
-            .filter(|vote| rules.expiry(vote) > at_ms)
-            .cloned()
-            .collect()
+    pub fn fresh(&self, at_ms: i64) -> Vec<Vote> {
+        let votes = self.agents().filter_map(|checks| leading(checks, at_ms));
+        votes.map(|heard| heard.vote_at(at_ms)).collect()
     }
 
     /// The override that is in force at the time `at_ms`.
@@ -182,12 +268,9 @@ impl Object {
         }
         let mut weights = [0; 2];
         let mut votes = 0;
-        for heard in &self.votes {
-            if rules.expiry(&heard.vote) > at_ms {
-                votes += 1;
-                let side = usize::from(heard.vote.verdict == SiteAttackVerdict::UnderAttack.name());
-                weights[side] += heard.vote.weight;
-            }
+        for heard in self.agents().filter_map(|checks| leading(checks, at_ms)) {
+            votes += 1;
+            weights[usize::from(heard.is_open(at_ms))] += heard.vote.weight;
         }
         let [clear, attack] = weights;
         if votes < rules.quorum {
@@ -219,7 +302,7 @@ impl Object {
         let (verdict, basis) = self.decision(rules, at_ms);
         let before = self.published.take();
         let last = before.as_ref().filter(|p| !is_clear(p));
-        let rates = self.votes.iter().filter_map(|heard| heard.rate);
+        let rates = self.checks.iter().filter_map(|heard| heard.rate);
         if last.is_none() {
             self.highest = rates.max();
         }
@@ -234,9 +317,13 @@ impl Object {
             highest = highest.filter(|_| last.is_some());
             self.highest = None;
         } else {
-            let fresh = self.votes.iter();
-            let fresh = fresh.filter(|heard| rules.expiry(&heard.vote) > at_ms);
-            lowest = lowest.max(fresh.filter_map(|heard| heard.rate).max());
+            // The service measures the votes when the verdict stops being CLEAR. It misses a check that another one hid then.
+            let measured = self
+                .agents()
+                .filter(|checks| last.is_none() || checks.len() == 1);
+            let votes = measured.filter_map(|checks| leading(checks, at_ms));
+            let open = votes.filter(|heard| heard.is_open(at_ms));
+            lowest = lowest.max(open.filter_map(|heard| heard.rate).max());
         }
         let published = Published {
             verdict,
@@ -256,7 +343,7 @@ impl Object {
             cause,
             since_ms: at_ms,
             version: published.version,
-            votes: self.fresh(rules, at_ms),
+            votes: self.fresh(at_ms),
             override_: self.override_.as_deref().cloned(),
             severity,
             evidence: None,
@@ -268,6 +355,7 @@ impl Object {
             incident: None,
         };
         self.published = Some(published);
+        self.was_attacked |= severity == Some(Severity::Critical);
         Effect::Transition(Box::new(state))
     }
 
@@ -276,29 +364,16 @@ impl Object {
         self.publish(rules, id, at_ms, Cause::Expiry, false)
     }
 
-    fn hear(&mut self, rules: &Rules, report: &SiteAttackReport, bytes: &Arc<[u8]>) -> bool {
-        let vote = Vote {
-            agent_id: report.agent_id.clone(),
-            verdict: report.verdict.name().to_owned(),
-            weight: rules.weights.get(&report.agent_id).copied().unwrap_or(1),
-            observed_at_ms: report.observed_at_ms,
-            sequence: report.sequence,
-        };
-        #[allow(
-            clippy::cast_possible_truncation,
-            reason = "the soak sends small whole numbers"
-        )]
-        let rate = report.requests_per_second.map(|rate| rate as i64);
-        let rate = rate.filter(|_| report.verdict == SiteAttackVerdict::UnderAttack);
-        let age = |vote: &Vote| (vote.observed_at_ms, vote.sequence);
-        let bytes = Arc::clone(bytes);
-        let place = self
-            .votes
-            .binary_search_by(|heard| heard.vote.agent_id.cmp(&vote.agent_id));
-        match place {
-            Ok(i) if age(&self.votes[i].vote) >= age(&vote) => return false,
-            Ok(i) => self.votes[i] = Arc::new(Heard { vote, rate, bytes }),
-            Err(i) => self.votes.insert(i, Arc::new(Heard { vote, rate, bytes })),
+    /// Stores a report. Returns `false` if its check already has the same or a newer one.
+    fn hear(&mut self, new: Heard) -> bool {
+        let rate = new.rate;
+        match self
+            .checks
+            .binary_search_by(|old| old.slot().cmp(&new.slot()))
+        {
+            Ok(i) if self.checks[i].order() >= new.order() => return false,
+            Ok(i) => self.checks[i] = Arc::new(new),
+            Err(i) => self.checks.insert(i, Arc::new(new)),
         }
         if self.published.as_ref().is_some_and(|p| !is_clear(p)) {
             self.highest = self.highest.max(rate);
@@ -308,21 +383,54 @@ impl Object {
 }
 
 impl Rules {
-    fn expiry(&self, vote: &Vote) -> i64 {
-        vote.observed_at_ms.saturating_add(self.freshness_ms)
+    /// What a report means by these rules. `bytes` is the value of its record.
+    pub fn heard(
+        &self,
+        report: &SiteAttackReport,
+        check: &CheckFields,
+        bytes: &Arc<[u8]>,
+    ) -> Heard {
+        let is_attack = report.verdict == SiteAttackVerdict::UnderAttack;
+        let limit_ms = report.observed_at_ms + self.max_validity_ms;
+        let (end_ms, expiry_ms) = match check.valid_until_ms {
+            None => (None, report.observed_at_ms + self.freshness_ms),
+            Some(at_ms) if is_attack && at_ms <= limit_ms => {
+                (Some(at_ms), at_ms + self.freshness_ms)
+            }
+            Some(at_ms) => (None, at_ms.min(limit_ms)),
+        };
+        #[allow(
+            clippy::cast_possible_truncation,
+            reason = "the soak sends small whole numbers"
+        )]
+        let rate = report.requests_per_second.map(|rate| rate as i64);
+        Heard {
+            vote: Vote {
+                agent_id: report.agent_id.clone(),
+                verdict: report.verdict.name().to_owned(),
+                weight: self.weights.get(&report.agent_id).copied().unwrap_or(1),
+                observed_at_ms: report.observed_at_ms,
+                sequence: report.sequence,
+            },
+            check: check.clone(),
+            end_ms,
+            expiry_ms,
+            rate: rate.filter(|_| is_attack),
+            bytes: Arc::clone(bytes),
+        }
     }
 
     /// The times at which `change` can begin to have another effect on `object`, because a vote or an override expires.
     pub fn turning_points(&self, object: Option<&Object>, change: &Change) -> Vec<i64> {
-        let own = match change {
-            Change::Report(report, _) => {
-                Some(report.observed_at_ms.saturating_add(self.freshness_ms))
+        let mut moments: Vec<i64> = object.into_iter().flat_map(Object::expiries).collect();
+        match change {
+            Change::Report(report, check, bytes) => {
+                moments.extend(self.heard(report, check, bytes).turning_points())
             }
-            Change::Set(command) => command.expires_at_ms,
-            Change::Clear | Change::Delete => None,
-        };
-        let of_object = object.into_iter().flat_map(|object| object.expiries(self));
-        of_object.chain(own).collect()
+            Change::Set(command) => moments.extend(command.expires_at_ms),
+            Change::Clear | Change::Delete => {}
+        }
+        moments
     }
 
     /// Applies `change` to the object `id` at the time `at_ms`. All expiries before that must already be published.
@@ -334,9 +442,9 @@ impl Rules {
         at_ms: i64,
     ) -> Effect {
         match change {
-            Change::Report(report, bytes) => {
+            Change::Report(report, check, bytes) => {
                 let object = object.get_or_insert_default();
-                if !object.hear(self, report, bytes) {
+                if !object.hear(self.heard(report, check, bytes)) {
                     return Effect::Silent;
                 }
                 object.publish(self, id, at_ms, Cause::Vote, false)

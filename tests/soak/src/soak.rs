@@ -162,6 +162,7 @@ impl Run {
         (self.report.expiries, self.report.late_ms) = (expiries, late_ms);
         self.report.records = checker.checked();
         self.report.twins = checker.twins();
+        let (with_ends, unknown) = checker.with_ends();
         self.checker = Some(checker);
         self.found(found);
         self.report.rounds += 1;
@@ -176,6 +177,9 @@ impl Run {
             self.findings.len(),
             rested.as_secs_f64(),
             took.as_secs_f64()
+        );
+        println!(
+            "{unknown} of {with_ends} objects with announced ends are left to verify, because an end fell into an outage"
         );
         Ok(())
     }

@@ -24,6 +24,8 @@ use crate::probes::Probes;
 use crate::writer::Writer;
 
 const FRESHNESS: Duration = Duration::from_secs(5);
+const MAX_VALIDITY: Duration = Duration::from_secs(8);
+const FORGET_AFTER: Duration = Duration::from_secs(3);
 const MAX_SKEW: Duration = Duration::from_secs(3);
 const QUORUM: usize = 2;
 const OBJECTS: usize = 120;
@@ -89,6 +91,7 @@ impl World {
             objects: OBJECTS,
             agents: AGENTS,
             freshness_ms: ms(FRESHNESS),
+            max_validity_ms: ms(MAX_VALIDITY),
             max_skew_ms: ms(MAX_SKEW),
         };
         let schemas = Schemas::register(topics.registry(), &names.reports).await?;
@@ -113,6 +116,8 @@ impl World {
         let rules = Rules {
             scenario: "site-attack".to_owned(),
             freshness_ms: ms(FRESHNESS),
+            max_validity_ms: ms(MAX_VALIDITY),
+            forget_after_ms: Some(ms(FORGET_AFTER)),
             quorum: QUORUM,
             weights: [("agent-0".to_owned(), HEAVY)].into(),
         };
@@ -259,6 +264,8 @@ fn flags(partitions: u32) -> Vec<(String, String)> {
         flag("partitions", partitions.to_string()),
         flag("quorum", QUORUM.to_string()),
         flag("freshness", format!("{}ms", ms(FRESHNESS))),
+        flag("max-validity", format!("{}ms", ms(MAX_VALIDITY))),
+        flag("forget-after", format!("{}ms", ms(FORGET_AFTER))),
         flag("max-skew", format!("{}ms", ms(MAX_SKEW))),
         flag("weight", format!("agent-0={HEAVY}")),
         flag("max-object-id-bytes", bad::OBJECT_ID_BYTES.to_string()),

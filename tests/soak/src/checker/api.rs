@@ -7,7 +7,7 @@ use common::schema::State;
 use e2e::Api;
 
 use super::{Class, Finding, rows::Moment};
-use crate::model::{Object, Rules};
+use crate::model::Object;
 
 const CHECK: &str = "api";
 
@@ -44,7 +44,6 @@ pub async fn list(instance: &str, api: &Api) -> Result<Listed> {
 
 /// Compares a list with the objects of the model. `later` has the states that were published while the list was read.
 pub fn check(
-    rules: &Rules,
     listed: &Listed,
     objects: &BTreeMap<&str, &Object>,
     later: &BTreeMap<String, Vec<Option<State>>>,
@@ -67,7 +66,7 @@ pub fn check(
                 if !fits {
                     let what = format!("as {state:?}, by the model {:?}", object.published());
                     findings.push(finding(id, Class::Wrong, what));
-                } else if let Some(what) = votes_differ(rules, object, state, moment) {
+                } else if let Some(what) = votes_differ(object, state, moment) {
                     findings.push(finding(id, Class::Wrong, what));
                 }
             }
@@ -112,15 +111,16 @@ fn is_published(object: &Object, state: &State) -> bool {
     published == Some(found) && state.override_.as_ref() == object.override_()
 }
 
-/// Checks that an answer has all votes that count, and no others.
-fn votes_differ(rules: &Rules, object: &Object, state: &State, moment: Moment) -> Option<String> {
-    let must = object.fresh(rules, moment.until_ms);
-    let may = object.fresh(rules, moment.past_ms);
-    let missing = must.iter().find(|vote| !state.votes.contains(vote));
-    let stray = state.votes.iter().find(|vote| !may.contains(vote));
-    match (missing, stray) {
-        (None, None) => None,
-        (Some(vote), _) => Some(format!("without the fresh vote {vote:?}")),
-        (_, Some(vote)) => Some(format!("with {vote:?}, which is not a vote of now")),
-    }
+/// Checks that the votes in an answer are those of some time while the list was read.
+fn votes_differ(object: &Object, state: &State, moment: Moment) -> Option<String> {
+    let is_right = moment
+        .turning_points(object.expiries())
+        .any(|at_ms| object.fresh(at_ms) == state.votes);
+    (!is_right).then(|| {
+        let expected = object.fresh(moment.until_ms);
+        format!(
+            "with the votes {:?}, by the model {expected:?}",
+            state.votes
+        )
+    })
 }

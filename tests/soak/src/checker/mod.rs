@@ -127,6 +127,11 @@ impl Checker {
         self.transitions.expiries()
     }
 
+    /// Number of objects with announced ends, and how many of them the model could not follow to the end.
+    pub fn with_ends(&self) -> (usize, usize) {
+        self.transitions.with_ends()
+    }
+
     /// Waits until all records are processed, and checks everything that is new since the last round. `written` must
     /// have all records that the soak has written since then. Writing must be paused.
     ///
@@ -198,8 +203,7 @@ impl Checker {
         let mut findings = Vec::new();
         for listed in &lists {
             let skip = |id: &str| self.transitions.is_broken(id);
-            let rules = self.transitions.rules();
-            findings.extend(api::check(rules, listed, &objects, &later, &skip, moment));
+            findings.extend(api::check(listed, &objects, &later, &skip, moment));
         }
         self.later.extend(published);
         Ok(findings)
@@ -265,12 +269,14 @@ impl Checker {
                 let later = changed.get(&key).cloned().unwrap_or_default();
                 std::iter::once(first).chain(later).collect()
             };
-            let rules = self.transitions.rules();
-            findings.extend(rows::check(rules, partition, &objects, &candidates, moment));
+            findings.extend(rows::check(partition, &objects, &candidates, moment));
             for key in rows.keys() {
                 if let Some((&rows::OBJECT, id)) = key.split_first() {
                     let id = String::from_utf8_lossy(id);
-                    if !known.contains(&*id) && !self.transitions.is_broken(&id) {
+                    let is_forgotten = changed
+                        .get(&key[..])
+                        .is_some_and(|values| values.contains(&None));
+                    if !known.contains(&*id) && !is_forgotten && !self.transitions.is_broken(&id) {
                         let what = format!(
                             "changelog partition {partition}, object {id}: by the model it does not exist"
                         );

@@ -1,20 +1,23 @@
-//! Checks that the rows in the changelog equal the model. The row of an object has the latest reports, the override,
+//! Checks that the rows in the changelog equal the model. The row of an object has the votes, the checks, the override,
 //! the last transition and the timer.
 //!
 //! The rows are decoded with the engine's own type `Stored`. What they must contain comes from the model.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use common::schema::{SiteAttackVerdict, Verdict as _};
-use engine::scenario::object::{Slot, Stored};
+use common::schema::{SiteAttackVerdict, Verdict as _, Vote};
+use engine::scenario::object::{Slot, Stored, StoredCheck};
 
 use super::{Class, Finding, changelog::Value};
-use crate::model::{Heard, Object, Rules};
+use crate::model::{Heard, Object, leading};
 
 const CHECK: &str = "rows";
 
 /// First byte of the keys of rows that hold objects.
 pub const OBJECT: u8 = b'o';
+
+/// An object keeps this number of expired votes, and besides them that of the agent that saw trouble first.
+const EXPIRED_VOTES: usize = 16;
 
 /// When the rows were read. Votes that expired in that time may be in the rows or not.
 #[derive(Clone, Copy, Debug)]
@@ -25,10 +28,17 @@ pub struct Moment {
     pub until_ms: i64,
 }
 
+impl Moment {
+    /// The beginning of this time span, and those of `times` that are within it.
+    pub fn turning_points(self, times: impl Iterator<Item = i64>) -> impl Iterator<Item = i64> {
+        let within = times.filter(move |at_ms| (self.past_ms..=self.until_ms).contains(at_ms));
+        within.chain([self.past_ms])
+    }
+}
+
 /// Compares the objects of a partition with the model. `candidates` returns the values that the row of an object may
 /// have. These are several if the row was changed while the changelog was read.
 pub fn check(
-    rules: &Rules,
     partition: i32,
     objects: &BTreeMap<&str, &Object>,
     candidates: &dyn Fn(&str) -> Vec<Value>,
@@ -42,10 +52,14 @@ pub fn check(
     for (id, object) in objects {
         let mut why = Vec::new();
         for row in candidates(id) {
-            match row.map(|row| Stored::decode(&row)) {
+            let decode = |row: Arc<[u8]>| {
+                let checks = StoredCheck::decode_all(&row).map_err(|error| error.to_string())?;
+                Ok::<_, String>((Stored::decode(&row)?, checks))
+            };
+            match row.map(decode) {
                 None => why.push("it has no row".to_owned()),
                 Some(Err(error)) => why.push(format!("its row cannot be read: {error}")),
-                Some(Ok(stored)) => match differs(rules, object, &stored, moment) {
+                Some(Ok((stored, checks))) => match differs(object, &stored, &checks, moment) {
                     Some(difference) => why.push(difference),
                     None => {
                         why.clear();
@@ -67,7 +81,12 @@ pub fn check(
 }
 
 /// Describes how a row differs from the model; `None` if they are equal.
-fn differs(rules: &Rules, object: &Object, stored: &Stored, moment: Moment) -> Option<String> {
+fn differs(
+    object: &Object,
+    stored: &Stored,
+    checks: &[StoredCheck],
+    moment: Moment,
+) -> Option<String> {
     let name = |place: Option<u8>| {
         let verdict = place.and_then(|p| SiteAttackVerdict::ALL.get(usize::from(p)));
         verdict.map_or(common::schema::UNDETERMINED, |v| v.name())
@@ -124,58 +143,100 @@ fn differs(rules: &Rules, object: &Object, stored: &Stored, moment: Moment) -> O
             stored.evidence
         ));
     }
-    if stored.slots.len() != object.votes().len() {
-        let agents: Vec<_> = stored.slots.iter().map(|slot| &slot.agent_id).collect();
+    let expires_ms = stored.override_.as_ref().and_then(|o| o.expires_at_ms);
+    if expires_ms.is_some_and(|at_ms| !is_armed(stored, at_ms)) {
         return Some(format!(
-            "it has reports of {agents:?}, by the model of {:?}",
-            object
-                .votes()
-                .iter()
-                .map(|heard| &heard.vote.agent_id)
-                .collect::<Vec<_>>()
+            "its timer is at {:?}, and its override expires at {expires_ms:?}",
+            stored.timer_ms
         ));
     }
-    let mut pairs = stored.slots.iter().zip(object.votes());
-    let odd = pairs.find_map(|(slot, heard)| slot_differs(rules, slot, heard, moment));
-    odd.or_else(|| timer_differs(rules, stored))
+    votes_differ(object, stored, checks, moment)
 }
 
-fn slot_differs(rules: &Rules, slot: &Slot, heard: &Heard, moment: Moment) -> Option<String> {
-    let vote = &heard.vote;
+/// Compares the votes and the checks of all agents.
+fn votes_differ(
+    object: &Object,
+    stored: &Stored,
+    checks: &[StoredCheck],
+    moment: Moment,
+) -> Option<String> {
+    let expired = stored.slots.iter().filter(|slot| !slot.counted).count();
+    if expired > EXPIRED_VOTES + 1 {
+        return Some(format!("it has {expired} expired votes"));
+    }
+    let is_known = |id: &String| object.agents().any(|heard| heard[0].vote.agent_id == *id);
+    let mut agents = stored.slots.iter().map(|slot| &slot.agent_id);
+    if let Some(id) = agents.find(|id| !is_known(id)) {
+        return Some(format!("it has a report of {id}, by the model none"));
+    }
+    let newest_ms = |heard: &[Arc<Heard>]| heard.iter().map(|one| one.vote.observed_at_ms).max();
+    object.agents().find_map(|heard| {
+        let id = &heard[0].vote.agent_id;
+        let slot = stored.slots.iter().find(|slot| slot.agent_id == *id);
+        let checks: Vec<_> = checks.iter().filter(|check| check.agent_id == *id).collect();
+        // The agent itself is among these. After its removal, an older report of it can have been stored again.
+        let newer = object.agents().filter(|other| newest_ms(other) >= newest_ms(heard));
+        let may_be_pruned = newer.count() > EXPIRED_VOTES;
+        let times = || heard.iter().flat_map(|one| one.turning_points());
+        let fits = |at_ms: i64| {
+            let has_vote = match (leading(heard, at_ms), slot) {
+                (Some(vote), Some(slot)) => is_fresh_vote(slot, vote, at_ms),
+                (Some(_), None) => false,
+                (None, None) => may_be_pruned,
+                (None, Some(slot)) => !slot.counted && (may_be_pruned || is_last_report(slot, heard)),
+            };
+            let next_ms = times().filter(|next_ms| *next_ms > at_ms).min();
+            has_vote && are_checks(&checks, heard, at_ms) && next_ms.is_none_or(|next_ms| is_armed(stored, next_ms))
+        };
+        (!moment.turning_points(times()).any(fits)).then(|| {
+            format!(
+                "{id} has the vote {slot:?} and the checks {checks:?}, and the timer is at {:?}; by the model {heard:?}, \
+                 looked at in {moment:?}",
+                stored.timer_ms
+            )
+        })
+    })
+}
+
+/// Is `slot` the vote that the check `heard` has at the time `at_ms`?
+fn is_fresh_vote(slot: &Slot, heard: &Heard, at_ms: i64) -> bool {
+    slot.counted && has_vote(slot, &heard.vote_at(at_ms)) && *slot.report == *heard.bytes
+}
+
+/// Is the expired vote `slot` the last report of an agent with the checks `heard`?
+fn is_last_report(slot: &Slot, heard: &[Arc<Heard>]) -> bool {
+    match heard {
+        [only] if only.check.is_empty() => {
+            has_vote(slot, &only.vote) && *slot.report == *only.bytes
+        }
+        // Which of its checks an agent leaves behind depends on when the service noticed their expiries.
+        _ => {
+            heard.iter().map(|one| one.order()).max() == Some((slot.observed_at_ms, slot.sequence))
+        }
+    }
+}
+
+fn has_vote(slot: &Slot, vote: &Vote) -> bool {
     let verdict = SiteAttackVerdict::ALL.get(usize::from(slot.verdict));
-    let same = slot.agent_id == vote.agent_id
-        && slot.observed_at_ms == vote.observed_at_ms
+    slot.observed_at_ms == vote.observed_at_ms
         && slot.sequence == vote.sequence
         && i64::from(slot.weight) == vote.weight
         && verdict.is_some_and(|v| v.name() == vote.verdict)
-        && *slot.report == *heard.bytes;
-    if !same {
-        return Some(format!(
-            "the report of an agent is {slot:?}, by the model {vote:?}"
-        ));
-    }
-    let expiry_ms = vote.observed_at_ms.saturating_add(rules.freshness_ms);
-    let must = expiry_ms > moment.until_ms;
-    let may = expiry_ms > moment.past_ms;
-    if (must && !slot.counted) || (!may && slot.counted) {
-        return Some(format!(
-            "the vote of {} expires at {expiry_ms} and counted is {}, looked at before {}",
-            slot.agent_id, slot.counted, moment.until_ms
-        ));
-    }
-    None
 }
 
-/// Checks that the timer of an object is not due after the first vote or override that expires.
-fn timer_differs(rules: &Rules, stored: &Stored) -> Option<String> {
-    let counted = stored.slots.iter().filter(|slot| slot.counted);
-    let votes = counted.map(|slot| slot.observed_at_ms.saturating_add(rules.freshness_ms));
-    let override_ = stored.override_.as_ref().and_then(|o| o.expires_at_ms);
-    let first_ms = votes.chain(override_).min()?;
-    match stored.timer_ms {
-        Some(armed_ms) if armed_ms <= first_ms => None,
-        armed => Some(format!(
-            "its timer is at {armed:?}, and something expires at {first_ms}"
-        )),
+/// Are `stored` the checks of `heard` that count at the time `at_ms`? A report without check fields needs no stored check.
+fn are_checks(stored: &[&StoredCheck], heard: &[Arc<Heard>], at_ms: i64) -> bool {
+    let mut fresh = heard.iter().filter(|one| one.expiry_ms > at_ms);
+    if stored.is_empty() {
+        return fresh.all(|one| one.check.is_empty());
     }
+    let stored = stored
+        .iter()
+        .map(|check| (&check.report[..], check.is_open));
+    stored.eq(fresh.map(|one| (&one.bytes[..], one.is_open(at_ms))))
+}
+
+/// Is the timer of the object due at `at_ms` or earlier?
+fn is_armed(stored: &Stored, at_ms: i64) -> bool {
+    stored.timer_ms.is_some_and(|armed_ms| armed_ms <= at_ms)
 }

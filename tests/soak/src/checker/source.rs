@@ -128,9 +128,10 @@ impl Reader {
 
     fn decode(&self, id: &str, value: &[u8], writer: &Schema, datum: &[u8]) -> Judged {
         let decoded = if writer.name == self.report.name() {
-            decode(&self.report, writer, datum).map(|report| {
+            decode(&self.report, writer, datum).and_then(|report| {
                 let about = report.object_id.clone();
-                (about, Change::Report(report, value.into()))
+                let check = writer.read(datum).map_err(|_| "malformed")?;
+                Ok((about, Change::Report(report, check, value.into())))
             })
         } else if writer.name == self.set_state.name() {
             decode(&self.set_state, writer, datum)
@@ -152,9 +153,9 @@ impl Reader {
             {
                 Judged::Bad("unknown-verdict")
             }
-            Ok((about, Change::Report(report, bytes))) => {
+            Ok((about, Change::Report(report, check, bytes))) => {
                 let from_ms = report.observed_at_ms - self.limits.max_skew_ms;
-                Judged::GoodFrom(from_ms, about, Change::Report(report, bytes))
+                Judged::GoodFrom(from_ms, about, Change::Report(report, check, bytes))
             }
             Ok((about, change)) => Judged::Good(about, change),
         }

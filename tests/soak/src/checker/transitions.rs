@@ -29,6 +29,11 @@ pub struct Transitions {
     last_ms: HashMap<i32, i64>,
     /// Objects with a finding. They are not checked further, because the first difference would cause others.
     broken: HashSet<String>,
+    /// The objects with announced ends. The value is `true` if an end fell into an outage of the object's partition. Such
+    /// an object is not checked further, because the model cannot know when the service noticed the end.
+    with_ends: HashMap<String, bool>,
+    /// The announced ends that the service can still notice in time: the object, its partition, and the time of the end.
+    ends: Vec<(String, i32, i64)>,
     expiries: u64,
 }
 
@@ -55,20 +60,28 @@ impl Transitions {
             clocks: HashMap::new(),
             last_ms: HashMap::new(),
             broken: HashSet::new(),
+            with_ends: HashMap::new(),
+            ends: Vec::new(),
             expiries: 0,
         }
     }
 
-    /// All objects that exist by the model. Those with a finding are missing.
+    /// All objects that exist by the model. Those that are no longer checked are missing.
     pub fn objects(&self) -> impl Iterator<Item = (&str, &Object)> {
         self.timelines.iter().filter_map(|(id, (_, timeline))| {
-            (!self.broken.contains(id)).then_some((id.as_str(), timeline.object()?))
+            (!self.is_broken(id)).then_some((id.as_str(), timeline.object()?))
         })
     }
 
-    /// Does the object have a finding? Then it is no longer checked.
+    /// Is the object no longer checked, because it has a finding or the model cannot follow it?
     pub fn is_broken(&self, id: &str) -> bool {
-        self.broken.contains(id)
+        self.broken.contains(id) || self.with_ends.get(id) == Some(&true)
+    }
+
+    /// Number of objects with announced ends, and how many of them are no longer checked because of an outage.
+    pub fn with_ends(&self) -> (usize, usize) {
+        let unknown = self.with_ends.values().filter(|is_unknown| **is_unknown);
+        (self.with_ends.len(), unknown.count())
     }
 
     /// Number of expiries that were published, and the longest time by which one was late, in ms.
@@ -76,11 +89,6 @@ impl Transitions {
         let timelines = self.timelines.values();
         let late_ms = timelines.map(|(_, timeline)| timeline.late_ms()).max();
         (self.expiries, late_ms.unwrap_or(0))
-    }
-
-    /// The rules of the vote.
-    pub fn rules(&self) -> &Rules {
-        &self.rules
     }
 
     /// Checks the new records. An expiry that was due more than `grace_ms` ago and is not published counts as lost.
@@ -95,11 +103,13 @@ impl Transitions {
             let Some((id, input)) = self.input(stretch, record, judged) else {
                 continue;
             };
+            self.note_end(&id, record.partition, &input);
             let slot = work
                 .entry(id)
                 .or_insert_with(|| (record.partition, vec![], vec![]));
             slot.1.push(input);
         }
+        self.find_late_ends(stretch.until_ms);
         for (record, state) in stretch.outputs {
             let slot = work.entry(record.key_text());
             let slot = slot.or_insert_with(|| (record.partition, vec![], vec![]));
@@ -132,6 +142,34 @@ impl Transitions {
             }
         }
         findings
+    }
+
+    /// Remembers the end that a report announces, if it does.
+    fn note_end(&mut self, id: &str, partition: i32, input: &Input) {
+        if let Change::Report(report, check, bytes) = &input.change
+            && let Some(end_ms) = self.rules.heard(report, check, bytes).end_ms
+        {
+            let may_be_late = input.to_ms >= end_ms + self.rules.freshness_ms;
+            *self.with_ends.entry(id.to_owned()).or_default() |= may_be_late;
+            self.ends.push((id.to_owned(), partition, end_ms));
+        }
+    }
+
+    /// Gives up the objects whose partition is not known to have run within one freshness after an announced end.
+    fn find_late_ends(&mut self, until_ms: i64) {
+        let freshness_ms = self.rules.freshness_ms;
+        let past = self
+            .ends
+            .extract_if(.., |(_, _, end_ms)| *end_ms + freshness_ms <= until_ms);
+        for (id, partition, end_ms) in past {
+            let clock = self.clocks.get(&partition);
+            if clock
+                .and_then(|clock| clock.processed_within(end_ms, end_ms + freshness_ms))
+                .is_none()
+            {
+                self.with_ends.insert(id, true);
+            }
+        }
     }
 
     /// Converts a record to the input of an object's timeline. Returns `None` if the record became a dead letter or is
@@ -175,13 +213,14 @@ impl Transitions {
         inputs: &[Input],
         outputs: &[Output],
     ) -> Option<Unexplained> {
-        if self.broken.contains(id) {
+        if self.is_broken(id) {
             return None;
         }
         let unknown = Clock::default();
         let world = World {
             rules: &self.rules,
             clock: self.clocks.get(&partition).unwrap_or(&unknown),
+            until_ms: stretch.until_ms,
         };
         let timeline = self.timelines.entry(id.to_owned());
         let (_, timeline) = timeline.or_insert_with(|| (partition, Timeline::new(id)));

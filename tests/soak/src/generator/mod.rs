@@ -12,6 +12,7 @@ use common::schema::{
 use crate::{model::kind_of, random::Random};
 
 pub mod bad;
+mod checks;
 mod schemas;
 
 pub use schemas::Schemas;
@@ -38,12 +39,17 @@ pub struct Shape {
     pub agents: usize,
     /// How long a vote counts, in ms.
     pub freshness_ms: i64,
+    /// How long a report with `valid_until_ms` counts at most, in ms. It must be longer than the freshness.
+    pub max_validity_ms: i64,
     /// How far in the future the service accepts the observation time of a report, in ms.
     pub max_skew_ms: i64,
 }
 
 /// Weight of the first agent's votes. Those of the other agents have weight 1.
 pub const HEAVY: i64 = 2;
+
+/// Number of agents that report about a [crowded](checks::CROWD) object.
+const PODS: u64 = 60;
 
 /// An object, and what the agents report about it.
 #[derive(Debug)]
@@ -80,8 +86,11 @@ pub struct History {
 impl History {
     /// Creates a generator. `seed` determines all random choices.
     pub fn new(seed: u64, shape: Shape, schemas: Schemas) -> Self {
-        let site = |i| Site {
-            id: format!("site-{i:03}.example.com"),
+        let site = |i: usize| Site {
+            id: format!(
+                "{}-{i:03}.example.com",
+                checks::KINDS[i % checks::KINDS.len()]
+            ),
             attacked: false,
             silent_until_ms: 0,
             active_until_ms: 0,
@@ -160,9 +169,13 @@ impl History {
         agent.sequence += 1;
         let rate = u32::try_from(self.random.between(100, 999)).ok()?;
         let rate = attacked.then_some(rate);
+        let agent_id = match self.sites[site].id.starts_with(checks::CROWD) {
+            true => format!("pod-{}", self.random.below(PODS)),
+            false => agent.id.clone(),
+        };
         Some(SiteAttackReport {
             object_id: self.sites[site].id.clone(),
-            agent_id: agent.id.clone(),
+            agent_id,
             verdict: if attacked {
                 SiteAttackVerdict::UnderAttack
             } else {
@@ -189,6 +202,10 @@ impl History {
                 let silent_ms = self.random.between(0, 2 * self.shape.freshness_ms);
                 site.silent_until_ms = now_ms + silent_ms;
                 site.active_until_ms = site.silent_until_ms + self.random.between(2_000, 20_000);
+                if site.id.starts_with(checks::ENDS) {
+                    self.unique += 1;
+                    site.id = format!("{}-{}.example.net", checks::ENDS, self.unique);
+                }
                 continue;
             }
             return Some(index);
@@ -197,7 +214,7 @@ impl History {
     }
 
     fn sent(&mut self, report: SiteAttackReport) -> Option<Write> {
-        let write = self.framed(&report.object_id, &self.schemas.report, &report);
+        let write = self.with_check(&report);
         self.recent.push_back(report);
         if self.recent.len() > 200 {
             self.recent.pop_front();
@@ -213,7 +230,7 @@ impl History {
     /// Sends a recent report again, byte for byte.
     fn repeated(&mut self) -> Option<Write> {
         let report = self.some_recent()?;
-        self.framed(&report.object_id, &self.schemas.report, &report)
+        self.with_check(&report)
     }
 
     /// Changes the verdict of a recent report. The result is older than the original, or newer only by its sequence
@@ -309,9 +326,22 @@ impl History {
     fn misrouted(&mut self, now_ms: i64) -> Option<Write> {
         let mut report = self.report(now_ms)?;
         report.detail = Some(self.note());
-        let mut write = self.framed(&report.object_id, &self.schemas.report, &report)?;
+        let mut write = self.with_check(&report)?;
         let partitions = i32::try_from(self.shape.partitions).ok()?;
         write.partition = (write.partition + 1) % partitions.max(1);
+        Some(write)
+    }
+
+    /// Encodes a valid report, with its check fields if it has any.
+    fn with_check(&self, report: &SiteAttackReport) -> Option<Write> {
+        let mut write = self.framed(&report.object_id, &self.schemas.report, report)?;
+        let fields = checks::fields(report, &self.shape);
+        if !fields.is_empty() {
+            let Schemas {
+                checks, checks_id, ..
+            } = &self.schemas;
+            write.value = Some(checks.append(&write.value?, &fields, *checks_id));
+        }
         Some(write)
     }
 

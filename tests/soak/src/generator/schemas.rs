@@ -4,12 +4,16 @@ use anyhow::Result;
 use common::avro::Encoder;
 use common::registry::Registry;
 use common::schema::{
-    self, ClearOverride, DeleteObject, SITE_ATTACK_REPORT, SetState, SiteAttackReport, State,
+    self, CheckCodec, ClearOverride, DeleteObject, SITE_ATTACK_REPORT, SetState, SiteAttackReport,
+    State,
 };
 
 /// Encoders for all kinds of records that the soak writes.
 pub struct Schemas {
     pub(super) report: Encoder<SiteAttackReport>,
+    pub(super) checks: CheckCodec,
+    /// Id of the schema of reports with check fields.
+    pub(super) checks_id: u32,
     pub(super) set_state: Encoder<SetState>,
     pub(super) clear_override: Encoder<ClearOverride>,
     pub(super) delete_object: Encoder<DeleteObject>,
@@ -31,7 +35,11 @@ impl Schemas {
     /// The registry refuses a schema, or does not answer.
     pub async fn register(registry: &Registry, topic: &str) -> Result<Self> {
         let other = format!("{topic}-newer");
+        let checks = CheckCodec::new(SITE_ATTACK_REPORT)?;
+        let of_checks = CheckCodec::subject_topic(topic);
         Ok(Self {
+            checks_id: registry.register(&of_checks, checks.schema()).await?.id,
+            checks,
             report: Encoder::new(registry.register(topic, SITE_ATTACK_REPORT).await?),
             set_state: Encoder::new(registry.register(topic, schema::SET_STATE).await?),
             clear_override: Encoder::new(registry.register(topic, schema::CLEAR_OVERRIDE).await?),
@@ -45,7 +53,10 @@ impl Schemas {
     #[cfg(test)]
     pub(super) fn remembered(registry: &Registry) -> Self {
         let schema = |id, text: &str| registry.remember(id, text).unwrap();
+        let checks = CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
         Self {
+            checks_id: schema(7, checks.schema()).id,
+            checks,
             report: Encoder::new(schema(1, SITE_ATTACK_REPORT)),
             set_state: Encoder::new(schema(2, schema::SET_STATE)),
             clear_override: Encoder::new(schema(3, schema::CLEAR_OVERRIDE)),

@@ -6,12 +6,14 @@ use tokio::runtime::Runtime;
 
 use super::*;
 use crate::checker::source::{Judged, Limits, Reader};
+use crate::model::Change;
 
 const SHAPE: Shape = Shape {
     partitions: 4,
     objects: 20,
     agents: 4,
     freshness_ms: 5_000,
+    max_validity_ms: 8_000,
     max_skew_ms: 2_000,
 };
 
@@ -86,6 +88,14 @@ fn the_history_holds_everything_and_every_bad_record_is_told() {
                     .unwrap_or_default()
                     .to_owned(),
                 Judged::GoodFrom(from_ms, ..) if from_ms > now_ms => "from-the-future".to_owned(),
+                Judged::GoodFrom(_, _, Change::Report(_, check, _))
+                    if check.valid_until_ms.is_some() =>
+                {
+                    "validity".to_owned()
+                }
+                Judged::GoodFrom(_, _, Change::Report(_, check, _)) if !check.is_empty() => {
+                    "check".to_owned()
+                }
                 Judged::GoodFrom(..) => "report".to_owned(),
             },
         };
@@ -95,6 +105,7 @@ fn the_history_holds_everything_and_every_bad_record_is_told() {
         "Clear",
         "Delete",
         "Set",
+        "check",
         "from-the-future",
         "invalid-object-id",
         "key-mismatch",
@@ -107,6 +118,7 @@ fn the_history_holds_everything_and_every_bad_record_is_told() {
         "unknown-schema",
         "unknown-verdict",
         "unresolvable",
+        "validity",
         "wrong-magic-byte",
     ] {
         assert!(kinds.remove(kind).unwrap_or(0) > 10, "{kind} is missing");

@@ -90,7 +90,7 @@ impl Timeline {
             }
             None => what += "; there is no further output",
         }
-        what += &format!("; {}", self.describe(world, place, place.now_ms));
+        what += &format!("; {}", Self::describe(place, place.now_ms));
         Unexplained {
             class,
             what,
@@ -98,14 +98,14 @@ impl Timeline {
         }
     }
 
-    pub(super) fn describe(&self, world: &World<'_>, place: &Place, at_ms: i64) -> String {
+    pub(super) fn describe(place: &Place, at_ms: i64) -> String {
         let Some(object) = &place.object else {
             return "by the model the object does not exist".to_owned();
         };
         format!(
             "by the model it was last published as {:?}, its fresh votes at {at_ms} are {:?}, its override is {:?}",
             object.published(),
-            object.fresh(world.rules, at_ms),
+            object.fresh(at_ms),
             object.override_()
         )
     }
@@ -117,7 +117,7 @@ struct Short<'c>(&'c Change);
 impl std::fmt::Debug for Short<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
-            Change::Report(report, _) => write!(f, "{report:?}"),
+            Change::Report(report, check, _) => write!(f, "{report:?} {check:?}"),
             other => write!(f, "{other:?}"),
         }
     }

@@ -5,11 +5,12 @@
 //! [`Clock`] limits the possible times.
 //!
 //! The inputs are the records about the object, and the outputs are its published states. The search consumes both in
-//! order. From each place in them, there are three possible steps:
+//! order. From each place in them, there are four possible steps:
 //!
 //! - consume an input that publishes nothing,
 //! - consume an input that publishes the next output, at the time stated in that output,
-//! - consume an output that an expiry has published, at the time stated in that output.
+//! - consume an output that an expiry has published, at the time stated in that output,
+//! - consume the tombstone of an object that was forgotten, at the earliest time at which that is allowed.
 //!
 //! If two searches reach the same place with the same state of the object, only the one with the earlier time is
 //! continued, because it allows all steps of the other. An expiry must be published before the partition processes a
@@ -75,6 +76,8 @@ pub struct World<'w> {
     pub rules: &'w Rules,
     /// Known processing times of records in the object's partition.
     pub clock: &'w Clock,
+    /// All outputs were published before this time, in ms since 1970.
+    pub until_ms: i64,
 }
 
 /// The published states of one object that were explained so far.
@@ -162,7 +165,9 @@ impl Timeline {
     /// more than `grace_ms` before `until_ms`.
     pub fn overdue(&self, world: &World<'_>, until_ms: i64, grace_ms: i64) -> Option<Unexplained> {
         let object = self.place.object.as_ref()?;
-        let due_ms = object.unsettled_from(world.rules, self.place.now_ms)?;
+        let Some(due_ms) = object.unsettled_from(world.rules, self.place.now_ms) else {
+            return self.unforgotten(world, object, until_ms - grace_ms);
+        };
         let late = if due_ms.saturating_add(grace_ms) <= until_ms {
             format!("{} ms ago", until_ms - due_ms)
         } else {
@@ -174,15 +179,50 @@ impl Timeline {
             what: format!(
                 "object {}: an expiry was due at {due_ms}, {late}, and no transition tells of it; {}",
                 self.id,
-                self.describe(world, &self.place, due_ms)
+                Self::describe(&self.place, due_ms)
             ),
             at_ms: Some(due_ms),
         })
     }
 
-    /// Explains the next published state by an expiry.
+    /// Complains if an idle object should have been forgotten before `until_ms`.
+    fn unforgotten(
+        &self,
+        world: &World<'_>,
+        object: &Object,
+        until_ms: i64,
+    ) -> Option<Unexplained> {
+        // The time counts from when the service has noticed that the object is idle.
+        let noticed_ms = world.clock.processed_within(object.idle_ms()?, until_ms)?;
+        let due_ms = noticed_ms + world.rules.forget_after_ms?;
+        (due_ms < until_ms).then(|| Unexplained {
+            class: Class::Lost,
+            what: format!(
+                "object {}: it should have been forgotten by {due_ms}; {}",
+                self.id,
+                Self::describe(&self.place, due_ms)
+            ),
+            at_ms: Some(due_ms),
+        })
+    }
+
+    /// Explains the next output, a tombstone, by the object having been idle.
+    fn forgetting(world: &World<'_>, place: &Place) -> Option<Place> {
+        let object = place.object.as_ref()?;
+        let at_ms = object.forgettable_ms(world.rules)?.max(place.now_ms);
+        (at_ms <= world.until_ms && object.settled(world.rules, at_ms)).then_some(Place {
+            used: place.used + 1,
+            now_ms: at_ms,
+            object: None,
+            late_ms: place.late_ms,
+        })
+    }
+
+    /// Explains the next output by a timer: an expiry, or that the object was forgotten.
     fn expiry(&self, world: &World<'_>, place: &Place, outputs: &[Output]) -> Option<Place> {
-        let state = outputs.get(place.used)?.state.as_ref()?;
+        let Some(state) = &outputs.get(place.used)?.state else {
+            return Self::forgetting(world, place);
+        };
         let at_ms = state.since_ms;
         if state.cause != Cause::Expiry || at_ms < place.now_ms {
             return None;
@@ -296,7 +336,7 @@ impl Timeline {
             if due_ms >= to_ms {
                 return None;
             }
-            let expiries = object.expiries(world.rules).filter(|at| *at > due_ms);
+            let expiries = object.expiries().filter(|at| *at > due_ms);
             let until_ms = expiries.min().unwrap_or(to_ms).min(to_ms);
             if let Some(seen_ms) = world.clock.processed_within(due_ms, until_ms) {
                 return Some(seen_ms);

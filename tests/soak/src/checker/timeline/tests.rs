@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use common::schema::{Evidence, SetState, SiteAttackReport, SiteAttackVerdict};
+use common::schema::{CheckFields, Evidence, SetState, SiteAttackReport, SiteAttackVerdict};
 use engine::scenario::{Scenario as _, majority};
 use engine::testing::TestDriver;
 use proptest::prelude::*;
@@ -15,12 +15,15 @@ use super::*;
 use crate::{model::kind_of, random::Random};
 
 const FRESHNESS_MS: i64 = 1_000;
+const FORGET_AFTER_MS: i64 = 300;
 const START_MS: i64 = 1_000_000;
 
-fn rules() -> Rules {
+fn rules(forgets: bool) -> Rules {
     Rules {
         scenario: SiteAttack::NAME.to_owned(),
         freshness_ms: FRESHNESS_MS,
+        max_validity_ms: 7 * 86_400_000,
+        forget_after_ms: forgets.then_some(FORGET_AFTER_MS),
         quorum: 2,
         weights: BTreeMap::from([("a0".to_owned(), 2)]),
     }
@@ -42,12 +45,17 @@ struct History {
     /// When each record was processed, in ms since 1970. The index is the offset.
     times: Vec<i64>,
     end_ms: i64,
+    /// Has the engine run with `--forget-after`?
+    forgets: bool,
 }
 
 /// Lets the engine process `records` random records.
-fn history(seed: u64, records: usize) -> History {
+fn history(seed: u64, records: usize, forgets: bool) -> History {
     let mut random = Random::new(seed);
     let mut driver = driver();
+    if forgets {
+        driver.restart_with_forget_after(FORGET_AFTER_MS);
+    }
     let (mut inputs, mut times) = (BTreeMap::<String, Vec<Input>>::new(), Vec::new());
     let mut outputs = BTreeMap::<String, Vec<Output>>::new();
     let mut published = 0;
@@ -68,7 +76,7 @@ fn history(seed: u64, records: usize) -> History {
         if random.percent(30) {
             collect(&mut driver);
         }
-        let id = format!("site-{}", random.below(2));
+        let id = format!("site-{}", random.below(if forgets { 6 } else { 2 }));
         let change = match random.below(20) {
             0 => Change::Delete,
             1 | 2 => Change::Clear,
@@ -82,7 +90,11 @@ fn history(seed: u64, records: usize) -> History {
                     .then(|| at_ms + random.between(-100, 900)),
                 issued_at_ms: at_ms,
             }),
-            _ => Change::Report(report(&mut random, &id, at_ms), Vec::new().into()),
+            _ => {
+                let report = report(&mut random, &id, at_ms);
+                let check = check_fields(&mut random, &report);
+                Change::Report(report, check, Vec::new().into())
+            }
         };
         feed(&mut driver, &id, &change);
         times.push(at_ms);
@@ -101,6 +113,7 @@ fn history(seed: u64, records: usize) -> History {
         outputs,
         times,
         end_ms,
+        forgets,
     }
 }
 
@@ -121,9 +134,25 @@ fn report(random: &mut Random, id: &str, at_ms: i64) -> SiteAttackReport {
     }
 }
 
+/// Agent `a1` has checks, and `a2` also says how long they hold. Its ends are noticed within one freshness.
+fn check_fields(random: &mut Random, report: &SiteAttackReport) -> CheckFields {
+    let fields = match random.below(3) {
+        0 => CheckFields::default(),
+        check => CheckFields::named(&check.to_string()),
+    };
+    let end_ms = report.observed_at_ms + 400;
+    match (report.agent_id.as_str(), report.verdict) {
+        ("a0", _) => CheckFields::default(),
+        ("a1", _) => fields,
+        (_, SiteAttackVerdict::UnderAttack) => fields.valid_until(end_ms),
+        (_, SiteAttackVerdict::Clear) => fields.valid_until(end_ms + FRESHNESS_MS),
+    }
+}
+
 fn feed(driver: &mut TestDriver<SiteAttack>, id: &str, change: &Change) {
     match change {
-        Change::Report(report, _) => driver.report(id, report),
+        Change::Report(report, check, _) if check.is_empty() => driver.report(id, report),
+        Change::Report(report, check, _) => driver.report_check(id, report, check),
         Change::Set(command) => driver.set_state(command),
         Change::Clear => driver.clear_override(id),
         Change::Delete => driver.delete(id),
@@ -142,10 +171,11 @@ fn check(history: &History, seed: u64, known: u64) -> Result<(), Unexplained> {
     }
     let mut clock = Clock::default();
     clock.add(anchors).expect("times grow");
-    let rules = rules();
+    let rules = rules(history.forgets);
     let world = World {
         rules: &rules,
         clock: &clock,
+        until_ms: history.end_ms,
     };
     let nothing = Vec::new();
     let ids = history.inputs.keys().chain(history.outputs.keys());
@@ -168,8 +198,8 @@ proptest! {
 
     /// A history of the engine must be explained, however many processing times the checker knows.
     #[test]
-    fn whatever_the_task_publishes_is_explained(seed: u64, known in 0u64..=100) {
-        let history = history(seed, 60);
+    fn whatever_the_task_publishes_is_explained(seed: u64, known in 0u64..=100, forgets: bool) {
+        let history = history(seed, 60, forgets);
         if let Err(unexplained) = check(&history, seed, known) {
             panic!("{unexplained:?}");
         }
@@ -179,7 +209,7 @@ proptest! {
     /// repeated or changed, and must name the right class of finding.
     #[test]
     fn a_history_that_was_tampered_with_is_not_explained(seed: u64, place: prop::sample::Index, kind in 0u8..7) {
-        let mut history = history(seed, 60);
+        let mut history = history(seed, 60, false);
         let ids: Vec<String> = history.outputs.keys().cloned().collect();
         prop_assume!(!ids.is_empty());
         let outputs = history.outputs.get_mut(&ids[place.index(ids.len())]).unwrap();
@@ -245,11 +275,42 @@ fn tamper(outputs: &mut Vec<Output>, at: usize, kind: u8) -> Option<Option<Class
 }
 
 #[test]
+fn objects_that_are_forgotten_without_the_setting_or_kept_despite_it_are_found() {
+    let mut history = history(0, 400, true);
+    history.forgets = false;
+    assert!(check(&history, 0, 100).is_err());
+
+    let (rules, mut clock) = (rules(true), Clock::default());
+    let report = SiteAttackReport {
+        observed_at_ms: START_MS,
+        ..report(&mut Random::new(0), "a", START_MS)
+    };
+    let mut timeline = Timeline::new("a");
+    let change = Change::Report(report, CheckFields::default(), Vec::new().into());
+    rules.apply(&mut timeline.place.object, "a", &change, START_MS);
+    let at_ms = START_MS + FRESHNESS_MS;
+    clock.add(vec![Anchor { offset: 1, at_ms }]).unwrap();
+    let due_ms = at_ms + FORGET_AFTER_MS;
+    let world = World {
+        rules: &rules,
+        clock: &clock,
+        until_ms: due_ms,
+    };
+    assert_eq!(timeline.overdue(&world, due_ms, 0), None);
+    assert_eq!(
+        timeline
+            .overdue(&world, due_ms + 1, 0)
+            .map(|found| found.class),
+        Some(Class::Lost)
+    );
+}
+
+#[test]
 fn histories_hold_every_kind_of_event() {
     let mut causes = BTreeMap::new();
     let mut tombstones = 0;
     for seed in 0..20 {
-        for output in history(seed, 60).outputs.into_values().flatten() {
+        for output in history(seed, 60, false).outputs.into_values().flatten() {
             match output.state {
                 None => tombstones += 1,
                 Some(state) => {

@@ -1,0 +1,42 @@
+//! Gives reports their check fields. The id of an object says what kind of reports it gets.
+//!
+//! As the [model](crate::model) requires, all reports of an agent about an object count for the same length of time: one
+//! freshness, or the maximum validity.
+
+use common::schema::{CheckFields, SiteAttackReport, SiteAttackVerdict};
+
+use super::Shape;
+
+/// No report has check fields.
+const PLAIN: &str = "site";
+/// Agents have several checks. Some say how long a report holds, but their attacks end only by another report.
+const CHECKS: &str = "checks";
+/// Like [`CHECKS`], but attacks also end by `valid_until_ms`. These objects get a new id after each silence.
+pub(super) const ENDS: &str = "ends";
+/// So many agents report that the service must remove expired votes. Some of them have checks.
+pub(super) const CROWD: &str = "crowd";
+
+/// The beginnings of the ids of objects, in the proportion in which they are used.
+pub(super) const KINDS: [&str; 8] = [PLAIN, CHECKS, PLAIN, ENDS, PLAIN, CHECKS, CROWD, ENDS];
+
+/// The check fields of a report. They depend only on the report, so a report that is sent again has the same ones.
+pub(super) fn fields(report: &SiteAttackReport, shape: &Shape) -> CheckFields {
+    if report.object_id.starts_with(PLAIN) || report.agent_id.ends_with('1') {
+        return CheckFields::default();
+    }
+    let fields = match report.sequence.rem_euclid(6) {
+        0 | 1 => CheckFields::named("probe"),
+        2 | 3 => CheckFields::named("waf"),
+        _ => CheckFields::default(),
+    };
+    if report.agent_id.ends_with('2') {
+        return fields;
+    }
+    let is_attack = report.verdict == SiteAttackVerdict::UnderAttack;
+    let validity_ms = match is_attack {
+        true if report.object_id.starts_with(ENDS) => shape.max_validity_ms - shape.freshness_ms,
+        true => shape.max_validity_ms + 1,
+        false => shape.max_validity_ms,
+    };
+    fields.valid_until(report.observed_at_ms + validity_ms)
+}
