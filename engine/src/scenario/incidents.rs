@@ -82,6 +82,8 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             (Some(_), _) if cause == Cause::Vote || self.extra_calm_ms.is_some() => Sight::Normal,
             (Some(_), _) => Sight::NormalByExpiry,
             (None, Basis::Tie) => Sight::Tied,
+            // After a long stop of the service, the votes of checks that have ended are not fresh any more.
+            (None, _) if self.extra_calm_ms.is_some() && object.trouble.is_empty() => Sight::Normal,
             (None, _) => Sight::Silent,
         })
     }

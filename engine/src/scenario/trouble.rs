@@ -53,6 +53,10 @@ impl Trouble {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.votes == 0
+    }
+
     /// Call this when the vote of a new agent is inserted at `position`.
     pub(super) fn make_room(&mut self, position: usize) {
         if self.first_vote != NONE && to_u32(position) <= self.first_vote {

@@ -134,6 +134,9 @@ fn an_end_that_passes_while_the_service_is_stopped_leaves_time_for_a_repeat() {
         let incident = site.incident();
         assert_eq!(incident.phase, Phase::Calm);
         assert!(incident.over_ms.unwrap() > site.now() + 4 * MINUTE);
+        site.wait(5 * MINUTE);
+        let state = site.state();
+        assert_eq!((&*state.verdict, state.incident), ("UP", None));
     }
 }
 

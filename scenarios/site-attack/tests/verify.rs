@@ -87,7 +87,7 @@ struct Run<S: Scenario> {
 
 impl<S: Scenario> Run<S> {
     /// Runs a random history, with late and repeated reports, all commands, and outages.
-    /// With `has_checks`, there are no outages, but reports are about checks, and idle objects are forgotten.
+    /// With `has_checks`, reports are about checks, and idle objects are forgotten.
     fn random(seed: u64, has_checks: bool) -> Self {
         let mut run = Self {
             driver: TestDriver::new(S::new(rules::<S>()), START_MS),
@@ -104,8 +104,9 @@ impl<S: Scenario> Run<S> {
                 written_ms += 400_000;
             }
             written_ms += random.pick(&[0, 1, 700, 3_000, 9_000, 9_000, 25_000, 59_999]);
-            let outage_ms = if random.below(25) == 0 && !has_checks {
-                random.pick(&[20_000, 200_000])
+            let outage_ms = if random.below(25) == 0 {
+                // From an age of 30 s on, the end of a check depends on when it was processed.
+                random.pick(&[20_000, if has_checks { 29_000 } else { 200_000 }])
             } else {
                 0
             };
@@ -142,7 +143,7 @@ impl<S: Scenario> Run<S> {
                     let mut check =
                         CheckFields::named(random.pick(&["", "flood"])).began_at(began_ms - 70_000);
                     check.valid_until_ms = random
-                        .pick(&[None, Some(20_000), Some(300_000)])
+                        .pick(&[None, Some(3_000), Some(20_000), Some(300_000)])
                         .map(|ms| written_ms + ms);
                     let mut fields = serde_json::to_value(&report).unwrap();
                     fields["observed_at_ms"] = (written_ms - random.pick(&[0, 40])).into();

@@ -43,8 +43,8 @@ pub(in crate::scenario) enum Validity {
     SilentAt(i64),
     /// Until this time; then the trouble has ended.
     EndsAt(i64),
-    /// The trouble ended at `at_ms`. The check counts as normal for the freshness of votes, from `fresh_from_ms` on.
-    Ended { at_ms: i64, fresh_from_ms: i64 },
+    /// The trouble ended at this time. From then on, the check counts as normal for the freshness of votes.
+    EndedAt(i64),
 }
 
 /// Trouble that has come back.
@@ -96,7 +96,7 @@ impl Check {
     /// The time of the check's vote: that of the observation, or of the end of the trouble. In ms since 1970.
     pub(in crate::scenario) fn voted_at_ms(&self) -> i64 {
         match self.validity {
-            Validity::Ended { at_ms, .. } => at_ms,
+            Validity::EndedAt(at_ms) => at_ms,
             _ => self.observed_at_ms,
         }
     }
@@ -104,9 +104,8 @@ impl Check {
     /// When the check ends or falls silent, in ms since 1970.
     pub(in crate::scenario) fn expiry_ms(&self, freshness_ms: i64) -> i64 {
         match self.validity {
-            Validity::Freshness => expiry(self.observed_at_ms, freshness_ms),
+            Validity::Freshness | Validity::EndedAt(_) => expiry(self.voted_at_ms(), freshness_ms),
             Validity::SilentAt(at_ms) | Validity::EndsAt(at_ms) => at_ms,
-            Validity::Ended { fresh_from_ms, .. } => expiry(fresh_from_ms, freshness_ms),
         }
     }
 
@@ -114,18 +113,12 @@ impl Check {
     ///
     /// Returns `None` if nothing has ended. Otherwise, returns how much longer than usual the incident must wait for the
     /// trouble to come back, in ms.
-    pub(super) fn end_if_due(&mut self, normal: u8, freshness_ms: i64, now_ms: i64) -> Option<i64> {
+    pub(super) fn end_if_due(&mut self, normal: u8, now_ms: i64) -> Option<i64> {
         let at_ms = match self.validity {
             Validity::EndsAt(at_ms) if at_ms <= now_ms => at_ms,
             _ => return None,
         };
-        // The end must count also if the service was stopped for longer than the freshness.
-        let is_fresh = expiry(at_ms, freshness_ms) > now_ms;
-        let fresh_from_ms = if is_fresh { at_ms } else { now_ms };
-        self.validity = Validity::Ended {
-            at_ms,
-            fresh_from_ms,
-        };
+        self.validity = Validity::EndedAt(at_ms);
         (self.vote, self.is_trouble, self.recurrence) = (normal, false, None);
         let is_late = now_ms - at_ms > LATE_TIMER_MS;
         Some(i64::from(is_late) * grace_ms(self.observed_at_ms, at_ms))

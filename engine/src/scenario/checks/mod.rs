@@ -225,7 +225,7 @@ impl AgentChecks {
         now_ms: i64,
     ) -> ChecksExpired {
         let checks = self.checks.iter_mut();
-        let ends = checks.filter_map(|check| check.end_if_due(normal?, freshness_ms, now_ms));
+        let ends = checks.filter_map(|check| check.end_if_due(normal?, now_ms));
         let extra_calm_ms = ends.max();
         let is_silent = |check: &mut Check| check.expiry_ms(freshness_ms) <= now_ms;
         let silent = self.checks.extract_if(.., is_silent);
