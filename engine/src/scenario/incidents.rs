@@ -82,10 +82,16 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             (Some(_), _) if cause == Cause::Vote || self.extra_calm_ms.is_some() => Sight::Normal,
             (Some(_), _) => Sight::NormalByExpiry,
             (None, Basis::Tie) => Sight::Tied,
-            // After a long stop of the service, the votes of checks that have ended are not fresh any more.
-            (None, _) if self.extra_calm_ms.is_some() && object.trouble.is_empty() => Sight::Normal,
+            (None, _) if self.has_last_trouble_ended(object) => Sight::Normal,
             (None, _) => Sight::Silent,
         })
+    }
+
+    /// Has the last trouble just reached its announced end? That ends the incident even without a quorum, which is missing
+    /// if the checks of the other agents have ended long before.
+    #[inline]
+    pub(super) fn has_last_trouble_ended(&self, object: &Object<S>) -> bool {
+        self.extra_calm_ms.is_some() && object.trouble.is_empty()
     }
 
     #[cold]

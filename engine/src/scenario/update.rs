@@ -100,6 +100,13 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 decides_again_ms = Some(again_ms);
             }
         }
+        if self.has_last_trouble_ended(object) {
+            // The verdict may stay undetermined, but notifiers must learn that the incident ends.
+            must_publish |= object
+                .incident
+                .as_ref()
+                .is_some_and(|i| i.phase == Phase::AgentsSilent);
+        }
         let replaced = has_state.then(|| object.decide(scenario, cause, now_ms, must_publish));
         let replaced = replaced.flatten();
         if let Some(replaced) = &replaced {

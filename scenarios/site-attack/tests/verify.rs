@@ -105,7 +105,7 @@ impl<S: Scenario> Run<S> {
             }
             written_ms += random.pick(&[0, 1, 700, 3_000, 9_000, 9_000, 25_000, 59_999]);
             let outage_ms = if random.below(25) == 0 {
-                // From an age of 30 s on, the end of a check depends on when it was processed.
+                // From an age of a minute on, the end of a check depends on when it was processed.
                 random.pick(&[20_000, if has_checks { 29_000 } else { 200_000 }])
             } else {
                 0

@@ -4,7 +4,7 @@
 //! it does not, which leaves all later times to the next one. Then a record or the timer must publish the next state, at
 //! the time that this state has. Several records can fit, so the search follows several places at once.
 
-use common::schema::Cause;
+use common::schema::{Cause, State};
 
 use super::{
     Input, Partition, Past, Published, Verifier, compare,
@@ -160,9 +160,10 @@ impl<S: Scenario> Verifier<S> {
         loop {
             match published.map_or(&Ok(None), |published| &published.state) {
                 Ok(Some(state)) if left < MOST_STARTS || starts.is_empty() => {
-                    let until_ms = if has_checks { now_ms } else { i64::MIN };
-                    let start = self.fire_until(past, place.clone(), until_ms)?;
-                    starts.push(at(&start).with_state::<S>(state)?);
+                    starts.push(match has_checks {
+                        true => at(&self.quiet_since(past, &place, state, now_ms)?),
+                        false => at(&place).with_state::<S>(state)?,
+                    });
                 }
                 Ok(None) if place.row.is_none() => starts.push(at(&place)),
                 // The object may have been forgotten, so its earlier records do not matter.
@@ -186,6 +187,27 @@ impl<S: Scenario> Verifier<S> {
             }
             place = self.machine.step(past.object_id, &place, input, at_ms)?.0;
         }
+    }
+
+    /// `place` as `state` says it was, with the timer fired until `now_ms` for as long as it publishes nothing.
+    fn quiet_since(
+        &mut self,
+        past: &Past<'_>,
+        place: &Place,
+        state: &State,
+        now_ms: i64,
+    ) -> Result<Place, Failure> {
+        let since_ms = state.since_ms.min(now_ms);
+        let mut place = self.fire_until(past, place.clone(), since_ms)?;
+        place.now_ms = place.now_ms.max(since_ms).min(now_ms);
+        place = place.with_state::<S>(state)?;
+        while let Some(due_ms) = place.timer_ms.filter(|due_ms| *due_ms <= now_ms) {
+            match self.machine.step(past.object_id, &place, None, due_ms)? {
+                (after, Effect::Nothing) => place = after,
+                _ => break,
+            }
+        }
+        Ok(place)
     }
 
     /// Fires the timer until `until_ms`, whatever it publishes.

@@ -101,6 +101,19 @@ fn no_votes_are_never_a_tie() {
 }
 
 #[test]
+fn bans_that_end_hours_apart_end_their_incident() {
+    let mut driver = driver(majority::Rules::default());
+    for (agent, hours) in [("a", 1), ("b", 4)] {
+        let ban = CheckFields::default().valid_until(T0 + hours * HOUR_MS);
+        driver.report_check(SITE, &report(agent, UnderAttack, T0, 1), &ban);
+    }
+    driver.advance_to(T0 + 5 * HOUR_MS);
+    assert_eq!(driver.state(SITE).unwrap().incident, None);
+    let last = driver.transitions().pop().unwrap().1.unwrap();
+    assert_eq!(last.incident.unwrap().ended_ms, Some(T0 + 4 * HOUR_MS));
+}
+
+#[test]
 fn an_object_is_forgotten_only_after_it_was_idle() {
     type Prepare = fn(&mut TestDriver<SiteAttack>);
     fn attack(driver: &mut TestDriver<SiteAttack>, check: &CheckFields) {
