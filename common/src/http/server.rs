@@ -294,21 +294,32 @@ fn too_many_connections() -> Response {
 /// # Errors
 /// The body is too large, or arrives too slowly.
 pub async fn read_body(request: Request) -> Result<Request, Problem> {
+    read_body_up_to(LARGEST_BODY, request).await
+}
+
+/// Like [`read_body`], for a body of at most `largest` bytes.
+///
+/// # Errors
+/// The body is too large, or arrives too slowly.
+pub async fn read_body_up_to(largest: usize, request: Request) -> Result<Request, Problem> {
     if request.body().is_end_stream() {
         return Ok(request);
     }
     // Boxed, because the future is large, and most requests have no body.
-    Box::pin(read_body_within(BODY_WITHIN, request)).await
+    Box::pin(read_body_within(BODY_WITHIN, largest, request)).await
 }
 
-async fn read_body_within(within: Duration, request: Request) -> Result<Request, Problem> {
+async fn read_body_within(
+    within: Duration,
+    largest: usize,
+    request: Request,
+) -> Result<Request, Problem> {
     let (head, body) = request.into_parts();
-    let body = axum::body::to_bytes(body, LARGEST_BODY);
+    let body = axum::body::to_bytes(body, largest);
     match tokio::time::timeout(within, body).await {
         Ok(Ok(body)) => Ok(Request::from_parts(head, Body::from(body))),
         Ok(Err(error)) => {
-            let why =
-                format!("the body cannot be read, or has more than {LARGEST_BODY} bytes: {error}");
+            let why = format!("the body cannot be read, or has more than {largest} bytes: {error}");
             Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why))
         }
         Err(_) => {
@@ -481,7 +492,8 @@ mod tests {
             ),
         ];
         for (body, expected) in cases {
-            let read = read_body_within(Duration::from_millis(50), Request::new(body)).await;
+            let read =
+                read_body_within(Duration::from_millis(50), LARGEST_BODY, Request::new(body)).await;
             let refused = read.err().map(|why| why.into_response().status());
             assert_eq!(refused, expected);
         }

@@ -4,15 +4,29 @@ use std::io::Read as _;
 
 use axum::{
     Json,
-    body::Bytes,
+    body::{Bytes, HttpBody as _},
     extract::{FromRequest, Request},
     http::{HeaderMap, StatusCode, header},
 };
-use common::{http::server::LARGEST_BODY, text};
+use common::{
+    http::server::{self, LARGEST_BODY},
+    text,
+};
 use flate2::read::MultiGzDecoder;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Problem;
+
+/// Maximum size of a webhook's body in bytes. Monitors send all alerts of a storm in one body, and cannot split it.
+const LARGEST_HOOK_BODY: usize = 16 << 20;
+/// Maximum number of JSON values in a webhook's body. A parsed value takes about 100 bytes, however short its text is.
+/// This many also fit into an ordinary body.
+const MOST_VALUES: usize = LARGEST_BODY / 2;
+/// Limits how many bodies that may exceed [`LARGEST_BODY`] are in memory at a time.
+static LARGE_BODIES: Semaphore = Semaphore::const_new(2);
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The JSON object in the body of a request.
 #[derive(Debug)]
@@ -25,7 +39,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
         let (head, body) = request.into_parts();
         let bytes = Bytes::from_request(Request::from_parts(head.clone(), body), state).await;
         let bytes = bytes.map_err(|e| Problem::new(e.status(), e.body_text()))?;
-        let text = decode(&head.headers, unpack(&head.headers, bytes)?)?;
+        let text = decode(&head.headers, unpack(&head.headers, bytes, LARGEST_BODY)?)?;
         // serde would take the items of an array for the fields, in their order.
         if text.trim_start().starts_with('[') {
             let why = "the body is an array, but must be an object: {\"name\": \"value\"}";
@@ -48,17 +62,80 @@ impl<S: Send + Sync> FromRequest<S> for Text {
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
         let headers = request.headers().clone();
-        // A page of another site may post a form or plain text without asking. For JSON, the browser asks first.
-        let kind = value(&headers, header::CONTENT_TYPE);
-        let is_json = kind.split(';').next().unwrap_or_default().ends_with("json");
-        if headers.contains_key(header::ORIGIN) && !is_json {
-            let why = "a browser must send Content-Type: application/json";
-            return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
-        }
+        refuse_forms(&headers)?;
         let bytes = Bytes::from_request(request, state).await;
         let bytes = bytes.map_err(|e| Problem::new(e.status(), e.body_text()))?;
-        decode(&headers, unpack(&headers, bytes)?).map(Self)
+        decode(&headers, unpack(&headers, bytes, LARGEST_BODY)?).map(Self)
     }
+}
+
+/// Whether requests to this path have a [`HookBody`], which must not be read in advance.
+pub(super) fn is_for_hook(path: &str) -> bool {
+    path.starts_with("/v1/hooks/") || path == "/api/v2/alerts"
+}
+
+/// The body of a webhook. It is like [`Text`], but may be larger. Keep it for as long as its parsed content.
+#[derive(Debug)]
+pub(crate) struct HookBody {
+    text: String,
+    _permit: Option<SemaphorePermit<'static>>,
+}
+
+impl<S: Send + Sync> FromRequest<S> for HookBody {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        refuse_forms(request.headers())?;
+        let size = request.body().size_hint().upper();
+        let mut permit = None;
+        if size.is_none_or(|size| size > LARGEST_BODY as u64) {
+            permit = LARGE_BODIES.acquire().await.ok();
+        }
+        let request = server::read_body_up_to(LARGEST_HOOK_BODY, request).await?;
+        let (head, body) = request.into_parts();
+        let bytes = axum::body::to_bytes(body, LARGEST_HOOK_BODY).await;
+        let bytes = bytes.map_err(|error| Problem::internal(&error))?;
+        if permit.is_none() && bytes.starts_with(&GZIP_MAGIC) {
+            permit = LARGE_BODIES.acquire().await.ok();
+        }
+        let plain = unpack(&head.headers, bytes, LARGEST_HOOK_BODY)?;
+        Ok(Self {
+            text: decode(&head.headers, plain)?,
+            _permit: permit,
+        })
+    }
+}
+
+impl HookBody {
+    pub(crate) fn parse(&self) -> Result<Value, Problem> {
+        // Each value in a list or an object follows one of these. Those within strings only make the estimate higher.
+        let marks = || {
+            self.text
+                .bytes()
+                .filter(|b| matches!(b, b',' | b'[' | b'{'))
+        };
+        if self.text.len() > LARGEST_BODY && marks().count() > MOST_VALUES {
+            let why =
+                format!("the body has more than {MOST_VALUES} values: send fewer alerts at a time");
+            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+        }
+        serde_json::from_str(&self.text).map_err(not_json)
+    }
+}
+
+pub(super) fn not_json(error: serde_json::Error) -> Problem {
+    Problem::bad_request(format!("the body is not JSON: {error}"))
+}
+
+/// A page of another site may post a form or plain text without asking. For JSON, the browser asks first.
+fn refuse_forms(headers: &HeaderMap) -> Result<(), Problem> {
+    let kind = value(headers, header::CONTENT_TYPE);
+    let is_json = kind.split(';').next().unwrap_or_default().ends_with("json");
+    if headers.contains_key(header::ORIGIN) && !is_json {
+        let why = "a browser must send Content-Type: application/json";
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+    }
+    Ok(())
 }
 
 /// The value of a header in lower case; empty if it is missing.
@@ -68,8 +145,8 @@ fn value(headers: &HeaderMap, name: header::HeaderName) -> String {
 }
 
 /// Undoes the compression of a body. Clients that forget `Content-Encoding: gzip` are understood, too.
-fn unpack(headers: &HeaderMap, body: Bytes) -> Result<Vec<u8>, Problem> {
-    if !body.starts_with(&[0x1f, 0x8b]) {
+fn unpack(headers: &HeaderMap, body: Bytes, largest: usize) -> Result<Vec<u8>, Problem> {
+    if !body.starts_with(&GZIP_MAGIC) {
         let encoding = value(headers, header::CONTENT_ENCODING);
         if ["br", "compress", "deflate", "snappy", "zstd"].contains(&encoding.as_str())
             && str::from_utf8(&body).is_err()
@@ -83,11 +160,11 @@ fn unpack(headers: &HeaderMap, body: Bytes) -> Result<Vec<u8>, Problem> {
     }
     let mut plain = Vec::new();
     let read = MultiGzDecoder::new(&body[..])
-        .take(LARGEST_BODY as u64 + 1)
+        .take(largest as u64 + 1)
         .read_to_end(&mut plain);
     read.map_err(|error| Problem::bad_request(format!("the body is damaged gzip: {error}")))?;
-    if plain.len() > LARGEST_BODY {
-        let why = format!("the unpacked body has more than {LARGEST_BODY} bytes");
+    if plain.len() > largest {
+        let why = format!("the unpacked body has more than {largest} bytes");
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
     }
     Ok(plain)
@@ -168,6 +245,28 @@ mod tests {
         assert_eq!(named, Ok(vec![("Zü€Ÿ".to_owned(), 1)]));
     }
 
+    #[tokio::test]
+    async fn a_hook_takes_a_large_body_with_few_values() {
+        let text = |bytes: usize| format!("\"{}\"", "x".repeat(bytes - 2));
+        for (body, expected) in [
+            (text(LARGEST_BODY), Ok(false)),
+            (text(LARGEST_HOOK_BODY), Ok(true)),
+            (text(LARGEST_HOOK_BODY + 1), Err(413)),
+            (format!("[{}0]", "0,".repeat(MOST_VALUES)), Err(413)),
+            ("{".to_owned(), Err(400)),
+        ] {
+            let body = HookBody::from_request(Request::new(body.into()), &()).await;
+            let has_permit = body.and_then(|body| {
+                body.parse()?;
+                Ok(LARGE_BODIES.available_permits() < 2)
+            });
+            assert_eq!(
+                has_permit.map_err(|problem| problem.status().as_u16()),
+                expected
+            );
+        }
+    }
+
     #[test]
     fn a_body_is_unpacked_within_the_limit() {
         let gzip = |plain: &[u8]| {
@@ -189,7 +288,7 @@ mod tests {
         for (encoding, body, expected) in cases {
             let headers =
                 HeaderMap::from_iter([(header::CONTENT_ENCODING, encoding.parse().unwrap())]);
-            let found = unpack(&headers, body.into())
+            let found = unpack(&headers, body.into(), LARGEST_BODY)
                 .map_err(|problem| problem.into_response().status().as_u16());
             assert_eq!(found, expected, "{encoding}");
         }

@@ -392,6 +392,9 @@ async fn answer_or_hand_over<A>(
     // Boxed, because the future is large, and would be copied several times.
     let answered = direct(shared, &request).unwrap_or_else(|| {
         Box::pin(async {
+            if body::is_for_hook(request.uri().path()) {
+                return router.oneshot(request).await.into_response();
+            }
             match server::read_body(request).await {
                 Ok(request) => router.oneshot(request).await.into_response(),
                 Err(refused) => refused.into_response(),

@@ -16,18 +16,24 @@ use engine::{
     scenario::{check_time, general::Scenario},
     task::intake::check_key,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Checked, check, complete, wrong};
 use crate::{
     commands::NotWritten,
-    http::{App, Problem, Shared, body::Text},
-    mapping::{Fields, Given},
+    http::{
+        App, Problem, Shared,
+        body::{HookBody, Text, not_json},
+    },
+    mapping::{Fields, Given, HookRequest, Mapped, MonitorWarning},
 };
 
 /// Maximum number of reports in one request.
 const MOST_REPORTS: usize = 10_000;
+/// Maximum number of warnings about monitors in the log of one minute.
+const MOST_LOGGED_WARNINGS: usize = 10;
 
 /// A report of a request; `None` if a mapping skips it.
 type Item = Result<Option<Fields>, String>;
@@ -41,7 +47,7 @@ pub(crate) struct Received {
     skipped: usize,
     /// The reports that were not accepted.
     refused: Vec<Remark>,
-    /// The accepted reports that will not count.
+    /// The accepted reports that will not count, and faults of the sender, such as a wrong clock.
     warnings: Vec<Remark>,
 }
 
@@ -61,7 +67,10 @@ pub(crate) async fn post<S: Scenario>(
     Extension(caller): Extension<Caller>,
     Text(body): Text,
 ) -> Result<Response, Problem> {
-    receive(shared.app()?, caller, true, move |_| items(&body)).await
+    receive(shared.app()?, caller, true, move |_| {
+        Ok(items(&body)?.into())
+    })
+    .await
 }
 
 /// POST /v1/hooks/{tool}: turns the body of a tool's webhook into reports.
@@ -70,16 +79,24 @@ pub(crate) async fn hook<S: Scenario>(
     Extension(caller): Extension<Caller>,
     Path(tool): Path<String>,
     given: Result<Query<Given>, QueryRejection>,
-    Text(body): Text,
+    body: HookBody,
 ) -> Result<Response, Problem> {
     let app = shared.app()?;
     let Query(mut given) = given.map_err(|e| Problem::bad_request(e.body_text()))?;
     given.agent = given.agent.or_else(|| caller.name.clone());
+    let login = caller.name.clone();
     let map = move |app: &App<S>| {
         let mapping = app.mappings.get(&tool);
         let mapping = mapping.map_err(|why| Problem::new(StatusCode::NOT_FOUND, why))?;
-        let body = serde_json::from_str(&body).map_err(not_json)?;
-        Ok(app.mappings.reports(mapping, &body, &given, now_ms()))
+        let request = HookRequest {
+            given: &given,
+            login: login.as_deref(),
+            scenario: S::name(),
+            arrived_ms: now_ms(),
+        };
+        Ok(app
+            .mappings
+            .reports(mapping, &body.parse()?, &request, MOST_REPORTS + 1))
     };
     receive(app, caller, false, map).await
 }
@@ -89,7 +106,7 @@ pub(crate) async fn alerts<S: Scenario>(
     shared: State<Shared<S>>,
     caller: Extension<Caller>,
     given: Result<Query<Given>, QueryRejection>,
-    body: Text,
+    body: HookBody,
 ) -> Result<Response, Problem> {
     let mut answer = hook(shared, caller, Path("prometheus".to_owned()), given, body).await?;
     // Clients that are generated from Alertmanager's API take only this status for success.
@@ -97,10 +114,6 @@ pub(crate) async fn alerts<S: Scenario>(
         *answer.status_mut() = StatusCode::OK;
     }
     Ok(answer)
-}
-
-fn not_json(error: serde_json::Error) -> Problem {
-    Problem::bad_request(format!("the body is not JSON: {error}"))
 }
 
 /// The reports in a body: a JSON object, an array of them, or one on each line that is not empty.
@@ -129,16 +142,17 @@ async fn receive<S: Scenario>(
     app: Arc<App<S>>,
     caller: Caller,
     is_strict: bool,
-    read: impl FnOnce(&App<S>) -> Result<Vec<Item>, Problem> + Send + 'static,
+    read: impl FnOnce(&App<S>) -> Result<Mapped, Problem> + Send + 'static,
 ) -> Result<Response, Problem> {
     let checker = Arc::clone(&app);
     let check_all = move || {
-        let items = read(&checker)?;
-        if items.len() > MOST_REPORTS {
+        // A validity counts from a time after this one, so it cannot end before its report was observed.
+        let (login, now_ms) = (caller.name.as_deref(), now_ms());
+        let Mapped { reports, warnings } = read(&checker)?;
+        if reports.len() > MOST_REPORTS {
             let why = format!("at most {MOST_REPORTS} reports in one request");
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
         }
-        let (login, now_ms) = (caller.name.as_deref(), now_ms());
         // Of two reports without a time, the later one must win.
         let one = |(item, sequence): (Item, i64)| {
             let fields = item.map_err(wrong)?;
@@ -146,11 +160,12 @@ async fn receive<S: Scenario>(
                 .map(|fields| accept(&checker, fields, login, is_strict, now_ms, sequence))
                 .transpose()
         };
-        Ok(items.into_iter().zip(now_ms..).map(one).collect::<Vec<_>>())
+        let checked: Vec<_> = reports.into_iter().zip(now_ms..).map(one).collect();
+        Ok((checked, warnings))
     };
     // Thousands of reports would delay the other requests of this thread.
     let checked = tokio::task::spawn_blocking(check_all).await;
-    let checked = checked.map_err(|error| Problem::internal(&error))??;
+    let (checked, warnings) = checked.map_err(|error| Problem::internal(&error))??;
     let good = checked.iter().flatten().flatten();
     let records: Vec<_> = good
         .map(|report| (&*report.object, &*report.value))
@@ -185,8 +200,28 @@ async fn receive<S: Scenario>(
                 .push(remark(problem.status(), problem.detail().to_owned())),
         }
     }
+    for (index, warning) in warnings {
+        log_warning(&warning);
+        received.warnings.push(Remark {
+            index,
+            status: StatusCode::ACCEPTED.as_u16(),
+            detail: warning.to_string(),
+        });
+    }
     received.log();
     Ok((received.status(), Json(received)).into_response())
+}
+
+/// Logs each kind of warning once a minute for each agent, because most monitors do not show the answer.
+fn log_warning(warning: &MonitorWarning) {
+    static LOGGED: Mutex<Vec<(i64, String)>> = Mutex::new(Vec::new());
+    let entry = (now_ms() / 60_000, warning.topic());
+    let mut logged = LOGGED.lock();
+    logged.retain(|(minute, _)| *minute == entry.0);
+    if logged.len() < MOST_LOGGED_WARNINGS && !logged.contains(&entry) {
+        logged.push(entry);
+        tracing::warn!(%warning, "a monitor needs attention");
+    }
 }
 
 /// Completes and checks one report. Also refuses what would become a dead letter later.
