@@ -90,7 +90,7 @@ install_postfix() { # for one of the end-to-end tests; needs Debian and root
   echo "Postfix cannot be installed here. The story about it will be NOT TESTED."
 }
 
-install_monitors() { # for the stories of a night on call and of three monitors; needs Debian and root
+install_monitors() { # for the stories with real monitors; needs Debian and root
   local program missing=()
   for program in prometheus prometheus-alertmanager prometheus-blackbox-exporter; do
     [ -x "/usr/bin/$program" ] || missing+=("$program")
@@ -162,6 +162,7 @@ stage "format" cargo fmt --all --check
 stage "the modules of the page" node --test state-service/tests/page/*.test.js
 stage "lints and build" cargo build --locked --workspace --all-targets
 stage "unit, property and golden tests" cargo test --locked --workspace --lib --bins "${without_servers[@]}"
+stage "Prometheus and Alertmanager for some stories" install_monitors
 if [ "$all" != all ]; then
   stage "a story for each promise, on real servers" test_promises
   exit
@@ -173,7 +174,6 @@ stage "doc tests" cargo test --locked --workspace --doc
 stage "a new scenario" try_new_scenario
 stage "the test servers' own tests" cargo test --locked --workspace "${of_servers[@]}"
 stage "Postfix for a story" install_postfix
-stage "Prometheus and Alertmanager for two stories" install_monitors
 stage "Chromium for some stories" install_chromium
 stage "Python requests and Java for a story" install_clients
 stage "Caddy and nginx for a story" unpack_proxies

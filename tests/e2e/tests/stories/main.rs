@@ -36,6 +36,7 @@ mod page;
 mod panics;
 mod python;
 mod reads;
+mod recipes;
 mod registry;
 mod rest;
 mod restorer;

@@ -176,6 +176,43 @@ async fn the_login_of_a_monitor_is_its_agent() -> Result<()> {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_storm_counts_and_faults_of_monitors_are_named() -> Result<()> {
+    story("storm", async |app| {
+        let service = app.state_service("a", &[("scenario", "site-down"), ("partitions", "2")])?;
+        service.ready().await?;
+        let api = service.api().await?;
+        let alert = |site: usize| {
+            let labels = json!({"alertname": "Failed", "instance": format!("https://me:secret@s{site}.example.com")});
+            json!({"status": "firing", "labels": labels, "silenceURL": "x".repeat(2_000)})
+        };
+        let storm = json!({"alerts": (0..2_000).map(alert).collect::<Vec<_>>(), "truncatedAlerts": 9});
+        for agent in ["berlin", "paris"] {
+            let (status, answer) = post(&api, &format!("/v1/hooks/grafana?agent={agent}"), &[], &storm).await?;
+            ensure!(status == 202 && answer["accepted"] == 2_000 && answer["warnings"][0]["index"] == 2_000, "{answer}");
+        }
+        let summary = async || Ok(api.request(Method::GET, "/v1/summary", None).await?.body);
+        until("all sites are down", PATIENCE, summary, |summary| summary["verdicts"][1]["objects"] == 2_000).await?;
+        let too_many = json!({"alerts": vec![json!({}); 10_001]});
+        ensure!(post(&api, "/v1/hooks/grafana", &[], too_many).await?.0 == 413);
+
+        for behind_ms in [61_000, 60_000, 59_000] {
+            let alerts = json!([{"labels": {"instance": SITE, "agent": "rome"}, "endsAt": now_ms() - behind_ms}]);
+            ensure!(post(&api, "/api/v2/alerts", &[], alerts).await?.0 == 200);
+        }
+        let state = state_when(&api, SITE, |state| !state.votes.is_empty()).await?;
+        ensure!(state.votes[0].verdict == "DOWN", "{state:?}");
+        let log = async || Ok(service.log().lines_with("a monitor needs attention").concat());
+        let names_all = |log: &String| ["berlin", "paris", "9 alerts", "rome", "behind"].iter().all(|word| log.contains(word));
+        until("the log names the monitors", PATIENCE, log, names_all).await?;
+        let has_password = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("secret");
+        let records = app.topics()?.read(&app.names().reports).await?;
+        ensure!(!records.iter().flat_map(|record| [&record.key, &record.value]).flatten().any(|bytes| has_password(bytes)));
+        Ok(())
+    })
+    .await
+}
+
 const PROMETHEUS: &str = "/usr/bin/prometheus";
 const BLACKBOX: &str = "/usr/bin/prometheus-blackbox-exporter";
 const PLACES: [&str; 3] = ["berlin", "paris", "rome"];
