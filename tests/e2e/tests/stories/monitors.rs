@@ -297,8 +297,9 @@ async fn monitor(
         };
     let modules =
         json!({"modules": {"http": {"prober": "http", "http": {"preferred_ip_protocol": "ip4"}}}});
-    let blackbox = start(BLACKBOX, "blackbox", modules, &["--timeout-offset=0"])?;
-    let rules = json!({"groups": [{"name": "probes", "rules": [{"alert": "ProbeFailed", "expr": "probe_success == 0"}]}]});
+    // On a busy machine, a timeout must neither fail a probe nor end an alert.
+    let blackbox = start(BLACKBOX, "blackbox", modules, &["--timeout-offset=-30"])?;
+    let rules = json!({"groups": [{"name": "probes", "rules": [{"alert": "ProbeFailed", "expr": "last_over_time(probe_success[1m]) == 0"}]}]});
     fs::write(folder.join("rules.yml"), rules.to_string())?;
     let job = |site: &str| {
         json!({
