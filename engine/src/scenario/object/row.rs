@@ -308,12 +308,11 @@ fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, String> {
     Ok(part)
 }
 
-/// Reads the first parts of a row, and the byte that says which further parts it has.
+/// The first parts of a row, and the byte that says which further parts it has.
+type Front = (Head, Option<Box<OverrideRow>>, Extras, u8);
+
 #[inline]
-fn read_front(
-    layout: u8,
-    rest: &mut &[u8],
-) -> Result<(Head, Option<Box<OverrideRow>>, Extras, u8), String> {
+fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
     let head: Head = take(rest)?;
     let override_ = match head.2 {
         true => Some(take(&mut packed::bytes(rest)?)?),
