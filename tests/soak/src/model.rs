@@ -425,7 +425,7 @@ impl Rules {
         let mut moments: Vec<i64> = object.into_iter().flat_map(Object::expiries).collect();
         match change {
             Change::Report(report, check, bytes) => {
-                moments.extend(self.heard(report, check, bytes).turning_points())
+                moments.extend(self.heard(report, check, bytes).turning_points());
             }
             Change::Set(command) => moments.extend(command.expires_at_ms),
             Change::Clear | Change::Delete => {}

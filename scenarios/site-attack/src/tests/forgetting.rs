@@ -139,7 +139,7 @@ fn an_object_is_forgotten_only_after_it_was_idle() {
                 attack(
                     driver,
                     &CheckFields::default().valid_until(T0 + 4 * HOUR_MS),
-                )
+                );
             },
             Some(4 * HOUR_MS + FRESHNESS_MS),
         ),
