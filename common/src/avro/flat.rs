@@ -163,6 +163,7 @@ impl<'de> de::Deserializer<'de> for Record<'_, 'de> {
         visitor.visit_map(Fields::of(self))
     }
 
+    #[inline(always)]
     fn deserialize_struct<V: de::Visitor<'de>>(
         self,
         _: &'static str,

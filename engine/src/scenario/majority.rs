@@ -73,6 +73,7 @@ impl Rules {
     /// Returns the verdict with the largest total weight, if there is a quorum and no tie. With the quorum 0, no votes mean
     /// the first normal verdict.
     #[must_use]
+    #[inline(always)]
     pub fn decide<V: Verdict>(&self, count: &Count<V>) -> Decision<V> {
         if count.votes < self.quorum {
             return Decision::NoQuorum;

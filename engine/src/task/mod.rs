@@ -281,6 +281,7 @@ impl<P: Processor> Task<P> {
     ///
     /// # Errors
     /// Fails if the store or the processor fails; the task must then be closed.
+    #[inline]
     pub fn process(
         &mut self,
         record: &SourceRecord<'_>,

@@ -177,6 +177,10 @@ fn an_outage_that_began_again_is_a_new_incident() {
         ("abc:old ab:new", true),
         // One monitor did report the end.
         ("abc:old c:up a:new c:new", true),
+        // Another monitor sees the second outage.
+        ("ab:old :pause a:new c:same", true),
+        ("ab:old :pause c:new a:same", true),
+        ("ab:old :pause c:new a:old a:new", false),
         ("ab:old :week ab:new", true),
         // The other checks and monitors report the new outage later.
         ("abcd:old ab:new cd:same", true),
@@ -188,7 +192,7 @@ fn an_outage_that_began_again_is_a_new_incident() {
         ("ab:old a:new b:old b:new", false),
         ("abc:old a:new c:up c:new", false),
         // Monitors join, flap, or find something else.
-        ("ab:old cd:new", false),
+        ("ab:old :pause cd:new", false),
         ("abcd:old cd:up cd:new", false),
         ("ab:old ab:other", false),
     ];
@@ -206,6 +210,7 @@ fn an_outage_that_began_again_is_a_new_incident() {
                 "other" => site.send(agents, "DOWN", &check("tls").began_at(began_ms)),
                 "blank" => site.send(agents, "DOWN", &check("probe")),
                 "up" => site.send(agents, "UP", &check("probe")),
+                "pause" => site.wait(HOUR),
                 _ => site.wait(7 * DAY),
             }
             if first.is_none() {

@@ -57,7 +57,9 @@ impl Comparison {
             for (is_new, incident) in incidents {
                 let time = span(&incident, until_ms);
                 let goes_on = |(known, last): &mut (Range<i64>, Trouble)| {
-                    last.object_id == object_id && time.start <= known.end
+                    // The incident of a new outage begins in the moment in which the one before ends.
+                    last.object_id == object_id
+                        && (time.start < known.end || time.start == known.start)
                 };
                 let first = || {
                     (
@@ -240,6 +242,27 @@ pub(super) mod tests {
             records: 7,
             found: [found(&today), found(&new)],
         })
+    }
+
+    #[test]
+    fn an_outage_that_began_again_is_compared_on_its_own() {
+        let found = || {
+            let incident = |(began_ms, ended_ms)| {
+                let mut incident = Incident::begin(b"a", "DOWN", Severity::Critical, began_ms);
+                incident.ended_ms = Some(ended_ms);
+                ("a".to_owned(), incident)
+            };
+            Found {
+                incidents: [(1, 5), (5, 9), (20, 20)].map(incident).into(),
+                rejected: 0,
+            }
+        };
+        let read = Read {
+            time: 0..100,
+            records: 0,
+            found: [found(), found()],
+        };
+        assert!(Comparison::of(read).to_string().contains("Stay: 3"));
     }
 
     #[test]

@@ -208,7 +208,7 @@ fn some_alerts_are_no_votes() {
     );
     let own = json!({"application": "sites", "object": "a"});
     #[rustfmt::skip]
-    let cases: [(Value, &[&str]); 12] = [
+    let cases: [(Value, &[&str]); 13] = [
         (json!({"labels": {"severity": "critical"}}), &[]),
         (json!({"labels": {"severity": "Warning"}}), &all),
         (json!({"labels": {"severity": "info"}}), &all),
@@ -220,6 +220,7 @@ fn some_alerts_are_no_votes() {
         (json!({"labels": {"alertname": "TestAlert"}}), &webhook),
         (json!({"labels": {"alertname": "DatasourceNoData"}}), &webhook),
         (json!({"annotations": {"grafana_state_reason": "Error"}}), &webhook),
+        (json!({"status": "resolved", "annotations": {"grafana_state_reason": "Paused"}}), &webhook),
         (json!({"status": "resolved", "annotations": {"grafana_state_reason": "NoData"}}), &[]),
     ];
     for (changes, skipped_by) in cases {
@@ -279,14 +280,15 @@ fn crowdsec() {
     let simulated = json!({"duration": "9h", "simulated": true});
     #[rustfmt::skip]
     let cases = [
-        ("crowdsec", json!({}), "192.0.2.7 edge-1 DOWN [probing] until 14400 probing"),
+        ("crowdsec", json!({}), "192.0.2.7 edge-1 DOWN [probing 4h] until 14400 probing"),
         ("crowdsec", json!({"decisions": null}), "192.0.2.7 edge-1 DOWN [probing] probing"),
-        ("crowdsec", json!({"decisions": [simulated, {"duration": "1m30.5s"}]}), "192.0.2.7 edge-1 DOWN [probing] until 90 probing"),
+        ("crowdsec", json!({"decisions": [simulated, {"duration": "1m30.5s"}]}), "192.0.2.7 edge-1 DOWN [probing 9h] until 90 probing"),
         ("crowdsec", json!({"decisions": [simulated]}), "skipped"),
         ("crowdsec", json!({"simulated": true}), "skipped"),
+        ("crowdsec", json!({"decisions": [{"duration": "4h", "type": "whitelist"}]}), "skipped"),
         ("crowdsec", json!({"scenario": "test alert"}), "skipped"),
         ("crowdsec", json!({"scenario": "crowdsecurity/http-generic-test"}), "skipped"),
-        ("crowdsec-sites", json!({}), "shop edge-1 DOWN [probing] until 14400 probing"),
+        ("crowdsec-sites", json!({}), "shop edge-1 DOWN [probing 4h] until 14400 probing"),
         ("crowdsec-sites", json!({"simulated": true}), "skipped"),
         ("crowdsec-sites", json!({"events": [{"meta": [{"key": "service", "value": "ssh"}]}]}), "skipped"),
         ("crowdsec-sites", json!({"events": null}), "skipped"),
@@ -304,8 +306,8 @@ fn many_attackers_of_a_site_are_one_check() {
         attack(&json!({"source": {"value": address}, "decisions": [{"duration": duration}]}))
     };
     let body = json!([
-        from("192.0.2.1", "1h"),
         from("192.0.2.7", "2h"),
+        from("192.0.2.8", "2h"),
         from("192.0.2.9", "2h")
     ]);
     let found = told(
@@ -315,8 +317,8 @@ fn many_attackers_of_a_site_are_one_check() {
         &body,
     );
     let vote =
-        "shop edge-1 UNDER_ATTACK [probing] until 7200 probing Ip 192.0.2.7 performed 'probing'";
-    assert_eq!(found, ["skipped", vote, "skipped"]);
+        "shop edge-1 UNDER_ATTACK [probing 2h] until 7200 probing Ip 192.0.2.7 performed 'probing'";
+    assert_eq!(found, [vote, "skipped", "skipped"]);
 }
 
 #[test]
@@ -343,11 +345,18 @@ fn the_example_of_the_manual_works() {
     };
     let all = site_down();
     let mapping = all.parse(block("```toml")).unwrap();
-    let body = serde_json::from_str(block("```json")).unwrap();
-    assert_eq!(
-        told(&all, &mapping, json!({}), &body),
-        ["shop.example.com rome DOWN [17] until 180 5000.0"]
-    );
+    let body: Value = serde_json::from_str(block("```json")).unwrap();
+    let down = "shop.example.com rome DOWN [17] until 180 5000.0";
+    for (changes, expected) in [
+        (json!({}), down),
+        (json!({"lost": "80", "interval": "60", "tags": null}), down),
+        (json!({"lost": "0"}), "shop.example.com rome UP"),
+        (json!({"lost": null}), "no verdict"),
+    ] {
+        let body = json!({"results": [with(body["results"][0].clone(), &changes)]});
+        let found = told(&all, &mapping, json!({}), &body).remove(0);
+        assert!(found.contains(expected), "{changes}: {found}");
+    }
 }
 
 #[test]

@@ -16,6 +16,8 @@ pub(super) use check::{Check, Validity};
 
 /// Maximum number of checks of one agent about one object.
 pub(super) const MAX_CHECKS: usize = 100;
+/// Agents usually detect the same outage within this time of each other, in ms.
+const DETECTION_SPREAD_MS: i64 = 60_000;
 /// If an open check has no known beginning, trouble that begins within this time belongs to the open incident; in ms.
 const JOIN_WINDOW_MS: i64 = 3_600_000;
 
@@ -116,13 +118,18 @@ impl Checks {
                 (old.observed_at_ms, true)
             }
             Some(old) if old.voted_at_ms() > incident.began_ms => (old.voted_at_ms(), false),
+            _ if agent.open().next().is_some() => return false,
             // The check may have expired, so only the incident knows when the agents last reported trouble.
-            _ if incident.phase == Phase::AgentsSilent && agent.open().next().is_none() => {
+            _ if incident.phase == Phase::AgentsSilent => {
                 let last_report_ms = incident.phase_since_ms.saturating_sub(freshness_ms);
                 if began_ms <= last_report_ms.max(incident.began_ms) {
                     return false;
                 }
                 (last_report_ms, true)
+            }
+            // An agent that took no part in the outage can be among those that see the next one.
+            _ if began_ms > incident.began_ms.saturating_add(DETECTION_SPREAD_MS) => {
+                (incident.began_ms, false)
             }
             _ => return false,
         };

@@ -337,12 +337,12 @@ impl<S: Scenario> Object<S> {
     }
 
     /// What the fresh votes decide, whatever an operator has set.
-    #[inline]
+    #[inline(always)]
     pub(super) fn vote(&self, scenario: &S, now_ms: i64) -> Decision<S::Verdict> {
         match scenario.decide(&self.case(scenario, now_ms)) {
             Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
             Decision::Verdict(verdict) => Decision::Verdict(verdict),
-            _ if !self.votes.iter().any(|vote| vote.counted) => self.without_votes(scenario),
+            _ if !self.votes.has_counted() => self.without_votes(scenario),
             undecided => undecided,
         }
     }

@@ -14,6 +14,7 @@ const MAX_EXPIRED_VOTES: usize = 16;
 impl<S: Scenario> Object<S> {
     /// Are the votes within their size limit if this report is stored? `at` comes from [`Self::check`].
     #[must_use]
+    #[inline(always)]
     pub fn has_room(&self, at: VotePosition, agent_id: &str, report: &[u8]) -> bool {
         let limit = MAX_VOTES_BYTES.saturating_sub(self.reserved_for_checks());
         self.votes.has_room(at.vote, agent_id, report, limit)

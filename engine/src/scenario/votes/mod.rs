@@ -128,6 +128,13 @@ impl Votes {
         Head::read(&self.stored()[at..]).expect(VALID).0
     }
 
+    /// Is any vote in the tally?
+    #[inline(never)]
+    pub(super) fn has_counted(&self) -> bool {
+        let mut index = self.index().iter();
+        index.any(|entry| self.stored()[at(*entry)] & COUNTED != 0)
+    }
+
     /// The vote at this position.
     pub(super) fn get(&self, position: usize) -> Vote<'_> {
         read(

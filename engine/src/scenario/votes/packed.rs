@@ -98,12 +98,10 @@ impl Head {
             weight = u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?);
             at += 4;
         }
-        let mut signed = |len: u8| {
-            let number = signed(bytes.get(at..)?, len)?;
-            at += usize::from(len);
-            Some(number)
-        };
-        let (observed_at_ms, sequence) = (signed(lens & 15)?, signed(lens >> 4)?);
+        let observed_at_ms = signed(bytes.get(at..)?, lens & 15)?;
+        at += usize::from(lens & 15);
+        let sequence = signed(bytes.get(at..)?, lens >> 4)?;
+        at += usize::from(lens >> 4);
         let head = Self {
             observed_at_ms,
             sequence,

@@ -35,7 +35,7 @@ const FASTER: [(&str, &str); 4] = [
     ("  for: 1m\n", ""),
     ("group_wait: 5s", "group_wait: 100ms"),
     ("group_interval: 10s", "group_interval: 300ms"),
-    ("repeat_interval: 5m", "repeat_interval: 2s"),
+    ("repeat_interval: 1m", "repeat_interval: 2s"),
 ];
 
 /// The block of the manual that begins with this comment.
