@@ -13,6 +13,8 @@
 //! - Without an override, the verdict with the greater weight decides. The verdict is undetermined if there are fewer
 //!   fresh votes than the quorum (NO_QUORUM), or if the weights are equal (TIE).
 //! - A transition is published when the verdict or the basis changes, and whenever an override is set or cleared.
+//! - A state without a quorum is published again when the last attack of its incident reaches its announced end. The model
+//!   has no incidents, so it allows this but does not require it.
 //! - While the verdict is not CLEAR, and in the transition back to CLEAR, the state contains the highest rate of the
 //!   reports that said UNDER_ATTACK. Reports that were too old when they were processed do not count. The model does
 //!   not always know which ones were, so it only knows the lowest and the highest possible rate.
@@ -21,14 +23,14 @@
 //!
 //! The model has two preconditions. All reports of an agent about an object must count for the same length of time,
 //! because the service also refuses a report that is older than an expired check of its agent. And the service must
-//! notice an announced end within one freshness, or else the vote for CLEAR counts from an unknown time.
+//! notice an announced end within one freshness, because the model cannot tell when it did.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::schema::{
-    Basis, Cause, CheckFields, Override, SetState, Severity, SiteAttackReport, SiteAttackVerdict,
-    State, UNDETERMINED, Verdict as _, Vote,
+    Basis, Cause, CheckFields, Incident, Override, SetState, Severity, SiteAttackReport,
+    SiteAttackVerdict, State, UNDETERMINED, Verdict as _, Vote,
 };
 
 /// The settings on which the decisions depend.
@@ -364,6 +366,16 @@ impl Object {
         self.publish(rules, id, at_ms, Cause::Expiry, false)
     }
 
+    /// Publishes the unchanged state again if `found` is such a state, and if no attack is open at its time.
+    pub fn repeat(&mut self, rules: &Rules, id: &str, found: &State) -> Effect {
+        let at_ms = found.since_ms;
+        let is_open = |heard: &Arc<Heard>| heard.expiry_ms > at_ms && heard.is_open(at_ms);
+        if !ends_silent_incident(found) || !self.was_attacked || self.checks.iter().any(is_open) {
+            return Effect::Silent;
+        }
+        self.publish(rules, id, at_ms, found.cause, true)
+    }
+
     /// Stores a report. Returns `false` if its check already has the same or a newer one.
     fn hear(&mut self, new: Heard) -> bool {
         let rate = new.rate;
@@ -380,6 +392,15 @@ impl Object {
         }
         true
     }
+}
+
+/// Can the service have published this state only to end an incident whose agents were silent?
+pub fn ends_silent_incident(state: &State) -> bool {
+    let has_just_ended = |incident: &Incident| incident.ended_ms == Some(state.since_ms);
+    state.basis == Basis::NoQuorum
+        && state.cause != Cause::Override
+        && state.previous_verdict.as_deref() == Some(UNDETERMINED)
+        && state.incident.as_ref().is_some_and(has_just_ended)
 }
 
 impl Rules {

@@ -93,3 +93,53 @@ async fn idle_objects_are_named_and_then_forgotten() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_count_with_a_warning_if_the_registry_refuses_the_schema_with_checks() -> Result<()>
+{
+    story("refused", async |app| {
+        let topics = app.topics()?;
+        let (topic, name) = (
+            CheckCodec::subject_topic(&topics.names().reports),
+            "sharedstate.siteattack.SiteAttackReport",
+        );
+        let other =
+            json!({"type": "record", "name": name, "fields": [{"name": "other", "type": "int"}]});
+        topics
+            .registry()
+            .register(&topic, &other.to_string())
+            .await?;
+        let setting =
+            reqwest::Client::new().put(format!("{}/config/{topic}-{name}", app.registry_url()));
+        setting
+            .json(&json!({"compatibility": "BACKWARD"}))
+            .send()
+            .await?
+            .error_for_status()?;
+
+        let service = app.state_service("a", &[("quorum", "1")])?;
+        service.ready().await?;
+        let api = service.api().await?;
+        let report = json!({"agent_id": "a", "verdict": "UNDER_ATTACK", "check_id": "flood"});
+        let path = format!("/v1/objects/{SITE}/reports?wait=30s");
+        let answer: Value = api
+            .request(Method::POST, &path, Some(&report))
+            .await?
+            .json()?;
+        ensure!(
+            answer["warning"]
+                .as_str()
+                .is_some_and(|why| why.contains("without check_id")),
+            "{answer}"
+        );
+        ensure!(api.state(SITE).await?.verdict == "UNDER_ATTACK");
+        ensure!(
+            service
+                .log()
+                .text()
+                .contains("until this schema is registered")
+        );
+        Ok(())
+    })
+    .await
+}

@@ -229,7 +229,10 @@ impl Timeline {
         }
         let mut object = place.object.clone()?;
         let due_ms = object.unsettled_from(world.rules, place.now_ms);
-        let effect = object.expire(world.rules, &self.id, at_ms);
+        let effect = match object.expire(world.rules, &self.id, at_ms) {
+            Effect::Silent => object.repeat(world.rules, &self.id, state),
+            effect => effect,
+        };
         let same =
             matches!(&effect, Effect::Transition(expected) if object.explains(expected, state));
         (same && self.skipped(world, place, at_ms).is_none()).then_some(Place {
@@ -307,9 +310,14 @@ impl Timeline {
             return None;
         }
         let mut object = place.object.clone();
-        let effect = world
+        let mut effect = world
             .rules
             .apply(&mut object, &self.id, &input.change, at_ms);
+        if let (Effect::Silent, Effect::Transition(found), Some(object)) =
+            (&effect, wanted, &mut object)
+        {
+            effect = object.repeat(world.rules, &self.id, found);
+        }
         let same = match (&effect, wanted, &mut object) {
             (Effect::Transition(expected), Effect::Transition(found), Some(object)) => {
                 object.explains(expected, found)

@@ -229,6 +229,14 @@ proptest! {
 /// Changes a published state. Returns `None` if this is not possible. Otherwise returns the class of the finding that
 /// the checker must report, or `Some(None)` if several are right.
 fn tamper(outputs: &mut Vec<Output>, at: usize, kind: u8) -> Option<Option<Class>> {
+    // The model does not require such a state.
+    if outputs[at]
+        .state
+        .as_ref()
+        .is_some_and(crate::model::ends_silent_incident)
+    {
+        return None;
+    }
     match kind {
         0 => {
             outputs.remove(at);
