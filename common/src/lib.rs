@@ -1,37 +1,22 @@
-//! What all programs of this project share: schemas and encoding of records, settings of the clients of Kafka and the
-//! schema registry, topics, configuration, logs, metrics and shutdown.
+//! What all programs of this project share. This crate knows nothing about how a service processes a record.
 //!
-//! This crate knows nothing about how a service processes a record.
+//! Each folder imports only from those above it in this table:
+//!
+//! | | |
+//! |---|---|
+//! | [`process`] | Settings, logs, metrics and shutdown. |
+//! | [`avro`] | Encoding and decoding, and the schema registry. |
+//! | [`schema`] | The records of the public topics, and the rules of an incident. |
+//! | [`kafka`] | Clients, topics, and [`TopicReader`](kafka::reader::TopicReader). |
+//! | [`http`] | The HTTP server, and access control. |
 
 pub mod avro;
-pub mod config;
+mod compat;
 pub mod http;
-pub mod incident;
 pub mod kafka;
-pub mod metrics;
-pub mod output;
-pub mod panics;
-pub mod partitioner;
-pub mod past;
-pub mod pem;
-pub mod record;
-pub mod registry;
+pub mod process;
 pub mod schema;
-pub mod shutdown;
-pub mod states;
-pub mod telemetry;
-pub mod text;
-pub mod time;
-pub mod topics;
-pub mod wire;
 
-pub use kafka::permissions;
-
-/// The current time, in ms since 1970.
-#[must_use]
-pub fn now_ms() -> i64 {
-    let since_1970 = std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .unwrap_or_default();
-    i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX)
-}
+#[doc(hidden)]
+pub use compat::*;
+pub use process::time::now_ms;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use clap::builder::FalseyValueParser;
-use common::shutdown;
+use common::process::shutdown;
 use test_servers::{Files, Servers};
 
 use e2e::Application;

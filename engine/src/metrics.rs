@@ -1,13 +1,13 @@
 //! The metrics of the engine: one table, which `docs/metrics.md` shows to operators.
 
-use common::metrics::{Kind, Metric};
+use common::process::metrics::{Metric, MetricKind};
 
 macro_rules! metrics {
     ($($constant:ident = $kind:ident $name:literal, $help:literal $(, $former:ident($($old:literal),+))?;)+) => {
         $(#[doc = $help] pub(crate) const $constant: &str = $name;)+
         /// All metrics of the engine.
         pub const METRICS: &[Metric] = &[
-            $(Metric::new($name, Kind::$kind, $help)$(.$former($($old),+))?),+
+            $(Metric::new($name, MetricKind::$kind, $help)$(.$former($($old),+))?),+
         ];
     };
 }

@@ -8,9 +8,8 @@ use std::{
 };
 
 use common::{
-    avro::{Encoder, Schema},
+    avro::{Encoder, Schema, wire},
     schema::DEAD_LETTER,
-    wire,
 };
 use engine::{
     store::{Shared, Store, memory::Pool},

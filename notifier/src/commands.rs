@@ -9,10 +9,10 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use common::{
-    config::parse_from,
-    now_ms, output,
-    record::Reader,
-    registry::Registry,
+    avro::registry::Registry,
+    kafka::record::ValueDecoder,
+    now_ms,
+    process::{config::parse_from, output},
     schema::{DEAD_LETTER, DeadLetter},
 };
 
@@ -181,7 +181,8 @@ fn take_places(args: &mut Vec<OsString>) -> BTreeSet<String> {
 
 /// Reads all refused messages, oldest first. Each has its place in the dead letters, as `partition:offset`.
 async fn read_refused(config: &Config) -> Result<Vec<(String, DeadLetter)>> {
-    let reader: Reader<DeadLetter> = Reader::new(DEAD_LETTER, Registry::new(&config.registry)?)?;
+    let reader: ValueDecoder<DeadLetter> =
+        ValueDecoder::new(DEAD_LETTER, Registry::new(&config.registry)?)?;
     let (mut records, mut found) = (Vec::new(), Vec::new());
     let (settings, topic) = (config.states_consumer(), config.dead_letters());
     tokio::task::block_in_place(|| read_to_end(settings, &topic, |record| records.push(record)))?;

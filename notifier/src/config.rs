@@ -4,11 +4,13 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::Parser;
 use common::{
-    config::Validate,
-    kafka,
-    permissions::{Need, Operation},
-    registry, telemetry,
-    topics::{self, Names},
+    avro::registry::RegistryArgs,
+    kafka::{
+        KafkaArgs,
+        permissions::{Need, Operation},
+        topics::{self, TopicNames},
+    },
+    process::{config::Validate, logging::LogArgs},
 };
 use jiff::tz::TimeZone;
 use lettre::message::Mailbox;
@@ -88,7 +90,7 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Who may do what
     #[command(flatten)]
-    pub access: common::http::access::Args,
+    pub access: common::http::access::AccessArgs,
 
     /// Tell this recipient of all incidents; repeatable. A mail address, webhook+https://... or
     /// alertmanager+https://...
@@ -195,13 +197,13 @@ pub struct Config {
     pub smtp: smtp::Args,
     /// Kafka.
     #[command(flatten)]
-    pub kafka: kafka::Args,
+    pub kafka: KafkaArgs,
     /// Schema registry.
     #[command(flatten)]
-    pub registry: registry::Args,
+    pub registry: RegistryArgs,
     /// Logs.
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: LogArgs,
 }
 
 /// Adds `http://` to an address that has no protocol. Otherwise, links in mails would lead nowhere, and an Alertmanager would
@@ -312,7 +314,7 @@ impl Config {
     pub(crate) fn permissions(&self) -> Vec<Need> {
         use Operation::{Create, Read, Write};
         vec![
-            Need::topic(&Names::of(&self.application_id).states, &[Read]),
+            Need::topic(&TopicNames::of(&self.application_id).states, &[Read]),
             Need::topic(&self.dead_letters(), &[Create, Write]),
             Need::topic(&self.journal(), &[Create, Read, Write]),
             Need::group(&self.journal(), &[Read]),

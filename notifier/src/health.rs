@@ -16,9 +16,8 @@ use axum::{
 };
 use common::{
     http::{access, server},
-    metrics::recorder,
     now_ms,
-    shutdown::Shutdown,
+    process::{metrics::recorder, shutdown::Shutdown},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

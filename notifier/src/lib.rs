@@ -17,7 +17,13 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use common::{
-    http::access::Access, record::Reader, registry::Registry, shutdown::Shutdown, topics,
+    avro::registry::Registry,
+    http::access::Access,
+    kafka::{
+        record::ValueDecoder,
+        topics::{self, TopicNames},
+    },
+    process::shutdown::Shutdown,
 };
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -147,7 +153,7 @@ async fn start(
     // Register the schema in advance, so that dead letters can be written while the registry does not answer.
     let early = Arc::clone(&shared);
     tokio::spawn(async move { _ = early.dead_letters.encoder().await });
-    let topic = topics::Names::of(&config.application_id).states;
+    let topic = TopicNames::of(&config.application_id).states;
     waiting(&format!("waiting for topic {topic}"));
     topics::wait_for(&config.kafka.client("notifier"), &topic).await?;
     waiting("not a member of the group yet");
@@ -156,7 +162,7 @@ async fn start(
         config: config.clone(),
         access,
         topic,
-        reader: Reader::of_states(registry)?,
+        reader: ValueDecoder::of_states(registry)?,
         routes,
         shared,
     })

@@ -1,13 +1,13 @@
 //! The metrics of the notifier: one table, which `docs/metrics.md` shows to operators.
 
-use common::metrics::{Kind, Metric, recorder};
+use common::process::metrics::{Metric, MetricKind, recorder};
 
 /// Declares a constant with the name of each metric, and the table of all metrics.
 macro_rules! table {
     ($($constant:ident: $kind:ident = $name:literal, $help:literal;)*) => {
         $(pub(crate) const $constant: &str = $name;)*
         /// All metrics of the notifier.
-        pub const METRICS: &[Metric] = &[$(Metric::new($name, Kind::$kind, $help)),*];
+        pub const METRICS: &[Metric] = &[$(Metric::new($name, MetricKind::$kind, $help)),*];
     };
 }
 
@@ -52,6 +52,6 @@ pub(crate) fn define(application_id: &str) {
     let outcomes = ["mailed", "no-mail", "tombstone", "dead-letter"];
     recorder.start_at_zero(RECORDS, "outcome", outcomes);
     recorder.start_at_zero(MAIL_RETRIES, "kind", ["retry", "unknown"]);
-    recorder.start_at_zero(UNDECODABLE, "reason", common::record::REASONS);
+    recorder.start_at_zero(UNDECODABLE, "reason", common::kafka::record::REASONS);
     metrics::gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION"), "application" => application_id.to_owned()).set(1);
 }

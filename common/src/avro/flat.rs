@@ -16,7 +16,7 @@ use serde::{
 
 /// A schema whose record is flat.
 #[derive(Debug)]
-pub(super) struct Flat {
+pub(super) struct FlatSchema {
     names: Names,
     /// The type of each field.
     kinds: Vec<Kind>,
@@ -47,7 +47,7 @@ enum Kind {
     },
 }
 
-impl Flat {
+impl FlatSchema {
     /// Prepares a schema for decoding. Returns `None` if it is not a flat record.
     pub(super) fn of(schema: &Avro) -> Option<Self> {
         let Avro::Record(record) = schema else {
@@ -65,7 +65,7 @@ impl Flat {
     pub(super) fn read<'de, T: Deserialize<'de>>(
         &self,
         datum: &'de [u8],
-    ) -> Result<T, super::Error> {
+    ) -> Result<T, super::AvroError> {
         let mut rest = datum;
         let record = Record {
             flat: self,
@@ -152,7 +152,7 @@ impl Kind {
 }
 
 struct Record<'a, 'de> {
-    flat: &'a Flat,
+    flat: &'a FlatSchema,
     rest: &'a mut &'de [u8],
 }
 
@@ -454,8 +454,8 @@ fn cut_off() -> Error {
 }
 
 #[cold]
-fn malformed(error: Error) -> super::Error {
-    super::Error::Malformed(error.to_string())
+fn malformed(error: Error) -> super::AvroError {
+    super::AvroError::Malformed(error.to_string())
 }
 
 #[cfg(test)]

@@ -13,13 +13,16 @@ use serde::{
 };
 use serde_avro_fast::schema::SchemaMut;
 
-use crate::wire;
-use flat::Flat;
+#[doc(hidden)]
+pub use crate::compat::in_avro::*;
+use flat::FlatSchema;
 
 mod aliases;
 mod flat;
 mod plain;
 pub mod put;
+pub mod registry;
+pub mod wire;
 
 /// A parsed record schema with its id in the schema registry.
 #[derive(Debug)]
@@ -30,7 +33,7 @@ pub struct Schema {
     pub name: String,
     avro: apache_avro::Schema,
     fast: serde_avro_fast::Schema,
-    flat: Option<Flat>,
+    flat: Option<FlatSchema>,
     form: Form,
 }
 
@@ -54,7 +57,7 @@ impl Form {
 
 /// Why a schema, a datum or a value was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
+pub enum AvroError {
     /// The text is not an Avro schema of a named record.
     #[error("not a usable Avro schema: {0}")]
     Schema(String),
@@ -74,8 +77,8 @@ impl Schema {
     /// Parses the Avro record schema `text`. `id` is its id in the registry.
     ///
     /// # Errors
-    /// [`Error::Schema`] if the text is not a valid schema, or its type has no name.
-    pub fn parse(id: u32, text: &str) -> Result<Self, Error> {
+    /// [`AvroError::Schema`] if the text is not a valid schema, or its type has no name.
+    pub fn parse(id: u32, text: &str) -> Result<Self, AvroError> {
         Self::simplified(id, text, &[], plain::OF_READERS)
     }
 
@@ -84,7 +87,7 @@ impl Schema {
     ///
     /// # Errors
     /// Fails like [`Self::parse`]. Also fails if a type is defined in none of the schemas.
-    pub fn parse_with(id: u32, text: &str, referenced: &[String]) -> Result<Self, Error> {
+    pub fn parse_with(id: u32, text: &str, referenced: &[String]) -> Result<Self, AvroError> {
         Self::simplified(id, text, referenced, &[])
     }
 
@@ -93,8 +96,8 @@ impl Schema {
         text: &str,
         referenced: &[String],
         kept: &[&str],
-    ) -> Result<Self, Error> {
-        let unusable = |error: &dyn std::fmt::Display| Error::Schema(error.to_string());
+    ) -> Result<Self, AvroError> {
+        let unusable = |error: &dyn std::fmt::Display| AvroError::Schema(error.to_string());
         let simplified = |text: &str| {
             let mut schema = serde_json::from_str(text).map_err(|e| unusable(&e))?;
             plain::simplify(&mut schema, kept);
@@ -103,7 +106,7 @@ impl Schema {
         let mut avro = simplified(text)?;
         if !referenced.is_empty() {
             let others = referenced.iter().map(|text| simplified(text));
-            let others = others.collect::<Result<Vec<String>, Error>>()?;
+            let others = others.collect::<Result<Vec<String>, AvroError>>()?;
             let whole = SchemaMut::from_schemata(&avro, others).and_then(SchemaMut::freeze);
             avro = whole.map_err(|e| unusable(&e))?.json().to_owned();
         }
@@ -121,7 +124,7 @@ impl Schema {
         Ok(Self {
             id,
             name,
-            flat: Flat::of(&avro),
+            flat: FlatSchema::of(&avro),
             avro,
             fast,
             form,
@@ -137,12 +140,12 @@ impl Schema {
     /// ignored.
     ///
     /// # Errors
-    /// [`Error::Malformed`] if the bytes are not a datum of this schema. [`Error::Unresolvable`] if the schema lacks a
+    /// [`AvroError::Malformed`] if the bytes are not a datum of this schema. [`AvroError::Unresolvable`] if the schema lacks a
     /// field of `T`, or the field has another type.
-    pub fn read<'d, T: Deserialize<'d>>(&self, datum: &'d [u8]) -> Result<T, Error> {
+    pub fn read<'d, T: Deserialize<'d>>(&self, datum: &'d [u8]) -> Result<T, AvroError> {
         match exact(self, datum) {
-            Err(Error::Malformed(why)) if exact::<IgnoredAny>(self, datum).is_ok() => {
-                Err(Error::Unresolvable(why))
+            Err(AvroError::Malformed(why)) if exact::<IgnoredAny>(self, datum).is_ok() => {
+                Err(AvroError::Unresolvable(why))
             }
             read => read,
         }
@@ -161,7 +164,7 @@ impl<T: DeserializeOwned> Decoder<T> {
     ///
     /// # Errors
     /// Fails like [`Schema::parse`].
-    pub fn new(text: &str) -> Result<Self, Error> {
+    pub fn new(text: &str) -> Result<Self, AvroError> {
         Ok(Self {
             reader: Schema::parse(0, text)?,
             marker: PhantomData,
@@ -184,9 +187,9 @@ impl<T: DeserializeOwned> Decoder<T> {
     /// Decodes a datum that was written with the schema `writer`. The datum has no Confluent header.
     ///
     /// # Errors
-    /// [`Error::Malformed`] if the bytes cannot have been written with `writer`. [`Error::Unresolvable`] if the datum
+    /// [`AvroError::Malformed`] if the bytes cannot have been written with `writer`. [`AvroError::Unresolvable`] if the datum
     /// cannot be converted to the schema of `T`.
-    pub fn decode(&self, writer: &Schema, datum: &[u8]) -> Result<T, Error> {
+    pub fn decode(&self, writer: &Schema, datum: &[u8]) -> Result<T, AvroError> {
         self.read(writer, datum, &mut Vec::new())
     }
 
@@ -202,20 +205,20 @@ impl<T: DeserializeOwned> Decoder<T> {
         writer: &Schema,
         datum: &'d [u8],
         scratch: &'d mut Vec<u8>,
-    ) -> Result<R, Error> {
+    ) -> Result<R, AvroError> {
         if self.is_same(writer) {
             return exact(&self.reader, datum);
         }
         if let Some(first_fields) = without_appended_fields(writer, &self.reader, datum) {
             return exact(&self.reader, first_fields)
-                .map_err(|e| Error::Unresolvable(e.to_string()));
+                .map_err(|e| AvroError::Unresolvable(e.to_string()));
         }
         let value = resolved(writer, &self.reader, datum)?;
         *scratch = apache_avro::writer::datum::GenericDatumWriter::builder(&self.reader.avro)
             .build()
             .and_then(|writer| writer.write_value_to_vec(value))
-            .map_err(|e| Error::Unresolvable(e.to_string()))?;
-        exact(&self.reader, scratch).map_err(|e| Error::Unresolvable(e.to_string()))
+            .map_err(|e| AvroError::Unresolvable(e.to_string()))?;
+        exact(&self.reader, scratch).map_err(|e| AvroError::Unresolvable(e.to_string()))
     }
 }
 
@@ -238,24 +241,24 @@ fn resolved(
     writer: &Schema,
     reader: &Schema,
     datum: &[u8],
-) -> Result<apache_avro::types::Value, Error> {
+) -> Result<apache_avro::types::Value, AvroError> {
     let mut rest = datum;
     let mut value = apache_avro::reader::datum::GenericDatumReader::builder(&writer.avro)
         .build()
         .and_then(|reader| reader.read_value(&mut rest))
-        .map_err(|e| Error::Malformed(e.to_string()))?;
+        .map_err(|e| AvroError::Malformed(e.to_string()))?;
     whole(rest.len() as u64)?;
     // apache-avro 0.22 reads null without an error where the data end too early.
     nested::<IgnoredAny>(&writer.fast, datum)?;
     aliases::rename(&mut value, &reader.avro);
     value
         .resolve(&reader.avro)
-        .map_err(|e| Error::Unresolvable(e.to_string()))
+        .map_err(|e| AvroError::Unresolvable(e.to_string()))
 }
 
 /// Decodes a datum that was written with `schema`, the schema of `T`.
 #[inline(always)]
-fn exact<'d, T: Deserialize<'d>>(schema: &Schema, datum: &'d [u8]) -> Result<T, Error> {
+fn exact<'d, T: Deserialize<'d>>(schema: &Schema, datum: &'d [u8]) -> Result<T, AvroError> {
     match &schema.flat {
         Some(flat) => flat.read(datum),
         None => nested(&schema.fast, datum),
@@ -266,22 +269,22 @@ fn exact<'d, T: Deserialize<'d>>(schema: &Schema, datum: &'d [u8]) -> Result<T, 
 fn nested<'d, T: Deserialize<'d>>(
     schema: &serde_avro_fast::Schema,
     datum: &'d [u8],
-) -> Result<T, Error> {
+) -> Result<T, AvroError> {
     let reader = serde_avro_fast::de::read::SliceRead::new(datum);
     let mut state = serde_avro_fast::de::DeserializerState::new(reader, schema);
     let value =
-        T::deserialize(state.deserializer()).map_err(|e| Error::Malformed(e.to_string()))?;
+        T::deserialize(state.deserializer()).map_err(|e| AvroError::Malformed(e.to_string()))?;
     let left = std::io::copy(&mut state.into_reader(), &mut std::io::sink()).unwrap_or(u64::MAX);
     whole(left)?;
     Ok(value)
 }
 
 /// Checks that no bytes are left over. Leftover bytes mean that the datum was written with another schema.
-fn whole(bytes_left: u64) -> Result<(), Error> {
+fn whole(bytes_left: u64) -> Result<(), AvroError> {
     if bytes_left == 0 {
         return Ok(());
     }
-    Err(Error::Malformed(format!(
+    Err(AvroError::Malformed(format!(
         "{bytes_left} bytes are left over"
     )))
 }
@@ -315,14 +318,14 @@ impl<T: Serialize> Encoder<T> {
     /// Encodes `value` with the Confluent header.
     ///
     /// # Errors
-    /// [`Error::Encode`] if the value does not fit the schema.
-    pub fn encode(&self, value: &T) -> Result<Vec<u8>, Error> {
+    /// [`AvroError::Encode`] if the value does not fit the schema.
+    pub fn encode(&self, value: &T) -> Result<Vec<u8>, AvroError> {
         serde_avro_fast::to_datum(
             value,
             wire::header(self.schema.id),
             &mut serde_avro_fast::ser::SerializerConfig::new(&self.schema.fast),
         )
-        .map_err(|e| Error::Encode(e.to_string()))
+        .map_err(|e| AvroError::Encode(e.to_string()))
     }
 
     /// The schema with which values are encoded.

@@ -166,11 +166,11 @@ fn reads_some_fields_of_any_schema() {
         assert_eq!(schema.read(&datum), Ok(expected));
         let missing = schema.read::<Other>(&datum);
         assert!(
-            matches!(missing, Err(Error::Unresolvable(_))),
+            matches!(missing, Err(AvroError::Unresolvable(_))),
             "{missing:?}"
         );
         let cut = schema.read::<Agent<'_>>(&datum[..datum.len() - 1]);
-        assert!(matches!(cut, Err(Error::Malformed(_))), "{cut:?}");
+        assert!(matches!(cut, Err(AvroError::Malformed(_))), "{cut:?}");
     }
 }
 
@@ -200,7 +200,7 @@ fn a_verdict_that_we_do_not_know_does_not_resolve() {
     let error = decoder()
         .decode(&newer, &written(&newer, &value))
         .unwrap_err();
-    assert!(matches!(error, Error::Unresolvable(_)), "{error}");
+    assert!(matches!(error, AvroError::Unresolvable(_)), "{error}");
     value["verdict"] = json!("CLEAR");
     assert!(decoder().decode(&newer, &written(&newer, &value)).is_ok());
 }
@@ -333,11 +333,14 @@ fn cut_and_overlong_data_are_malformed() {
         let datum = written(&schema, &value);
         for length in 0..datum.len() {
             let error = decoder().decode(&schema, &datum[..length]).unwrap_err();
-            assert!(matches!(error, Error::Malformed(_)), "{length}: {error}");
+            assert!(
+                matches!(error, AvroError::Malformed(_)),
+                "{length}: {error}"
+            );
         }
         let overlong = [&datum[..], b"!"].concat();
         let error = decoder().decode(&schema, &overlong).unwrap_err();
-        assert!(matches!(error, Error::Malformed(_)), "{error}");
+        assert!(matches!(error, AvroError::Malformed(_)), "{error}");
     }
 }
 
@@ -454,14 +457,14 @@ proptest! {
             datum.truncate(cut.index(datum.len()));
         }
         // Compare the results as text, because NaN is not equal to itself.
-        let show = |read: Result<SiteAttackReport, Error>| read.map(|r| format!("{r:?}")).ok();
+        let show = |read: Result<SiteAttackReport, AvroError>| read.map(|r| format!("{r:?}")).ok();
         let expected = show(nested(&schema.fast, &datum));
         prop_assert_eq!(show(exact(&schema, &datum)), expected.clone());
         prop_assert_eq!(show(exact(&schema, &datum).map(owned)), expected);
         // `Shuffled` lacks some strings of the report, and `serde_avro_fast` does not check strings that it skips. So
         // compare only if the datum is valid.
         if show(exact(&schema, &datum)).is_some() {
-            let shuffled = |read: Result<Shuffled, Error>| read.map(|r| format!("{r:?}")).ok();
+            let shuffled = |read: Result<Shuffled, AvroError>| read.map(|r| format!("{r:?}")).ok();
             prop_assert_eq!(shuffled(exact(&schema, &datum)), shuffled(nested(&schema.fast, &datum)));
         }
     }

@@ -33,21 +33,21 @@ use super::{
     Problem,
     access::{Access, Internal, OPEN, Peer},
 };
-use crate::shutdown::Shutdown;
+use crate::process::shutdown::Shutdown;
 
 /// Maximum number of open connections. If the process may open only few files, the limit is lower.
-const MOST_CONNECTIONS: u64 = 10_000;
+const MAX_CONNECTIONS: u64 = 10_000;
 /// Number of connections that are accepted beyond the limit. They can be used for health checks, and half of them also
 /// for requests of other instances. All other requests on them are refused.
 const FOR_HEALTH: usize = 32;
 /// Maximum size of a request's body in bytes.
 pub const LARGEST_BODY: usize = 2 << 20;
 /// A client must send the whole body of its request within this time.
-const BODY_WITHIN: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client must finish the TLS handshake within this time.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// After the server has begun to stop, it still accepts requests on open connections for this time.
-const LAST_REQUESTS: Duration = Duration::from_millis(100);
+const DRAIN_PERIOD: Duration = Duration::from_millis(100);
 
 /// Limits that protect the server from too many connections and from idle ones.
 #[derive(Debug, Clone, Copy)]
@@ -72,7 +72,7 @@ impl Limits {
     #[must_use]
     pub fn of_process() -> Self {
         let files = getrlimit(Resource::Nofile).current;
-        let connections = files.map_or(MOST_CONNECTIONS, |files| (files / 2).min(MOST_CONNECTIONS));
+        let connections = files.map_or(MAX_CONNECTIONS, |files| (files / 2).min(MAX_CONNECTIONS));
         Self {
             connections: usize::try_from(connections).unwrap_or(usize::MAX).max(2),
             // Load balancers keep idle connections for a minute, and Google's for ten. If the server closed one earlier, a
@@ -206,7 +206,7 @@ pub async fn serve(
     }
     // The next call closes idle connections at once, even if a client has just sent a request on one. So wait until
     // such requests have been read.
-    tokio::time::sleep(LAST_REQUESTS).await;
+    tokio::time::sleep(DRAIN_PERIOD).await;
     open.shutdown().await;
 }
 
@@ -245,7 +245,7 @@ async fn connection(
     let Some(tls) = access.tls() else {
         return requests(stream, client, service, open).await;
     };
-    match tokio::time::timeout(HANDSHAKE_WITHIN.min(client.idle), tls.accept(stream)).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT.min(client.idle), tls.accept(stream)).await {
         Ok(Ok(stream)) => requests(stream, client, service, open).await,
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake has failed"),
         Err(_) => tracing::debug!("a TLS handshake took too long"),
@@ -306,7 +306,7 @@ pub async fn read_body_up_to(largest: usize, request: Request) -> Result<Request
         return Ok(request);
     }
     // Boxed, because the future is large, and most requests have no body.
-    Box::pin(read_body_within(BODY_WITHIN, largest, request)).await
+    Box::pin(read_body_within(BODY_TIMEOUT, largest, request)).await
 }
 
 async fn read_body_within(

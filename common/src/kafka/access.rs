@@ -247,9 +247,9 @@ fn operation(operation: AclOperation) -> Option<Operation> {
 }
 
 /// The event with librdkafka's answer to a request. Dropping it frees the event with everything in it.
-struct Answer(*mut rdsys::rd_kafka_event_t);
+struct AdminResult(*mut rdsys::rd_kafka_event_t);
 
-impl Drop for Answer {
+impl Drop for AdminResult {
     fn drop(&mut self) {
         // SAFETY: this struct owns the event, and `drop` runs once.
         unsafe { rdsys::rd_kafka_event_destroy(self.0) }
@@ -262,7 +262,7 @@ fn ask<C: ClientContext>(
     operation: AdminOp,
     within: Duration,
     send: impl FnOnce(*mut rdsys::rd_kafka_AdminOptions_t, *mut rdsys::rd_kafka_queue_t),
-) -> KafkaResult<Answer> {
+) -> KafkaResult<AdminResult> {
     let client = client.native_ptr();
     let within_ms = i32::try_from(within.as_millis()).unwrap_or(i32::MAX);
     // SAFETY: the client is alive. Each object created here is destroyed once, after its last use. librdkafka drops an
@@ -284,7 +284,7 @@ fn ask<C: ClientContext>(
             Code::RD_KAFKA_RESP_ERR__TIMED_OUT.into(),
         ));
     }
-    let answer = Answer(answer);
+    let answer = AdminResult(answer);
     // SAFETY: `answer` owns the event.
     match unsafe { rdsys::rd_kafka_event_error(answer.0) } {
         Code::RD_KAFKA_RESP_ERR_NO_ERROR => Ok(answer),

@@ -5,10 +5,14 @@
 
 use std::{
     fs,
+    os::unix::process::CommandExt as _,
+    process::Command,
     sync::OnceLock,
     time::{Duration, Instant},
 };
 
+use crate::process::{output, shutdown::Shutdown};
+use anyhow::Context as _;
 use openssl::x509::X509;
 use parking_lot::Mutex;
 use rdkafka::{ClientConfig, producer::BaseProducer};
@@ -32,6 +36,39 @@ struct Loaded {
     offline: ClientConfig,
     /// The path and the content of each file.
     files: Vec<(String, Vec<u8>)>,
+}
+
+/// Runs `service` until `shutdown`. If its [certificates for Kafka are outdated](outdated), stops it, and
+/// starts the program again with the same process id and arguments. Only a `main` should call this.
+///
+/// # Errors
+/// Returns the error of `service`, or why the program cannot start again.
+pub async fn restart_on_renewal(
+    shutdown: Shutdown,
+    service: impl AsyncFnOnce(Shutdown) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    // Ask now, because the path is unknown once an upgrade has replaced the file.
+    let program = std::env::current_exe();
+    let stop = shutdown.child_token();
+    let mut running = Box::pin(service(stop.clone()));
+    tokio::select! {
+        ended = &mut running => return ended,
+        () = outdated() => {}
+    }
+    tracing::warn!(target: "common::process::shutdown", "starting again, to use the renewed certificates for Kafka");
+    stop.cancel();
+    match running.await {
+        ended if shutdown.is_cancelled() => return ended,
+        Err(error) => tracing::warn!(target: "common::process::shutdown", "{error:#}"),
+        Ok(()) => {}
+    }
+    output::flush();
+    let failed = program.map(|program| {
+        Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .exec()
+    });
+    Err(failed.unwrap_or_else(|error| error)).context("cannot start the program again")
 }
 
 /// Waits until TLS to a broker has failed while the files have other certificates than at the start. The program must

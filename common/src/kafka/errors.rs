@@ -71,7 +71,7 @@ pub fn code(error: &KafkaError) -> Option<RDKafkaErrorCode> {
 /// An error with the reason that the brokers have given for it.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}: {words}")]
-pub(crate) struct Refusal {
+pub(crate) struct BrokerRefusal {
     pub(crate) error: KafkaError,
     pub(crate) words: String,
 }
@@ -81,7 +81,7 @@ pub(crate) struct Refusal {
 pub fn cause(error: &anyhow::Error) -> Option<&KafkaError> {
     error
         .chain()
-        .find_map(|cause| match cause.downcast_ref::<Refusal>() {
+        .find_map(|cause| match cause.downcast_ref::<BrokerRefusal>() {
             Some(refusal) => Some(&refusal.error),
             None => cause.downcast_ref(),
         })

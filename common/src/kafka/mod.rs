@@ -2,17 +2,23 @@
 
 pub mod access;
 pub mod certificates;
+mod connection_errors;
 pub mod errors;
-mod lost;
 pub mod native;
+pub mod partitioner;
 pub mod permissions;
+pub mod reader;
+mod reconnect;
+pub mod record;
 pub mod token;
-mod trouble;
+pub mod topics;
 mod writer;
 
-pub use lost::await_connection;
-pub use trouble::trouble;
-pub use writer::Writer;
+#[doc(hidden)]
+pub use crate::compat::in_kafka::*;
+pub use connection_errors::last_connection_error;
+pub use reconnect::await_connection;
+pub use writer::RecordWriter;
 
 use std::{
     str::FromStr,
@@ -44,7 +50,7 @@ pub const LARGEST_RECORD_BYTES: usize = 8 << 20;
 #[command(next_help_heading = "Kafka")]
 // clap names a group after its struct, so all structs with the name `Args` would be the same group.
 #[group(skip)]
-pub struct Args {
+pub struct KafkaArgs {
     /// Brokers to start from, as host:port, separated by commas
     #[arg(
         long,
@@ -69,19 +75,19 @@ pub struct Args {
 /// Context of all Kafka clients: forwards librdkafka's logs, and reconnects a client that has lost all brokers (see
 /// [`Self::reconnect`]).
 #[derive(Debug, Clone)]
-pub struct Context {
+pub struct KafkaContext {
     servers: Arc<str>,
-    look: Arc<lost::Look>,
+    check: Arc<reconnect::ConnectionCheck>,
 }
 
-/// Creates a Kafka client with a [`Context`].
+/// Creates a Kafka client with a [`KafkaContext`].
 ///
 /// # Errors
 /// librdkafka refuses the configuration.
-pub fn create<T: FromClientConfigAndContext<Context> + AnyClient>(
+pub fn create<T: FromClientConfigAndContext<KafkaContext> + AnyClient>(
     config: &ClientConfig,
 ) -> KafkaResult<T> {
-    create_with(config, Context::of(config))
+    create_with(config, KafkaContext::of(config))
 }
 
 /// Creates a Kafka client with a context of the caller. Only clients from this function and from [`create`] get tokens
@@ -109,31 +115,31 @@ pub fn create_with<C: ClientContext, T: FromClientConfigAndContext<C> + AnyClien
     Ok(client)
 }
 
-impl Context {
+impl KafkaContext {
     /// Creates the context for a client with these settings.
     #[must_use]
     pub fn of(config: &ClientConfig) -> Self {
         Self {
             servers: config.get("bootstrap.servers").unwrap_or_default().into(),
-            look: Arc::default(),
+            check: Arc::default(),
         }
     }
 
     /// Every 5 s, checks whether the client still reaches a broker, and reconnects it if not. The thread that polls the
     /// client must call this regularly, for example after each poll.
     pub fn reconnect<C: ClientContext>(&self, client: &Client<C>) {
-        if self.look.is_due(Instant::now()) {
-            lost::look(client, &self.servers);
+        if self.check.is_due(Instant::now()) {
+            reconnect::check_connection(client, &self.servers);
         }
     }
 }
 
-impl ClientContext for Context {
+impl ClientContext for KafkaContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         // A client that does not take errors as events logs them as `ERROR`.
         let is_failure = facility == "FAIL" || facility == "ERROR" && message.contains("token");
         if is_failure && !matches!(level, RDKafkaLogLevel::Debug) {
-            trouble::hear(message);
+            connection_errors::record_message(message);
         }
         match level {
             // librdkafka retries most failed requests. If that does not help, a call returns the error, and its caller
@@ -150,26 +156,26 @@ impl ClientContext for Context {
     fn error(&self, error: KafkaError, reason: &str) {
         match error.rdkafka_error_code() {
             Some(RDKafkaErrorCode::PartitionEOF) => {}
-            Some(RDKafkaErrorCode::Authentication) => trouble::hear(reason),
+            Some(RDKafkaErrorCode::Authentication) => connection_errors::record_message(reason),
             // librdkafka also logs this error, and the call that failed returns it.
             _ => tracing::debug!(%error, reason, "librdkafka"),
         }
     }
 }
 
-impl ConsumerContext for Context {}
+impl ConsumerContext for KafkaContext {}
 
-impl ProducerContext for Context {
+impl ProducerContext for KafkaContext {
     type DeliveryOpaque = ();
 
     fn delivery(&self, _: &DeliveryResult<'_>, (): ()) {}
 }
 
 /// A consumer that the program polls itself, without an async runtime.
-pub type Consumer = BaseConsumer<Context>;
+pub type Consumer = BaseConsumer<KafkaContext>;
 
 /// A producer that the program polls itself, without an async runtime. It does not report which records were delivered.
-pub type Producer = BaseProducer<Context>;
+pub type Producer = BaseProducer<KafkaContext>;
 
 /// A setting `key=value` for librdkafka. `Debug` hides the values of passwords and keys.
 #[derive(Clone, PartialEq, Eq)]
@@ -268,7 +274,7 @@ const ALIASES: [(&str, &str); 9] = [
     ("sasl.mechanisms", "sasl.mechanism"),
 ];
 
-impl Args {
+impl KafkaArgs {
     /// The mistakes in the user's settings that librdkafka finds only when it sees all settings together. `producer`
     /// has the settings of the program's producer. Connects to no broker.
     #[must_use]
@@ -323,7 +329,7 @@ impl Args {
         let mut logged = String::new();
         loop {
             let error = match attempt().await {
-                Err(error) if is_away(&error) => error,
+                Err(error) if is_transient(&error) => error,
                 ended => return ended,
             };
             let why = explain(&error);
@@ -390,8 +396,8 @@ impl Args {
 
 /// Can this error go away without a restart? True for errors of brokers and for missing permissions. False for mistakes
 /// in the settings, and for errors that are not from Kafka.
-fn is_away(error: &anyhow::Error) -> bool {
-    if error.is::<permissions::Missing>() {
+fn is_transient(error: &anyhow::Error) -> bool {
+    if error.is::<permissions::MissingAcls>() {
         return true;
     }
     errors::cause(error).is_some_and(|error| match error {
@@ -400,14 +406,14 @@ fn is_away(error: &anyhow::Error) -> bool {
     })
 }
 
-/// The text of `error` with its causes. If no broker has answered, it ends with the reason (see [`trouble()`]).
+/// The text of `error` with its causes. If no broker has answered, it ends with the reason (see [`last_connection_error`]).
 #[must_use]
 pub fn explain(error: &anyhow::Error) -> String {
     // Codes below -1 are librdkafka's own. The others come from a broker.
     let code = errors::cause(error).and_then(errors::code);
     let is_unanswered = code.is_some_and(|code| (code as i32) < -1);
-    match trouble().filter(|_| is_unanswered) {
-        Some(trouble) => format!("{error:#}: {trouble}"),
+    match last_connection_error().filter(|_| is_unanswered) {
+        Some(reason) => format!("{error:#}: {reason}"),
         None => format!("{error:#}"),
     }
 }
@@ -427,7 +433,7 @@ mod tests {
         let allowed = "allow.auto.create.topics=true".parse().unwrap();
         for (settings, created) in [(vec![], 0), (vec![allowed], 1)] {
             let brokers = MockCluster::new(1).unwrap();
-            let kafka = Args {
+            let kafka = KafkaArgs {
                 bootstrap_servers: brokers.bootstrap_servers(),
                 kafka: settings,
             };
@@ -445,7 +451,7 @@ mod tests {
 
     #[test]
     fn passes_settings_through_and_keeps_its_own() {
-        let args = Args {
+        let args = KafkaArgs {
             bootstrap_servers: "broker:9092".into(),
             kafka: vec!["security.protocol=SASL_SSL".parse().unwrap()],
         };
@@ -475,7 +481,7 @@ mod tests {
             Some(error) => Err(anyhow::Error::new(error).context("topics")),
             None => Ok(()),
         };
-        let args = Args {
+        let args = KafkaArgs {
             bootstrap_servers: "broker:9092".into(),
             kafka: Vec::new(),
         };
@@ -485,7 +491,7 @@ mod tests {
         let reasons = reasons.into_inner();
         assert_eq!(reasons.len(), 1, "{reasons:?}");
         assert!(reasons[0].starts_with("topics: "), "{reasons:?}");
-        let refused = |code| is_away(&KafkaError::AdminOp(code).into());
+        let refused = |code| is_transient(&KafkaError::AdminOp(code).into());
         assert!(refused(RDKafkaErrorCode::PolicyViolation));
         assert!(!refused(RDKafkaErrorCode::InvalidTopic));
     }
@@ -516,7 +522,7 @@ mod tests {
     fn settings_that_only_fail_together_are_found() {
         let mistakes = |settings: &[&str]| {
             let settings = settings.iter().map(|text| text.parse().unwrap());
-            let args = Args {
+            let args = KafkaArgs {
                 bootstrap_servers: "broker:9092".into(),
                 kafka: settings.collect(),
             };

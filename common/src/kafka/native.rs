@@ -19,10 +19,11 @@ use rdkafka::{
 };
 
 use super::token;
+use crate::process::time::now_ms;
 
 /// The lifetime that librdkafka is told for each token. librdkafka uses it only to decide when it asks again. So each
 /// client has a new token within seconds, also if the old one was refused long before its end.
-const ASKS_WITHIN_MS: i64 = 2_000;
+const TOKEN_REFRESH_MS: i64 = 2_000;
 
 /// Any consumer, producer or admin client of rdkafka.
 pub trait AnyClient {
@@ -155,7 +156,7 @@ unsafe fn set_token(client: *mut rdsys::rd_kafka_t, token: &str) -> Result<(), S
         let code = rdsys::rd_kafka_oauthbearer_set_token(
             client,
             c_text(token).as_ptr(),
-            crate::now_ms() + ASKS_WITHIN_MS,
+            now_ms() + TOKEN_REFRESH_MS,
             // librdkafka only logs this name. The brokers take the user's name from the token.
             c"token".as_ptr(),
             parts.as_mut_ptr(),

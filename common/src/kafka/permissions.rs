@@ -10,10 +10,12 @@ use rdkafka::{
 
 pub use super::access::{Access, Operation};
 use super::{
-    Args,
+    KafkaArgs,
     access::{self, TopicAccess},
     errors,
 };
+#[doc(hidden)]
+pub use crate::compat::in_kafka_permissions::*;
 
 /// Something in Kafka for which a program needs permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,9 +105,9 @@ impl fmt::Display for Need {
 
 /// The error that a program lacks permissions. The program can continue without a restart as soon as they are granted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub struct Missing(pub Vec<Need>);
+pub struct MissingAcls(pub Vec<Need>);
 
-impl Missing {
+impl MissingAcls {
     /// Returns the missing permissions if they explain `error`, which happened while topics were created and checked.
     /// Otherwise returns `error`. Brokers do not say whether a program may create a topic, so `Create` is listed as
     /// missing for each topic that does not exist. If nothing else is missing, it explains `error` only if the brokers
@@ -127,7 +129,7 @@ impl Missing {
     }
 }
 
-impl fmt::Display for Missing {
+impl fmt::Display for MissingAcls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
             "the brokers refuse what this program needs; for its user, run kafka-acls --add with",
@@ -146,14 +148,14 @@ impl fmt::Display for Missing {
 
 /// The brokers' answer to [`ask`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct AclCheck {
     /// What the brokers say about each topic that was asked about.
     pub topics: Vec<TopicAccess>,
     /// The permissions that the program lacks.
     pub lacking: Vec<Need>,
 }
 
-impl Answer {
+impl AclCheck {
     /// The names of the topics that do not exist.
     pub fn absent(&self) -> impl Iterator<Item = &str> {
         let absent = self.topics.iter().filter(|t| t.access == Access::Absent);
@@ -183,7 +185,7 @@ pub fn ask<C: ClientContext>(
     client: &Client<C>,
     needs: &[Need],
     within: Duration,
-) -> KafkaResult<Answer> {
+) -> KafkaResult<AclCheck> {
     let names = needs.iter().filter_map(|need| match &need.resource {
         Resource::Topic(name) => Some(name.as_str()),
         _ => None,
@@ -199,12 +201,12 @@ pub fn ask<C: ClientContext>(
     };
     let lacking = needs.iter().filter_map(|need| need.lacking(&access(need)));
     let lacking = lacking.collect();
-    Ok(Answer { topics, lacking })
+    Ok(AclCheck { topics, lacking })
 }
 
 /// Returns the needs for consumer groups that the brokers refuse. Blocks for up to `within` for each group.
 #[must_use]
-pub fn refused_groups(kafka: &Args, needs: &[Need], within: Duration) -> Vec<Need> {
+pub fn refused_groups(kafka: &KafkaArgs, needs: &[Need], within: Duration) -> Vec<Need> {
     let is_refused = |need: &&Need| match &need.resource {
         Resource::Group(id) => access::refuses_group(&kafka.consumer("permissions", id), within),
         Resource::Topic(_) | Resource::TransactionalIds(_) => false,
@@ -246,7 +248,8 @@ mod tests {
     /// `Create` is listed as missing for each topic that does not exist. So it need not be the cause of the error.
     #[test]
     fn a_topic_that_cannot_be_created_need_not_lack_a_permission() {
-        let need = |operations: &[Operation]| Missing(vec![Need::topic("a.states", operations)]);
+        let need =
+            |operations: &[Operation]| MissingAcls(vec![Need::topic("a.states", operations)]);
         let failed = |code| anyhow::Error::new(KafkaError::AdminOp(code)).context("cannot create");
         let cases = [
             (
@@ -273,7 +276,7 @@ mod tests {
 
     #[test]
     fn says_how_to_grant_what_is_missing() {
-        let missing = Missing(vec![
+        let missing = MissingAcls(vec![
             Need::group("a", &[Operation::Read]),
             Need::transactional_ids("a-"),
         ]);

@@ -10,21 +10,21 @@ use parking_lot::{Condvar, Mutex};
 use rdkafka::ClientConfig;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::trouble::{self, Step};
-use crate::{now_ms, text};
+use super::connection_errors::{self, ConnectStep};
+use crate::process::{text, time::now_ms};
 
 /// The setting that names the source. librdkafka leaves its meaning to the program.
 const SETTING: &str = "sasl.oauthbearer.config";
 /// A command that takes longer is killed.
-const COMMAND_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 20 });
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The supply of each source, by the value of [`SETTING`].
-static SUPPLIES: Mutex<BTreeMap<String, Supply>> = Mutex::new(BTreeMap::new());
+static CACHE: Mutex<BTreeMap<String, CachedToken>> = Mutex::new(BTreeMap::new());
 /// Signals that a source was read.
 static WAS_READ: Condvar = Condvar::new();
 
 #[derive(Default)]
-struct Supply {
+struct CachedToken {
     /// The last good token. It stays in use while the source fails.
     token: Option<Token>,
     /// Why the last reading has failed.
@@ -80,7 +80,7 @@ pub(super) fn is_needed(config: &ClientConfig) -> Result<bool, String> {
 /// The current token of the source that `setting` names. Waits for the source only if there is no valid token, and the
 /// source has not failed the last time.
 pub(super) fn current(setting: &str) -> Result<String, String> {
-    let mut supplies = SUPPLIES.lock();
+    let mut supplies = CACHE.lock();
     loop {
         let supply = supplies.entry(setting.to_owned()).or_default();
         let now_ms = now_ms();
@@ -103,14 +103,14 @@ pub(super) fn current(setting: &str) -> Result<String, String> {
 /// Reads `source`, and updates its supply.
 fn renew(setting: String, source: &Source) {
     let read = source.read(&format!(" ({SETTING})"));
-    let mut supplies = SUPPLIES.lock();
+    let mut supplies = CACHE.lock();
     let supply = supplies.entry(setting).or_default();
     supply.is_reading = false;
     supply.due_ms = now_ms() + source.pause_ms(read.as_ref().ok(), now_ms());
     match read {
         Ok(token) => (supply.token, supply.failure) = (Some(token), None),
         Err(why) => {
-            trouble::note(Step::Login, &why);
+            connection_errors::note(ConnectStep::Login, &why);
             if supply.failure.as_ref() != Some(&why) {
                 tracing::warn!(why, "no new token for Kafka, trying again");
             }
@@ -144,7 +144,7 @@ impl Source {
         // A command line can contain a secret, so messages do not show it.
         let (name, content) = match self {
             Self::File(path) => (path.as_str(), text::read(path.as_ref()).map_err(Into::into)),
-            Self::Command(line) => ("the command", run(line)),
+            Self::Command(line) => ("the command", run(line, COMMAND_TIMEOUT)),
         };
         let token = content.and_then(|content| Token::parse(&content, now_ms()));
         token.map_err(|why| format!("no token from {name}{setting}: {why}"))
@@ -162,7 +162,7 @@ impl Source {
 }
 
 /// Runs a command line of the shell, and returns its output.
-fn run(line: &str) -> anyhow::Result<String> {
+fn run(line: &str, timeout: Duration) -> anyhow::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -179,12 +179,12 @@ fn run(line: &str) -> anyhow::Result<String> {
             .spawn()?;
         let group = shell.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let mut output = std::pin::pin!(shell.wait_with_output());
-        if let Ok(output) = tokio::time::timeout(COMMAND_WITHIN, &mut output).await {
+        if let Ok(output) = tokio::time::timeout(timeout, &mut output).await {
             return Ok(output?);
         }
         // This fails only if the processes have just ended.
         let _ = group.map(|group| kill_process_group(group, Signal::KILL));
-        anyhow::bail!("it has not ended within {COMMAND_WITHIN:?}")
+        anyhow::bail!("it has not ended within {timeout:?}")
     })?;
     let printed = text::decode(output.stdout).map_err(anyhow::Error::msg)?;
     if output.status.success() {
@@ -281,11 +281,16 @@ mod tests {
                 "***",
             ),
             (&format!("command:echo {}", jwt(1.0)), "expired"),
-            ("command:echo hunter2; sleep 30", "has not ended"),
         ] {
             let why = current(setting).unwrap_err();
             assert!(why.contains(expected) && !why.contains("hunter2"), "{why}");
         }
+    }
+
+    #[test]
+    fn a_command_that_hangs_is_killed() {
+        let error = run("echo hunter2; sleep 30", Duration::from_millis(200)).unwrap_err();
+        assert_eq!(error.to_string(), "it has not ended within 200ms");
     }
 
     #[test]

@@ -11,25 +11,25 @@ use rdkafka::{
     util::Timeout,
 };
 
-use super::Context;
+use super::KafkaContext;
 
 /// Time between two checks of the connection to the brokers while a record is being written.
 const WAIT: Duration = Duration::from_millis(500);
 
-/// Writes records. If all brokers are lost while a record waits, it reconnects (see [`Context::reconnect`]).
+/// Writes records. If all brokers are lost while a record waits, it reconnects (see [`KafkaContext::reconnect`]).
 #[derive(Clone)]
-pub struct Writer {
-    producer: FutureProducer<Context>,
-    connection: Context,
+pub struct RecordWriter {
+    producer: FutureProducer<KafkaContext>,
+    connection: KafkaContext,
 }
 
-impl Writer {
+impl RecordWriter {
     /// Creates a writer. `config` has the settings of its producer. Must be called in a tokio runtime.
     ///
     /// # Errors
     /// librdkafka refuses the configuration.
     pub fn new(config: &ClientConfig) -> KafkaResult<Self> {
-        let connection = Context::of(config);
+        let connection = KafkaContext::of(config);
         Ok(Self {
             producer: super::create_with(config, connection.clone())?,
             connection,
@@ -115,7 +115,7 @@ mod tests {
     use rdkafka::mocking::MockCluster;
 
     use super::*;
-    use crate::kafka::lost::Look;
+    use crate::kafka::reconnect::ConnectionCheck;
 
     #[tokio::test]
     async fn a_record_is_written_although_the_brokers_are_lost_meanwhile() {
@@ -124,12 +124,12 @@ mod tests {
         config.set("bootstrap.servers", "127.0.0.1:1");
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("t", 1, 1).unwrap();
-        let connection = Context {
+        let connection = KafkaContext {
             servers: brokers.bootstrap_servers().into(),
             // The check of the connection becomes due while the record waits.
-            look: Arc::new(Look::due_in(Duration::from_millis(50))),
+            check: Arc::new(ConnectionCheck::due_in(Duration::from_millis(50))),
         };
-        let writer = Writer {
+        let writer = RecordWriter {
             producer: config.create_with_context(connection.clone()).unwrap(),
             connection,
         };

@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    avro::{self, Schema, put::Put as _},
-    time::other_unit,
-    wire,
+    avro::{AvroError, Schema, put::Put as _, wire},
+    process::time::other_unit,
 };
 
 /// Maximum length of [`CheckFields::check_id`], in bytes.
@@ -118,11 +117,11 @@ impl CheckCodec {
     ///
     /// # Errors
     /// The text is not the schema of a record.
-    pub fn new(report_schema: &str) -> Result<Self, avro::Error> {
+    pub fn new(report_schema: &str) -> Result<Self, AvroError> {
         let mut schema: Value = serde_json::from_str(report_schema)
-            .map_err(|error| avro::Error::Schema(error.to_string()))?;
+            .map_err(|error| AvroError::Schema(error.to_string()))?;
         let fields = schema.get_mut("fields").and_then(Value::as_array_mut);
-        let fields = fields.ok_or_else(|| avro::Error::Schema("it is not a record".into()))?;
+        let fields = fields.ok_or_else(|| AvroError::Schema("it is not a record".into()))?;
         let is_free = FIELDS.map(|(name, _)| fields.iter().all(|field| field["name"] != name));
         for ((name, kind), _) in FIELDS.into_iter().zip(is_free).filter(|(_, free)| *free) {
             fields.push(json!({"name": name, "type": ["null", kind], "default": null}));
@@ -174,7 +173,7 @@ impl CheckCodec {
     ///
     /// # Errors
     /// The datum is malformed, or a field has the wrong type.
-    pub fn read(&self, writer: &Schema, datum: &[u8]) -> Result<CheckFields, avro::Error> {
+    pub fn read(&self, writer: &Schema, datum: &[u8]) -> Result<CheckFields, AvroError> {
         let mut names = FIELDS.into_iter().zip(self.is_free);
         if !names.any(|((name, _), is_free)| is_free && writer.has_field(name)) {
             return Ok(CheckFields::default());
@@ -183,7 +182,7 @@ impl CheckCodec {
             return writer.read(datum);
         }
         let fields = self.take(&mut writer.read(datum)?);
-        fields.map_err(|error| avro::Error::Unresolvable(error.0))
+        fields.map_err(|error| AvroError::Unresolvable(error.0))
     }
 
     /// Adds `fields` to `report`, a framed value of the scenario's schema. `schema_id` is the id of [`Self::schema`].

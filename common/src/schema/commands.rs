@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::avro::{Decoder, Error, Schema};
+use crate::avro::{AvroError, Decoder, Schema};
 
 /// A command of an operator.
 pub trait Command: Serialize {
@@ -86,7 +86,7 @@ macro_rules! commands {
             ///
             /// # Errors
             /// A schema is invalid.
-            pub fn new() -> Result<Self, Error> {
+            pub fn new() -> Result<Self, AvroError> {
                 Ok(Self { $($command: Decoder::new($schema)?,)* })
             }
 
@@ -94,7 +94,7 @@ macro_rules! commands {
             ///
             /// # Errors
             /// Fails like [`Decoder::decode`].
-            pub fn decode(&self, writer: &Schema, datum: &[u8]) -> Result<Option<AnyCommand>, Error> {
+            pub fn decode(&self, writer: &Schema, datum: &[u8]) -> Result<Option<AnyCommand>, AvroError> {
                 $(if writer.name == self.$command.name() {
                     return Ok(Some(AnyCommand::$command(self.$command.decode(writer, datum)?)));
                 })*

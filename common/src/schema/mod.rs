@@ -10,12 +10,12 @@ use crate::avro::put;
 
 mod check;
 mod commands;
-mod incident;
+pub mod incident;
 mod site_attack;
 
 pub use check::{CheckCodec, CheckFields, InvalidCheck};
 pub use commands::*;
-pub use incident::{
+pub use incident::records::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,
     Pause, Peak, Phase, RULES_IN_FORCE, RulesInForce, Taken,
 };

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use common::topics::check_application_id;
+use common::kafka::topics::check_application_id;
 
 use super::Options;
 use crate::{membership::Rules, store::memory::LEAST_MIB, task::intake::MAX_RECORD_BYTES};

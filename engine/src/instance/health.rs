@@ -190,7 +190,8 @@ fn threads_of(worker: u32) -> [String; 2] {
 fn why_no_reads(controller: &Controller, expired_for: Duration, now: Duration) -> Option<String> {
     let returns = controller.returns();
     if now > returns.last_at() + SILENT_AFTER {
-        let cause = common::kafka::trouble().map_or_else(String::new, |words| format!(": {words}"));
+        let cause = common::kafka::last_connection_error()
+            .map_or_else(String::new, |words| format!(": {words}"));
         return Some(format!(
             "Kafka does not answer: this instance cannot read its own heartbeats, so reads are not answered{cause}"
         ));

@@ -9,10 +9,12 @@ use std::{
 
 use anyhow::Context as _;
 use common::{
-    config::program,
-    kafka,
-    permissions::{self, Answer, Missing, Need, Operation},
-    topics::Names,
+    kafka::{
+        self, KafkaArgs,
+        permissions::{self, AclCheck, MissingAcls, Need, Operation},
+        topics::TopicNames,
+    },
+    process::config::program,
 };
 use rdkafka::{TopicPartitionList, consumer::Consumer as _, groups::GroupInfo};
 
@@ -23,7 +25,7 @@ const CALL: Duration = Duration::from_secs(5);
 
 /// The permissions that an instance needs.
 #[must_use]
-pub fn needs(application_id: &str, names: &Names) -> Vec<Need> {
+pub fn needs(application_id: &str, names: &TopicNames) -> Vec<Need> {
     use Operation::{Create, Read, Write};
     let both = [
         &names.reports,
@@ -43,7 +45,7 @@ pub fn needs(application_id: &str, names: &Names) -> Vec<Need> {
 
 /// The permissions that an instance needs for the archive of incidents.
 #[must_use]
-pub fn archive_need(names: &Names) -> Need {
+pub fn archive_need(names: &TopicNames) -> Need {
     use Operation::{Create, Read, Write};
     Need::topic(&names.incidents, &[Create, Read, Write])
 }
@@ -97,11 +99,11 @@ pub struct Settings {
     /// Application id; also the consumer group.
     pub application_id: String,
     /// Names of the application's topics.
-    pub names: Names,
+    pub names: TopicNames,
     /// The permissions to check. All their topics must exist.
     pub needs: Vec<Need>,
     /// Connection settings for Kafka.
-    pub kafka: kafka::Args,
+    pub kafka: KafkaArgs,
 }
 
 /// The result of a check.
@@ -189,7 +191,7 @@ fn look(settings: &Settings) -> anyhow::Result<Findings> {
 }
 
 /// Deleted topics and missing permissions, with what to do; `None` if there are none.
-fn obstacle(answer: &Answer, changelog: &str) -> Option<String> {
+fn obstacle(answer: &AclCheck, changelog: &str) -> Option<String> {
     let absent: Vec<&str> = answer.absent().collect();
     if absent.contains(&changelog) {
         return Some(deleted_changelog(changelog));
@@ -201,5 +203,5 @@ fn obstacle(answer: &Answer, changelog: &str) -> Option<String> {
         ));
     }
     let lacking = &answer.lacking;
-    (!lacking.is_empty()).then(|| Missing(lacking.clone()).to_string())
+    (!lacking.is_empty()).then(|| MissingAcls(lacking.clone()).to_string())
 }

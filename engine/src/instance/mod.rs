@@ -7,7 +7,10 @@ use std::{
 };
 
 use anyhow::Context as _;
-use common::{kafka, metrics::recorder, topics::Names};
+use common::{
+    kafka::{KafkaArgs, topics::TopicNames},
+    process::metrics::recorder,
+};
 use tokio::sync::watch;
 
 use crate::{
@@ -55,11 +58,11 @@ const LONGEST_WAIT: Duration = Duration::from_secs(30);
 /// Settings of an instance.
 pub struct Settings<P> {
     /// Connection settings for Kafka.
-    pub kafka: kafka::Args,
+    pub kafka: KafkaArgs,
     /// Application id; also the consumer group.
     pub application_id: String,
     /// Names of the application's topics, which must exist.
-    pub names: Names,
+    pub names: TopicNames,
     /// Number of partitions of the application's state. The source topic can have more.
     pub partitions: u32,
     /// The instance's id and folder, locked until the instance ends.

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use common::partitioner::partition_of;
+use common::kafka::partitioner::partition_of;
 use parking_lot::RwLock;
 use serde::Serialize;
 use tokio::sync::watch;

@@ -9,10 +9,10 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use common::{
-    kafka,
-    permissions::{self, Missing, Need, Operation},
-    topics::Names,
+use common::kafka::{
+    self, KafkaArgs, KafkaContext,
+    permissions::{self, MissingAcls, Need, Operation},
+    topics::TopicNames,
 };
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -40,7 +40,7 @@ const LISTEN: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub struct Target {
     /// Connection settings for Kafka.
-    pub kafka: kafka::Args,
+    pub kafka: KafkaArgs,
     /// Application id.
     pub application_id: String,
     /// State directory of the application's instances on this machine.
@@ -75,7 +75,7 @@ impl Survey {
 }
 
 /// The permissions that a reset needs, apart from the transactional ids.
-fn needs(application_id: &str, names: &Names) -> Vec<Need> {
+fn needs(application_id: &str, names: &TopicNames) -> Vec<Need> {
     use Operation::{Delete, Describe, Read};
     vec![
         Need::topic(&names.reports, &[Describe]),
@@ -92,7 +92,7 @@ fn needs(application_id: &str, names: &Names) -> Vec<Need> {
 /// Fails if the brokers do not answer or the state directory cannot be read.
 pub fn survey(target: &Target) -> anyhow::Result<Survey> {
     let id = &target.application_id;
-    let names = Names::of(id);
+    let names = TopicNames::of(id);
     let client = target.kafka.consumer(&format!("{id}-reset"), id);
     let client: kafka::Consumer = kafka::create(&client)?;
     let needs = needs(id, &names);
@@ -101,7 +101,7 @@ pub fn survey(target: &Target) -> anyhow::Result<Survey> {
     let mut lacking = answer.context("the brokers do not answer")?.lacking;
     lacking.extend(permissions::refused_groups(&target.kafka, &needs, CALL));
     if !lacking.is_empty() {
-        return Err(Missing(lacking).into());
+        return Err(MissingAcls(lacking).into());
     }
     let metadata = client
         .fetch_metadata(None, CALL)
@@ -148,7 +148,7 @@ struct Rows {
 }
 
 /// Reads the rows of all instances, and then listens for heartbeats.
-fn listen(target: &Target, names: &Names) -> anyhow::Result<Rows> {
+fn listen(target: &Target, names: &TopicNames) -> anyhow::Result<Rows> {
     let mut rows = Rows::default();
     let client_id = format!("{}-reset", target.application_id);
     let mut link = Link::new(&target.kafka, names, &target.application_id, &client_id)?;
@@ -207,13 +207,13 @@ fn offsets(
 }
 
 /// Fences the leader and these transactional ids. Retries until it succeeds.
-fn fence(kafka: &kafka::Args, application_id: &str, ids: &[String]) -> anyhow::Result<()> {
+fn fence(kafka: &KafkaArgs, application_id: &str, ids: &[String]) -> anyhow::Result<()> {
     let leader = link::leader_id(application_id);
     if let Err(error) = link::claim_producer(kafka, &leader)
         && error.downcast_ref().is_some_and(is_refused)
     {
         let ids = Need::transactional_ids(&format!("{application_id}-"));
-        return Err(Missing(vec![ids]).into());
+        return Err(MissingAcls(vec![ids]).into());
     }
     for id in std::iter::once(&leader).chain(ids) {
         link::fence(kafka, id, || true);
@@ -248,7 +248,7 @@ pub async fn execute(target: &Target, survey: &Survey) -> anyhow::Result<()> {
     let admin = target
         .kafka
         .client(&format!("{}-reset", target.application_id));
-    let admin: AdminClient<kafka::Context> = kafka::create(&admin)?;
+    let admin: AdminClient<KafkaContext> = kafka::create(&admin)?;
     let options = AdminOptions::new()
         .request_timeout(Some(CALL))
         .operation_timeout(Some(CALL));

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use common::kafka;
+use common::kafka::{self, KafkaContext};
 use rdkafka::client::Client;
 use rdkafka_sys as rdsys;
 
@@ -28,14 +28,14 @@ pub(crate) struct Events(Queue);
 
 impl Events {
     /// Returns the event queue of a client. It must be dropped before the client.
-    pub(crate) fn of(client: &Client<kafka::Context>) -> Self {
+    pub(crate) fn of(client: &Client<KafkaContext>) -> Self {
         // SAFETY: the client is alive; the queue lives until it is destroyed by `Drop`.
         let queue = unsafe { rdsys::rd_kafka_queue_get_main(client.native_ptr()) };
         Self(Queue(queue))
     }
 
     /// Returns the event queue of a consumer, after separating it from the queue of the consumer's records.
-    pub(crate) fn apart_from_records(client: &Client<kafka::Context>) -> Self {
+    pub(crate) fn apart_from_records(client: &Client<KafkaContext>) -> Self {
         let events = Self::of(client);
         // SAFETY: the queue is alive. Without a target, librdkafka stops forwarding its events to the queue of
         // records.
@@ -47,7 +47,7 @@ impl Events {
     /// its brokers. Calls `on_report` for each delivery report.
     pub(crate) fn serve(
         &self,
-        client: &Client<kafka::Context>,
+        client: &Client<KafkaContext>,
         timeout: Duration,
         mut on_report: impl FnMut(&rdsys::rd_kafka_message_t),
     ) {
@@ -72,7 +72,7 @@ impl Events {
 /// The event must be valid.
 unsafe fn handle(
     event: *mut rdsys::rd_kafka_event_t,
-    context: &kafka::Context,
+    context: &KafkaContext,
     on_report: &mut impl FnMut(&rdsys::rd_kafka_message_t),
 ) {
     // SAFETY: the parts of the event live as long as the event.

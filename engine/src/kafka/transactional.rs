@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use common::{kafka, topics::Names};
+use common::kafka::{self, KafkaArgs, topics::TopicNames};
 use rdkafka::{
     ClientConfig, Offset, TopicPartitionList,
     consumer::ConsumerGroupMetadata,
@@ -32,7 +32,7 @@ pub fn is_refused(error: &KafkaError) -> bool {
 
 /// Configuration of a transactional producer.
 #[must_use]
-pub fn transactional(kafka: &kafka::Args, transactional_id: &str) -> ClientConfig {
+pub fn transactional(kafka: &KafkaArgs, transactional_id: &str) -> ClientConfig {
     let mut config = kafka.producer(transactional_id);
     config
         .set("transactional.id", transactional_id)
@@ -42,7 +42,7 @@ pub fn transactional(kafka: &kafka::Args, transactional_id: &str) -> ClientConfi
         .set("retry.backoff.ms", "2")
         // When no broker can be reached, librdkafka 2.16 would forget all brokers and begin with `bootstrap.servers` again.
         // After that, `send_offsets_to_transaction` waits forever for the group's old coordinator (its issue 5511). All
-        // our clients find lost brokers again by themselves (`common/src/kafka/lost.rs`).
+        // our clients find lost brokers again by themselves (`common/src/kafka/reconnect.rs`).
         .set("metadata.recovery.strategy", "none")
         // Waiting for more records would not help: they are produced in large batches anyway.
         .set("linger.ms", "0")
@@ -62,7 +62,7 @@ const CALL: Duration = Duration::from_secs(5);
 /// cannot be used any more.
 pub fn abort_hanging(
     producer: &kafka::Producer,
-    names: &Names,
+    names: &TopicNames,
     group: &ConsumerGroupMetadata,
     partition: u32,
 ) -> KafkaResult<()> {

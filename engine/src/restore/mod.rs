@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use common::{kafka, topics::Names};
+use common::kafka::{KafkaArgs, topics::TopicNames};
 
 use crate::{
     store::{self, Shared, Store, memory::Pool},
@@ -74,11 +74,11 @@ pub enum Done {
 /// Settings of the restorer.
 pub struct Settings {
     /// Connection settings for Kafka.
-    pub kafka: kafka::Args,
+    pub kafka: KafkaArgs,
     /// Id of the application.
     pub application_id: String,
     /// Names of the application's topics.
-    pub names: Arc<Names>,
+    pub names: Arc<TopicNames>,
     /// Folder of this instance's stores.
     pub stores: PathBuf,
     /// Caches and memory limits that all stores share.

@@ -1,11 +1,11 @@
 //! Processes the commands of operators.
 
 use common::{
+    process::time::other_unit,
     schema::{
         Acknowledgement, Action, AnyCommand, Cause, Event, SetAcknowledgement, SetSilence,
         SetState, Silence,
     },
-    time::other_unit,
 };
 
 use super::{

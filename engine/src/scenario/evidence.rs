@@ -5,7 +5,10 @@
 
 use std::sync::Arc;
 
-use common::{avro::Schema, schema::Evidence, wire};
+use common::{
+    avro::{Schema, wire},
+    schema::Evidence,
+};
 
 use super::{
     Codecs, ScenarioProcessor,

@@ -1,9 +1,11 @@
-//! Applies the rules of [`common::incident`] to an object, and writes the records of the incidents topic.
+//! Applies the rules of [`common::schema::incident`] to an object, and writes the records of the incidents topic.
 
 use common::{
     avro::put::Put as _,
-    incident::{MOST_LISTED, Sight, shortened},
-    schema::{Acknowledgement, Basis, Cause, Event, FirstReport, Incident, Severity, Taken},
+    schema::{
+        Acknowledgement, Basis, Cause, Event, FirstReport, Incident, Severity, Taken,
+        incident::{IncidentInput, MAX_LISTED, shortened},
+    },
 };
 
 use super::{
@@ -57,7 +59,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                     object.acknowledgement = None;
                 }
             }
-            (None, Sight::Alarm(verdict, severity)) if self.begins_incidents => {
+            (None, IncidentInput::Alarm(verdict, severity)) if self.begins_incidents => {
                 self.begin_incident(object, verdict, severity);
             }
             (None, _) => {}
@@ -65,7 +67,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     }
 
     /// `None` before the first decision.
-    fn sight(&self, object: &Object<S>, cause: Cause) -> Option<Sight<'static>> {
+    fn sight(&self, object: &Object<S>, cause: Cause) -> Option<IncidentInput<'static>> {
         let current = object.current.as_ref()?;
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
         let is_alarm = |verdict: S::Verdict| verdict.severity() != Severity::Normal;
@@ -75,15 +77,17 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         };
         Some(match (verdict, current.basis) {
             (Some(verdict), _) if is_alarm(verdict) => {
-                Sight::Alarm(verdict.name(), verdict.severity())
+                IncidentInput::Alarm(verdict.name(), verdict.severity())
             }
-            (Some(_), Basis::Override) if agents_say_alarm() => Sight::SetToNormal,
-            (Some(_), Basis::Override) => Sight::Normal,
-            (Some(_), _) if cause == Cause::Vote || self.extra_calm_ms.is_some() => Sight::Normal,
-            (Some(_), _) => Sight::NormalByExpiry,
-            (None, Basis::Tie) => Sight::Tied,
-            (None, _) if self.has_last_trouble_ended(object) => Sight::Normal,
-            (None, _) => Sight::Silent,
+            (Some(_), Basis::Override) if agents_say_alarm() => IncidentInput::SetToNormal,
+            (Some(_), Basis::Override) => IncidentInput::Normal,
+            (Some(_), _) if cause == Cause::Vote || self.extra_calm_ms.is_some() => {
+                IncidentInput::Normal
+            }
+            (Some(_), _) => IncidentInput::NormalByExpiry,
+            (None, Basis::Tie) => IncidentInput::Tied,
+            (None, _) if self.has_last_trouble_ended(object) => IncidentInput::Normal,
+            (None, _) => IncidentInput::Silent,
         })
     }
 
@@ -101,7 +105,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let mut incident = Box::new(Incident::begin(self.key, verdict, severity, began_ms));
         let noted = object.trouble.first();
         let mut first = None;
-        incident.agents.reserve(object.votes.len().min(MOST_LISTED));
+        incident.agents.reserve(object.votes.len().min(MAX_LISTED));
         for (vote, position) in object.votes.iter().zip(0..) {
             let is_trouble = vote.counted && is_trouble::<S::Vote>(vote.verdict);
             let noted = noted.filter(|noted| noted.vote == position);

@@ -3,10 +3,8 @@
 use std::{cell::Cell, sync::Arc};
 
 use common::{
-    avro::{Decoder, Encoder, Error as AvroError},
-    incident::CALM_FOR_MS,
-    registry::Registry,
-    schema::{self, CheckCodec, CommandDecoder, IncidentEvent, State},
+    avro::{AvroError, Decoder, Encoder, registry::Registry},
+    schema::{self, CheckCodec, CommandDecoder, IncidentEvent, State, incident::CALM_FOR_MS},
 };
 
 use super::{commands, general::Scenario, late::LateReports, object::Object};
@@ -68,7 +66,7 @@ impl<S: Scenario> Codecs<S> {
     /// Fails if the scenario's report schema is invalid.
     pub async fn register(
         registry: &Registry,
-        topics: &common::topics::Names,
+        topics: &common::kafka::topics::TopicNames,
     ) -> Result<Self, AvroError> {
         let (_, state) = tokio::join!(
             registry.register_patiently(&topics.reports, S::report_schema()),

@@ -3,9 +3,8 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use common::{
-    avro::Schema,
+    avro::{Schema, wire},
     schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent},
-    wire,
 };
 
 use super::{ScenarioProcessor, general::Scenario, view};

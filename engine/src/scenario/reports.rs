@@ -1,8 +1,8 @@
 //! Processes the reports of agents.
 
 use common::{
+    process::time::other_unit,
     schema::{Cause, CheckFields},
-    time::other_unit,
 };
 
 use super::{

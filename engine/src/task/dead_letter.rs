@@ -1,6 +1,6 @@
 //! Builds dead letters. A dead letter always fits into a Kafka record, however large the original record is.
 
-use common::{schema::DeadLetter, topics::LARGEST_RECORD_BYTES};
+use common::{kafka::topics::LARGEST_RECORD_BYTES, schema::DeadLetter};
 
 use crate::{
     kafka::offsets::kafka_partition,

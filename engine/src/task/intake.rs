@@ -1,7 +1,10 @@
 //! Checks each record before it is passed to the processor. The result depends only on the record, its partition and
 //! the settings.
 
-use common::{partitioner::partition_of, wire};
+use common::{
+    avro::wire::{self, WireError},
+    kafka::partitioner::partition_of,
+};
 
 pub use crate::kafka::fetch::SourceRecord;
 use crate::task::processor::{Reason, Rejected};
@@ -104,8 +107,8 @@ fn check_value(value: Option<&[u8]>, largest: usize) -> Result<(u32, &[u8]), Rej
     }
     wire::split(value).map_err(|e| {
         let reason = match e {
-            wire::Error::WrongMagicByte(_) => Reason::WrongMagicByte,
-            wire::Error::Truncated(_) => Reason::Truncated,
+            WireError::WrongMagicByte(_) => Reason::WrongMagicByte,
+            WireError::Truncated(_) => Reason::Truncated,
         };
         Rejected::new(reason, e.to_string())
     })

@@ -1,7 +1,7 @@
 //! Schema lookup for worker threads. Known schemas are returned at once, others are fetched in the background.
 //!
 //! While the registry is unavailable, records wait and are not dead-lettered. They also wait while the registry may
-//! still learn of a new schema ([`registry::LEARNS_WITHIN`]).
+//! still learn of a new schema ([`registry::PROPAGATION_DELAY`]).
 
 use std::{
     collections::HashMap,
@@ -9,9 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{
-    avro::Schema,
-    registry::{self, Registry},
+use common::avro::{
+    Schema,
+    registry::{Registry, RegistryError},
     wire,
 };
 use parking_lot::Mutex;
@@ -82,7 +82,7 @@ impl Lookup {
                         answers.lock().remove(&id);
                         return;
                     }
-                    Err(registry::Error::Unknown { reason, .. }) => {
+                    Err(RegistryError::Unknown { reason, .. }) => {
                         let mut answers = answers.lock();
                         answers.retain(|_, answer| !answer.is_outdated());
                         answers.insert(id, Answer::Unknown(reason, Instant::now()));
@@ -122,7 +122,7 @@ impl Schemas for Lookup {
 
 #[cfg(test)]
 mod tests {
-    use common::{schema, wire};
+    use common::{avro::wire, schema};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
@@ -162,7 +162,7 @@ mod tests {
 
     #[tokio::test]
     async fn records_wait_together_for_schemas_that_the_registry_learns_late() {
-        let registry = Registry::new(&registry::Args {
+        let registry = Registry::new(&registry::RegistryArgs {
             schema_registry_url: learning_registry(&[7, 8]).await,
             schema_registry_user: None,
             schema_registry_password: None,

@@ -13,7 +13,7 @@ use std::{
 
 use common::{
     avro::{Encoder, Schema},
-    partitioner::partition_of,
+    kafka::partitioner::partition_of,
     schema::DeadLetter,
 };
 use smallvec::SmallVec;

@@ -3,7 +3,7 @@
 //! A [`Processor`] handles one event at a time. It may change its task's store and timers and emit outputs. It is pure:
 //! no clock, no I/O, no async; the time is an argument. All effects of one event are committed in the same transaction.
 
-use common::avro::{self, Schema};
+use common::avro::{AvroError, Schema};
 use serde::Deserialize;
 
 use crate::{
@@ -255,10 +255,10 @@ impl Rejected {
     }
 }
 
-impl From<avro::Error> for Rejected {
-    fn from(error: avro::Error) -> Self {
+impl From<AvroError> for Rejected {
+    fn from(error: AvroError) -> Self {
         let reason = match error {
-            avro::Error::Unresolvable(_) => Reason::Unresolvable,
+            AvroError::Unresolvable(_) => Reason::Unresolvable,
             _ => Reason::Malformed,
         };
         Self::new(reason, error.to_string())
@@ -286,10 +286,10 @@ impl From<Rejected> for Failure {
 }
 
 /// A record that cannot be decoded is rejected. A value that cannot be encoded is a mistake of the processor.
-impl From<avro::Error> for Failure {
-    fn from(error: avro::Error) -> Self {
+impl From<AvroError> for Failure {
+    fn from(error: AvroError) -> Self {
         match error {
-            avro::Error::Encode(_) => Self::Broken(error.to_string()),
+            AvroError::Encode(_) => Self::Broken(error.to_string()),
             error => Self::Rejected(error.into()),
         }
     }

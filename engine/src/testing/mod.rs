@@ -73,13 +73,11 @@
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use common::{
-    avro::{self, Encoder},
-    registry::Registry,
+    avro::{self, Encoder, registry::Registry, wire},
     schema::{
         self, CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence, Command,
         DeleteObject, IncidentEvent, SetAcknowledgement, SetSilence, SetState, State,
     },
-    wire,
 };
 
 use crate::{

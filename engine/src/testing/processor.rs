@@ -10,10 +10,8 @@ use std::{
 };
 
 use common::{
-    avro::{self, Encoder},
-    registry::Registry,
+    avro::{self, Encoder, registry::Registry, wire},
     schema::{self, DeadLetter},
-    wire,
 };
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -18,8 +18,8 @@ use std::{
 };
 
 use anyhow::Context as _;
+use common::kafka::{self, KafkaArgs, topics::TopicNames};
 pub use common::now_ms;
-use common::{kafka, topics::Names};
 use rdkafka::consumer::Consumer as _;
 
 use crate::{
@@ -110,13 +110,13 @@ pub type Factory<P> = Arc<dyn Fn(u32) -> P + Send + Sync>;
 /// Settings of a worker.
 pub struct Settings<P> {
     /// Connection settings for Kafka.
-    pub kafka: kafka::Args,
+    pub kafka: KafkaArgs,
     /// A Kafka client for occasional requests. Another thread polls and reconnects it.
     pub client: Arc<kafka::Consumer>,
     /// Application id; also the consumer group.
     pub application_id: String,
     /// Names of the application's topics.
-    pub names: Arc<Names>,
+    pub names: Arc<TopicNames>,
     /// Transactional id of the worker's producer.
     pub transactional_id: String,
     /// Settings of the worker's tasks.
@@ -377,7 +377,7 @@ impl<P: Processor> Worker<P> {
             let result = match orders.try_recv() {
                 Ok(order) => self.execute(order),
                 Err(mpsc::TryRecvError::Empty) => {
-                    let passed = common::panics::catch(|| self.run_once());
+                    let passed = common::process::panics::catch(|| self.run_once());
                     passed.unwrap_or_else(|panic| self.recover(&*panic))
                 }
                 Err(mpsc::TryRecvError::Disconnected) => break self.finish().err(),

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{kafka::access, topics::Names};
+use common::kafka::{access, topics::TopicNames};
 use rdkafka::{Offset, consumer::Consumer as _, error::KafkaError};
 
 use super::{Error, Running, Settings, standstill::Position};
@@ -58,7 +58,7 @@ fn resume(next: i64, is_new: bool, low: i64, high: i64) -> (i64, i64) {
 /// The consumer of the source topic.
 pub(super) struct Source {
     pub(super) fetcher: Fetcher,
-    names: Arc<Names>,
+    names: Arc<TopicNames>,
     /// Number of partitions of the state.
     state: u32,
     /// Number of partitions of the source topic.
@@ -271,7 +271,7 @@ impl Source {
 }
 
 /// The ids of the topics; `None` if the source topic does not exist, or the brokers tell no ids.
-fn ask_origin(fetcher: &Fetcher, names: &Names) -> Result<Option<Origin>, KafkaError> {
+fn ask_origin(fetcher: &Fetcher, names: &TopicNames) -> Result<Option<Origin>, KafkaError> {
     let both = [names.reports.as_str(), &names.changelog];
     let found = access::topics(fetcher.consumer().client(), &both, IDS_WITHIN)?;
     let [source, changelog] = both.map(|name| found.iter().find(|topic| topic.name == name)?.id);

@@ -8,10 +8,12 @@ use std::{
 use ::metrics::counter;
 use anyhow::Result;
 use common::{
+    kafka::{
+        reader::{Positions, ReadEvent, TopicReader},
+        record::{DecodeError, TopicRecord},
+    },
     now_ms,
-    record::{self, Record},
     schema::State,
-    states::{Next, Positions, States},
 };
 use itertools::Itertools as _;
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
@@ -29,7 +31,7 @@ const PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 /// The reader of the states topic.
 pub(super) struct Feed<'a> {
     parts: &'a Parts,
-    pub(super) states: States,
+    pub(super) states: TopicReader,
     pub(super) positions: Positions,
     /// Have the positions changed since the last transaction?
     pub(super) has_moved: bool,
@@ -38,7 +40,7 @@ pub(super) struct Feed<'a> {
     pub(super) past: Option<Positions>,
     stalls: Stalls,
     /// A record that waits for the schema registry, or until it is written to the dead letters.
-    held: Option<Record>,
+    held: Option<TopicRecord>,
     /// Writes the record in `held` to the dead letters, if it is not a state.
     rejecting: JoinSet<Result<()>>,
     /// The time of the start, or of the last record from a partition whose end was not reached yet.
@@ -49,7 +51,7 @@ impl<'a> Feed<'a> {
     /// Continues at the `stored` positions, which are `None` at the first start.
     pub(super) fn open(parts: &'a Parts, seat: &Seat, stored: Option<Positions>) -> Result<Self> {
         let positions = stored.clone().unwrap_or_default();
-        let states = States::open(&parts.config.states_consumer(), &parts.topic, &positions)?;
+        let states = TopicReader::open(&parts.config.states_consumer(), &parts.topic, &positions)?;
         let past = stored
             .is_none()
             .then(|| seat.committed(states.partitions()));
@@ -77,18 +79,18 @@ impl<'a> Feed<'a> {
     pub(super) fn read(&mut self, knowledge: &mut Knowledge) -> Result<bool> {
         let mut wait = STEP;
         for _ in 0..BATCH {
-            let held = self.held.take().map(Next::Record);
+            let held = self.held.take().map(ReadEvent::Record);
             match held.unwrap_or_else(|| self.states.next(wait)) {
-                Next::End(partition) => self.end_past(partition),
-                Next::Nothing => return Ok(self.is_up_to_date()),
-                Next::Record(record) if self.process(&record, knowledge)? => {
+                ReadEvent::End(partition) => self.end_past(partition),
+                ReadEvent::Nothing => return Ok(self.is_up_to_date()),
+                ReadEvent::Record(record) if self.process(&record, knowledge)? => {
                     if self.states.behind().contains(&record.partition) {
                         self.read_at = Instant::now();
                     }
                     self.positions.insert(record.partition, record.offset + 1);
                     (self.has_moved, wait) = (true, Duration::ZERO);
                 }
-                Next::Record(record) => {
+                ReadEvent::Record(record) => {
                     self.held = Some(record);
                     return Ok(self.is_up_to_date());
                 }
@@ -110,7 +112,7 @@ impl<'a> Feed<'a> {
     }
 
     /// Returns `false` if the caller must call this again with the same record.
-    fn process(&mut self, record: &Record, knowledge: &mut Knowledge) -> Result<bool> {
+    fn process(&mut self, record: &TopicRecord, knowledge: &mut Knowledge) -> Result<bool> {
         let (health, now_ms) = (&self.parts.shared.health, now_ms());
         let read = |value| Handle::current().block_on(self.parts.reader.read(value));
         let outcome = match record.value.as_deref().map(read) {
@@ -123,13 +125,13 @@ impl<'a> Feed<'a> {
                 health.works(Part::REGISTRY);
                 self.take(record, state, knowledge)
             }
-            Some(Err(record::Error::Undecodable(reason, detail))) => {
+            Some(Err(DecodeError::Undecodable(reason, detail))) => {
                 if !self.reject(record, reason, detail)? {
                     return Ok(false);
                 }
                 "dead-letter"
             }
-            Some(Err(record::Error::Unavailable(why))) => {
+            Some(Err(DecodeError::Unavailable(why))) => {
                 tracing::warn!("waiting for the schema registry: {why}");
                 health.fails(Part::REGISTRY, &why);
                 std::thread::sleep(STEP);
@@ -141,7 +143,7 @@ impl<'a> Feed<'a> {
     }
 
     /// Passes a state on. Returns the outcome for the metrics.
-    fn take(&self, record: &Record, state: State, knowledge: &mut Knowledge) -> &'static str {
+    fn take(&self, record: &TopicRecord, state: State, knowledge: &mut Knowledge) -> &'static str {
         let (object_id, now_ms) = (state.object_id.clone(), now_ms());
         let is_first = state.previous_verdict.as_ref() != Some(&state.verdict)
             && state.incident.iter().all(|open| open.pause_count == 0);
@@ -183,7 +185,12 @@ impl<'a> Feed<'a> {
     }
 
     /// Writes a record that is not a state to the dead letters. Returns `false` if the dead letter is not written yet.
-    fn reject(&mut self, record: &Record, reason: &'static str, detail: String) -> Result<bool> {
+    fn reject(
+        &mut self,
+        record: &TopicRecord,
+        reason: &'static str,
+        detail: String,
+    ) -> Result<bool> {
         let (partition, offset, shared) = (record.partition, record.offset, &self.parts.shared);
         if self.rejecting.is_empty() {
             let what = "a record is not a state, writing it to the dead letters";

@@ -10,12 +10,12 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use common::{
-    kafka::{self, errors},
-    permissions::{Missing, Need},
-    record::Record,
-    states::{Next, Positions, States},
-    topics::{self, LARGE_RECORDS, SMALL_SEGMENTS, Topics},
+use common::kafka::{
+    self, KafkaArgs, errors,
+    permissions::{MissingAcls, Need},
+    reader::{Positions, ReadEvent, TopicReader},
+    record::TopicRecord,
+    topics::{ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicSpec},
 };
 use rdkafka::{
     ClientConfig,
@@ -65,7 +65,7 @@ pub(super) struct Journal {
 
 /// Creates the journal and the dead letters if they do not exist, and checks all permissions of the notifier.
 pub(crate) async fn create_topics(config: &Config) -> Result<()> {
-    let spec = |name, is_journal, config| topics::Spec {
+    let spec = |name, is_journal, config| TopicSpec {
         name,
         partitions: 1,
         exact: is_journal,
@@ -76,7 +76,7 @@ pub(crate) async fn create_topics(config: &Config) -> Result<()> {
         spec(config.dead_letters(), false, vec![LARGE_RECORDS]),
         spec(config.journal(), true, vec![LARGE_RECORDS, SMALL_SEGMENTS]),
     ];
-    let look = Topics::look(&config.kafka.client("notifier-admin"), CALL).await?;
+    let look = TopicAdmin::look(&config.kafka.client("notifier-admin"), CALL).await?;
     let found = look.find_or_create(&specs, config.replication_factor).await;
     // A missing permission can be the reason for an error here. If both fail, return the error that explains more.
     let permissions = config.permissions();
@@ -91,7 +91,7 @@ pub(crate) async fn create_topics(config: &Config) -> Result<()> {
 }
 
 /// Refuses a journal from which Kafka would also delete rows by their age.
-fn check(name: &str, found: &topics::Found) -> Result<()> {
+fn check(name: &str, found: &ExistingTopic) -> Result<()> {
     let settings = found.settings.as_ref();
     ensure!(
         !settings.is_some_and(|settings| settings.has_policy("delete")),
@@ -102,7 +102,7 @@ fn check(name: &str, found: &topics::Found) -> Result<()> {
 }
 
 /// The settings of the producer of the journal `topic`.
-pub(crate) fn settings(kafka: &kafka::Args, topic: &str) -> ClientConfig {
+pub(crate) fn settings(kafka: &KafkaArgs, topic: &str) -> ClientConfig {
     let mut settings = kafka.producer("notifier-journal");
     settings
         .set("transactional.id", topic)
@@ -117,7 +117,7 @@ pub(crate) fn settings(kafka: &kafka::Args, topic: &str) -> ClientConfig {
 
 impl Journal {
     /// Fences the previous writer, and reads the journal. Blocks.
-    pub(super) fn open(kafka: &kafka::Args, topic: &str) -> Result<(Self, Stored)> {
+    pub(super) fn open(kafka: &KafkaArgs, topic: &str) -> Result<(Self, Stored)> {
         let producer: kafka::Producer = kafka::create(&settings(kafka, topic))?;
         kafka::await_connection(producer.client());
         let fenced = producer.init_transactions(CALL);
@@ -199,7 +199,7 @@ impl Journal {
 /// If the brokers refuse the transactional id `id`, names the missing permission.
 fn explain(id: &str, error: KafkaError) -> anyhow::Error {
     if errors::code(&error) == Some(RDKafkaErrorCode::TransactionalIdAuthorizationFailed) {
-        return Missing(vec![Need::transactional_ids(id)]).into();
+        return MissingAcls(vec![Need::transactional_ids(id)]).into();
     }
     anyhow::Error::new(error).context("cannot take over the journal")
 }
@@ -225,14 +225,14 @@ fn decode<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<Versioned<T>> 
 pub(crate) fn read_to_end(
     mut settings: ClientConfig,
     topic: &str,
-    mut take: impl FnMut(Record),
+    mut take: impl FnMut(TopicRecord),
 ) -> Result<()> {
     // The broker reports the end of the topic only after this wait.
     settings.set("fetch.wait.max.ms", "10");
-    let mut reader = States::open(&settings, topic, &Positions::new())?;
+    let mut reader = TopicReader::open(&settings, topic, &Positions::new())?;
     let mut heard = Instant::now();
     while !reader.has_caught_up() {
-        if let Next::Record(record) = reader.next(Duration::from_millis(100)) {
+        if let ReadEvent::Record(record) = reader.next(Duration::from_millis(100)) {
             take(record);
             heard = Instant::now();
         }

@@ -6,8 +6,11 @@ use std::{
 };
 
 use common::{
-    http::access::Access, kafka, kafka::errors, now_ms, record::Reader, schema::State,
-    shutdown::Shutdown,
+    http::access::Access,
+    kafka::{self, errors, record::ValueDecoder},
+    now_ms,
+    process::shutdown::Shutdown,
+    schema::State,
 };
 use rdkafka::producer::Producer as _;
 
@@ -50,7 +53,7 @@ pub(crate) struct Parts {
     pub access: Access,
     /// The states topic.
     pub topic: String,
-    pub reader: Reader<State>,
+    pub reader: ValueDecoder<State>,
     pub routes: Latest,
     pub shared: Arc<Shared>,
 }

@@ -9,10 +9,10 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use common::{
-    kafka,
-    permissions::{Missing, Need, Operation},
-    states::{Positions, positions},
+use common::kafka::{
+    self, KafkaContext,
+    permissions::{MissingAcls, Need, Operation},
+    reader::{Positions, positions},
 };
 use parking_lot::Mutex;
 use rdkafka::{
@@ -35,7 +35,7 @@ pub(super) struct Seat {
 }
 
 struct Context {
-    connection: kafka::Context,
+    connection: KafkaContext,
     health: Health,
     is_active: AtomicBool,
     /// The last value of [`Self::is_active`] that was logged.
@@ -74,8 +74,8 @@ impl ConsumerContext for Context {
                 }
             }
             Rebalance::Revoke(_) | Rebalance::Error(_) => {
-                let trouble = kafka::trouble().map(|trouble| format!(": {trouble}"));
-                let why = "not a member of the group now".to_owned() + &trouble.unwrap_or_default();
+                let reason = kafka::last_connection_error().map(|error| format!(": {error}"));
+                let why = "not a member of the group now".to_owned() + &reason.unwrap_or_default();
                 self.health.fails(Part::KAFKA, &why);
             }
         }
@@ -103,7 +103,7 @@ impl Seat {
             }
         }
         let context = Context {
-            connection: kafka::Context::of(&settings),
+            connection: KafkaContext::of(&settings),
             health: health.clone(),
             is_active: AtomicBool::new(false),
             told: Mutex::new(None),
@@ -132,7 +132,8 @@ impl Seat {
                     bail!("the consumer has failed ({code}): {why}");
                 }
                 if error.rdkafka_error_code() == Some(RDKafkaErrorCode::GroupAuthorizationFailed) {
-                    let missing = Missing(vec![Need::group(&self.group_id, &[Operation::Read])]);
+                    let missing =
+                        MissingAcls(vec![Need::group(&self.group_id, &[Operation::Read])]);
                     context.health.fails(Part::KAFKA, &missing);
                     tracing::error!("{missing}");
                 } else if !context.health.is_working(Part::KAFKA) {

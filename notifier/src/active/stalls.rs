@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::states::Positions;
+use common::kafka::reader::Positions;
 
 /// The progress of a consumer that has read all partitions to their end once.
 #[derive(Debug)]

@@ -1,4 +1,8 @@
-use common::{avro::Encoder, config::try_parse, registry::Registry, schema::STATE};
+use common::{
+    avro::{Encoder, registry::Registry},
+    process::config::try_parse,
+    schema::STATE,
+};
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{BaseConsumer, CommitMode, Consumer as _},
@@ -84,7 +88,7 @@ impl Story {
             config: self.config.clone(),
             access: Access::open(),
             topic: "a.states".to_owned(),
-            reader: Reader::of_states(self.registry.clone()).unwrap(),
+            reader: ValueDecoder::of_states(self.registry.clone()).unwrap(),
             routes: routes.subscribe(),
             shared: Arc::clone(&shared),
         };
@@ -114,7 +118,7 @@ impl Story {
         let value = Encoder::new(schema).encode(&state).unwrap();
         let record = FutureRecord::to("a.states").key(&state.object_id);
         let record = record.payload(&value).partition(partition);
-        let writer = kafka::Writer::new(&self.config.kafka.producer("test")).unwrap();
+        let writer = kafka::RecordWriter::new(&self.config.kafka.producer("test")).unwrap();
         writer.write(record).await.unwrap();
     }
 
@@ -244,7 +248,7 @@ async fn a_record_that_is_not_a_state_does_not_stop_the_notices() {
     story.has_worked(Vec::new()).await;
     story.publish(0, "UNDER_ATTACK", 0).await;
     let record = FutureRecord::to("a.states").key("shop").partition(0);
-    let writer = kafka::Writer::new(&story.config.kafka.producer("test")).unwrap();
+    let writer = kafka::RecordWriter::new(&story.config.kafka.producer("test")).unwrap();
     writer.write(record.payload(b"no state")).await.unwrap();
     let stop = story.start();
     let record = "the record at partition 0, offset 1 is not a state";

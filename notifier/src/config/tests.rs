@@ -1,4 +1,4 @@
-use common::config::{Error, try_parse};
+use common::process::config::{ConfigError, try_parse};
 
 use super::*;
 
@@ -6,8 +6,8 @@ fn mistakes(args: &[&str]) -> Vec<String> {
     let args = std::iter::once("notifier").chain(args.iter().copied());
     match try_parse::<Config>(args.map(Into::into).collect()) {
         Ok(_) => Vec::new(),
-        Err(Error::Invalid(mistakes)) => mistakes,
-        Err(Error::Clap(error)) => panic!("{error}"),
+        Err(ConfigError::Invalid(mistakes)) => mistakes,
+        Err(ConfigError::Clap(error)) => panic!("{error}"),
     }
 }
 

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use common::{
-    avro::Encoder,
-    kafka::{self, access::Access},
-    permissions::{Missing, Need, Operation},
-    registry::Registry,
+    avro::{Encoder, registry::Registry},
+    kafka::{
+        self, RecordWriter,
+        access::Access,
+        permissions::{MissingAcls, Need, Operation},
+        topics::TopicNames,
+    },
     schema::{INCIDENT_MESSAGE, IncidentMessage},
-    topics::Names,
 };
 use futures_util::future::join_all;
 use rdkafka::producer::FutureRecord;
@@ -29,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 30_000
 
 /// Writes the records from `queue`, until that is closed and empty.
 pub(crate) async fn run(config: Config, mut queue: mpsc::Receiver<IncidentMessage>) {
-    let topic = Names::of(&config.application_id).incidents;
+    let topic = TopicNames::of(&config.application_id).incidents;
     let (mut batch, mut opened, mut has_warned) = (Vec::new(), None, false);
     while !batch.is_empty() || queue.recv_many(&mut batch, BATCH).await > 0 {
         let attempt = async {
@@ -61,13 +63,13 @@ pub(crate) async fn run(config: Config, mut queue: mpsc::Receiver<IncidentMessag
 }
 
 /// Checks that the topic can be written, and registers the schema.
-async fn open(config: &Config, topic: &str) -> Result<(kafka::Writer, Encoder<IncidentMessage>)> {
+async fn open(config: &Config, topic: &str) -> Result<(RecordWriter, Encoder<IncidentMessage>)> {
     let mut settings = config.kafka.producer("notifier-archive");
     // Only the state service knows the settings of the topic.
-    let writer = kafka::Writer::new(settings.set("allow.auto.create.topics", "false"))?;
+    let writer = RecordWriter::new(settings.set("allow.auto.create.topics", "false"))?;
     let (asking, name) = (writer.clone(), topic.to_owned());
     let ask = move || kafka::access::topics(asking.client(), &[&name], Duration::from_secs(5));
-    let missing = Missing(vec![Need::topic(topic, &[Operation::Write])]);
+    let missing = MissingAcls(vec![Need::topic(topic, &[Operation::Write])]);
     // If the brokers do not answer this, the write itself tells.
     for found in spawn_blocking(ask).await?.unwrap_or_default() {
         match found.access {

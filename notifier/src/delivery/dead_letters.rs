@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use common::{
-    avro::Encoder,
-    kafka, now_ms,
-    record::Record,
-    registry::Registry,
+    avro::{Encoder, registry::Registry},
+    kafka::{RecordWriter, record::TopicRecord},
+    now_ms,
     schema::{DEAD_LETTER, DeadLetter},
 };
 use rdkafka::{error::KafkaError, producer::FutureRecord};
@@ -26,7 +25,7 @@ const REGISTRY_PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 2 } else
 /// The writer of the notifier's dead-letter topic.
 pub(crate) struct DeadLetters {
     topic: String,
-    writer: kafka::Writer,
+    writer: RecordWriter,
     registry: Registry,
     /// Created in the background, so that a notifier can start without the registry.
     encoder: OnceCell<Encoder<DeadLetter>>,
@@ -36,7 +35,7 @@ impl DeadLetters {
     /// Creates the writer. The topic must exist.
     pub(crate) fn new(config: &Config, registry: Registry) -> Result<Self> {
         let settings = config.kafka.producer("notifier");
-        let writer = kafka::Writer::new(&settings)
+        let writer = RecordWriter::new(&settings)
             .context("cannot create a producer with these Kafka settings")?;
         Ok(Self {
             topic: config.dead_letters(),
@@ -54,7 +53,12 @@ impl DeadLetters {
 
     /// Writes `record` with its reason. Retries until the brokers have stored the dead letter, or the future is
     /// dropped.
-    pub(crate) async fn write(&self, record: &Record, reason: &str, detail: &str) -> Result<()> {
+    pub(crate) async fn write(
+        &self,
+        record: &TopicRecord,
+        reason: &str,
+        detail: &str,
+    ) -> Result<()> {
         let letter = letter(record.clone(), reason, detail);
         let value = self.encoder().await.encode(&letter)?;
         while let Err(error) = self.store(&letter, &value).await {
@@ -68,7 +72,7 @@ impl DeadLetters {
     /// message. A message has no source record. So the dead letter names its own topic as the source, and partition and
     /// offset are -1.
     pub(crate) async fn write_message(&self, to: &str, bytes: &[u8], detail: &str) -> Result<()> {
-        let record = Record {
+        let record = TopicRecord {
             topic: self.topic.clone(),
             partition: -1,
             offset: -1,
@@ -90,7 +94,7 @@ impl DeadLetters {
     }
 }
 
-fn letter(record: Record, reason: &str, detail: &str) -> DeadLetter {
+fn letter(record: TopicRecord, reason: &str, detail: &str) -> DeadLetter {
     DeadLetter {
         topic: record.topic,
         partition: record.partition,

@@ -118,7 +118,7 @@ fn authorities(flag: &str, path: Option<&Path>) -> Result<Vec<Vec<u8>>> {
         return Ok(Vec::new());
     };
     let shown = || format!("{flag} {}", path.display());
-    let pem = common::text::read(path).with_context(shown)?;
+    let pem = common::process::text::read(path).with_context(shown)?;
     let all = native_tls::Certificate::stack_from_pem(pem.as_bytes()).with_context(shown)?;
     ensure!(!all.is_empty(), "{} has no PEM certificate", shown());
     all.iter().map(|one| Ok(one.to_der()?)).collect()

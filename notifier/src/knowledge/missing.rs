@@ -1,9 +1,6 @@
 //! Compares what a recipient knows about an object with what is true. [`Case::missing`] has the rules.
 
-use common::{
-    incident::CALM_FOR_MS,
-    schema::{Evidence, Severity, UNDETERMINED},
-};
+use common::schema::{Evidence, Severity, UNDETERMINED, incident::CALM_FOR_MS};
 use serde::{Deserialize, Serialize};
 
 use super::{Timing, notice::Alert, truth::Truth};

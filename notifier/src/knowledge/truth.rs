@@ -1,12 +1,14 @@
 //! What is true about an object: its latest state, and its incident.
 //!
-//! The incident is the one in the state. States of earlier releases have none, so the rules of [`common::incident`]
+//! The incident is the one in the state. States of earlier releases have none, so the rules of [`common::schema::incident`]
 //! derive it from their verdicts.
 
 use common::{
-    incident::{CALM_FOR_MS, Sight, shortened},
     now_ms,
-    schema::{Basis, Cause, Evidence, Incident, Severity, State, Taken},
+    schema::{
+        Basis, Cause, Evidence, Incident, Severity, State, Taken,
+        incident::{CALM_FOR_MS, IncidentInput, shortened},
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -130,11 +132,11 @@ impl Truth {
         let is_new = own.is_none();
         let mut incident = own.unwrap_or_else(begin);
         let sight = match (self.level(), state.basis, state.cause) {
-            (Level::Alarm, ..) => Sight::Alarm(alarm, severity),
-            (Level::Normal, _, Cause::Expiry) => Sight::NormalByExpiry,
-            (Level::Normal, ..) => Sight::Normal,
-            (Level::Unknown, Basis::Tie, _) => Sight::Tied,
-            (Level::Unknown, ..) => Sight::Silent,
+            (Level::Alarm, ..) => IncidentInput::Alarm(alarm, severity),
+            (Level::Normal, _, Cause::Expiry) => IncidentInput::NormalByExpiry,
+            (Level::Normal, ..) => IncidentInput::Normal,
+            (Level::Unknown, Basis::Tie, _) => IncidentInput::Tied,
+            (Level::Unknown, ..) => IncidentInput::Silent,
         };
         // The rules only ask whether any agent has agreed. States do not always say which one.
         let is_by_agents = state.basis != Basis::Override || self.agents.0 > 0;

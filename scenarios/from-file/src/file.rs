@@ -119,7 +119,7 @@ impl File {
     pub fn open(name: &str) -> Result<Self, Vec<String>> {
         let text = match SHIPPED.iter().find(|(shipped, _)| *shipped == name) {
             Some((_, text)) => (*text).to_owned(),
-            None => common::text::read(Path::new(name))
+            None => common::process::text::read(Path::new(name))
                 .map_err(|error| vec![format!("{name}: {error}")])?,
         };
         let named = |mistake| format!("{name}: {mistake}");

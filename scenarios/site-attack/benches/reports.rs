@@ -8,9 +8,8 @@ use std::{
 };
 
 use common::{
-    avro::{Decoder, Encoder, Schema},
+    avro::{Decoder, Encoder, Schema, wire},
     schema::{SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackVerdict},
-    wire,
 };
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use drain::Drain;

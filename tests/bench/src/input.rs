@@ -5,9 +5,14 @@ use std::time::Duration;
 use agent_sim::generator::{Generator, Paced, Settings};
 use agent_sim::waves::Waves;
 use anyhow::{Context as _, Result};
-use common::avro::Encoder;
-use common::schema::{self, SiteAttackReport};
-use common::{kafka, registry, topics::Names};
+use common::{
+    avro::{
+        Encoder,
+        registry::{self, RegistryArgs},
+    },
+    kafka::{self, KafkaArgs, topics::TopicNames},
+    schema::{self, SiteAttackReport},
+};
 use e2e::Application;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseRecord, Producer as _};
@@ -80,14 +85,14 @@ impl Shape {
 /// # Errors
 /// The client of the schema registry cannot be created.
 pub async fn encoder(app: &Application) -> Result<Encoder<SiteAttackReport>> {
-    let registry = registry::Registry::new(&registry::Args {
+    let registry = registry::Registry::new(&RegistryArgs {
         schema_registry_url: app.registry_url().to_owned(),
         schema_registry_user: None,
         schema_registry_password: None,
         schema_registry_password_file: None,
         schema_registry_ca_file: None,
     })?;
-    let topic = Names::of(app.id()).reports;
+    let topic = TopicNames::of(app.id()).reports;
     Ok(registry.encoder(&topic, schema::SITE_ATTACK_REPORT).await)
 }
 
@@ -106,7 +111,7 @@ impl Sender {
     /// # Errors
     /// The Kafka client or the client of the schema registry cannot be created.
     pub async fn to(app: &Application) -> Result<Self> {
-        let args = kafka::Args {
+        let args = KafkaArgs {
             bootstrap_servers: app.bootstrap().to_owned(),
             kafka: Vec::new(),
         };
@@ -119,7 +124,7 @@ impl Sender {
         Ok(Self {
             producer,
             encoder: encoder(app).await?,
-            topic: Names::of(app.id()).reports,
+            topic: TopicNames::of(app.id()).reports,
             has_old_times: false,
         })
     }

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use common::topics::{self, Names, Spec};
+use common::kafka::topics::{self, TopicNames, TopicSpec};
 use e2e::Application;
 use tempfile::NamedTempFile;
 use test_servers::{KafkaOptions, Servers};
@@ -101,7 +101,8 @@ impl Lab {
     /// # Errors
     /// The broker refuses to create the topic.
     pub async fn source_topic_of(&self, app: &Application, partitions: u32) -> Result<()> {
-        self.topic(&Names::of(app.id()).reports, partitions).await
+        self.topic(&TopicNames::of(app.id()).reports, partitions)
+            .await
     }
 
     /// Creates a topic that is not compacted.
@@ -109,7 +110,7 @@ impl Lab {
     /// # Errors
     /// The broker refuses to create the topic.
     pub async fn topic(&self, name: &str, partitions: u32) -> Result<()> {
-        let spec = Spec {
+        let spec = TopicSpec {
             name: name.to_owned(),
             partitions,
             exact: true,

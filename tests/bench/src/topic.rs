@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use common::kafka;
+use common::kafka::{self, KafkaArgs};
 use e2e::Application;
 use engine::kafka::fetch::{Fetched, Fetcher};
 use rdkafka::admin::{AdminClient, AdminOptions};
@@ -16,8 +16,8 @@ const READ: Duration = Duration::from_mins(3);
 
 /// Settings of Kafka clients for these brokers.
 #[must_use]
-pub fn clients(bootstrap: &str) -> kafka::Args {
-    kafka::Args {
+pub fn clients(bootstrap: &str) -> KafkaArgs {
+    KafkaArgs {
         bootstrap_servers: bootstrap.to_owned(),
         kafka: Vec::new(),
     }

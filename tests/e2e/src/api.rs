@@ -162,7 +162,7 @@ pub struct Standby {
 impl Cluster {
     /// The number of the partition that holds this object.
     pub fn partition_of(&self, id: &str) -> u32 {
-        common::partitioner::partition_of(id.as_bytes(), self.partitions.max(1))
+        common::kafka::partitioner::partition_of(id.as_bytes(), self.partitions.max(1))
     }
 
     /// Id of the instance that processes this object; `None` while no instance does.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result};
-use common::topics::Names;
+use common::kafka::topics::TopicNames;
 use tempfile::TempDir;
 use test_servers::Servers;
 use test_servers::process::tail;
@@ -78,8 +78,8 @@ impl Application {
     }
 
     /// Names of the application's topics.
-    pub fn names(&self) -> Names {
-        Names::of(&self.id)
+    pub fn names(&self) -> TopicNames {
+        TopicNames::of(&self.id)
     }
 
     /// Creates a client that reads and writes the application's topics.

@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use common::avro::Decoder;
-use common::registry::{self, Registry};
-use common::schema::{self, Basis, Cause, DeadLetter, SiteAttackReport, State};
-use common::topics::Names;
-use common::{kafka, now_ms, wire};
+use common::{
+    avro::{
+        Decoder,
+        registry::{Registry, RegistryArgs},
+        wire,
+    },
+    kafka::{KafkaArgs, RecordWriter, topics::TopicNames},
+    now_ms,
+    schema::{self, Basis, Cause, DeadLetter, SiteAttackReport, State},
+};
 use rdkafka::admin::{
     AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
     TopicReplication,
@@ -43,8 +48,8 @@ pub struct Record {
     pub timestamp_ms: Option<i64>,
 }
 
-impl From<common::record::Record> for Record {
-    fn from(record: common::record::Record) -> Self {
+impl From<common::kafka::record::TopicRecord> for Record {
+    fn from(record: common::kafka::record::TopicRecord) -> Self {
         Self {
             partition: record.partition,
             offset: record.offset,
@@ -64,19 +69,19 @@ impl Record {
 
 /// Reads and writes the topics of one application.
 pub struct Topics {
-    names: Names,
-    kafka: kafka::Args,
+    names: TopicNames,
+    kafka: KafkaArgs,
     registry: Registry,
-    writer: kafka::Writer,
+    writer: RecordWriter,
 }
 
 impl Topics {
     pub(crate) fn new(id: &str, bootstrap: &str, registry_url: &str) -> Result<Self> {
-        let kafka = kafka::Args {
+        let kafka = KafkaArgs {
             bootstrap_servers: bootstrap.to_owned(),
             kafka: Vec::new(),
         };
-        let registry = Registry::new(&registry::Args {
+        let registry = Registry::new(&RegistryArgs {
             schema_registry_url: registry_url.to_owned(),
             schema_registry_user: None,
             schema_registry_password: None,
@@ -84,7 +89,7 @@ impl Topics {
             schema_registry_ca_file: None,
         })?;
         Ok(Self {
-            names: Names::of(id),
+            names: TopicNames::of(id),
             writer: writer(&kafka)?,
             kafka,
             registry,
@@ -92,7 +97,7 @@ impl Topics {
     }
 
     /// Names of the application's topics.
-    pub fn names(&self) -> &Names {
+    pub fn names(&self) -> &TopicNames {
         &self.names
     }
 
@@ -394,12 +399,12 @@ pub fn published(object_id: &str, verdict: &str, before: Option<&State>) -> Stat
     }
 }
 
-fn writer(kafka: &kafka::Args) -> Result<kafka::Writer> {
+fn writer(kafka: &KafkaArgs) -> Result<RecordWriter> {
     let mut config = kafka.producer("e2e");
     config
         .set("linger.ms", "0")
         .set("message.timeout.ms", "30000");
-    Ok(kafka::Writer::new(&config)?)
+    Ok(RecordWriter::new(&config)?)
 }
 
 /// The partitions of a topic. This lists all topics, because asking for a single topic can create it.
@@ -414,7 +419,7 @@ fn partitions(consumer: &BaseConsumer, topic: &str) -> Result<Vec<i32>> {
         .collect())
 }
 
-fn read(kafka: &kafka::Args, topic: &str) -> Result<Vec<Record>> {
+fn read(kafka: &KafkaArgs, topic: &str) -> Result<Vec<Record>> {
     let mut config = kafka.consumer("e2e", "e2e");
     config.set("enable.partition.eof", "true");
     let consumer: BaseConsumer = config.create()?;

@@ -3,16 +3,16 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use common::telemetry;
+use common::process::logging::{self, LogArgs};
 use soak::Options;
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let options = Options::parse();
     // These are the logs of the soak's own Kafka clients. Its results go to standard output.
-    telemetry::init(&telemetry::Args {
+    logging::init(&LogArgs {
         log: std::env::var("SOAK_LOG").unwrap_or_else(|_| "warn".to_owned()),
-        log_format: telemetry::Format::Text,
+        log_format: logging::LogFormat::Text,
     });
     match soak::run(options).await {
         Ok(code) => code,

@@ -10,10 +10,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use common::avro::{Decoder, Schema};
-use common::partitioner::partition_of;
-use common::schema::{STATE, State};
-use common::{kafka, wire};
+use common::{
+    avro::{Decoder, Schema, wire},
+    kafka::{self, KafkaArgs, partitioner::partition_of},
+    schema::{STATE, State},
+};
 use parking_lot::{Mutex, MutexGuard};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::message::Message as _;
@@ -101,7 +102,7 @@ impl Probes {
     ///
     /// # Errors
     /// The Kafka consumer cannot be created.
-    pub fn watch(self: &Arc<Self>, kafka: &kafka::Args, topic: &str) -> Result<()> {
+    pub fn watch(self: &Arc<Self>, kafka: &KafkaArgs, topic: &str) -> Result<()> {
         let config = kafka.consumer("soak-probes", "soak-probes");
         let consumer: kafka::Consumer = kafka::create(&config)?;
         let mut all = TopicPartitionList::new();

@@ -1,15 +1,15 @@
 //! Reads the new records of a topic in steps.
 
 use anyhow::Result;
-use common::{
-    kafka,
-    past::{self, Topic},
+use common::kafka::{
+    KafkaArgs,
+    reader::{TopicReader, offline_settings},
 };
 use e2e::topics::Record;
 
 /// Reads one topic from its beginning, in steps.
 pub struct Tail {
-    topic: Topic,
+    topic: TopicReader,
     /// Offset at which the next step begins, for each partition.
     next: Vec<i64>,
 }
@@ -19,9 +19,9 @@ impl Tail {
     ///
     /// # Errors
     /// The topic does not exist, or the brokers do not answer.
-    pub fn new(kafka: &kafka::Args, topic: &str) -> Result<Self> {
-        let topic = Topic::open(&past::consumer(kafka, "soak"), topic)?;
-        let next = vec![0; topic.partitions()];
+    pub fn new(kafka: &KafkaArgs, topic: &str) -> Result<Self> {
+        let topic = TopicReader::connect(&offline_settings(kafka, "soak"), topic)?;
+        let next = vec![0; topic.partitions().len()];
         Ok(Self { topic, next })
     }
 

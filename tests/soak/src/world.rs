@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use common::kafka as client;
-use common::topics::{self, Spec};
+use common::kafka::{
+    KafkaArgs,
+    topics::{self, TopicSpec},
+};
 use e2e::Application;
 use e2e::api::Cluster;
 use parking_lot::Mutex;
@@ -79,7 +81,7 @@ impl World {
         // Keep the folder for now. `soak::run` removes it at the end if there are no findings.
         app.keep();
         let partitions = u32::from(options.partitions);
-        let client = client::Args {
+        let client = KafkaArgs {
             bootstrap_servers: kafka.bootstrap().to_owned(),
             kafka: Vec::new(),
         };
@@ -274,9 +276,9 @@ fn flags(partitions: u32) -> Vec<(String, String)> {
 }
 
 /// Creates the topics before the service does. Their settings prevent compaction during the run.
-async fn create_topics(client: &client::Args, app: &Application, partitions: u32) -> Result<()> {
+async fn create_topics(client: &KafkaArgs, app: &Application, partitions: u32) -> Result<()> {
     let names = app.names();
-    let spec = |name: &str, compact| Spec {
+    let spec = |name: &str, compact| TopicSpec {
         name: name.to_owned(),
         partitions,
         exact: true,

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use common::kafka;
+use common::kafka::{KafkaArgs, KafkaContext};
 use parking_lot::Mutex;
 use rdkafka::ClientContext;
 use rdkafka::message::{DeliveryResult, Message as _};
@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_mins(2);
 #[derive(Clone)]
 struct Account {
     written: Arc<Mutex<Vec<Written>>>,
-    connection: kafka::Context,
+    connection: KafkaContext,
 }
 
 impl ClientContext for Account {
@@ -77,7 +77,7 @@ impl Writer {
     /// # Errors
     /// The Kafka producer or the thread cannot be created.
     pub fn start(
-        kafka: &kafka::Args,
+        kafka: &KafkaArgs,
         topic: &str,
         history: History,
         probes: Arc<Probes>,
@@ -89,7 +89,7 @@ impl Writer {
             .set("message.timeout.ms", PATIENCE.as_millis().to_string());
         let account = Account {
             written: Arc::default(),
-            connection: kafka::Context::of(&config),
+            connection: KafkaContext::of(&config),
         };
         let producer: ThreadedProducer<Account> = config.create_with_context(account.clone())?;
         let producer = Arc::new(producer);

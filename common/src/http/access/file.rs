@@ -16,27 +16,30 @@ use serde::Deserialize;
 use tokio_native_tls::{TlsAcceptor, native_tls};
 
 use super::{Roles, composed};
-use crate::{
-    config::{parse_toml, secret},
+use crate::process::{
+    config::{
+        parse_toml,
+        secret::{self, Secret},
+    },
     pem, text,
 };
 
 /// The access file as people write it.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
-    tls: Option<WrittenTls>,
+struct RawFile {
+    tls: Option<RawTls>,
     #[serde(default)]
-    users: Vec<WrittenUser>,
+    users: Vec<RawUser>,
     #[serde(default)]
-    tokens: Vec<WrittenToken>,
-    proxy: Option<WrittenProxy>,
-    instances: Option<WrittenInstances>,
+    tokens: Vec<RawToken>,
+    proxy: Option<RawProxy>,
+    instances: Option<RawInstances>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenTls {
+struct RawTls {
     certificate: PathBuf,
     key: PathBuf,
     ca: Option<PathBuf>,
@@ -44,7 +47,7 @@ struct WrittenTls {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenUser {
+struct RawUser {
     name: String,
     bcrypt: String,
     roles: Vec<Role>,
@@ -52,7 +55,7 @@ struct WrittenUser {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenToken {
+struct RawToken {
     name: String,
     sha256: String,
     roles: Vec<Role>,
@@ -60,7 +63,7 @@ struct WrittenToken {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenProxy {
+struct RawProxy {
     header: String,
     addresses: Vec<String>,
     roles: Vec<Role>,
@@ -68,7 +71,7 @@ struct WrittenProxy {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenInstances {
+struct RawInstances {
     token_file: PathBuf,
 }
 
@@ -82,18 +85,18 @@ enum Role {
 
 /// The content of an access file, checked.
 #[derive(Debug)]
-pub(super) struct File {
+pub(super) struct AccessFile {
     pub(super) tls: Option<Tls>,
     /// By name.
     pub(super) users: HashMap<String, User>,
     /// By the SHA-256 of the token.
-    pub(super) tokens: HashMap<[u8; 32], Token>,
+    pub(super) tokens: HashMap<[u8; 32], AccessToken>,
     pub(super) proxy: Option<Proxy>,
     /// The token by which instances recognise each other.
-    pub(super) instances: Option<secret::Text>,
-    /// All files from which this content was read, each with its [`Stamp`] from just before. If a stamp has changed,
+    pub(super) instances: Option<Secret>,
+    /// All files from which this content was read, each with its [`FileStamp`] from just before. If a stamp has changed,
     /// the files must be read again.
-    files: Vec<(PathBuf, Option<Stamp>)>,
+    files: Vec<(PathBuf, Option<FileStamp>)>,
 }
 
 /// The certificate of the server.
@@ -116,7 +119,7 @@ pub(super) struct User {
 }
 
 #[derive(Debug)]
-pub(super) struct Token {
+pub(super) struct AccessToken {
     pub(super) name: String,
     pub(super) roles: Roles,
 }
@@ -189,7 +192,7 @@ fn roles(written: &[Role]) -> Roles {
     roles
 }
 
-impl File {
+impl AccessFile {
     /// Reads the file at `path`, and the files that it names. Their paths are relative to its folder.
     ///
     /// # Errors
@@ -211,7 +214,7 @@ impl File {
     }
 
     fn parse(content: &str, folder: &Path) -> anyhow::Result<Self> {
-        let written: Written = parse_toml(content).map_err(anyhow::Error::msg)?;
+        let written: RawFile = parse_toml(content).map_err(anyhow::Error::msg)?;
         let mut files = Vec::new();
         let mut found = |path: &Path| {
             let path = folder.join(path);
@@ -263,7 +266,7 @@ impl File {
             })?;
             let roles = roles(&token.roles);
             let name = token.name;
-            tokens.insert(hash, Token { name, roles });
+            tokens.insert(hash, AccessToken { name, roles });
         }
         let proxy = written.proxy.map(|proxy| {
             let addresses = proxy.addresses.iter().map(|address| address.parse());
@@ -299,10 +302,10 @@ impl File {
 }
 
 /// Differs after each change of a file, also if the new content has the same modification time.
-pub(super) type Stamp = (SystemTime, u64, u64, (i64, i64));
+pub(super) type FileStamp = (SystemTime, u64, u64, (i64, i64));
 
-/// The current [`Stamp`] of the file at `path`; `None` if there is no such file.
-pub(super) fn changed(path: &Path) -> Option<Stamp> {
+/// The current [`FileStamp`] of the file at `path`; `None` if there is no such file.
+pub(super) fn changed(path: &Path) -> Option<FileStamp> {
     let file = std::fs::metadata(path).ok()?;
     let changed = (file.ctime(), file.ctime_nsec());
     Some((file.modified().ok()?, file.len(), file.ino(), changed))
@@ -371,7 +374,7 @@ mod tests {
             ("password = 'x'", "unknown field `password`"),
         ];
         for (content, expected) in cases {
-            let found = File::parse(content, Path::new("/none"));
+            let found = AccessFile::parse(content, Path::new("/none"));
             let found = format!("{:#}", found.err().unwrap());
             assert!(found.contains(expected), "{content}: {found}");
         }

@@ -26,11 +26,13 @@ use tokio::sync::Semaphore;
 use tokio_native_tls::TlsAcceptor;
 
 use super::Problem;
-use crate::config::secret;
+#[doc(hidden)]
+pub use crate::compat::in_http_access::*;
+use crate::process::config::secret::Secret;
 
 mod file;
 
-use file::{File, Stamp};
+use file::{AccessFile, FileStamp};
 
 /// Requests to these paths need no login, so that load balancers and orchestrators can check the health.
 pub(super) const OPEN: [&str; 2] = ["/livez", "/readyz"];
@@ -38,9 +40,9 @@ pub(super) const OPEN: [&str; 2] = ["/livez", "/readyz"];
 const CHECKS: usize = 1;
 /// Maximum number of requests from one address whose passwords wait for a check. Otherwise, a client that guesses
 /// passwords would keep all others waiting.
-const MOST_WAITING: usize = 10;
+const MAX_WAITING: usize = 10;
 /// Maximum number of logins whose passwords are remembered as checked.
-const MOST_LOGINS: usize = 1_000;
+const MAX_CACHED_LOGINS: usize = 1_000;
 /// A valid hash. The password of an unknown user is checked against it, so that a quick refusal does not reveal which
 /// users exist.
 const NO_USER: &str = "$2b$10$N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
@@ -53,7 +55,7 @@ const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Access")]
 #[group(skip)]
-pub struct Args {
+pub struct AccessArgs {
     /// TOML file that says who may do what, with the certificate for HTTPS; without it, everybody who can reach the
     /// address may do everything
     #[arg(long, env = "ACCESS_FILE", value_name = "FILE")]
@@ -124,12 +126,12 @@ struct Shared {
 }
 
 /// A place in the queue for password checks.
-struct Place {
+struct QueueSlot {
     shared: Arc<Shared>,
     peer: Option<IpAddr>,
 }
 
-impl Drop for Place {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         let mut waiting = self.shared.waiting.lock();
         let number = waiting.entry(self.peer).or_default();
@@ -142,7 +144,7 @@ impl Drop for Place {
 
 /// Why the sender of a request is not known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stranger {
+pub enum AuthError {
     /// The login is missing or wrong.
     Unknown,
     /// Too many passwords from this address wait for a check.
@@ -151,18 +153,18 @@ pub enum Stranger {
 
 #[derive(Debug)]
 struct Current {
-    file: Arc<File>,
+    file: Arc<AccessFile>,
     /// How often a changed access file has replaced the previous rules.
     changes: u64,
     /// Why the changed access file cannot be used.
-    mistake: Option<Mistake>,
+    mistake: Option<ReloadError>,
 }
 
 #[derive(Debug)]
-struct Mistake {
+struct ReloadError {
     why: String,
     /// When the access file was last changed.
-    changed: Option<Stamp>,
+    changed: Option<FileStamp>,
     at: Instant,
 }
 
@@ -190,14 +192,14 @@ impl Access {
     ///
     /// # Errors
     /// The file cannot be read, or has a mistake.
-    pub fn read(args: &Args) -> anyhow::Result<Self> {
+    pub fn read(args: &AccessArgs) -> anyhow::Result<Self> {
         let Some(path) = &args.access_file else {
             tracing::info!(
                 "no access file: everybody who can reach the address may read and write"
             );
             return Ok(Self::open());
         };
-        let file = File::read(path)?;
+        let file = AccessFile::read(path)?;
         tell(&file, path);
         let file = Arc::new(file);
         Ok(Self(Some(Arc::new(Shared {
@@ -233,7 +235,7 @@ impl Access {
 
     /// The token that this instance must send to others.
     #[must_use]
-    pub fn instance_token(&self) -> Option<secret::Text> {
+    pub fn instance_token(&self) -> Option<Secret> {
         self.file()?.instances.clone()
     }
 
@@ -248,14 +250,14 @@ impl Access {
 
     /// The current content of the access file. If it has changed, reads it again. A file with a mistake is ignored, and the
     /// previous rules stay.
-    fn file(&self) -> Option<Arc<File>> {
+    fn file(&self) -> Option<Arc<AccessFile>> {
         let shared = self.0.as_ref()?;
         let is_old = shared.is_old(&shared.current.read());
         if is_old {
             let mut current = shared.current.write();
             if shared.is_old(&current) {
                 let changed = file::changed(&shared.path);
-                let read = File::read(&shared.path).and_then(|file| {
+                let read = AccessFile::read(&shared.path).and_then(|file| {
                     let keeps_tls = file.tls.is_some() == current.file.tls.is_some();
                     // Other instances and proxies know the address with its scheme.
                     ensure!(keeps_tls, "[tls] can be added or removed only by a restart");
@@ -278,7 +280,7 @@ impl Access {
                         {
                             tracing::error!(why, "the changed access file is ignored");
                         }
-                        current.mistake = Some(Mistake {
+                        current.mistake = Some(ReloadError {
                             why,
                             changed,
                             at: Instant::now(),
@@ -298,8 +300,8 @@ impl Access {
         &self,
         headers: &HeaderMap,
         peer: Option<IpAddr>,
-    ) -> Result<Caller, Stranger> {
-        let unknown = Stranger::Unknown;
+    ) -> Result<Caller, AuthError> {
+        let unknown = AuthError::Unknown;
         let (Some(file), Some(shared)) = (self.file(), &self.0) else {
             return Ok(Caller {
                 name: None,
@@ -354,7 +356,7 @@ fn composed(name: &str) -> String {
         .into_owned()
 }
 
-fn tell(file: &File, path: &Path) {
+fn tell(file: &AccessFile, path: &Path) {
     tracing::info!(
         file = %path.display(),
         https = file.tls.is_some(),
@@ -370,7 +372,7 @@ fn tell(file: &File, path: &Path) {
     }
 }
 
-fn by_token(file: &File, token: &str) -> Option<Caller> {
+fn by_token(file: &AccessFile, token: &str) -> Option<Caller> {
     if file.instances.as_ref().is_some_and(|known| {
         // Compare hashes instead of the tokens. So the time of the comparison does not show how much of a token is
         // right.
@@ -391,14 +393,14 @@ fn by_token(file: &File, token: &str) -> Option<Caller> {
 
 impl Shared {
     /// A place in the queue for password checks, if this address does not have too many of them.
-    fn place(self: &Arc<Self>, peer: Option<IpAddr>) -> Result<Place, Stranger> {
+    fn place(self: &Arc<Self>, peer: Option<IpAddr>) -> Result<QueueSlot, AuthError> {
         let mut waiting = self.waiting.lock();
         let number = waiting.entry(peer).or_default();
-        if *number >= MOST_WAITING {
-            return Err(Stranger::Waiting);
+        if *number >= MAX_WAITING {
+            return Err(AuthError::Waiting);
         }
         *number += 1;
-        Ok(Place {
+        Ok(QueueSlot {
             shared: Arc::clone(self),
             peer,
         })
@@ -411,7 +413,7 @@ impl Shared {
         password: &str,
         hash: &str,
         peer: Option<IpAddr>,
-    ) -> Result<bool, Stranger> {
+    ) -> Result<bool, AuthError> {
         let mut known = Sha256::new();
         known.update(hash);
         known.update([0]);
@@ -435,7 +437,7 @@ impl Shared {
             let is_right = bcrypt::verify(password, &hash).unwrap_or(false);
             if is_right {
                 let mut checked = place.shared.checked.lock();
-                if checked.len() >= MOST_LOGINS {
+                if checked.len() >= MAX_CACHED_LOGINS {
                     checked.clear();
                 }
                 checked.insert(known);
@@ -477,11 +479,11 @@ pub async fn refuse(
     let peer = request.extensions().get::<Peer>().map(|peer| peer.0);
     let caller = match access.caller(request.headers(), peer).await {
         Ok(caller) => caller,
-        Err(Stranger::Waiting) => {
+        Err(AuthError::Waiting) => {
             let why = "too many logins from this address wait for their check";
             return Some(Problem::unavailable(why).into_response());
         }
-        Err(Stranger::Unknown) => {
+        Err(AuthError::Unknown) => {
             let why = "log in, or send a valid token";
             let mut response = Problem::new(StatusCode::UNAUTHORIZED, why).into_response();
             let basic = HeaderValue::from_static("Basic realm=\"shared-state\", charset=\"UTF-8\"");

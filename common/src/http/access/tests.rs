@@ -25,7 +25,7 @@ fn restricted(folder: &Path) -> Access {
     fs::write(folder.join("instances.token"), "0123456789abcdef\n").unwrap();
     let path = folder.join("access.toml");
     fs::write(&path, content("'operate'")).unwrap();
-    Access::read(&Args {
+    Access::read(&AccessArgs {
         access_file: Some(path),
     })
     .unwrap()
@@ -195,7 +195,7 @@ async fn each_door_opens_for_the_right_callers() {
 
 #[tokio::test]
 async fn without_a_file_everything_is_open() {
-    let access = Access::read(&Args::default()).unwrap();
+    let access = Access::read(&AccessArgs::default()).unwrap();
     let (status, _) = ask(&access, Method::PUT, "/", &[("x-hop", "1")], "192.0.2.1").await;
     assert_eq!(status, 200);
     let site = [("sec-fetch-site", "cross-site")];
@@ -244,7 +244,7 @@ fn a_mistake_in_the_file_shows_no_secret() {
     ] {
         fs::write(&path, content).unwrap();
         let access_file = Some(path.clone());
-        let why = Access::read(&Args { access_file }).unwrap_err();
+        let why = Access::read(&AccessArgs { access_file }).unwrap_err();
         let why = format!("{why:#}");
         assert!(why.contains("line 2") && !why.contains("s3cret"), "{why}");
     }
@@ -275,7 +275,7 @@ async fn somebody_who_guesses_passwords_keeps_nobody_else_out() {
     let status = async |from| ask(&access, Method::GET, "/", &login, from).await.0;
     let shared = access.0.as_ref().unwrap();
     let guessing = Some("192.0.2.66".parse().unwrap());
-    let places: Vec<_> = (0..MOST_WAITING).map(|_| shared.place(guessing)).collect();
+    let places: Vec<_> = (0..MAX_WAITING).map(|_| shared.place(guessing)).collect();
     assert_eq!(status("192.0.2.66").await, 503);
     assert_eq!(status("192.0.2.1").await, 200);
     drop(places);
@@ -334,7 +334,7 @@ async fn a_login_with_umlauts_may_be_utf8_or_latin1() {
     )
     .unwrap();
     let access_file = Some(file.path().to_owned());
-    let access = Access::read(&Args { access_file }).unwrap();
+    let access = Access::read(&AccessArgs { access_file }).unwrap();
     for (login, expected) in [
         ("jürgen:süß".as_bytes(), 200),
         ("ju\u{308}rgen:süß".as_bytes(), 200),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use common::{kafka, topics::Names};
+use common::kafka::{self, KafkaArgs, topics::TopicNames};
 use parking_lot::Mutex;
 use rdkafka::producer::{BaseRecord, Producer as _};
 
@@ -35,7 +35,12 @@ impl Heartbeats {
     ///
     /// # Errors
     /// Fails if librdkafka rejects the configuration.
-    pub fn start(kafka: &kafka::Args, names: &Names, id: &str, row: Row) -> anyhow::Result<Self> {
+    pub fn start(
+        kafka: &KafkaArgs,
+        names: &TopicNames,
+        id: &str,
+        row: Row,
+    ) -> anyhow::Result<Self> {
         let mut config = kafka.producer(&format!("{id}-beats"));
         config
             .set("linger.ms", "0")

@@ -7,10 +7,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use common::{
-    kafka::{self, errors::is_forgotten},
-    topics::Names,
-};
+use common::kafka::{self, KafkaArgs, errors::is_forgotten, topics::TopicNames};
 use rdkafka::{
     consumer::Consumer as _,
     error::KafkaError,
@@ -40,7 +37,7 @@ impl LeaderElection {
     pub fn start(
         spares: Spares,
         application_id: &str,
-        names: &Names,
+        names: &TopicNames,
         on: impl Fn(LeadershipChange) + Send + 'static,
     ) -> anyhow::Result<Self> {
         let (requests, received) = mpsc::channel();
@@ -103,7 +100,7 @@ fn perform(
 ///
 /// # Errors
 /// If the brokers refuse the id, or do not answer in time.
-pub(crate) fn claim_producer(kafka: &kafka::Args, id: &str) -> anyhow::Result<kafka::Producer> {
+pub(crate) fn claim_producer(kafka: &KafkaArgs, id: &str) -> anyhow::Result<kafka::Producer> {
     let config = transactional(kafka, id);
     let producer: kafka::Producer = kafka::create(&config)?;
     kafka::await_connection(producer.client());
@@ -148,7 +145,7 @@ fn publish(producer: &kafka::Producer, topic: &str, plan: &Plan) -> anyhow::Resu
 
 /// Fences a transactional id: aborts its open transaction, and prevents all existing producers with this id from
 /// committing. Retries until it succeeds or `goes_on` returns `false`.
-pub fn fence(kafka: &kafka::Args, transactional_id: &str, goes_on: impl Fn() -> bool) {
+pub fn fence(kafka: &KafkaArgs, transactional_id: &str, goes_on: impl Fn() -> bool) {
     while goes_on() {
         match claim_producer(kafka, transactional_id) {
             Ok(_) => return,
@@ -167,9 +164,9 @@ pub fn fence(kafka: &kafka::Args, transactional_id: &str, goes_on: impl Fn() -> 
 /// Aborts a transaction that a fenced producer with this id left open on a partition. Tries once; the restorer reports
 /// the partition again if the transaction is still open.
 pub fn abort_hanging(
-    kafka: &kafka::Args,
+    kafka: &KafkaArgs,
     transactional_id: &str,
-    names: &Names,
+    names: &TopicNames,
     group_id: &str,
     partition: u32,
 ) {

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{kafka, topics::Names};
+use common::kafka::{self, KafkaArgs, topics::TopicNames};
 use rdkafka::{Message as _, Offset, TopicPartitionList, consumer::Consumer as _};
 
 use super::{PlanRow, Row, catch_up::Topic};
@@ -37,7 +37,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Reads both membership topics continuously.
 pub struct Link {
-    names: Names,
+    names: TopicNames,
     tail_consumer: Arc<kafka::Consumer>,
     /// Reads a topic to its end on request. The tail consumer cannot tell whether a response is newer than the request.
     catch_up_consumer: Fetcher,
@@ -76,8 +76,8 @@ impl Link {
     /// # Errors
     /// Fails if librdkafka rejects the configuration.
     pub fn new(
-        kafka: &kafka::Args,
-        names: &Names,
+        kafka: &KafkaArgs,
+        names: &TopicNames,
         application_id: &str,
         client_id: &str,
     ) -> anyhow::Result<Self> {
@@ -260,7 +260,7 @@ impl Link {
     }
 }
 
-fn name_of(topic: Topic, names: &Names) -> &str {
+fn name_of(topic: Topic, names: &TopicNames) -> &str {
     match topic {
         Topic::Instances => &names.instances,
         Topic::Plans => &names.plans,
@@ -336,11 +336,11 @@ mod tests {
     #[test]
     fn a_long_topic_is_read_in_several_attempts() {
         let brokers = MockCluster::new(1).unwrap();
-        let kafka = kafka::Args {
+        let kafka = kafka::KafkaArgs {
             bootstrap_servers: brokers.bootstrap_servers(),
             kafka: Vec::new(),
         };
-        let names = Names::of("test");
+        let names = TopicNames::of("test");
         for topic in [&names.instances, &names.plans] {
             brokers.create_topic(topic, 1, 1).unwrap();
         }

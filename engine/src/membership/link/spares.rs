@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use common::{kafka, topics::Names};
+use common::kafka::{self, KafkaArgs, topics::TopicNames};
 use parking_lot::Mutex;
 use rdkafka::producer::Producer as _;
 
@@ -24,7 +24,7 @@ type Keeper = mpsc::Sender<mpsc::Sender<kafka::Producer>>;
 /// share them.
 #[derive(Clone)]
 pub struct Spares {
-    kafka: kafka::Args,
+    kafka: KafkaArgs,
     plans: String,
     keepers: Arc<Mutex<BTreeMap<String, [Keeper; 2]>>>,
 }
@@ -32,7 +32,7 @@ pub struct Spares {
 impl Spares {
     /// Begins without any producer.
     #[must_use]
-    pub fn new(kafka: &kafka::Args, names: &Names) -> Self {
+    pub fn new(kafka: &KafkaArgs, names: &TopicNames) -> Self {
         Self {
             kafka: kafka.clone(),
             plans: names.plans.clone(),

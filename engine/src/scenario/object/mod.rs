@@ -5,8 +5,8 @@
 //! [`view`](super::view).
 
 use common::{
+    kafka::topics::LARGEST_RECORD_BYTES,
     schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Phase, Severity, Silence},
-    topics::LARGEST_RECORD_BYTES,
 };
 use serde::{Deserialize, Serialize};
 

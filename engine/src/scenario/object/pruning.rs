@@ -1,6 +1,6 @@
 //! Keeps an object small: the limit for its reports, and the removal of expired votes.
 
-use common::topics::LARGEST_RECORD_BYTES;
+use common::kafka::topics::LARGEST_RECORD_BYTES;
 
 use super::{Object, VotePosition, expiry};
 use crate::scenario::{general::Scenario, votes::Vote};

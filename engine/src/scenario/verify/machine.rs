@@ -3,9 +3,8 @@
 use std::{path::Path, sync::Arc};
 
 use common::{
-    avro::Schema,
+    avro::{Schema, wire},
     schema::{Phase, STATE, State},
-    wire,
 };
 
 use super::Input;

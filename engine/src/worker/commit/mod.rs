@@ -12,10 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{
-    kafka,
-    permissions::{self, Need},
-    topics::Names,
+use common::kafka::{
+    self, KafkaArgs,
+    permissions::{MissingAcls, Need},
+    topics::TopicNames,
 };
 use parking_lot::{Mutex, MutexGuard};
 use rdkafka::{
@@ -117,7 +117,7 @@ pub struct Settings {
     /// Consumer settings for reading committed records.
     pub consumer: ClientConfig,
     /// Names of the application's topics.
-    pub names: Arc<Names>,
+    pub names: Arc<TopicNames>,
     /// Does the application have an incidents topic? If not, records for it are dropped.
     pub archives: bool,
     /// The consumer group whose offsets are committed.
@@ -155,7 +155,7 @@ impl Committer {
     /// # Errors
     /// Fails if librdkafka rejects the configuration.
     pub fn new(
-        kafka: &kafka::Args,
+        kafka: &KafkaArgs,
         transactional_id: &str,
         settings: Settings,
     ) -> anyhow::Result<Self> {
@@ -200,7 +200,7 @@ impl Committer {
         match application_id.filter(|_| is_refused(&error)) {
             Some(id) => {
                 let ids = Need::transactional_ids(&format!("{id}-"));
-                let missing = permissions::Missing(vec![ids]);
+                let missing = MissingAcls(vec![ids]);
                 anyhow::Error::new(error).context(missing)
             }
             None => error.into(),

@@ -34,11 +34,11 @@ impl Bench {
     /// `committed` is called with the committer's `StoreAccess` and each committed epoch.
     fn hearing(committed: impl Fn(&StoreAccess, &TaskEpoch) + Send + Sync + 'static) -> Self {
         let brokers = MockCluster::new(1).unwrap();
-        let names = Names::of("app");
+        let names = TopicNames::of("app");
         for topic in [&names.changelog, &names.states, &names.reports] {
             brokers.create_topic(topic, 1, 1).unwrap();
         }
-        let kafka = kafka::Args {
+        let kafka = kafka::KafkaArgs {
             bootstrap_servers: brokers.bootstrap_servers(),
             kafka: Vec::new(),
         };

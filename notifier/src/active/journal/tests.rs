@@ -1,3 +1,5 @@
+use common::kafka::topics::TopicSettings;
+
 use super::*;
 use crate::knowledge::{Knowledge, recipient::Delivery, tests::attack};
 
@@ -52,11 +54,11 @@ fn positions_keep_their_format_with_and_without_the_id_of_the_topic() {
 #[test]
 fn a_journal_that_forgets_is_refused() {
     for (policy, fits) in [("compact", true), ("compact,delete", false)] {
-        let settings = topics::Settings {
+        let settings = TopicSettings {
             cleanup_policy: policy.to_owned(),
-            ..topics::Settings::default()
+            ..TopicSettings::default()
         };
-        let found = topics::Found {
+        let found = topics::ExistingTopic {
             partitions: 1,
             settings: Some(settings),
         };
@@ -88,7 +90,7 @@ fn the_journal_of_the_previous_release_is_continued() {
         "--to=ops@example.com,down@example.com",
         "--to=alertmanager+http://am.example.com,webhook+http://chat.example.com/hangs",
     ];
-    let config: Config = common::config::try_parse(args.map(Into::into).into()).unwrap();
+    let config: Config = common::process::config::try_parse(args.map(Into::into).into()).unwrap();
     let mut knowledge = Knowledge::new(config.timing(), config.routes().unwrap(), stored.rows);
     let mut told = Vec::new();
     for now_ms in (KILLED_MS..).step_by(1_000).take(90) {

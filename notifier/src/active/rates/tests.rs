@@ -6,7 +6,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use common::http::access::Args;
+use common::http::access::AccessArgs;
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -99,7 +99,7 @@ async fn only_the_service_url_gets_the_token() {
     std::fs::write(&path, "[instances]\ntoken_file = 'token'").unwrap();
     std::fs::write(folder.path().join("token"), "0123456789abcdef").unwrap();
     let access_file = Some(path);
-    let access = Access::read(&Args { access_file }).unwrap();
+    let access = Access::read(&AccessArgs { access_file }).unwrap();
     config.api_url = Some(url.clone());
     completed(&config, &access, 60_000);
     config.service_url = Some(url);

@@ -1,4 +1,4 @@
-use common::config::try_parse;
+use common::process::config::try_parse;
 
 use super::*;
 

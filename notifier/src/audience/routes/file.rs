@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use common::config::{parse_toml, toml_mistake};
+use common::process::config::{parse_toml, toml_mistake};
 use globset::GlobSetBuilder;
 use idna::uts46::AsciiDenyList;
 use serde::Deserialize;
@@ -89,7 +89,7 @@ impl Settings {
 
 /// Reads the routes in the file `path`.
 pub(crate) fn read(path: &Path) -> Result<Vec<Route>, Vec<String>> {
-    let text = common::text::read(path).map_err(|error| vec![error.to_string()]);
+    let text = common::process::text::read(path).map_err(|error| vec![error.to_string()]);
     let name = |mistake| format!("--routes {}: {mistake}", path.display());
     let routes = text.and_then(|text| parse(&text, path));
     routes.map_err(|mistakes| mistakes.into_iter().map(name).collect())
@@ -188,7 +188,7 @@ fn template(name: &str, path: &Path) -> Result<String, String> {
     }
     let path = path.with_file_name(name);
     let (shown, all) = (path.display(), TEMPLATES.join(", "));
-    match common::text::read(&path) {
+    match common::process::text::read(&path) {
         Ok(text) if text.len() <= LONGEST_TEMPLATE => Ok(text),
         Ok(_) => Err(format!("{shown} has more than {LONGEST_TEMPLATE} bytes")),
         Err(error) => Err(format!("{shown}: {error}; built in are {all}")),

@@ -59,7 +59,7 @@ impl Writer {
                 continue;
             };
             let shown = || format!("--templates {}", path.display());
-            let text = common::text::read(&path).with_context(shown)?;
+            let text = common::process::text::read(&path).with_context(shown)?;
             (templates.add_template_owned(name, text)).with_context(shown)?;
             for sample in samples(Notice::test("", &Routes::default(), 0)) {
                 let view = Serde(View::of(config, &sample));

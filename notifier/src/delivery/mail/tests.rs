@@ -151,7 +151,7 @@ pub(crate) fn config() -> Config {
         "--api-url=https://states.example.com",
         "--time-zone=Europe/Berlin",
     ];
-    common::config::try_parse(args.map(Into::into).into()).unwrap()
+    common::process::config::try_parse(args.map(Into::into).into()).unwrap()
 }
 
 fn writer_with(templates: &Path) -> Result<Writer> {

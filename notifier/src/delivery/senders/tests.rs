@@ -5,7 +5,7 @@ use crate::{
     delivery::smtp::tests::TestServer,
     tests::shared,
 };
-use common::config::try_parse;
+use common::process::config::try_parse;
 use rdkafka::mocking::MockCluster;
 use tokio::time::timeout;
 

@@ -10,7 +10,10 @@ use std::{
 };
 
 use anyhow::Context as _;
-use common::{config::secret, kafka::token::Source};
+use common::{
+    kafka::token::Source,
+    process::config::secret::{self, Secret},
+};
 use lettre::Address;
 use lettre::transport::smtp::{
     Error,
@@ -57,7 +60,7 @@ pub struct Args {
         value_name = "TEXT",
         hide_env_values = true
     )]
-    pub smtp_password: Option<secret::Text>,
+    pub smtp_password: Option<Secret>,
     /// File that holds the password
     #[arg(long, env = "SMTP_PASSWORD_FILE", value_name = "FILE")]
     pub smtp_password_file: Option<PathBuf>,
@@ -71,7 +74,7 @@ pub struct Args {
         value_name = "COMMAND",
         hide_env_values = true
     )]
-    pub smtp_token_command: Option<secret::Text>,
+    pub smtp_token_command: Option<Secret>,
     /// PEM file with the certificate authorities to trust, besides the system's
     #[arg(long, env = "SMTP_CA_FILE", value_name = "FILE")]
     pub smtp_ca_file: Option<PathBuf>,

@@ -81,7 +81,7 @@ impl TestServer {
     fn client(&self, flags: &[&str]) -> Client {
         let args = ["notifier", "--to", "a@example.com", "--smtp-url", &self.url];
         let args = args.iter().chain(flags).map(Into::into).collect();
-        let config: crate::Config = common::config::try_parse(args).unwrap();
+        let config: crate::Config = common::process::config::try_parse(args).unwrap();
         Client::new(&config.smtp).unwrap()
     }
 
@@ -270,7 +270,8 @@ fn a_login_has_a_user_and_one_secret() {
         (&[user, token, "--smtp-url=smtp://mail.example.com"], false),
     ] {
         let args = ["notifier", "--to=a@example.com"].iter().chain(flags);
-        let parsed = common::config::try_parse::<crate::Config>(args.map(Into::into).collect());
+        let parsed =
+            common::process::config::try_parse::<crate::Config>(args.map(Into::into).collect());
         assert_eq!(parsed.is_ok(), is_right, "{flags:?}");
     }
 }

@@ -1,4 +1,4 @@
-use common::config::{Error, try_parse};
+use common::process::config::{ConfigError, try_parse};
 use expect_test::expect_file;
 use itertools::Itertools as _;
 
@@ -21,8 +21,8 @@ fn mistakes(to: &str, template: &str, own: &str) -> String {
     std::fs::write(folder.path().join("own.j2"), own).unwrap();
     match try_parse::<Config>(vec!["notifier".into(), "--routes".into(), path.into()]) {
         Ok(_) => String::new(),
-        Err(Error::Invalid(mistakes)) => mistakes.concat(),
-        Err(Error::Clap(error)) => panic!("{error}"),
+        Err(ConfigError::Invalid(mistakes)) => mistakes.concat(),
+        Err(ConfigError::Clap(error)) => panic!("{error}"),
     }
 }
 

@@ -1,25 +1,25 @@
 //! Tests states that carry their incident, and news that cannot wait.
 
-use common::{incident::Sight, schema::Incident};
+use common::schema::{Incident, incident::IncidentInput};
 
 use super::*;
 
-const ATTACK: Sight<'_> = Sight::Alarm("UNDER_ATTACK", Severity::Critical);
+const ATTACK: IncidentInput<'_> = IncidentInput::Alarm("UNDER_ATTACK", Severity::Critical);
 
 /// Publishes decisions about `shop` at their seconds, as a state service does whose incidents end after 20 s.
-fn play(world: &mut World, sights: &[(i64, Sight<'_>)]) {
+fn play(world: &mut World, sights: &[(i64, IncidentInput<'_>)]) {
     for &(second, sight) in sights {
         world.until(second);
         let (before, now_ms) = (world.states.get("shop"), world.now_ms);
         let mut incident = before.and_then(|state| state.incident.clone());
         incident.take_if(|incident| incident.is_over(now_ms));
         let verdict = match sight {
-            Sight::Alarm(verdict, severity) => {
+            IncidentInput::Alarm(verdict, severity) => {
                 let begin = || Incident::begin(b"shop", verdict, severity, now_ms);
                 incident.get_or_insert_with(begin).agree("a");
                 verdict
             }
-            Sight::Tied | Sight::Silent => "UNDETERMINED",
+            IncidentInput::Tied | IncidentInput::Silent => "UNDETERMINED",
             _ => "CLEAR",
         };
         if let Some(incident) = &mut incident {
@@ -34,8 +34,8 @@ fn play(world: &mut World, sights: &[(i64, Sight<'_>)]) {
 
 #[test]
 fn recipients_follow_the_incident_of_the_state_service() {
-    use Sight::{Normal, NormalByExpiry, SetToNormal, Silent};
-    type Story<'a> = (Option<i64>, &'a [(i64, Sight<'a>)], &'a [&'a str]);
+    use IncidentInput::{Normal, NormalByExpiry, SetToNormal, Silent};
+    type Story<'a> = (Option<i64>, &'a [(i64, IncidentInput<'a>)], &'a [&'a str]);
     #[rustfmt::skip]
     let stories: [Story<'_>; 8] = [
         // `--keep-firing-for` in seconds, the decisions after an attack at 0 s, and the notices after the first one.
@@ -76,7 +76,11 @@ fn an_acknowledgement_that_survives_a_pause_causes_no_notice() {
     world.change("shop", |s| s.acknowledgement = Some(acknowledgement()));
     play(
         &mut world,
-        &[(100, Sight::Normal), (110, ATTACK), (5_000, Sight::Normal)],
+        &[
+            (100, IncidentInput::Normal),
+            (110, ATTACK),
+            (5_000, IncidentInput::Normal),
+        ],
     );
     world.until(5_020);
     world.change("shop", |s| (s.acknowledgement, s.incident) = (None, None));

@@ -726,6 +726,6 @@ fn the_largest_rows_fit_into_a_record() {
             Row::Object(_, incident) => serde_json::to_vec(incident),
             Row::Recipient(_, recipient) => serde_json::to_vec(recipient),
         };
-        assert!(bytes.unwrap().len() < common::topics::LARGEST_RECORD_BYTES * 9 / 10);
+        assert!(bytes.unwrap().len() < common::kafka::topics::LARGEST_RECORD_BYTES * 9 / 10);
     }
 }

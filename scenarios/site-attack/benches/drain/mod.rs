@@ -7,8 +7,7 @@ use agent_sim::{
     waves::Waves,
 };
 use common::{
-    avro::{Encoder, Schema},
-    registry::Registry,
+    avro::{Encoder, Schema, registry::Registry},
     schema::{self, SiteAttackReport},
 };
 use engine::{

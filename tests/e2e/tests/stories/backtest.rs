@@ -56,7 +56,7 @@ async fn a_higher_quorum_would_have_spared_a_false_alarm() -> Result<()> {
             .encoder(topic, SITE_ATTACK_REPORT)
             .await
             .encode(&ahead)?;
-        let kafka = common::kafka::Args {
+        let kafka = common::kafka::KafkaArgs {
             bootstrap_servers: app.bootstrap().to_owned(),
             kafka: Vec::new(),
         };
@@ -64,7 +64,7 @@ async fn a_higher_quorum_would_have_spared_a_false_alarm() -> Result<()> {
             .key("real.example.com")
             .payload(&value)
             .timestamp(ahead.observed_at_ms);
-        common::kafka::Writer::new(&kafka.producer("ahead"))?
+        common::kafka::RecordWriter::new(&kafka.producer("ahead"))?
             .write(record)
             .await?;
 
@@ -177,11 +177,11 @@ async fn reports_that_hold_for_hours_count_from_before_the_beginning() -> Result
             .register(&CheckCodec::subject_topic(topic), codec.schema())
             .await?;
         let encoder = registry.encoder(topic, SITE_ATTACK_REPORT).await;
-        let kafka = common::kafka::Args {
+        let kafka = common::kafka::KafkaArgs {
             bootstrap_servers: app.bootstrap().to_owned(),
             kafka: Vec::new(),
         };
-        let writer = common::kafka::Writer::new(&kafka.producer("past"))?;
+        let writer = common::kafka::RecordWriter::new(&kafka.producer("past"))?;
         // Five hours ago, two agents banned an address for a day. The end of another check does not end that.
         let at_ms = now_ms() - 5 * HOUR_MS;
         let ban = CheckFields::named("ban").valid_until(at_ms + 24 * HOUR_MS);

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use common::{
     avro::Encoder,
-    partitioner::partition_of,
+    kafka::partitioner::partition_of,
     schema::{DeadLetter, SITE_ATTACK_REPORT, SiteAttackVerdict::Clear},
 };
 use e2e::{Application, PATIENCE, Topics, story, until};
@@ -34,16 +34,16 @@ async fn bad_records(topics: &Topics) -> Result<Vec<Bad>> {
     let newer = registry
         .register(&format!("{reports}-newer"), &newer_schema())
         .await?;
-    let mut degraded = common::wire::header(newer.id);
-    degraded.extend_from_slice(&good[common::wire::HEADER_LEN..]);
+    let mut degraded = common::avro::wire::header(newer.id);
+    degraded.extend_from_slice(&good[common::avro::wire::HEADER_LEN..]);
     // Changes the verdict in the encoded report. Before it are the object id and the agent id, each with its length in
     // one byte.
-    let verdict_at = common::wire::HEADER_LEN + 1 + SITE.len() + 1 + "waf-1".len();
+    let verdict_at = common::avro::wire::HEADER_LEN + 1 + SITE.len() + 1 + "waf-1".len();
     degraded[verdict_at] = 4;
     let state = registry.register(reports, common::schema::STATE).await?;
     let mut unknown_id = good.clone();
     unknown_id[1..5].copy_from_slice(&9_999_999u32.to_be_bytes());
-    let mut other_type = common::wire::header(state.id);
+    let mut other_type = common::avro::wire::header(state.id);
     other_type.push(0);
     let huge = Encoder::new(registry.register(reports, SITE_ATTACK_REPORT).await?).encode(
         &common::schema::SiteAttackReport {

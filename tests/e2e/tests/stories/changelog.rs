@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use common::kafka;
+use common::kafka::KafkaArgs;
 use common::schema::{SiteAttackVerdict::UnderAttack, State};
 use e2e::api::{Cluster, Set};
 use e2e::topics::Record;
@@ -146,7 +146,7 @@ async fn a_record_that_was_not_committed_is_not_there() -> Result<()> {
         let (_, committed) = topics
             .produce(&changelog, Some(0), Some(b"o"), None)
             .await?;
-        let kafka = kafka::Args {
+        let kafka = KafkaArgs {
             bootstrap_servers: app.bootstrap().to_owned(),
             kafka: Vec::new(),
         };

@@ -3,7 +3,7 @@
 use std::{process::Command, time::Duration};
 
 use anyhow::{Result, ensure};
-use common::permissions::{Need, Operation};
+use common::kafka::permissions::{Need, Operation};
 use e2e::{PATIENCE, binary, shared_servers};
 
 #[test]
@@ -47,7 +47,7 @@ async fn a_missing_topic_names_the_service_that_creates_it() -> Result<()> {
     let mut kafka = rdkafka::ClientConfig::new();
     kafka.set("bootstrap.servers", shared_servers().await?.bootstrap());
     let needs = [Need::topic("pumps.reports", &[Operation::Write])];
-    let waited = common::topics::wait_at_most(&kafka, &needs, Duration::ZERO);
+    let waited = common::kafka::topics::wait_at_most(&kafka, &needs, Duration::ZERO);
     let said = format!("{:?}", tokio::time::timeout(PATIENCE, waited).await?);
     ensure!(said.contains("start the state service of pumps,"), "{said}");
     Ok(())

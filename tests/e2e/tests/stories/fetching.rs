@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use common::kafka;
+use common::kafka::KafkaArgs;
 use e2e::{PATIENCE, story};
 use engine::kafka::fetch::{Fetched, Fetcher};
 
@@ -22,7 +22,7 @@ async fn a_consumer_with_records_in_its_queue_ends() -> Result<()> {
         let load = ["simulate", "--count", &reports, "--rate", "max"];
         app.agents("load", &load)?.finished().await?;
 
-        let kafka = kafka::Args {
+        let kafka = KafkaArgs {
             bootstrap_servers: app.bootstrap().to_owned(),
             kafka: Vec::new(),
         };

@@ -217,7 +217,7 @@ async fn any_instance_tells_an_incident_that_has_outlived_its_owner() -> Result<
                 .is_some_and(|text| text.contains("`ann` took it")),
             "{text}"
         );
-        let reader = common::record::Reader::<IncidentEvent>::new(
+        let reader = common::kafka::record::ValueDecoder::<IncidentEvent>::new(
             INCIDENT_EVENT,
             topics.registry().clone(),
         )?;

@@ -125,7 +125,7 @@ async fn archived(app: &Application) -> Result<BTreeMap<(String, String), Vec<St
     let decoder = common::avro::Decoder::<IncidentMessage>::new(INCIDENT_MESSAGE)?;
     let mut told: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for record in topics.read(&topics.names().incidents).await? {
-        let (id, datum) = common::wire::split(record.value.as_deref().context("no value")?)?;
+        let (id, datum) = common::avro::wire::split(record.value.as_deref().context("no value")?)?;
         let schema = topics.registry().resolve(id).await?;
         if schema.name.ends_with("IncidentMessage") {
             let message = decoder.decode(&schema, datum)?;

@@ -31,10 +31,10 @@ async fn without_a_registry_reports_wait_and_none_is_a_dead_letter() -> Result<(
             .registry()
             .encoder(&reports, common::schema::SITE_ATTACK_REPORT)
             .await;
-        let mut value = common::wire::header(schema.id);
+        let mut value = common::avro::wire::header(schema.id);
         value.push(0); // an empty region
         value.extend_from_slice(
-            &same.encode(&report(SITE, "waf-1", Clear, 1))?[common::wire::HEADER_LEN..],
+            &same.encode(&report(SITE, "waf-1", Clear, 1))?[common::avro::wire::HEADER_LEN..],
         );
 
         registry.pause().await?;

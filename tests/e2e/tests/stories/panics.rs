@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, anyhow, ensure};
-use common::{config::try_parse, shutdown::Shutdown};
+use common::process::{config::try_parse, shutdown::Shutdown};
 use e2e::{Application, PATIENCE, Topics, story, until};
 use engine::{
     scenario::{Decision, Opinion, Scenario, majority},

@@ -89,7 +89,7 @@ async fn a_python_agent_reports_and_reads_states() -> Result<()> {
                 &python,
                 &["report", SITE, "UNDER_ATTACK", "--agent", name],
             )?;
-            let partition = common::partitioner::partition_of(SITE.as_bytes(), 8);
+            let partition = common::kafka::partitioner::partition_of(SITE.as_bytes(), 8);
             ensure!(
                 at.starts_with(&format!("{partition} ")),
                 "partitioned as we do: {at}"

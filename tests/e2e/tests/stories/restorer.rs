@@ -7,8 +7,10 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use common::kafka;
-use common::topics::{self, Spec};
+use common::kafka::{
+    self,
+    topics::{self, TopicSpec},
+};
 use e2e::{Application, PATIENCE, story, until};
 use engine::restore::{self, Done, Job, Phase, RestoreProgress, Stores};
 use engine::store::memory::Pool;
@@ -36,7 +38,7 @@ impl Log {
 
     async fn with_policy(app: &Application, compact: bool) -> Result<Self> {
         let names = app.names();
-        let spec = |name: &str, compact| Spec {
+        let spec = |name: &str, compact| TopicSpec {
             name: name.to_owned(),
             partitions: 1,
             exact: true,

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use common::{
-    partitioner::partition_of,
+    kafka::partitioner::partition_of,
     schema::SiteAttackVerdict::{Clear, UnderAttack},
 };
 use e2e::{Api, Application, PATIENCE, Service, api::Cluster, story, until};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 use common::{
-    kafka,
+    kafka::{KafkaArgs, RecordWriter},
     schema::{
         Basis, RULES_IN_FORCE, RulesInForce, STATE,
         SiteAttackVerdict::{self, Clear, UnderAttack},
@@ -55,11 +55,11 @@ async fn copy_with_damage(
 ) -> Result<BTreeSet<String>> {
     topics.create(copy, 2).await?;
     let encoder = topics.registry().encoder(copy, STATE).await;
-    let kafka = kafka::Args {
+    let kafka = KafkaArgs {
         bootstrap_servers: app.bootstrap().to_owned(),
         kafka: Vec::new(),
     };
-    let writer = kafka::Writer::new(kafka.producer("copy").set("linger.ms", "0"))?;
+    let writer = RecordWriter::new(kafka.producer("copy").set("linger.ms", "0"))?;
     let (mut damaged, mut numbers) = (BTreeSet::new(), BTreeMap::new());
     for (record, state) in topics.states().await? {
         let (mut state, count) = (state.context("a state")?, numbers.len());

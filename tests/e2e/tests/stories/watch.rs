@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use common::states::States;
+use common::kafka::reader::TopicReader;
 use e2e::api::Set;
 use e2e::{PATIENCE, Service, story, until};
 use parking_lot::Mutex;
@@ -389,13 +389,13 @@ async fn a_new_reader_knows_the_position_after_the_last_transition() -> Result<(
         let topic = app.names().states;
         let last = app.topics()?.read(&topic).await?;
         let last = last.last().context("there is no transition")?.offset;
-        let kafka = common::kafka::Args {
+        let kafka = common::kafka::KafkaArgs {
             bootstrap_servers: app.bootstrap().to_owned(),
             kafka: Vec::new(),
         };
         let in_an_hour_ms = common::now_ms() + 3_600_000;
         let settings = kafka.consumer("e2e", app.id());
-        let (_, begin) = States::open_since(&settings, &topic, in_an_hour_ms)?;
+        let (_, begin) = TopicReader::open_since(&settings, &topic, in_an_hour_ms)?;
         ensure!(begin[&0] <= last + 1, "{begin:?}, but the last is {last}");
         Ok(())
     })

@@ -17,10 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use common::avro::Decoder;
-use common::schema::{DEAD_LETTER, DeadLetter, STATE, State};
-use common::topics::Names;
-use common::{kafka, wire};
+use common::{
+    avro::{Decoder, wire},
+    kafka::{KafkaArgs, topics::TopicNames},
+    schema::{DEAD_LETTER, DeadLetter, STATE, State},
+};
 use e2e::topics::Record;
 use serde::de::DeserializeOwned;
 
@@ -57,7 +58,7 @@ pub const GRACE: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub struct Place {
     /// Settings of the Kafka clients.
-    pub kafka: kafka::Args,
+    pub kafka: KafkaArgs,
     /// Id of the application. It is also the name of its consumer group.
     pub application_id: String,
     /// Number of partitions of each topic.
@@ -67,7 +68,7 @@ pub struct Place {
 /// Reads the topics of the application, and compares them with the model.
 pub struct Checker {
     place: Place,
-    names: Names,
+    names: TopicNames,
     reader: Reader,
     state: Decoder<State>,
     dead_letter: Decoder<DeadLetter>,
@@ -91,7 +92,7 @@ impl Checker {
     /// # Errors
     /// A Kafka client cannot be created with these settings.
     pub fn new(place: Place, reader: Reader, rules: Rules) -> Result<Self> {
-        let names = Names::of(&place.application_id);
+        let names = TopicNames::of(&place.application_id);
         let tail = |topic: &str| Tail::new(&place.kafka, topic);
         Ok(Self {
             state: Decoder::new(STATE)?,
@@ -251,7 +252,7 @@ impl Checker {
         let mut by_partition: BTreeMap<i32, BTreeMap<&str, &Object>> = BTreeMap::new();
         for (id, object) in self.transitions.objects() {
             known.insert(id);
-            let partition = common::partitioner::partition_of(id.as_bytes(), partitions);
+            let partition = common::kafka::partitioner::partition_of(id.as_bytes(), partitions);
             let partition = i32::try_from(partition)?;
             by_partition
                 .entry(partition)

@@ -5,14 +5,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use anyhow::Result;
-use common::avro::{Decoder, Error as AvroError, Schema};
-use common::partitioner::partition_of;
-use common::registry::Registry;
-use common::schema::{
-    CLEAR_OVERRIDE, ClearOverride, DELETE_OBJECT, DeleteObject, SET_STATE, SITE_ATTACK_REPORT,
-    SetState, SiteAttackReport, SiteAttackVerdict, Verdict as _,
+use common::{
+    avro::{
+        AvroError, Decoder, Schema,
+        registry::Registry,
+        wire::{self, WireError},
+    },
+    kafka::partitioner::partition_of,
+    schema::{
+        CLEAR_OVERRIDE, ClearOverride, DELETE_OBJECT, DeleteObject, SET_STATE, SITE_ATTACK_REPORT,
+        SetState, SiteAttackReport, SiteAttackVerdict, Verdict as _,
+    },
 };
-use common::wire;
 use e2e::topics::Record;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
@@ -104,8 +108,8 @@ impl Reader {
             return Ok(Judged::Bad("too-large"));
         }
         match wire::split(value) {
-            Err(wire::Error::WrongMagicByte(_)) => Ok(Judged::Bad("wrong-magic-byte")),
-            Err(wire::Error::Truncated(_)) => Ok(Judged::Bad("truncated")),
+            Err(WireError::WrongMagicByte(_)) => Ok(Judged::Bad("wrong-magic-byte")),
+            Err(WireError::Truncated(_)) => Ok(Judged::Bad("truncated")),
             Ok((schema, datum)) => match self.schema(schema)? {
                 None => Ok(Judged::Bad("unknown-schema")),
                 Some(writer) => Ok(self.decode(id, value, &writer, datum)),
@@ -121,7 +125,8 @@ impl Reader {
         if let Some(known) = self.schemas.get(&id) {
             return Ok(known.clone());
         }
-        let found = common::past::schema(&self.registry, &self.runtime, id)?.ok();
+        let found =
+            common::avro::registry::resolve_blocking(&self.registry, &self.runtime, id)?.ok();
         self.schemas.insert(id, found.clone());
         Ok(found)
     }

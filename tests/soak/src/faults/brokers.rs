@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use common::kafka;
+use common::kafka::KafkaArgs;
 use e2e::{PATIENCE, eventually};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use test_servers::Kafka;
@@ -100,7 +100,7 @@ async fn ask<T: Send + 'static>(
     world: &World,
     look: impl FnOnce(&rdkafka::metadata::Metadata) -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let kafka = kafka::Args {
+    let kafka = KafkaArgs {
         bootstrap_servers: world.app.bootstrap().to_owned(),
         kafka: Vec::new(),
     };

@@ -1,7 +1,9 @@
 //! Generates invalid records. The service must reject each of them, and name the right reason.
 
-use common::schema::{SetState, SiteAttackReport, SiteAttackVerdict, State};
-use common::wire::HEADER_LEN;
+use common::{
+    avro::wire::HEADER_LEN,
+    schema::{SetState, SiteAttackReport, SiteAttackVerdict, State},
+};
 
 use super::{History, Write};
 
@@ -89,7 +91,7 @@ impl History {
     /// Encodes the report with a newer schema, and with a verdict that the service does not know.
     fn newer(&self, report: &SiteAttackReport) -> Option<Vec<u8>> {
         let good = self.schemas.report.encode(report).ok()?;
-        let mut newer = common::wire::header(self.schemas.newer_report);
+        let mut newer = common::avro::wire::header(self.schemas.newer_report);
         newer.extend_from_slice(&good[HEADER_LEN..]);
         // In the encoded report, the verdict comes after the two ids. Each id has its length in one byte.
         let ids = 1 + report.object_id.len() + 1 + report.agent_id.len();

@@ -3,10 +3,12 @@
 
 use std::collections::VecDeque;
 
-use common::avro::Encoder;
-use common::partitioner::partition_of;
-use common::schema::{
-    ClearOverride, DeleteObject, SetState, SiteAttackReport, SiteAttackVerdict, Verdict as _,
+use common::{
+    avro::Encoder,
+    kafka::partitioner::partition_of,
+    schema::{
+        ClearOverride, DeleteObject, SetState, SiteAttackReport, SiteAttackVerdict, Verdict as _,
+    },
 };
 
 use crate::{model::kind_of, random::Random};

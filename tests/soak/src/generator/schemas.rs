@@ -1,11 +1,12 @@
 //! Encodes the generated records with registered schemas.
 
 use anyhow::Result;
-use common::avro::Encoder;
-use common::registry::Registry;
-use common::schema::{
-    self, CheckCodec, ClearOverride, DeleteObject, SITE_ATTACK_REPORT, SetState, SiteAttackReport,
-    State,
+use common::{
+    avro::{Encoder, registry::Registry},
+    schema::{
+        self, CheckCodec, ClearOverride, DeleteObject, SITE_ATTACK_REPORT, SetState,
+        SiteAttackReport, State,
+    },
 };
 
 /// Encoders for all kinds of records that the soak writes.

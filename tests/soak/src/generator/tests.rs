@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use common::registry::{self, Registry};
+use common::avro::registry::{Registry, RegistryArgs};
 use e2e::topics::Record;
 use tokio::runtime::Runtime;
 
@@ -18,7 +18,7 @@ const SHAPE: Shape = Shape {
 };
 
 fn offline() -> Registry {
-    Registry::new(&registry::Args {
+    Registry::new(&RegistryArgs {
         schema_registry_url: "http://127.0.0.1:9".into(),
         schema_registry_user: None,
         schema_registry_password: None,

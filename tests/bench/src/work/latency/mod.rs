@@ -11,9 +11,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use common::avro::Encoder;
-use common::schema::{SiteAttackReport, SiteAttackVerdict};
-use common::topics::Names;
+use common::{
+    avro::Encoder,
+    kafka::topics::TopicNames,
+    schema::{SiteAttackReport, SiteAttackVerdict},
+};
 use engine::kafka::fetch::{Fetched, Fetcher};
 use parking_lot::Mutex;
 
@@ -139,7 +141,7 @@ async fn measure(lab: &Lab, case: Case, variant: &Variant) -> Result<Values> {
     let mut instance = variant.start(lab, &app, "a")?;
     instance.ready().await?;
     let encoder = input::encoder(&app).await?;
-    let reports = Names::of(app.id()).reports;
+    let reports = TopicNames::of(app.id()).reports;
     let producer = Producer::connect(app.bootstrap(), &reports, case.partitions).await?;
     let reader = Reader::start(&app, case.partitions)?;
     let sending = tokio::spawn(send(producer, encoder, WARM_UP + MEASURED));
@@ -229,7 +231,7 @@ impl Reader {
     fn start(app: &e2e::Application, partitions: u32) -> Result<Self> {
         let config = topic::clients(app.bootstrap()).consumer("bench-reader", "bench-reader");
         let mut fetcher = Fetcher::new(&config, 500)?;
-        let states = Names::of(app.id()).states;
+        let states = TopicNames::of(app.id()).states;
         for partition in 0..partitions {
             fetcher.assign(&states, partition, 0)?;
         }

@@ -26,21 +26,21 @@ const BUCKETS: [f64; 13] = [
 ];
 /// Time between two calls that add the recorded samples of histograms to their buckets. Without these calls, the
 /// samples would take memory until Prometheus reads the metrics.
-const DRAIN_EVERY: Duration = Duration::from_secs(5);
+const DRAIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Definition of a metric. Its name must end with its unit, if it has one. The name of a counter must end with
 /// `_total`.
 #[derive(Debug, Clone, Copy)]
 pub struct Metric {
     name: &'static str,
-    kind: Kind,
+    kind: MetricKind,
     help: &'static str,
-    old: Option<Old>,
+    old: Option<FormerName>,
 }
 
 /// The type of a metric in Prometheus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     /// A number that only grows, such as the number of reports.
     Counter,
     /// A number that can grow and shrink, such as the number of idle workers.
@@ -51,7 +51,7 @@ pub enum Kind {
 
 /// The name that a metric had in an earlier release. The metric is still exported under this name too.
 #[derive(Debug, Clone, Copy)]
-struct Old {
+struct FormerName {
     name: &'static str,
     /// The current and the former name of a label, if a label was renamed too.
     label: Option<(&'static str, &'static str)>,
@@ -60,7 +60,7 @@ struct Old {
 impl Metric {
     /// Defines a metric. `help` is the explanation that `/metrics` shows.
     #[must_use]
-    pub const fn new(name: &'static str, kind: Kind, help: &'static str) -> Self {
+    pub const fn new(name: &'static str, kind: MetricKind, help: &'static str) -> Self {
         Self {
             name,
             kind,
@@ -72,7 +72,7 @@ impl Metric {
     /// Also exports the metric under `name`, the name that it had in an earlier release.
     #[must_use]
     pub const fn formerly(mut self, name: &'static str) -> Self {
-        self.old = Some(Old { name, label: None });
+        self.old = Some(FormerName { name, label: None });
         self
     }
 
@@ -84,7 +84,7 @@ impl Metric {
         new: &'static str,
         old: &'static str,
     ) -> Self {
-        self.old = Some(Old {
+        self.old = Some(FormerName {
             name,
             label: Some((new, old)),
         });
@@ -134,7 +134,7 @@ fn install() -> Metrics {
     let drain = thread::Builder::new().name("metrics".into());
     let started = drain.spawn(move || {
         loop {
-            thread::sleep(DRAIN_EVERY);
+            thread::sleep(DRAIN_INTERVAL);
             handle.run_upkeep();
         }
     });
@@ -150,9 +150,9 @@ impl Metrics {
         for metric in metrics {
             let (name, help) = (metric.name.into(), metric.help.into());
             metrics::with_recorder(|recorder| match metric.kind {
-                Kind::Counter => recorder.describe_counter(name, None, help),
-                Kind::Gauge => recorder.describe_gauge(name, None, help),
-                Kind::Histogram => recorder.describe_histogram(name, None, help),
+                MetricKind::Counter => recorder.describe_counter(name, None, help),
+                MetricKind::Gauge => recorder.describe_gauge(name, None, help),
+                MetricKind::Histogram => recorder.describe_histogram(name, None, help),
             });
         }
         let mut defined = self.defined.lock();
@@ -211,11 +211,15 @@ mod tests {
 
     #[test]
     fn a_metric_keeps_its_old_name() {
-        let ignored = Metric::new("app_ignored_total", Kind::Counter, "Reports ignored")
+        let ignored = Metric::new("app_ignored_total", MetricKind::Counter, "Reports ignored")
             .formerly_with("ignored_total", "reason", "why");
-        let time = Metric::new("app_commit_seconds", Kind::Histogram, "Time of a commit")
-            .formerly("commit_seconds");
-        let idle = Metric::new("app_idle", Kind::Gauge, "Idle workers");
+        let time = Metric::new(
+            "app_commit_seconds",
+            MetricKind::Histogram,
+            "Time of a commit",
+        )
+        .formerly("commit_seconds");
+        let idle = Metric::new("app_idle", MetricKind::Gauge, "Idle workers");
         let metrics = recorder();
         metrics.define(&[ignored, time, idle]);
         metrics.start_at_zero("app_ignored_total", "reason", ["late", "repeated"]);

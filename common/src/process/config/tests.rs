@@ -5,7 +5,7 @@ use std::{io::Write as _, path::PathBuf};
 use clap::CommandFactory as _;
 
 use super::*;
-use crate::{kafka, registry};
+use crate::{avro::registry::RegistryArgs, kafka::KafkaArgs};
 
 /// Settings like those of a real service.
 #[derive(Debug, Parser)]
@@ -19,9 +19,9 @@ struct Sample {
     #[arg(long)]
     name: Vec<String>,
     #[command(flatten)]
-    kafka: kafka::Args,
+    kafka: KafkaArgs,
     #[command(flatten)]
-    registry: registry::Args,
+    registry: RegistryArgs,
 }
 
 impl Validate for Sample {
@@ -40,8 +40,8 @@ impl Validate for Sample {
 fn parsed(args: &[&str]) -> Result<Sample, Vec<String>> {
     let all = ["sample"].iter().chain(args).map(Into::into).collect();
     try_parse(all).map_err(|e| match e {
-        Error::Invalid(mistakes) => mistakes,
-        Error::Clap(error) => vec![error.to_string()],
+        ConfigError::Invalid(mistakes) => mistakes,
+        ConfigError::Clap(error) => vec![error.to_string()],
     })
 }
 

@@ -1,18 +1,17 @@
-//! An incident, and the records of the topic `<application>.incidents`. The rules are in [`crate::incident`].
+//! An incident, and the records of the topic `<application>.incidents`. The rules are in [`crate::schema::incident`].
 //!
 //! Stored rows contain [`Incident`], too: a new field or a new order of variants needs a new layout of rows.
 
 use serde::{Deserialize, Serialize};
 
-use super::Severity;
-use crate::avro::put;
+use crate::{avro::put, schema::Severity};
 
 /// Avro schema of [`IncidentEvent`].
-pub const INCIDENT_EVENT: &str = include_str!("../../schemas/incident-event.avsc");
+pub const INCIDENT_EVENT: &str = include_str!("../../../schemas/incident-event.avsc");
 /// Avro schema of [`IncidentMessage`].
-pub const INCIDENT_MESSAGE: &str = include_str!("../../schemas/incident-message.avsc");
+pub const INCIDENT_MESSAGE: &str = include_str!("../../../schemas/incident-message.avsc");
 /// Avro schema of [`RulesInForce`].
-pub const RULES_IN_FORCE: &str = include_str!("../../schemas/rules-in-force.avsc");
+pub const RULES_IN_FORCE: &str = include_str!("../../../schemas/rules-in-force.avsc");
 
 /// An alarm with its pauses. It is over when the object has been normal for some time, by default a minute.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use std::{
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// How long a caller waits until its line is written.
-const WRITTEN_WITHIN: Duration = Duration::from_millis(50);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(50);
 /// No line is added to a queue of this size.
 const QUEUE_BYTES: usize = 1 << 20;
 
@@ -85,7 +85,7 @@ fn add(line: Vec<u8>) {
     queue.bytes += line.len();
     queue.lines.push_back(line);
     ADDED.notify_one();
-    if !queue.is_behind && EMPTIED.wait_for(&mut queue, WRITTEN_WITHIN).timed_out() {
+    if !queue.is_behind && EMPTIED.wait_for(&mut queue, WRITE_TIMEOUT).timed_out() {
         queue.is_behind = queue.bytes > 0;
     }
 }

@@ -2,15 +2,14 @@
 
 use std::{
     io::Write as _,
-    os::unix::process::CommandExt as _,
-    process::{Command, ExitCode},
+    process::ExitCode,
     time::{Duration, Instant},
 };
 
 use anyhow::Context as _;
 use tokio::runtime::Runtime;
 
-use crate::{kafka::certificates, output};
+use crate::process::output;
 
 pub use tokio_util::sync::CancellationToken as Shutdown;
 
@@ -33,39 +32,6 @@ pub fn run(service: impl AsyncFnOnce(Shutdown) -> anyhow::Result<()>) -> ! {
         }
     };
     exit(code)
-}
-
-/// Runs `service` until `shutdown`. If its [certificates for Kafka are outdated](certificates::outdated), stops it, and
-/// starts the program again with the same process id and arguments. Only a `main` should call this.
-///
-/// # Errors
-/// Returns the error of `service`, or why the program cannot start again.
-pub async fn restart_for_certificates(
-    shutdown: Shutdown,
-    service: impl AsyncFnOnce(Shutdown) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    // Ask now, because the path is unknown once an upgrade has replaced the file.
-    let program = std::env::current_exe();
-    let stop = shutdown.child_token();
-    let mut running = Box::pin(service(stop.clone()));
-    tokio::select! {
-        ended = &mut running => return ended,
-        () = certificates::outdated() => {}
-    }
-    tracing::warn!("starting again, to use the renewed certificates for Kafka");
-    stop.cancel();
-    match running.await {
-        ended if shutdown.is_cancelled() => return ended,
-        Err(error) => tracing::warn!("{error:#}"),
-        Ok(()) => {}
-    }
-    output::flush();
-    let failed = program.map(|program| {
-        Command::new(program)
-            .args(std::env::args_os().skip(1))
-            .exec()
-    });
-    Err(failed.unwrap_or_else(|error| error)).context("cannot start the program again")
 }
 
 /// Ends the process without running destructors. If a disk or a broker does not answer, a thread can still be in a call
@@ -108,7 +74,7 @@ fn ignores_hang_ups() -> bool {
 
 /// Some programs send the same signal twice at once, for example `timeout`. After the first signal, others are ignored for
 /// this time.
-const TWICE_WITHIN: Duration = Duration::from_secs(1);
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
 /// Returns a token that SIGTERM and SIGINT cancel. A later such signal ends the process at once. SIGHUP is only logged,
 /// because by convention it asks a service to read its files again, not to end.
@@ -139,7 +105,7 @@ pub fn on_signal() -> std::io::Result<Shutdown> {
                     first = Some(Instant::now());
                     token.cancel();
                 }
-                Some(first) if first.elapsed() < TWICE_WITHIN => {}
+                Some(first) if first.elapsed() < DUPLICATE_SIGNAL_WINDOW => {}
                 Some(_) => {
                     tracing::warn!("{name} again: leaving without finishing");
                     std::process::exit(130);

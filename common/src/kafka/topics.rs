@@ -18,16 +18,17 @@ use rdkafka::{
 };
 
 pub use crate::kafka::LARGEST_RECORD_BYTES;
-use crate::{
-    kafka::{self, errors::Refusal},
-    permissions::{self, Missing, Need, Operation},
+use crate::kafka::{
+    self, KafkaArgs, KafkaContext,
+    errors::BrokerRefusal,
+    permissions::{self, MissingAcls, Need, Operation},
 };
 
 /// Topic setting that makes a topic accept records of up to [`LARGEST_RECORD_BYTES`].
 pub const LARGE_RECORDS: (&str, &str) = (MAX_MESSAGE_BYTES, "8388608");
 
 /// Timeout for asking the brokers about one consumer group.
-const GROUP_CALL: Duration = Duration::from_secs(3);
+const GROUP_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Topic setting for compacted topics that are written all the time. Kafka compacts only closed segments. By default, a
 /// segment is closed after a week or 1 GiB, and a program that starts would have to read all of that. Some managed clusters
@@ -54,7 +55,7 @@ type Pairs = Vec<(&'static str, &'static str)>;
 
 /// The topics of one application, named after its id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Names {
+pub struct TopicNames {
     /// `<id>.reports`: the reports of agents and the commands of operators.
     pub reports: String,
     /// `<id>.states`: the output, with one record for each change of an object's state.
@@ -71,7 +72,7 @@ pub struct Names {
     pub incidents: String,
 }
 
-impl Names {
+impl TopicNames {
     /// The names of all topics of the application `application_id`.
     #[must_use]
     pub fn of(application_id: &str) -> Self {
@@ -105,7 +106,7 @@ pub fn check_application_id(id: &str) -> Result<String, String> {
 
 /// What a program requires of a topic. A missing topic is created accordingly.
 #[derive(Debug, Clone)]
-pub struct Spec {
+pub struct TopicSpec {
     /// Name of the topic.
     pub name: String,
     /// Number of partitions that a missing topic is created with.
@@ -122,16 +123,16 @@ pub struct Spec {
 
 /// A topic that exists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct ExistingTopic {
     /// Number of partitions of the topic.
     pub partitions: u32,
     /// Settings of the topic; `None` if this program may not read them.
-    pub settings: Option<Settings>,
+    pub settings: Option<TopicSettings>,
 }
 
 /// Settings of an existing topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Settings {
+pub struct TopicSettings {
     /// The topic's `cleanup.policy`, such as `compact` or `compact,delete`; empty if the brokers do not return it.
     pub cleanup_policy: String,
     /// The topic's `delete.retention.ms`: how long a compacted topic keeps tombstones.
@@ -140,7 +141,7 @@ pub struct Settings {
     pub max_message_bytes: Option<u64>,
 }
 
-impl Settings {
+impl TopicSettings {
     /// Does the topic have the clean-up policy `policy`? A topic can have two, `compact` and `delete`.
     #[must_use]
     pub fn has_policy(&self, policy: &str) -> bool {
@@ -153,25 +154,25 @@ impl Settings {
 /// Creates missing topics, checks existing ones, and returns the number of partitions of each topic in `topics`.
 ///
 /// # Errors
-/// Fails like [`Topics::look`] and [`Topics::ensure`].
+/// Fails like [`TopicAdmin::look`] and [`TopicAdmin::ensure`].
 pub async fn ensure(
     kafka: &ClientConfig,
-    topics: &[Spec],
+    topics: &[TopicSpec],
     replication: i32,
     timeout: Duration,
 ) -> anyhow::Result<Vec<u32>> {
-    let look = Topics::look(kafka, timeout).await?;
-    let counts = look.ensure(topics, replication).await?;
-    look.close();
+    let admin = TopicAdmin::look(kafka, timeout).await?;
+    let counts = admin.ensure(topics, replication).await?;
+    admin.close();
     Ok(counts)
 }
 
-type Admin = AdminClient<kafka::Context>;
+type Admin = AdminClient<KafkaContext>;
 
 /// Makes a blocking call on a thread for such calls. So the program can end while the call waits for the brokers.
 async fn ask<T: Send + 'static>(
     admin: &Arc<Admin>,
-    call: impl FnOnce(&Client<kafka::Context>) -> KafkaResult<T> + Send + 'static,
+    call: impl FnOnce(&Client<KafkaContext>) -> KafkaResult<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let admin = Arc::clone(admin);
     let called = tokio::task::spawn_blocking(move || {
@@ -184,7 +185,7 @@ async fn ask<T: Send + 'static>(
 }
 
 /// The topics of a Kafka cluster at the time of [`Self::look`], and a client that creates and checks topics.
-pub struct Topics {
+pub struct TopicAdmin {
     admin: Arc<Admin>,
     timeout: Duration,
     /// The topics that exist, by name.
@@ -211,7 +212,7 @@ impl Shape {
     }
 }
 
-impl Topics {
+impl TopicAdmin {
     /// Lists the topics of the cluster. `timeout` applies to this request and to each later request of the returned
     /// client.
     ///
@@ -249,7 +250,7 @@ impl Topics {
     ///
     /// # Errors
     /// Fails like [`Self::find_or_create`].
-    pub async fn ensure(&self, topics: &[Spec], replication: i32) -> anyhow::Result<Vec<u32>> {
+    pub async fn ensure(&self, topics: &[TopicSpec], replication: i32) -> anyhow::Result<Vec<u32>> {
         let found = self.find_or_create(topics, replication).await?;
         Ok(found.iter().map(|topic| topic.partitions).collect())
     }
@@ -262,14 +263,16 @@ impl Topics {
     /// message names the topic, its setting and the required one.
     pub async fn find_or_create(
         &self,
-        topics: &[Spec],
+        topics: &[TopicSpec],
         replication: i32,
-    ) -> anyhow::Result<Vec<Found>> {
+    ) -> anyhow::Result<Vec<ExistingTopic>> {
         // Handle the topics in parallel, because each takes several requests. If one topic cannot be created, the
         // others are still created. A check of permissions then names only the topic that failed.
         let all = topics.iter().map(|spec| self.ensure_one(spec, replication));
         let found = join_all(all).await;
-        let found = found.into_iter().collect::<anyhow::Result<Vec<Found>>>()?;
+        let found = found
+            .into_iter()
+            .collect::<anyhow::Result<Vec<ExistingTopic>>>()?;
         let unread = topics.iter().zip(&found);
         let unread = unread.filter(|(_, found)| found.settings.is_none());
         let unread: Vec<&str> = unread.map(|(spec, _)| spec.name.as_str()).collect();
@@ -286,26 +289,30 @@ impl Topics {
     /// Checks that the brokers allow this program everything in `needs`.
     ///
     /// # Errors
-    /// Returns [`Missing`] with all permissions that the program lacks. Returns `Ok` if the brokers do not say what is
+    /// Returns [`MissingAcls`] with all permissions that the program lacks. Returns `Ok` if the brokers do not say what is
     /// allowed.
     pub async fn check_permissions(
         &self,
-        kafka: &kafka::Args,
+        kafka: &KafkaArgs,
         needs: &[Need],
-    ) -> Result<(), Missing> {
+    ) -> Result<(), MissingAcls> {
         let (kafka, needs, timeout) = (kafka.clone(), needs.to_vec(), self.timeout);
         let lacking = ask(&self.admin, move |client| {
             let mut lacking = permissions::ask(client, &needs, timeout)?.lacking;
             // Ask about consumer groups only if a topic is refused, because each group takes up to 3 s. If only a group
             // is refused, its consumer reports the error.
             if !lacking.is_empty() {
-                lacking.extend(permissions::refused_groups(&kafka, &needs, GROUP_CALL));
+                lacking.extend(permissions::refused_groups(
+                    &kafka,
+                    &needs,
+                    GROUP_REQUEST_TIMEOUT,
+                ));
             }
             Ok(lacking)
         });
         match lacking.await {
             Ok(lacking) if lacking.is_empty() => Ok(()),
-            Ok(lacking) => Err(Missing(lacking)),
+            Ok(lacking) => Err(MissingAcls(lacking)),
             Err(error) => {
                 tracing::debug!(%error, "the brokers do not tell what is allowed");
                 Ok(())
@@ -318,7 +325,11 @@ impl Topics {
         tokio::task::spawn_blocking(move || drop(self));
     }
 
-    async fn ensure_one(&self, spec: &Spec, replication: i32) -> anyhow::Result<Found> {
+    async fn ensure_one(
+        &self,
+        spec: &TopicSpec,
+        replication: i32,
+    ) -> anyhow::Result<ExistingTopic> {
         let (admin, timeout) = (&self.admin, self.timeout);
         let (shape, is_as_specified) = match self.known.get(&spec.name) {
             Some(shape) => (*shape, false),
@@ -344,7 +355,7 @@ impl Topics {
         if (settings.is_none() || replicas >= 3)
             && let Some(described) = existing_settings(admin, spec, timeout).await?
         {
-            let found = Settings {
+            let found = TopicSettings {
                 cleanup_policy: value(&described, CLEANUP_POLICY).unwrap_or_default(),
                 delete_retention_ms: value(&described, DELETE_RETENTION_MS),
                 max_message_bytes: value(&described, MAX_MESSAGE_BYTES),
@@ -360,7 +371,7 @@ impl Topics {
                 );
             }
         }
-        Ok(Found {
+        Ok(ExistingTopic {
             partitions,
             settings,
         })
@@ -368,7 +379,7 @@ impl Topics {
 
     /// Creates a topic with as many of its optional settings as the brokers accept. Returns `false` if some are left
     /// out, or if the topic exists already.
-    async fn create(&self, spec: &Spec, replication: i32) -> anyhow::Result<bool> {
+    async fn create(&self, spec: &TopicSpec, replication: i32) -> anyhow::Result<bool> {
         let (topic, timeout) = (&spec.name, self.timeout);
         let partitions = i32::try_from(spec.partitions).context("partitions")?;
         let mut wanted = spec.config.clone();
@@ -426,7 +437,7 @@ impl Topics {
             }
             _ => String::new(),
         };
-        let refusal = Refusal {
+        let refusal = BrokerRefusal {
             error: KafkaError::AdminOp(last_code),
             words: reasons.join("; "),
         };
@@ -473,14 +484,14 @@ fn choices(wanted: &Pairs) -> Vec<(Pairs, Pairs)> {
     choices
 }
 
-impl Spec {
+impl TopicSpec {
     /// The settings of a topic that was created with this `Spec`.
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> TopicSettings {
         let number = |wanted| {
             let mut config = self.config.iter();
             config.find(|(key, _)| *key == wanted)?.1.parse().ok()
         };
-        Settings {
+        TopicSettings {
             cleanup_policy: policy(self.compact).to_owned(),
             delete_retention_ms: number(DELETE_RETENTION_MS),
             max_message_bytes: number(MAX_MESSAGE_BYTES),
@@ -519,7 +530,7 @@ async fn shape(admin: &Arc<Admin>, name: &str, timeout: Duration) -> anyhow::Res
 /// Reads the settings of a topic. Returns `None` if this program may not read them.
 async fn existing_settings(
     admin: &Arc<Admin>,
-    spec: &Spec,
+    spec: &TopicSpec,
     timeout: Duration,
 ) -> anyhow::Result<Option<ConfigResource>> {
     let deadline = tokio::time::Instant::now() + timeout;
@@ -544,7 +555,7 @@ async fn existing_settings(
     }
 }
 
-fn check_settings(spec: &Spec, found: &Settings) -> anyhow::Result<()> {
+fn check_settings(spec: &TopicSpec, found: &TopicSettings) -> anyhow::Result<()> {
     if found.has_policy("compact") != spec.compact {
         bail!(
             "topic {} has cleanup.policy={} and must have {}: set it with kafka-configs, \
@@ -603,7 +614,7 @@ pub async fn wait_for(kafka: &ClientConfig, name: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// The Kafka settings are invalid, a topic is missing for a minute, or this program lacks a permission. In the last case,
-/// the error is [`Missing`].
+/// the error is [`MissingAcls`].
 pub async fn wait_for_access(kafka: &ClientConfig, needs: &[Need]) -> anyhow::Result<()> {
     wait_at_most(kafka, needs, Duration::from_mins(1)).await
 }
@@ -632,7 +643,7 @@ pub async fn wait_at_most(
         let asked = tokio::task::spawn_blocking(ask).await;
         match asked.context("asking for the topics")? {
             Ok(answer) if !answer.lacking.is_empty() => {
-                return Err(Missing(answer.lacking).into());
+                return Err(MissingAcls(answer.lacking).into());
             }
             Ok(answer) => match answer.absent().next() {
                 None => return Ok(()),
@@ -679,7 +690,7 @@ mod tests {
         let address = silent.local_addr().unwrap().to_string();
         let mut kafka = ClientConfig::new();
         kafka.set("bootstrap.servers", address);
-        let looking = Topics::look(&kafka, Duration::from_millis(100));
+        let looking = TopicAdmin::look(&kafka, Duration::from_millis(100));
         assert!(looking.now_or_never().is_none());
     }
 

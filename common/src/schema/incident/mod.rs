@@ -3,18 +3,20 @@
 //! The state service applies them to each decision. The notifier applies them to states of earlier releases, which have
 //! no incident. `docs/incidents.md` has the rules as a table.
 
+pub(super) mod records;
+
 use crate::schema::{Incident, Pause, Peak, Phase, Severity};
 
 /// By default, an incident is over when its object has been normal for this time, in ms.
 pub const CALM_FOR_MS: i64 = 60_000;
 /// Maximum number of pauses, and of agents, that an incident lists.
-pub const MOST_LISTED: usize = 20;
+pub const MAX_LISTED: usize = 20;
 /// Maximum length in bytes of a text that an incident takes from an agent or an operator.
 const MAX_TEXT_BYTES: usize = 200;
 
 /// The latest decision about an object, as its incident sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sight<'v> {
+pub enum IncidentInput<'v> {
     /// The verdict with this name is an alarm.
     Alarm(&'v str, Severity),
     /// The verdict is normal, and a report or an operator has just confirmed that.
@@ -80,13 +82,13 @@ impl Incident {
 
     /// Follows a decision at `now_ms`. The incident is over after the object has been normal for `calm_for_ms`; call
     /// [`Self::is_over`] first. Returns `true` if the alarm is more serious than any before in this incident.
-    pub fn see(&mut self, sight: Sight<'_>, now_ms: i64, calm_for_ms: i64) -> bool {
+    pub fn see(&mut self, sight: IncidentInput<'_>, now_ms: i64, calm_for_ms: i64) -> bool {
         let phase = self.phase_after(sight);
         if phase != self.phase {
             self.enter(phase, now_ms, calm_for_ms);
         }
         match sight {
-            Sight::Alarm(verdict, severity) if severity > self.severity => {
+            IncidentInput::Alarm(verdict, severity) if severity > self.severity => {
                 verdict.clone_into(&mut self.verdict);
                 self.severity = severity;
                 true
@@ -96,17 +98,17 @@ impl Incident {
     }
 
     #[inline]
-    fn phase_after(&self, sight: Sight<'_>) -> Phase {
+    fn phase_after(&self, sight: IncidentInput<'_>) -> Phase {
         match (self.phase, sight) {
-            (_, Sight::Alarm(..)) => Phase::Alarm,
-            (_, Sight::SetToNormal) => Phase::SetToNormal,
+            (_, IncidentInput::Alarm(..)) => Phase::Alarm,
+            (_, IncidentInput::SetToNormal) => Phase::SetToNormal,
             // Agents that have said "normal" may fall silent.
-            (_, Sight::Normal) | (Phase::Calm, _) => Phase::Calm,
+            (_, IncidentInput::Normal) | (Phase::Calm, _) => Phase::Calm,
             // Only an operator has raised the alarm, so the agents' silence has nothing to do with it.
             _ if self.agents.is_empty() => Phase::Calm,
-            (_, Sight::NormalByExpiry) => Phase::Fading,
-            (_, Sight::Tied) => Phase::AgentsTied,
-            (_, Sight::Silent) => Phase::AgentsSilent,
+            (_, IncidentInput::NormalByExpiry) => Phase::Fading,
+            (_, IncidentInput::Tied) => Phase::AgentsTied,
+            (_, IncidentInput::Silent) => Phase::AgentsSilent,
         }
     }
 
@@ -131,7 +133,7 @@ impl Incident {
     }
 
     fn add_pause(&mut self, from_ms: i64, until_ms: i64, agents_silent: bool) {
-        if self.pauses.len() >= MOST_LISTED {
+        if self.pauses.len() >= MAX_LISTED {
             self.pauses.remove(0);
         }
         self.pause_count += 1;
@@ -162,7 +164,7 @@ impl Incident {
     /// Notes that an agent reports trouble.
     pub fn agree(&mut self, agent_id: &str) {
         let agent_id = shortened(agent_id);
-        if self.agents.len() < MOST_LISTED && !self.agents.iter().any(|known| known == agent_id) {
+        if self.agents.len() < MAX_LISTED && !self.agents.iter().any(|known| known == agent_id) {
             self.agents.push(agent_id.to_owned());
         }
     }

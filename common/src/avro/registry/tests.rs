@@ -60,8 +60,8 @@ fn serve(answer: impl Fn(&Request) -> (&'static str, Value) + Send + 'static) ->
     address
 }
 
-fn args(url: &str) -> Args {
-    Args {
+fn args(url: &str) -> RegistryArgs {
+    RegistryArgs {
         schema_registry_url: url.to_owned(),
         schema_registry_user: None,
         schema_registry_password: None,
@@ -111,7 +111,7 @@ fn urls_are_checked_and_shown_without_logins() {
 
 #[test]
 fn an_unknown_id_is_final_after_some_seconds() {
-    let mut missing = Missing::default();
+    let mut missing = UnknownIds::default();
     let start = Instant::now();
     let after = |ms| start + Duration::from_millis(ms);
     let cases = [
@@ -132,18 +132,21 @@ fn an_unknown_id_is_final_after_some_seconds() {
     for id in 0..30_000 {
         missing.is_final(id, after(u64::from(id)));
     }
-    assert!(missing.0.len() <= Missing::MANY, "{}", missing.0.len());
+    assert!(missing.0.len() <= UnknownIds::MANY, "{}", missing.0.len());
 }
 
 #[tokio::test]
 async fn a_schema_that_is_not_known_yet_is_asked_for_again() {
     let unknown = registry(&format!("http://{}", serve(|_| not_found())));
     let error = unknown.resolve(7).await.unwrap_err();
-    assert!(matches!(error, Error::Unavailable(_)), "{error}");
+    assert!(matches!(error, RegistryError::Unavailable(_)), "{error}");
     // The registry says that the schema is not Avro, so the error is final.
     let other = serve(|_| ("200 OK", json!({"schema": "{}", "schemaType": "JSON"})));
     let error = registry(&format!("http://{other}")).resolve(7).await;
-    assert!(matches!(error, Err(Error::Unknown { .. })), "{error:?}");
+    assert!(
+        matches!(error, Err(RegistryError::Unknown { .. })),
+        "{error:?}"
+    );
 }
 
 #[tokio::test]
@@ -167,10 +170,10 @@ async fn a_missing_schema_is_final_only_if_the_registry_says_so() {
     for (urls, expected) in cases {
         let registry = registry(&urls);
         registry.remember(1, STATE).unwrap();
-        let long_ago = Instant::now() - LEARNS_WITHIN;
+        let long_ago = Instant::now() - PROPAGATION_DELAY;
         registry.missing.lock().0.insert(7, (long_ago, long_ago));
         let error = registry.resolve(7).await.unwrap_err();
-        let is_final = matches!(error, Error::Unknown { .. });
+        let is_final = matches!(error, RegistryError::Unknown { .. });
         assert_eq!(is_final, expected, "{urls}: {error}");
     }
 }
@@ -304,5 +307,5 @@ async fn an_id_that_no_registry_can_have_is_unknown() {
     let node = serve(|_| ("400 Bad Request", json!({"error_code": 40002})));
     let registry = registry(&format!("http://{node}"));
     let resolved = registry.resolve(1 << 31).await;
-    assert!(matches!(resolved, Err(Error::Unknown { .. })));
+    assert!(matches!(resolved, Err(RegistryError::Unknown { .. })));
 }

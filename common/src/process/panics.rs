@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use crate::output;
+use crate::process::output;
 
 thread_local! {
     /// Is this thread within [`catch`]?

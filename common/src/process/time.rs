@@ -1,5 +1,14 @@
 //! Times in milliseconds since 1970.
 
+/// The current time, in ms since 1970.
+#[must_use]
+pub fn now_ms() -> i64 {
+    let since_1970 = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap_or_default();
+    i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX)
+}
+
 /// Returns the unit of `time` if it is in seconds, microseconds or nanoseconds instead of milliseconds. Recognises dates
 /// from 2001 to 2099.
 #[must_use]
@@ -49,7 +58,7 @@ pub fn moment(text: &str, now_ms: i64) -> Result<i64, String> {
 /// # Errors
 /// Says how to write it.
 pub fn moment_from_now(text: &str) -> Result<i64, String> {
-    moment(text, crate::now_ms())
+    moment(text, now_ms())
 }
 
 #[cfg(test)]

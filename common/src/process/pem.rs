@@ -1,5 +1,5 @@
 //! Reads certificates and private keys from PEM files, as tools write them: in any order, with text between the blocks, and
-//! in any encoding that [`crate::text`] reads.
+//! in any encoding that [`crate::process::text`] reads.
 
 use std::path::Path;
 
@@ -46,7 +46,7 @@ pub fn identity(certificate: &Path, key: &Path) -> anyhow::Result<Identity> {
 fn read(path: &Path) -> anyhow::Result<String> {
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     // Only the blocks matter, which are ASCII. The text between them can be in any charset.
-    let text = crate::text::decode(bytes.clone())
+    let text = crate::process::text::decode(bytes.clone())
         .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
     // Joined files can have a byte-order mark before a block, or no line end. Files from YAML can be indented.
     let text = text

@@ -8,54 +8,54 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// librdkafka repeats a lasting error every 30 s. An error that is older than this time has therefore passed.
-const RECENT: Duration = Duration::from_secs(40);
+const MAX_AGE: Duration = Duration::from_secs(40);
 
-static HEARD: Mutex<Heard> = Mutex::new(Heard([None, None]));
+static LAST_ERRORS: Mutex<LastErrors> = Mutex::new(LastErrors([None, None]));
 
 /// The step at which a client fails.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Step {
+pub(super) enum ConnectStep {
     /// A certificate, a password or a token is missing or refused.
     Login,
     /// A broker cannot be reached, or closes the connection.
     Connection,
 }
 
-/// The last error of each [`Step`]. They are kept apart, because a closed connection often follows a refused login and
+/// The last error of each [`ConnectStep`]. They are kept apart, because a closed connection often follows a refused login and
 /// would hide it.
-struct Heard([Option<(String, Instant)>; 2]);
+struct LastErrors([Option<(String, Instant)>; 2]);
 
-impl Heard {
+impl LastErrors {
     fn recent(&self, now: Instant) -> Option<String> {
         let mut errors = self.0.iter().flatten();
-        let (words, _) = errors.find(|(_, at)| now.saturating_duration_since(*at) < RECENT)?;
+        let (words, _) = errors.find(|(_, at)| now.saturating_duration_since(*at) < MAX_AGE)?;
         Some(words.clone())
     }
 }
 
 /// Why a Kafka client of this process could not connect or log in during the last 40 s, in the words of the broker or
-/// of librdkafka. The trouble may be over, so use it only to explain a failure.
+/// of librdkafka. The error may have passed, so use it only to explain a failure.
 #[must_use]
-pub fn trouble() -> Option<String> {
-    HEARD.lock().recent(Instant::now())
+pub fn last_connection_error() -> Option<String> {
+    LAST_ERRORS.lock().recent(Instant::now())
 }
 
 /// Records that a client has failed at `step`.
-pub(super) fn note(step: Step, words: &str) {
-    HEARD.lock().0[step as usize] = Some((words.to_owned(), Instant::now()));
+pub(super) fn note(step: ConnectStep, words: &str) {
+    LAST_ERRORS.lock().0[step as usize] = Some((words.to_owned(), Instant::now()));
 }
 
 /// Records a message of librdkafka about a failed connection.
-pub(super) fn hear(message: &str) {
+pub(super) fn record_message(message: &str) {
     let words = essence(message);
     let has_any = |signs: [&str; 2]| signs.iter().any(|sign| words.contains(sign));
     if has_any(["certificate", "SSL alert"]) {
-        let advice = super::certificates::failed(Instant::now() + RECENT);
-        note(Step::Login, &format!("{advice}: {words}"));
+        let advice = super::certificates::failed(Instant::now() + MAX_AGE);
+        note(ConnectStep::Login, &format!("{advice}: {words}"));
     } else if has_any(["SASL", "token"]) {
-        note(Step::Login, words);
+        note(ConnectStep::Login, words);
     } else {
-        note(Step::Connection, words);
+        note(ConnectStep::Connection, words);
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
     fn a_refused_login_comes_first_until_it_is_outdated() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let heard = Heard([
+        let heard = LastErrors([
             Some(("refused".into(), at(0))),
             Some(("closed".into(), at(5))),
         ]);

@@ -7,14 +7,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{EnvFilter, filter::ParseError, reload};
 
-use crate::config::{self, Validate};
+use crate::process::config::{self, Validate};
 
 /// Settings of the logs.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Logs")]
 // clap names a group after its struct, so all structs with the name `Args` would be the same group.
 #[group(skip)]
-pub struct Args {
+pub struct LogArgs {
     /// What to log: a level, or targets with levels as in `info,engine=debug`
     #[arg(long, env = "LOG", value_name = "FILTER", default_value = "info", value_parser = filter)]
     pub log: String,
@@ -25,12 +25,12 @@ pub struct Args {
         value_name = "FORMAT",
         default_value = "text"
     )]
-    pub log_format: Format,
+    pub log_format: LogFormat,
 }
 
 /// Form of the log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Format {
+pub enum LogFormat {
     /// For people; in colour on a terminal.
     Text,
     /// One JSON object a line.
@@ -89,8 +89,13 @@ fn levels(text: &str) -> Result<EnvFilter, ParseError> {
             false => directive.to_owned(),
         }
     });
-    let directives: Vec<String> = std::iter::once("error".to_owned()).chain(known).collect();
-    EnvFilter::try_new(directives.join(","))
+    let given: Vec<String> = known.collect();
+    let translated = super::log_targets::translate(&given);
+    EnvFilter::try_new(
+        [vec!["error".to_owned()], translated, given]
+            .concat()
+            .join(","),
+    )
 }
 
 type SetLevels = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
@@ -99,21 +104,21 @@ type SetLevels = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Syn
 static SET_LEVELS: OnceLock<SetLevels> = OnceLock::new();
 
 /// Sends the logs to standard error. Does nothing if logging is already set up, as in tests. A line that cannot be
-/// written is dropped (see [`crate::output`]).
-pub fn init(args: &Args) {
+/// written is dropped (see [`crate::process::output`]).
+pub fn init(args: &LogArgs) {
     // The filter is valid if the command line was parsed. It can be invalid only if a program builds `Args` itself.
     let filter = levels(&args.log).unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| crate::output::Stderr)
+        .with_writer(|| crate::process::output::Stderr)
         .with_ansi(std::io::stderr().is_terminal());
     let (done, set_levels): (_, SetLevels) = match args.log_format {
-        Format::Text => {
+        LogFormat::Text => {
             let builder = builder.with_filter_reloading();
             let handle = builder.reload_handle();
             (builder.try_init(), Box::new(move |f| handle.reload(f)))
         }
-        Format::Json => {
+        LogFormat::Json => {
             let builder = builder.json().with_filter_reloading();
             let handle = builder.reload_handle();
             (builder.try_init(), Box::new(move |f| handle.reload(f)))
@@ -131,7 +136,7 @@ pub fn init(args: &Args) {
 /// # Errors
 /// The signal handler cannot be installed.
 pub fn reload_on_hang_up<T: Parser + Validate>(
-    telemetry: impl Fn(&T) -> &Args + Send + 'static,
+    telemetry: impl Fn(&T) -> &LogArgs + Send + 'static,
 ) -> std::io::Result<()> {
     let mut hang_ups = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
@@ -156,6 +161,9 @@ pub fn reload_on_hang_up<T: Parser + Validate>(
 
 #[cfg(test)]
 mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
     use super::*;
 
     #[test]
@@ -184,6 +192,32 @@ mod tests {
         ] {
             let error = filter(bad).unwrap_err();
             assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_former_module_path_selects_the_moved_module() {
+        let level_of = |filter: &str, target: &str| {
+            let targets: Targets = levels(filter).unwrap().to_string().parse().unwrap();
+            let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::ERROR];
+            levels
+                .into_iter()
+                .find(|level| targets.would_enable(target, level))
+        };
+        let (topics, reconnect) = ("common::kafka::topics", "common::kafka::reconnect");
+        for (filter, target, expected) in [
+            ("common::topics=debug", topics, Some(Level::DEBUG)),
+            ("common::topics=debug", reconnect, Some(Level::ERROR)),
+            ("common::topics", topics, Some(Level::TRACE)),
+            ("common::top=info", topics, Some(Level::INFO)),
+            ("common::topics=off,common=debug", topics, None),
+            (
+                "common::kafka::lost=info,common::kafka=off",
+                reconnect,
+                Some(Level::INFO),
+            ),
+        ] {
+            assert_eq!(level_of(filter, target), expected, "{filter} {target}");
         }
     }
 

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::{
     avro::{Encoder, Schema},
-    config::secret::{self, without_login},
+    process::config::secret::{self, Secret, without_login},
 };
 
 /// How to reach the schema registry.
@@ -32,7 +32,7 @@ use crate::{
 #[command(next_help_heading = "Schema registry")]
 // clap names a group after its struct, so all structs with the name `Args` would be the same group.
 #[group(skip)]
-pub struct Args {
+pub struct RegistryArgs {
     /// URL of a registry with Confluent's API, for example http://localhost:8081. Of several URLs, separated by
     /// commas, the next one is used if one does not answer
     #[arg(
@@ -55,7 +55,7 @@ pub struct Args {
         value_name = "TEXT",
         hide_env_values = true
     )]
-    pub schema_registry_password: Option<secret::Text>,
+    pub schema_registry_password: Option<Secret>,
     /// File that holds the password
     #[arg(long, env = "SCHEMA_REGISTRY_PASSWORD_FILE", value_name = "FILE")]
     pub schema_registry_password_file: Option<PathBuf>,
@@ -64,7 +64,7 @@ pub struct Args {
     pub schema_registry_ca_file: Option<PathBuf>,
 }
 
-impl Args {
+impl RegistryArgs {
     /// The URLs of the registry without user names and passwords, for messages.
     #[must_use]
     pub fn addresses(&self) -> String {
@@ -99,7 +99,7 @@ fn check_urls(list: &str) -> Result<String, String> {
 
 /// Why a schema is not available.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
+pub enum RegistryError {
     /// The registry has no Avro schema with this id, or the schema cannot be used. Asking again does not help.
     #[error("schema {id}: {reason}")]
     Unknown {
@@ -124,7 +124,7 @@ pub struct Registry {
     nodes: Arc<[SrSettings]>,
     url: Arc<str>,
     known: Arc<RwLock<HashMap<u32, Arc<Schema>>>>,
-    missing: Arc<Mutex<Missing>>,
+    missing: Arc<Mutex<UnknownIds>>,
     /// The last error when a schema could not be registered; empty if there was none.
     trouble: watch::Sender<String>,
 }
@@ -133,14 +133,14 @@ pub struct Registry {
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The registry can have several nodes. Each of them learns of a new schema within this time.
-pub const LEARNS_WITHIN: Duration = Duration::from_secs(5);
+pub const PROPAGATION_DELAY: Duration = Duration::from_secs(5);
 
 /// Schema ids that the registry does not know, with the times when it first and last said so.
 #[derive(Debug, Default)]
-struct Missing(HashMap<u32, (Instant, Instant)>);
+struct UnknownIds(HashMap<u32, (Instant, Instant)>);
 
-impl Missing {
-    /// When this number of ids is stored, those older than [`LEARNS_WITHIN`] are removed. Without a limit, records that
+impl UnknownIds {
+    /// When this number of ids is stored, those older than [`PROPAGATION_DELAY`] are removed. Without a limit, records that
     /// are not Avro could fill the memory, because they can contain any id.
     const MANY: usize = 10_000;
 
@@ -148,20 +148,20 @@ impl Missing {
     /// schema.
     const FORGOTTEN_AFTER: Duration = Duration::from_mins(10);
 
-    /// Notes that the registry does not know `id`. Returns `true` if it first said so at least [`LEARNS_WITHIN`] ago:
+    /// Notes that the registry does not know `id`. Returns `true` if it first said so at least [`PROPAGATION_DELAY`] ago:
     /// then no node will learn of the schema any more.
     fn is_final(&mut self, id: u32, now: Instant) -> bool {
         let waited = |since: Instant| now.duration_since(since);
         if self.0.len() >= Self::MANY {
             self.0
-                .retain(|_, (first, _)| waited(*first) < LEARNS_WITHIN);
+                .retain(|_, (first, _)| waited(*first) < PROPAGATION_DELAY);
         }
         let (first, last) = self.0.entry(id).or_insert((now, now));
         if waited(*last) >= Self::FORGOTTEN_AFTER {
             *first = now;
         }
         *last = now;
-        waited(*first) >= LEARNS_WITHIN
+        waited(*first) >= PROPAGATION_DELAY
     }
 }
 
@@ -170,7 +170,7 @@ impl Registry {
     ///
     /// # Errors
     /// A URL is invalid, or a file named in `args` cannot be read or has no certificate.
-    pub fn new(args: &Args) -> anyhow::Result<Self> {
+    pub fn new(args: &RegistryArgs) -> anyhow::Result<Self> {
         let mut urls = urls(&args.schema_registry_url)
             .map_err(|why| anyhow::anyhow!("schema-registry-url: {why}"))?;
         let url = addresses(&urls);
@@ -198,7 +198,7 @@ impl Registry {
             let mut settings = SrSettings::new_builder(base(node));
             settings.set_timeout(TIMEOUT);
             if let Some(user) = &args.schema_registry_user {
-                settings.set_basic_authorization(user, password.as_ref().map(secret::Text::expose));
+                settings.set_basic_authorization(user, password.as_ref().map(Secret::expose));
             }
             let settings = settings.build_with(http(args, &urls)?);
             nodes.push(settings.context("client of the schema registry")?);
@@ -230,11 +230,11 @@ impl Registry {
     /// an earlier registration of the schema.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the registry does not accept the schema. [`Error::Unavailable`] if it cannot be reached, or
+    /// [`RegistryError::Refused`] if the registry does not accept the schema. [`RegistryError::Unavailable`] if it cannot be reached, or
     /// refuses the user.
-    pub async fn register(&self, topic: &str, text: &str) -> Result<Arc<Schema>, Error> {
+    pub async fn register(&self, topic: &str, text: &str) -> Result<Arc<Schema>, RegistryError> {
         let name = Schema::parse(0, text)
-            .map_err(|e| Error::Unavailable(e.to_string()))?
+            .map_err(|e| RegistryError::Unavailable(e.to_string()))?
             .name;
         let subject = format!("{topic}-{name}");
         let registered = self.ask(SrCall::PostNew(&subject, &body(text))).await;
@@ -243,8 +243,8 @@ impl Registry {
             Err(refused) => self.find(&subject, text).await.ok_or_else(|| {
                 let why = self.explain(&format!("register {subject}"), &refused);
                 match status(&refused) {
-                    Some(409 | 422) => Error::Refused(why),
-                    _ => Error::Unavailable(why),
+                    Some(409 | 422) => RegistryError::Refused(why),
+                    _ => RegistryError::Unavailable(why),
                 }
             })?,
         };
@@ -312,9 +312,9 @@ impl Registry {
     /// Returns the schema with this id, from the cache or from the registry.
     ///
     /// # Errors
-    /// [`Error::Unknown`] if there is no usable schema with this id. [`Error::Unavailable`] if asking again later may
+    /// [`RegistryError::Unknown`] if there is no usable schema with this id. [`RegistryError::Unavailable`] if asking again later may
     /// help.
-    pub async fn resolve(&self, id: u32) -> Result<Arc<Schema>, Error> {
+    pub async fn resolve(&self, id: u32) -> Result<Arc<Schema>, RegistryError> {
         if let Some(schema) = self.known(id) {
             return Ok(schema);
         }
@@ -322,7 +322,7 @@ impl Registry {
         // request is invalid.
         if i32::try_from(id).is_err() {
             let reason = "schema ids have at most 31 bits".to_owned();
-            return Err(Error::Unknown { id, reason });
+            return Err(RegistryError::Unknown { id, reason });
         }
         let error = match self.fetch(id).await {
             Ok((text, referenced)) => return self.add(id, &text, &referenced),
@@ -336,8 +336,8 @@ impl Registry {
             _ => error.error == NOT_AVRO,
         };
         match is_final {
-            true => Err(Error::Unknown { id, reason }),
-            false => Err(Error::Unavailable(reason)),
+            true => Err(RegistryError::Unknown { id, reason }),
+            false => Err(RegistryError::Unavailable(reason)),
         }
     }
 
@@ -385,13 +385,13 @@ impl Registry {
     /// of all schemas whose types it uses.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if the registry does not answer, or has no such schema. [`Error::Unknown`] if the schema
+    /// [`RegistryError::Unavailable`] if the registry does not answer, or has no such schema. [`RegistryError::Unknown`] if the schema
     /// cannot be used.
     pub async fn latest(
         &self,
         topic: &str,
         name: &str,
-    ) -> Result<(Arc<Schema>, String, Vec<String>), Error> {
+    ) -> Result<(Arc<Schema>, String, Vec<String>), RegistryError> {
         let subject = format!("{topic}-{name}");
         let found = async {
             let found = self.ask(SrCall::GetLatest(&subject)).await?;
@@ -399,7 +399,7 @@ impl Registry {
         };
         let (id, (text, referenced)) = found.await.map_err(|error| {
             let doing = format!("look up the latest version of {subject}");
-            Error::Unavailable(self.explain(&doing, &error))
+            RegistryError::Unavailable(self.explain(&doing, &error))
         })?;
         Ok((self.add(id, &text, &referenced)?, text, referenced))
     }
@@ -407,16 +407,22 @@ impl Registry {
     /// Adds a schema to the cache without asking the registry. Tests use this to run without a registry.
     ///
     /// # Errors
-    /// [`Error::Unknown`] if the text is not a record schema.
-    pub fn remember(&self, id: u32, text: &str) -> Result<Arc<Schema>, Error> {
+    /// [`RegistryError::Unknown`] if the text is not a record schema.
+    pub fn remember(&self, id: u32, text: &str) -> Result<Arc<Schema>, RegistryError> {
         self.add(id, text, &[])
     }
 
-    fn add(&self, id: u32, text: &str, referenced: &[String]) -> Result<Arc<Schema>, Error> {
-        let schema = Schema::parse_with(id, text, referenced).map_err(|e| Error::Unknown {
-            id,
-            reason: e.to_string(),
-        })?;
+    fn add(
+        &self,
+        id: u32,
+        text: &str,
+        referenced: &[String],
+    ) -> Result<Arc<Schema>, RegistryError> {
+        let schema =
+            Schema::parse_with(id, text, referenced).map_err(|e| RegistryError::Unknown {
+                id,
+                reason: e.to_string(),
+            })?;
         let schema = Arc::new(schema);
         self.known.write().insert(id, Arc::clone(&schema));
         Ok(schema)
@@ -440,7 +446,7 @@ fn is_loopback(url: &Url) -> bool {
 }
 
 /// The settings of the HTTP client: how long it waits for a connection, and which certificate authorities it trusts.
-fn http(args: &Args, urls: &[Url]) -> anyhow::Result<reqwest::ClientBuilder> {
+fn http(args: &RegistryArgs, urls: &[Url]) -> anyhow::Result<reqwest::ClientBuilder> {
     // This timeout is shorter than that of a request, so that the next URL is tried soon if a node is down.
     let mut client = reqwest::Client::builder().connect_timeout(Duration::from_secs(3));
     // A proxy cannot reach the registry on this machine.
@@ -451,7 +457,7 @@ fn http(args: &Args, urls: &[Url]) -> anyhow::Result<reqwest::ClientBuilder> {
         client = without_certificates(client);
     }
     if let Some(path) = &args.schema_registry_ca_file {
-        let pem = crate::pem::authorities(path).context("schema-registry-ca-file")?;
+        let pem = crate::process::pem::authorities(path).context("schema-registry-ca-file")?;
         for certificate in Certificate::from_pem_bundle(&pem)? {
             client = client.add_root_certificate(certificate);
         }
@@ -463,8 +469,8 @@ fn http(args: &Args, urls: &[Url]) -> anyhow::Result<reqwest::ClientBuilder> {
 /// is empty if the registry refuses to list its subjects.
 ///
 /// # Errors
-/// The settings are invalid. Or [`Error::Unavailable`], if the registry does not answer.
-pub async fn records_in(args: &Args, topic: &str) -> anyhow::Result<Vec<String>> {
+/// The settings are invalid. Or [`RegistryError::Unavailable`], if the registry does not answer.
+pub async fn records_in(args: &RegistryArgs, topic: &str) -> anyhow::Result<Vec<String>> {
     let urls = urls(&args.schema_registry_url).map_err(anyhow::Error::msg)?;
     let client = http(args, &urls)?.timeout(TIMEOUT).build()?;
     let password = secret::read(
@@ -479,7 +485,7 @@ pub async fn records_in(args: &Args, topic: &str) -> anyhow::Result<Vec<String>>
     for url in urls {
         let request = match &args.schema_registry_user {
             Some(user) => {
-                let password = password.as_ref().map(secret::Text::expose);
+                let password = password.as_ref().map(Secret::expose);
                 let url = format!("{}/subjects", base(&without_login(url)));
                 client.get(url).basic_auth(user, password)
             }
@@ -508,7 +514,7 @@ pub async fn records_in(args: &Args, topic: &str) -> anyhow::Result<Vec<String>>
     }
     match is_refused {
         true => Ok(Vec::new()),
-        false => Err(Error::Unavailable(unavailable).into()),
+        false => Err(RegistryError::Unavailable(unavailable).into()),
     }
 }
 
@@ -550,6 +556,29 @@ fn text_of(found: RawRegisteredSchema) -> Result<String, SRCError> {
 fn status(error: &SRCError) -> Option<u16> {
     let (_, status) = error.error.split_once("failed with status ")?;
     status.split(' ').next()?.parse().ok()
+}
+
+/// Looks a schema up, and waits for the answer. The inner error says that the registry does not have it.
+///
+/// # Errors
+/// The registry does not answer for ten seconds.
+pub fn resolve_blocking(
+    registry: &Registry,
+    runtime: &tokio::runtime::Handle,
+    id: u32,
+) -> anyhow::Result<Result<Arc<Schema>, String>> {
+    if let Some(known) = registry.known(id) {
+        return Ok(Ok(known));
+    }
+    let began = Instant::now();
+    loop {
+        match runtime.block_on(registry.resolve(id)) {
+            Ok(schema) => return Ok(Ok(schema)),
+            Err(error @ RegistryError::Unknown { .. }) => return Ok(Err(error.to_string())),
+            Err(error) => anyhow::ensure!(began.elapsed() < Duration::from_secs(10), "{error}"),
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ mod tests {
     /// Kafka's Java client computed the expected values in `golden/murmur2.tsv`. The first line of this file says how.
     #[test]
     fn agrees_with_the_java_client() {
-        let golden = include_str!("../golden/murmur2.tsv");
+        let golden = include_str!("../../golden/murmur2.tsv");
         let mut vectors = 0;
         for line in golden.lines().filter(|l| !l.starts_with('#')) {
             let fields: Vec<&str> = line.split('\t').collect();

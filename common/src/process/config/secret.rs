@@ -7,9 +7,9 @@ use reqwest::Url;
 
 /// A password or token. `Debug` prints `***` instead.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Text(String);
+pub struct Secret(String);
 
-impl Text {
+impl Secret {
     /// Returns the secret. Do not log it.
     #[must_use]
     pub fn expose(&self) -> &str {
@@ -17,14 +17,14 @@ impl Text {
     }
 }
 
-impl FromStr for Text {
+impl FromStr for Secret {
     type Err = Infallible;
     fn from_str(text: &str) -> Result<Self, Infallible> {
         Ok(Self(text.to_owned()))
     }
 }
 
-impl fmt::Debug for Text {
+impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
     }
@@ -42,12 +42,12 @@ pub fn without_login(mut url: Url) -> Url {
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn read(given: Option<&Text>, file: Option<&Path>) -> anyhow::Result<Option<Text>> {
+pub fn read(given: Option<&Secret>, file: Option<&Path>) -> anyhow::Result<Option<Secret>> {
     if let Some(given) = given {
         return Ok(Some(given.clone()));
     }
     let Some(file) = file else { return Ok(None) };
-    let text = crate::text::read(file)
+    let text = crate::process::text::read(file)
         .with_context(|| format!("cannot read the secret in {}", file.display()))?;
-    Ok(Some(Text(text.trim_end_matches(['\r', '\n']).to_owned())))
+    Ok(Some(Secret(text.trim_end_matches(['\r', '\n']).to_owned())))
 }

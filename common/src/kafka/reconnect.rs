@@ -24,21 +24,21 @@ use rdkafka::{
 };
 
 /// Time between two checks whether a client still reaches a broker.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a check blocks the thread that polls the client. librdkafka also uses an answer that arrives later.
-const WAIT: Duration = Duration::from_millis(5);
+const CHECK_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// When the connection of a client was last checked. Before the first check, the time of the first poll.
 #[derive(Debug, Default)]
-pub(super) struct Look(Mutex<Option<Instant>>);
+pub(super) struct ConnectionCheck(Mutex<Option<Instant>>);
 
-impl Look {
-    /// Returns `true` if [`LOOK_EVERY`] has passed since the last check. The caller must then check, because the timer
+impl ConnectionCheck {
+    /// Returns `true` if [`CHECK_INTERVAL`] has passed since the last check. The caller must then check, because the timer
     /// starts again.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let mut last = self.0.lock();
         let passed = now.saturating_duration_since(*last.get_or_insert(now));
-        let due = passed >= LOOK_EVERY;
+        let due = passed >= CHECK_INTERVAL;
         if due {
             *last = Some(now);
         }
@@ -47,13 +47,13 @@ impl Look {
 
     #[cfg(test)]
     pub(super) fn due_in(time: Duration) -> Self {
-        Self(Mutex::new(Some(Instant::now() + time - LOOK_EVERY)))
+        Self(Mutex::new(Some(Instant::now() + time - CHECK_INTERVAL)))
     }
 }
 
 /// Checks whether the client reaches a broker. If not, gives it the addresses in `bootstrap.servers` again.
-pub(super) fn look<C: ClientContext>(client: &Client<C>, servers: &str) {
-    if reaches_a_broker(client, WAIT) {
+pub(super) fn check_connection<C: ClientContext>(client: &Client<C>, servers: &str) {
+    if reaches_a_broker(client, CHECK_TIMEOUT) {
         return;
     }
     let Ok(servers) = CString::new(servers) else {
@@ -114,15 +114,15 @@ mod tests {
         let client = producer.client();
         assert!(!reaches_a_broker(client, Duration::from_millis(50)));
         let brokers = MockCluster::new(1).unwrap();
-        look(client, &brokers.bootstrap_servers());
+        check_connection(client, &brokers.bootstrap_servers());
         assert!(reaches_a_broker(client, Duration::from_secs(30)));
     }
 
     #[test]
     fn a_client_is_looked_at_every_five_seconds() {
-        let look = Look::default();
+        let check = ConnectionCheck::default();
         let begin = Instant::now();
-        let due = |ms| look.is_due(begin + Duration::from_millis(ms));
+        let due = |ms| check.is_due(begin + Duration::from_millis(ms));
         let looks = [0, 4_999, 5_000, 5_001, 9_999, 17_000, 21_999, 22_000];
         let done = looks.map(due);
         assert_eq!(

@@ -1,15 +1,15 @@
 use proptest::prelude::*;
 
-use super::{Sight::*, *};
+use super::{IncidentInput::*, *};
 use crate::{
     avro::{Encoder, Schema, put::Put as _},
     schema::{Event, FirstReport, INCIDENT_EVENT, IncidentEvent, STATE, Taken},
 };
 
-const ATTACK: Sight<'_> = Alarm("UNDER_ATTACK", Severity::Critical);
+const ATTACK: IncidentInput<'_> = Alarm("UNDER_ATTACK", Severity::Critical);
 
 /// An incident that began at 0 and sees one of `sights` every 10 ms. It is over after 100 ms of calm.
-fn after(sights: &[Sight<'_>]) -> Incident {
+fn after(sights: &[IncidentInput<'_>]) -> Incident {
     let mut incident = Incident::begin(b"a", "UNDER_ATTACK", Severity::Critical, 0);
     incident.agree("waf-1");
     for (sight, step) in sights.iter().zip(1..) {
@@ -21,7 +21,13 @@ fn after(sights: &[Sight<'_>]) -> Incident {
 #[test]
 fn each_decision_leads_to_its_phase() {
     type Pauses = &'static [(i64, i64, bool)];
-    type Case<'a> = (&'a [Sight<'a>], Phase, Option<i64>, Option<i64>, Pauses);
+    type Case<'a> = (
+        &'a [IncidentInput<'a>],
+        Phase,
+        Option<i64>,
+        Option<i64>,
+        Pauses,
+    );
     #[rustfmt::skip]
     let cases: [Case<'_>; 17] = [
         // decisions, then: phase, ended, over, pauses
@@ -140,7 +146,7 @@ proptest! {
     ) {
         let mut incident = after(&sights);
         agents.iter().for_each(|agent| incident.agree(agent));
-        prop_assert!(incident.pauses.len() <= MOST_LISTED && incident.agents.len() <= MOST_LISTED);
+        prop_assert!(incident.pauses.len() <= MAX_LISTED && incident.agents.len() <= MAX_LISTED);
         let times: Vec<i64> = incident.pauses.iter().flat_map(|p| [p.from_ms, p.until_ms]).collect();
         prop_assert!(times.is_sorted());
         let is_calming = matches!(incident.phase, Phase::Fading | Phase::Calm);

@@ -10,7 +10,7 @@ pub const HEADER_LEN: usize = 5;
 
 /// Why a value is not in the Confluent wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
+pub enum WireError {
     /// The first byte is not [`MAGIC`].
     #[error("first byte is {0:#04x}, not 0x00: this is not the Confluent wire format")]
     WrongMagicByte(u8),
@@ -23,11 +23,11 @@ pub enum Error {
 ///
 /// # Errors
 /// The value has fewer than [`HEADER_LEN`] bytes, or its first byte is not [`MAGIC`].
-pub fn split(value: &[u8]) -> Result<(u32, &[u8]), Error> {
+pub fn split(value: &[u8]) -> Result<(u32, &[u8]), WireError> {
     match value {
         [MAGIC, a, b, c, d, datum @ ..] => Ok((u32::from_be_bytes([*a, *b, *c, *d]), datum)),
-        [first, ..] if *first != MAGIC => Err(Error::WrongMagicByte(*first)),
-        short => Err(Error::Truncated(short.len())),
+        [first, ..] if *first != MAGIC => Err(WireError::WrongMagicByte(*first)),
+        short => Err(WireError::Truncated(short.len())),
     }
 }
 
@@ -61,11 +61,11 @@ mod tests {
 
     #[test]
     fn names_what_is_wrong() {
-        let cases: [(&[u8], Error); 4] = [
-            (b"", Error::Truncated(0)),
-            (&[0], Error::Truncated(1)),
-            (&[0, 0, 0, 1], Error::Truncated(4)),
-            (b"{\"json\":1}", Error::WrongMagicByte(b'{')),
+        let cases: [(&[u8], WireError); 4] = [
+            (b"", WireError::Truncated(0)),
+            (&[0], WireError::Truncated(1)),
+            (&[0, 0, 0, 1], WireError::Truncated(4)),
+            (b"{\"json\":1}", WireError::WrongMagicByte(b'{')),
         ];
         for (value, error) in cases {
             assert_eq!(split(value), Err(error), "{value:?}");

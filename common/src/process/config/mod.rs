@@ -33,7 +33,7 @@ pub trait Validate {
 
 /// Why the settings of a program cannot be used.
 #[derive(Debug)]
-pub enum Error {
+pub enum ConfigError {
     /// `--help`, `--version`, or a mistake that only clap finds, such as an unknown flag. The error has the text to
     /// print and the exit code.
     Clap(clap::Error),
@@ -70,17 +70,17 @@ pub fn parse_part<T: Parser + Validate>(args: Vec<OsString>, whole: &Command) ->
     or_exit(try_parse_part(args, Some(whole)))
 }
 
-fn or_exit<T>(parsed: Result<T, Error>) -> T {
+fn or_exit<T>(parsed: Result<T, ConfigError>) -> T {
     match parsed {
         Ok(config) => config,
-        Err(Error::Clap(error)) => error.exit(),
-        Err(Error::Invalid(mistakes)) => {
-            crate::output::complain("the settings have mistakes:");
+        Err(ConfigError::Clap(error)) => error.exit(),
+        Err(ConfigError::Invalid(mistakes)) => {
+            crate::process::output::complain("the settings have mistakes:");
             for mistake in mistakes {
-                crate::output::complain(format!("  - {mistake}"));
+                crate::process::output::complain(format!("  - {mistake}"));
             }
-            crate::output::complain("nothing was started; --help explains every setting");
-            crate::output::flush();
+            crate::process::output::complain("nothing was started; --help explains every setting");
+            crate::process::output::flush();
             std::process::exit(2);
         }
     }
@@ -90,20 +90,20 @@ fn or_exit<T>(parsed: Result<T, Error>) -> T {
 ///
 /// # Errors
 /// The settings have mistakes, or the arguments ask for the help or the version.
-pub fn try_parse<T: Parser + Validate>(args: Vec<OsString>) -> Result<T, Error> {
+pub fn try_parse<T: Parser + Validate>(args: Vec<OsString>) -> Result<T, ConfigError> {
     try_parse_part(args, None)
 }
 
 fn try_parse_part<T: Parser + Validate>(
     args: Vec<OsString>,
     whole: Option<&Command>,
-) -> Result<T, Error> {
-    let config = T::from_arg_matches(&matches::<T>(args, whole)?).map_err(Error::Clap)?;
+) -> Result<T, ConfigError> {
+    let config = T::from_arg_matches(&matches::<T>(args, whole)?).map_err(ConfigError::Clap)?;
     let mistakes = config.validate();
     if mistakes.is_empty() {
         Ok(config)
     } else {
-        Err(Error::Invalid(mistakes))
+        Err(ConfigError::Invalid(mistakes))
     }
 }
 
@@ -113,12 +113,15 @@ pub fn texts<T: Parser>() -> Option<ArgMatches> {
     matches::<T>(std::env::args_os().collect(), None).ok()
 }
 
-fn matches<T: Parser>(args: Vec<OsString>, whole: Option<&Command>) -> Result<ArgMatches, Error> {
+fn matches<T: Parser>(
+    args: Vec<OsString>,
+    whole: Option<&Command>,
+) -> Result<ArgMatches, ConfigError> {
     let asked = T::command().try_get_matches_from(&args).err();
     let is_help =
         |e: &clap::Error| matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
     if let Some(help) = asked.filter(is_help) {
-        return Err(Error::Clap(help));
+        return Err(ConfigError::Clap(help));
     }
     let mut command = T::command().mut_args(|arg| match environment(&arg) {
         Some(_) => arg,
@@ -129,17 +132,19 @@ fn matches<T: Parser>(args: Vec<OsString>, whole: Option<&Command>) -> Result<Ar
     if let Some(path) = file_of(&command, &args) {
         match read_file(Path::new(&path)) {
             Ok(settings) => {
-                let file = File { path, settings };
+                let file = SettingsFile { path, settings };
                 command = file.apply(command, &args, whole, &mut mistakes);
             }
             Err(mistake) => mistakes.push(mistake),
         }
     }
     if !mistakes.is_empty() {
-        return Err(Error::Invalid(mistakes));
+        return Err(ConfigError::Invalid(mistakes));
     }
     let (command, args) = spread_lists(command, args);
-    command.try_get_matches_from(args).map_err(Error::Clap)
+    command
+        .try_get_matches_from(args)
+        .map_err(ConfigError::Clap)
 }
 
 /// The value of the setting's environment variable; `None` if the variable is empty or not set.
@@ -229,7 +234,7 @@ fn fill_in(value: &mut Spanned<DeValue<'_>>) -> Result<(), (usize, String)> {
 /// `table.key`.
 fn read_file(path: &Path) -> Result<Vec<(String, Vec<String>)>, String> {
     let shown = path.display();
-    let text = crate::text::read(path).map_err(|e| format!("config file {shown}: {e}"))?;
+    let text = crate::process::text::read(path).map_err(|e| format!("config file {shown}: {e}"))?;
     let table: toml::Table =
         parse_toml(&text).map_err(|why| format!("config file {shown}: {why}"))?;
     let mut settings = Vec::new();
@@ -260,13 +265,13 @@ fn plain(value: &toml::Value) -> String {
 }
 
 /// A settings file that was read.
-struct File {
+struct SettingsFile {
     path: String,
     /// Name and values of each setting. A setting in a table has a name such as `table.key`.
     settings: Vec<(String, Vec<String>)>,
 }
 
-impl File {
+impl SettingsFile {
     /// Makes the settings of the file the default values of the command's flags. If a table is named like a flag that
     /// takes `KEY=VALUE` pairs, such as `kafka`, each setting in the table becomes one pair.
     fn apply(

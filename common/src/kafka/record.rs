@@ -3,17 +3,19 @@
 use std::sync::Once;
 
 use crate::{
-    avro::{self, Decoder, Schema},
-    registry::{self, Registry},
+    avro::{
+        AvroError, Decoder, Schema,
+        registry::{Registry, RegistryError},
+        wire::{self, WireError},
+    },
     schema::{STATE, State},
-    wire,
 };
 use rdkafka::Message;
 use serde::de::DeserializeOwned;
 
 /// A record of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct TopicRecord {
     /// Name of the topic from which the record was read.
     pub topic: String,
     /// Partition from which the record was read.
@@ -28,7 +30,7 @@ pub struct Record {
     pub value: Option<Vec<u8>>,
 }
 
-impl Record {
+impl TopicRecord {
     /// A copy of `message`.
     #[must_use]
     pub fn of(message: &impl Message) -> Self {
@@ -45,14 +47,14 @@ impl Record {
 
 /// Why a value could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Error {
+pub enum DecodeError {
     /// The value can never be decoded. Has one of the [`REASONS`], and a sentence with the details.
     Undecodable(&'static str, String),
     /// The registry does not answer. A later attempt may succeed.
     Unavailable(String),
 }
 
-/// Reasons of [`Error::Undecodable`].
+/// Reasons of [`DecodeError::Undecodable`].
 pub const REASONS: [&str; 5] = [
     "wrong-magic-byte",
     "truncated",
@@ -63,14 +65,14 @@ pub const REASONS: [&str; 5] = [
 
 /// Decodes values of any schema that resolves to the schema of `T`.
 #[derive(Debug)]
-pub struct Reader<T> {
+pub struct ValueDecoder<T> {
     decoder: Decoder<T>,
     registry: Registry,
     /// The schema that is tried if the registry has none, or that of another record, for the id of a value.
     own: Option<Schema>,
 }
 
-impl Reader<State> {
+impl ValueDecoder<State> {
     /// A reader of states that looks schemas up in `registry`. It also reads the states of this release if the registry
     /// has lost its schemas, so that no alarm is missed.
     ///
@@ -84,7 +86,7 @@ impl Reader<State> {
     }
 }
 
-impl<T: DeserializeOwned> Reader<T> {
+impl<T: DeserializeOwned> ValueDecoder<T> {
     /// A reader for `schema`, which is the schema of `T`. It looks other schemas up in `registry`.
     ///
     /// # Errors
@@ -101,19 +103,19 @@ impl<T: DeserializeOwned> Reader<T> {
     /// the cache.
     ///
     /// # Errors
-    /// A retry can succeed after [`Error::Unavailable`], but not after [`Error::Undecodable`].
-    pub async fn read(&self, value: &[u8]) -> Result<T, Error> {
+    /// A retry can succeed after [`DecodeError::Unavailable`], but not after [`DecodeError::Undecodable`].
+    pub async fn read(&self, value: &[u8]) -> Result<T, DecodeError> {
         let (id, datum) = wire::split(value).map_err(|error| {
             let reason = match error {
-                wire::Error::WrongMagicByte(_) => "wrong-magic-byte",
-                wire::Error::Truncated(_) => "truncated",
+                WireError::WrongMagicByte(_) => "wrong-magic-byte",
+                WireError::Truncated(_) => "truncated",
             };
-            Error::Undecodable(reason, error.to_string())
+            DecodeError::Undecodable(reason, error.to_string())
         })?;
         let read = self.by_registry(id, datum).await;
         // A registry that has lost its schemas does not know the id, or has given it to another schema. Other bytes are
         // hardly ever a complete datum of our own schema.
-        if let (Err(Error::Undecodable(_, why)), Some(own)) = (&read, &self.own)
+        if let (Err(DecodeError::Undecodable(_, why)), Some(own)) = (&read, &self.own)
             && let Ok(value) = self.decoder.decode(own, datum)
         {
             static WARNING: Once = Once::new();
@@ -129,25 +131,25 @@ impl<T: DeserializeOwned> Reader<T> {
         read
     }
 
-    async fn by_registry(&self, id: u32, datum: &[u8]) -> Result<T, Error> {
+    async fn by_registry(&self, id: u32, datum: &[u8]) -> Result<T, DecodeError> {
         let writer = self.registry.resolve(id).await.map_err(|e| match e {
-            registry::Error::Unavailable(why) | registry::Error::Refused(why) => {
-                Error::Unavailable(why)
+            RegistryError::Unavailable(why) | RegistryError::Refused(why) => {
+                DecodeError::Unavailable(why)
             }
-            unknown @ registry::Error::Unknown { .. } => {
-                Error::Undecodable("unknown-schema", unknown.to_string())
+            unknown @ RegistryError::Unknown { .. } => {
+                DecodeError::Undecodable("unknown-schema", unknown.to_string())
             }
         })?;
         if writer.name != self.decoder.name() {
             let detail = format!("{} is not {}", writer.name, self.decoder.name());
-            return Err(Error::Undecodable("unexpected-type", detail));
+            return Err(DecodeError::Undecodable("unexpected-type", detail));
         }
         self.decoder.decode(&writer, datum).map_err(|error| {
             let reason = match error {
-                avro::Error::Unresolvable(_) => "unexpected-type",
+                AvroError::Unresolvable(_) => "unexpected-type",
                 _ => "malformed",
             };
-            Error::Undecodable(reason, error.to_string())
+            DecodeError::Undecodable(reason, error.to_string())
         })
     }
 }
@@ -169,8 +171,8 @@ mod tests {
     }
 
     /// A reader that has cached its own schema with id 1, and another schema with id 2. Its registry does not answer.
-    fn reader() -> Reader<ClearOverride> {
-        let registry = Registry::new(&registry::Args {
+    fn reader() -> ValueDecoder<ClearOverride> {
+        let registry = Registry::new(&registry::RegistryArgs {
             schema_registry_url: "http://127.0.0.1:9".to_owned(),
             schema_registry_user: None,
             schema_registry_password: None,
@@ -180,7 +182,7 @@ mod tests {
         .unwrap();
         registry.remember(1, CLEAR_OVERRIDE).unwrap();
         registry.remember(2, SET_STATE).unwrap();
-        Reader::new(CLEAR_OVERRIDE, registry).unwrap()
+        ValueDecoder::new(CLEAR_OVERRIDE, registry).unwrap()
     }
 
     fn encoded() -> Vec<u8> {
@@ -200,14 +202,14 @@ mod tests {
             "since_ms": 1, "version": 1, "votes": [],
         }))
         .unwrap();
-        let reader = Reader::of_states(reader().registry).unwrap();
+        let reader = ValueDecoder::of_states(reader().registry).unwrap();
         // The first id belongs to another schema now, and no registry has the second one.
         for id in [2, u32::MAX] {
             let encoder = Encoder::new(Schema::parse(id, STATE).unwrap().into());
             let value = encoder.encode(&state).unwrap();
             assert_eq!(reader.read(&value).await.as_ref(), Ok(&state));
             let cut = reader.read(&value[..value.len() - 1]).await;
-            assert!(matches!(cut, Err(Error::Undecodable(..))), "{cut:?}");
+            assert!(matches!(cut, Err(DecodeError::Undecodable(..))), "{cut:?}");
         }
     }
 
@@ -226,7 +228,9 @@ mod tests {
         ];
         for (value, expected) in cases {
             match reader().read(value).await {
-                Err(Error::Undecodable(reason, _)) => assert_eq!(reason, expected, "{value:?}"),
+                Err(DecodeError::Undecodable(reason, _)) => {
+                    assert_eq!(reason, expected, "{value:?}");
+                }
                 other => panic!("{value:?}: {other:?}"),
             }
         }

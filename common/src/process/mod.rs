@@ -1,0 +1,12 @@
+//! What each program needs as a process: settings, logs, metrics, shutdown, the clock, and reading its files.
+
+pub mod config;
+mod log_targets;
+pub mod logging;
+pub mod metrics;
+pub mod output;
+pub mod panics;
+pub mod pem;
+pub mod shutdown;
+pub mod text;
+pub mod time;
