@@ -3,11 +3,13 @@
 use std::{collections::BTreeMap, hint::black_box};
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use engine::membership::assign::{Before, Candidate, Members, Rules, assign};
+use engine::runtime::membership::assign::{
+    AssignmentRules, Candidate, CurrentPlacement, Members, assign,
+};
 
 const PARTITIONS: u32 = 1_000;
 const MEMBERS: usize = 30;
-const RULES: Rules = Rules {
+const RULES: AssignmentRules = AssignmentRules {
     standbys: 1,
     acceptable_lag: 10_000,
 };
@@ -24,8 +26,8 @@ fn members() -> Members {
 }
 
 /// Assigns the partitions, and gives each member the stores that it needs.
-fn assigned(mut members: Members) -> (Members, Vec<Before>) {
-    let mut before = vec![Before::default(); PARTITIONS as usize];
+fn assigned(mut members: Members) -> (Members, Vec<CurrentPlacement>) {
+    let mut before = vec![CurrentPlacement::default(); PARTITIONS as usize];
     let shares = assign(&members, &before, RULES);
     for ((partition, share), before) in (0..).zip(shares).zip(&mut before) {
         for holder in share.owner.iter().chain(&share.standbys) {

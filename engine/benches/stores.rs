@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Instant};
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use engine::{
-    store::{OBJECT, Shared, Store, row_key, rows::Rows},
+use engine::runtime::{
+    store::{OBJECT, Store, StoreResources, row_key, rows::Rows},
     task::epoch::TaskEpoch,
 };
 
@@ -16,7 +16,7 @@ const RESTORED: usize = 100_000;
 const ROW: usize = 400;
 
 fn store(directory: &tempfile::TempDir) -> Arc<Store> {
-    let shared = Shared::on_disk(8 << 20);
+    let shared = StoreResources::on_disk(8 << 20);
     Arc::new(Store::open(&shared, directory.path(), "bench", 0).expect("a store"))
 }
 

@@ -1,44 +1,101 @@
-//! Stateful stream processing on Kafka: the ideas of Kafka Streams, exactly once, in Rust.
+//! Decides one trusted state for each object from the reports of many agents, exactly once, on Kafka.
 //!
-//! Most users implement [`scenario::Scenario`]: one trusted state per object, decided by a vote over the latest
-//! report of each agent. [`testing::TestDriver`] tests it without a broker. For anything that is not a vote there is
-//! the layer below, [`task::processor::Processor`]: a pure function from events to changes of a store, timers and
-//! outputs. With [`service::Service`], it gets an API, and [`testing::ProcessorDriver`] tests it.
+//! To build such a service, implement [`Scenario`](scenario::Scenario): say what a report means and how the votes
+//! decide. The engine stores the votes, expires those of silent agents, applies the commands of operators, and publishes
+//! each change of state. `state_service::main::<YourScenario>()` then is the whole program.
 //!
-//! The folders of this crate are layers. Each imports only from those above it in this table:
+//! # A scenario
 //!
-//! | | |
+//! Probes report whether a site is down, and the majority decides:
+//!
+//! ```
+//! use engine::{
+//!     scenario::{Decision, Opinion, Scenario, majority},
+//!     serde::{Deserialize, Serialize},
+//!     testing::TestDriver,
+//! };
+//!
+//! #[derive(Clone, Serialize, Deserialize)]
+//! #[serde(crate = "engine::serde")]
+//! struct Report {
+//!     site: String,
+//!     probe: String,
+//!     at_ms: i64,
+//!     is_down: bool,
+//! }
+//!
+//! engine::verdicts! {
+//!     /// The state of a site.
+//!     enum Site { Up = "UP" Normal, Down = "DOWN" Critical }
+//! }
+//!
+//! struct SiteDown(majority::Rules);
+//!
+//! impl Scenario for SiteDown {
+//!     const NAME: &'static str = "site-down";
+//!     const REPORT_SCHEMA: &'static str = r#"{"type": "record", "name": "SiteReport", "fields": [
+//!         {"name": "site", "type": "string"}, {"name": "probe", "type": "string"},
+//!         {"name": "at_ms", "type": "long"}, {"name": "is_down", "type": "boolean"}]}"#;
+//!     type Report = Report;
+//!     type Read<'r> = Report;
+//!     type Verdict = Site;
+//!     type Tally = majority::Count<Site>;
+//!     // The flags --quorum, --freshness and --weight.
+//!     type Rules = majority::Rules;
+//!
+//!     fn new(rules: majority::Rules) -> Self {
+//!         Self(rules)
+//!     }
+//!
+//!     fn opinion<'r>(&self, report: &'r Report) -> Opinion<'r, Site> {
+//!         let verdict = if report.is_down { Site::Down } else { Site::Up };
+//!         Opinion::new(&report.site, &report.probe, verdict, report.at_ms)
+//!     }
+//!
+//!     fn freshness_ms(&self) -> i64 {
+//!         self.0.freshness_ms()
+//!     }
+//!
+//!     fn decide(&self, tally: &Self::Tally) -> Decision<Site> {
+//!         self.0.decide(tally)
+//!     }
+//! }
+//!
+//! // A test runs the same code as a service, without a broker.
+//! let now_ms = 1_700_000_000_000;
+//! let mut driver = TestDriver::new(SiteDown::new(majority::Rules::default()), now_ms);
+//! for (probe, is_down) in [("paris", true), ("tokyo", true), ("lima", false)] {
+//!     let (site, probe) = ("a.example".to_owned(), probe.to_owned());
+//!     driver.report("a.example", &Report { site, probe, at_ms: now_ms, is_down });
+//! }
+//! assert_eq!(driver.state("a.example").unwrap().verdict, "DOWN");
+//! ```
+//!
+//! # Where to go next
+//!
+//! | To | see |
 //! |---|---|
-//! | [`kafka`] | Direct calls of librdkafka, and all unsafe code. |
-//! | [`store`] | The committed rows of one partition, in memory and in RocksDB. |
-//! | [`task`] | Processes the records and timers of one partition, without I/O. |
-//! | [`worker`] | Runs tasks on a thread, and commits what they produce. |
-//! | [`restore`] | Brings stores to the end of their changelog, and keeps standbys there. |
-//! | [`membership`] | Decides which instance owns which partition. |
-//! | [`instance`] | Assembles and supervises the parts, and answers queries. |
+//! | validate reports, weight votes, or explain a verdict | [`scenario::Scenario`] |
+//! | decide by majority, or by k of n | [`scenario::majority`] |
+//! | vote with numbers instead of verdicts | [`scenario::general`] |
+//! | test expiry, commands, restarts and random histories | [`testing`] |
+//! | write a service that does not vote | [`service`] |
+//! | read published states, or send commands | [`schema`] |
+//!
+//! [`voting`] and [`runtime`] are the implementation. They are public for programs that host a scenario.
 
-pub mod instance;
-pub mod kafka;
-pub mod membership;
+mod compat;
 pub mod metrics;
-pub mod restore;
-pub mod scenario;
-pub mod service;
-pub mod store;
-pub mod task;
+pub mod runtime;
 pub mod testing;
-pub mod worker;
+pub mod voting;
+
+#[doc(inline)]
+pub use {runtime::service, voting::scenario};
 
 // What scenarios and services need for their reports, settings and tests, so that they can depend on this crate and on
 // `state-service` alone. With serde's macros, add `#[serde(crate = "engine::serde")]`.
 pub use {clap, common::schema, humantime, serde};
 
-// The paths of these modules in the first release. They stay valid.
 #[doc(hidden)]
-pub use {
-    instance::{config, identity, kafka_monitor as guard, query, reset},
-    kafka::{fetch, produce},
-    store::{digest, memory},
-    task::{epoch, intake, lookup, objects, processor, timers},
-    worker::{commit, watchdog},
-};
+pub use compat::*;

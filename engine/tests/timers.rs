@@ -11,12 +11,12 @@ use common::{
     avro::{Encoder, Schema, wire},
     schema::DEAD_LETTER,
 };
-use engine::{
-    store::{Shared, Store, memory::Pool},
+use engine::runtime::{
+    store::{Store, StoreResources, memory::MemoryPool},
     task::{
-        Progress, Schemas, Settings, Task,
+        ProcessOutcome, Schemas, Task, TaskSettings,
         epoch::TaskEpoch,
-        intake::{Limits, SourceRecord},
+        intake::{RecordLimits, SourceRecord},
         processor::{Context, Event, Failure, Processor, Value},
     },
 };
@@ -119,7 +119,7 @@ impl History {
 /// Runs a task as a worker does: one epoch is being committed while the next is filled.
 struct World {
     task: Task<Alarm>,
-    settings: Settings,
+    settings: TaskSettings,
     schemas: OneSchema,
     in_flight: Option<Arc<TaskEpoch>>,
     position: i64,
@@ -138,19 +138,19 @@ struct World {
 impl World {
     fn new() -> Self {
         let letters = Schema::parse(2, DEAD_LETTER).expect("a record schema");
-        let settings = Settings {
+        let settings = TaskSettings {
             source_topic: "reports".into(),
             partitions: 1,
-            limits: Limits {
+            limits: RecordLimits {
                 object_id_bytes: 8,
                 record_bytes: 64,
             },
             dead_letters: Encoder::new(Arc::new(letters)),
-            objects: Pool::of(1 << 20),
+            objects: MemoryPool::of(1 << 20),
         };
         let text = r#"{"type": "record", "name": "Alarm", "fields": []}"#;
         let schema = Schema::parse(SCHEMA, text).expect("a record schema");
-        let shared = Shared::in_memory().expect("an in-memory environment");
+        let shared = StoreResources::in_memory().expect("an in-memory environment");
         let store = Store::open(&shared, Path::new("/timers"), "app", 0).expect("a store");
         Self {
             task: Task::new(0, settings.clone(), Alarm, Arc::new(store), 0).expect("a task"),
@@ -178,7 +178,7 @@ impl World {
             value: Some(&value),
         };
         let progress = self.task.process(&record, &mut self.schemas, self.now_ms);
-        assert_eq!(progress.expect("the task goes on"), Progress::Done);
+        assert_eq!(progress.expect("the task goes on"), ProcessOutcome::Done);
         self.offset += 1;
     }
 

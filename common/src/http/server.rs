@@ -177,9 +177,10 @@ pub async fn serve(
             may_only_check: free < FOR_HEALTH,
             // Requests of other instances may use only half of the connections beyond the limit. The other half is for
             // health checks.
-            internal: match free >= FOR_HEALTH / 2 {
-                true => limits.internal,
-                false => Internal(&[]),
+            internal: if free >= FOR_HEALTH / 2 {
+                limits.internal
+            } else {
+                Internal(&[])
             },
         };
         close_if_unread(&stream, limits.unread);

@@ -64,9 +64,10 @@ impl Access {
     #[must_use]
     pub fn of(allowed: impl Iterator<Item = Operation>) -> Self {
         let allowed: BTreeSet<Operation> = allowed.collect();
-        match allowed.contains(&Operation::Describe) {
-            true => Self::Allowed(allowed),
-            false => Self::Untold,
+        if allowed.contains(&Operation::Describe) {
+            Self::Allowed(allowed)
+        } else {
+            Self::Untold
         }
     }
 }
@@ -220,10 +221,11 @@ pub fn refuses_group(config: &ClientConfig, within: Duration) -> bool {
 /// # Safety
 /// `error` must be null or valid.
 unsafe fn access(error: *const rdsys::rd_kafka_error_t, allowed: &[AclOperation]) -> Access {
-    let code = match error.is_null() {
-        true => Code::RD_KAFKA_RESP_ERR_NO_ERROR,
+    let code = if error.is_null() {
+        Code::RD_KAFKA_RESP_ERR_NO_ERROR
+    } else {
         // SAFETY: the caller guarantees that a pointer that is not null is valid.
-        false => unsafe { rdsys::rd_kafka_error_code(error) },
+        unsafe { rdsys::rd_kafka_error_code(error) }
     };
     match code {
         Code::RD_KAFKA_RESP_ERR_NO_ERROR => {
@@ -295,9 +297,10 @@ fn ask<C: ClientContext>(
 /// # Safety
 /// `pointer` is null or points to `len` elements that are valid for `'a`.
 unsafe fn array<'a, T>(pointer: *const T, len: usize) -> &'a [T] {
-    match pointer.is_null() {
-        true => &[],
+    if pointer.is_null() {
+        &[]
+    } else {
         // SAFETY: the caller guarantees that `pointer` is valid for `len` elements.
-        false => unsafe { slice::from_raw_parts(pointer, len) },
+        unsafe { slice::from_raw_parts(pointer, len) }
     }
 }

@@ -48,7 +48,7 @@ pub const LARGEST_RECORD_BYTES: usize = 8 << 20;
 /// How to reach Kafka.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Kafka")]
-// clap names a group after its struct, so all structs with the name `Args` would be the same group.
+// clap names a group after its struct. Without a group, the name cannot collide with a struct of a scenario.
 #[group(skip)]
 pub struct KafkaArgs {
     /// Brokers to start from, as host:port, separated by commas
@@ -205,9 +205,10 @@ impl FromStr for Setting {
         let known = ClientConfig::new().set(key, value).create_native_config();
         known.map_err(|error| match error {
             KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, why, ..) => {
-                match is_like_a_key(given) {
-                    true => why,
-                    false => format!("no setting of librdkafka has this name; {quote}"),
+                if is_like_a_key(given) {
+                    why
+                } else {
+                    format!("no setting of librdkafka has this name; {quote}")
                 }
             }
             KafkaError::ClientConfig(_, why, ..) => why,

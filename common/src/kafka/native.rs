@@ -179,11 +179,11 @@ pub(super) fn c_text(text: &str) -> CString {
 /// # Safety
 /// `pointer` is null, or points to a text that ends with a zero.
 pub(super) unsafe fn text(pointer: *const c_char) -> String {
-    match pointer.is_null() {
-        true => String::new(),
+    if pointer.is_null() {
+        String::new()
+    } else {
         // SAFETY: the caller guarantees that the text is valid.
-        false => unsafe { CStr::from_ptr(pointer) }
-            .to_string_lossy()
-            .into_owned(),
+        let text = unsafe { CStr::from_ptr(pointer) };
+        text.to_string_lossy().into_owned()
     }
 }

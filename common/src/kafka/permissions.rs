@@ -122,9 +122,10 @@ impl MissingAcls {
             RDKafkaErrorCode::ClusterAuthorizationFailed,
         ];
         let is_refused = code.is_some_and(|code| refusals.contains(&code));
-        match may_be_allowed && !is_refused {
-            true => error,
-            false => self.into(),
+        if may_be_allowed && !is_refused {
+            error
+        } else {
+            self.into()
         }
     }
 }

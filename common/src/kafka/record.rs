@@ -172,7 +172,7 @@ mod tests {
 
     /// A reader that has cached its own schema with id 1, and another schema with id 2. Its registry does not answer.
     fn reader() -> ValueDecoder<ClearOverride> {
-        let registry = Registry::new(&registry::RegistryArgs {
+        let registry = Registry::new(&crate::avro::registry::RegistryArgs {
             schema_registry_url: "http://127.0.0.1:9".to_owned(),
             schema_registry_user: None,
             schema_registry_password: None,

@@ -87,6 +87,12 @@ impl TopicNames {
             incidents: name("incidents"),
         }
     }
+
+    /// The topic in which a processor can keep a record of events, beside its states. Scenarios keep incidents there.
+    #[must_use]
+    pub fn archive(&self) -> &str {
+        &self.incidents
+    }
 }
 
 /// Checks an application id. All topic names begin with it, so it must consist of characters that Kafka allows in them.
@@ -619,14 +625,14 @@ pub async fn wait_for_access(kafka: &ClientConfig, needs: &[Need]) -> anyhow::Re
     wait_at_most(kafka, needs, Duration::from_mins(1)).await
 }
 
-/// Like [`wait_for_access`]. `patience` begins when the brokers first say that a topic is missing.
+/// Like [`wait_for_access`]. `timeout` begins when the brokers first say that a topic is missing.
 ///
 /// # Errors
 /// Fails like [`wait_for_access`].
 pub async fn wait_at_most(
     kafka: &ClientConfig,
     needs: &[Need],
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<()> {
     let mut missing_since = None;
     let mut pause = Duration::from_millis(100);
@@ -652,7 +658,7 @@ pub async fn wait_at_most(
                     let advice = format!(
                         "start the state service of {application}, which creates it, or correct the application id"
                     );
-                    if missing_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+                    if missing_since.get_or_insert_with(Instant::now).elapsed() >= timeout {
                         bail!("topic {topic} does not exist: {advice}");
                     }
                     tracing::warn!(

@@ -16,6 +16,18 @@ const MOVED: &[(&str, &str)] = &[
     ("common::states", "common::kafka::reader"),
     ("common::telemetry", "common::process::logging"),
     ("common::topics", "common::kafka::topics"),
+    ("engine::instance", "engine::runtime::instance"),
+    ("engine::membership", "engine::runtime::membership"),
+    ("engine::restore", "engine::runtime::restore"),
+    ("engine::restore::upkeep", "engine::runtime::restore::maintenance"),
+    ("engine::scenario", "engine::voting::scenario"),
+    ("engine::scenario::processor", "engine::voting::processor"),
+    ("engine::store", "engine::runtime::store"),
+    ("engine::task", "engine::runtime::task"),
+    ("engine::worker", "engine::runtime::worker"),
+    ("engine::worker::standstill", "engine::runtime::worker::stall"),
+    ("notifier::active", "notifier::leader"),
+    ("notifier::active::seat", "notifier::leader::election"),
 ];
 
 /// The directives to add for those that name former paths: `common::topics=debug` gives `common::kafka::topics=debug`.

@@ -12,7 +12,7 @@ use crate::process::config::{self, Validate};
 /// Settings of the logs.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Logs")]
-// clap names a group after its struct, so all structs with the name `Args` would be the same group.
+// clap names a group after its struct. Without a group, the name cannot collide with a struct of a scenario.
 #[group(skip)]
 pub struct LogArgs {
     /// What to log: a level, or targets with levels as in `info,engine=debug`
@@ -84,9 +84,10 @@ fn is_this_program(word: &str) -> bool {
 fn levels(text: &str) -> Result<EnvFilter, ParseError> {
     let known = text.split(',').map(|directive| {
         let (target, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
-        match level.trim().eq_ignore_ascii_case("warning") {
-            true => format!("{target}warn"),
-            false => directive.to_owned(),
+        if level.trim().eq_ignore_ascii_case("warning") {
+            format!("{target}warn")
+        } else {
+            directive.to_owned()
         }
     });
     let given: Vec<String> = known.collect();
@@ -143,8 +144,11 @@ pub fn reload_on_hang_up<T: Parser + Validate>(
         while hang_ups.recv().await.is_some() {
             let config = match config::try_parse::<T>(std::env::args_os().collect()) {
                 Ok(config) => config,
-                Err(mistakes) => {
-                    tracing::error!(?mistakes, "the settings have mistakes, nothing was changed");
+                Err(errors) => {
+                    tracing::error!(
+                        mistakes = ?errors,
+                        "the configuration is invalid, nothing was changed"
+                    );
                     continue;
                 }
             };

@@ -32,9 +32,10 @@ pub fn end_the_process() {
         if trace.status() == BacktraceStatus::Captured {
             told = format!("{told}\n{trace}");
         }
-        match tracing::enabled!(tracing::Level::ERROR) {
-            true => tracing::error!("{told}"),
-            false => output::complain(told),
+        if tracing::enabled!(tracing::Level::ERROR) {
+            tracing::error!("{told}");
+        } else {
+            output::complain(told);
         }
         if !IS_CAUGHT.get() {
             output::flush();

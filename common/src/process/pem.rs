@@ -123,7 +123,7 @@ mod tests {
         let parameters =
             "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
         let secret = text(ec.private_key_to_pem_pkcs8_passphrase(Cipher::aes_128_cbc(), b"secret"));
-        for (certificate, key, mistake) in [
+        for (certificate, key, expected) in [
             (&of_rsa, &pkcs1, ""),
             (&of_ec, &pkcs8, ""),
             (&of_ec, &format!("{parameters}{sec1}"), ""),
@@ -149,9 +149,9 @@ mod tests {
             (&of_ec.replace('M', "!"), &pkcs8, "certificate"),
         ] {
             match identity(file(certificate).path(), file(key).path()) {
-                Ok(_) => assert_eq!(mistake, ""),
+                Ok(_) => assert_eq!(expected, ""),
                 Err(error) => assert!(
-                    !mistake.is_empty() && error.to_string().contains(mistake),
+                    !expected.is_empty() && error.to_string().contains(expected),
                     "{error:#}"
                 ),
             }

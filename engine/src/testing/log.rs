@@ -7,18 +7,18 @@ use itertools::Itertools as _;
 use super::processor::CommittedOutput;
 
 /// Maximum number of lines.
-const MOST: usize = 200;
+const MAX_ENTRIES: usize = 200;
 
 /// The last events of a driver, and the states that it has published.
 #[derive(Debug, Default)]
-pub(super) struct Log {
+pub(super) struct EventLog {
     begun_ms: Option<i64>,
-    lines: VecDeque<(i64, Line)>,
+    lines: VecDeque<(i64, LogEntry)>,
 }
 
 /// What has happened.
 #[derive(Debug)]
-pub(super) enum Line {
+pub(super) enum LogEntry {
     /// The driver has processed this record.
     Record(Vec<u8>),
     /// The test has advanced the time until now.
@@ -29,11 +29,11 @@ pub(super) enum Line {
     Crash,
 }
 
-impl Log {
-    pub(super) fn add(&mut self, now_ms: i64, line: Line) {
+impl EventLog {
+    pub(super) fn add(&mut self, now_ms: i64, line: LogEntry) {
         self.begun_ms.get_or_insert(now_ms);
         self.lines.push_back((now_ms, line));
-        if self.lines.len() > MOST {
+        if self.lines.len() > MAX_ENTRIES {
             self.lines.pop_front();
         }
     }
@@ -49,10 +49,10 @@ impl Log {
         for (at_ms, line) in self.lines.iter().sorted_by_key(|(at_ms, _)| *at_ms) {
             let since = at_ms - self.begun_ms.unwrap_or_default();
             let text = match line {
-                Line::Record(value) => record(value),
-                Line::Output(committed) => format!("    -> {}", output(committed)),
-                Line::Advance => "the time advances until here".to_owned(),
-                Line::Crash => "crash".to_owned(),
+                LogEntry::Record(value) => record(value),
+                LogEntry::Output(committed) => format!("    -> {}", output(committed)),
+                LogEntry::Advance => "the time advances until here".to_owned(),
+                LogEntry::Crash => "crash".to_owned(),
             };
             let _ = writeln!(table, "{since:>+12}  {text}");
         }

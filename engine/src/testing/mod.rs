@@ -81,8 +81,12 @@ use common::{
 };
 
 use crate::{
-    scenario::{Codecs, ScenarioProcessor, general::Scenario, object::Stored, view},
-    task::epoch::Destination,
+    runtime::task::epoch::Destination,
+    voting::{
+        object::StoredObject,
+        processor::{Codecs, ScenarioProcessor, view},
+        scenario::general::Scenario,
+    },
 };
 
 mod histories;
@@ -248,7 +252,7 @@ impl<S: Scenario> TestDriver<S> {
     /// # Panics
     /// Panics if such a record is not an event.
     pub fn incident_events(&mut self) -> Vec<IncidentEvent> {
-        self.take_values(|to| to == Destination::Incidents)
+        self.take_values(|to| to == Destination::Archive)
     }
 
     /// The committed row of an object, decoded. Like a query, it accepts any spelling of the id.
@@ -256,8 +260,8 @@ impl<S: Scenario> TestDriver<S> {
     /// # Panics
     /// Panics if the store fails.
     #[must_use]
-    pub fn stored(&self, object_id: &str) -> Option<Stored> {
-        Some(Stored::decode(&self.find(object_id)?.1).expect("a row"))
+    pub fn stored(&self, object_id: &str) -> Option<StoredObject> {
+        Some(StoredObject::decode(&self.find(object_id)?.1).expect("a row"))
     }
 
     /// The id under which an object is stored, and its row.

@@ -15,17 +15,17 @@ use common::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::log::{Line, Log};
-use crate::{
+use super::log::{EventLog, LogEntry};
+use crate::runtime::{
     service::Service,
     store::{
-        FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, Shared, Store, TIMER, digest, memory::Pool,
-        row_key,
+        FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, Store, StoreResources, TIMER, digest,
+        memory::MemoryPool, row_key,
     },
     task::{
-        Progress, Schemas, Settings, Task,
+        ProcessOutcome, Schemas, Task, TaskSettings,
         epoch::{Destination, Output},
-        intake::{Limits, MAX_RECORD_BYTES, SourceRecord},
+        intake::{MAX_RECORD_BYTES, RecordLimits, SourceRecord},
         processor::{Failure, Processor, Value},
         timers,
     },
@@ -45,7 +45,7 @@ const FIRST_OF_RECORDS: u32 = 1_000;
 pub struct ProcessorDriver<P: Processor> {
     task: Task<P>,
     create: Arc<dyn Fn() -> P + Send + Sync>,
-    settings: Settings,
+    settings: TaskSettings,
     pub(super) schemas: KnownSchemas,
     /// The schemas that [`Self::record`] has registered.
     of_records: Vec<String>,
@@ -58,7 +58,7 @@ pub struct ProcessorDriver<P: Processor> {
     /// When each uncommitted output was written, for the history.
     written_ms: Vec<i64>,
     layout: Arc<AtomicU8>,
-    log: Log,
+    log: EventLog,
     /// Describes a value for the history.
     describe: fn(&avro::Schema, &[u8]) -> String,
 }
@@ -127,17 +127,17 @@ impl<P: Processor> ProcessorDriver<P> {
         describe: fn(&avro::Schema, &[u8]) -> String,
     ) -> Self {
         let dead_letters = registry.remember(DEAD_LETTER, schema::DEAD_LETTER);
-        let settings = Settings {
+        let settings = TaskSettings {
             source_topic: "reports".into(),
             partitions: 1,
-            limits: Limits {
+            limits: RecordLimits {
                 object_id_bytes: 512,
                 record_bytes: MAX_RECORD_BYTES,
             },
             dead_letters: Encoder::new(dead_letters.expect("a record schema")),
-            objects: Pool::of(64 << 20),
+            objects: MemoryPool::of(64 << 20),
         };
-        let shared = Shared::in_memory().expect("an in-memory environment");
+        let shared = StoreResources::in_memory().expect("an in-memory environment");
         let store = Store::open(&shared, Path::new("/test"), "test", 0).expect("a store");
         let layout = Arc::new(AtomicU8::new(OBJECT_LAYOUT));
         let task = Task::new(0, settings.clone(), create(), Arc::new(store), 0);
@@ -154,7 +154,7 @@ impl<P: Processor> ProcessorDriver<P> {
             outputs: Vec::new(),
             written_ms: Vec::new(),
             layout,
-            log: Log::default(),
+            log: EventLog::default(),
             describe,
         }
     }
@@ -204,7 +204,7 @@ impl<P: Processor> ProcessorDriver<P> {
         }
         self.now_ms = now_ms;
         self.fire();
-        self.log.add(now_ms, Line::Advance);
+        self.log.add(now_ms, LogEntry::Advance);
     }
 
     /// While `holds` is true, timers do not fire, so that records come before timers that are due. In a service, this
@@ -245,9 +245,10 @@ impl<P: Processor> ProcessorDriver<P> {
     /// Simulates a rolling upgrade: while an instance of the first release is running, the task stores nothing that
     /// this release cannot read. By default, no such instance is running.
     pub fn run_earlier_release(&mut self, is_running: bool) {
-        self.run_release_with(match is_running {
-            true => FIRST_OBJECT_LAYOUT,
-            false => OBJECT_LAYOUT,
+        self.run_release_with(if is_running {
+            FIRST_OBJECT_LAYOUT
+        } else {
+            OBJECT_LAYOUT
         });
     }
 
@@ -263,7 +264,7 @@ impl<P: Processor> ProcessorDriver<P> {
     pub fn raw(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
         // Like a worker, fire due timers before a record is processed.
         self.fire();
-        let line = Line::Record(value.unwrap_or_default().to_vec());
+        let line = LogEntry::Record(value.unwrap_or_default().to_vec());
         self.log.add(self.now_ms, line);
         let record = SourceRecord {
             offset: self.next_offset,
@@ -271,9 +272,9 @@ impl<P: Processor> ProcessorDriver<P> {
             key,
             value,
         };
-        let progress: Result<Progress, Failure> =
+        let progress: Result<ProcessOutcome, Failure> =
             self.task.process(&record, &mut self.schemas, self.now_ms);
-        assert_eq!(progress.expect("the task goes on"), Progress::Done);
+        assert_eq!(progress.expect("the task goes on"), ProcessOutcome::Done);
         self.note_outputs();
         self.next_offset += 1;
     }
@@ -312,7 +313,7 @@ impl<P: Processor> ProcessorDriver<P> {
             self.outputs
                 .extend(epoch.outputs.iter().map(CommittedOutput::from));
             for (output, at_ms) in epoch.outputs.iter().zip(self.written_ms.drain(..)) {
-                self.log.add(at_ms, Line::Output(output.into()));
+                self.log.add(at_ms, LogEntry::Output(output.into()));
             }
             self.task.committed();
         }
@@ -325,7 +326,7 @@ impl<P: Processor> ProcessorDriver<P> {
             (Destination::States, Some(value)) => format!("{key} is {}", self.describe(value)),
             (Destination::States, None) => format!("{key} is deleted"),
             (Destination::DeadLetters(reason), _) => format!("dead letter: {}", reason.name()),
-            (Destination::Incidents, value) => self.describe(value.unwrap_or_default()),
+            (Destination::Archive, value) => self.describe(value.unwrap_or_default()),
             (Destination::Source { partition }, _) => format!("sent to partition {partition}"),
         }
     }
@@ -339,7 +340,7 @@ impl<P: Processor> ProcessorDriver<P> {
     pub fn crash(&mut self) {
         self.assert_derived();
         self.written_ms.clear();
-        self.log.add(self.now_ms, Line::Crash);
+        self.log.add(self.now_ms, LogEntry::Crash);
         let store = Arc::clone(self.task.store());
         self.next_offset = self.task.committed_offset();
         let settings = self.settings.clone();

@@ -15,12 +15,15 @@ use common::{
     },
 };
 use engine::{
-    scenario::{
-        Codecs, ScenarioProcessor,
-        general::{Case, Decision, Opinion, Scenario, majority},
-        verify::{Anchor, Input, Outcome, Partition, Past, Published, Times, Tolerance, Verifier},
-    },
+    scenario::general::{Case, Decision, Opinion, Scenario, majority},
     testing::{Random, TestDriver},
+    voting::{
+        audit::verify::{
+            Anchor, InputRecord, ObjectTimeline, PartitionFacts, PublishedState, StateCheck, Times,
+            Tolerance, Verifier,
+        },
+        processor::{Codecs, ScenarioProcessor},
+    },
 };
 use site_attack::SiteAttack;
 
@@ -81,8 +84,8 @@ impl Scenario for Fading {
 /// A task, and what the topics have about it.
 struct Run<S: Scenario> {
     driver: TestDriver<S>,
-    inputs: Vec<Input>,
-    states: Vec<Published>,
+    inputs: Vec<InputRecord>,
+    states: Vec<PublishedState>,
 }
 
 impl<S: Scenario> Run<S> {
@@ -218,7 +221,7 @@ impl<S: Scenario> Run<S> {
         self.driver.raw(Some(SITE.as_bytes()), Some(&value));
         self.collect();
         if self.driver.dead_letters().is_empty() {
-            self.inputs.push(Input {
+            self.inputs.push(InputRecord {
                 offset: i64::try_from(self.inputs.len()).unwrap(),
                 written_ms,
                 schema,
@@ -229,7 +232,7 @@ impl<S: Scenario> Run<S> {
 
     fn collect(&mut self) {
         for (_, state) in self.driver.transitions() {
-            self.states.push(Published {
+            self.states.push(PublishedState {
                 offset: i64::try_from(self.states.len()).unwrap(),
                 written_ms: state
                     .as_ref()
@@ -251,7 +254,7 @@ impl<S: Scenario> Run<S> {
     fn check(
         &self,
         verifier: &mut Verifier<S>,
-        states: &[Published],
+        states: &[PublishedState],
         first: usize,
     ) -> Vec<(i64, String)> {
         let since_ms = if first == 0 {
@@ -268,13 +271,13 @@ impl<S: Scenario> Run<S> {
             .iter()
             .map(|state| state.written_ms)
             .chain([end_ms - 60_000, end_ms]);
-        let mut partition = Partition {
+        let mut partition = PartitionFacts {
             since_ms,
             has_earlier_records: unread > 0,
             whole_from: 0,
             times: Times::new(at_work.collect()),
         };
-        let past = Past {
+        let past = ObjectTimeline {
             object_id: SITE,
             inputs: &self.inputs[unread..],
             before: states[..first].last(),
@@ -285,7 +288,7 @@ impl<S: Scenario> Run<S> {
             .states
             .iter()
             .zip(&checked.outcomes)
-            .filter(|(_, outcome)| **outcome != Outcome::Right);
+            .filter(|(_, outcome)| **outcome != StateCheck::Right);
         let mut wrong: Vec<_> = wrong
             .map(|(state, outcome)| (state.offset, format!("{outcome:?}")))
             .collect();
@@ -409,8 +412,7 @@ fn a_changed_state_is_one_difference() {
     let mut verifier = verifier::<SiteAttack>(None);
     for seed in seeds(4) {
         let (run, mut random) = (Run::<SiteAttack>::random(seed, false), Random::new(seed));
-        let has_votes =
-            |state: &&Published| matches!(&state.state, Ok(Some(state)) if !state.votes.is_empty());
+        let has_votes = |state: &&PublishedState| matches!(&state.state, Ok(Some(state)) if !state.votes.is_empty());
         let offsets: Vec<i64> = run
             .states
             .iter()

@@ -11,8 +11,8 @@ use engine::{
         general::Scenario,
         view::{self, Alarm},
     },
-    store::INCIDENT_LAYOUT,
     task::processor::EARLIER_RELEASE,
+    voting::object::INCIDENT_LAYOUT,
 };
 
 use super::{

@@ -18,8 +18,9 @@ use engine::{
         late::{LateReport, LateReports},
         view,
     },
-    store::{INCIDENT_LAYOUT, IsMarked, OBJECT, row_key},
+    store::{IsMarked, OBJECT, row_key},
     task::processor::EARLIER_RELEASE,
+    voting::object::INCIDENT_LAYOUT,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

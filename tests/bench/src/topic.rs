@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use common::kafka::{self, KafkaArgs};
 use e2e::Application;
-use engine::kafka::fetch::{Fetched, Fetcher};
+use engine::runtime::kafka::fetch::{Fetched, Fetcher};
 use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::Consumer as _;

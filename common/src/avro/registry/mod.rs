@@ -30,7 +30,7 @@ use crate::{
 /// How to reach the schema registry.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Schema registry")]
-// clap names a group after its struct, so all structs with the name `Args` would be the same group.
+// clap names a group after its struct. Without a group, the name cannot collide with a struct of a scenario.
 #[group(skip)]
 pub struct RegistryArgs {
     /// URL of a registry with Confluent's API, for example http://localhost:8081. Of several URLs, separated by
@@ -335,9 +335,10 @@ impl Registry {
             }
             _ => error.error == NOT_AVRO,
         };
-        match is_final {
-            true => Err(RegistryError::Unknown { id, reason }),
-            false => Err(RegistryError::Unavailable(reason)),
+        if is_final {
+            Err(RegistryError::Unknown { id, reason })
+        } else {
+            Err(RegistryError::Unavailable(reason))
         }
     }
 
@@ -512,9 +513,10 @@ pub async fn records_in(args: &RegistryArgs, topic: &str) -> anyhow::Result<Vec<
         let names = names.filter(|name| !name.contains('-'));
         return Ok(names.map(str::to_owned).collect());
     }
-    match is_refused {
-        true => Ok(Vec::new()),
-        false => Err(RegistryError::Unavailable(unavailable).into()),
+    if is_refused {
+        Ok(Vec::new())
+    } else {
+        Err(RegistryError::Unavailable(unavailable).into())
     }
 }
 

@@ -157,7 +157,7 @@ struct Current {
     /// How often a changed access file has replaced the previous rules.
     changes: u64,
     /// Why the changed access file cannot be used.
-    mistake: Option<ReloadError>,
+    error: Option<ReloadError>,
 }
 
 #[derive(Debug)]
@@ -172,10 +172,10 @@ impl Shared {
     /// Must the access file be read again? After a mistake, it is read again every [`TRY_AGAIN`], even if it has not
     /// changed. The mistake may be in another file that the access file names.
     fn is_old(&self, current: &Current) -> bool {
-        match &current.mistake {
+        match &current.error {
             None => current.file.is_old(),
-            Some(mistake) => {
-                mistake.at.elapsed() >= TRY_AGAIN || mistake.changed != file::changed(&self.path)
+            Some(error) => {
+                error.at.elapsed() >= TRY_AGAIN || error.changed != file::changed(&self.path)
             }
         }
     }
@@ -207,7 +207,7 @@ impl Access {
             current: RwLock::new(Current {
                 file,
                 changes: 0,
-                mistake: None,
+                error: None,
             }),
             checked: Mutex::default(),
             checks: Arc::new(Semaphore::new(CHECKS)),
@@ -269,18 +269,14 @@ impl Access {
                         shared.checked.lock().clear();
                         current.file = Arc::new(file);
                         current.changes += 1;
-                        current.mistake = None;
+                        current.error = None;
                     }
                     Err(error) => {
                         let why = format!("{error:#}");
-                        if current
-                            .mistake
-                            .as_ref()
-                            .is_none_or(|known| known.why != why)
-                        {
+                        if current.error.as_ref().is_none_or(|known| known.why != why) {
                             tracing::error!(why, "the changed access file is ignored");
                         }
-                        current.mistake = Some(ReloadError {
+                        current.error = Some(ReloadError {
                             why,
                             changed,
                             at: Instant::now(),

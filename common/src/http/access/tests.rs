@@ -227,8 +227,8 @@ async fn a_file_counts_as_soon_as_the_files_that_it_names_are_right() {
     // Make the mistake old enough for another attempt.
     {
         let mut current = access.0.as_ref().unwrap().current.write();
-        let mistake = current.mistake.as_mut().unwrap();
-        mistake.at = mistake.at.checked_sub(TRY_AGAIN).unwrap();
+        let error = current.error.as_mut().unwrap();
+        error.at = error.at.checked_sub(TRY_AGAIN).unwrap();
     }
     assert_eq!(status().await, 401, "the new rules count");
 }

@@ -74,10 +74,10 @@ fn or_exit<T>(parsed: Result<T, ConfigError>) -> T {
     match parsed {
         Ok(config) => config,
         Err(ConfigError::Clap(error)) => error.exit(),
-        Err(ConfigError::Invalid(mistakes)) => {
+        Err(ConfigError::Invalid(errors)) => {
             crate::process::output::complain("the settings have mistakes:");
-            for mistake in mistakes {
-                crate::process::output::complain(format!("  - {mistake}"));
+            for error in errors {
+                crate::process::output::complain(format!("  - {error}"));
             }
             crate::process::output::complain("nothing was started; --help explains every setting");
             crate::process::output::flush();
@@ -99,11 +99,11 @@ fn try_parse_part<T: Parser + Validate>(
     whole: Option<&Command>,
 ) -> Result<T, ConfigError> {
     let config = T::from_arg_matches(&matches::<T>(args, whole)?).map_err(ConfigError::Clap)?;
-    let mistakes = config.validate();
-    if mistakes.is_empty() {
+    let errors = config.validate();
+    if errors.is_empty() {
         Ok(config)
     } else {
-        Err(ConfigError::Invalid(mistakes))
+        Err(ConfigError::Invalid(errors))
     }
 }
 
@@ -127,19 +127,19 @@ fn matches<T: Parser>(
         Some(_) => arg,
         None => arg.env(None::<&'static str>),
     });
-    let mut mistakes = environment_mistakes(&command);
-    mistakes.extend(flag_mistakes(&command, &args));
+    let mut errors = environment_errors(&command);
+    errors.extend(flag_errors(&command, &args));
     if let Some(path) = file_of(&command, &args) {
         match read_file(Path::new(&path)) {
             Ok(settings) => {
                 let file = SettingsFile { path, settings };
-                command = file.apply(command, &args, whole, &mut mistakes);
+                command = file.apply(command, &args, whole, &mut errors);
             }
-            Err(mistake) => mistakes.push(mistake),
+            Err(error) => errors.push(error),
         }
     }
-    if !mistakes.is_empty() {
-        return Err(ConfigError::Invalid(mistakes));
+    if !errors.is_empty() {
+        return Err(ConfigError::Invalid(errors));
     }
     let (command, args) = spread_lists(command, args);
     command
@@ -279,7 +279,7 @@ impl SettingsFile {
         mut command: Command,
         args: &[OsString],
         whole: Option<&Command>,
-        mistakes: &mut Vec<String>,
+        errors: &mut Vec<String>,
     ) -> Command {
         let path = &self.path;
         let mut defaults: Vec<(String, Vec<String>)> = Vec::new();
@@ -290,7 +290,7 @@ impl SettingsFile {
             };
             let Some(arg) = find(&command, flag).filter(|a| a.get_id() != "config") else {
                 if !whole.is_some_and(|whole| knows(whole, flag)) {
-                    mistakes.push(format!("config file {path}: there is no setting {key:?}"));
+                    errors.push(format!("config file {path}: there is no setting {key:?}"));
                 }
                 continue;
             };
@@ -302,7 +302,7 @@ impl SettingsFile {
                     .collect(),
             };
             for why in values.iter().filter_map(|v| check(&command, arg, v)) {
-                mistakes.push(format!("config file {path}: {key}: {why}"));
+                errors.push(format!("config file {path}: {key}: {why}"));
             }
             let id = arg.get_id().to_string();
             match defaults.iter_mut().find(|(known, _)| *known == id) {
@@ -367,9 +367,10 @@ fn values(command: &Command, arg: &Arg, text: &str) -> Vec<String> {
 fn in_file(command: &Command, arg: &Arg, text: &str) -> Vec<String> {
     let is_valid = |value: &str| check(command, arg, value).is_none();
     let values = values(command, arg, text);
-    match values.iter().all(|value| is_valid(value)) || !is_valid(text) {
-        true => values,
-        false => vec![text.to_owned()],
+    if values.iter().all(|value| is_valid(value)) || !is_valid(text) {
+        values
+    } else {
+        vec![text.to_owned()]
     }
 }
 
@@ -406,20 +407,20 @@ fn spread_lists(mut command: Command, mut args: Vec<OsString>) -> (Command, Vec<
 }
 
 /// Returns one message for each invalid environment variable. clap would report only the first one.
-fn environment_mistakes(command: &Command) -> Vec<String> {
+fn environment_errors(command: &Command) -> Vec<String> {
     let wrong = |arg: &Arg| {
         let text = environment(arg)?.into_string().ok()?;
-        let why = mistake(command, arg, &text)?;
+        let why = first_error(command, arg, &text)?;
         Some(format!("{}: {why}", arg.get_env()?.to_string_lossy()))
     };
     command.get_arguments().filter_map(wrong).collect()
 }
 
 /// Returns one message for each invalid flag. clap would report only the first one.
-fn flag_mistakes(command: &Command, args: &[OsString]) -> Vec<String> {
+fn flag_errors(command: &Command, args: &[OsString]) -> Vec<String> {
     let wrong = |arg: &Arg| {
         let given = occurrences(arg, args).into_iter();
-        let whys = given.filter_map(|(_, text)| mistake(command, arg, text));
+        let whys = given.filter_map(|(_, text)| first_error(command, arg, text));
         let flag = arg.get_long().unwrap_or_default();
         whys.map(|why| format!("--{flag}: {why}"))
             .collect::<Vec<_>>()
@@ -428,7 +429,7 @@ fn flag_mistakes(command: &Command, args: &[OsString]) -> Vec<String> {
 }
 
 /// Checks the text of a flag or an environment variable. Returns a message for its first invalid value.
-fn mistake(command: &Command, arg: &Arg, text: &str) -> Option<String> {
+fn first_error(command: &Command, arg: &Arg, text: &str) -> Option<String> {
     let values = values(command, arg, text);
     values.iter().find_map(|value| check(command, arg, value))
 }

@@ -26,21 +26,21 @@ struct Sample {
 
 impl Validate for Sample {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = Vec::new();
+        let mut errors = Vec::new();
         if self.quorum == 0 {
-            mistakes.push("quorum: must be at least 1".into());
+            errors.push("quorum: must be at least 1".into());
         }
         if self.limit == 0 {
-            mistakes.push("limit: must be at least 1".into());
+            errors.push("limit: must be at least 1".into());
         }
-        mistakes
+        errors
     }
 }
 
 fn parsed(args: &[&str]) -> Result<Sample, Vec<String>> {
     let all = ["sample"].iter().chain(args).map(Into::into).collect();
     try_parse(all).map_err(|e| match e {
-        ConfigError::Invalid(mistakes) => mistakes,
+        ConfigError::Invalid(errors) => errors,
         ConfigError::Clap(error) => vec![error.to_string()],
     })
 }
@@ -68,8 +68,8 @@ fn a_flag_wins_over_the_file_and_the_file_over_the_default() {
 fn every_mistake_is_told_at_once() {
     let file = file("quorum = 'many'\nquorumm = 3\nkafka.group.id = 'mine'\n");
     let path = file.path().to_str().unwrap();
-    let mistakes = parsed(&["--config", path, "--limit", "x"]).unwrap_err();
-    let all = mistakes.join("\n");
+    let errors = parsed(&["--config", path, "--limit", "x"]).unwrap_err();
+    let all = errors.join("\n");
     for expected in [
         "quorum: ",
         "no setting \"quorumm\"",
@@ -78,19 +78,19 @@ fn every_mistake_is_told_at_once() {
     ] {
         assert!(all.contains(expected), "{expected:?} is missing in:\n{all}");
     }
-    assert_eq!(mistakes.len(), 4, "{all}");
+    assert_eq!(errors.len(), 4, "{all}");
 }
 
 #[test]
 fn rules_over_values_are_told_at_once_too() {
-    let mistakes = parsed(&["--quorum", "0", "--limit", "0"]).unwrap_err();
-    assert_eq!(mistakes.len(), 2, "{mistakes:?}");
+    let errors = parsed(&["--quorum", "0", "--limit", "0"]).unwrap_err();
+    assert_eq!(errors.len(), 2, "{errors:?}");
 }
 
 #[test]
 fn a_missing_file_is_named() {
-    let mistakes = parsed(&["--config", "/does/not/exist.toml"]).unwrap_err();
-    assert!(mistakes[0].contains("/does/not/exist.toml"), "{mistakes:?}");
+    let errors = parsed(&["--config", "/does/not/exist.toml"]).unwrap_err();
+    assert!(errors[0].contains("/does/not/exist.toml"), "{errors:?}");
 }
 
 fn kafka_settings(sample: &Sample) -> Vec<(&str, &str)> {
@@ -157,8 +157,8 @@ fn no_message_has_a_secret() {
         &["--config", wrong.path().to_str().unwrap()],
     ];
     for args in cases {
-        let mistakes = parsed(args).unwrap_err().join("\n");
-        assert!(!mistakes.contains("S3cret"), "{args:?}: {mistakes}");
+        let errors = parsed(args).unwrap_err().join("\n");
+        assert!(!errors.contains("S3cret"), "{args:?}: {errors}");
     }
     // A help text shows default values. It must not show those that come from the settings file.
     let file = file("kafka.sasl.password = 'S3cret'");
@@ -195,8 +195,8 @@ fn commands_can_share_a_file() {
     };
     let part = parse("quorum = 5\nlimit = 6\nkafka.client.id = 'me'").unwrap();
     assert!(part.config.is_some() && part.limit == 6, "{part:?}");
-    let mistakes = format!("{:?}", parse("quorumm = 5").unwrap_err());
-    assert!(mistakes.contains("no setting"), "{mistakes}");
+    let errors = format!("{:?}", parse("quorumm = 5").unwrap_err());
+    assert!(errors.contains("no setting"), "{errors}");
 }
 
 #[test]
@@ -212,8 +212,8 @@ fn variables_in_a_file_are_replaced_or_refused() {
         ),
         ("quorum = ${QUORUM}", "put a variable in quotes"),
     ] {
-        let mistakes = read(text).unwrap_err();
-        assert!(mistakes[0].contains(expected), "{mistakes:?}");
+        let errors = read(text).unwrap_err();
+        assert!(errors[0].contains(expected), "{errors:?}");
     }
 }
 
@@ -223,7 +223,7 @@ fn what_was_pasted_with_a_setting_is_named() {
         ("quorum\u{a0}= 3", "no-break space"),
         ("```toml\nquorum = 3\n```", "remove the lines"),
     ] {
-        let mistake = parse_toml::<toml::Table>(text).unwrap_err();
-        assert!(mistake.contains(expected), "{mistake}");
+        let error = parse_toml::<toml::Table>(text).unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
 }

@@ -125,9 +125,10 @@ impl Incident {
         {
             self.add_pause(from_ms, now_ms, false);
         }
-        self.over_ms = match is_calming {
-            true => self.over_ms.or(Some(now_ms.saturating_add(calm_for_ms))),
-            false => None,
+        self.over_ms = if is_calming {
+            self.over_ms.or(Some(now_ms.saturating_add(calm_for_ms)))
+        } else {
+            None
         };
         (self.phase, self.phase_since_ms) = (phase, now_ms);
     }

@@ -11,13 +11,16 @@ use common::{
     schema::{self, SiteAttackReport},
 };
 use engine::{
-    scenario::{Codecs, ScenarioProcessor, general::Scenario},
-    store::{Shared, Store, memory::Pool},
-    task::{
-        Progress, Schemas, Settings, Task,
-        epoch::TaskEpoch,
-        intake::{Limits, SourceRecord},
+    runtime::{
+        store::{Store, StoreResources, memory::MemoryPool},
+        task::{
+            ProcessOutcome, Schemas, Task, TaskSettings,
+            epoch::TaskEpoch,
+            intake::{RecordLimits, SourceRecord},
+        },
     },
+    scenario::general::Scenario,
+    voting::processor::{Codecs, ScenarioProcessor},
 };
 
 /// Number of reports per millisecond of simulated time.
@@ -62,17 +65,17 @@ impl<S: Scenario> Drain<S> {
         let scenario = Arc::new(scenario);
         let codecs = Codecs::new(Encoder::new(parse(2, schema::STATE))).expect("a record schema");
         let codecs = codecs.with_registry(registry);
-        let settings = Settings {
+        let settings = TaskSettings {
             source_topic: "reports".into(),
             partitions: 1,
-            limits: Limits {
+            limits: RecordLimits {
                 object_id_bytes: 512,
                 record_bytes: 1 << 20,
             },
             dead_letters: Encoder::new(parse(3, schema::DEAD_LETTER)),
-            objects: Pool::of(1 << 30),
+            objects: MemoryPool::of(1 << 30),
         };
-        let shared = Shared::in_memory().expect("an in-memory environment");
+        let shared = StoreResources::in_memory().expect("an in-memory environment");
         let store = Store::open(&shared, Path::new("/bench"), "bench", 0).expect("a store");
         let processor = ScenarioProcessor::new(scenario, Arc::new(codecs), 5_000);
         let task = Task::new(0, settings, processor, Arc::new(store), 0).expect("a task");
@@ -128,7 +131,7 @@ impl<S: Scenario> Drain<S> {
                     value: Some(value),
                 };
                 let progress = self.task.process(&record, &mut self.schemas, self.now_ms);
-                assert_eq!(progress.expect("it goes on"), Progress::Done);
+                assert_eq!(progress.expect("it goes on"), ProcessOutcome::Done);
                 self.offset += 1;
             }
         }

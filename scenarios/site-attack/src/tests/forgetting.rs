@@ -1,7 +1,7 @@
 //! Expired votes and idle objects do not pile up.
 
 use common::schema::{CheckFields, SetSilence};
-use engine::task::processor::Value as _;
+use engine::runtime::task::processor::Value as _;
 
 use super::*;
 

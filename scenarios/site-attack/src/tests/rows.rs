@@ -2,11 +2,11 @@
 
 use common::schema::{Acknowledgement, CheckFields, Evidence, SetAcknowledgement, Silence};
 use engine::{
-    scenario::{
-        object::{Current, Object, OverrideRow, Stored, VoteOutcome},
-        view,
+    runtime::task::processor::Value as _,
+    voting::{
+        object::{CurrentState, Object, OverrideRow, StoredObject, VoteOutcome},
+        processor::view,
     },
-    task::processor::Value as _,
 };
 
 use super::*;
@@ -41,7 +41,7 @@ fn attacked() -> Object<SiteAttack> {
         object.apply(at, &opinion, FRESHNESS_MS, T0, &report);
     }
     object.timer_ms = Some(T0 + FRESHNESS_MS);
-    object.current = Some(Current {
+    object.current = Some(CurrentState {
         verdict: Some(1),
         previous: Some(None),
         basis: Basis::Votes,
@@ -83,7 +83,7 @@ fn objects_without_anything_new_are_stored_as_in_the_first_release() {
             Object::<SiteAttack>::timer_ms(expected),
             Some(T0 + FRESHNESS_MS)
         );
-        let stored = Stored::decode(expected).unwrap();
+        let stored = StoredObject::decode(expected).unwrap();
         let state = view::state::<SiteAttack>("o", expected).unwrap().unwrap();
         assert_eq!(
             (state.version, state.votes.len(), state.incident),
@@ -134,7 +134,7 @@ fn acknowledgement_silence_and_evidence_are_stored() {
         Object::<SiteAttack>::timer_ms(WITH_EXTRAS),
         Some(T0 + FRESHNESS_MS)
     );
-    let stored = Stored::decode(WITH_EXTRAS).unwrap();
+    let stored = StoredObject::decode(WITH_EXTRAS).unwrap();
     assert_eq!(stored.acknowledgement, object.acknowledgement.map(|a| *a));
     assert_eq!(stored.silence, object.silence.map(|s| *s));
     assert_eq!(stored.evidence, object.evidence.map(|e| *e));
@@ -143,10 +143,13 @@ fn acknowledgement_silence_and_evidence_are_stored() {
         (2, object.override_.map(|o| *o))
     );
     for cut in 0..WITH_EXTRAS.len() {
-        assert!(Stored::decode(&WITH_EXTRAS[..cut]).is_err(), "cut at {cut}");
+        assert!(
+            StoredObject::decode(&WITH_EXTRAS[..cut]).is_err(),
+            "cut at {cut}"
+        );
     }
     assert!(
-        Stored::decode(&[8, 0, 0, 0, 0, 0])
+        StoredObject::decode(&[8, 0, 0, 0, 0, 0])
             .unwrap_err()
             .starts_with("layout 8")
     );
@@ -204,7 +207,7 @@ fn incidents_are_stored_only_if_all_instances_can_read_them() {
         let read = view::state::<SiteAttack>(SITE, expected).unwrap();
         assert_eq!(read, driver.transitions().pop().unwrap().1);
         assert_eq!(read.unwrap().incident.is_some(), layout == 6);
-        assert_eq!(Stored::decode(expected).unwrap().transitions.len(), 4);
+        assert_eq!(StoredObject::decode(expected).unwrap().transitions.len(), 4);
         for cut in 0..expected.len() {
             assert!(
                 Object::<SiteAttack>::decode(&expected[..cut]).is_err(),
@@ -246,7 +249,10 @@ fn checks_are_stored_in_front_of_the_other_parts() {
     );
     assert!(!view::may_be_in_trouble::<SiteAttack>(WITH_CHECKS));
     for cut in 0..WITH_CHECKS.len() {
-        assert!(Stored::decode(&WITH_CHECKS[..cut]).is_err(), "cut at {cut}");
+        assert!(
+            StoredObject::decode(&WITH_CHECKS[..cut]).is_err(),
+            "cut at {cut}"
+        );
     }
 }
 

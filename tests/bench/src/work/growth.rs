@@ -6,7 +6,7 @@
 //! hour.
 
 use anyhow::Result;
-use engine::store::memory::LEAST_MIB;
+use engine::runtime::store::memory::MIN_MIB;
 
 use super::drain::Plan;
 use crate::load::{Load, Order};
@@ -46,8 +46,8 @@ pub(crate) const SECONDS: f64 = 300.0;
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
     let (ours, streams) = (Variant::ours(), Variant::streams());
     let small = Variant {
-        name: format!("{OURS}, {LEAST_MIB} MiB"),
-        ..Variant::ours().with("memory-mb", &LEAST_MIB.to_string())
+        name: format!("{OURS}, {MIN_MIB} MiB"),
+        ..Variant::ours().with("memory-mb", &MIN_MIB.to_string())
     };
     for round in 1..=run.rounds {
         for (agents, case) in AGENTS {

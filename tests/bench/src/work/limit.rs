@@ -12,9 +12,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use engine::kafka::fetch::{Fetched, Fetcher};
-use engine::kafka::produce::Producer;
-use engine::store::rows::Rows;
+use engine::runtime::{
+    kafka::{
+        fetch::{Fetched, Fetcher},
+        produce::BatchProducer,
+    },
+    store::rows::Rows,
+};
 use rdkafka::producer::Producer as _;
 use serde::{Deserialize, Serialize};
 
@@ -205,8 +209,9 @@ pub fn run(args: &Args) -> Result<()> {
 /// they are delivered, and commits.
 fn write(args: &Args, read: &AtomicU64) -> Result<u64> {
     let id = format!("{}-writer", args.to);
-    let config = engine::kafka::transactional::transactional(&topic::clients(&args.bootstrap), &id);
-    let (mut producer, [to]) = Producer::new(&config, [&args.to])?;
+    let config =
+        engine::runtime::kafka::transactional::transactional(&topic::clients(&args.bootstrap), &id);
+    let (mut producer, [to]) = BatchProducer::new(&config, [&args.to])?;
     producer.client().init_transactions(PATIENCE)?;
     let kinds = [(args.rows, args.row_bytes), (args.states, args.state_bytes)];
     let payloads = kinds.map(|(_, bytes)| vec![b'x'; bytes.saturating_sub(8)]);

@@ -10,7 +10,7 @@ use common::schema::{SiteAttackVerdict::UnderAttack, State};
 use e2e::api::{Cluster, Set};
 use e2e::topics::Record;
 use e2e::{Application, PATIENCE, story, story_of, until};
-use engine::worker::commit::{Missing, missing};
+use engine::runtime::worker::commit::{MissingRecord, missing};
 use rdkafka::admin::AdminOptions;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -154,7 +154,7 @@ async fn a_record_that_was_not_committed_is_not_there() -> Result<()> {
             let config = kafka.consumer("e2e", app.id());
             missing(config, &changelog, &BTreeMap::from([(0, offset)]))
         };
-        let gone = |offset, open| Ok(BTreeMap::from([(0, Missing { offset, open })]));
+        let gone = |offset, open| Ok(BTreeMap::from([(0, MissingRecord { offset, open })]));
         let seen = look(committed);
         ensure!(seen == Ok(BTreeMap::new()), "{seen:?}");
         let transaction = transaction(app, &changelog, 3)?;

@@ -6,8 +6,8 @@ use anyhow::{Result, anyhow, ensure};
 use common::process::{config::try_parse, shutdown::Shutdown};
 use e2e::{Application, PATIENCE, Topics, story, until};
 use engine::{
+    runtime::worker::now_ms,
     scenario::{Decision, Opinion, Scenario, majority},
-    worker::now_ms,
 };
 use my_scenario::{MyScenario, Report, State};
 

@@ -12,10 +12,14 @@ use common::kafka::{
     topics::{self, TopicSpec},
 };
 use e2e::{Application, PATIENCE, story, until};
-use engine::restore::{self, Done, Job, Phase, RestoreProgress, Stores};
-use engine::store::memory::Pool;
-use engine::store::{Shared, Store};
-use engine::worker::watchdog::Pulse;
+use engine::runtime::{
+    restore::{
+        self, RestoreJob, RestorePhase, RestoreProgress, RestoreResult, RestorerSettings,
+        StoresProgress,
+    },
+    store::{Store, StoreResources, memory::MemoryPool},
+    worker::watchdog::Pulse,
+};
 use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -104,22 +108,22 @@ fn kafka(app: &Application) -> kafka::Args {
 }
 
 struct Restorer {
-    jobs: mpsc::Sender<Job>,
-    stores: Arc<Stores>,
-    done: mpsc::Receiver<Done>,
+    jobs: mpsc::Sender<RestoreJob>,
+    stores: Arc<StoresProgress>,
+    done: mpsc::Receiver<RestoreResult>,
 }
 
 impl Restorer {
     fn start(app: &Application) -> Result<Self> {
         let (done, heard) = mpsc::channel();
-        let settings = restore::Settings {
+        let settings = RestorerSettings {
             kafka: kafka(app),
             application_id: app.id().to_owned(),
             names: Arc::new(app.names()),
             stores: app.folder().join("stores"),
-            shared: Shared::on_disk(1 << 20),
+            shared: StoreResources::on_disk(1 << 20),
             timer_of: |_| None,
-            pools: vec![Pool::of(64 << 20)],
+            pools: vec![MemoryPool::of(64 << 20)],
             queue_bytes: 16 << 20,
             // Close idle Kafka clients at once, so that each restore begins with new ones.
             rests_after: Duration::ZERO,
@@ -133,7 +137,7 @@ impl Restorer {
         })
     }
 
-    fn ask(&self, job: Job) -> Result<()> {
+    fn ask(&self, job: RestoreJob) -> Result<()> {
         self.jobs.send(job).ok().context("the restorer has ended")
     }
 
@@ -155,23 +159,23 @@ impl Restorer {
 
     fn restored(&self) -> Result<(Arc<Store>, i64)> {
         match self.done.recv_timeout(PATIENCE)? {
-            Done::Restored { store, offset, .. } => Ok((store, offset)),
-            Done::Cancelled(_) => bail!("cancelled"),
-            Done::LeftOpen(_) => bail!("a transaction is open"),
-            Done::Failed(_, error) => Err(error.into()),
+            RestoreResult::Restored { store, offset, .. } => Ok((store, offset)),
+            RestoreResult::Cancelled(_) => bail!("cancelled"),
+            RestoreResult::LeftOpen(_) => bail!("a transaction is open"),
+            RestoreResult::Failed(_, error) => Err(error.into()),
         }
     }
 
     fn cancelled(&self) -> Result<()> {
         let done = self.done.recv_timeout(PATIENCE)?;
-        ensure!(matches!(done, Done::Cancelled(0)), "not cancelled");
+        ensure!(matches!(done, RestoreResult::Cancelled(0)), "not cancelled");
         Ok(())
     }
 
     /// Ends the restorer, and waits until its stores are closed.
     async fn end(self, folder: &Path, app: &Application) -> Result<()> {
         drop(self.jobs);
-        let shared = Shared::on_disk(1 << 20);
+        let shared = StoreResources::on_disk(1 << 20);
         let open = async || Ok(Store::open(&shared, folder, app.id(), 0)?);
         e2e::eventually("the store is closed", PATIENCE, open).await?;
         Ok(())
@@ -203,8 +207,8 @@ async fn a_standby_keeps_up_becomes_active_and_comes_back() -> Result<()> {
 
         // A standby reads many rows at once at first, and single rows later. It must reach a lag of 0, although
         // transaction markers take offsets and the last transaction was aborted.
-        restorer.ask(Job::Follow(0))?;
-        let no_lag = |s: &RestoreProgress| s.phase == Phase::Following && s.lag() == Some(0);
+        restorer.ask(RestoreJob::Follow(0))?;
+        let no_lag = |s: &RestoreProgress| s.phase == RestorePhase::Following && s.lag() == Some(0);
         let first = restorer.stands("it keeps up", no_lag).await?;
         log.commit(60_100..60_200)?;
         let end = first.context("a standing")?.position + 101;
@@ -213,11 +217,11 @@ async fn a_standby_keeps_up_becomes_active_and_comes_back() -> Result<()> {
 
         // A standby can become active only when no transaction on the changelog is open.
         let pending = log.write(60_200..60_300)?;
-        restorer.ask(Job::Restore(0))?;
-        let waits = |s: &RestoreProgress| s.phase == Phase::Restoring;
+        restorer.ask(RestoreJob::Restore(0))?;
+        let waits = |s: &RestoreProgress| s.phase == RestorePhase::Restoring;
         restorer.stands("it is being restored", waits).await?;
         let early = restorer.done.recv_timeout(PATIENCE)?;
-        ensure!(matches!(early, Done::LeftOpen(0)), "with one open");
+        ensure!(matches!(early, RestoreResult::LeftOpen(0)), "with one open");
         log.producer.commit_transaction(CALL)?;
         log.rows = pending;
         let (store, offset) = restorer.restored()?;
@@ -229,18 +233,18 @@ async fn a_standby_keeps_up_becomes_active_and_comes_back() -> Result<()> {
         // The partition becomes a standby again while the task's store is still open. The standby must use the same
         // store.
         log.commit(60_300..60_400)?;
-        restorer.ask(Job::Follow(0))?;
+        restorer.ask(RestoreJob::Follow(0))?;
         restorer.stands("it keeps up again", no_lag).await?;
         // A standby writes rows to its store shortly after it has read them.
         let look = async || Ok(content(&store)? == log.rows);
         until("the rows are there", PATIENCE, look, |same| *same).await?;
         drop(store);
 
-        restorer.ask(Job::Cancel(0))?;
+        restorer.ask(RestoreJob::Cancel(0))?;
         restorer.cancelled()?;
-        let idle = |s: &RestoreProgress| s.phase == Phase::Idle && s.position == end + 202;
+        let idle = |s: &RestoreProgress| s.phase == RestorePhase::Idle && s.position == end + 202;
         restorer.stands("it is on disk", idle).await?;
-        restorer.ask(Job::Cancel(0))?;
+        restorer.ask(RestoreJob::Cancel(0))?;
         restorer.cancelled()?;
 
         // After a restart, the restorer finds the store complete.
@@ -248,7 +252,7 @@ async fn a_standby_keeps_up_becomes_active_and_comes_back() -> Result<()> {
         restorer.end(&folder, app).await?;
         let restorer = Restorer::start(app)?;
         restorer.stands("it is found", idle).await?;
-        restorer.ask(Job::Restore(0))?;
+        restorer.ask(RestoreJob::Restore(0))?;
         let (store, _) = restorer.restored()?;
         ensure!(content(&store)? == log.rows);
         Ok(())
@@ -262,16 +266,16 @@ async fn a_store_of_another_changelog_is_set_aside() -> Result<()> {
         let mut log = Log::new(app).await?;
         log.commit(1..100)?;
         let folder = app.folder().join("stores");
-        let shared = Shared::on_disk(1 << 20);
+        let shared = StoreResources::on_disk(1 << 20);
         let store = Store::open(&shared, &folder, app.id(), 0)?;
         store.apply([(&b"ostranger"[..], Some(&b"?"[..]))], 5000, None)?;
-        store.complete_at(engine::worker::now_ms());
+        store.complete_at(engine::runtime::worker::now_ms());
         store.flush()?;
         drop(store);
         let restorer = Restorer::start(app)?;
         let stands = |s: &RestoreProgress| s.position == 5000;
         restorer.stands("the store is found", stands).await?;
-        restorer.ask(Job::Restore(0))?;
+        restorer.ask(RestoreJob::Restore(0))?;
         let (store, _) = restorer.restored()?;
         ensure!(content(&store)? == log.rows);
         ensure!(folder.join("aside/0-1").exists());
@@ -287,7 +291,7 @@ async fn rows_deleted_from_the_changelog_are_missed_by_no_standby() -> Result<()
         let mut log = Log::with_policy(app, false).await?;
         log.commit(0..100)?;
         let restorer = Restorer::start(app)?;
-        restorer.ask(Job::Follow(0))?;
+        restorer.ask(RestoreJob::Follow(0))?;
         let no_lag = |s: &RestoreProgress| s.lag() == Some(0);
         restorer.stands("it keeps up", no_lag).await?;
         // The standby waits because a transaction is open. Now delete records that it has not read yet.
@@ -303,7 +307,7 @@ async fn rows_deleted_from_the_changelog_are_missed_by_no_standby() -> Result<()
         log.producer.abort_transaction(CALL)?;
         log.rows.clear();
         log.commit(200..300)?;
-        restorer.ask(Job::Restore(0))?;
+        restorer.ask(RestoreJob::Restore(0))?;
         let (store, _) = restorer.restored()?;
         ensure!(content(&store)? == log.rows, "what the changelog still has");
         Ok(())
@@ -317,7 +321,7 @@ async fn a_standby_on_a_full_disk_says_so() -> Result<()> {
         let mut log = Log::new(app).await?;
         log.commit(0..100)?;
         let restorer = Restorer::start(app)?;
-        restorer.ask(Job::Follow(0))?;
+        restorer.ask(RestoreJob::Follow(0))?;
         let no_lag = |s: &RestoreProgress| s.lag() == Some(0);
         restorer.stands("it keeps up", no_lag).await?;
         // Writes to `/dev/full` fail with "no space left on device". So the standby cannot write its next SST file.
@@ -328,9 +332,9 @@ async fn a_standby_on_a_full_disk_says_so() -> Result<()> {
                 symlink("/dev/full", table)?;
             }
         }
-        restorer.ask(Job::Cancel(0))?;
+        restorer.ask(RestoreJob::Cancel(0))?;
         match restorer.done.recv_timeout(PATIENCE)? {
-            Done::Failed(0, error) => ensure!(error.ends_the_instance(), "{error}"),
+            RestoreResult::Failed(0, error) => ensure!(error.ends_the_instance(), "{error}"),
             _ => bail!("the disk is full, and nobody says so"),
         }
         restorer.cancelled()

@@ -6,7 +6,7 @@ use common::{
     schema::SiteAttackVerdict::{Clear, UnderAttack},
 };
 use e2e::{Api, Application, PATIENCE, Service, api::Cluster, story, until};
-use engine::store::{OBJECT, Shared, Store, row_key};
+use engine::runtime::store::{OBJECT, Store, StoreResources, row_key};
 
 use crate::report;
 
@@ -115,12 +115,17 @@ async fn a_standby_that_differs_from_its_active_is_rebuilt() -> Result<()> {
         let stores = app.folder().join("b.state").join(app.id()).join("b/stores");
         let intruder = row_key(OBJECT, b"intruder");
         {
-            let store = Store::open(&Shared::on_disk(1 << 20), &stores, app.id(), partition)?;
+            let store = Store::open(
+                &StoreResources::on_disk(1 << 20),
+                &stores,
+                app.id(),
+                partition,
+            )?;
             let position = store.position()?;
             // Change the digest too, so that the store itself looks consistent.
             let digest = store.known_digest()?.context("a digest")?;
             let row = b"nobody wrote this";
-            let with = digest.wrapping_add(engine::store::digest::of_row(&intruder, row));
+            let with = digest.wrapping_add(engine::runtime::store::digest::of_row(&intruder, row));
             store.apply([(&*intruder, Some(&row[..]))], position, Some(with))?;
             store.flush()?;
         }
@@ -153,7 +158,12 @@ async fn a_standby_that_differs_from_its_active_is_rebuilt() -> Result<()> {
         // Afterwards, the standby must have the same rows as the owner.
         followed(&api).await?;
         ensure!(b.terminate().await? == 0, "{}", b.end_of_log());
-        let store = Store::open(&Shared::on_disk(1 << 20), &stores, app.id(), partition)?;
+        let store = Store::open(
+            &StoreResources::on_disk(1 << 20),
+            &stores,
+            app.id(),
+            partition,
+        )?;
         ensure!(
             store.get(&intruder)?.is_none(),
             "the intruder is still there"

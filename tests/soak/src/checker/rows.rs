@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use common::schema::{SiteAttackVerdict, Verdict as _, Vote};
-use engine::scenario::object::{Slot, Stored, StoredCheck};
+use engine::voting::object::{AgentVote, StoredCheck, StoredObject};
 
 use super::{Class, Finding, changelog::Value};
 use crate::model::{Heard, Object, leading};
@@ -54,7 +54,7 @@ pub fn check(
         for row in candidates(id) {
             let decode = |row: Arc<[u8]>| {
                 let checks = StoredCheck::decode_all(&row).map_err(|error| error.to_string())?;
-                Ok::<_, String>((Stored::decode(&row)?, checks))
+                Ok::<_, String>((StoredObject::decode(&row)?, checks))
             };
             match row.map(decode) {
                 None => why.push("it has no row".to_owned()),
@@ -83,7 +83,7 @@ pub fn check(
 /// Describes how a row differs from the model; `None` if they are equal.
 fn differs(
     object: &Object,
-    stored: &Stored,
+    stored: &StoredObject,
     checks: &[StoredCheck],
     moment: Moment,
 ) -> Option<String> {
@@ -156,7 +156,7 @@ fn differs(
 /// Compares the votes and the checks of all agents.
 fn votes_differ(
     object: &Object,
-    stored: &Stored,
+    stored: &StoredObject,
     checks: &[StoredCheck],
     moment: Moment,
 ) -> Option<String> {
@@ -199,12 +199,12 @@ fn votes_differ(
 }
 
 /// Is `slot` the vote that the check `heard` has at the time `at_ms`?
-fn is_fresh_vote(slot: &Slot, heard: &Heard, at_ms: i64) -> bool {
+fn is_fresh_vote(slot: &AgentVote, heard: &Heard, at_ms: i64) -> bool {
     slot.counted && has_vote(slot, &heard.vote_at(at_ms)) && *slot.report == *heard.bytes
 }
 
 /// Is the expired vote `slot` the last report of an agent with the checks `heard`?
-fn is_last_report(slot: &Slot, heard: &[Arc<Heard>]) -> bool {
+fn is_last_report(slot: &AgentVote, heard: &[Arc<Heard>]) -> bool {
     match heard {
         [only] if only.check.is_empty() => {
             has_vote(slot, &only.vote) && *slot.report == *only.bytes
@@ -216,7 +216,7 @@ fn is_last_report(slot: &Slot, heard: &[Arc<Heard>]) -> bool {
     }
 }
 
-fn has_vote(slot: &Slot, vote: &Vote) -> bool {
+fn has_vote(slot: &AgentVote, vote: &Vote) -> bool {
     let verdict = SiteAttackVerdict::ALL.get(usize::from(slot.verdict));
     slot.observed_at_ms == vote.observed_at_ms
         && slot.sequence == vote.sequence
@@ -237,6 +237,6 @@ fn are_checks(stored: &[&StoredCheck], heard: &[Arc<Heard>], at_ms: i64) -> bool
 }
 
 /// Is the timer of the object due at `at_ms` or earlier?
-fn is_armed(stored: &Stored, at_ms: i64) -> bool {
+fn is_armed(stored: &StoredObject, at_ms: i64) -> bool {
     stored.timer_ms.is_some_and(|armed_ms| armed_ms <= at_ms)
 }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use engine::scenario::object::Stored;
+use engine::voting::object::StoredObject;
 use rocksdb::{DB, Direction, IteratorMode, Options};
 
 use super::{
@@ -231,7 +231,7 @@ fn differences(dump: &Dump, expected: &Rows, changelog: &Changelog) -> Vec<(Clas
 fn lost_timers(dump: &Dump) -> Option<(Class, String)> {
     let mut lost = dump.rows.iter().filter_map(|(key, row)| {
         let (_, id) = key.split_first().filter(|(prefix, _)| **prefix == OBJECT)?;
-        let timer_ms = Stored::decode(row).ok()?.timer_ms?;
+        let timer_ms = StoredObject::decode(row).ok()?.timer_ms?;
         // Stores write times before 1970 as 1970, because negative numbers would be sorted wrongly.
         let moment_ms = timer_ms.max(0);
         let timer = [&moment_ms.to_be_bytes()[..], id].concat();
@@ -330,7 +330,7 @@ mod tests {
         // the format.
         let row = [3, 1, 10, 0, 0, 0, 0];
         assert_eq!(
-            Stored::decode(&row).map(|stored| stored.timer_ms),
+            StoredObject::decode(&row).map(|stored| stored.timer_ms),
             Ok(Some(5))
         );
         let mut dump = dump(1, &[]);

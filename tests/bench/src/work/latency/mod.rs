@@ -16,7 +16,7 @@ use common::{
     kafka::topics::TopicNames,
     schema::{SiteAttackReport, SiteAttackVerdict},
 };
-use engine::kafka::fetch::{Fetched, Fetcher};
+use engine::runtime::kafka::fetch::{Fetched, Fetcher};
 use parking_lot::Mutex;
 
 use super::waiting::broker_is_warm;

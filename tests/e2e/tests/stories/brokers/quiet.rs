@@ -67,8 +67,8 @@ async fn workers_and_leader_go_on_when_kafka_has_forgotten_them() -> Result<()> 
             shared(&api, &[("a", 8)]).await?;
             round(2).await?;
             for (words, expected) in [
-                ("forgotten a worker's idle producer", true),
-                ("forgotten the leader's idle producer", true),
+                ("a worker's transactional id expired", true),
+                ("the leader's transactional id expired", true),
                 ("transaction aborted", false),
                 ("worker ended", false),
             ] {

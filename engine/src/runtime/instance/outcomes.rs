@@ -1,0 +1,102 @@
+//! The outcomes of the last source records of a partition, for operators who wait for their commands.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+
+use crate::runtime::task::processor::Rejected;
+
+/// Number of dead letters to remember for each partition.
+const MAX_DEAD_LETTERS: usize = 1_000;
+
+/// The outcome of a source record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RecordOutcome {
+    /// The processor accepted the record.
+    Accepted,
+    /// The record became a dead letter.
+    Rejected(Rejected),
+    /// This instance does not know the outcome: another instance has processed the record, or too many dead letters
+    /// came after it.
+    Unknown,
+}
+
+/// The last dead letters of a running task.
+#[derive(Debug)]
+pub(crate) struct RecentOutcomes(Mutex<Recent>);
+
+#[derive(Debug)]
+struct Recent {
+    /// All dead letters from this source offset on are known.
+    known_from: i64,
+    rejected: VecDeque<(i64, Rejected)>,
+}
+
+impl RecentOutcomes {
+    /// Creates an empty list for a task that starts at source offset `from`. The outcomes of earlier records are
+    /// unknown.
+    pub(crate) fn new(from: i64) -> Self {
+        Self(Mutex::new(Recent {
+            known_from: from,
+            rejected: VecDeque::new(),
+        }))
+    }
+
+    /// Adds the dead letters of a committed epoch.
+    pub(crate) fn add(&self, rejected: &[(i64, Rejected)]) {
+        if rejected.is_empty() {
+            return;
+        }
+        let mut recent = self.0.lock();
+        recent.rejected.extend(rejected.iter().cloned());
+        while recent.rejected.len() > MAX_DEAD_LETTERS {
+            if let Some((offset, _)) = recent.rejected.pop_front() {
+                recent.known_from = offset + 1;
+            }
+        }
+    }
+
+    /// The outcome of the record at `offset`. The record must have been processed.
+    pub(crate) fn of(&self, offset: i64) -> RecordOutcome {
+        let recent = self.0.lock();
+        if offset < recent.known_from {
+            return RecordOutcome::Unknown;
+        }
+        let mut rejected = recent.rejected.iter();
+        let found = rejected.find(|(at, _)| *at == offset);
+        found.map_or(RecordOutcome::Accepted, |(_, why)| {
+            RecordOutcome::Rejected(why.clone())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::task::processor::Reason;
+
+    #[test]
+    fn an_outcome_is_told_as_long_as_it_is_known() {
+        let why = |offset: i64| Rejected::new(Reason::TooLarge, offset.to_string());
+        let outcomes = RecentOutcomes::new(10);
+        outcomes.add(&[(12, why(12))]);
+        let told = [9, 10, 12, 13].map(|offset| outcomes.of(offset));
+        let rejected = RecordOutcome::Rejected(why(12));
+        assert_eq!(
+            told,
+            [
+                RecordOutcome::Unknown,
+                RecordOutcome::Accepted,
+                rejected,
+                RecordOutcome::Accepted
+            ]
+        );
+        let many: Vec<_> = (100..100 + MAX_DEAD_LETTERS as i64)
+            .map(|at| (at, why(at)))
+            .collect();
+        outcomes.add(&many);
+        assert_eq!(outcomes.of(12), RecordOutcome::Unknown, "forgotten");
+        assert_eq!(outcomes.of(13), RecordOutcome::Accepted);
+        assert_eq!(outcomes.of(100), RecordOutcome::Rejected(why(100)));
+    }
+}

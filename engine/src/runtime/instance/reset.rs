@@ -1,0 +1,283 @@
+//! Resets an application: deletes its offsets, changelog, membership topics and local stores. The source and output
+//! topics are kept, so the application processes the source topic from the beginning again.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+    time::Instant,
+};
+
+use anyhow::{Context as _, bail};
+use common::kafka::{
+    self, KafkaArgs, KafkaContext,
+    permissions::{self, MissingAcls, Need, Operation},
+    topics::TopicNames,
+};
+use rdkafka::{
+    Offset, TopicPartitionList,
+    admin::{AdminClient, AdminOptions},
+    consumer::Consumer as _,
+    error::RDKafkaErrorCode,
+};
+
+use crate::runtime::{
+    instance::identity::{self, InstanceFolder},
+    kafka::transactional::is_refused,
+    membership::{
+        InstanceId, InstanceRow, InstanceStatus,
+        link::{self, Link, MembershipUpdate},
+    },
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for reading the membership topics.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to listen for heartbeats; a running instance sends several in this time.
+const LISTEN: Duration = Duration::from_secs(2);
+
+/// The application to reset.
+#[derive(Debug, Clone)]
+pub struct ResetTarget {
+    /// Connection settings for Kafka.
+    pub kafka: KafkaArgs,
+    /// Application id.
+    pub application_id: String,
+    /// State directory of the application's instances on this machine.
+    pub state_dir: PathBuf,
+}
+
+/// Everything that a reset would delete.
+#[derive(Debug)]
+pub struct ResetPlan {
+    /// Running instances. An application with running instances cannot be reset.
+    pub active: Vec<InstanceId>,
+    /// Instances that have not left but send no heartbeats. They may be suspended, so their producers are fenced.
+    pub silent: Vec<InstanceId>,
+    /// The transactional ids of all instances.
+    transactional_ids: Vec<String>,
+    /// The committed offset and the end offset of each source partition.
+    pub offsets: Vec<(Option<i64>, i64)>,
+    /// The existing internal topics, with their number of records.
+    pub internal: Vec<(String, i64)>,
+    /// Folders of the application's instances on this machine.
+    pub slots: Vec<InstanceFolder>,
+}
+
+impl ResetPlan {
+    /// Is there nothing to reset?
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.internal.is_empty()
+            && self.slots.is_empty()
+            && self.offsets.iter().all(|(offset, _)| offset.is_none())
+    }
+}
+
+/// The permissions that a reset needs, apart from the transactional ids.
+fn needs(application_id: &str, names: &TopicNames) -> Vec<Need> {
+    use Operation::{Delete, Describe, Read};
+    vec![
+        Need::topic(&names.reports, &[Describe]),
+        Need::topic(&names.changelog, &[Delete]),
+        Need::topic(&names.instances, &[Read, Delete]),
+        Need::topic(&names.plans, &[Read, Delete]),
+        Need::group(application_id, &[Delete]),
+    ]
+}
+
+/// Collects everything that [`execute`] would delete. Blocks for some seconds.
+///
+/// # Errors
+/// Fails if the brokers do not answer or the state directory cannot be read.
+pub fn survey(target: &ResetTarget) -> anyhow::Result<ResetPlan> {
+    let id = &target.application_id;
+    let names = TopicNames::of(id);
+    let client = target.kafka.consumer(&format!("{id}-reset"), id);
+    let client: kafka::Consumer = kafka::create(&client)?;
+    let needs = needs(id, &names);
+    let answer = permissions::ask(client.client(), &needs, REQUEST_TIMEOUT);
+    kafka::native::serve_logs(client.client());
+    let mut lacking = answer.context("the brokers do not answer")?.lacking;
+    lacking.extend(permissions::refused_groups(
+        &target.kafka,
+        &needs,
+        REQUEST_TIMEOUT,
+    ));
+    if !lacking.is_empty() {
+        return Err(MissingAcls(lacking).into());
+    }
+    let metadata = client
+        .fetch_metadata(None, REQUEST_TIMEOUT)
+        .context("the brokers do not answer")?;
+    let partitions = |name: &str| {
+        let mut topics = metadata.topics().iter();
+        let topic = topics.find(|topic| topic.name() == name);
+        let count = topic.map_or(0, |topic| topic.partitions().len());
+        i32::try_from(count).unwrap_or(i32::MAX)
+    };
+    let mut internal = Vec::new();
+    for name in [&names.changelog, &names.plans, &names.instances] {
+        if partitions(name) > 0 {
+            internal.push((name.clone(), records(&client, name, partitions(name))?));
+        }
+    }
+    let rows = match partitions(&names.instances) {
+        0 => InstanceRows::default(),
+        _ => listen(target, &names)?,
+    };
+    let silent = |id: &&InstanceId| !rows.alive.contains(*id);
+    let present = rows
+        .all
+        .iter()
+        .filter(|(_, row)| row.status == InstanceStatus::Present);
+    Ok(ResetPlan {
+        silent: present.map(|(id, _)| id).filter(silent).cloned().collect(),
+        active: rows.alive.into_iter().collect(),
+        transactional_ids: rows
+            .all
+            .into_values()
+            .flat_map(|row| row.transactional_ids)
+            .collect(),
+        offsets: offsets(&client, &names.reports, partitions(&names.reports))?,
+        internal,
+        slots: identity::slots(&target.state_dir, id)?,
+    })
+}
+
+#[derive(Default)]
+struct InstanceRows {
+    all: BTreeMap<InstanceId, InstanceRow>,
+    alive: BTreeSet<InstanceId>,
+}
+
+/// Reads the rows of all instances, and then listens for heartbeats.
+fn listen(target: &ResetTarget, names: &TopicNames) -> anyhow::Result<InstanceRows> {
+    let mut rows = InstanceRows::default();
+    let client_id = format!("{}-reset", target.application_id);
+    let mut link = Link::new(&target.kafka, names, &target.application_id, &client_id)?;
+    link.read_to_end(READ_TIMEOUT, &|| true, &mut |update| {
+        if let MembershipUpdate::Row(id, Some(row)) = update {
+            rows.all.insert(id, row);
+        }
+    })?;
+    let deadline = Instant::now() + LISTEN;
+    while Instant::now() < deadline {
+        link.poll(Duration::from_millis(50), &mut |update| {
+            if let MembershipUpdate::Row(id, Some(row)) = update {
+                if row.status == InstanceStatus::Present {
+                    rows.alive.insert(id.clone());
+                }
+                rows.all.insert(id, row);
+            }
+        });
+    }
+    Ok(rows)
+}
+
+fn records(client: &kafka::Consumer, topic: &str, partitions: i32) -> anyhow::Result<i64> {
+    let mut sum = 0;
+    for partition in 0..partitions {
+        let (low, high) = client.fetch_watermarks(topic, partition, REQUEST_TIMEOUT)?;
+        sum += high - low;
+    }
+    Ok(sum)
+}
+
+fn offsets(
+    client: &kafka::Consumer,
+    source: &str,
+    partitions: i32,
+) -> anyhow::Result<Vec<(Option<i64>, i64)>> {
+    let mut list = TopicPartitionList::new();
+    for partition in 0..partitions {
+        list.add_partition(source, partition);
+    }
+    let committed = client
+        .committed_offsets(list, REQUEST_TIMEOUT)
+        .context(
+            "cannot read the committed offsets; after a crash, Kafka may return them only after a minute: try again",
+        )?;
+    let mut offsets = Vec::new();
+    for element in committed.elements() {
+        let (_, end) = client.fetch_watermarks(source, element.partition(), REQUEST_TIMEOUT)?;
+        let offset = match element.offset() {
+            Offset::Offset(offset) => Some(offset),
+            _ => None,
+        };
+        offsets.push((offset, end));
+    }
+    Ok(offsets)
+}
+
+/// Fences the leader and these transactional ids. Retries until it succeeds.
+fn fence(kafka: &KafkaArgs, application_id: &str, ids: &[String]) -> anyhow::Result<()> {
+    let leader = link::leader_id(application_id);
+    if let Err(error) = link::claim_producer(kafka, &leader)
+        && error.downcast_ref().is_some_and(is_refused)
+    {
+        let ids = Need::transactional_ids(&format!("{application_id}-"));
+        return Err(MissingAcls(vec![ids]).into());
+    }
+    for id in std::iter::once(&leader).chain(ids) {
+        link::fence(kafka, id, || true);
+    }
+    Ok(())
+}
+
+/// Deletes everything that `survey` has found. If it is interrupted, it can be repeated.
+///
+/// # Errors
+/// Fails if an instance of the application is running, or if Kafka refuses.
+pub async fn execute(target: &ResetTarget, survey: &ResetPlan) -> anyhow::Result<()> {
+    if !survey.active.is_empty() {
+        bail!(
+            "{} still runs: stop every instance of {} first",
+            survey.active.join(", "),
+            target.application_id
+        );
+    }
+    if let Some(slot) = survey.slots.iter().find(|slot| slot.in_use) {
+        bail!(
+            "{} is in use: stop the instance first",
+            slot.folder.display()
+        );
+    }
+    // An instance that is suspended must not write after it resumes.
+    let kafka = target.kafka.clone();
+    let ids = survey.transactional_ids.clone();
+    let application_id = target.application_id.clone();
+    let fenced = tokio::task::spawn_blocking(move || fence(&kafka, &application_id, &ids));
+    fenced.await.context("cannot fence the instances")??;
+    let admin = target
+        .kafka
+        .client(&format!("{}-reset", target.application_id));
+    let admin: AdminClient<KafkaContext> = kafka::create(&admin)?;
+    let options = AdminOptions::new()
+        .request_timeout(Some(REQUEST_TIMEOUT))
+        .operation_timeout(Some(REQUEST_TIMEOUT));
+    // Delete the offsets first. If the reset is interrupted after that, known reports are read again and ignored. If
+    // the stores were deleted first, an interrupted reset would lose reports, because reading would continue at the old
+    // offsets.
+    let groups = admin.delete_groups(&[&target.application_id], &options);
+    for result in groups.await.context("cannot delete the consumer group")? {
+        match result {
+            Ok(_) | Err((_, RDKafkaErrorCode::GroupIdNotFound)) => {}
+            Err((group, code)) => bail!("cannot delete the offsets of group {group}: {code}"),
+        }
+    }
+    let names: Vec<&str> = survey.internal.iter().map(|(name, _)| &**name).collect();
+    if !names.is_empty() {
+        let topics = admin.delete_topics(&names, &options);
+        for result in topics.await.context("cannot delete the internal topics")? {
+            match result {
+                Ok(_) | Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => {}
+                Err((topic, code)) => bail!("cannot delete topic {topic}: {code}"),
+            }
+        }
+    }
+    for slot in &survey.slots {
+        slot.remove_stores()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,164 @@
+//! Counts the objects of a store by a class that their processor defines.
+//!
+//! The rows are counted in several steps, in the order of their keys. Each commit adjusts the counts of the rows that
+//! are already counted, so that no row needs to be counted again.
+
+use std::collections::BTreeMap;
+
+use super::{OBJECT, Store, StoreError, rows::Rows, secondary_index::SecondaryIndex};
+
+/// The class of an object (see [`Value::class`](crate::runtime::task::processor::Value::class)).
+pub type Class = u8;
+
+/// A change of an object's class by a commit. `None` means that the object has no class, or does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClassChange {
+    /// Index of the object's row in the commit.
+    pub row: usize,
+    /// The class before the commit.
+    pub from: Option<Class>,
+    /// The class after the commit.
+    pub to: Option<Class>,
+}
+
+#[derive(Debug)]
+pub(super) struct ClassCounts {
+    /// The rows before this key are counted; `None` if all are.
+    next: Option<Vec<u8>>,
+    by_class: BTreeMap<Class, u64>,
+    /// The indexes are here because they follow the same commits as the counts, and are reset with them.
+    pub(super) indexes: Vec<SecondaryIndex>,
+}
+
+impl Default for ClassCounts {
+    fn default() -> Self {
+        Self {
+            next: Some(vec![OBJECT]),
+            by_class: BTreeMap::new(),
+            indexes: Vec::new(),
+        }
+    }
+}
+
+impl ClassCounts {
+    fn add(&mut self, class: Option<Class>) {
+        if let Some(class) = class {
+            *self.by_class.entry(class).or_default() += 1;
+        }
+    }
+
+    /// Adjusts the counts to a commit. Skips rows that are not counted yet, because [`Store::count_some`] will count
+    /// them.
+    pub(super) fn commit(&mut self, rows: &Rows, changes: &[ClassChange]) {
+        self.indexes.retain_mut(|indexes| indexes.commit(rows));
+        for change in changes {
+            let mut row = rows.range(change.row..change.row + 1);
+            let is_counted = |(key, _): (&[u8], _)| match &self.next {
+                Some(next) => key < &next[..],
+                None => true,
+            };
+            if !row.next().is_some_and(is_counted) {
+                continue;
+            }
+            if let Some(count) = change.from.and_then(|class| self.by_class.get_mut(&class)) {
+                *count = count.saturating_sub(1);
+            }
+            self.add(change.to);
+        }
+    }
+}
+
+impl Store {
+    /// The number of objects of each class; `None` until [`Self::count_some`] has counted them all.
+    #[must_use]
+    pub fn counts(&self) -> Option<BTreeMap<Class, u64>> {
+        let counts = self.counts.lock();
+        counts.next.is_none().then(|| counts.by_class.clone())
+    }
+
+    /// Counts some of the objects that are not counted yet. `class` reads the class from a row. Returns `true` if all
+    /// are counted. Commits have to wait during this call. Only the owner of the store may call this, because rows that
+    /// another instance has committed reset the counts.
+    ///
+    /// # Errors
+    /// If RocksDB fails. The next call then starts again.
+    pub fn count_some(&self, class: impl Fn(&[u8]) -> Option<Class>) -> Result<bool, StoreError> {
+        // No commit can change the rows while this guard is held.
+        let memtables = self.memtables();
+        let mut counts = self.counts.lock();
+        let Some(from) = counts.next.clone() else {
+            return Ok(true);
+        };
+        let counted = self.scan_some(&memtables, &from, &mut |_, row| {
+            counts.add(class(row));
+            true
+        });
+        match counted {
+            Ok(next) => counts.next = next,
+            Err(error) => {
+                *counts = ClassCounts::default();
+                return Err(error);
+            }
+        }
+        Ok(counts.next.is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::runtime::store::{StoreResources, row_key};
+
+    /// The class of an object in this test is the first byte of its row.
+    fn class(row: &[u8]) -> Option<Class> {
+        row.first().copied()
+    }
+
+    fn commit(store: &Store, position: i64, id: u16, to: Option<Class>) {
+        let key = row_key(OBJECT, &id.to_be_bytes());
+        let from = store.get(&key).unwrap().as_deref().and_then(class);
+        let mut rows = Rows::default();
+        rows.push(&key, to.map(|class| [class]).as_ref().map(|row| &row[..]));
+        let changes = [ClassChange { row: 0, from, to }];
+        let timers = Rows::default();
+        store
+            .apply_committed(&rows, &timers, 0, position, &changes)
+            .unwrap();
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+        #[test]
+        fn counts_follow_commits_also_while_counting(
+            before in 0..2_500_u16,
+            steps in proptest::collection::vec((0..3_000_u16, proptest::option::of(0..4_u8), any::<bool>()), 0..60),
+        ) {
+            let shared = StoreResources::in_memory().unwrap();
+            let store = Store::open(&shared, Path::new("/counts"), "test", 0).unwrap();
+            for id in 0..before {
+                commit(&store, i64::from(id), id, Some(1));
+            }
+            let mut position = i64::from(before);
+            for (id, to, count) in steps {
+                if count {
+                    store.count_some(class).unwrap();
+                }
+                position += 1;
+                commit(&store, position, id, to);
+            }
+            while !store.count_some(class).unwrap() {}
+            let mut expected = BTreeMap::new();
+            store.scan(&[OBJECT], |_, row| {
+                *expected.entry(row[0]).or_insert(0) += 1;
+                true
+            }).unwrap();
+            let mut found = store.counts().unwrap();
+            found.retain(|_, count| *count > 0);
+            prop_assert_eq!(found, expected);
+        }
+    }
+}

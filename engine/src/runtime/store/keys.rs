@@ -1,0 +1,65 @@
+//! Keys of rows: their prefixes, and how to compare many of them.
+
+/// Prefix of the rows that hold a processor's values.
+pub const OBJECT: u8 = b'o';
+/// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
+/// instances can read it (see [`Context::layout`](crate::runtime::task::processor::Context::layout)).
+pub const OBJECT_LAYOUT: u8 = 7;
+/// The layout of objects from which on they can have an acknowledgement, a silence, evidence and a history.
+pub const UPGRADED_OBJECT_LAYOUT: u8 = 5;
+/// The layout of objects that all releases read.
+pub const FIRST_OBJECT_LAYOUT: u8 = 3;
+/// Prefix of the rows that hold timers. They are not in the changelog, but derived from the values (see
+/// [`crate::runtime::task::timers`]).
+pub const TIMER: u8 = b't';
+/// Key of the row that holds the source offset (see [`Store::source_offset`](super::Store::source_offset)).
+pub const SOURCE: u8 = b'y';
+/// Key of the row that holds a digest of all objects. Sorts after all other keys.
+pub const DIGEST: u8 = b'z';
+/// First byte of the keys of a store's metadata. Metadata is stored as rows, so that it changes together with the other
+/// rows. Its keys sort before all keys of the changelog.
+pub(super) const META: u8 = 0;
+
+/// Puts `prefix` before `key`.
+#[must_use]
+pub fn row_key(prefix: u8, key: &[u8]) -> Vec<u8> {
+    [&[prefix], key].concat()
+}
+
+/// Key of the row that holds the offset of an added source partition. Sorts after [`SOURCE`].
+pub(crate) fn added_source_key(added: u32) -> Vec<u8> {
+    row_key(SOURCE, &added.to_be_bytes())
+}
+
+/// Whether this is the key of an object's row.
+pub(crate) fn is_object(key: &[u8]) -> bool {
+    key.first() == Some(&OBJECT)
+}
+
+/// Whether a changelog can have a row with this key.
+pub(crate) fn is_row(key: &[u8]) -> bool {
+    key.first()
+        .is_some_and(|first| ![META, TIMER].contains(first))
+}
+
+/// The length of the prefix that all keys share.
+pub(crate) fn common_prefix_len_of_all<'k>(mut keys: impl Iterator<Item = &'k [u8]>) -> usize {
+    let first = keys.next().unwrap_or_default();
+    keys.fold(first.len(), |common, key| {
+        common_prefix_len(&first[..common], key)
+    })
+}
+
+/// The length of the prefix that both keys share.
+pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+}
+
+/// The first eight bytes of a key, as a number with the same sort order. Sorting by these numbers avoids most reads of
+/// the keys, which are scattered in memory. Callers skip the common prefix of the keys first.
+pub(crate) fn head(key: &[u8]) -> u64 {
+    let mut head = [0; 8];
+    let len = key.len().min(head.len());
+    head[..len].copy_from_slice(&key[..len]);
+    u64::from_be_bytes(head)
+}

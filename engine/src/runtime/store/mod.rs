@@ -1,0 +1,292 @@
+//! The store of one task: a committed prefix of the changelog, in memory and in RocksDB.
+//!
+//! Rows arrive after their transaction was committed, together with the changelog position that they reach. They stay
+//! in memory until memory is short or half a minute has passed, and are then written to RocksDB together. RocksDB's
+//! write-ahead log is off, because the changelog has all rows: after a crash, the store is an older prefix, and the
+//! restorer reads the rest. All stores of a process share one block cache.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, AtomicI64, Ordering},
+    },
+    time::Instant,
+};
+
+use parking_lot::{Mutex, RwLock};
+use rocksdb::{DB, ReadOptions};
+
+use counts::ClassCounts;
+use hash_index::{Hash, hash_of_row};
+use keys::is_object;
+use memtable::{MemtableLookup, Memtables};
+use meta::{COMPLETE, NEVER};
+use rows::RowRef;
+
+mod counts;
+pub mod digest;
+mod error;
+mod folder;
+pub(crate) mod hash_index;
+mod key_filter;
+pub(crate) mod keys;
+pub(crate) mod last_rows;
+pub mod memory;
+mod memtable;
+mod meta;
+pub mod origin;
+pub(crate) mod pending;
+pub mod rows;
+mod running_digest;
+mod secondary_index;
+mod shared;
+#[cfg(test)]
+pub(crate) mod tests;
+mod write;
+
+pub use counts::{Class, ClassChange};
+pub use error::{StoreError, StoreFault};
+pub use folder::{DiscardReason, MAX_OFFLINE_MS, StoreFolder, too_old};
+pub(crate) use key_filter::KeyFilter;
+pub use keys::{
+    DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, UPGRADED_OBJECT_LAYOUT,
+    row_key,
+};
+pub(crate) use running_digest::RunningDigest;
+pub use secondary_index::IsMarked;
+pub use shared::StoreResources;
+
+/// Maximum number of rows that a scan reads before it lets commits proceed.
+const MAX_SCANNED: usize = 1_000;
+/// After this number of damaged stores, the disk counts as failing.
+const MAX_DAMAGED: usize = 10;
+/// Name of the file that marks a store as damaged, and says why.
+const BROKEN: &str = "BROKEN";
+
+/// The store of one task.
+pub struct Store {
+    db: DB,
+    path: PathBuf,
+    shared: StoreResources,
+    memtables: RwLock<Memtables>,
+    counts: Mutex<ClassCounts>,
+    /// Held while rows move from memory to RocksDB, so that one thread at a time moves them.
+    writing: Mutex<()>,
+    /// Whether RocksDB has changes that are not on disk.
+    dirty: AtomicBool,
+    flushed: Mutex<Instant>,
+    /// When the store last was complete, in ms since 1970.
+    complete_ms: AtomicI64,
+    /// The value of `complete_ms` that was last written to disk.
+    complete_on_disk_ms: AtomicI64,
+    /// Description of the first damage that was found.
+    damage: OnceLock<String>,
+}
+
+impl std::fmt::Debug for Store {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Store({})", self.path.display())
+    }
+}
+
+impl Store {
+    /// Opens or creates the store of `partition` in `directory`. [`StoreFolder::open`] also replaces a damaged store.
+    ///
+    /// # Errors
+    /// [`StoreError::Foreign`] if the directory has the store of another application or partition, [`StoreError::Locked`] if
+    /// the store is open already, otherwise an error of RocksDB.
+    pub fn open(
+        shared: &StoreResources,
+        directory: &Path,
+        application_id: &str,
+        partition: u32,
+    ) -> Result<Self, StoreError> {
+        let path = directory.join(partition.to_string());
+        if shared.on_disk {
+            // RocksDB creates only the last directory of a path.
+            std::fs::create_dir_all(&path)
+                .map_err(|e| StoreError::io(&path, "cannot create the directory", e))?;
+        }
+        let options = shared.options();
+        let db = DB::open(&options, &path).map_err(|source| StoreError::opening(&path, source))?;
+        let memtables = Memtables::new(shared.rows.open());
+        let store = Self {
+            db,
+            path,
+            shared: shared.clone(),
+            memtables: RwLock::new(memtables),
+            counts: Mutex::default(),
+            writing: Mutex::new(()),
+            dirty: AtomicBool::new(false),
+            flushed: Mutex::new(Instant::now()),
+            complete_ms: AtomicI64::new(NEVER),
+            complete_on_disk_ms: AtomicI64::new(NEVER),
+            damage: OnceLock::new(),
+        };
+        store.check_identity(application_id, partition)?;
+        store.remove_unfinished_file()?;
+        if !store.has_objects()? {
+            store.memtables_mut().start_filter();
+        }
+        // Read the position now, so that damaged metadata is found when the store is opened, not later.
+        store.position()?;
+        let complete_ms = store.number(COMPLETE)?.unwrap_or(NEVER);
+        store.complete_ms.store(complete_ms, Ordering::Release);
+        store
+            .complete_on_disk_ms
+            .store(complete_ms, Ordering::Release);
+        Ok(store)
+    }
+
+    /// The committed row under `key` (with its prefix).
+    ///
+    /// # Errors
+    /// If RocksDB fails.
+    pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        if is_object(key) {
+            return self.object(hash_of_row(key), key);
+        }
+        if let Some(row) = self.memtables().row(key) {
+            return Ok(row.map(<[u8]>::to_vec));
+        }
+        // Read RocksDB after the memtables. Rows move from memory to RocksDB, so the other order could miss a row.
+        self.db.get(key).map_err(|e| self.error(e))
+    }
+
+    /// The committed row of an object. `hash` is the hash of its key.
+    pub(crate) fn object(&self, hash: Hash, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        match self.memtables().object(hash, key) {
+            MemtableLookup::InMemory(row) => Ok(row.map(<[u8]>::to_vec)),
+            MemtableLookup::Missing => Ok(None),
+            MemtableLookup::MaybeInRocksDb => self.db.get(key).map_err(|e| self.error(e)),
+        }
+    }
+
+    /// Calls `visit` for each row whose key is at least `from` and has the same first byte. The rows are sorted by key.
+    /// The scan ends when `visit` returns `false`. If a row changes during the scan, `visit` gets the old or the new
+    /// value.
+    ///
+    /// # Errors
+    /// If RocksDB fails.
+    pub fn scan(
+        &self,
+        from: &[u8],
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        let mut from = Some(from.to_vec());
+        while let Some(start) = from {
+            // Let commits proceed between two calls.
+            from = self.scan_some(&self.memtables(), &start, &mut visit)?;
+        }
+        Ok(())
+    }
+
+    /// Visits up to [`MAX_SCANNED`] rows, and returns the key to continue from. Commits have to wait while the caller
+    /// holds `memtables`.
+    fn scan_some(
+        &self,
+        memtables: &Memtables,
+        from: &[u8],
+        visit: &mut impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let Some(&prefix) = from.first() else {
+            return Ok(None);
+        };
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(vec![prefix + 1]);
+        // A scan reads each block only once. Caching these blocks would evict the blocks of objects in use.
+        options.fill_cache(false);
+        let mut on_disk = self.db.raw_iterator_opt(options);
+        on_disk.seek(from);
+        let mut in_memory = memtables.rows_from(from).peekable();
+        for number in 0.. {
+            // A row in memory is newer than one in RocksDB.
+            let is_next = |(key, _): &RowRef<'_>| on_disk.key().is_none_or(|other| *key <= other);
+            let next = in_memory.next_if(is_next);
+            let Some(key) = next.map(|(key, _)| key).or(on_disk.key()) else {
+                break;
+            };
+            if number == MAX_SCANNED {
+                // At a damaged block, the iterator ends as if there were no more rows.
+                on_disk.status().map_err(|e| self.error(e))?;
+                return Ok(Some(key.to_vec()));
+            }
+            let value = next.map_or(on_disk.value(), |(_, value)| value);
+            if value.is_some_and(|value| !visit(key, value)) {
+                break;
+            }
+            if on_disk.key() == Some(key) {
+                on_disk.next();
+            }
+        }
+        on_disk.status().map_err(|e| self.error(e))?;
+        Ok(None)
+    }
+
+    /// Description of the damage that a read or write of this store has found; `None` if the store can be used.
+    pub(crate) fn damage(&self) -> Option<&str> {
+        self.damage.get().map(String::as_str)
+    }
+
+    /// Whether this store is damaged, and at least [`MAX_DAMAGED`] stores of this process were found damaged. Then the
+    /// disk seems to fail, and another restore would not help for long.
+    pub(crate) fn is_on_failing_disk(&self) -> bool {
+        let damaged = self.shared.damaged.load(Ordering::Relaxed);
+        self.damage().is_some() && damaged >= MAX_DAMAGED
+    }
+
+    pub(crate) fn corrupt(&self, key: &[u8], what: String) -> StoreError {
+        StoreError::Corrupt {
+            path: self.path.clone(),
+            key: String::from_utf8_lossy(key).into_owned(),
+            what,
+        }
+    }
+
+    pub(crate) fn cannot(&self, what: &'static str, error: std::io::Error) -> StoreError {
+        StoreError::io(&self.path, what, error)
+    }
+
+    /// The error if a store must be closed, but another part of this process still uses it.
+    pub(crate) fn still_open(&self) -> StoreError {
+        StoreError::Locked {
+            path: self.path.clone(),
+            here: true,
+        }
+    }
+
+    fn damaged(&self, what: String) -> StoreError {
+        let error = StoreError::Damaged {
+            path: self.path.clone(),
+            what,
+        };
+        self.mark_damage(&error);
+        error
+    }
+
+    fn error(&self, source: rocksdb::Error) -> StoreError {
+        let error = StoreError::RocksDb {
+            path: self.path.clone(),
+            source,
+        };
+        self.mark_damage(&error);
+        error
+    }
+
+    /// Marks the store as damaged, so that the next opening sets it aside. Without the mark, RocksDB would notice the
+    /// damage only when it reads the same place again.
+    fn mark_damage(&self, error: &StoreError) {
+        if !self.shared.on_disk || error.trouble() != StoreFault::Broken {
+            return;
+        }
+        let what = self.damage.get_or_init(|| {
+            self.shared.damaged.fetch_add(1, Ordering::Relaxed);
+            error.to_string()
+        });
+        if let Err(error) = std::fs::write(self.path.join(BROKEN), what) {
+            // Without the mark, the next process notices the damage later.
+            tracing::warn!(store = %self.path.display(), %error, "cannot mark the store as damaged");
+        }
+    }
+}

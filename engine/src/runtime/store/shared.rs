@@ -1,0 +1,151 @@
+//! The memory that all stores of a process share.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
+
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Env, LruCacheOptions,
+    Options, WriteBufferManager,
+};
+
+use super::{
+    StoreError,
+    folder::{MAX_OFFLINE_MS, is_older, max_offline_ms},
+};
+use crate::runtime::store::memory::MemoryPool;
+
+/// Maximum size of one RocksDB memtable. [`StoreResources`] limits the sum of all.
+const MEMTABLE_BYTES: usize = 16 << 20;
+/// RocksDB allocates the memory of memtables in blocks of this size. With its default of 1 MiB, the first row of each
+/// store would exhaust a small budget.
+const ARENA_BYTES: usize = 128 << 10;
+/// With less memory than this for all stores, filters are partitioned: whole filters have some MiB each, and would
+/// evict each other from the block cache. With more memory, partitioned filters are slower.
+const SMALL: usize = 32 << 20;
+
+/// Block cache, memory limits and environment of all stores of a process.
+#[derive(Clone)]
+pub struct StoreResources {
+    cache: Cache,
+    memtables: WriteBufferManager,
+    pub(super) rows: MemoryPool,
+    /// Whether filters are partitioned.
+    partition_filters: bool,
+    env: Option<Env>,
+    /// A store that was incomplete for longer than this, in ms, may have missed deletions.
+    max_offline_ms: i64,
+    /// `false` in tests without a disk: stores are kept in memory only.
+    pub(super) on_disk: bool,
+    /// Number of stores that were found damaged while they were open.
+    pub(super) damaged: Arc<AtomicUsize>,
+}
+
+impl StoreResources {
+    /// Stores on disk that use `bytes` of memory together: two thirds for rows that are not in RocksDB yet, the rest
+    /// for RocksDB's block cache and memtables.
+    #[must_use]
+    pub fn on_disk(bytes: usize) -> Self {
+        Self::new(bytes, None)
+    }
+
+    /// Stores that are kept in memory only. They are lost when this value and its clones are dropped.
+    ///
+    /// # Errors
+    /// If RocksDB cannot create an environment in memory.
+    pub fn in_memory() -> Result<Self, StoreError> {
+        let env = Env::mem_env().map_err(|source| StoreError::RocksDb {
+            path: PathBuf::from("(memory)"),
+            source,
+        })?;
+        Ok(Self::new(64 << 20, Some(env)))
+    }
+
+    /// Sets how long the changelog keeps tombstones (`delete.retention.ms`). Without this call, the time is Kafka's
+    /// default, 24 hours.
+    #[must_use]
+    pub fn with_deletions_kept_for(self, time: Duration) -> Self {
+        Self {
+            max_offline_ms: max_offline_ms(time),
+            ..self
+        }
+    }
+
+    /// Whether a store that was last complete at `complete_ms` may have missed deletions.
+    pub(crate) fn is_too_old(&self, complete_ms: Option<i64>, now_ms: i64) -> bool {
+        is_older(complete_ms, now_ms, self.max_offline_ms)
+    }
+
+    fn new(bytes: usize, env: Option<Env>) -> Self {
+        let rows = bytes / 3 * 2;
+        let mut cache = LruCacheOptions::default();
+        cache.set_capacity(bytes - rows);
+        // Few shards, so that the largest filter fits into one.
+        cache.set_num_shard_bits(2);
+        let cache = Cache::new_lru_cache_opts(&cache);
+        // RocksDB's memtables take their memory from the block cache, because few rows pass through them. `false` means
+        // that writers do not wait at the limit: a flush follows soon.
+        let memtables = WriteBufferManager::new_write_buffer_manager_with_cache(
+            (bytes - rows) / 2,
+            false,
+            cache.clone(),
+        );
+        Self {
+            cache,
+            memtables,
+            rows: MemoryPool::of(rows),
+            partition_filters: bytes < SMALL,
+            max_offline_ms: MAX_OFFLINE_MS,
+            on_disk: env.is_none(),
+            damaged: Arc::default(),
+            env,
+        }
+    }
+
+    /// Memory for rows that are not in RocksDB yet.
+    #[must_use]
+    pub fn rows(&self) -> &MemoryPool {
+        &self.rows
+    }
+
+    pub(super) fn options(&self) -> Options {
+        let mut table = BlockBasedOptions::default();
+        table.set_block_cache(&self.cache);
+        table.set_bloom_filter(10.0, false);
+        // Indexes and filters count towards the block cache. The filters of level 0 stay in the cache, because nearly
+        // every lookup checks them.
+        table.set_cache_index_and_filter_blocks(true);
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(self.partition_filters);
+        table.set_pin_top_level_index_and_filter(true);
+        table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        let mut options = Options::default();
+        options.set_block_based_table_factory(&table);
+        // The first two levels are not compressed: they are rewritten often, and a small store has all its rows there.
+        let mut compression = [DBCompressionType::Lz4; 7];
+        compression[..2].fill(DBCompressionType::None);
+        options.set_compression_per_level(&compression);
+        options.set_write_buffer_manager(&self.memtables);
+        options.set_write_buffer_size(MEMTABLE_BYTES);
+        options.set_arena_block_size(ARENA_BYTES);
+        // Compact level 0 only when it has 8 files, because each compaction rewrites the next level. Lookups in these
+        // files are cheap, because their filters are cached.
+        options.set_level_zero_file_num_compaction_trigger(8);
+        options.set_keep_log_file_num(2);
+        options.create_if_missing(true);
+        if let Some(env) = &self.env {
+            options.set_env(env);
+        }
+        options
+    }
+
+    /// Options for SST files that are ingested. The files are not compressed, like those of the first two levels.
+    pub(super) fn file_options(&self) -> Options {
+        let mut options = self.options();
+        options.set_compression_per_level(&[]);
+        options.set_compression_type(DBCompressionType::None);
+        options
+    }
+}

@@ -1,0 +1,111 @@
+//! Builds dead letters. A dead letter always fits into a Kafka record, however large the original record is.
+
+use common::{kafka::topics::LARGEST_RECORD_BYTES, schema::DeadLetter};
+
+use crate::runtime::{
+    kafka::offsets::kafka_partition,
+    task::{intake::SourceRecord, processor::Rejected},
+};
+
+/// Maximum size of the original key and value in a dead letter, in bytes. The key counts twice, because it is also the
+/// key of the dead letter. The remaining 64 KiB are for the detail, names and framing.
+const CONTENT_BYTES: usize = LARGEST_RECORD_BYTES - (64 << 10);
+/// Maximum length of the detail, in bytes. It may quote the record, which can be long.
+const DETAIL_BYTES: usize = 4 << 10;
+
+/// Shortens the detail to [`DETAIL_BYTES`].
+pub(crate) fn shorten(rejected: &mut Rejected) {
+    let detail = &mut rejected.detail;
+    detail.truncate(detail.floor_char_boundary(DETAIL_BYTES));
+    detail.shrink_to_fit();
+}
+
+/// The dead letter for a record of `partition` of `topic`. It has the original key and value. If they are too large for
+/// one record, both are truncated and the detail says so; the original stays in the source topic until its retention
+/// ends.
+pub(crate) fn letter(
+    topic: &str,
+    partition: u32,
+    record: &SourceRecord<'_>,
+    rejected: Rejected,
+    now_ms: i64,
+) -> DeadLetter {
+    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let fits = 2 * len(record.key) + len(record.value) <= CONTENT_BYTES;
+    let most = if fits {
+        CONTENT_BYTES
+    } else {
+        CONTENT_BYTES / 3
+    };
+    let bytes = |bytes: Option<&[u8]>| bytes.map(|all| all[..all.len().min(most)].to_vec());
+    let mut detail = rejected.detail;
+    if !fits {
+        detail = format!(
+            "{detail}; of the {} bytes of the key and the {} bytes of the value, only the first {most} are here",
+            len(record.key),
+            len(record.value)
+        );
+    }
+    DeadLetter {
+        topic: topic.to_owned(),
+        partition: kafka_partition(partition),
+        offset: record.offset,
+        timestamp_ms: record.timestamp_ms,
+        reason: rejected.reason.name().to_owned(),
+        detail,
+        key: bytes(record.key),
+        value: bytes(record.value),
+        failed_at_ms: now_ms,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::task::processor::Reason;
+
+    fn of(key: &[u8], value: &[u8], detail: &str) -> DeadLetter {
+        let record = SourceRecord {
+            offset: 7,
+            timestamp_ms: None,
+            key: Some(key),
+            value: Some(value),
+        };
+        let rejected = Rejected::new(Reason::TooLarge, detail);
+        letter("reports", 3, &record, rejected, 0)
+    }
+
+    #[test]
+    fn every_dead_letter_fits_into_a_record() {
+        const MIB: usize = 1 << 20;
+        // Records up to the broker's default size limit are kept whole.
+        for (key, value, whole) in [
+            (0, 0, true),
+            (9, MIB, true),
+            (MIB, 9, true),
+            (MIB, 5 * MIB, true),
+            (9, 8 * MIB, false),
+            (4 * MIB, 0, false),
+            (50 * MIB, 50 * MIB, false),
+        ] {
+            let (key, value) = (vec![b'k'; key], vec![b'v'; value]);
+            let letter = of(&key, &value, "large");
+            let (kept_key, kept) = (letter.key.unwrap(), letter.value.unwrap());
+            assert_eq!((kept_key == key) && (kept == value), whole);
+            assert_eq!(letter.detail == "large", whole, "{}", letter.detail);
+            assert!(key.starts_with(&kept_key) && value.starts_with(&kept));
+            // The key is also the key of the dead letter.
+            let size = 2 * kept_key.len() + kept.len() + letter.detail.len();
+            assert!(size + 1_000 < LARGEST_RECORD_BYTES, "{size}");
+        }
+    }
+
+    #[test]
+    fn a_long_detail_is_truncated_between_characters() {
+        let mut rejected = Rejected::new(Reason::TooLarge, "ä".repeat(MANY));
+        shorten(&mut rejected);
+        assert_eq!(rejected.detail, "ä".repeat(DETAIL_BYTES / 2));
+    }
+
+    const MANY: usize = 1_000_000;
+}

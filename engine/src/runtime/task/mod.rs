@@ -1,0 +1,659 @@
+//! A task: one source partition, its store, its timers and its processor.
+//!
+//! A task does no I/O except reads of its own store. Its caller passes in records, the time and the results of commits,
+//! and takes out epochs. The same code runs under a worker and under [`crate::testing::TestDriver`].
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering},
+    },
+};
+
+use common::{
+    avro::{Encoder, Schema},
+    kafka::partitioner::partition_of,
+    schema::DeadLetter,
+};
+use smallvec::SmallVec;
+
+use crate::{
+    metrics::{DEAD_LETTERS, MISROUTED_RECORDS, TIMERS_FIRED},
+    runtime::{
+        store::{
+            self, OBJECT, SOURCE, Store, StoreError,
+            digest::{self, Digest},
+            keys::added_source_key,
+            memory::MemoryPool,
+            origin::Origin,
+            rows::Rows,
+        },
+        task::{
+            epoch::{Destination, Output, Outputs, TaskEpoch},
+            intake::{Intake, RecordLimits, SourceRecord},
+            objects::Objects,
+            processor::{Context, Event, Failure, Processor, Reason, Record, Rejected, Value as _},
+            timers::Timers,
+        },
+    },
+};
+
+mod dead_letter;
+pub mod epoch;
+pub mod intake;
+pub mod lookup;
+pub mod objects;
+pub mod processor;
+pub mod timers;
+
+/// Maximum number of timers fired in one call, so that records are not delayed when many objects expire together.
+const TIMERS_AT_ONCE: usize = 250;
+/// Maximum number of rows that one call reads to find values for [`Event::Revisit`].
+const ROWS_AT_ONCE: usize = 500;
+
+/// Settings that all tasks of an instance share.
+#[derive(Debug, Clone)]
+pub struct TaskSettings {
+    /// Name of the source topic, for dead letters.
+    pub source_topic: Arc<str>,
+    /// Number of partitions of the application's state. The source topic can have more.
+    pub partitions: u32,
+    /// Size limits of a record.
+    pub limits: RecordLimits,
+    /// Encodes dead letters.
+    pub dead_letters: Encoder<DeadLetter>,
+    /// Memory pool for the object caches of all tasks.
+    pub objects: MemoryPool,
+}
+
+/// The size of an epoch that is being filled.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EpochSize {
+    /// Number of source records.
+    pub records: u64,
+    /// Estimated size of the resulting rows and outputs, in bytes.
+    pub bytes: u64,
+}
+
+impl EpochSize {
+    /// Are both numbers below those of `limit`?
+    #[must_use]
+    pub fn is_within(self, limit: Self) -> bool {
+        self.records < limit.records && self.bytes < limit.bytes
+    }
+}
+
+impl std::iter::Sum for EpochSize {
+    fn sum<I: Iterator<Item = Self>>(loads: I) -> Self {
+        loads.fold(Self::default(), |sum, load| Self {
+            records: sum.records + load.records,
+            bytes: sum.bytes + load.bytes,
+        })
+    }
+}
+
+/// The result of offering a record to a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProcessOutcome {
+    /// The record was processed, dead-lettered or forwarded to its own partition.
+    Done,
+    /// The record was not processed because its schema is not known yet. Offer it again after the lookup.
+    NeedsSchema(u32),
+}
+
+/// Finds the schema of a record.
+pub trait Schemas {
+    /// Returns the schema, or the reason why the registry does not have it. `None` while the lookup is under way.
+    fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>>;
+}
+
+/// One source partition with its state.
+pub struct Task<P: Processor> {
+    partition: u32,
+    settings: TaskSettings,
+    processor: P,
+    store: Arc<Store>,
+    objects: Objects<P::Value>,
+    timers: Timers,
+    outputs: Outputs,
+    /// Schema id and schema of the last record; the next record nearly always has the same.
+    last_schema: Option<(u32, Arc<Schema>)>,
+    /// An empty container for rows whose memory is reused.
+    spare_rows: Rows,
+    /// Outputs of the last committed epoch. The committer keeps them too, in case it must publish them again. Their
+    /// memory is reused after the next commit.
+    last_outputs: Arc<Outputs>,
+    spare_outputs: Outputs,
+    timers_fired: metrics::Counter,
+    /// See [`Context::layout`].
+    layout: Arc<AtomicU8>,
+    next_offset: Option<i64>,
+    /// Offset of the record that the processor is working on.
+    processing: Option<i64>,
+    /// Records whose processing has panicked, since the last commit: their offsets, and the messages of the panics.
+    panicked: BTreeMap<i64, String>,
+    /// The next offset of each added source partition that was read, and whether the current epoch has changed it.
+    added: BTreeMap<u32, (i64, bool)>,
+    /// The topics that the source offsets belong to, if known.
+    origin: Option<Origin>,
+    /// Source records in the epoch that is being filled.
+    records: u64,
+    committed_offset: i64,
+    staged: Option<Arc<TaskEpoch>>,
+    digests: Digests,
+    /// The next row to offer to [`Processor::needs_revisit`]; `None` if all were offered.
+    next_revisit: Option<Vec<u8>>,
+    now_ms: i64,
+}
+
+/// Decides when a digest is written to the changelog.
+#[derive(Default)]
+struct Digests {
+    /// Digest of all rows, including those of the last closed epoch.
+    rows: u64,
+    committed: u64,
+    /// Rows written since the last digest; `None` before the first digest and after [`Task::abandon`].
+    since_last: Option<u64>,
+    /// Were rows written after the last digest?
+    stale: bool,
+    last_ms: i64,
+}
+
+impl Digests {
+    /// Counts the rows of an epoch.
+    fn count(&mut self, rows: usize) {
+        self.stale |= rows > 0;
+        if let Some(since_last) = &mut self.since_last {
+            *since_last += rows as u64;
+        }
+    }
+
+    /// Adds a digest to the rows of an epoch, if one is due.
+    fn add_to(&mut self, rows: &mut Rows, now_ms: i64) {
+        if !self.stale || now_ms.saturating_sub(self.last_ms) < digest::INTERVAL_MS {
+            return;
+        }
+        let since_last = self.since_last.replace(0);
+        let digest = Digest {
+            rows: self.rows,
+            since_last,
+        };
+        rows.extend([digest.row()]);
+        self.stale = false;
+        self.last_ms = now_ms;
+    }
+}
+
+impl<P: Processor> Task<P> {
+    /// Creates a task. Its store must be complete; `committed_offset` is the next source record to process.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn new(
+        partition: u32,
+        settings: TaskSettings,
+        processor: P,
+        store: Arc<Store>,
+        committed_offset: i64,
+    ) -> Result<Self, StoreError> {
+        let rows = store.digest()?;
+        Ok(Self {
+            partition,
+            next_revisit: processor.revisits().then(|| vec![OBJECT]),
+            processor,
+            objects: Objects::new(Arc::clone(&store), &settings.objects),
+            settings,
+            timers: Timers::new(Arc::clone(&store), P::Value::timer_ms),
+            store,
+            outputs: Outputs::default(),
+            last_schema: None,
+            spare_rows: Rows::default(),
+            last_outputs: Arc::default(),
+            spare_outputs: Outputs::default(),
+            timers_fired: metrics::counter!(TIMERS_FIRED),
+            layout: Arc::new(store::OBJECT_LAYOUT.into()),
+            next_offset: None,
+            processing: None,
+            panicked: BTreeMap::new(),
+            added: BTreeMap::new(),
+            origin: None,
+            records: 0,
+            committed_offset,
+            staged: None,
+            digests: Digests {
+                rows,
+                committed: rows,
+                ..Digests::default()
+            },
+            now_ms: 0,
+        })
+    }
+
+    /// Sets the shared value for [`Context::layout`]. Without this call, it is the newest layout.
+    #[must_use]
+    pub fn with_layout(mut self, layout: Arc<AtomicU8>) -> Self {
+        self.layout = layout;
+        self
+    }
+
+    /// Sets the topics that the task works with. If the stored offset belongs to an earlier source topic, the task begins
+    /// at offset 0.
+    pub(crate) fn with_origin(mut self, origin: Option<Origin>) -> Result<Self, StoreError> {
+        self.origin = origin;
+        if self.store.is_source_new(self.partition, origin)? {
+            tracing::warn!(
+                topic = &*self.settings.source_topic,
+                partition = self.partition,
+                "the topic was deleted and created again; reading it from its beginning"
+            );
+            self.committed_offset = 0;
+        }
+        Ok(self)
+    }
+
+    /// The task's store. It holds committed rows only.
+    #[must_use]
+    pub fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
+    /// The source offset to resume from after [`Self::abandon`].
+    #[must_use]
+    pub fn committed_offset(&self) -> i64 {
+        self.committed_offset
+    }
+
+    /// The size of the epoch that is being filled.
+    #[must_use]
+    pub fn pending(&self) -> EpochSize {
+        let rows = self.objects.pending_bytes() + self.timers.changed_bytes();
+        EpochSize {
+            records: self.records,
+            bytes: (self.outputs.pending_bytes() + rows) as u64,
+        }
+    }
+
+    /// Loads the cached objects of these keys into the CPU cache, for records that are processed next.
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.objects.prefetch(keys);
+    }
+
+    /// Processes one record.
+    ///
+    /// # Errors
+    /// Fails if the store or the processor fails; the task must then be closed.
+    #[inline]
+    pub fn process(
+        &mut self,
+        record: &SourceRecord<'_>,
+        schemas: &mut impl Schemas,
+        now_ms: i64,
+    ) -> Result<ProcessOutcome, Failure> {
+        let passed = match intake::inspect(
+            record,
+            self.partition,
+            self.settings.partitions,
+            self.settings.limits,
+        ) {
+            Intake::Process { schema_id, datum } => match self.schema(schema_id, schemas) {
+                None => return Ok(ProcessOutcome::NeedsSchema(schema_id)),
+                Some(Ok(())) => match self.panicked.get(&record.offset) {
+                    Some(why) => Err(Rejected::new(Reason::Panicked, why.clone()).into()),
+                    None => {
+                        let key = record.key.unwrap_or_default();
+                        self.processing = Some(record.offset);
+                        let processed = self.process_record(record, key, datum, now_ms);
+                        self.processing = None;
+                        processed
+                    }
+                },
+                Some(Err(why)) => Err(Rejected::new(Reason::UnknownSchema, why).into()),
+            },
+            Intake::Misrouted { partition } => {
+                self.forward(record, partition);
+                Ok(())
+            }
+            Intake::Reject(rejected) => Err(rejected.into()),
+        };
+        match passed {
+            Ok(()) => {}
+            Err(Failure::Rejected(rejected)) => {
+                self.reject(record, self.partition, rejected, now_ms)?;
+            }
+            Err(fatal) => return Err(fatal),
+        }
+        self.next_offset = Some(record.offset + 1);
+        self.records += 1;
+        Ok(ProcessOutcome::Done)
+    }
+
+    /// Notes that the processor has panicked with the message `why`, if that has happened in this task. The record that
+    /// it was working on becomes a dead letter when it is read again. Returns the offset of this record. The caller must
+    /// call [`Self::abandon`].
+    pub(crate) fn note_panic(&mut self, why: &str) -> Option<i64> {
+        let offset = self.processing.take()?;
+        self.panicked.insert(offset, why.to_owned());
+        Some(offset)
+    }
+
+    /// Forwards a record to the partition of its key. It was read from `added`, a partition that was added to the
+    /// source topic.
+    ///
+    /// # Errors
+    /// Fails if a dead letter cannot be encoded; the task must then be closed.
+    pub(crate) fn forward_added(
+        &mut self,
+        record: &SourceRecord<'_>,
+        added: u32,
+        now_ms: i64,
+    ) -> Result<(), Failure> {
+        let TaskSettings {
+            partitions, limits, ..
+        } = self.settings;
+        match intake::inspect(record, added, partitions, limits) {
+            Intake::Misrouted { partition } => self.forward(record, partition),
+            Intake::Reject(rejected) => self.reject(record, added, rejected, now_ms)?,
+            // `inspect` never returns this here, because no key belongs to an added partition.
+            Intake::Process { .. } => {}
+        }
+        self.added.insert(added, (record.offset + 1, true));
+        self.records += 1;
+        Ok(())
+    }
+
+    /// The next offset to read from an added partition.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub(crate) fn added_offset(&self, added: u32) -> Result<i64, StoreError> {
+        match self.added.get(&added) {
+            Some((next, _)) => Ok(*next),
+            None if self.store.is_source_new(added, self.origin)? => Ok(0),
+            None => Ok(self.store.added_source_offset(added)?.unwrap_or(0)),
+        }
+    }
+
+    /// Has this task ever stored an offset of this source partition, which is its own or an added one?
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub(crate) fn has_read(&self, partition: u32) -> Result<bool, StoreError> {
+        Ok(if partition == self.partition {
+            self.next_offset.is_some() || self.store.source_offset()?.is_some()
+        } else {
+            self.added.contains_key(&partition)
+                || self.store.added_source_offset(partition)?.is_some()
+        })
+    }
+
+    /// Goes on at `offset`, because the source partition has no records before it. The next commit stores the offset, so
+    /// that deleted records are counted once.
+    pub(crate) fn skip_to(&mut self, partition: u32, offset: i64) {
+        if partition == self.partition {
+            self.next_offset = Some(offset);
+        } else {
+            self.added.insert(partition, (offset, true));
+        }
+    }
+
+    /// Sets `last_schema` to the schema with this id. Returns `None` while the schema is being looked up.
+    fn schema(&mut self, id: u32, schemas: &mut impl Schemas) -> Option<Result<(), String>> {
+        if self.last_schema.as_ref().is_some_and(|last| last.0 == id) {
+            return Some(Ok(()));
+        }
+        let found = schemas.lookup(id)?;
+        Some(found.map(|schema| self.last_schema = Some((id, schema))))
+    }
+
+    /// Processes a record under `key`. The processor can choose another key, on this or another partition.
+    fn process_record(
+        &mut self,
+        record: &SourceRecord<'_>,
+        key: &[u8],
+        datum: &[u8],
+        now_ms: i64,
+    ) -> Result<(), Failure> {
+        let Some((_, schema)) = &self.last_schema else {
+            return Ok(());
+        };
+        let event = Event::Record(Record {
+            key,
+            value: record.value.unwrap_or_default(),
+            datum,
+            schema,
+        });
+        let mut other_key = None;
+        let layout = self.layout.load(Ordering::Relaxed);
+        let mut context = Context {
+            now_ms,
+            upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
+            layout,
+            objects: &mut self.objects,
+            timers: &mut self.timers,
+            outputs: &mut self.outputs,
+            other_key: &mut other_key,
+        };
+        self.processor.process(event, &mut context)?;
+        let Some(key) = other_key else {
+            return Ok(());
+        };
+        let longest = self.settings.limits.object_id_bytes;
+        intake::check_key(Some(&key), longest)
+            .map_err(|why| Rejected::new(Reason::InvalidObjectId, why))?;
+        let partition = partition_of(&key, self.settings.partitions);
+        if partition == self.partition {
+            return self.process_record(record, &key, datum, now_ms);
+        }
+        self.outputs.push(Output {
+            to: Destination::Source { partition },
+            key: Some(&key),
+            value: record.value,
+        });
+        Ok(())
+    }
+
+    /// Forwards a record that was written to the wrong partition to its own partition, unchanged.
+    fn forward(&mut self, record: &SourceRecord<'_>, partition: u32) {
+        metrics::counter!(MISROUTED_RECORDS).increment(1);
+        self.outputs.push(Output {
+            to: Destination::Source { partition },
+            key: record.key,
+            value: record.value,
+        });
+    }
+
+    fn reject(
+        &mut self,
+        record: &SourceRecord<'_>,
+        partition: u32,
+        mut rejected: Rejected,
+        now_ms: i64,
+    ) -> Result<(), Failure> {
+        // Shorten the detail, because instances keep the last rejections of each partition in memory.
+        dead_letter::shorten(&mut rejected);
+        let reason = rejected.reason;
+        metrics::counter!(DEAD_LETTERS, "reason" => reason.name()).increment(1);
+        if partition == self.partition {
+            self.outputs.note_rejected(record.offset, rejected.clone());
+        }
+        let topic = &self.settings.source_topic;
+        let letter = dead_letter::letter(topic, partition, record, rejected, now_ms);
+        let value = self
+            .settings
+            .dead_letters
+            .encode(&letter)
+            .map_err(|e| Failure::Broken(e.to_string()))?;
+        self.outputs.push(Output {
+            to: Destination::DeadLetters(reason),
+            key: letter.key.as_deref(),
+            value: Some(&value),
+        });
+        Ok(())
+    }
+
+    /// Fires due timers, a limited number per call. Returns `true` if more may be due.
+    ///
+    /// # Errors
+    /// Fails if the store or the processor fails; the task must then be closed.
+    pub fn fire_timers(&mut self, now_ms: i64) -> Result<bool, Failure> {
+        self.now_ms = now_ms;
+        let due = self.timers.take_due(now_ms, TIMERS_AT_ONCE)?;
+        for (due_ms, key) in &due {
+            let due_ms = *due_ms;
+            self.process_without_record(Event::Timer { key, due_ms })?;
+        }
+        self.timers_fired.increment(due.len() as u64);
+        if due.len() < TIMERS_AT_ONCE {
+            self.revisit_some()?;
+        }
+        Ok(self.timers.is_due(now_ms) || self.next_revisit.is_some())
+    }
+
+    /// Offers the next rows to the processor; see [`Processor::revisits`].
+    fn revisit_some(&mut self) -> Result<(), Failure> {
+        let Some(from) = self.next_revisit.take() else {
+            return Ok(());
+        };
+        let (mut keys, mut rows) = (Vec::new(), 0);
+        self.store.scan(&from, |key, row| {
+            rows += 1;
+            if rows > ROWS_AT_ONCE {
+                self.next_revisit = Some(key.to_vec());
+            } else if self.processor.needs_revisit(row, self.now_ms) {
+                keys.push(key[1..].to_vec());
+            }
+            rows <= ROWS_AT_ONCE
+        })?;
+        keys.iter()
+            .try_for_each(|key| self.process_without_record(Event::Revisit { key }))
+    }
+
+    fn process_without_record(&mut self, event: Event<'_>) -> Result<(), Failure> {
+        let layout = self.layout.load(Ordering::Relaxed);
+        let mut context = Context {
+            now_ms: self.now_ms,
+            upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
+            layout,
+            objects: &mut self.objects,
+            timers: &mut self.timers,
+            outputs: &mut self.outputs,
+            // Only a record can be moved to another key.
+            other_key: &mut None,
+        };
+        self.processor.process(event, &mut context)
+    }
+
+    /// A time before which no timer is due, in ms since 1970.
+    pub(crate) fn next_timer_ms(&self) -> i64 {
+        self.timers.next_due_ms()
+    }
+
+    /// The number of outputs in the current epoch.
+    pub(crate) fn output_count(&self) -> usize {
+        self.outputs.len()
+    }
+
+    /// Closes the current epoch and returns it for the commit; `None` if it is empty. The previous epoch must be
+    /// committed.
+    pub fn close_epoch(&mut self) -> Option<Arc<TaskEpoch>> {
+        let digests = &mut self.digests;
+        let mut rows = std::mem::take(&mut self.spare_rows);
+        // Rows must be sorted by key: first objects, then source offsets, then the digest.
+        let class_changes = self.objects.close_epoch(&mut digests.rows, &mut rows);
+        digests.count(rows.len());
+        self.add_offsets(&mut rows);
+        self.digests.add_to(&mut rows, self.now_ms);
+        rows.trim();
+        self.outputs.trim();
+        if rows.is_empty() && self.outputs.is_empty() && self.next_offset.is_none() {
+            // There is nothing to commit. Changed timers stay in memory and belong to the next epoch. The buffers for
+            // outputs are freed, because an idle task does not need them.
+            self.spare_outputs = Outputs::default();
+            self.last_outputs = Arc::default();
+            return None;
+        }
+        let spare_outputs = std::mem::take(&mut self.spare_outputs);
+        let epoch = Arc::new(TaskEpoch {
+            partition: self.partition,
+            store: Arc::downgrade(&self.store),
+            rows: Arc::new(rows),
+            timers: self.timers.close_epoch(),
+            outputs: std::mem::replace(&mut self.outputs, spare_outputs).into(),
+            next_offset: self.next_offset.take(),
+            records: std::mem::take(&mut self.records),
+            digest: self.digests.rows,
+            class_changes,
+        });
+        self.stage(Some(Arc::clone(&epoch)));
+        Some(epoch)
+    }
+
+    /// Adds the source offsets that have changed to the rows of an epoch, and their origin unless the store has it.
+    fn add_offsets(&mut self, rows: &mut Rows) {
+        let mut moved = SmallVec::<[u32; 4]>::new();
+        if let Some(offset) = self.next_offset {
+            rows.push(&[SOURCE], Some(&offset.to_be_bytes()));
+            moved.push(self.partition);
+        }
+        for (added, (next, changed)) in &mut self.added {
+            if std::mem::take(changed) {
+                rows.push(&added_source_key(*added), Some(&next.to_be_bytes()));
+                moved.push(*added);
+            }
+        }
+        let Some(origin) = self.origin else { return };
+        for partition in moved {
+            let (key, value) = (Origin::key(partition), origin.value());
+            if !matches!(self.store.get(&key), Ok(Some(stored)) if stored == value) {
+                rows.push(&key, Some(&value));
+            }
+        }
+    }
+
+    /// The name of [`Self::close_epoch`] in the first release.
+    #[doc(hidden)]
+    pub fn cut(&mut self) -> Option<Arc<TaskEpoch>> {
+        self.close_epoch()
+    }
+
+    /// Call this when the closed epoch is committed and written to the store.
+    pub fn committed(&mut self) {
+        let staged = self.staged.take();
+        self.stage(None);
+        let Some(epoch) = staged else { return };
+        self.committed_offset = epoch.next_offset.unwrap_or(self.committed_offset);
+        if !self.panicked.is_empty() {
+            self.panicked = self.panicked.split_off(&self.committed_offset);
+        }
+        self.digests.committed = epoch.digest;
+        let before = std::mem::replace(&mut self.last_outputs, Arc::clone(&epoch.outputs));
+        // If the committer still holds the outputs, their memory cannot be reused, and the next epoch allocates its
+        // own.
+        self.spare_outputs = Arc::into_inner(before)
+            .map(Outputs::emptied)
+            .unwrap_or_default();
+        let rows = Arc::into_inner(epoch).and_then(|epoch| Arc::into_inner(epoch.rows));
+        self.spare_rows = rows.map(Rows::emptied).unwrap_or_default();
+    }
+
+    /// Discards everything that is not committed. The source must be read again from [`Self::committed_offset`].
+    pub fn abandon(&mut self) {
+        self.objects.abandon();
+        self.timers.abandon();
+        self.outputs = Outputs::default();
+        self.next_offset = None;
+        self.added.clear();
+        self.records = 0;
+        self.staged = None;
+        self.digests.rows = self.digests.committed;
+        self.digests.since_last = None;
+        self.next_revisit = self.processor.revisits().then(|| vec![OBJECT]);
+    }
+
+    fn stage(&mut self, epoch: Option<Arc<TaskEpoch>>) {
+        self.objects.stage(epoch.clone());
+        self.timers.stage(epoch.clone());
+        self.staged = epoch;
+    }
+}

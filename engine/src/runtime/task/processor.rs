@@ -1,0 +1,296 @@
+//! The processor API, as in Kafka Streams.
+//!
+//! A [`Processor`] handles one event at a time. It may change its task's store and timers and emit outputs. It is pure:
+//! no clock, no I/O, no async; the time is an argument. All effects of one event are committed in the same transaction.
+
+use common::avro::{AvroError, Schema};
+use serde::Deserialize;
+
+use crate::runtime::{
+    store::StoreError,
+    task::{epoch::Outputs, objects::Objects, timers::Timers},
+};
+
+/// A value in a task's store. It is cached in decoded form and encoded once per commit.
+pub trait Value: Sized + Send + 'static {
+    /// Appends the encoded value to `out`.
+    fn encode(&self, out: &mut Vec<u8>);
+    /// Decodes a stored value.
+    ///
+    /// # Errors
+    /// One sentence that says what is wrong with the bytes.
+    fn decode(bytes: &[u8]) -> Result<Self, String>;
+    /// Reads the due time of the value's timer from the encoded value, in ms since 1970; `None` if it has no timer. A
+    /// restore uses it to rebuild the timer index.
+    fn timer_ms(row: &[u8]) -> Option<i64>;
+    /// Estimated heap memory of this value, in bytes. It is used to limit the memory of the object cache.
+    fn heap_bytes(&self) -> usize;
+    /// Estimated length of this value when it is encoded, in bytes. It is used to limit the size of an epoch.
+    fn stored_bytes(&self) -> usize {
+        self.heap_bytes()
+    }
+    /// The class of this value, for services that count their objects by class. A scenario's objects are counted by
+    /// their verdict. By default, values are not counted.
+    fn class(&self) -> Option<u8> {
+        None
+    }
+    /// Reads some of the heap memory that the next event will need, so that it is in the CPU cache. The result is
+    /// ignored.
+    fn glance(&self) -> usize {
+        0
+    }
+}
+
+/// The logic of a task: handles its records and timers.
+pub trait Processor: Send + 'static {
+    /// The type of the values in the task's store.
+    type Value: Value;
+
+    /// Handles one event.
+    ///
+    /// # Errors
+    /// If a record fails with [`Failure::Rejected`], it is sent to the dead-letter topic, and the task continues with
+    /// the next record. A processor must not change anything before it rejects. Any other failure closes the task, and
+    /// so does each failure of a timer event.
+    fn process(
+        &mut self,
+        event: Event<'_>,
+        context: &mut Context<'_, Self::Value>,
+    ) -> Result<(), Failure>;
+
+    /// Must the task read all rows once after its start, to find values that were stored under other settings?
+    #[doc(hidden)]
+    fn revisits(&self) -> bool {
+        false
+    }
+
+    /// Does the processor need [`Event::Revisit`] for the value in this row?
+    #[doc(hidden)]
+    fn needs_revisit(&self, _row: &[u8], _now_ms: i64) -> bool {
+        false
+    }
+}
+
+/// An event for a processor.
+#[non_exhaustive]
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// A source record with a valid key and a known schema.
+    Record(Record<'a>),
+    /// A timer that is due. It was already removed from the task's timers. It may be stale: check that the key's value
+    /// still has this timer (see [`crate::runtime::task::timers`]).
+    Timer {
+        /// The key that the timer was set for.
+        key: &'a [u8],
+        /// The time to which the timer was set, in ms since 1970.
+        due_ms: i64,
+    },
+    /// A value for which [`Processor::needs_revisit`] was true. It may have changed since.
+    #[doc(hidden)]
+    Revisit {
+        /// The key of the value.
+        key: &'a [u8],
+    },
+}
+
+/// A record of the source topic.
+#[derive(Debug, Clone, Copy)]
+pub struct Record<'a> {
+    /// The key: a UTF-8 object id within the length limit.
+    pub key: &'a [u8],
+    /// The value, including its wire-format frame.
+    pub value: &'a [u8],
+    /// The Avro datum in `value`.
+    pub datum: &'a [u8],
+    /// The writer's schema of the datum.
+    pub schema: &'a Schema,
+}
+
+impl<'a> Record<'a> {
+    /// Decodes the fields of `T` from the datum, and ignores all others. So one type can read records of different
+    /// schemas.
+    ///
+    /// # Errors
+    /// The datum is malformed, or lacks a field of `T`.
+    pub fn read<T: Deserialize<'a>>(&self) -> Result<T, Rejected> {
+        Ok(self.schema.read(self.datum)?)
+    }
+}
+
+/// What a processor may use while it handles an event.
+pub struct Context<'a, V> {
+    /// The current time, in ms since 1970. Processors must not read another clock.
+    pub now_ms: i64,
+    /// Has the last instance of the first release ended? If not, store nothing that it cannot read: it may take over
+    /// the partition.
+    pub upgraded: bool,
+    /// The newest layout of a scenario's objects that all running instances can read.
+    pub layout: u8,
+    /// The objects in the task's store.
+    pub objects: &'a mut Objects<V>,
+    /// The task's timers.
+    pub timers: &'a mut Timers,
+    /// Records for the output topic.
+    pub outputs: &'a mut Outputs,
+    pub(crate) other_key: &'a mut Option<Vec<u8>>,
+}
+
+impl<V> Context<'_, V> {
+    /// Makes the task process the current record again, under `key`, after the processor has returned. If `key` belongs
+    /// to another partition, the record is forwarded to that partition. The processor must not have changed anything
+    /// before.
+    pub fn process_under(&mut self, key: Vec<u8>) {
+        *self.other_key = Some(key);
+    }
+}
+
+/// Why a record is dead-lettered. The names are part of the public interface: they are the `reason` of a dead letter
+/// and a metric label.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Reason {
+    /// The value is not in the Confluent wire format.
+    WrongMagicByte,
+    /// There is no value, or it is shorter than its frame.
+    Truncated,
+    /// The schema registry does not know the schema id.
+    UnknownSchema,
+    /// This application does not process this record type.
+    UnexpectedType,
+    /// The datum does not match its schema.
+    Malformed,
+    /// The datum cannot be resolved to this service's schema.
+    Unresolvable,
+    /// The scenario does not have this verdict.
+    UnknownVerdict,
+    /// The key is missing, empty, too long, not UTF-8, or a path segment that URLs cannot contain (`.` or `..`).
+    InvalidObjectId,
+    /// The key differs from the object id in the value.
+    KeyMismatch,
+    /// The observation time is further in the future than the allowed clock skew.
+    FromTheFuture,
+    /// The record is larger than the limit.
+    TooLarge,
+    /// The stored reports of the object would become too large for one row.
+    ObjectTooLarge,
+    /// The object to acknowledge is not known, or has neither an incident nor an undetermined verdict.
+    NothingToAcknowledge,
+    /// The state does not have the version that the command expects.
+    VersionChanged,
+    /// An instance of an earlier release is still running, and could not read the changed object.
+    EarlierRelease,
+    /// The scenario says that the report cannot be right.
+    Refused,
+    /// The code of the scenario or of another processor has panicked.
+    Panicked,
+}
+
+/// The explanation in dead letters with [`Reason::EarlierRelease`].
+pub const EARLIER_RELEASE: &str =
+    "an instance of an earlier release is still running; try again after the upgrade";
+
+impl Reason {
+    /// All reasons.
+    pub const ALL: [Self; 17] = [
+        Self::WrongMagicByte,
+        Self::Truncated,
+        Self::UnknownSchema,
+        Self::UnexpectedType,
+        Self::Malformed,
+        Self::Unresolvable,
+        Self::UnknownVerdict,
+        Self::InvalidObjectId,
+        Self::KeyMismatch,
+        Self::FromTheFuture,
+        Self::TooLarge,
+        Self::ObjectTooLarge,
+        Self::NothingToAcknowledge,
+        Self::VersionChanged,
+        Self::EarlierRelease,
+        Self::Refused,
+        Self::Panicked,
+    ];
+
+    /// The name in dead letters and in metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::WrongMagicByte => "wrong-magic-byte",
+            Self::Truncated => "truncated",
+            Self::UnknownSchema => "unknown-schema",
+            Self::UnexpectedType => "unexpected-type",
+            Self::Malformed => "malformed",
+            Self::Unresolvable => "unresolvable",
+            Self::UnknownVerdict => "unknown-verdict",
+            Self::InvalidObjectId => "invalid-object-id",
+            Self::KeyMismatch => "key-mismatch",
+            Self::FromTheFuture => "from-the-future",
+            Self::TooLarge => "too-large",
+            Self::ObjectTooLarge => "object-too-large",
+            Self::NothingToAcknowledge => "nothing-to-acknowledge",
+            Self::VersionChanged => "version-changed",
+            Self::EarlierRelease => "earlier-release",
+            Self::Refused => "refused",
+            Self::Panicked => "panicked",
+        }
+    }
+}
+
+/// Why a record cannot be processed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rejected {
+    /// The category of the error.
+    pub reason: Reason,
+    /// An explanation for people, including the offending values.
+    pub detail: String,
+}
+
+impl Rejected {
+    /// Creates a rejection.
+    #[must_use]
+    pub fn new(reason: Reason, detail: impl Into<String>) -> Self {
+        Self {
+            reason,
+            detail: detail.into(),
+        }
+    }
+}
+
+impl From<AvroError> for Rejected {
+    fn from(error: AvroError) -> Self {
+        let reason = match error {
+            AvroError::Unresolvable(_) => Reason::Unresolvable,
+            _ => Reason::Malformed,
+        };
+        Self::new(reason, error.to_string())
+    }
+}
+
+/// Why an event could not be handled.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The record is invalid. The task continues.
+    #[error("{}: {}", .0.reason.name(), .0.detail)]
+    Rejected(Rejected),
+    /// The store failed. The task must be closed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The processor failed, for example because a state does not fit its schema. The task must be closed.
+    #[error("processor: {0}")]
+    Broken(String),
+}
+
+impl From<Rejected> for Failure {
+    fn from(rejected: Rejected) -> Self {
+        Self::Rejected(rejected)
+    }
+}
+
+/// A record that cannot be decoded is rejected. A value that cannot be encoded is a mistake of the processor.
+impl From<AvroError> for Failure {
+    fn from(error: AvroError) -> Self {
+        match error {
+            AvroError::Encode(_) => Self::Broken(error.to_string()),
+            error => Self::Rejected(error.into()),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Changes of timers in the current epoch. Most timers are not due soon and are kept in an unsorted list until the
+//! epoch is closed.
+
+use std::collections::BTreeMap;
+
+use super::{Timer, parse, row_key};
+use crate::runtime::store::rows::{ROW_BYTES, Rows};
+
+/// When due timers are sorted, timers that become due within this time are sorted as well. So the unsorted list is
+/// searched at most once per second.
+const SOON_MS: i64 = 1_000;
+
+/// The last change of each timer that was set or cancelled.
+#[derive(Debug)]
+pub(super) struct TimerChanges {
+    /// Timers due up to `sorted_until_ms`: `true` if set, `false` if cancelled.
+    sorted: BTreeMap<Timer, bool>,
+    sorted_until_ms: i64,
+    /// Index rows of the timers that are due after `sorted_until_ms`.
+    unsorted: Rows,
+    /// The earliest due time in `unsorted`.
+    unsorted_ms: i64,
+}
+
+impl Default for TimerChanges {
+    fn default() -> Self {
+        Self {
+            sorted: BTreeMap::new(),
+            sorted_until_ms: i64::MIN,
+            unsorted: Rows::default(),
+            unsorted_ms: i64::MAX,
+        }
+    }
+}
+
+impl TimerChanges {
+    pub(super) fn put(&mut self, due_ms: i64, key: &[u8], armed: bool) {
+        if due_ms <= self.sorted_until_ms {
+            self.sorted.insert((due_ms, key.to_vec()), armed);
+        } else {
+            self.unsorted_ms = self.unsorted_ms.min(due_ms);
+            push(&mut self.unsorted, (due_ms, key), armed);
+        }
+    }
+
+    /// Sorts all timers that are due at `now_ms`.
+    pub(super) fn sort_until(&mut self, now_ms: i64) {
+        if now_ms < self.unsorted_ms {
+            return;
+        }
+        self.sorted_until_ms = now_ms.saturating_add(SOON_MS);
+        self.unsorted_ms = i64::MAX;
+        for (row, value) in std::mem::take(&mut self.unsorted).iter() {
+            if let Some((due_ms, key)) = parse(row) {
+                self.put(due_ms, key, value.is_some());
+            }
+        }
+    }
+
+    /// The sorted timers from `from_ms` on; `true` if set, `false` if cancelled.
+    pub(super) fn sorted(&self, from_ms: i64) -> impl Iterator<Item = ((i64, &[u8]), bool)> {
+        let timers = self.sorted.range((from_ms, Vec::new())..);
+        timers.map(|((due_ms, key), armed)| ((*due_ms, &key[..]), *armed))
+    }
+
+    /// The earliest due time of the unsorted timers.
+    pub(super) fn unsorted_ms(&self) -> i64 {
+        self.unsorted_ms
+    }
+
+    /// Estimated memory of the changes, in bytes.
+    pub(super) fn memory(&self) -> usize {
+        /// Estimated size of a timer in the map, in bytes.
+        const SORTED_BYTES: usize = 160;
+        let unsorted = self.unsorted.bytes() + self.unsorted.len() * ROW_BYTES;
+        self.sorted.len() * SORTED_BYTES + unsorted
+    }
+
+    /// Returns the rows of all changes, sorted, and removes them.
+    pub(super) fn close_epoch(&mut self) -> Rows {
+        let mut rows = std::mem::take(&mut self.unsorted);
+        self.unsorted_ms = i64::MAX;
+        for ((due_ms, key), armed) in std::mem::take(&mut self.sorted) {
+            push(&mut rows, (due_ms, &key), armed);
+        }
+        rows.sort();
+        rows
+    }
+}
+
+fn push(rows: &mut Rows, (due_ms, key): (i64, &[u8]), armed: bool) {
+    rows.push(&row_key(due_ms, key), armed.then_some(&[]));
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn behaves_like_a_map(
+            steps in proptest::collection::vec((0..5_000_i64, 0..3_u8, any::<bool>(), any::<bool>()), 0..100),
+        ) {
+            let (mut changes, mut map) = (TimerChanges::default(), BTreeMap::new());
+            for (ms, key, armed, look) in steps {
+                if !look {
+                    changes.put(ms, &[key], armed);
+                    map.insert((ms, vec![key]), armed);
+                    continue;
+                }
+                changes.sort_until(ms);
+                prop_assert!(changes.unsorted_ms() > ms);
+                let due = map.iter().take_while(|((due_ms, _), _)| *due_ms <= ms);
+                let due = due.map(|((due_ms, key), armed)| ((*due_ms, &key[..]), *armed));
+                let sorted = changes.sorted(0).take_while(|((due_ms, _), _)| *due_ms <= ms);
+                prop_assert!(sorted.eq(due));
+                let next = map.keys().find(|(due_ms, _)| *due_ms > ms).map(|(due_ms, _)| *due_ms);
+                let sorted = changes.sorted(ms + 1).next().map_or(i64::MAX, |((due_ms, _), _)| due_ms);
+                prop_assert!(sorted.min(changes.unsorted_ms()) <= next.unwrap_or(i64::MAX));
+            }
+            let rows = changes.close_epoch();
+            let expected = map.iter().map(|((due_ms, key), armed)| (row_key(*due_ms, key), *armed));
+            prop_assert!(rows.iter().map(|(key, value)| (key.into(), value.is_some())).eq(expected));
+            prop_assert_eq!((changes.memory(), changes.close_epoch().len()), (0, 0));
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Durable timers. Each timer is part of a value in the store (see [`crate::runtime::task::processor::Value::timer_ms`]), so it
+//! survives crashes and moves to other instances.
+//!
+//! Each store has an index of its timers. The key of an index row is the due time (big-endian, so that rows sort by
+//! time) followed by the timer's key; the row has no value. The index is not in the changelog: a restore rebuilds it
+//! from the values, and a bulk restore writes one row for many objects (see [`ranges`]). Restores do not remove the
+//! index rows of replaced timers, so a stale timer may fire; the processor checks the key's value. Memory holds only
+//! uncommitted changes and the next due time.
+
+use std::sync::Arc;
+
+use itertools::Itertools as _;
+use smallvec::SmallVec;
+
+use changes::TimerChanges;
+use ranges::KeyRange;
+
+use crate::runtime::{
+    store::{self, OBJECT, Store, StoreError, TIMER, rows::Rows},
+    task::epoch::TaskEpoch,
+};
+
+mod changes;
+pub(crate) mod ranges;
+
+/// The due time of a timer, in ms since 1970, and its key.
+pub type Timer = (i64, Vec<u8>);
+
+/// The key of an index row; nearly always short enough to be stored inline.
+pub(crate) type RowKey = SmallVec<[u8; INLINE_BYTES]>;
+const INLINE_BYTES: usize = 56;
+
+/// Reads the timer of a stored value, in ms since 1970; `None` if the value has no timer.
+pub type TimerOf = fn(&[u8]) -> Option<i64>;
+
+/// The timers of a task.
+#[derive(Debug)]
+pub struct Timers {
+    store: Arc<Store>,
+    timer_of: TimerOf,
+    staged: Option<Arc<TaskEpoch>>,
+    /// Changes in the current epoch.
+    changes: TimerChanges,
+    /// No timer is due before this time.
+    next_due_ms: i64,
+}
+
+impl Timers {
+    pub(crate) fn new(store: Arc<Store>, timer_of: TimerOf) -> Self {
+        Self {
+            store,
+            timer_of,
+            staged: None,
+            changes: TimerChanges::default(),
+            next_due_ms: i64::MIN,
+        }
+    }
+
+    /// Sets a timer. `key` must be UTF-8. When the event has been handled, the value of `key` must report this timer
+    /// ([`Value::timer_ms`](crate::runtime::task::processor::Value::timer_ms)); otherwise the timer is lost when the store is
+    /// restored.
+    pub fn set(&mut self, key: &[u8], due_ms: i64) {
+        let due_ms = sortable(due_ms);
+        self.next_due_ms = self.next_due_ms.min(due_ms);
+        self.changes.put(due_ms, key, true);
+    }
+
+    /// Cancels the timer that was set for exactly this key and time.
+    pub fn cancel(&mut self, key: &[u8], due_ms: i64) {
+        self.changes.put(sortable(due_ms), key, false);
+    }
+
+    /// Estimated memory of the changes in the current epoch, including their rows.
+    pub(crate) fn changed_bytes(&self) -> usize {
+        self.changes.memory()
+    }
+
+    /// Removes and returns up to `limit` timers that are due at `now_ms`, earliest first. More may be left if
+    /// [`is_due`](Self::is_due) still returns `true`.
+    pub(crate) fn take_due(&mut self, now_ms: i64, limit: usize) -> Result<Vec<Timer>, StoreError> {
+        if !self.is_due(now_ms) {
+            return Ok(Vec::new());
+        }
+        self.changes.sort_until(now_ms);
+        let (mut due, next_ms) = self.next_due(now_ms, limit)?;
+        self.next_due_ms = next_ms;
+        let range = due.iter().position(|(_, key)| KeyRange::of(key).is_some());
+        // Timers after a range must wait, because timers of the range's objects may be due earlier.
+        let behind = due.split_off(range.unwrap_or(due.len()));
+        let mut left = limit;
+        for (due_ms, key) in &behind {
+            self.next_due_ms = self.next_due_ms.min(*due_ms);
+            if let Some(range) = KeyRange::of(key).filter(|_| left > 0) {
+                self.cancel(key, *due_ms);
+                left -= self.expand_range(range, *due_ms, left)?;
+            }
+        }
+        for (due_ms, key) in &due {
+            self.cancel(key, *due_ms);
+        }
+        // If the ranges were small, their timers fire now, so that no record comes before them.
+        let left = left.saturating_sub(due.len());
+        if !behind.is_empty() && left > 0 {
+            due.extend(self.take_due(now_ms, left)?);
+        }
+        Ok(due)
+    }
+
+    /// May a timer be due at `now_ms`?
+    pub(crate) fn is_due(&self, now_ms: i64) -> bool {
+        self.next_due_ms <= now_ms
+    }
+
+    /// A time before which no timer is due, in ms since 1970.
+    pub(crate) fn next_due_ms(&self) -> i64 {
+        self.next_due_ms
+    }
+
+    /// Replaces the timer of a range by timers of its first `limit` objects, and one timer for the remaining range.
+    /// Returns the number of objects that it read.
+    fn expand_range(
+        &mut self,
+        range: KeyRange<'_>,
+        due_ms: i64,
+        limit: usize,
+    ) -> Result<usize, StoreError> {
+        let store = Arc::clone(&self.store);
+        let mut looked_at = 0;
+        store.scan(&store::row_key(OBJECT, range.first), |row, value| {
+            let first = &row[1..];
+            if first > range.last {
+                return false;
+            }
+            if looked_at == limit {
+                self.set(&KeyRange { first, ..range }.key(), due_ms);
+                return false;
+            }
+            looked_at += 1;
+            let timer_ms = (self.timer_of)(value).map(sortable);
+            if let Some(due_ms) = timer_ms.filter(|due_ms| *due_ms <= range.until_ms) {
+                self.set(first, due_ms);
+            }
+            true
+        })?;
+        Ok(looked_at)
+    }
+
+    /// The first `limit` due timers, earliest first, and a time before which no other timer is due.
+    fn next_due(&self, now_ms: i64, limit: usize) -> Result<(Vec<Timer>, i64), StoreError> {
+        // All earlier timers were taken. Starting at this time skips their deleted rows.
+        let from_ms = self.next_due_ms.max(0);
+        let from = row_key(from_ms, &[]);
+        // Changes in memory take precedence over the store, and the current epoch over the one being committed.
+        let staged = self.staged.iter();
+        let staged = staged.flat_map(|epoch| epoch.timers.from(&from));
+        let staged = staged.filter_map(|(row, value)| Some((parse(row)?, value.is_some())));
+        let changes = self.changes.sorted(from_ms);
+        let known = changes.merge_join_by(staged, |(a, _), (b, _)| a.cmp(b));
+        let known = known.map(|either| either.reduce(|newer, _| newer));
+        let mut known = known.peekable();
+        let (mut due, mut next_ms) = (Vec::new(), self.changes.unsorted_ms());
+        // Returns `false` when `due` is complete.
+        let mut take = |(due_ms, key): (i64, &[u8]), armed: bool| {
+            let goes_on = due_ms <= now_ms && due.len() < limit;
+            if !goes_on {
+                next_ms = next_ms.min(due_ms);
+            } else if armed {
+                due.push((due_ms, key.to_vec()));
+            }
+            goes_on
+        };
+        let mut goes_on = true;
+        self.store.scan(&from, |row, _| {
+            let Some(stored) = parse(row) else {
+                return true;
+            };
+            let mut before = known.peeking_take_while(|(timer, _)| *timer < stored);
+            goes_on = before.all(|(timer, armed)| take(timer, armed));
+            let same = known.next_if(|(timer, _)| *timer == stored);
+            goes_on = goes_on && take(stored, same.is_none_or(|(_, armed)| armed));
+            goes_on
+        })?;
+        if goes_on {
+            known.all(|(timer, armed)| take(timer, armed));
+        }
+        Ok((due, next_ms))
+    }
+
+    /// Returns the changed index rows of the epoch, sorted.
+    pub(crate) fn close_epoch(&mut self) -> Rows {
+        self.changes.close_epoch()
+    }
+
+    pub(crate) fn stage(&mut self, epoch: Option<Arc<TaskEpoch>>) {
+        self.staged = epoch;
+    }
+
+    pub(crate) fn abandon(&mut self) {
+        self.staged = None;
+        self.changes = TimerChanges::default();
+        self.next_due_ms = i64::MIN;
+    }
+}
+
+/// Replaces negative times by 0, because they would be sorted after positive ones. Timers before 1970 are due at once
+/// in any case.
+fn sortable(due_ms: i64) -> i64 {
+    due_ms.max(0)
+}
+
+/// Key of the index row of a timer.
+pub(crate) fn row_key(due_ms: i64, key: &[u8]) -> RowKey {
+    let due = sortable(due_ms).to_be_bytes();
+    let mut row = [0; INLINE_BYTES];
+    let len = 1 + due.len() + key.len();
+    let Some(short) = row.get_mut(..len) else {
+        return [&[TIMER], &due[..], key].concat().into();
+    };
+    short[0] = TIMER;
+    short[1..9].copy_from_slice(&due);
+    short[9..].copy_from_slice(key);
+    RowKey::from_buf_and_len(row, len)
+}
+
+/// Due time and key of an index row.
+pub(crate) fn parse(row: &[u8]) -> Option<(i64, &[u8])> {
+    let (due, key) = row.get(1..)?.split_first_chunk::<8>()?;
+    Some((i64::from_be_bytes(*due), key))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,144 @@
+//! Passes an epoch to librdkafka in rounds: at most one request for each partition, and the next round after all of
+//! them are delivered.
+//!
+//! An idempotent producer has one request in flight per partition. If more records wait behind it, librdkafka's thread
+//! polls in a busy loop until the response arrives (`rd_kafka_toppar_producer_serve` of 2.16 compares the number of
+//! records in flight with the maximum number of requests).
+
+use std::sync::atomic::Ordering;
+
+use rdkafka::error::KafkaError;
+
+use super::{CommitterSettings, ErrorAction, OutputTopics, classify};
+use crate::runtime::{
+    kafka::{offsets::kafka_partition, produce::BatchProducer},
+    task::epoch::{Destination, Epoch, TaskEpoch},
+};
+
+/// Maximum size of the keys and values of one partition in one round, in bytes. A request has at most 1,000,000 bytes
+/// (`batch.size`), including some overhead for each record.
+const ROUND_BYTES: usize = 800_000;
+
+/// How much of an epoch was passed to librdkafka.
+pub(super) struct Rounds<'e> {
+    tasks: Vec<Sent<'e>>,
+}
+
+struct Sent<'e> {
+    task: &'e TaskEpoch,
+    rows: usize,
+    outputs: usize,
+}
+
+impl<'e> Rounds<'e> {
+    pub(super) fn of(epoch: &'e Epoch) -> Self {
+        let tasks = epoch.tasks.iter().map(|task| Sent {
+            task,
+            rows: 0,
+            outputs: 0,
+        });
+        Self {
+            tasks: tasks.collect(),
+        }
+    }
+
+    /// Sends the next round. Returns `true` if more rounds follow.
+    pub(super) fn send(
+        &mut self,
+        producer: &mut BatchProducer,
+        topics: OutputTopics,
+        settings: &CommitterSettings,
+    ) -> Result<bool, (ErrorAction, String)> {
+        for sent in &mut self.tasks {
+            sent.send_rows(producer, topics, settings)
+                .map_err(refused)?;
+            sent.send_outputs(producer, topics, settings)
+                .map_err(refused)?;
+        }
+        Ok(!self.tasks.iter().all(Sent::is_all))
+    }
+}
+
+impl Sent<'_> {
+    fn is_all(&self) -> bool {
+        self.rows == self.task.rows.len() && self.outputs == self.task.outputs.len()
+    }
+
+    fn send_rows(
+        &mut self,
+        producer: &mut BatchProducer,
+        topics: OutputTopics,
+        settings: &CommitterSettings,
+    ) -> Result<(), KafkaError> {
+        let rows = &self.task.rows;
+        let until = rows.up_to(self.rows, ROUND_BYTES);
+        let range = std::mem::replace(&mut self.rows, until)..until;
+        let partition = Some(kafka_partition(self.task.partition));
+        let goes_on = || goes_on(settings);
+        producer.produce_held(topics.changelog, partition, rows, range, goes_on)
+    }
+
+    fn send_outputs(
+        &mut self,
+        producer: &mut BatchProducer,
+        topics: OutputTopics,
+        settings: &CommitterSettings,
+    ) -> Result<(), KafkaError> {
+        let outputs = &self.task.outputs;
+        let until = outputs.up_to(self.outputs, ROUND_BYTES);
+        let range = std::mem::replace(&mut self.outputs, until)..until;
+        // Consecutive outputs with the same destination are sent together, which keeps their order.
+        for (to, range) in outputs.runs(range) {
+            let (topic, partition) = match to {
+                Destination::States => (topics.states, Some(self.task.partition)),
+                Destination::DeadLetters(_) => (topics.dead_letters, None),
+                Destination::Archive => match topics.archive {
+                    Some(archive) => (archive, None),
+                    None => continue,
+                },
+                Destination::Source { partition } => (topics.reports, Some(partition)),
+            };
+            let partition = partition.map(kafka_partition);
+            let goes_on = || goes_on(settings);
+            producer.produce_held(topic, partition, outputs, range, goes_on)?;
+        }
+        Ok(())
+    }
+}
+
+/// Should the committer continue to wait while librdkafka's queue is full?
+pub(super) fn goes_on(settings: &CommitterSettings) -> bool {
+    settings.pulse.beat();
+    !settings.stop.load(Ordering::Acquire)
+}
+
+fn refused(error: KafkaError) -> (ErrorAction, String) {
+    (classify(&error, false), format!("produce: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::{store::rows::Rows, task::epoch::Outputs};
+
+    #[test]
+    fn a_round_has_as_many_records_as_fit_but_at_least_one() {
+        let third = ROUND_BYTES / 3;
+        for (sizes, fits) in [
+            (&[][..], 0),
+            (&[2 * ROUND_BYTES, 1], 1),
+            (&[third, third, third, third], 3),
+            (&[1, 2 * ROUND_BYTES], 1),
+        ] {
+            let (mut rows, mut outputs) = (Rows::default(), Outputs::default());
+            for bytes in sizes {
+                let value = vec![0; *bytes];
+                rows.push(b"", Some(&value));
+                outputs.emit(b"", Some(&value));
+            }
+            assert_eq!(rows.up_to(0, ROUND_BYTES), fits, "{sizes:?}");
+            assert_eq!(rows.up_to(sizes.len(), ROUND_BYTES), sizes.len());
+            assert_eq!(outputs.up_to(0, ROUND_BYTES), fits, "{sizes:?}");
+        }
+    }
+}

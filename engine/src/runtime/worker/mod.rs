@@ -1,0 +1,717 @@
+//! A worker: one thread that processes the tasks of some partitions, and a second thread that commits their epochs.
+//!
+//! While an epoch is being committed, the worker fills the next one. A worker lives as long as its producer: when the
+//! producer is fenced, or the outcome of a commit is unknown, the worker closes its tasks and ends, and the instance
+//! starts a new worker.
+
+use std::{
+    any::Any,
+    collections::{BTreeMap, VecDeque},
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU8},
+        mpsc,
+    },
+    time::{Duration, Instant},
+};
+
+use anyhow::Context as _;
+use common::kafka::{self, KafkaArgs, topics::TopicNames};
+pub use common::now_ms;
+use rdkafka::consumer::Consumer as _;
+
+use crate::{
+    metrics::{RECORDS_CONSUMED, SOURCE_LAG},
+    runtime::{
+        kafka::fetch::{self, Fetcher},
+        store::{
+            Store, StoreError,
+            memory::{MemoryPool, Reservation},
+            origin::Origin,
+        },
+        task::{
+            EpochSize, Task, TaskSettings,
+            epoch::{Epoch, TaskEpoch},
+            lookup::SchemaLookup,
+            processor::{Failure, Processor},
+        },
+        threads::spawn_thread,
+        worker::{
+            commit::{
+                CommitOutcome, CommitRequest, CommitSignal, Committer, HUNG_CALL_TIMEOUT,
+                LastOutputs, StoreAccess,
+            },
+            watchdog::{Pulse, Watchdog},
+        },
+    },
+};
+
+mod catch_up;
+pub mod commit;
+mod readiness;
+mod reading;
+mod source;
+mod stall;
+pub mod watchdog;
+
+/// Maximum number of records in an epoch.
+const EPOCH_RECORDS: u64 = 1_000_000;
+/// Maximum length of an epoch while a worker catches up, in commit intervals. With longer epochs, the worker writes
+/// fewer rows, because all changes of an object in one epoch cost one row. The extra delay does no harm, because the
+/// results are late in any case.
+const INTERVALS_WHILE_BEHIND: u32 = 10;
+
+/// An order for a worker.
+pub enum WorkerCommand {
+    /// Start a task. Its store must be complete.
+    Open {
+        /// The source partition of the task.
+        partition: u32,
+        /// The store of the partition.
+        store: Arc<Store>,
+        /// The source offset to start from.
+        offset: i64,
+    },
+    /// Commit the current epoch and close the task of this partition.
+    Close(u32),
+    /// Abort transactions that this worker's producer, or an earlier one with its transactional id, left open on this
+    /// partition.
+    AbortHanging(u32),
+    /// What the brokers say about the source topic at the moment.
+    Source {
+        /// Number of partitions. It grows if an operator adds some.
+        partitions: u32,
+        /// Id of the topic, if known.
+        id: Option<u128>,
+    },
+}
+
+/// A message from a worker to the instance.
+pub enum WorkerEvent {
+    /// The producer is initialised; the worker accepts orders. Includes the ids of the topics, if the brokers tell them.
+    Ready(Option<Origin>),
+    /// The task of this partition is processing.
+    Running(u32),
+    /// The task of this partition is closed. All its changes are committed and on disk.
+    Closed(u32),
+    /// The worker has ended and closed its tasks; uncommitted changes are discarded. Includes the reason, or `None` if
+    /// the worker was asked to end.
+    Ended(Option<String>),
+    /// Why the worker cannot process source records at the moment; `None` when it is ready again.
+    Obstacle(Option<String>),
+    /// The worker has ended, and a new worker would fail too, for example because the disk is full. The instance must
+    /// end. Includes the reason.
+    Failed(String),
+}
+
+type Reporter = Rc<dyn Fn(WorkerEvent)>;
+
+/// Creates the processor of a partition.
+pub type ProcessorFactory<P> = Arc<dyn Fn(u32) -> P + Send + Sync>;
+
+/// Settings of a worker.
+pub struct WorkerSettings<P> {
+    /// Connection settings for Kafka.
+    pub kafka: KafkaArgs,
+    /// A Kafka client for occasional requests. Another thread polls and reconnects it.
+    pub client: Arc<kafka::Consumer>,
+    /// Application id; also the consumer group.
+    pub application_id: String,
+    /// Names of the application's topics.
+    pub names: Arc<TopicNames>,
+    /// Transactional id of the worker's producer.
+    pub transactional_id: String,
+    /// Settings of the worker's tasks.
+    pub task: TaskSettings,
+    /// Time between commits.
+    pub commit_interval: Duration,
+    /// If an open transaction holds reports back for this time, the worker is not ready.
+    pub open_transaction_limit: Duration,
+    /// Maximum size of an epoch in bytes. A full epoch is closed early. If the previous epoch is still being committed
+    /// at that moment, the worker stops reading until the commit has ended.
+    pub epoch_bytes: usize,
+    /// Memory pool for the epochs of all workers.
+    pub epochs: MemoryPool,
+    /// Maximum size of the consumer's queue, in bytes.
+    pub queue_bytes: usize,
+    /// Creates the processor of a task.
+    pub factory: ProcessorFactory<P>,
+    /// Finds the schemas of records.
+    pub lookup: SchemaLookup,
+    /// The outputs of each partition's last commit, in case they must be published again.
+    pub last_outputs: Arc<LastOutputs>,
+    /// Called with each committed epoch of a task.
+    pub committed: Arc<dyn Fn(&TaskEpoch) + Send + Sync>,
+    /// Asks the instance whether the worker may go on with a new producer.
+    pub renewed: commit::Renewed,
+    /// Tells readers when a commit begins and when it can be read.
+    pub signal: Arc<CommitSignal>,
+    /// The newest layout of objects that all running instances can read.
+    pub layout: Arc<AtomicU8>,
+    /// Do the processors write to the archive topic?
+    pub archives: bool,
+    /// Set when the instance must end immediately.
+    pub stop: Arc<AtomicBool>,
+    /// Shows the watchdog that the worker thread is running.
+    pub pulse: Pulse,
+    /// Shows the watchdog that the committer thread is running.
+    pub commit_pulse: Pulse,
+    /// Counts the heartbeats of this instance that were read back from the topic `instances`.
+    pub answers: Pulse,
+    /// Current number of partitions of the source topic. It is larger than [`task::TaskSettings::partitions`], the number
+    /// of partitions of the state, if an operator has added some.
+    pub source_partitions: u32,
+    /// Why the previous worker with this transactional id has ended; `None` if it was asked to end.
+    pub failure: Option<String>,
+}
+
+/// A task, and how far its partition has been read.
+struct RunningTask<P: Processor> {
+    task: Task<P>,
+    /// Records that wait for a schema, and all records read after them.
+    waiting: VecDeque<reading::WaitingRecord>,
+    /// When the first record of `waiting` began to wait.
+    waiting_since: Option<Instant>,
+    /// Whether fetching is paused because too many records wait for a schema. It continues when all of them are
+    /// processed.
+    waits_for_schema: bool,
+    /// Is fetching paused?
+    paused: bool,
+    /// The next offset to read, and since when no record has arrived. The time starts again when fetching is paused or
+    /// resumed. `None` before the first record.
+    read: Option<(i64, Instant)>,
+    lag: Lag,
+}
+
+/// The metric with the lag of a partition. It keeps its value while a worker is restarted, because the reports still
+/// wait.
+pub(crate) struct Lag(metrics::Gauge);
+
+impl Lag {
+    pub(crate) fn of(partition: u32) -> Self {
+        Self(metrics::gauge!(SOURCE_LAG, "partition" => partition.to_string()))
+    }
+
+    pub(crate) fn set(&self, records: i64) {
+        self.0
+            .set(f64::from(u32::try_from(records.max(0)).unwrap_or(u32::MAX)));
+    }
+}
+
+struct Worker<P: Processor> {
+    settings: WorkerSettings<P>,
+    source: source::SourceConsumer,
+    tasks: BTreeMap<u32, RunningTask<P>>,
+    requests: mpsc::SyncSender<CommitRequest>,
+    outcomes: mpsc::Receiver<CommitOutcome>,
+    /// Is the committer busy?
+    committing: bool,
+    /// When the committer got its last request.
+    requested: Instant,
+    told: readiness::Readiness,
+    stalls: stall::StallDetector,
+    /// Were all batches full since the last readiness check?
+    is_busy: bool,
+    store_access: StoreAccess,
+    watchdog: Watchdog,
+    watchdog_checked: Instant,
+    /// Whether the committer hangs in a call. Then the worker does not wait for the committer's thread when it ends.
+    committer_hangs: bool,
+    epoch_started: Instant,
+    /// Memory of the epoch that is being filled.
+    reservation: Reservation,
+    /// Maximum number of messages to take from librdkafka at once.
+    batch: usize,
+    /// Is the worker far behind the end of its partitions?
+    behind: bool,
+    catch_up: catch_up::CatchUpScheduler,
+    /// Has the source topic deleted the next record of a partition before it was read?
+    offset_is_missing: bool,
+    /// While the worker catches up, partitions take turns. Has the turn of a partition ended in this epoch?
+    turn_ended: bool,
+    consumed: metrics::Counter,
+    report: Reporter,
+}
+
+/// Why a worker cannot continue.
+struct WorkerError {
+    reason: String,
+    /// Must the instance end, because a new worker would fail too?
+    ends_instance: bool,
+}
+
+impl From<String> for WorkerError {
+    fn from(reason: String) -> Self {
+        Self {
+            reason,
+            ends_instance: false,
+        }
+    }
+}
+
+impl From<&str> for WorkerError {
+    fn from(reason: &str) -> Self {
+        reason.to_owned().into()
+    }
+}
+
+impl From<StoreError> for WorkerError {
+    fn from(error: StoreError) -> Self {
+        Self {
+            ends_instance: error.ends_the_instance(),
+            reason: error.to_string(),
+        }
+    }
+}
+
+impl From<Failure> for WorkerError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Store(error) => error.into(),
+            other => other.to_string().into(),
+        }
+    }
+}
+
+/// Starts a worker. It ends when the returned sender is dropped, or after an error.
+///
+/// # Errors
+/// Fails if the thread cannot be started.
+pub fn start<P: Processor>(
+    settings: WorkerSettings<P>,
+    report: impl Fn(WorkerEvent) + Send + 'static,
+) -> anyhow::Result<mpsc::Sender<WorkerCommand>> {
+    let (sender, orders) = mpsc::channel();
+    spawn_thread("worker", move || {
+        let report: Reporter = Rc::new(report);
+        match Worker::connect(settings, Rc::clone(&report)) {
+            Ok(worker) => worker.run(&orders),
+            Err(error) => report(WorkerEvent::Ended(Some(format!("{error:#}")))),
+        }
+    })?;
+    Ok(sender)
+}
+
+impl<P: Processor> Worker<P> {
+    /// Connects to Kafka, fences earlier producers with the same transactional id, and starts the committer thread.
+    fn connect(settings: WorkerSettings<P>, report: Reporter) -> anyhow::Result<Self> {
+        let consumer = settings
+            .kafka
+            .consumer(&settings.transactional_id, &settings.application_id);
+        let mut config = consumer.clone();
+        // If the next offset no longer exists, source records were deleted before they were read. librdkafka must then
+        // return an error, and not skip them silently.
+        config.set("auto.offset.reset", "error");
+        fetch::bound_queue(&mut config, settings.queue_bytes);
+        let fetcher = Fetcher::new(&config, reading::BATCH)?;
+        let group = fetcher
+            .consumer()
+            .group_metadata()
+            .context("the consumer has no group")?;
+        let committer = Committer::new(
+            &settings.kafka,
+            &settings.transactional_id,
+            commit::CommitterSettings {
+                consumer,
+                names: Arc::clone(&settings.names),
+                archives: settings.archives,
+                group,
+                last_outputs: Arc::clone(&settings.last_outputs),
+                committed: Arc::clone(&settings.committed),
+                renewed: Arc::clone(&settings.renewed),
+                signal: Arc::clone(&settings.signal),
+                stop: Arc::clone(&settings.stop),
+                pulse: settings.commit_pulse.clone(),
+                answers: settings.answers.clone(),
+            },
+        )?;
+        committer.initialise(&settings.pulse)?;
+        let source = source::SourceConsumer::new(fetcher, &settings)
+            .context("cannot look up the ids of the topics")?;
+        let store_access = committer.store_access();
+        let (requests, received) = mpsc::sync_channel(1);
+        let (done, outcomes) = mpsc::channel();
+        spawn_thread("commit", move || committer.run(&received, &done))?;
+        let mut watchdog = Watchdog::default();
+        watchdog.watch("committer".into(), settings.commit_pulse.clone());
+        report(WorkerEvent::Ready(source.origin()));
+        let told = readiness::Readiness::new(settings.failure.clone());
+        Ok(Self {
+            reservation: settings.epochs.open(),
+            stalls: stall::StallDetector::new(
+                Arc::clone(&settings.client),
+                &settings.names.reports,
+                settings.open_transaction_limit,
+            ),
+            settings,
+            source,
+            tasks: BTreeMap::new(),
+            requests,
+            outcomes,
+            committing: false,
+            requested: Instant::now(),
+            told,
+            is_busy: false,
+            store_access,
+            watchdog,
+            watchdog_checked: Instant::now(),
+            committer_hangs: false,
+            epoch_started: Instant::now(),
+            batch: reading::BATCH,
+            behind: false,
+            catch_up: catch_up::CatchUpScheduler::default(),
+            offset_is_missing: false,
+            turn_ended: false,
+            consumed: metrics::counter!(RECORDS_CONSUMED),
+            report,
+        })
+    }
+
+    fn run(mut self, orders: &mpsc::Receiver<WorkerCommand>) {
+        let error = loop {
+            self.settings.pulse.beat();
+            let result = match orders.try_recv() {
+                Ok(order) => self.execute(order),
+                Err(mpsc::TryRecvError::Empty) => {
+                    let passed = common::process::panics::catch(|| self.run_once());
+                    passed.unwrap_or_else(|panic| self.recover(&*panic))
+                }
+                Err(mpsc::TryRecvError::Disconnected) => break self.finish().err(),
+            };
+            if let Err(error) = result {
+                break Some(error);
+            }
+        };
+        let Self {
+            tasks,
+            requests,
+            outcomes,
+            report,
+            committer_hangs,
+            ..
+        } = self;
+        // Wait for the committer thread, which uses the stores too. It ends when its channel closes.
+        drop(requests);
+        while !committer_hangs && outcomes.recv().is_ok() {}
+        let mut stores = tasks.values().map(|running| running.task.store());
+        let disk_fails = stores.any(|store| store.is_on_failing_disk());
+        drop(tasks);
+        report(match error {
+            Some(error) if disk_fails => {
+                WorkerEvent::Failed(format!("the disk seems to fail: {}", error.reason))
+            }
+            Some(error) if error.ends_instance => WorkerEvent::Failed(error.reason),
+            error => WorkerEvent::Ended(error.map(|error| error.reason)),
+        });
+    }
+
+    fn execute(&mut self, order: WorkerCommand) -> Result<(), WorkerError> {
+        match order {
+            WorkerCommand::Open {
+                partition,
+                store,
+                offset,
+            } => self.open(partition, store, offset),
+            WorkerCommand::Close(partition) => {
+                self.source.note_unread(&mut self.tasks)?;
+                self.commit_all()?;
+                if let Some(running) = self.tasks.remove(&partition) {
+                    self.source.unassign(partition)?;
+                    running.task.store().flush()?;
+                }
+                self.settings.last_outputs.forget(partition);
+                (self.report)(WorkerEvent::Closed(partition));
+                Ok(())
+            }
+            WorkerCommand::AbortHanging(partition) => {
+                self.commit_all()?;
+                self.request(CommitRequest::AbortHanging(partition))
+            }
+            WorkerCommand::Source { partitions, id } => {
+                self.source.check_id(id)?;
+                self.source.grow(partitions, &self.tasks)
+            }
+        }
+    }
+
+    fn open(&mut self, partition: u32, store: Arc<Store>, offset: i64) -> Result<(), WorkerError> {
+        let digest = store.digest()?;
+        if self.settings.last_outputs.has(partition, digest) {
+            // The outputs of the last commit may be lost, because the previous worker of this partition ended early.
+            self.commit_all()?;
+            self.request(CommitRequest::RestoreOutputs { partition, digest })?;
+        }
+        let task = Task::new(
+            partition,
+            self.settings.task.clone(),
+            (self.settings.factory)(partition),
+            store,
+            offset,
+        )?
+        .with_layout(Arc::clone(&self.settings.layout))
+        .with_origin(self.source.origin())?;
+        self.source.assign(partition, &task)?;
+        let running = RunningTask {
+            task,
+            waiting: VecDeque::new(),
+            waiting_since: None,
+            waits_for_schema: false,
+            paused: false,
+            read: None,
+            lag: Lag::of(partition),
+        };
+        self.tasks.insert(partition, running);
+        (self.report)(WorkerEvent::Running(partition));
+        Ok(())
+    }
+
+    /// Commits everything and writes the stores to disk.
+    fn finish(&mut self) -> Result<(), WorkerError> {
+        self.source.note_unread(&mut self.tasks)?;
+        self.commit_all()?;
+        for running in self.tasks.values() {
+            running.task.store().flush()?;
+        }
+        Ok(())
+    }
+
+    /// Goes on after a panic in the code of a scenario, or of another processor. One bad report must not stop its
+    /// partition: it is read again from the last commit, and becomes a dead letter.
+    ///
+    /// # Errors
+    /// The panic was not caused by a record, but for example by a timer. Or the commit under way fails.
+    fn recover(&mut self, panic: &(dyn Any + Send)) -> Result<(), WorkerError> {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        let why = format!("the code has panicked: {}", text.unwrap_or("no message"));
+        let mut tasks = self.tasks.iter_mut();
+        let found = tasks.find_map(|(p, running)| Some((*p, running.task.note_panic(&why)?)));
+        let Some((partition, offset)) = found else {
+            return Err(why.into());
+        };
+        tracing::error!(partition, offset, "a report becomes a dead letter: {why}");
+        while self.committing {
+            self.settings.pulse.beat();
+            self.await_outcome(Duration::from_secs(1))?;
+        }
+        // If the commit under way was aborted, the worker has already rewound.
+        if self.tasks.values().any(|running| running.read.is_some()) {
+            self.rewind()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// One pass of the loop: handles the outcome of a commit, fires timers, reads records, and closes the epoch if it
+    /// is due.
+    fn run_once(&mut self) -> Result<(), WorkerError> {
+        if self.committing
+            && let Ok(outcome) = self.outcomes.try_recv()
+        {
+            self.handle(outcome)?;
+        }
+        self.check_committer()?;
+        self.check_stores()?;
+        self.report_readiness()?;
+        if self.committing && self.is_full() {
+            // Back-pressure: the broker commits more slowly than the worker reads.
+            return self.await_outcome(self.poll_timeout());
+        }
+        let before = self.pending().records;
+        let now_ms = now_ms();
+        let mut has_more = false;
+        for running in self.tasks.values_mut() {
+            has_more |= running.task.fire_timers(now_ms)?;
+        }
+        self.process_waiting(now_ms)?;
+        let patience = if has_more {
+            Duration::ZERO
+        } else {
+            self.poll_timeout()
+        };
+        self.read(now_ms, patience)?;
+        let pending = self.pending();
+        self.consumed.increment(pending.records - before);
+        self.reservation
+            .set(usize::try_from(pending.bytes).unwrap_or(usize::MAX));
+        if !self.committing
+            && let Some(partition) = (self.settings.last_outputs)
+                .find_idle(|partition| self.tasks.contains_key(&partition))
+        {
+            self.request(CommitRequest::ReleaseOutputs(partition))?;
+        }
+        let due = self.epoch_started.elapsed() >= self.epoch_duration();
+        if !self.committing && (due || self.is_full()) {
+            self.close_epoch()?;
+        }
+        Ok(())
+    }
+
+    /// Reports a change of readiness to the instance.
+    fn report_readiness(&mut self) -> Result<(), WorkerError> {
+        if !self.told.is_due() {
+            return Ok(());
+        }
+        let positions = self.source.unpaused(&self.tasks)?;
+        let is_busy = std::mem::replace(&mut self.is_busy, true);
+        let waiting = self.tasks.iter().filter_map(|(partition, running)| {
+            Some((running.waiting_since?.elapsed(), *partition))
+        });
+        let progress = readiness::WorkerProgress {
+            committing: self.committing.then(|| self.requested.elapsed()),
+            waiting: waiting.max(),
+            stall: self.stalls.look(positions, is_busy),
+        };
+        if let Some(report) = self.told.update(progress) {
+            (self.report)(report);
+        }
+        Ok(())
+    }
+
+    /// The size of the epoch that is being filled.
+    fn pending(&self) -> EpochSize {
+        self.tasks.values().map(|r| r.task.pending()).sum()
+    }
+
+    /// Has the epoch reached its maximum size?
+    fn is_full(&self) -> bool {
+        !self.pending().is_within(EpochSize {
+            records: EPOCH_RECORDS,
+            bytes: self.settings.epoch_bytes as u64,
+        })
+    }
+
+    /// How long the current epoch may last.
+    fn epoch_duration(&self) -> Duration {
+        let interval = self.settings.commit_interval;
+        match (self.behind, self.turn_ended) {
+            (true, false) => interval * INTERVALS_WHILE_BEHIND,
+            // After its turn, a partition delivers few records for a while, so a longer epoch would save hardly any
+            // rows.
+            (true, true) => interval,
+            // Leave a quarter of the interval for the commit, so that a change can be read about one interval after its
+            // report.
+            (false, _) => interval * 3 / 4,
+        }
+    }
+
+    /// How long to wait for records or for the outcome of a commit in one pass of the loop.
+    fn poll_timeout(&self) -> Duration {
+        let left = self
+            .epoch_duration()
+            .saturating_sub(self.epoch_started.elapsed());
+        left.clamp(Duration::from_millis(1), Duration::from_millis(10))
+    }
+
+    /// Closes the epoch and passes it to the committer, unless it is empty.
+    fn close_epoch(&mut self) -> Result<(), WorkerError> {
+        self.epoch_started = Instant::now();
+        self.turn_ended = false;
+        let tasks = self.tasks.values_mut();
+        let tasks: Vec<_> = tasks
+            .filter_map(|running| running.task.close_epoch())
+            .collect();
+        if tasks.is_empty() {
+            self.told.has_nothing_to_commit();
+            return Ok(());
+        }
+        self.request(CommitRequest::Commit(Epoch { tasks }))
+    }
+
+    /// Sends a request to the committer, which must be idle.
+    fn request(&mut self, request: CommitRequest) -> Result<(), WorkerError> {
+        self.committing = true;
+        self.requested = Instant::now();
+        self.requests
+            .send(request)
+            .map_err(|_| "the committer has ended".into())
+    }
+
+    /// Commits until nothing is left to commit.
+    fn commit_all(&mut self) -> Result<(), WorkerError> {
+        loop {
+            while self.committing {
+                self.settings.pulse.beat();
+                self.await_outcome(Duration::from_secs(1))?;
+            }
+            self.close_epoch()?;
+            if !self.committing {
+                return Ok(());
+            }
+        }
+    }
+
+    fn await_outcome(&mut self, timeout: Duration) -> Result<(), WorkerError> {
+        match self.outcomes.recv_timeout(timeout) {
+            Ok(outcome) => self.handle(outcome),
+            Err(mpsc::RecvTimeoutError::Timeout) => self.check_committer(),
+            Err(mpsc::RecvTimeoutError::Disconnected) => Err("the committer has ended".into()),
+        }
+    }
+
+    /// Gives up the committer if it hangs in a call to a broker. The producer of the next worker fences the producer of
+    /// this committer.
+    fn check_committer(&mut self) -> Result<(), WorkerError> {
+        let passed = self.watchdog_checked.elapsed();
+        self.watchdog_checked = Instant::now();
+        let stuck = self.watchdog.look(passed, HUNG_CALL_TIMEOUT).is_some();
+        if stuck && self.committing && self.store_access.revoke() {
+            self.committer_hangs = true;
+            return Err(
+                format!("a call to the broker has not ended within {HUNG_CALL_TIMEOUT:?}").into(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Ends the worker if a query has found damage in a store. The restorer then replaces the store.
+    fn check_stores(&self) -> Result<(), WorkerError> {
+        let mut tasks = self.tasks.values();
+        let damage = tasks.find_map(|running| running.task.store().damage());
+        damage.map_or(Ok(()), |what| Err(what.into()))
+    }
+
+    fn handle(&mut self, outcome: CommitOutcome) -> Result<(), WorkerError> {
+        self.committing = false;
+        match outcome {
+            CommitOutcome::Committed => {
+                self.told.committed();
+                for running in self.tasks.values_mut() {
+                    running.task.committed();
+                }
+                Ok(())
+            }
+            CommitOutcome::Aborted(reason) => {
+                tracing::warn!(
+                    reason,
+                    "transaction aborted, reading again from the last commit"
+                );
+                self.told.failed(reason);
+                self.rewind()
+            }
+            CommitOutcome::Done => Ok(()),
+            CommitOutcome::Lost(reason) => Err(reason.into()),
+            CommitOutcome::Failed(reason) => Err(WorkerError {
+                reason,
+                ends_instance: true,
+            }),
+        }
+    }
+
+    /// Discards all uncommitted changes and reads the source again from the last committed offsets.
+    fn rewind(&mut self) -> Result<(), WorkerError> {
+        for running in self.tasks.values_mut() {
+            running.task.abandon();
+            running.waiting.clear();
+            running.waiting_since = None;
+            (running.waits_for_schema, running.paused) = (false, false);
+            running.read = None;
+        }
+        for (partition, running) in &self.tasks {
+            self.source.unassign(*partition)?;
+            self.source.assign(*partition, &running.task)?;
+        }
+        Ok(())
+    }
+}

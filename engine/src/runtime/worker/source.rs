@@ -1,0 +1,335 @@
+//! Which partitions of the source topic a worker reads, and from which offsets.
+//!
+//! The state of an application keeps its number of partitions. If an operator adds partitions to the source topic,
+//! agents write to them, but no task owns them: each is read by an existing task, which forwards its records to the
+//! partitions of their keys.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use common::kafka::{access, topics::TopicNames};
+use rdkafka::{Offset, consumer::Consumer as _, error::KafkaError};
+
+use super::{RunningTask, WorkerError, WorkerSettings, stall::ConsumerPosition};
+use crate::{
+    metrics::DELETED_RECORDS,
+    runtime::{
+        kafka::{
+            fetch::{Fetcher, find_leaders},
+            offsets::{self, kafka_partition},
+        },
+        store::origin::Origin,
+        task::{Task, processor::Processor},
+    },
+};
+
+type Tasks<P> = BTreeMap<u32, RunningTask<P>>;
+
+/// Timeout of a request for the ids of topics.
+const TOPIC_ID_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a request for offsets. All tasks of the worker wait for it.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The added partitions that the task of `partition` reads, if the state has `state` partitions and the source topic
+/// has `source`.
+fn added_to(partition: u32, state: u32, source: u32) -> impl Iterator<Item = u32> {
+    (state..source).filter(move |added| reader_of(*added, state) == partition)
+}
+
+/// The partition whose task reads an added partition.
+pub(super) fn reader_of(added: u32, state: u32) -> u32 {
+    added % state.max(1)
+}
+
+/// Returns the offset from which to continue, and the number of records that were deleted before they were read. `next`
+/// is the next offset to read; the partition has the offsets from `low` to `high`. A new application (`is_new`) has not
+/// missed anything: it begins with the first record in the topic.
+fn resume(next: i64, is_new: bool, low: i64, high: i64) -> (i64, i64) {
+    match next {
+        _ if is_new => (low, 0),
+        next if next < low => (low, low - next),
+        // The topic has lost its last records, or was created again on brokers that tell no ids.
+        next if next > high => (low, 0),
+        next => (next, 0),
+    }
+}
+
+/// The consumer of the source topic.
+pub(super) struct SourceConsumer {
+    pub(super) fetcher: Fetcher,
+    names: Arc<TopicNames>,
+    /// Number of partitions of the state.
+    state: u32,
+    /// Number of partitions of the source topic.
+    partitions: u32,
+    /// The ids that the topics had when the worker started.
+    origin: Option<Origin>,
+}
+
+impl SourceConsumer {
+    /// Asks the brokers for the ids of the topics.
+    pub(super) fn new<P>(
+        fetcher: Fetcher,
+        settings: &WorkerSettings<P>,
+    ) -> Result<Self, KafkaError> {
+        let origin = ask_origin(&fetcher, &settings.names)?;
+        find_leaders(fetcher.consumer(), &settings.names.reports);
+        Ok(Self {
+            origin,
+            fetcher,
+            names: Arc::clone(&settings.names),
+            state: settings.task.partitions,
+            partitions: settings.source_partitions,
+        })
+    }
+
+    pub(super) fn origin(&self) -> Option<Origin> {
+        self.origin
+    }
+
+    /// Ends the worker if the topic has another id than at the start. The next worker reads it from its beginning.
+    pub(super) fn check_id(&self, id: Option<u128>) -> Result<(), WorkerError> {
+        if id.is_some() && id != self.origin.map(|origin| origin.source) {
+            return Err(
+                format!("topic {} was deleted and created again", self.names.reports).into(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Starts to read the partition of a task and its added partitions, each after its last committed record.
+    pub(super) fn assign<P: Processor>(
+        &self,
+        partition: u32,
+        task: &Task<P>,
+    ) -> Result<(), WorkerError> {
+        self.assign_one(partition, task.committed_offset())?;
+        // The partition may still be paused from an earlier assignment.
+        self.set_paused(partition, false)?;
+        self.assign_added(partition, task, self.state)
+    }
+
+    /// Starts to read the added partitions that belong to the task of `partition`, from partition number `from` on.
+    fn assign_added<P: Processor>(
+        &self,
+        partition: u32,
+        task: &Task<P>,
+        from: u32,
+    ) -> Result<(), WorkerError> {
+        for added in self.added_to(partition).filter(|added| *added >= from) {
+            self.assign_one(added, task.added_offset(added)?)?;
+        }
+        Ok(())
+    }
+
+    fn assign_one(&self, partition: u32, offset: i64) -> Result<(), WorkerError> {
+        let topic = &self.names.reports;
+        self.fetcher
+            .assign(topic, partition, offset)
+            .map_err(|e| failed("assign", partition, &e))
+    }
+
+    /// Stops reading the partition of a task and its added partitions.
+    pub(super) fn unassign(&self, partition: u32) -> Result<(), WorkerError> {
+        for partition in std::iter::once(partition).chain(self.added_to(partition)) {
+            self.fetcher
+                .unassign(&self.names.reports, partition)
+                .map_err(|e| failed("unassign", partition, &e))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_paused(&self, partition: u32, paused: bool) -> Result<(), WorkerError> {
+        self.fetcher
+            .set_paused(&self.names.reports, partition, paused)
+            .map_err(|e| failed("pause or resume", partition, &e))
+    }
+
+    fn added_to(&self, partition: u32) -> impl Iterator<Item = u32> + use<> {
+        added_to(partition, self.state, self.partitions)
+    }
+
+    /// Starts to read the new partitions, if the source topic has grown to `partitions`.
+    pub(super) fn grow<P: Processor>(
+        &mut self,
+        partitions: u32,
+        tasks: &Tasks<P>,
+    ) -> Result<(), WorkerError> {
+        let before = self.partitions;
+        self.partitions = before.max(partitions);
+        let mut tasks = tasks.iter();
+        tasks.try_for_each(|(partition, running)| {
+            self.assign_added(*partition, &running.task, before)
+        })
+    }
+
+    /// For each partition from which no record was ever read, stores its first offset with the next commit. The next
+    /// owner can then tell whether records were deleted before they were read.
+    pub(super) fn note_unread<P: Processor>(
+        &self,
+        tasks: &mut Tasks<P>,
+    ) -> Result<(), WorkerError> {
+        let mut unread = Vec::new();
+        for (partition, running) in &*tasks {
+            // Check the next offset too: the first records may have been read, but not committed yet.
+            let is_read = running.next_offset() > 0 || running.task.has_read(*partition)?;
+            if !is_read && running.waiting.is_empty() {
+                unread.push(kafka_partition(*partition));
+            }
+        }
+        if unread.is_empty() {
+            return Ok(());
+        }
+        let (client, topic) = (self.fetcher.consumer(), &self.names.reports);
+        let Ok(first) = offsets::ask(client, topic, &unread, Offset::Beginning, REQUEST_TIMEOUT)
+        else {
+            // Continue without the offsets: they are only needed to count deleted records correctly.
+            return Ok(());
+        };
+        for (partition, first) in unread.into_iter().zip(first) {
+            if let Some(running) = tasks.get_mut(&partition.unsigned_abs()) {
+                running.task.skip_to(partition.unsigned_abs(), first);
+            }
+        }
+        Ok(())
+    }
+
+    /// The partitions that the worker reads, each with the next offset to read.
+    fn positions<P: Processor>(&self, tasks: &Tasks<P>) -> Result<Vec<(u32, i64)>, WorkerError> {
+        let mut positions = Vec::new();
+        for (partition, running) in tasks {
+            positions.push((*partition, running.next_offset()));
+            for added in self.added_to(*partition) {
+                positions.push((added, running.task.added_offset(added)?));
+            }
+        }
+        Ok(positions)
+    }
+
+    /// How far the consumer has read each partition, except those that wait for their turn or for a schema.
+    pub(super) fn unpaused<P: Processor>(
+        &self,
+        tasks: &Tasks<P>,
+    ) -> Result<Vec<(u32, ConsumerPosition)>, WorkerError> {
+        let after_markers = self.fetcher.positions();
+        let mut positions = self.positions(tasks)?;
+        positions.retain(|(partition, _)| !tasks.get(partition).is_some_and(|r| r.paused));
+        let positions = positions.into_iter().map(|(partition, next)| {
+            let next = after_markers
+                .get(&partition)
+                .map_or(next, |at| next.max(*at));
+            let end = self.fetcher.last_known_end(&self.names.reports, partition);
+            (partition, ConsumerPosition { next, end })
+        });
+        Ok(positions.collect())
+    }
+
+    /// Skips records that the retention of the source topic has deleted before they were read. Checks all partitions,
+    /// because librdkafka does not say which one lacks its next record. Returns `false` if the brokers do not answer.
+    pub(super) fn skip_deleted<P: Processor>(
+        &self,
+        tasks: &mut Tasks<P>,
+    ) -> Result<bool, WorkerError> {
+        let Ok(origin) = ask_origin(&self.fetcher, &self.names) else {
+            return Ok(false);
+        };
+        self.check_id(origin.map(|origin| origin.source))?;
+        let positions = self.positions(tasks)?;
+        let partitions: Vec<i32> = positions.iter().map(|(p, _)| kafka_partition(*p)).collect();
+        let topic = &self.names.reports;
+        let ask = |which| {
+            let client = self.fetcher.consumer();
+            offsets::ask(client, topic, &partitions, which, REQUEST_TIMEOUT)
+        };
+        let (low, high) = match (ask(Offset::Beginning), ask(Offset::End)) {
+            (Ok(low), Ok(high)) => (low, high),
+            (Err(error), _) | (_, Err(error)) => {
+                let error = format!("{error:#}");
+                tracing::warn!(error, topic, "cannot look up the first offsets; retrying");
+                return Ok(false);
+            }
+        };
+        for ((partition, next), (low, high)) in positions.into_iter().zip(low.into_iter().zip(high))
+        {
+            let reader = reader_of(partition, self.state);
+            let Some(running) = tasks.get_mut(&reader) else {
+                continue;
+            };
+            let is_new = next == 0 && !running.task.has_read(partition)?;
+            let (from, deleted) = resume(next, is_new, low, high);
+            if deleted > 0 {
+                tracing::error!(
+                    partition,
+                    deleted,
+                    topic,
+                    "the retention of the topic has deleted reports before they were read: give it a longer \
+                     retention.ms, or the service more processors"
+                );
+                metrics::counter!(DELETED_RECORDS).increment(deleted.unsigned_abs());
+            }
+            if reader == partition {
+                running.read = Some((from, Instant::now()));
+            }
+            // Do not skip records that wait for their schema: they are before `from`, and must still be processed.
+            if from != next && (reader != partition || running.waiting.is_empty()) {
+                running.task.skip_to(partition, from);
+            }
+            self.fetcher
+                .unassign(topic, partition)
+                .map_err(|e| failed("unassign", partition, &e))?;
+            self.assign_one(partition, from)?;
+        }
+        Ok(true)
+    }
+}
+
+/// The ids of the topics; `None` if the source topic does not exist, or the brokers tell no ids.
+fn ask_origin(fetcher: &Fetcher, names: &TopicNames) -> Result<Option<Origin>, KafkaError> {
+    let both = [names.reports.as_str(), &names.changelog];
+    let found = access::topics(fetcher.consumer().client(), &both, TOPIC_ID_TIMEOUT)?;
+    let [source, changelog] = both.map(|name| found.iter().find(|topic| topic.name == name)?.id);
+    Ok(source
+        .zip(changelog)
+        .map(|(source, changelog)| Origin { source, changelog }))
+}
+
+fn failed(what: &str, partition: u32, error: &KafkaError) -> WorkerError {
+    format!("{what} partition {partition}: {error}").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_added_partition_is_read_by_one_task() {
+        let read = |partition| added_to(partition, 3, 8).collect::<Vec<_>>();
+        assert_eq!(
+            [read(0), read(1), read(2)],
+            [vec![3, 6], vec![4, 7], vec![5]]
+        );
+        assert_eq!(added_to(0, 3, 3).count(), 0);
+        assert_eq!(added_to(0, 3, 2).count(), 0);
+    }
+
+    #[test]
+    fn counts_what_was_deleted_before_it_was_read() {
+        for (next, low, high, expected) in [
+            (7, 0, 9, (7, 0)),
+            (7, 7, 9, (7, 0)),
+            (9, 0, 9, (9, 0)),
+            (7, 9, 12, (9, 2)),
+            // The partition was empty when the application last read it.
+            (0, 9, 12, (9, 9)),
+            // The topic was created again.
+            (7, 0, 3, (0, 0)),
+        ] {
+            let resumed = resume(next, false, low, high);
+            assert_eq!(resumed, expected, "{next} in {low}..{high}");
+        }
+        assert_eq!(resume(0, true, 9, 12), (9, 0));
+    }
+}

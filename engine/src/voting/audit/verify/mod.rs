@@ -1,0 +1,299 @@
+//! Checks the published states of an object against the records about it, with the code that a service runs.
+//!
+//! The effect of a record depends on when it was processed, because votes expire. No topic has that time. So this module
+//! searches for times with which the scenario publishes the same states (see `search`). A state that no such times explain
+//! is a difference.
+
+use std::{ops::Range, sync::Arc};
+
+use common::{avro::Schema, schema::State};
+
+use self::{
+    machine::{SearchNode, Simulator},
+    search::{Search, SearchResult},
+};
+use crate::{
+    runtime::task::processor::Failure,
+    voting::{processor::ScenarioProcessor, scenario::general::Scenario},
+};
+
+mod compare;
+mod machine;
+mod search;
+mod times;
+
+pub use times::{Anchor, Times};
+
+/// After a change of the rules, instances with the old ones may run for this time, in ms.
+const RESTARTS_TAKE_MS: i64 = 15 * 60_000;
+
+/// A record of the reports topic that has not become a dead letter.
+#[derive(Debug, Clone)]
+pub struct InputRecord {
+    /// Offset of the record.
+    pub offset: i64,
+    /// Timestamp of the record, in ms since 1970.
+    pub written_ms: i64,
+    /// The schema with which the value was written.
+    pub schema: Arc<Schema>,
+    /// The value, with its frame.
+    pub value: Box<[u8]>,
+}
+
+/// A record of the states topic.
+#[derive(Debug, Clone)]
+pub struct PublishedState {
+    /// Offset of the record.
+    pub offset: i64,
+    /// Timestamp of the record, in ms since 1970.
+    pub written_ms: i64,
+    /// The state; `None` if the object was deleted. An error says why the value cannot be read.
+    pub state: Result<Option<State>, String>,
+}
+
+impl PublishedState {
+    fn state(&self) -> Option<&State> {
+        self.state.as_ref().ok()?.as_ref()
+    }
+
+    /// When the transition was made, in ms since 1970. A deletion only has the time of its record.
+    fn at_ms(&self) -> i64 {
+        self.state().map_or(self.written_ms, |state| state.since_ms)
+    }
+}
+
+/// What the topics have about one object, each in the order of its offsets.
+#[derive(Debug)]
+pub struct ObjectTimeline<'p> {
+    /// Id of the object.
+    pub object_id: &'p str,
+    /// Its reports and commands.
+    pub inputs: &'p [InputRecord],
+    /// Its last record before [`PartitionFacts::since_ms`].
+    pub before: Option<&'p PublishedState>,
+    /// The records to check.
+    pub states: &'p [PublishedState],
+}
+
+/// What is known about the partition of an object.
+#[derive(Debug, Default)]
+pub struct PartitionFacts {
+    /// States are checked from this time on, in ms since 1970.
+    pub since_ms: i64,
+    /// Has the reports topic had records before those that were read?
+    pub has_earlier_records: bool,
+    /// An object's first record is known to be its first state only from this offset on. Before it, Kafka may have
+    /// compacted the states topic.
+    pub whole_from: i64,
+    /// When the partition was at work.
+    pub times: Times,
+}
+
+/// Why a state cannot be checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unchecked {
+    /// The state before it is not in the topic any more, or cannot be read.
+    NoStateBefore,
+    /// The record that has caused it is older than those that were read.
+    EarlierRecord,
+    /// Instances with different rules may have been running.
+    RulesChanged,
+}
+
+/// The result for one state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StateCheck {
+    /// The scenario publishes the same.
+    Right,
+    /// Nothing is known against it.
+    Unchecked(Unchecked),
+    /// It is wrong, or a state before it is missing. The text says what differs.
+    Differs(String),
+}
+
+/// The results for the states of an object.
+#[derive(Debug, Default)]
+pub struct Checked {
+    /// One for each of [`ObjectTimeline::states`].
+    pub outcomes: Vec<StateCheck>,
+    /// What the states show about the times at which records were processed.
+    pub anchors: Vec<Anchor>,
+    /// Where the last state leaves the object; empty if that state is not right.
+    ends: Vec<SearchNode>,
+}
+
+/// The limits within which times count as right, in ms.
+#[derive(Debug, Clone, Copy)]
+pub struct Tolerance {
+    /// How far the clocks of agents and instances may differ.
+    pub skew_ms: i64,
+    /// How long a partition may go on working while an expiry is due.
+    pub late_ms: i64,
+}
+
+/// Checks objects, one after the other.
+pub struct Verifier<S: Scenario> {
+    machine: Simulator<S>,
+    tolerance: Tolerance,
+    /// The times in which the rules were being changed.
+    changes: Vec<Range<i64>>,
+}
+
+impl<S: Scenario> Verifier<S> {
+    /// `known` has the rules that the service has archived, each with the time from which it was in force (in ms since
+    /// 1970), the oldest first. `assumed` has the rules before that.
+    ///
+    /// # Errors
+    /// The store in memory cannot be created.
+    pub fn new(
+        assumed: ScenarioProcessor<S>,
+        known: Vec<(i64, ScenarioProcessor<S>)>,
+        tolerance: Tolerance,
+    ) -> Result<Self, Failure> {
+        let times: Vec<i64> = known.iter().skip(1).map(|(at_ms, _)| *at_ms).collect();
+        let machine = Simulator::new(assumed, known)?;
+        let takes_ms = machine
+            .longest_freshness_ms()
+            .saturating_add(RESTARTS_TAKE_MS);
+        let change = |at_ms: i64| at_ms - tolerance.skew_ms..at_ms.saturating_add(takes_ms);
+        Ok(Self {
+            changes: times.into_iter().map(change).collect(),
+            machine,
+            tolerance,
+        })
+    }
+
+    /// The records from this long before [`PartitionFacts::since_ms`] on are needed, in ms.
+    #[must_use]
+    pub fn earlier_ms(&self) -> i64 {
+        // A state is written some time after it was made.
+        let margin_ms = self.tolerance.skew_ms * 2 + self.tolerance.late_ms;
+        self.machine
+            .longest_freshness_ms()
+            .saturating_add(margin_ms)
+    }
+
+    /// Like [`Self::earlier_ms`], if reports say how long they hold.
+    #[must_use]
+    pub fn earlier_with_validity_ms(&self) -> i64 {
+        self.earlier_ms()
+            .saturating_add(self.machine.longest_validity_ms())
+    }
+
+    /// Checks the states of an object.
+    ///
+    /// # Errors
+    /// The scenario fails.
+    pub fn check(
+        &mut self,
+        past: &ObjectTimeline<'_>,
+        partition: &PartitionFacts,
+    ) -> Result<Checked, Failure> {
+        let mut checked = Checked::default();
+        let mut nodes = Search::new(self, past, partition).beginning()?;
+        let (mut before, mut is_lost) = (past.before, false);
+        for published in past.states {
+            let mut followed = Search::new(self, past, partition).follow(&nodes, published)?;
+            let outcome = self.judge(partition, before, published, &followed);
+            if outcome == StateCheck::Right {
+                if followed.may_be_of_backlog {
+                    let first = SearchNode {
+                        now_ms: published.at_ms(),
+                        ..SearchNode::default()
+                    };
+                    followed.right.push(match published.state() {
+                        Some(state) => first.with_state::<S>(state)?,
+                        None => first,
+                    });
+                }
+                let first = followed.right.iter().map(|node| node.position).min();
+                let last_input =
+                    first.and_then(|position| past.inputs.get(position.checked_sub(1)?));
+                checked.anchors.extend(last_input.map(|input| Anchor {
+                    offset: input.offset,
+                    at_ms: published.at_ms(),
+                }));
+                nodes = followed.right;
+            } else {
+                // Go on both from what was published and from what should have been, so that one wrong state is one
+                // difference.
+                nodes = Search::new(self, past, partition).resume(&nodes, published, is_lost)?;
+                nodes.extend(followed.nearest);
+            }
+            (before, is_lost) = (Some(published), outcome != StateCheck::Right);
+            checked.outcomes.push(outcome);
+        }
+        if !is_lost && before.is_none_or(|last| last.state.is_ok()) {
+            checked.ends = nodes;
+        }
+        Ok(checked)
+    }
+
+    /// Looks for a transition that is missing after the last state. Returns its time and a sentence. Call this when
+    /// `partition` has the anchors of all objects.
+    ///
+    /// # Errors
+    /// The scenario fails.
+    pub fn missing(
+        &mut self,
+        object_id: &str,
+        inputs: &[InputRecord],
+        partition: &PartitionFacts,
+        checked: Checked,
+    ) -> Result<Option<(i64, String)>, Failure> {
+        let past = ObjectTimeline {
+            object_id,
+            inputs,
+            before: None,
+            states: &[],
+        };
+        let stuck = Search::new(self, &past, partition).follow_to_the_end(checked.ends)?;
+        Ok(stuck.filter(|(at_ms, _)| !self.is_changing(*at_ms)))
+    }
+
+    fn is_changing(&self, at_ms: i64) -> bool {
+        self.changes.iter().any(|change| change.contains(&at_ms))
+    }
+
+    fn judge(
+        &self,
+        partition: &PartitionFacts,
+        before: Option<&PublishedState>,
+        published: &PublishedState,
+        followed: &SearchResult,
+    ) -> StateCheck {
+        if let Err(why) = &published.state {
+            return StateCheck::Differs(format!("the record cannot be read: {why}"));
+        }
+        if !followed.right.is_empty() {
+            return StateCheck::Right;
+        }
+        let state = published.state();
+        let version = state.map(|state| state.version);
+        let is_compacted = version != Some(1) && published.offset < partition.whole_from;
+        if before.map_or(is_compacted, |before| before.state.is_err()) {
+            return StateCheck::Unchecked(Unchecked::NoStateBefore);
+        }
+        let expected = before
+            .and_then(PublishedState::state)
+            .map_or(0, |state| state.version)
+            + 1;
+        if let Some(version) = version.filter(|version| *version != expected) {
+            return StateCheck::Differs(format!(
+                "it has version {version}, not {expected}: a state is missing, or was published twice"
+            ));
+        }
+        if followed.may_be_of_backlog {
+            return StateCheck::Unchecked(Unchecked::EarlierRecord);
+        }
+        let stuck_ms = followed.stuck.as_ref().map(|(at_ms, _)| *at_ms);
+        if self.is_changing(published.at_ms()) || stuck_ms.is_some_and(|at| self.is_changing(at)) {
+            return StateCheck::Unchecked(Unchecked::RulesChanged);
+        }
+        StateCheck::Differs(match (&followed.fields[..], &followed.stuck) {
+            ([_, ..], _) => followed.fields.join("; "),
+            ([], Some((_, why))) => format!("no record and no expiry leads to it; {why}"),
+            ([], None) => "no record and no expiry leads to it".to_owned(),
+        })
+    }
+}

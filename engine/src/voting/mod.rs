@@ -1,0 +1,20 @@
+//! The vote: one trusted state per object, decided by the latest report of each agent.
+//!
+//! Authors of scenarios need only [`scenario`]. The rest is for the program that hosts a scenario. Each folder imports
+//! only from those above it in this table, and from the lower layers of the [runtime](crate::runtime):
+//!
+//! | | |
+//! |---|---|
+//! | `votes` | What a vote is, and how the votes and checks of one object are stored. |
+//! | `rules` | Ready-made decisions: majority, k of n, histogram. |
+//! | [`scenario`] | The traits that a scenario implements. |
+//! | [`object`] | The state of one object, and its stored row. |
+//! | [`processor`] | Applies reports, commands and timers to objects, and publishes their states. |
+//! | [`audit`] | Replays past records, and verifies published states. |
+
+pub mod audit;
+pub mod object;
+pub mod processor;
+mod rules;
+pub mod scenario;
+pub(crate) mod votes;

@@ -1,0 +1,234 @@
+//! Keeps the vote of each agent that has checks equal to its most serious check.
+
+use std::{cmp::Ordering, collections::BTreeSet};
+
+use common::schema::{Phase, Severity, Verdict as _};
+
+use super::{Object, VotePosition, is_trouble};
+use crate::voting::{
+    scenario::general::{Scenario, VoteValue},
+    votes::{
+        Decision, Opinion,
+        checks::{AgentChecks, Check, Checks, ChecksExpired, Validity},
+    },
+};
+
+/// Why a report about a check is not stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CheckRefusal {
+    Repeated,
+    Outdated,
+    TooManyChecks,
+    ObjectFull,
+}
+
+/// What [`Object::apply_check`] has done.
+#[derive(Debug)]
+pub(crate) struct CheckApplied {
+    /// The position of the agent's vote, and what it was before.
+    pub(crate) position: VotePosition,
+    /// The first expiry among the agent's checks, in ms since 1970.
+    pub(crate) expires_at_ms: Option<i64>,
+    /// Does the report count as trouble (`true`), or as normal? `None` if it does not count.
+    pub(crate) is_trouble: Option<bool>,
+    /// Does trouble that has come back carry the alarm? Then the outage of the open incident has ended unseen.
+    pub(crate) is_new_outage: bool,
+    /// See [`ChecksExpired::extra_calm_ms`].
+    pub(crate) extra_calm_ms: Option<i64>,
+}
+
+impl<S: Scenario> Object<S> {
+    /// Does this agent have checks? Then they say when its vote expires.
+    #[inline(always)]
+    pub(crate) fn has_checks_of(&self, agent: &[u8]) -> bool {
+        let checks = self.checks.as_ref();
+        checks.is_some_and(|checks| checks.of(agent).is_some())
+    }
+
+    /// Can [`Self::apply_check`] store this report?
+    pub(crate) fn admit_check(
+        &self,
+        agent_id: &str,
+        new: &Check,
+        freshness_ms: i64,
+        now_ms: i64,
+    ) -> Result<(), CheckRefusal> {
+        let first;
+        let agent = match self.checks.as_ref().and_then(|c| c.of(agent_id.as_bytes())) {
+            Some(agent) => agent,
+            None => {
+                first = self.first_checks(agent_id);
+                &first
+            }
+        };
+        match agent.compare(new) {
+            Ordering::Less => return Err(CheckRefusal::Outdated),
+            Ordering::Equal => return Err(CheckRefusal::Repeated),
+            Ordering::Greater => {}
+        }
+        if agent.is_full_for(new, freshness_ms, now_ms) {
+            return Err(CheckRefusal::TooManyChecks);
+        }
+        let freed = agent.get(&new.id).map_or(0, Check::bytes);
+        let more = new.bytes().saturating_sub(freed);
+        if more == 0 || self.has_room_for_checks(more, freshness_ms, now_ms) {
+            Ok(())
+        } else {
+            Err(CheckRefusal::ObjectFull)
+        }
+    }
+
+    /// The checks of an agent that has had none: its vote, if it has one, is the check without a name.
+    fn first_checks(&self, agent_id: &str) -> AgentChecks {
+        let mut agent = AgentChecks::default();
+        let Ok(at) = self.votes.find(agent_id) else {
+            return agent;
+        };
+        let vote = self.votes.get(at);
+        if !vote.counted {
+            return AgentChecks::after_expired_vote((vote.observed_at_ms, vote.sequence));
+        }
+        agent.insert(Check {
+            id: String::new(),
+            observed_at_ms: vote.observed_at_ms,
+            sequence: vote.sequence,
+            vote: vote.verdict,
+            is_trouble: is_trouble::<S::Vote>(vote.verdict),
+            weight: vote.weight,
+            began_at_ms: None,
+            validity: Validity::Freshness,
+            recurrence: None,
+            report: vote.report.concat(),
+        });
+        agent
+    }
+
+    /// Stores a report that [`Self::admit_check`] has accepted, and updates the vote of its agent.
+    pub(crate) fn apply_check(
+        &mut self,
+        scenario: &S,
+        agent_id: &str,
+        mut new: Check,
+        now_ms: i64,
+    ) -> CheckApplied {
+        let freshness_ms = scenario.freshness_ms();
+        let mut checks = self.checks.take().unwrap_or_default();
+        let agent = checks.take(agent_id);
+        let mut agent = agent.unwrap_or_else(|| self.first_checks(agent_id));
+        // The timer can be late, and the report must meet the checks as they are now.
+        let before = agent.expire(normal_vote::<S>(), freshness_ms, now_ms);
+        // Some monitors say when trouble began only in their first report of it.
+        let open = agent.get(&new.id).filter(|old| old.is_trouble);
+        new.began_at_ms = new.began_at_ms.or(open.and_then(|old| old.began_at_ms));
+        let incident = self.incident.as_deref();
+        let has_recurred = incident
+            .filter(|open| !matches!(open.phase, Phase::Calm | Phase::Fading))
+            .is_some_and(|open| checks.note_recurrence(&agent, &mut new, open, freshness_ms));
+        let id = new.id.clone();
+        agent.insert(new);
+        let expired = agent.expire(normal_vote::<S>(), freshness_ms, now_ms);
+        let position = self.position_of(agent_id);
+        self.vote_by_checks(agent_id, &agent, &expired);
+        let expiries = agent.checks().iter().map(|one| one.expiry_ms(freshness_ms));
+        let (expires_at_ms, is_trouble) = (expiries.min(), agent.get(&id).map(|c| c.is_trouble));
+        checks.put(agent_id, agent);
+        let is_new_outage =
+            has_recurred && self.is_carried_by_recurrences(scenario, &checks, now_ms);
+        self.checks = Some(checks).filter(|checks| !checks.is_empty());
+        CheckApplied {
+            position,
+            expires_at_ms,
+            is_trouble,
+            is_new_outage,
+            extra_calm_ms: before.extra_calm_ms.max(expired.extra_calm_ms),
+        }
+    }
+
+    /// Ends and removes the checks whose time has come. Returns the number of agents that have lost their vote, and
+    /// [`ChecksExpired::extra_calm_ms`].
+    #[cold]
+    pub(crate) fn expire_checks(&mut self, freshness_ms: i64, now_ms: i64) -> (u64, Option<i64>) {
+        let mut checks = self.checks.take().unwrap_or_default();
+        let due = checks.iter();
+        let due = due.filter(|(_, check)| check.expiry_ms(freshness_ms) <= now_ms);
+        let due: BTreeSet<String> = due.map(|(agent_id, _)| agent_id.to_owned()).collect();
+        let (mut votes, mut extra_calm_ms) = (0, None);
+        for agent_id in due {
+            let mut agent = checks.take(&agent_id).unwrap_or_default();
+            let expired = agent.expire(normal_vote::<S>(), freshness_ms, now_ms);
+            self.vote_by_checks(&agent_id, &agent, &expired);
+            votes += u64::from(agent.checks().is_empty());
+            extra_calm_ms = extra_calm_ms.max(expired.extra_calm_ms);
+            checks.put(&agent_id, agent);
+        }
+        self.checks = Some(checks).filter(|checks| !checks.is_empty());
+        (votes, extra_calm_ms)
+    }
+
+    /// Sets the vote of an agent to its most serious check. If it has none left, its last report stays as an expired vote.
+    fn vote_by_checks(&mut self, agent_id: &str, agent: &AgentChecks, expired: &ChecksExpired) {
+        let checks = agent.checks().iter();
+        let leading = checks.max_by_key(|c| (seriousness::<S>(c), c.voted_at_ms(), c.sequence));
+        let Some(check) = leading.or(expired.silent.as_ref()) else {
+            return;
+        };
+        let (at_ms, sequence) = match leading {
+            Some(check) => (check.voted_at_ms(), check.sequence),
+            None => agent.removed().unwrap_or(check.order()),
+        };
+        let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
+        let at = self.position_of(agent_id);
+        self.put_vote(
+            at,
+            &vote.with_sequence(sequence),
+            leading.is_some(),
+            &check.report,
+        );
+    }
+
+    /// Would the votes decide for an alarm if all trouble were over, except that which has come back?
+    fn is_carried_by_recurrences(&self, scenario: &S, checks: &Checks, now_ms: i64) -> bool {
+        let (Some(recurred), Some(normal)) = (checks.recurred(), normal_vote::<S>()) else {
+            return false;
+        };
+        let mut imagined = Self::default();
+        for vote in self.votes.iter().filter(|vote| vote.counted) {
+            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+            let own = recurred.iter().filter(|(id, _)| *id == agent_id);
+            let value = match own.max_by_key(|(_, check)| seriousness::<S>(check)) {
+                Some((_, check)) => check.vote,
+                None if is_trouble::<S::Vote>(vote.verdict) => normal,
+                None => vote.verdict,
+            };
+            let vote = Opinion::new("", agent_id, value, now_ms).with_weight(vote.weight);
+            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &[]);
+        }
+        let is_alarm = |decision: Decision<S::Verdict>| matches!(decision, Decision::Verdict(verdict) if verdict.severity() != Severity::Normal);
+        self.override_.is_none()
+            && is_alarm(imagined.vote(scenario, now_ms))
+            && is_alarm(self.vote(scenario, now_ms))
+    }
+
+    /// Like [`Self::set_vote`], for a vote that is given by its index.
+    fn put_vote(&mut self, at: VotePosition, vote: &Opinion<'_, u8>, counted: bool, report: &[u8]) {
+        // A vote that only another release knows is stored, but is not in the tally.
+        let value = S::Vote::from_index(vote.verdict).filter(|_| counted);
+        self.set_vote(at, vote, vote.verdict, value, report);
+    }
+}
+
+/// The vote of a check whose trouble has ended: the first normal verdict, or 0 for numbers.
+fn normal_vote<S: Scenario>() -> Option<u8> {
+    (0..=u8::MAX).find(|index| S::Vote::from_index(*index).is_some_and(VoteValue::is_normal))
+}
+
+/// Orders checks: verdicts by their severity and then by their index, and numbers by their value.
+fn seriousness<S: Scenario>(check: &Check) -> (bool, Option<Severity>, u8) {
+    let label = S::Vote::from_index(check.vote).map(VoteValue::label);
+    let verdict = label.and_then(|label| S::Verdict::named(&label));
+    (
+        check.is_trouble,
+        verdict.map(S::Verdict::severity),
+        check.vote,
+    )
+}

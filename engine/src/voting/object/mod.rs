@@ -1,0 +1,508 @@
+//! The state of one object: the latest report of each agent, the tally of fresh votes, what operators have set, the
+//! evidence, the incident, and the decision. This code is pure.
+//!
+//! A new field of the state needs three places: the public schema, [`Object`] with its row, and the list in
+//! [`view`](super::processor::view).
+
+use common::{
+    kafka::topics::LARGEST_RECORD_BYTES,
+    schema::{
+        Acknowledgement, Basis, Cause, Evidence, Incident, Phase, Severity, Silence, Verdict,
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    object::history::{OperatorCommand, TransitionHistory},
+    scenario::general::{Case, Previous, Scenario, VoteValue},
+    votes::{
+        Ballot, Decision, Opinion, Tally as _, Votes, checks::Checks, expiry,
+        first_report::AlarmVotes,
+    },
+};
+
+mod checks;
+pub mod history;
+mod pruning;
+mod row;
+mod stored;
+
+pub(crate) use checks::CheckRefusal;
+pub(crate) use row::{class_of_row, has_incident, is_overridden, split_class, verdict_of_row};
+pub use stored::{AgentVote, StoredCheck, StoredObject};
+
+/// The layout of objects whose agents have checks.
+pub(crate) const CHECKS_LAYOUT: u8 = 7;
+/// The first layout in which an object can have an incident.
+pub const INCIDENT_LAYOUT: u8 = 6;
+/// Maximum size of a command that sets an override, an acknowledgement or a silence, in bytes. Its texts become part of
+/// the object's row and published state, which must fit into a Kafka record.
+pub(crate) const MAX_COMMAND_BYTES: usize = LARGEST_RECORD_BYTES / 8;
+
+/// Maximum length of [`Scenario::why`], in bytes.
+const MAX_WHY_BYTES: usize = 200;
+
+/// An override by an operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverrideRow {
+    /// Index of the verdict in [`Verdict::ALL`].
+    pub verdict: u8,
+    /// Name of the operator.
+    pub operator: Option<String>,
+    /// The operator's note.
+    pub note: Option<String>,
+    /// When the command was issued, in ms since 1970.
+    pub set_at_ms: i64,
+    /// When the override expires, in ms since 1970; `None` if it stays until an operator ends it.
+    pub expires_at_ms: Option<i64>,
+}
+
+/// The published state of an object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CurrentState {
+    /// Index of the verdict in [`Verdict::ALL`]; `None` means undetermined.
+    pub verdict: Option<u8>,
+    /// The previous verdict; the outer `None` means that this is the first state.
+    pub previous: Option<Option<u8>>,
+    /// What the verdict is based on.
+    pub basis: Basis,
+    /// What caused the last change.
+    pub cause: Cause,
+    /// When the state changed, in ms since 1970.
+    pub since_ms: i64,
+    /// Number of changes so far; the first state has version 1.
+    pub version: i64,
+}
+
+/// An object in memory, with its tally.
+#[derive(Debug)]
+pub struct Object<S: Scenario> {
+    /// When the object's timer is due, in ms since 1970. Never later than the first expiry of a vote, override,
+    /// acknowledgement or silence, or than the end of the incident.
+    pub timer_ms: Option<i64>,
+    /// The state; `None` before the first decision.
+    pub current: Option<CurrentState>,
+    /// The current override.
+    pub override_: Option<Box<OverrideRow>>,
+    /// The current acknowledgement.
+    pub acknowledgement: Option<Box<Acknowledgement>>,
+    /// The current silence.
+    pub silence: Option<Box<Silence>>,
+    /// What the agents measured since the verdict was last normal.
+    pub evidence: Option<Box<Evidence>>,
+    /// The open incident.
+    pub incident: Option<Box<Incident>>,
+    pub(crate) trouble: AlarmVotes,
+    history: Option<Box<TransitionHistory>>,
+    pub(crate) votes: Votes,
+    /// `None` unless an agent has checks.
+    pub(crate) checks: Option<Box<Checks>>,
+    tally: S::Tally,
+}
+
+/// What [`Object::expire`] has removed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Expired {
+    /// Number of votes that do not count any more.
+    pub votes: u64,
+    /// Has an acknowledgement or a silence expired?
+    pub note: bool,
+}
+
+/// How a report relates to the stored report of its agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VoteOutcome {
+    /// The report is newer than the stored one, or is the agent's first.
+    Newer(VotePosition),
+    /// The report has the same observation time and sequence number as the stored one, so it was sent again.
+    Repeated,
+    /// The report is older than the stored one.
+    Outdated,
+}
+
+/// The position of an agent's vote in the object, existing or new.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VotePosition {
+    vote: Result<usize, usize>,
+    /// What the existing vote has added to the tally; `None` if it does not count.
+    ballot: Option<Ballot>,
+}
+
+impl Default for VotePosition {
+    fn default() -> Self {
+        Self::free(0)
+    }
+}
+
+impl VotePosition {
+    /// The position of the vote after it was stored.
+    pub(crate) fn index(self) -> usize {
+        self.vote.unwrap_or_else(|at| at)
+    }
+
+    /// Did the agent's previous vote count, and report trouble?
+    pub(crate) fn was_trouble<V: VoteValue>(self) -> bool {
+        self.ballot.is_some_and(|old| is_trouble::<V>(old.verdict))
+    }
+
+    fn free(at: usize) -> Self {
+        Self {
+            vote: Err(at),
+            ballot: None,
+        }
+    }
+}
+
+impl<S: Scenario> Default for Object<S> {
+    fn default() -> Self {
+        Self {
+            timer_ms: None,
+            current: None,
+            override_: None,
+            acknowledgement: None,
+            silence: None,
+            evidence: None,
+            incident: None,
+            trouble: AlarmVotes::default(),
+            history: None,
+            votes: Votes::default(),
+            checks: None,
+            tally: S::Tally::default(),
+        }
+    }
+}
+
+impl<S: Scenario> Object<S> {
+    /// Compares a report with the stored report of its agent.
+    #[must_use]
+    #[inline(always)]
+    pub fn check(&self, opinion: &Opinion<'_, S::Vote>) -> VoteOutcome {
+        let at = match self.votes.find(opinion.agent_id) {
+            Ok(at) => at,
+            Err(at) => return VoteOutcome::Newer(VotePosition::free(at)),
+        };
+        let vote = self.votes.head(at);
+        let held = (vote.observed_at_ms, vote.sequence);
+        match (opinion.observed_at_ms, opinion.sequence).cmp(&held) {
+            std::cmp::Ordering::Greater => VoteOutcome::Newer(VotePosition {
+                vote: Ok(at),
+                ballot: vote.ballot(),
+            }),
+            std::cmp::Ordering::Equal => VoteOutcome::Repeated,
+            std::cmp::Ordering::Less => VoteOutcome::Outdated,
+        }
+    }
+
+    /// The position of an agent's vote, existing or new.
+    fn position_of(&self, agent_id: &str) -> VotePosition {
+        let vote = self.votes.find(agent_id);
+        let ballot = vote.ok().and_then(|at| self.votes.head(at).ballot());
+        VotePosition { vote, ballot }
+    }
+
+    /// Stores a report as its agent's latest. `at` comes from [`Self::check`]. The vote counts if it is fresh at
+    /// `now_ms`.
+    #[inline(always)]
+    pub fn apply(
+        &mut self,
+        at: VotePosition,
+        opinion: &Opinion<'_, S::Vote>,
+        freshness_ms: i64,
+        now_ms: i64,
+        report: &[u8],
+    ) {
+        let counted = expiry(opinion.observed_at_ms, freshness_ms) > now_ms;
+        let value = counted.then_some(opinion.verdict);
+        self.set_vote(at, opinion, opinion.verdict.to_index(), value, report);
+    }
+
+    /// Stores the vote of an agent with the index `verdict`. `value` is what it adds to the tally, if it counts.
+    #[inline(always)]
+    fn set_vote<V>(
+        &mut self,
+        at: VotePosition,
+        opinion: &Opinion<'_, V>,
+        verdict: u8,
+        value: Option<S::Vote>,
+        report: &[u8],
+    ) {
+        let counted = value.is_some();
+        self.votes.put(at.vote, opinion, verdict, counted, report);
+        let weight = opinion.weight;
+        // Most reports repeat the agent's previous vote.
+        if counted && at.ballot == Some(Ballot { verdict, weight }) {
+            return;
+        }
+        if let Some(value) = value {
+            self.tally.add(value, weight);
+            self.trouble.add(value);
+        }
+        if let Err(position) = at.vote {
+            self.trouble.make_room(position);
+        }
+        if let Some(old) = at.ballot
+            && let Some(verdict) = S::Vote::from_index(old.verdict)
+        {
+            self.tally.subtract(verdict, old.weight);
+            self.trouble.subtract(verdict);
+        }
+    }
+
+    /// Removes expired votes from the tally, and an expired override, acknowledgement or silence. The votes of agents with
+    /// checks are left alone.
+    pub fn expire(&mut self, freshness_ms: i64, now_ms: i64) -> Expired {
+        let mut expired = Expired::default();
+        for at in 0..self.votes.len() {
+            let vote = self.votes.head(at);
+            if vote.counted
+                && expiry(vote.observed_at_ms, freshness_ms) <= now_ms
+                && (self.checks.is_none() || !self.has_checks_of(self.votes.get(at).agent))
+            {
+                if let Some(verdict) = S::Vote::from_index(vote.verdict) {
+                    self.tally.subtract(verdict, vote.weight);
+                    self.trouble.subtract(verdict);
+                }
+                self.votes.uncount(at);
+                expired.votes += 1;
+            }
+        }
+        let over = |o: &OverrideRow| o.expires_at_ms.is_some_and(|at| at <= now_ms);
+        if self.override_.as_deref().is_some_and(over) {
+            self.override_ = None;
+        }
+        let over = |a: &Acknowledgement| a.expires_at_ms.is_some_and(|at| at <= now_ms);
+        if self.acknowledgement.as_deref().is_some_and(over) {
+            self.acknowledgement = None;
+            expired.note = true;
+        }
+        let over = |s: &Silence| s.expires_at_ms <= now_ms;
+        if self.silence.as_deref().is_some_and(over) {
+            self.silence = None;
+            expired.note = true;
+        }
+        expired
+    }
+
+    /// The earliest expiry of a vote, a check, the override, the acknowledgement or the silence, in ms since 1970.
+    #[must_use]
+    pub fn first_expiry_ms(&self, freshness_ms: i64) -> Option<i64> {
+        let votes = self.votes.iter();
+        let votes = votes
+            .filter(|vote| vote.counted && !self.has_checks_of(vote.agent))
+            .map(|vote| expiry(vote.observed_at_ms, freshness_ms))
+            .min();
+        let checks = self.checks.as_ref().and_then(|checks| {
+            let expiries = checks
+                .iter()
+                .map(|(_, check)| check.expiry_ms(freshness_ms));
+            expiries.min()
+        });
+        let override_ = self.override_.as_ref().and_then(|o| o.expires_at_ms);
+        let acknowledgement = self.acknowledgement.as_ref();
+        let acknowledgement = acknowledgement.and_then(|a| a.expires_at_ms);
+        let silence = self.silence.as_ref().map(|s| s.expires_at_ms);
+        let all = [votes, checks, override_, acknowledgement, silence];
+        all.into_iter().flatten().min()
+    }
+
+    /// Decides the state again. Returns `None` if the new state need not be published. It must be published if the
+    /// verdict or its basis has changed, if an operator's command has changed something, or if `note_expired` (see
+    /// [`Expired::note`]). Without an incident, an acknowledgement ends when the verdict changes.
+    #[inline(always)]
+    pub fn decide(
+        &mut self,
+        scenario: &S,
+        cause: Cause,
+        now_ms: i64,
+        note_expired: bool,
+    ) -> Option<Replaced> {
+        let (verdict, basis) = match &self.override_ {
+            Some(override_) => (Some(override_.verdict), Basis::Override),
+            None => {
+                let (verdict, basis) = self.vote(scenario, now_ms).parts();
+                (verdict.map(verdict_index), basis)
+            }
+        };
+        let before = self.current.as_ref();
+        let same = before.is_some_and(|c| c.verdict == verdict && c.basis == basis);
+        if same && cause != Cause::Override && !note_expired {
+            return None;
+        }
+        if self.incident.is_none() && before.is_some_and(|c| c.verdict != verdict) {
+            self.acknowledgement = None;
+        }
+        let now = CurrentState {
+            verdict,
+            previous: before.map(|c| c.verdict),
+            basis,
+            cause,
+            since_ms: now_ms,
+            version: before.map_or(0, |c| c.version) + 1,
+        };
+        Some(Replaced(self.current.replace(now)))
+    }
+
+    /// What the fresh votes decide, whatever an operator has set.
+    #[inline(always)]
+    pub(crate) fn vote(&self, scenario: &S, now_ms: i64) -> Decision<S::Verdict> {
+        match scenario.decide(&self.case(scenario, now_ms)) {
+            Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
+            Decision::Verdict(verdict) => Decision::Verdict(verdict),
+            _ if !self.votes.has_counted() => self.without_votes(scenario),
+            undecided => undecided,
+        }
+    }
+
+    /// The decision without any fresh votes, if the scenario has no verdict for that. It is never a tie.
+    #[cold]
+    fn without_votes(&self, scenario: &S) -> Decision<S::Verdict> {
+        // The trouble may be the reason for the agents' silence.
+        let is_alarm_open = |open: &Incident| open.phase != Phase::Calm && !open.agents.is_empty();
+        if !scenario.is_normal_without_votes()
+            || self.incident.as_deref().is_some_and(is_alarm_open)
+        {
+            return Decision::NoQuorum;
+        }
+        Decision::normal()
+    }
+
+    /// Why the votes have their result, if the scenario says so and no operator has set the verdict.
+    #[inline]
+    pub(crate) fn why(&self, scenario: &S, now_ms: i64) -> Option<String> {
+        let current = self.current.as_ref()?;
+        if current.basis == Basis::Override {
+            return None;
+        }
+        let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
+        let mut why = scenario.why(&self.case(scenario, now_ms), verdict)?;
+        why.truncate(why.floor_char_boundary(MAX_WHY_BYTES));
+        Some(why)
+    }
+
+    #[inline(always)]
+    fn case(&self, scenario: &S, now_ms: i64) -> Case<'_, S> {
+        Case {
+            tally: &self.tally,
+            previous: self.previous(),
+            now_ms,
+            freshness_ms: scenario.freshness_ms(),
+            votes: &self.votes,
+            checks: self.checks.as_deref(),
+        }
+    }
+
+    fn previous(&self) -> Option<Previous<S::Verdict>> {
+        let current = self.current.as_ref()?;
+        Some(Previous {
+            verdict: current.verdict.and_then(verdict_at::<S::Verdict>),
+            since_ms: self.verdict_since_ms()?,
+        })
+    }
+
+    /// Since when the object has had its verdict, in ms since 1970. `None` before the first decision.
+    #[must_use]
+    pub fn verdict_since_ms(&self) -> Option<i64> {
+        verdict_since_ms(self.current.as_ref(), self.history.as_deref())
+    }
+
+    /// Replaces the history by the current state, whose verdict has held since `verdict_since_ms`.
+    pub(crate) fn set_verdict_since(&mut self, verdict_since_ms: i64) {
+        self.history = self
+            .current
+            .as_ref()
+            .map(|current| TransitionHistory::only(current, verdict_since_ms));
+    }
+
+    /// Makes the verdict count as new from `now_ms` on.
+    pub(crate) fn restart_verdict(&mut self, now_ms: i64) {
+        if let Some(history) = &mut self.history {
+            history.verdict_since_ms = now_ms;
+        }
+    }
+
+    /// Adds the last transition to the history. The first release cannot read a row with a history. So while an instance
+    /// of that release is running (`upgraded` is `false`), only objects that already have a history are changed.
+    pub(crate) fn remember(
+        &mut self,
+        replaced: &Replaced,
+        command: Option<OperatorCommand>,
+        upgraded: bool,
+    ) {
+        if let Some(now) = &self.current
+            && (upgraded || self.history.is_some())
+        {
+            TransitionHistory::add(&mut self.history, replaced.0.as_ref(), now, command);
+        }
+    }
+
+    /// Is the current verdict normal? `false` if it is undetermined, or if there is no state yet.
+    #[must_use]
+    pub fn is_normal(&self) -> bool {
+        let verdict = self.current.as_ref().and_then(|current| current.verdict);
+        is_normal(verdict.and_then(verdict_at::<S::Verdict>))
+    }
+
+    /// Has the scenario decided on a verdict that is not normal?
+    #[must_use]
+    pub fn is_alarm_by_votes(&self) -> bool {
+        let current = self.current.as_ref();
+        current.is_some_and(|current| current.verdict.is_some() && current.basis == Basis::Votes)
+            && !self.is_normal()
+    }
+
+    /// Does the object exist only because it was silenced? Then it has no state.
+    #[must_use]
+    pub fn is_only_silenced(&self) -> bool {
+        self.silence.is_some() && self.has_nothing_else()
+    }
+
+    /// Does the object have no data, so that it can be removed?
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.silence.is_none() && self.has_nothing_else()
+    }
+
+    fn has_nothing_else(&self) -> bool {
+        self.current.is_none() && self.override_.is_none() && self.votes.len() == 0
+    }
+
+    /// The tally; for tests that compare it with a full recount.
+    #[must_use]
+    pub fn tally(&self) -> &S::Tally {
+        &self.tally
+    }
+}
+
+/// The state that [`Object::decide`] has replaced, if there was one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Replaced(Option<CurrentState>);
+
+fn verdict_since_ms(
+    current: Option<&CurrentState>,
+    history: Option<&TransitionHistory>,
+) -> Option<i64> {
+    let since_ms = current?.since_ms;
+    Some(history.map_or(since_ms, |history| history.verdict_since_ms))
+}
+
+/// Does the vote with this index report trouble? A vote that only another release knows does not.
+pub(crate) fn is_trouble<V: VoteValue>(index: u8) -> bool {
+    V::from_index(index).is_some_and(|vote| !vote.is_normal())
+}
+
+/// Is this verdict normal? `None` means undetermined, which is not normal.
+pub(crate) fn is_normal<V: Verdict>(verdict: Option<V>) -> bool {
+    verdict.is_some_and(|verdict| verdict.severity() == Severity::Normal)
+}
+
+/// The index of a verdict in [`Verdict::ALL`].
+#[must_use]
+pub fn verdict_index<V: Verdict>(verdict: V) -> u8 {
+    verdict.to_index()
+}
+
+/// The verdict at this index of [`Verdict::ALL`].
+#[must_use]
+pub fn verdict_at<V: Verdict>(index: u8) -> Option<V> {
+    V::from_index(index)
+}

@@ -1,0 +1,362 @@
+//! The stored form of an object: its row.
+//!
+//! A row has the oldest layout that can hold the object, so that earlier releases can read as many rows as possible. The
+//! tally is not stored, but computed when a row is read. A row with [`CHECKS_LAYOUT`] has the checks, and then a whole
+//! row of another layout.
+
+use common::{
+    avro::put,
+    schema::{Acknowledgement, Evidence, Incident, Silence, Verdict as _},
+};
+use serde::de::DeserializeOwned;
+
+use super::{CHECKS_LAYOUT, CurrentState, INCIDENT_LAYOUT, Object, OverrideRow};
+use crate::{
+    runtime::{
+        store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT},
+        task::processor::Value,
+    },
+    voting::{
+        object::history::TransitionHistory,
+        scenario::general::{Scenario, VoteValue as _},
+        votes::{
+            Tally as _, Votes,
+            checks::Checks,
+            first_report::{AlarmVotes, FirstAlarmReport},
+            packed,
+        },
+    },
+};
+
+/// First byte of a row without an acknowledgement, a silence, evidence or a history. All releases can read such rows.
+const LAYOUT: u8 = FIRST_OBJECT_LAYOUT;
+/// First byte of a row with an acknowledgement, a silence or evidence. The first release cannot read such rows.
+const LAYOUT_WITH_EXTRAS: u8 = 4;
+/// First byte of a row with a history, and with the parts of [`LAYOUT_WITH_EXTRAS`].
+const LAYOUT_WITH_HISTORY: u8 = UPGRADED_OBJECT_LAYOUT;
+/// First byte of a row with an incident or a first report of trouble. It has the parts of [`LAYOUT_WITH_EXTRAS`], and may
+/// have a history.
+const LAYOUT_WITH_INCIDENT: u8 = INCIDENT_LAYOUT;
+/// The bits of the byte that says which further parts a row with [`LAYOUT_WITH_INCIDENT`] has.
+const HAS_FIRST: u8 = 1;
+const HAS_INCIDENT: u8 = 2;
+const HAS_HISTORY: u8 = 4;
+/// Typical length of the head of a row, in bytes.
+const USUAL_HEAD_BYTES: usize = 32;
+
+/// The head of a row: timer, state, and whether an override follows.
+type Head = (Option<i64>, Option<CurrentState>, bool);
+
+/// The part of a row that follows the override. Rows with [`LAYOUT`] do not have it. Published states contain
+/// the same types: a new field in one of them also changes the row, and needs a new layout.
+type Extras = (
+    Option<Box<Acknowledgement>>,
+    Option<Box<Silence>>,
+    Option<Box<Evidence>>,
+);
+
+impl<S: Scenario> Value for Object<S> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        /// Serialising plain data cannot fail.
+        fn cannot<T>(error: postcard::Error) -> T {
+            unreachable!("a row serialises: {error}")
+        }
+        if let Some(checks) = &self.checks {
+            out.push(CHECKS_LAYOUT);
+            packed::put_bytes(out, &postcard::to_allocvec(checks).unwrap_or_else(cannot));
+        }
+        let extras = (&self.acknowledgement, &self.silence, &self.evidence);
+        let has_extras = !matches!(extras, (None, None, None));
+        let first = self.trouble.first();
+        let layout = match (
+            first.is_some() || self.incident.is_some(),
+            &self.history,
+            has_extras,
+        ) {
+            (true, _, _) => LAYOUT_WITH_INCIDENT,
+            (false, Some(_), _) => LAYOUT_WITH_HISTORY,
+            (false, None, true) => LAYOUT_WITH_EXTRAS,
+            (false, None, false) => LAYOUT,
+        };
+        out.push(layout);
+        self.put_head(out);
+        if let Some(override_) = &self.override_ {
+            let bytes = postcard::to_allocvec(override_).unwrap_or_else(cannot);
+            packed::put_bytes(out, &bytes);
+        }
+        if has_extras {
+            *out = postcard::to_extend(&extras, std::mem::take(out)).unwrap_or_else(cannot);
+        } else if layout != LAYOUT {
+            // Three times `None`.
+            out.extend_from_slice(&[0; 3]);
+        }
+        if layout == LAYOUT_WITH_INCIDENT {
+            let has_incident = u8::from(self.incident.is_some()) * HAS_INCIDENT;
+            let has_history = u8::from(self.history.is_some()) * HAS_HISTORY;
+            out.push(has_incident | has_history | (u8::from(first.is_some()) * HAS_FIRST));
+            if let Some(first) = first {
+                out.extend_from_slice(&first.at_ms.to_le_bytes());
+                packed::put(out, first.vote as usize);
+            }
+            if let Some(incident) = &self.incident {
+                *out = postcard::to_extend(incident, std::mem::take(out)).unwrap_or_else(cannot);
+            }
+        }
+        if let Some(history) = &self.history {
+            history.encode(out);
+        }
+        self.votes.encode(out);
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let ObjectRow {
+            head: (timer_ms, current, _),
+            override_,
+            extras: (acknowledgement, silence, evidence),
+            first,
+            incident,
+            history,
+            votes,
+            checks,
+        } = read(bytes)?;
+        let (mut tally, mut trouble) = (S::Tally::default(), AlarmVotes::default());
+        for vote in votes.iter().filter(|vote| vote.counted) {
+            // A vote that another release has stored can have a verdict that this release does not know. It does not
+            // count until the agent reports again.
+            if let Some(verdict) = S::Vote::from_index(vote.verdict) {
+                tally.add(verdict, vote.weight);
+                trouble.add(verdict);
+            }
+        }
+        if let Some(first) = first {
+            trouble.begin(first);
+        }
+        Ok(Self {
+            timer_ms,
+            current,
+            override_,
+            acknowledgement,
+            silence,
+            evidence,
+            incident,
+            trouble,
+            history: history.map(Box::new),
+            votes,
+            checks,
+            tally,
+        })
+    }
+
+    fn timer_ms(row: &[u8]) -> Option<i64> {
+        let (_, rest) = split_layout(row).ok()?;
+        postcard::take_from_bytes::<Option<i64>>(rest).ok()?.0
+    }
+
+    fn heap_bytes(&self) -> usize {
+        let history = self.history.as_ref();
+        let history = history.map_or(0, |history| history.heap_bytes());
+        self.votes.heap_bytes()
+            + self.tally.heap_bytes()
+            + history
+            + self.incident_bytes()
+            + self.checks_bytes()
+    }
+
+    fn stored_bytes(&self) -> usize {
+        USUAL_HEAD_BYTES + self.votes.stored_bytes() + self.incident_bytes() + self.checks_bytes()
+    }
+
+    fn class(&self) -> Option<u8> {
+        let is_idle = self.timer_ms.is_none() && self.override_.is_none();
+        Some(class::<S>(self.current.as_ref()?.verdict, is_idle))
+    }
+
+    fn glance(&self) -> usize {
+        self.votes.glance()
+    }
+}
+
+impl<S: Scenario> Object<S> {
+    /// Appends the [`Head`] as postcard would, in a third of the time.
+    #[inline(always)]
+    fn put_head(&self, out: &mut Vec<u8>) {
+        fn put_index(out: &mut Vec<u8>, index: Option<u8>) {
+            match index {
+                Some(index) => out.extend_from_slice(&[1, index]),
+                None => out.push(0),
+            }
+        }
+        out.push(self.timer_ms.is_some().into());
+        if let Some(timer_ms) = self.timer_ms {
+            put::long(out, timer_ms);
+        }
+        out.push(self.current.is_some().into());
+        if let Some(current) = &self.current {
+            put_index(out, current.verdict);
+            out.push(current.previous.is_some().into());
+            if let Some(previous) = current.previous {
+                put_index(out, previous);
+            }
+            out.extend_from_slice(&[current.basis as u8, current.cause as u8]);
+            put::long(out, current.since_ms);
+            put::long(out, current.version);
+        }
+        out.push(self.override_.is_some().into());
+    }
+
+    /// Estimated size of the incident, in bytes.
+    #[inline]
+    fn incident_bytes(&self) -> usize {
+        /// The struct, its id, its verdict and its kind.
+        const FIXED: usize = size_of::<Incident>() + 80;
+        /// An agent's id, or a pause.
+        const LISTED: usize = 48;
+        let incident = self.incident.as_ref();
+        incident.map_or(0, |i| FIXED + LISTED * (i.agents.len() + i.pauses.len()))
+    }
+}
+
+/// Does the object in this row have an incident? The votes are not decoded.
+pub(crate) fn has_incident(row: &[u8]) -> bool {
+    let Ok((layout @ LAYOUT_WITH_INCIDENT, mut rest)) = split_layout(row) else {
+        return false;
+    };
+    // A damaged row counts, so that the caller reads it and finds the error.
+    read_front(layout, &mut rest).map_or(true, |(.., parts)| parts & HAS_INCIDENT != 0)
+}
+
+fn head(row: &[u8]) -> Option<Head> {
+    let (_, rest) = split_layout(row).ok()?;
+    Some(postcard::take_from_bytes(rest).ok()?.0)
+}
+
+/// Has an operator set the verdict of the object in this row? The votes are not decoded.
+pub(crate) fn is_overridden(row: &[u8]) -> bool {
+    let current = head(row).and_then(|(_, current, _)| current);
+    current.is_some_and(|current| current.basis == common::schema::Basis::Override)
+}
+
+/// [`CurrentState::verdict`] of the object in a row, without decoding the votes. The outer `None` means that the object has no
+/// state yet, or that the row cannot be read.
+pub(crate) fn verdict_of_row(row: &[u8]) -> Option<Option<u8>> {
+    Some(head(row)?.1?.verdict)
+}
+
+/// The bit of a class that marks idle objects: those without a timer or an override. Scenarios with so many verdicts that
+/// they need this bit do not count idle objects.
+const IDLE: u8 = 0x80;
+
+/// The class by which objects are counted: the index of the verdict, or the next one if the verdict is undetermined or
+/// known only to another release.
+#[inline]
+fn class<S: Scenario>(verdict: Option<u8>, is_idle: bool) -> u8 {
+    let undetermined = u8::try_from(S::Verdict::all().len()).unwrap_or(u8::MAX);
+    let index = verdict.unwrap_or(u8::MAX).min(undetermined);
+    index | (u8::from(is_idle && undetermined < IDLE) * IDLE)
+}
+
+/// The index of the verdict in a class, and whether its objects are idle.
+pub(crate) fn split_class<S: Scenario>(class: u8) -> (u8, bool) {
+    let is_idle = class >= IDLE && S::Verdict::all().len() < IDLE.into();
+    (class - u8::from(is_idle) * IDLE, is_idle)
+}
+
+/// The class of the object in a row, without decoding the votes. `None` if the object has no state yet, or the row
+/// cannot be read.
+pub(crate) fn class_of_row<S: Scenario>(row: &[u8]) -> Option<u8> {
+    let (timer_ms, current, has_override) = head(row)?;
+    Some(class::<S>(
+        current?.verdict,
+        timer_ms.is_none() && !has_override,
+    ))
+}
+
+/// The parts of a row.
+pub(super) struct ObjectRow {
+    pub(super) head: Head,
+    pub(super) override_: Option<Box<OverrideRow>>,
+    pub(super) extras: Extras,
+    first: Option<FirstAlarmReport>,
+    incident: Option<Box<Incident>>,
+    pub(super) history: Option<TransitionHistory>,
+    pub(super) votes: Votes,
+    pub(super) checks: Option<Box<Checks>>,
+}
+
+/// Splits a row into its encoded checks, if it has any, and the rest.
+#[inline]
+fn split_checks(row: &[u8]) -> Result<(Option<&[u8]>, &[u8]), String> {
+    let Some((&CHECKS_LAYOUT, mut rest)) = row.split_first() else {
+        return Ok((None, row));
+    };
+    Ok((Some(packed::bytes(&mut rest)?), rest))
+}
+
+/// Skips the checks of a row, and splits what follows into its layout and the rest.
+fn split_layout(row: &[u8]) -> Result<(u8, &[u8]), String> {
+    match split_checks(row)?.1.split_first() {
+        Some((layout @ &(LAYOUT..=LAYOUT_WITH_INCIDENT), rest)) => Ok((*layout, rest)),
+        Some((layout, _)) => Err(format!(
+            "layout {layout} was written by another version of this service; this one reads {LAYOUT} to \
+             {OBJECT_LAYOUT}"
+        )),
+        None => Err("the row is empty".into()),
+    }
+}
+
+fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, String> {
+    let (part, after) = postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
+    *rest = after;
+    Ok(part)
+}
+
+/// The first parts of a row, and the byte that says which further parts it has.
+type Front = (Head, Option<Box<OverrideRow>>, Extras, u8);
+
+#[inline]
+fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
+    let head: Head = take(rest)?;
+    let override_ = if head.2 {
+        Some(take(&mut packed::bytes(rest)?)?)
+    } else {
+        None
+    };
+    let extras = match layout {
+        LAYOUT => Extras::default(),
+        _ => take(rest)?,
+    };
+    let parts = match layout {
+        LAYOUT_WITH_INCIDENT => take(rest)?,
+        LAYOUT_WITH_HISTORY => HAS_HISTORY,
+        _ => 0,
+    };
+    Ok((head, override_, extras, parts))
+}
+
+pub(super) fn read(row: &[u8]) -> Result<ObjectRow, String> {
+    let checks = split_checks(row)?.0.map(Checks::decode).transpose();
+    let checks = checks.map_err(|e| e.to_string())?.map(Box::new);
+    let (layout, mut rest) = split_layout(row)?;
+    let (head, override_, extras, parts) = read_front(layout, &mut rest)?;
+    let has = |part| parts & part != 0;
+    let first = if has(HAS_FIRST) {
+        Some(FirstAlarmReport {
+            at_ms: i64::from_le_bytes(take(&mut rest)?),
+            vote: u32::try_from(packed::length(&mut rest)?).map_err(|e| e.to_string())?,
+        })
+    } else {
+        None
+    };
+    Ok(ObjectRow {
+        head,
+        override_,
+        extras,
+        first,
+        incident: has(HAS_INCIDENT).then(|| take(&mut rest)).transpose()?,
+        history: has(HAS_HISTORY)
+            .then(|| TransitionHistory::decode(&mut rest))
+            .transpose()?,
+        votes: Votes::decode(rest)?,
+        checks,
+    })
+}

@@ -1,0 +1,125 @@
+//! A row for code that does not know the scenario, such as tests and tools. It has the reports and the history, which a
+//! state lacks. New fields of the state are not added here.
+
+use common::schema::{Acknowledgement, Evidence, Silence};
+
+use super::{
+    CurrentState, OverrideRow,
+    row::{ObjectRow, read},
+    verdict_since_ms,
+};
+use crate::voting::{object::history::StoredTransition, votes::StoredVote};
+
+/// The vote of one agent: its latest report, or the latest one about its most serious check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AgentVote {
+    /// Id of the agent.
+    pub agent_id: String,
+    /// When the agent made the observation, in ms since 1970.
+    pub observed_at_ms: i64,
+    /// Sequence number of the report.
+    pub sequence: i64,
+    /// What the agent has voted for: the index of a verdict in `Verdict::ALL`, or a number.
+    pub verdict: u8,
+    /// Weight of the vote.
+    pub weight: u32,
+    /// Is the vote in the tally? It stays there until the timer for its expiry has fired.
+    pub counted: bool,
+    /// The report as it was sent, including its wire-format frame.
+    pub report: Vec<u8>,
+}
+
+/// The latest report about one check of an agent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredCheck {
+    /// Id of the agent.
+    pub agent_id: String,
+    /// Does the check report trouble that has not ended?
+    pub is_open: bool,
+    /// The report as it was sent, including its wire-format frame.
+    pub report: Vec<u8>,
+}
+
+impl StoredCheck {
+    /// Decodes the checks in a row, sorted by agent and by check.
+    ///
+    /// # Errors
+    /// The row is damaged.
+    pub fn decode_all(row: &[u8]) -> anyhow::Result<Vec<Self>> {
+        let checks = read(row).map_err(anyhow::Error::msg)?.checks;
+        let checks = checks.iter().flat_map(|checks| checks.iter());
+        let stored = checks.map(|(agent_id, check)| Self {
+            agent_id: agent_id.to_owned(),
+            is_open: check.is_trouble,
+            report: check.report.clone(),
+        });
+        Ok(stored.collect())
+    }
+}
+
+/// A decoded row of the store.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StoredObject {
+    /// When the object's timer is due, in ms since 1970. Never later than the first expiry of a vote, override,
+    /// acknowledgement or silence.
+    pub timer_ms: Option<i64>,
+    /// The state; `None` before the first decision.
+    pub current: Option<CurrentState>,
+    /// The current override.
+    pub override_: Option<OverrideRow>,
+    /// The current acknowledgement.
+    pub acknowledgement: Option<Acknowledgement>,
+    /// The current silence.
+    pub silence: Option<Silence>,
+    /// What the agents measured since the verdict was last normal.
+    pub evidence: Option<Evidence>,
+    /// Since when the object has had its verdict, in ms since 1970. `None` before the first decision.
+    pub verdict_since_ms: Option<i64>,
+    /// The last transitions, the newest first.
+    pub transitions: Vec<StoredTransition>,
+    /// The latest report of each agent, sorted by agent id.
+    pub slots: Vec<AgentVote>,
+}
+
+impl StoredObject {
+    /// Decodes a row.
+    ///
+    /// # Errors
+    /// One sentence that says what is wrong with the row.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let ObjectRow {
+            head: (timer_ms, current, _),
+            override_,
+            extras: (acknowledgement, silence, evidence),
+            history,
+            votes,
+            ..
+        } = read(bytes)?;
+        let transitions = match (&history, &current) {
+            (Some(history), _) => history.transitions()?,
+            (None, Some(current)) => vec![StoredTransition::to(current, None)],
+            (None, None) => Vec::new(),
+        };
+        let slot = |vote: StoredVote<'_>| AgentVote {
+            agent_id: String::from_utf8_lossy(vote.agent).into_owned(),
+            observed_at_ms: vote.observed_at_ms,
+            sequence: vote.sequence,
+            verdict: vote.verdict,
+            weight: vote.weight,
+            counted: vote.counted,
+            report: vote.report.concat(),
+        };
+        Ok(Self {
+            timer_ms,
+            verdict_since_ms: verdict_since_ms(current.as_ref(), history.as_ref()),
+            transitions,
+            current,
+            override_: override_.map(|o| *o),
+            acknowledgement: acknowledgement.map(|a| *a),
+            silence: silence.map(|s| *s),
+            evidence: evidence.map(|e| *e),
+            slots: votes.iter().map(slot).collect(),
+        })
+    }
+}

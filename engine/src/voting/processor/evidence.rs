@@ -1,0 +1,173 @@
+//! The evidence of an object: the highest measurement of its agents since its verdict was last normal.
+//!
+//! An object has no evidence while its verdict is normal. When the verdict stops being normal, the stored reports of
+//! all votes are decoded again to find the highest measurement so far. From then on, each new report can only raise it.
+
+use std::sync::Arc;
+
+use common::{
+    avro::{Schema, wire},
+    schema::Evidence,
+};
+
+use super::{Codecs, ScenarioProcessor};
+use crate::voting::{
+    scenario::general::{Scenario, VoteValue},
+    votes::{Measurement, Votes},
+};
+
+/// Maximum length of [`Measurement::kind`], in bytes. The kind is written into each state, and must leave room for the
+/// votes.
+const MAX_KIND_BYTES: usize = 1_000;
+
+/// Initial size of the buffer for a report, in bytes. Most reports are shorter.
+const USUAL_REPORT_BYTES: usize = 256;
+
+/// A rate as a whole number; `None` if it is not a finite number.
+#[inline]
+#[allow(
+    clippy::cast_possible_truncation,
+    reason = "a float that is too large becomes the largest integer"
+)]
+pub(crate) fn whole(rate: Option<f64>) -> Option<i64> {
+    let rate = rate.filter(|rate| rate.is_finite());
+    rate.map(|rate| rate.round() as i64)
+}
+
+/// Replaces the evidence if the measured rate is higher. The kind is always the one that was reported with the highest
+/// rate.
+pub(crate) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<'_>) {
+    let rate = whole(measured.rate);
+    if measured.kind.is_none() && rate.is_none() {
+        return;
+    }
+    if evidence
+        .as_ref()
+        .is_some_and(|known| known.peak_rate >= rate)
+    {
+        return;
+    }
+    let kind = measured.kind;
+    let kind = kind.map(|kind| &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)]);
+    let known = evidence.get_or_insert_with(|| {
+        Box::new(Evidence {
+            kind: None,
+            peak_rate: None,
+        })
+    });
+    known.peak_rate = rate;
+    if known.kind.as_deref() != kind {
+        known.kind = kind.map(str::to_owned);
+    }
+}
+
+impl<S: Scenario> ScenarioProcessor<S> {
+    /// See [`Codecs::measure_votes`].
+    pub(crate) fn measure_votes(&self, votes: &Votes, found: impl FnMut(Measurement<'_>, i64)) {
+        self.codecs.measure_votes(&self.scenario, votes, found);
+    }
+}
+
+impl<S: Scenario> Codecs<S> {
+    /// Passes the measurement and the time of each fresh report of trouble to `found`. A report whose schema this process
+    /// has not looked up yet is skipped. That can only happen right after a takeover, until the agent's next report.
+    #[cold]
+    pub(crate) fn measure_votes(
+        &self,
+        scenario: &S,
+        votes: &Votes,
+        mut found: impl FnMut(Measurement<'_>, i64),
+    ) {
+        let Some(registry) = &self.registry else {
+            return;
+        };
+        let mut schema = None;
+        let mut report = Vec::with_capacity(USUAL_REPORT_BYTES);
+        for vote in votes.iter().filter(|vote| vote.counted) {
+            if S::Vote::from_index(vote.verdict).is_none_or(VoteValue::is_normal) {
+                continue;
+            }
+            report.clear();
+            for part in vote.report {
+                report.extend_from_slice(part);
+            }
+            let Ok((id, datum)) = wire::split(&report) else {
+                continue;
+            };
+            // Nearly all reports have the same schema, so the schema of the previous report is tried first.
+            schema = schema
+                .filter(|known: &Arc<Schema>| known.id == id)
+                .or_else(|| registry.known(id));
+            let mut converted = Vec::new();
+            if let Some(writer) = &schema
+                && let Ok(report) = self.report.read(writer, datum, &mut converted)
+            {
+                found(scenario.measurement(&report), vote.observed_at_ms);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_highest_rate_counts_with_its_kind() {
+        type Case<'a> = (
+            &'a [(Option<&'a str>, Option<f64>)],
+            Option<(Option<&'a str>, Option<i64>)>,
+        );
+        let cases: [Case<'_>; 8] = [
+            (&[], None),
+            (&[(None, None)], None),
+            (&[(None, Some(f64::NAN))], None),
+            (
+                &[(Some("a"), None), (Some("b"), None)],
+                Some((Some("a"), None)),
+            ),
+            (
+                &[(Some("a"), None), (None, Some(0.6))],
+                Some((None, Some(1))),
+            ),
+            (
+                &[(Some("a"), Some(9.0)), (Some("b"), Some(8.0))],
+                Some((Some("a"), Some(9))),
+            ),
+            (
+                &[(Some("a"), Some(9.0)), (Some("b"), Some(9.0))],
+                Some((Some("a"), Some(9))),
+            ),
+            (
+                &[(Some("a"), Some(9.0)), (Some("b"), Some(1e99))],
+                Some((Some("b"), Some(i64::MAX))),
+            ),
+        ];
+        for (measured, expected) in cases {
+            let mut evidence = None;
+            for (kind, rate) in measured {
+                raise(
+                    &mut evidence,
+                    Measurement {
+                        kind: *kind,
+                        rate: *rate,
+                    },
+                );
+            }
+            let found = evidence
+                .as_deref()
+                .map(|e| (e.kind.as_deref(), e.peak_rate));
+            assert_eq!(found, expected, "{measured:?}");
+        }
+        let mut evidence = None;
+        let long = "ä".repeat(MAX_KIND_BYTES);
+        raise(
+            &mut evidence,
+            Measurement {
+                kind: Some(&long),
+                rate: None,
+            },
+        );
+        assert_eq!(evidence.unwrap().kind.unwrap().len(), MAX_KIND_BYTES);
+    }
+}

@@ -1,0 +1,102 @@
+//! Removes objects that have been idle for too long (`--forget-after`).
+//!
+//! An idle object has a timer for its removal. Objects that became idle under other settings have none, or one that is too
+//! late. The task finds them by [reading all rows](crate::runtime::task::processor::Processor::revisits) once after its start.
+
+use common::schema::Cause;
+
+use super::{ScenarioProcessor, update::ObjectUpdate};
+use crate::{
+    runtime::task::processor::{Context, Failure, Value as _},
+    voting::{
+        object::{Object, has_incident, is_overridden, verdict_of_row},
+        scenario::general::Scenario,
+        votes::expiry,
+    },
+};
+
+impl<S: Scenario> Object<S> {
+    /// Since when the object has had no fresh vote, override, silence or incident, in ms since 1970. `None` if it has one.
+    /// The result does not include the time for which an incident or a check stayed open after the last transition.
+    pub(crate) fn idle_since_ms(&self, freshness_ms: i64) -> Option<i64> {
+        if self.override_.is_some() || self.silence.is_some() || self.incident.is_some() {
+            return None;
+        }
+        let mut since_ms = self.current.as_ref()?.since_ms;
+        for vote in self.votes.iter() {
+            if vote.counted {
+                return None;
+            }
+            since_ms = since_ms.max(expiry(vote.observed_at_ms, freshness_ms));
+        }
+        Some(since_ms)
+    }
+}
+
+impl<S: Scenario> ScenarioProcessor<S> {
+    /// When an object is removed, in ms since 1970; `None` if it is not idle, or if nothing is forgotten. `active_ms` is a
+    /// time until which the object is known to have been in use.
+    pub(crate) fn forgets_at_ms(&self, object: &Object<S>, active_ms: i64) -> Option<i64> {
+        let after_ms = self.forget_after_ms?;
+        let since_ms = object.idle_since_ms(self.scenario.freshness_ms())?;
+        Some(since_ms.max(active_ms).saturating_add(after_ms))
+    }
+
+    /// Does the object in this row lack a timer or a decision that today's settings give to idle objects?
+    pub(crate) fn is_neglected(&self, row: &[u8], now_ms: i64) -> bool {
+        let lacks_something = match (Object::<S>::timer_ms(row), self.forget_after_ms) {
+            (Some(timer_ms), Some(after_ms)) => {
+                let longest_ms = after_ms.saturating_add(self.scenario.freshness_ms());
+                timer_ms > now_ms.saturating_add(longest_ms)
+            }
+            (Some(_), None) => false,
+            (None, Some(_)) => true,
+            (None, None) => verdict_of_row(row) == Some(None),
+        };
+        lacks_something && !has_incident(row) && !is_overridden(row)
+    }
+
+    /// Decides about an idle object again, as if its timer had fired.
+    pub(crate) fn revisit(
+        &self,
+        key: &[u8],
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        let freshness_ms = self.scenario.freshness_ms();
+        let object = context.objects.entry(key)?.get();
+        let Some(object) = object.filter(|o| o.idle_since_ms(freshness_ms).is_some()) else {
+            return Ok(());
+        };
+        if let Some(timer_ms) = object.timer_ms {
+            context.timers.cancel(key, timer_ms);
+        }
+        self.wake(key, context)
+    }
+
+    /// Removes an object that has been idle for too long. Otherwise, handles what has expired in it. The object's timer
+    /// must have fired, or have been cancelled.
+    pub(crate) fn wake(
+        &self,
+        key: &[u8],
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        let (mut update, objects) = ObjectUpdate::begin(self, key, context);
+        let entry = objects.entry(key)?;
+        let Some(object) = entry.get_mut() else {
+            return Ok(());
+        };
+        let forgets_at_ms = self.forgets_at_ms(object, i64::MIN);
+        if forgets_at_ms.is_some_and(|at_ms| at_ms <= update.now_ms) {
+            self.counters.forgotten.increment(1);
+            entry.remove();
+            update.outputs.emit(key, None);
+            return Ok(());
+        }
+        object.timer_ms = None;
+        update.finish(object, Cause::Expiry, None);
+        if object.is_empty() {
+            entry.remove();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,329 @@
+//! The processor that runs a scenario: it reads reports and commands, and publishes changes of the state.
+
+use std::{cell::Cell, sync::Arc};
+
+use common::{
+    avro::{AvroError, Decoder, Encoder, registry::Registry},
+    schema::{self, CheckCodec, CommandDecoder, IncidentEvent, State, incident::CALM_FOR_MS},
+};
+
+use super::{object::Object, processor::late::LateReports, scenario::general::Scenario};
+use crate::{
+    metrics::{OBJECTS_FORGOTTEN, REPORTS_IGNORED, TRANSITIONS, VOTES_EXPIRED},
+    runtime::task::processor::{Context, Event, Failure, Processor, Reason, Rejected},
+};
+
+mod commands;
+mod evidence;
+mod forgetting;
+mod incidents;
+pub mod late;
+mod reports;
+mod update;
+pub mod view;
+
+pub use reports::check_time;
+
+/// By default, a report counts for at most a week, whatever it says; in ms.
+const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
+
+/// Decodes the records of the source topic and encodes states. Shared by all tasks.
+#[derive(Debug)]
+pub struct Codecs<S: Scenario> {
+    pub(crate) report: Decoder<S::Report>,
+    pub(crate) checks: CheckCodec,
+    pub(crate) commands: CommandDecoder,
+    pub(crate) state: Encoder<State>,
+    /// `None` if the application has no archive of incidents.
+    pub(crate) events: Option<Encoder<IncidentEvent>>,
+    /// Finds the schemas of stored reports.
+    pub(crate) registry: Option<Registry>,
+}
+
+impl<S: Scenario> Codecs<S> {
+    /// Creates the codecs. `state` encodes the published states.
+    ///
+    /// # Errors
+    /// Fails if the scenario's report schema is invalid.
+    pub fn new(state: Encoder<State>) -> Result<Self, AvroError> {
+        Ok(Self {
+            report: Decoder::new(S::report_schema())?,
+            checks: CheckCodec::new(S::report_schema())?,
+            commands: CommandDecoder::new()?,
+            state,
+            events: None,
+            registry: None,
+        })
+    }
+
+    /// Adds the registry that has looked up the schemas of reports. Without it, the state that begins an alarm has no
+    /// evidence, because the reports of its votes cannot be read again.
+    #[must_use]
+    pub fn with_registry(mut self, registry: Registry) -> Self {
+        self.registry = Some(registry);
+        self
+    }
+
+    /// Adds the encoder of the incidents topic. Without it, states have incidents, but nothing is archived.
+    #[must_use]
+    pub fn with_archive(mut self, events: Encoder<IncidentEvent>) -> Self {
+        self.events = Some(events);
+        self
+    }
+
+    /// Registers the schemas of reports and states at the schema registry, and creates the codecs.
+    ///
+    /// # Errors
+    /// Fails if the scenario's report schema is invalid.
+    pub async fn register(
+        registry: &Registry,
+        topics: &common::kafka::topics::TopicNames,
+    ) -> Result<Self, AvroError> {
+        let (_, state) = tokio::join!(
+            registry.register_patiently(&topics.reports, S::report_schema()),
+            registry.encoder(&topics.states, schema::STATE),
+        );
+        Ok(Self::new(state)?.with_registry(registry.clone()))
+    }
+
+    /// Reads and writes what reports say about their checks.
+    #[must_use]
+    pub fn checks(&self) -> &CheckCodec {
+        &self.checks
+    }
+
+    /// Reads a report without copying its texts. `converted` is a buffer that the result may borrow.
+    pub(crate) fn read<'r>(
+        &self,
+        writer: &common::avro::Schema,
+        datum: &'r [u8],
+        converted: &'r mut Vec<u8>,
+    ) -> Result<S::Read<'r>, AvroError> {
+        self.report.read(writer, datum, converted)
+    }
+
+    /// Decodes a stored report. `writer` is the schema that it was written with.
+    ///
+    /// # Errors
+    /// Fails if the report cannot be resolved to the current schema.
+    pub fn report(
+        &self,
+        writer: &common::avro::Schema,
+        datum: &[u8],
+    ) -> Result<S::Report, AvroError> {
+        self.report.decode(writer, datum)
+    }
+
+    /// Checks a report as the processor does. Returns the ids of its object and its agent, and the time of its
+    /// observation. `writer` is the schema with which the report was written.
+    ///
+    /// # Errors
+    /// Says why the report would be refused.
+    pub fn check(
+        &self,
+        scenario: &S,
+        writer: &common::avro::Schema,
+        datum: &[u8],
+    ) -> Result<(String, String, i64), String> {
+        let mut scratch = Vec::new();
+        let report = self.read(writer, datum, &mut scratch);
+        let report = report.map_err(|e| e.to_string())?;
+        let opinion = scenario.opinion(&report)?;
+        Ok((
+            opinion.object_id.to_owned(),
+            opinion.agent_id.to_owned(),
+            opinion.observed_at_ms,
+        ))
+    }
+}
+
+/// Processes the objects of one task.
+pub struct ScenarioProcessor<S: Scenario> {
+    pub(crate) scenario: Arc<S>,
+    pub(crate) codecs: Arc<Codecs<S>>,
+    pub(crate) max_skew_ms: i64,
+    /// A report counts for at most this time, in ms.
+    pub(crate) max_validity_ms: i64,
+    /// An idle object is removed after this time, in ms.
+    pub(crate) forget_after_ms: Option<i64>,
+    /// Set only while published states are verified.
+    pub(crate) audit: Option<Audit>,
+    /// An incident is over when its object has been normal for this time, in ms.
+    pub(crate) calm_for_ms: i64,
+    pub(crate) counters: Counters,
+    /// When a late report may be logged again, in ms since 1970.
+    pub(crate) warns_again_ms: Cell<i64>,
+    pub(crate) late: Arc<LateReports>,
+    /// When a report was last added to `late`, in ms since 1970.
+    pub(crate) late_added_ms: Cell<i64>,
+}
+
+/// What `verify` takes from the next published state, because it depends on the exact times of earlier records.
+pub(crate) struct Audit {
+    /// When the incident of that state began, in ms since 1970.
+    pub(crate) incident_began_ms: Option<i64>,
+}
+
+/// Metrics handles. They are looked up once, because a lookup takes longer than processing a report.
+pub(crate) struct Counters {
+    pub(crate) transitions: metrics::Counter,
+    pub(crate) repeated: metrics::Counter,
+    pub(crate) outdated: metrics::Counter,
+    pub(crate) late: metrics::Counter,
+    pub(crate) forgotten: metrics::Counter,
+    pub(crate) expired: metrics::Counter,
+}
+
+impl<S: Scenario> ScenarioProcessor<S> {
+    /// Creates a processor. Reports observed more than `max_skew_ms` in the future are rejected.
+    #[must_use]
+    pub fn new(scenario: Arc<S>, codecs: Arc<Codecs<S>>, max_skew_ms: i64) -> Self {
+        Self {
+            forget_after_ms: scenario.forget_after_ms(),
+            max_validity_ms: MAX_VALIDITY_MS,
+            audit: None,
+            scenario,
+            codecs,
+            max_skew_ms,
+            calm_for_ms: CALM_FOR_MS,
+            warns_again_ms: Cell::new(i64::MIN),
+            late: Arc::default(),
+            late_added_ms: Cell::new(i64::MIN),
+            counters: Counters {
+                transitions: metrics::counter!(TRANSITIONS),
+                repeated: metrics::counter!(REPORTS_IGNORED, "reason" => "repeated"),
+                outdated: metrics::counter!(REPORTS_IGNORED, "reason" => "outdated"),
+                late: metrics::counter!(REPORTS_IGNORED, "reason" => "late"),
+                expired: metrics::counter!(VOTES_EXPIRED),
+                forgotten: metrics::counter!(OBJECTS_FORGOTTEN),
+            },
+        }
+    }
+
+    /// Sets how long an object must be normal until its incident is over, in ms. The default is a minute.
+    #[must_use]
+    pub fn with_calm_for(mut self, calm_for_ms: i64) -> Self {
+        self.calm_for_ms = calm_for_ms;
+        self
+    }
+
+    /// Sets the longest time for which a report with `valid_until_ms` counts, in ms. The default is a week.
+    #[must_use]
+    pub fn with_max_validity(mut self, max_validity_ms: i64) -> Self {
+        self.max_validity_ms = max_validity_ms;
+        self
+    }
+
+    /// Removes objects that have had no fresh vote, override, silence or incident for this time, in ms. With `None`,
+    /// [`Scenario::forget_after_ms`] decides.
+    #[must_use]
+    pub fn with_forget_after(mut self, forget_after_ms: Option<i64>) -> Self {
+        self.forget_after_ms = forget_after_ms.or(self.scenario.forget_after_ms());
+        self
+    }
+
+    /// Sets where the processor notes reports that are too old to count.
+    #[must_use]
+    pub fn with_late_reports(mut self, late: Arc<LateReports>) -> Self {
+        self.late = late;
+        self
+    }
+
+    /// Does not log reports that are too old to count.
+    #[must_use]
+    pub fn without_warnings(self) -> Self {
+        self.warns_again_ms.set(i64::MAX);
+        self
+    }
+
+    fn timer(
+        &self,
+        key: &[u8],
+        due_ms: i64,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        let object = context.objects.entry(key)?.get();
+        if object.is_some_and(|object| object.timer_ms == Some(due_ms)) {
+            self.wake(key, context)?;
+        }
+        Ok(())
+    }
+}
+
+#[inline(always)]
+pub(crate) fn same_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Rejected> {
+    if key == object_id.as_bytes() {
+        Ok(())
+    } else {
+        is_canonical_key::<S>(key, object_id)
+    }
+}
+
+#[cold]
+fn is_canonical_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Rejected> {
+    if key == S::canonical(object_id).as_bytes() {
+        return Ok(());
+    }
+    let key = String::from_utf8_lossy(key);
+    Err(Rejected::new(
+        Reason::KeyMismatch,
+        format!("the key is {key:?}, the object id in the value is {object_id:?}"),
+    ))
+}
+
+/// Checks the key of a command. Returns `true` if the command will be processed under the canonical spelling of its
+/// key.
+pub(crate) fn is_for_another_key<S: Scenario>(
+    key: &[u8],
+    object_id: &str,
+    context: &mut Context<'_, Object<S>>,
+) -> Result<bool, Failure> {
+    same_key::<S>(key, object_id)?;
+    if context.objects.entry(key)?.get().is_some() {
+        return Ok(false);
+    }
+    let other = other_spelling::<S>(key, object_id);
+    let is_other = other.is_some();
+    if let Some(other) = other {
+        context.process_under(other);
+    }
+    Ok(is_other)
+}
+
+/// Returns the canonical spelling of an object id if `key` has another spelling. Call this only if no object is stored
+/// under `key`, because an existing object keeps its key.
+pub(crate) fn other_spelling<S: Scenario>(key: &[u8], object_id: &str) -> Option<Vec<u8>> {
+    let canonical = S::canonical(object_id);
+    // The canonical spelling must be its own canonical spelling. Otherwise, the record would be forwarded forever.
+    let is_final = canonical.as_bytes() != key && S::canonical(&canonical) == canonical;
+    is_final.then(|| canonical.into_owned().into_bytes())
+}
+
+impl<S: Scenario> Processor for ScenarioProcessor<S> {
+    type Value = Object<S>;
+
+    fn process(
+        &mut self,
+        event: Event<'_>,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        let record = match event {
+            Event::Timer { key, due_ms } => return self.timer(key, due_ms, context),
+            Event::Revisit { key } => return self.revisit(key, context),
+            Event::Record(record) => record,
+        };
+        if record.schema.name == self.codecs.report.name() {
+            self.report(&record, context)
+        } else {
+            commands::process(self, &record, context)
+        }
+    }
+
+    fn revisits(&self) -> bool {
+        self.forget_after_ms.is_some() || self.scenario.is_normal_without_votes()
+    }
+
+    fn needs_revisit(&self, row: &[u8], now_ms: i64) -> bool {
+        self.is_neglected(row, now_ms)
+    }
+}

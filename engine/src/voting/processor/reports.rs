@@ -1,0 +1,299 @@
+//! Processes the reports of agents.
+
+use common::{
+    process::time::other_unit,
+    schema::{Cause, CheckFields},
+};
+
+use super::{
+    ScenarioProcessor, evidence, late::LateReport, other_spelling, same_key, update::ObjectUpdate,
+};
+use crate::{
+    runtime::task::{
+        objects::Entry,
+        processor::{Context, Failure, Reason, Record, Rejected},
+    },
+    voting::{
+        object::{CHECKS_LAYOUT, CheckRefusal, Object, VoteOutcome, VotePosition},
+        scenario::general::{Scenario, VoteValue as _},
+        votes::{
+            MAX_VOTES_BYTES, Opinion,
+            checks::{Check, MAX_CHECKS, Validity},
+        },
+    },
+};
+
+impl<S: Scenario> ScenarioProcessor<S> {
+    #[inline]
+    pub(crate) fn report(
+        &self,
+        record: &Record<'_>,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        let mut scratch = Vec::new();
+        let decoder = &self.codecs.report;
+        let report = decoder.read::<S::Read<'_>>(record.schema, record.datum, &mut scratch);
+        // The report is borrowed, because moving it out of the result would copy it.
+        let report = report.as_ref().map_err(|e| Rejected::from(e.clone()))?;
+        let opinion = self.scenario.opinion(report);
+        let opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
+        same_key::<S>(record.key, opinion.object_id)?;
+        check_time(
+            opinion.agent_id,
+            opinion.observed_at_ms,
+            context.now_ms,
+            self.max_skew_ms,
+        )?;
+        let freshness_ms = self.scenario.freshness_ms();
+        let layout = context.layout;
+        let (mut update, objects) = ObjectUpdate::begin(self, record.key, context);
+        let entry = objects.entry(record.key)?;
+        let new;
+        let object = match entry.get() {
+            Some(object) => object,
+            None => {
+                if let Some(key) = other_spelling::<S>(record.key, opinion.object_id) {
+                    context.process_under(key);
+                    return Ok(());
+                }
+                new = Object::default();
+                &new
+            }
+        };
+        if (!decoder.is_same(record.schema) || object.checks.is_some())
+            && let Some(fields) = self.check_fields(record, object, &opinion, layout)?
+        {
+            let check = self.check_of(&opinion, fields, record.value, update.now_ms);
+            return self.report_about_check(&mut update, entry, report, &opinion, check);
+        }
+        let position = match object.check(&opinion) {
+            VoteOutcome::Newer(position) => position,
+            VoteOutcome::Repeated => {
+                self.counters.repeated.increment(1);
+                return Ok(());
+            }
+            VoteOutcome::Outdated => {
+                self.counters.outdated.increment(1);
+                return Ok(());
+            }
+        };
+        let (agent_id, now_ms) = (opinion.agent_id, update.now_ms);
+        let has_room = object.has_room(position, agent_id, record.value);
+        if !has_room
+            && !object.has_room_without_expired(agent_id, record.value, freshness_ms, now_ms)
+        {
+            return Err(full(agent_id).into());
+        }
+        let object = entry.get_mut_or(Object::default);
+        object.apply(position, &opinion, freshness_ms, now_ms, record.value);
+        let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
+        let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
+        if expires_at_ms.is_none() {
+            self.count_late(&opinion, now_ms);
+            object.prune();
+        } else if !opinion.verdict.is_normal() {
+            self.note_trouble(&update, object, position, report, &opinion);
+        }
+        if !has_room {
+            object.prune();
+        }
+        update.finish(object, Cause::Vote, expires_at_ms);
+        Ok(())
+    }
+
+    /// What a report says about its check; `None` if it replaces the vote of its agent instead.
+    #[inline(never)]
+    fn check_fields(
+        &self,
+        record: &Record<'_>,
+        object: &Object<S>,
+        opinion: &Opinion<'_, S::Vote>,
+        layout: u8,
+    ) -> Result<Option<CheckFields>, Rejected> {
+        let fields = self.codecs.checks.read(record.schema, record.datum)?;
+        let invalid = |why| {
+            Rejected::new(
+                Reason::Malformed,
+                format!("agent {}: {why}", opinion.agent_id),
+            )
+        };
+        fields.validate(opinion.observed_at_ms).map_err(invalid)?;
+        // An earlier release cannot read a row with checks. While one is running, reports count as they do there.
+        // `verify` uses the layout only to say whether incidents begin.
+        let can_store = layout >= CHECKS_LAYOUT || self.audit.is_some() || object.checks.is_some();
+        let is_check = !fields.is_empty() || object.has_checks_of(opinion.agent_id.as_bytes());
+        Ok((can_store && is_check).then_some(fields))
+    }
+
+    #[inline(never)]
+    fn check_of(
+        &self,
+        opinion: &Opinion<'_, S::Vote>,
+        fields: CheckFields,
+        report: &[u8],
+        now_ms: i64,
+    ) -> Check {
+        let (is_trouble, at_ms) = (!opinion.verdict.is_normal(), opinion.observed_at_ms);
+        Check {
+            id: fields.check_id.unwrap_or_default(),
+            observed_at_ms: at_ms,
+            sequence: opinion.sequence,
+            vote: opinion.verdict.to_index(),
+            is_trouble,
+            weight: opinion.weight,
+            began_at_ms: fields.began_at_ms,
+            validity: Validity::of(
+                fields.valid_until_ms,
+                is_trouble,
+                at_ms,
+                now_ms,
+                self.max_validity_ms,
+            ),
+            recurrence: None,
+            report: report.to_vec(),
+        }
+    }
+
+    #[inline(never)]
+    fn report_about_check(
+        &self,
+        update: &mut ObjectUpdate<'_, S>,
+        entry: &mut Entry<Object<S>>,
+        report: &S::Read<'_>,
+        opinion: &Opinion<'_, S::Vote>,
+        check: Check,
+    ) -> Result<(), Failure> {
+        let (agent_id, now_ms) = (opinion.agent_id, update.now_ms);
+        let admit = |object: &Object<S>| {
+            object.admit_check(agent_id, &check, self.scenario.freshness_ms(), now_ms)
+        };
+        match entry.get().map_or_else(|| admit(&Object::default()), admit) {
+            Ok(()) => {}
+            Err(CheckRefusal::Repeated) => {
+                self.counters.repeated.increment(1);
+                return Ok(());
+            }
+            Err(CheckRefusal::Outdated) => {
+                self.counters.outdated.increment(1);
+                return Ok(());
+            }
+            Err(CheckRefusal::TooManyChecks) => return Err(too_many_checks(agent_id).into()),
+            Err(CheckRefusal::ObjectFull) => return Err(full(agent_id).into()),
+        }
+        let object = entry.get_mut_or(Object::default);
+        let applied = object.apply_check(&self.scenario, agent_id, check, now_ms);
+        update.extra_calm_ms = applied.extra_calm_ms;
+        let is_new_outage = self.audit.as_ref().map_or(applied.is_new_outage, |audit| {
+            let is_open = object
+                .incident
+                .as_ref()
+                .is_some_and(|old| !old.is_over(now_ms));
+            is_open && audit.incident_began_ms == Some(now_ms)
+        });
+        match applied.is_trouble {
+            None => self.count_late(opinion, now_ms),
+            Some(true) if is_new_outage => update.begin_new_outage(object),
+            Some(true) => self.note_trouble(update, object, applied.position, report, opinion),
+            Some(false) => {}
+        }
+        if applied.expires_at_ms.is_none() || object.is_overfull() {
+            object.prune();
+        }
+        update.finish(object, Cause::Vote, applied.expires_at_ms);
+        Ok(())
+    }
+
+    /// Adds a fresh report of trouble to the evidence and to the incident.
+    #[inline(always)]
+    fn note_trouble(
+        &self,
+        update: &ObjectUpdate<'_, S>,
+        object: &mut Object<S>,
+        position: VotePosition,
+        report: &S::Read<'_>,
+        opinion: &Opinion<'_, S::Vote>,
+    ) {
+        let measure = || self.scenario.measurement(report);
+        if update.upgraded && !object.is_normal() {
+            evidence::raise(&mut object.evidence, measure());
+        }
+        update.note_trouble(object, position, opinion, measure);
+    }
+
+    /// Counts a report that is too old for a vote. Logs one such report a minute.
+    #[cold]
+    fn count_late(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64) {
+        self.counters.late.increment(1);
+        // In a backlog, all reports are late. So note at most one in each ms.
+        if self.late_added_ms.replace(now_ms) != now_ms {
+            self.late.add(LateReport {
+                agent_id: opinion.agent_id.to_owned(),
+                object_id: opinion.object_id.to_owned(),
+                age_ms: now_ms.saturating_sub(opinion.observed_at_ms),
+                at_ms: now_ms,
+            });
+        }
+        if now_ms >= self.warns_again_ms.get() {
+            self.warns_again_ms.set(now_ms.saturating_add(60_000));
+            tracing::warn!(
+                agent_id = opinion.agent_id,
+                object_id = opinion.object_id,
+                age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,
+                "a report is older than --freshness and does not count: the agent's clock is behind, or the report \
+                 has waited in Kafka"
+            );
+        }
+    }
+}
+
+/// Rejects an observation from the future, and a time that is not in milliseconds.
+///
+/// # Errors
+/// Says what is wrong with the time.
+#[inline]
+pub fn check_time(
+    agent_id: &str,
+    observed_at_ms: i64,
+    now_ms: i64,
+    max_skew_ms: i64,
+) -> Result<(), Rejected> {
+    if let Some(unit) = other_unit(observed_at_ms) {
+        return Err(Rejected::new(
+            Reason::Malformed,
+            format!(
+                "agent {agent_id} reported the time {observed_at_ms}, which seems to be in {unit}: \
+                     it must be in milliseconds since 1970"
+            ),
+        ));
+    }
+    let ahead_ms = observed_at_ms.saturating_sub(now_ms);
+    if ahead_ms <= max_skew_ms {
+        return Ok(());
+    }
+    Err(Rejected::new(
+        Reason::FromTheFuture,
+        format!(
+            "agent {agent_id} reported an observation {ahead_ms} ms in the future, more than the {max_skew_ms} ms allowed: check its clock"
+        ),
+    ))
+}
+
+fn full(agent_id: &str) -> Rejected {
+    Rejected::new(
+        Reason::ObjectTooLarge,
+        format!(
+            "with this report of agent {agent_id}, the reports of all agents would exceed the \
+             {MAX_VOTES_BYTES} bytes that an object may hold: send smaller reports, or delete the object"
+        ),
+    )
+}
+
+fn too_many_checks(agent_id: &str) -> Rejected {
+    Rejected::new(
+        Reason::ObjectTooLarge,
+        format!(
+            "agent {agent_id} already has {MAX_CHECKS} open checks for this object, which is the limit: use the same \
+             check_id for all reports of a check"
+        ),
+    )
+}

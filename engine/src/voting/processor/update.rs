@@ -1,0 +1,177 @@
+//! Completes the change of an object, whatever has caused it.
+
+use common::schema::{Cause, Phase};
+
+use super::{ScenarioProcessor, evidence, view};
+use crate::{
+    runtime::task::{epoch::Outputs, objects::Objects, processor::Context, timers::Timers},
+    voting::{
+        object::{INCIDENT_LAYOUT, Object, history::OperatorCommand},
+        scenario::general::Scenario,
+        votes::Measurement,
+    },
+};
+
+/// Completes a change of an object: handles expired votes, decides the state, lets the incident follow, publishes the
+/// state if it changed, and sets the timer.
+pub(crate) struct ObjectUpdate<'a, S: Scenario> {
+    pub(crate) processor: &'a ScenarioProcessor<S>,
+    pub(crate) key: &'a [u8],
+    pub(crate) now_ms: i64,
+    /// See [`Context::upgraded`].
+    pub(crate) upgraded: bool,
+    /// Can all running instances read a row with an incident? If not, only existing incidents go on.
+    pub(crate) begins_incidents: bool,
+    /// The operator's command that changes the object, if any. It becomes part of the object's history.
+    pub(crate) command: Option<OperatorCommand>,
+    /// Set if trouble has reached the end that its agent announced: how much longer than usual the incident waits for it to
+    /// come back, in ms.
+    pub(crate) extra_calm_ms: Option<i64>,
+    /// Has a new outage begun, although the verdict may be the same?
+    pub(crate) is_new_outage: bool,
+    timers: &'a mut Timers,
+    pub(crate) outputs: &'a mut Outputs,
+}
+
+impl<'a, S: Scenario> ObjectUpdate<'a, S> {
+    /// Prepares an update of the object `key`. Also returns the task's objects, from which the caller gets the object.
+    #[inline]
+    pub(crate) fn begin(
+        processor: &'a ScenarioProcessor<S>,
+        key: &'a [u8],
+        context: &'a mut Context<'_, Object<S>>,
+    ) -> (Self, &'a mut Objects<Object<S>>) {
+        let update = Self {
+            processor,
+            key,
+            now_ms: context.now_ms,
+            upgraded: context.upgraded,
+            begins_incidents: context.layout >= INCIDENT_LAYOUT,
+            command: None,
+            extra_calm_ms: None,
+            is_new_outage: false,
+            timers: &mut *context.timers,
+            outputs: &mut *context.outputs,
+        };
+        (update, &mut *context.objects)
+    }
+
+    /// The key as text. The task has refused keys that are not UTF-8.
+    pub(crate) fn object_id(&self) -> &'a str {
+        str::from_utf8(self.key).unwrap_or_default()
+    }
+
+    /// Completes the change. `expires_at_ms` is the expiry of the new vote, override, acknowledgement or silence.
+    pub(crate) fn finish(
+        &mut self,
+        object: &mut Object<S>,
+        cause: Cause,
+        expires_at_ms: Option<i64>,
+    ) {
+        let scenario = &self.processor.scenario;
+        let now_ms = self.now_ms;
+        // Without a report or an override there is nothing to decide.
+        let has_state = !object.is_only_silenced();
+        // Before the timer is due, nothing has expired, so only `expires_at_ms` can require an earlier timer.
+        let mut first_expiry_ms = expires_at_ms;
+        let mut must_publish = self.is_new_outage;
+        let mut active_ms = i64::MIN;
+        let mut decides_again_ms = None;
+        let is_due = object.timer_ms.is_none_or(|armed_ms| armed_ms <= now_ms);
+        if is_due {
+            let freshness_ms = scenario.freshness_ms();
+            let mut expired = object.expire(freshness_ms, now_ms);
+            if object.checks.is_some() {
+                let (votes, extra_calm_ms) = object.expire_checks(freshness_ms, now_ms);
+                expired.votes += votes;
+                self.extra_calm_ms = self.extra_calm_ms.max(extra_calm_ms);
+            }
+            if expired.votes > 0 {
+                self.processor.counters.expired.increment(expired.votes);
+            }
+            if expired.votes > 0 || object.incident.is_some() {
+                active_ms = now_ms;
+            }
+            object.prune();
+            must_publish |= self.end_incident_if_over(object) || expired.note;
+            first_expiry_ms = object.first_expiry_ms(freshness_ms);
+            if let Some(every_ms) = scenario.decides_every_ms() {
+                let again_ms = now_ms.saturating_add(every_ms.max(1));
+                first_expiry_ms = first_expiry_ms.map(|at| at.min(again_ms));
+                decides_again_ms = Some(again_ms);
+            }
+        }
+        if self.has_last_trouble_ended(object) {
+            // The verdict may stay undetermined, but notifiers must learn that the incident ends.
+            must_publish |= object
+                .incident
+                .as_ref()
+                .is_some_and(|i| i.phase == Phase::AgentsSilent);
+        }
+        let replaced = has_state.then(|| object.decide(scenario, cause, now_ms, must_publish));
+        let replaced = replaced.flatten();
+        if let Some(replaced) = &replaced {
+            object.remember(replaced, self.command.take(), self.upgraded);
+            if self.is_new_outage {
+                object.restart_verdict(now_ms);
+            }
+        }
+        // An alarm that goes on changes nothing in its incident. Most reports about objects with an incident are such.
+        let incident = object.incident.as_ref();
+        if replaced.is_some() || is_due || incident.is_some_and(|i| i.phase != Phase::Alarm) {
+            self.follow_decision(object, cause);
+            let over_ms = object.incident.as_ref().and_then(|i| i.over_ms);
+            first_expiry_ms = first_expiry_ms.into_iter().chain(over_ms).min();
+        }
+        if replaced.is_some() {
+            self.publish(object);
+        }
+        // An alarm without votes can end only by another decision.
+        let decides_again_ms = decides_again_ms.filter(|_| object.is_alarm_by_votes());
+        if let Some(first_ms) = first_expiry_ms.or(decides_again_ms) {
+            self.set_timer(object, first_ms);
+        } else if is_due && let Some(at_ms) = self.processor.forgets_at_ms(object, active_ms) {
+            self.set_timer(object, at_ms);
+        }
+    }
+
+    /// Sets the object's timer, unless it is due earlier already. A timer that fires too early is set again.
+    fn set_timer(&mut self, object: &mut Object<S>, first_ms: i64) {
+        match object.timer_ms {
+            Some(timer_ms) if timer_ms <= first_ms => return,
+            Some(timer_ms) => self.timers.cancel(self.key, timer_ms),
+            None => {}
+        }
+        object.timer_ms = Some(first_ms);
+        self.timers.set(self.key, first_ms);
+    }
+
+    /// Publishes the state. The state that ends an alarm still has the evidence, which is deleted after that.
+    fn publish(&mut self, object: &mut Object<S>) {
+        self.processor.counters.transitions.increment(1);
+        let is_normal = object.is_normal();
+        if object.evidence.is_none() && !is_normal {
+            let raise =
+                |measured: Measurement<'_>, _| evidence::raise(&mut object.evidence, measured);
+            self.processor.measure_votes(&object.votes, raise);
+        }
+        if let Some(current) = &object.current {
+            let (codec, object_id) = (&self.processor.codecs.state, self.object_id());
+            let why = object.why(&self.processor.scenario, self.now_ms);
+            self.outputs.emit_with(self.key, |out| {
+                codec.put_header(out);
+                view::put_state(out, object_id, current, object, why.as_deref());
+            });
+        }
+        if is_normal || !self.upgraded {
+            object.evidence = None;
+        }
+    }
+
+    /// Removes the timer of a deleted object.
+    pub(crate) fn cancel_timer(&mut self, deleted: &Object<S>) {
+        if let Some(timer_ms) = deleted.timer_ms {
+            self.timers.cancel(self.key, timer_ms);
+        }
+    }
+}

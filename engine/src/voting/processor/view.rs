@@ -1,0 +1,475 @@
+//! The public view of an object: its state with the votes, and its last transitions.
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use common::{
+    avro::put::{self, Put},
+    schema::{
+        Action, Basis, Cause, Override, PER_SECOND, Severity, State, UNDETERMINED, Verdict as _,
+        Vote,
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Codecs, evidence};
+use crate::{
+    runtime::{
+        store::{Store, StoreError},
+        task::processor::Value as _,
+    },
+    voting::{
+        object::{
+            CurrentState, Object, OverrideRow, StoredObject, VoteOutcome, class_of_row,
+            has_incident, history::StoredTransition, is_overridden, split_class, verdict_at,
+            verdict_index, verdict_of_row,
+        },
+        scenario::general::{Scenario, VoteValue},
+        votes::Opinion,
+    },
+};
+
+/// Makes two functions from one list of fields. `to_state` returns a [`State`]. `put_state` appends the same state as a
+/// datum of [`STATE`](common::schema::STATE), several times faster than serialising a [`State`] would.
+macro_rules! fields {
+    (|$id:ident, $current:ident, $object:ident, $why:ident| $($field:ident: $value:expr,)*) => {
+        fn to_state<S: Scenario>($id: &str, $current: &CurrentState, $object: &Object<S>, $why: Option<&str>) -> State {
+            State { $($field: Field::owned($value),)* }
+        }
+
+        pub(crate) fn put_state<S: Scenario>(
+            out: &mut Vec<u8>, $id: &str, $current: &CurrentState, $object: &Object<S>, $why: Option<&str>,
+        ) {
+            $(Put::put(&$value, out);)*
+        }
+    };
+}
+
+// The fields of a state, in the order of its schema.
+fields! { |id, current, object, why|
+    object_id: id,
+    scenario: S::name(),
+    verdict: name::<S>(current.verdict),
+    previous_verdict: current.previous.map(name::<S>),
+    basis: current.basis,
+    cause: current.cause,
+    since_ms: current.since_ms,
+    version: current.version,
+    votes: FreshVotes(object),
+    override_: object.override_.as_deref().map(override_::<S>),
+    severity: severity::<S>(current.verdict),
+    evidence: object.evidence.as_deref(),
+    acknowledgement: object.acknowledgement.as_deref(),
+    silence: object.silence.as_deref(),
+    verdict_since_ms: object.verdict_since_ms(),
+    incident: object.incident.as_deref(),
+    why: why,
+    unit: Some(S::unit()).filter(|unit| *unit != PER_SECOND),
+}
+
+/// The state of the object in a stored row; `None` before the first decision. A published state has the votes, the
+/// evidence and the incident at the time of the change. This one has the current ones. It lacks [`State::why`], which
+/// [`state_with_why`] adds.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn state<S: Scenario>(object_id: &str, row: &[u8]) -> Result<Option<State>, String> {
+    let object = Object::<S>::decode(row)?;
+    let current = object.current.as_ref();
+    Ok(current.map(|current| to_state(object_id, current, &object, None)))
+}
+
+/// Like [`state`], with the scenario's reason for the verdict at the time `now_ms`.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn state_with_why<S: Scenario>(
+    scenario: &S,
+    object_id: &str,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<Option<State>, String> {
+    let object = Object::<S>::decode(row)?;
+    let why = object.why(scenario, now_ms);
+    let current = object.current.as_ref();
+    Ok(current.map(|current| to_state(object_id, current, &object, why.as_deref())))
+}
+
+/// Like [`state_with_why`], but `None` if the object has no incident. Most such rows are not decoded.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn state_with_incident<S: Scenario>(
+    scenario: &S,
+    object_id: &str,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<Option<State>, String> {
+    if !has_incident(row) {
+        return Ok(None);
+    }
+    Ok(state_with_why(scenario, object_id, row, now_ms)?.filter(|state| state.incident.is_some()))
+}
+
+/// Is the object in a stored row anything but plainly normal? That holds if its verdict is not normal, if it has an
+/// incident, or if it has an override. The votes are not decoded.
+#[must_use]
+pub fn is_unusual<S: Scenario>(row: &[u8]) -> bool {
+    has_incident(row)
+        || severity::<S>(verdict_of_row(row).flatten()) != Some(Severity::Normal)
+        || is_overridden(row)
+}
+
+/// Like [`is_unusual`], but an undetermined verdict alone does not count. There can be millions of such objects.
+#[must_use]
+pub fn may_be_in_trouble<S: Scenario>(row: &[u8]) -> bool {
+    has_incident(row)
+        || severity::<S>(verdict_of_row(row).flatten()) > Some(Severity::Normal)
+        || is_overridden(row)
+}
+
+/// An object that is in trouble, with what its agents report now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alarm {
+    /// Id of the object.
+    pub object_id: String,
+    /// The version of its state.
+    pub version: i64,
+    /// The highest rate in the fresh reports of trouble.
+    pub rate: Option<i64>,
+    /// The kind of trouble in the report with that rate.
+    pub kind: Option<String>,
+    /// The highest rate of the open incident.
+    pub peak_rate: Option<i64>,
+    /// The alarm that the votes would decide, if an operator has set a normal verdict instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overruled: Option<String>,
+    /// The state, if its verdict is not an alarm. A client that watches the alarms has all other states.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<State>,
+}
+
+/// The present trouble of the object in a stored row. `None` unless the object has an alarm, an open incident, or an
+/// override that hides an alarm. Most other rows are not decoded.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn alarm<S: Scenario>(
+    scenario: &S,
+    codecs: &Codecs<S>,
+    object_id: &str,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<Option<Alarm>, String> {
+    let is_alarm = |verdict| severity::<S>(verdict) > Some(Severity::Normal);
+    if !may_be_in_trouble::<S>(row) {
+        return Ok(None);
+    }
+    let object = Object::<S>::decode(row)?;
+    let Some(current) = &object.current else {
+        return Ok(None);
+    };
+    let has_alarm = is_alarm(current.verdict);
+    let voted = object.vote(scenario, now_ms).parts().0.map(verdict_index);
+    let is_overruled = current.basis == Basis::Override && !has_alarm && is_alarm(voted);
+    if !has_alarm && !is_overruled && object.incident.is_none() {
+        return Ok(None);
+    }
+    let mut highest = None;
+    codecs.measure_votes(scenario, &object.votes, |measured, _| {
+        evidence::raise(&mut highest, measured);
+    });
+    let peak = object.incident.as_ref().and_then(|open| open.peak.as_ref());
+    Ok(Some(Alarm {
+        object_id: object_id.to_owned(),
+        version: current.version,
+        rate: highest.as_ref().and_then(|highest| highest.peak_rate),
+        kind: highest.and_then(|highest| highest.kind),
+        peak_rate: peak.and_then(|peak| peak.rate),
+        overruled: is_overruled.then(|| name::<S>(voted).to_owned()),
+        state: (!has_alarm).then(|| {
+            to_state(
+                object_id,
+                current,
+                &object,
+                object.why(scenario, now_ms).as_deref(),
+            )
+        }),
+    }))
+}
+
+/// A transition of an object, as the API shows it: with the name of the verdict instead of its index.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transition {
+    /// Number of the transition: the object's first one is 1.
+    pub version: i64,
+    /// When it happened, in ms since 1970.
+    pub at_ms: i64,
+    /// The new verdict.
+    pub verdict: String,
+    /// What the new verdict is based on.
+    pub basis: Basis,
+    /// What caused the transition.
+    pub cause: Cause,
+    /// What the operator did; `None` if an agent or the time caused the transition.
+    pub action: Option<Action>,
+    /// Name of the operator.
+    pub operator: Option<String>,
+    /// The operator's reason.
+    pub note: Option<String>,
+}
+
+/// The last transitions of an object, the newest first.
+#[must_use]
+pub fn history<S: Scenario>(stored: &StoredObject) -> Vec<Transition> {
+    let transition = |transition: &StoredTransition| {
+        let command = transition.command.clone();
+        Transition {
+            version: transition.version,
+            at_ms: transition.at_ms,
+            verdict: name::<S>(transition.verdict).to_owned(),
+            basis: transition.basis,
+            cause: transition.cause,
+            action: command.as_ref().map(|command| command.action),
+            operator: command
+                .as_ref()
+                .and_then(|command| command.operator.clone()),
+            note: command.and_then(|command| command.note),
+        }
+    };
+    stored.transitions.iter().map(transition).collect()
+}
+
+/// The names of all verdicts that a state can have.
+pub fn verdicts<S: Scenario>() -> impl Iterator<Item = &'static str> {
+    let verdicts = S::Verdict::all().iter().map(|verdict| verdict.name());
+    verdicts.chain([UNDETERMINED])
+}
+
+/// The name of the verdict in an object's stored row; `None` before the first decision.
+#[must_use]
+pub fn verdict<S: Scenario>(row: &[u8]) -> Option<&'static str> {
+    verdict_of_row(row).map(name::<S>)
+}
+
+/// Maximum number of votes that [`votes_needed`] tries.
+const MAX_VOTES: u32 = 100;
+
+/// For each verdict, the number of additional votes (with the weight 1) that would make it the object's verdict; `None`
+/// if 100 votes are not enough, for example during an override. `row` is the stored row of the object. The result is
+/// empty if agents do not vote for verdicts.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn votes_needed<S: Scenario>(
+    scenario: &S,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<BTreeMap<&'static str, Option<u32>>, String> {
+    let mut needed = BTreeMap::new();
+    for (verdict, index, value) in votable::<S>() {
+        let mut object = Object::<S>::decode(row)?;
+        let mut votes = 0;
+        while !has_verdict(&object, index) && votes < MAX_VOTES {
+            votes += 1;
+            // The id begins with a control character, so that it differs from the ids of real agents.
+            let agent_id = format!("\u{1}{votes}");
+            let vote = Opinion::new("", &agent_id, value, now_ms);
+            try_vote(&mut object, scenario, &vote, now_ms);
+        }
+        needed.insert(verdict.name(), has_verdict(&object, index).then_some(votes));
+    }
+    Ok(needed)
+}
+
+/// For each verdict, how many of the agents with a fresh vote must vote for it to make it the object's verdict. Agents
+/// with a higher weight are the first to change their vote. `None` if all agents, or 100 changed votes, are not enough.
+/// The result is empty if agents do not vote for verdicts.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn agents_needed<S: Scenario>(
+    scenario: &S,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<BTreeMap<&'static str, Option<usize>>, String> {
+    let mut slots = StoredObject::decode(row)?.slots;
+    slots.retain(|slot| slot.counted);
+    slots.sort_by_key(|slot| std::cmp::Reverse(slot.weight));
+    let mut needed = BTreeMap::new();
+    for (verdict, index, value) in votable::<S>() {
+        let mut object = Object::<S>::decode(row)?;
+        let mut agents = slots.iter().filter(|slot| slot.verdict == index).count();
+        let others = slots.iter().filter(|slot| slot.verdict != index);
+        for (slot, _) in others.zip(0..MAX_VOTES) {
+            if has_verdict(&object, index) {
+                break;
+            }
+            agents += 1;
+            let at_ms = now_ms.max(slot.observed_at_ms.saturating_add(1));
+            let vote = Opinion::new("", &slot.agent_id, value, at_ms).with_weight(slot.weight);
+            try_vote(&mut object, scenario, &vote, now_ms);
+        }
+        needed.insert(
+            verdict.name(),
+            has_verdict(&object, index).then_some(agents),
+        );
+    }
+    Ok(needed)
+}
+
+/// The verdicts that agents can vote for, each with its index and as a vote.
+fn votable<S: Scenario>() -> impl Iterator<Item = (S::Verdict, u8, S::Vote)> {
+    S::Verdict::all().iter().filter_map(|verdict| {
+        let index = verdict_index(*verdict);
+        let vote = S::Vote::from_index(index).filter(|vote| vote.label() == verdict.name())?;
+        Some((*verdict, index, vote))
+    })
+}
+
+fn has_verdict<S: Scenario>(object: &Object<S>, index: u8) -> bool {
+    object.current.as_ref().and_then(|current| current.verdict) == Some(index)
+}
+
+/// Adds an imagined vote to a copy of an object, and decides again.
+fn try_vote<S: Scenario>(
+    object: &mut Object<S>,
+    scenario: &S,
+    vote: &Opinion<'_, S::Vote>,
+    now_ms: i64,
+) {
+    if let VoteOutcome::Newer(position) = object.check(vote) {
+        object.apply(position, vote, scenario.freshness_ms(), now_ms, &[]);
+    }
+    object.decide(scenario, Cause::Vote, now_ms, false);
+}
+
+/// Counts some objects of a task's store by verdict. Returns the counts of all verdicts once all objects are counted,
+/// and `None` before that. Afterwards, commits keep the counts up to date.
+///
+/// # Errors
+/// If the store fails.
+pub fn count<S: Scenario>(
+    store: &Store,
+) -> Result<Option<BTreeMap<&'static str, u64>>, StoreError> {
+    if !store.count_some(class_of_row::<S>)? {
+        return Ok(None);
+    }
+    let mut found: BTreeMap<_, _> = verdicts::<S>().map(|verdict| (verdict, 0)).collect();
+    for (class, count) in store.counts().unwrap_or_default() {
+        let (index, _) = split_class::<S>(class);
+        *found.entry(name::<S>(Some(index))).or_default() += count;
+    }
+    Ok(Some(found))
+}
+
+/// The number of objects in a task's store that have no fresh vote, override or silence, and that no setting will remove.
+/// It is 0 until [`count`] has returned the counts.
+#[must_use]
+pub fn count_idle<S: Scenario>(store: &Store) -> u64 {
+    let counts = store.counts().unwrap_or_default().into_iter();
+    let idle = counts.filter(|(class, _)| split_class::<S>(*class).1);
+    idle.map(|(_, count)| count).sum()
+}
+
+fn override_<S: Scenario>(row: &OverrideRow) -> Override {
+    Override {
+        verdict: name::<S>(Some(row.verdict)).to_owned(),
+        operator: row.operator.clone(),
+        note: row.note.clone(),
+        set_at_ms: row.set_at_ms,
+        expires_at_ms: row.expires_at_ms,
+    }
+}
+
+fn severity<S: Scenario>(index: Option<u8>) -> Option<Severity> {
+    let verdict = index.and_then(verdict_at::<S::Verdict>);
+    verdict.map(S::Verdict::severity)
+}
+
+pub(crate) fn name<S: Scenario>(index: Option<u8>) -> &'static str {
+    index
+        .and_then(verdict_at::<S::Verdict>)
+        .map_or(UNDETERMINED, |verdict| verdict.name())
+}
+
+/// What an agent has voted for, as text.
+fn vote_label<S: Scenario>(index: u8) -> Cow<'static, str> {
+    let value = S::Vote::from_index(index);
+    value.map_or(UNDETERMINED.into(), VoteValue::label)
+}
+
+/// A value that can become a field of [`State`] with the type `T`.
+trait Field<T> {
+    fn owned(self) -> T;
+}
+
+impl<T> Field<T> for T {
+    fn owned(self) -> T {
+        self
+    }
+}
+
+impl Field<String> for &str {
+    fn owned(self) -> String {
+        self.to_owned()
+    }
+}
+
+impl Field<Option<String>> for Option<&str> {
+    fn owned(self) -> Option<String> {
+        self.map(str::to_owned)
+    }
+}
+
+impl<T: Clone> Field<Option<T>> for Option<&T> {
+    fn owned(self) -> Option<T> {
+        self.cloned()
+    }
+}
+
+/// The votes of an object that count, sorted by agent id.
+struct FreshVotes<'o, S: Scenario>(&'o Object<S>);
+
+impl<S: Scenario> Field<Vec<Vote>> for FreshVotes<'_, S> {
+    fn owned(self) -> Vec<Vote> {
+        let counted = self.0.votes.iter().filter(|vote| vote.counted);
+        let mut votes = Vec::with_capacity(self.0.votes.len());
+        votes.extend(counted.map(|vote| Vote {
+            agent_id: String::from_utf8_lossy(vote.agent).into_owned(),
+            verdict: vote_label::<S>(vote.verdict).into_owned(),
+            weight: i64::from(vote.weight),
+            observed_at_ms: vote.observed_at_ms,
+            sequence: vote.sequence,
+        }));
+        votes
+    }
+}
+
+impl<S: Scenario> Put for FreshVotes<'_, S> {
+    /// Writes one block of an Avro array, and the end of the array.
+    fn put(&self, out: &mut Vec<u8>) {
+        let votes = &self.0.votes;
+        let start = out.len();
+        put::length(out, votes.len());
+        let first = out.len();
+        let mut counted = 0;
+        for vote in votes.iter().filter(|vote| vote.counted) {
+            counted += 1;
+            put::text(out, vote.agent);
+            put::text(out, vote_label::<S>(vote.verdict).as_bytes());
+            put::long(out, i64::from(vote.weight));
+            put::long(out, vote.observed_at_ms);
+            put::long(out, vote.sequence);
+        }
+        if counted < votes.len() {
+            // Some votes do not count: correct the number of items.
+            let mut length = Vec::new();
+            put::length(&mut length, counted);
+            out.splice(start..first, length);
+        }
+        // An empty block ends the array.
+        if counted > 0 {
+            put::length(out, 0);
+        }
+    }
+}

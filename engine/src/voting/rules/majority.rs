@@ -1,0 +1,163 @@
+//! Ready-made votes with quorum, freshness and weights: a majority ([`Rules`]), and k of n ([`KOfN`]).
+
+use std::{marker::PhantomData, time::Duration};
+
+use smallvec::SmallVec;
+
+pub use super::k_of_n::KOfN;
+use common::schema::{Verdict, VoteValue as _};
+
+use crate::voting::votes::{Decision, Opinion, Tally};
+
+/// The rules of a majority vote.
+#[derive(Debug, Clone, clap::Args)]
+#[command(next_help_heading = "Vote")]
+#[group(skip)]
+pub struct Rules {
+    /// How long a report counts; the vote of an agent that is silent for longer expires
+    #[arg(long, env = "FRESHNESS", value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    pub freshness: Duration,
+    /// Minimum number of fresh votes for a verdict; with fewer, the state is UNDETERMINED. With 0, an object without votes
+    /// is normal, so silence ends an alarm
+    #[arg(long, env = "QUORUM", value_name = "VOTES", default_value_t = 2)]
+    pub quorum: u32,
+    /// Weight of an agent's vote, from its next report on (default 1); repeatable
+    #[arg(long, env = "WEIGHT", value_name = "AGENT=N", value_delimiter = ',', value_parser = parse_weight)]
+    pub weight: Vec<(String, u32)>,
+}
+
+impl Default for Rules {
+    fn default() -> Self {
+        Self {
+            freshness: Duration::from_secs(60),
+            quorum: 2,
+            weight: Vec::new(),
+        }
+    }
+}
+
+impl Rules {
+    /// Validates the rules. Returns one sentence for each mistake.
+    #[must_use]
+    pub fn check(&self) -> Vec<String> {
+        if self.freshness < Duration::from_millis(1) {
+            return vec!["freshness: must be at least 1ms, or no vote ever counts".into()];
+        }
+        Vec::new()
+    }
+
+    /// How long a report counts, in ms.
+    #[must_use]
+    pub fn freshness_ms(&self) -> i64 {
+        i64::try_from(self.freshness.as_millis()).unwrap_or(i64::MAX)
+    }
+
+    /// The weight of the votes of `agent_id`.
+    #[must_use]
+    pub fn weight_of(&self, agent_id: &str) -> u32 {
+        let listed = self.weight.iter().find(|(agent, _)| agent == agent_id);
+        listed.map_or(1, |(_, weight)| *weight)
+    }
+
+    /// The vote of an agent, with the weight of the agent.
+    #[must_use]
+    pub fn vote<'r, V>(
+        &self,
+        object_id: &'r str,
+        agent_id: &'r str,
+        value: V,
+        observed_at_ms: i64,
+    ) -> Opinion<'r, V> {
+        let weight = self.weight_of(agent_id);
+        Opinion::new(object_id, agent_id, value, observed_at_ms).with_weight(weight)
+    }
+
+    /// Returns the verdict with the largest total weight, if there is a quorum and no tie. With the quorum 0, no votes mean
+    /// the first normal verdict.
+    #[must_use]
+    #[inline(always)]
+    pub fn decide<V: Verdict>(&self, count: &Count<V>) -> Decision<V> {
+        if count.votes < self.quorum {
+            return Decision::NoQuorum;
+        }
+        if count.votes == 0 {
+            return Decision::normal();
+        }
+        let (mut leading, mut most) = (Decision::Tie, 0);
+        for (verdict, weight) in V::all().iter().zip(&count.weights) {
+            if *weight > most {
+                (leading, most) = (Decision::Verdict(*verdict), *weight);
+            } else if *weight == most {
+                leading = Decision::Tie;
+            }
+        }
+        leading
+    }
+}
+
+/// The number of votes, and the total weight for each verdict.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Count<V> {
+    votes: u32,
+    /// The total weight of the votes for each verdict, in the order of [`Verdict::ALL`].
+    weights: SmallVec<[u64; 4]>,
+    marker: PhantomData<V>,
+}
+
+impl<V: Verdict> Count<V> {
+    /// The number of fresh votes.
+    #[must_use]
+    pub fn votes(&self) -> u32 {
+        self.votes
+    }
+
+    /// The total weight of the fresh votes for `verdict`. Without `--weight`, that is their number.
+    #[must_use]
+    pub fn weight_of(&self, verdict: V) -> u64 {
+        self.weights[usize::from(verdict.to_index())]
+    }
+}
+
+impl<V: Verdict> Default for Count<V> {
+    fn default() -> Self {
+        Self {
+            votes: 0,
+            weights: SmallVec::from_elem(0, V::all().len()),
+            marker: PhantomData,
+        }
+    }
+}
+
+impl<V: Verdict> Tally<V> for Count<V> {
+    fn add(&mut self, verdict: V, weight: u32) {
+        self.votes += 1;
+        self.weights[usize::from(verdict.to_index())] += u64::from(weight);
+    }
+
+    fn subtract(&mut self, verdict: V, weight: u32) {
+        self.votes -= 1;
+        self.weights[usize::from(verdict.to_index())] -= u64::from(weight);
+    }
+
+    fn heap_bytes(&self) -> usize {
+        if self.weights.spilled() {
+            size_of_val(&self.weights[..])
+        } else {
+            0
+        }
+    }
+}
+
+/// Parses a value of `--weight`.
+///
+/// # Errors
+/// Says how to write the value.
+pub fn parse_weight(text: &str) -> Result<(String, u32), String> {
+    let (agent, weight) = text
+        .rsplit_once('=')
+        .ok_or("write agent=weight, for example waf-1=3")?;
+    let weight = weight
+        .parse()
+        .map_err(|e| format!("weight {weight:?}: {e}"))?;
+    Ok((agent.to_owned(), weight))
+}

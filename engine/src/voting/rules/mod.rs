@@ -1,0 +1,5 @@
+//! Ready-made tallies and decisions for scenarios: a majority, k of n, and a histogram of numbers.
+
+pub mod histogram;
+mod k_of_n;
+pub mod majority;

@@ -1,0 +1,250 @@
+//! The general form of a scenario.
+//!
+//! The agents of a [`Scenario`](super::Scenario) report one of its verdicts. The agents of a [`general::Scenario`]
+//! may report something else, such as a severity from 0 to 10, and the scenario decides a verdict from that. Every
+//! [`Scenario`](super::Scenario) is also a general one.
+//!
+//! [`general::Scenario`]: Scenario
+
+use std::borrow::Cow;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::voting::votes::{StoredVote, Votes, checks::Checks, expiry};
+// All that a general scenario needs.
+pub use super::{Decision, Measurement, Opinion, Tally, address, histogram::Histogram, majority};
+pub use common::schema::{Verdict, VoteValue};
+
+/// A scenario whose votes can be of another type than its verdicts. Most items are the same as in
+/// [`scenario::Scenario`](super::Scenario), which explains them in more detail.
+pub trait Scenario: Send + Sync + 'static {
+    /// Default application id. It is also the field `scenario` of each published state.
+    const NAME: &'static str;
+    /// Avro schema of [`Self::Report`].
+    const REPORT_SCHEMA: &'static str;
+    /// The report of one agent about one object.
+    type Report: Serialize + DeserializeOwned + Send;
+    /// A borrowed form of [`Self::Report`] for fast reading, or [`Self::Report`] itself.
+    type Read<'r>: serde::Deserialize<'r>;
+    /// What an agent can vote for: `u8` for a number, or an enum with [`Verdict`].
+    type Vote: VoteValue;
+    /// The possible verdicts about an object. Operators can set them.
+    type Verdict: Verdict;
+    /// A running count of the fresh votes of an object. `()` if [`Self::decide`] uses [`Case::votes`] instead.
+    type Tally: Tally<Self::Vote>;
+    /// The rules, which are configured with command-line flags.
+    type Rules: clap::Args + Clone + std::fmt::Debug + Send + Sync;
+
+    /// [`Self::NAME`], unless the name is known only at run time.
+    #[must_use]
+    fn name() -> &'static str {
+        Self::NAME
+    }
+
+    /// [`Self::REPORT_SCHEMA`], unless the schema is known only at run time.
+    #[must_use]
+    fn report_schema() -> &'static str {
+        Self::REPORT_SCHEMA
+    }
+
+    /// Creates the scenario with these rules.
+    fn new(rules: Self::Rules) -> Self;
+
+    /// Validates the rules. Returns one sentence for each mistake.
+    #[must_use]
+    fn check(_rules: &Self::Rules) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The canonical spelling of an object id. By default, ids have only one spelling.
+    #[must_use]
+    fn canonical(object_id: &str) -> Cow<'_, str> {
+        Cow::Borrowed(object_id)
+    }
+
+    /// Extracts the vote from a report.
+    ///
+    /// # Errors
+    /// If the report is invalid. It becomes a dead letter with the returned explanation.
+    fn opinion<'r>(&self, report: &'r Self::Read<'_>) -> Result<Opinion<'r, Self::Vote>, String>;
+
+    /// What the agent measured, according to its report. By default, nothing.
+    fn measurement<'r>(&self, _report: &'r Self::Read<'_>) -> Measurement<'r> {
+        Measurement::default()
+    }
+
+    /// The unit of [`Measurement::rate`], such as `ms`. By default, it is per second.
+    #[must_use]
+    fn unit() -> &'static str {
+        common::schema::PER_SECOND
+    }
+
+    /// How long a vote counts after its observation, in ms.
+    fn freshness_ms(&self) -> i64;
+
+    /// Decides the state.
+    fn decide(&self, case: &Case<'_, Self>) -> Decision<Self::Verdict>
+    where
+        Self: Sized;
+
+    /// Says in a few words why the votes have this result. `verdict` is `None` if the state is undetermined.
+    fn why(&self, _case: &Case<'_, Self>, _verdict: Option<Self::Verdict>) -> Option<String>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
+    /// An object is decided again after this time in ms, even without a new report. Return a time if [`Self::decide`]
+    /// depends on [`Case::now_ms`]. An object without fresh votes is decided again only during an alarm. By default,
+    /// only reports, expiries and operators cause a decision.
+    fn decides_every_ms(&self) -> Option<i64> {
+        None
+    }
+
+    /// Is an object normal if it has no fresh votes and [`Self::decide`] has no verdict for it? Return `true` if agents
+    /// report only when something changes. An open alarm whose votes expire still stays open.
+    fn is_normal_without_votes(&self) -> bool {
+        false
+    }
+
+    /// An object is removed when it has had no fresh vote, override, silence or incident for this time, in ms. The flag
+    /// `--forget-after` replaces this. By default, objects are kept.
+    fn forget_after_ms(&self) -> Option<i64> {
+        None
+    }
+}
+
+/// What a decision is based on.
+pub struct Case<'c, S: Scenario> {
+    /// The running count of the fresh votes.
+    pub tally: &'c S::Tally,
+    /// The result of the previous decision; `None` before the first one.
+    pub previous: Option<Previous<S::Verdict>>,
+    /// The current time, in ms since 1970.
+    pub now_ms: i64,
+    pub(crate) freshness_ms: i64,
+    pub(crate) votes: &'c Votes,
+    pub(crate) checks: Option<&'c Checks>,
+}
+
+/// The result of the previous decision about an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Previous<V> {
+    /// The verdict; `None` if it was undetermined. It can also be the verdict that an operator has set.
+    pub verdict: Option<V>,
+    /// Since when the object has had this verdict, in ms since 1970.
+    pub since_ms: i64,
+}
+
+/// A fresh vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FreshVote<V> {
+    /// What the agent has voted for.
+    pub value: V,
+    /// The weight of the vote.
+    pub weight: u32,
+    /// When the agent made the observation, in ms since 1970.
+    pub observed_at_ms: i64,
+}
+
+impl<'c, S: Scenario> Case<'c, S> {
+    /// Was this the verdict until now?
+    #[must_use]
+    pub fn was(&self, verdict: S::Verdict) -> bool {
+        let previous = self.previous.and_then(|previous| previous.verdict);
+        previous == Some(verdict)
+    }
+
+    /// All fresh votes, sorted by agent id. The time to read them grows with the number of agents. The tally does not
+    /// have this cost.
+    pub fn votes(&self) -> impl Iterator<Item = FreshVote<S::Vote>> + use<'c, S> {
+        let read = |vote: StoredVote<'_>| {
+            Some(FreshVote {
+                value: S::Vote::from_index(vote.verdict)?,
+                weight: vote.weight,
+                observed_at_ms: vote.observed_at_ms,
+            })
+        };
+        let (now_ms, freshness_ms) = (self.now_ms, self.freshness_ms);
+        // After a restart with a shorter freshness, votes can still be marked as counted although they are not fresh
+        // any more.
+        let checks = self.checks;
+        let is_fresh = move |vote: &StoredVote<'_>| {
+            let has_checks = || checks.is_some_and(|checks| checks.of(vote.agent).is_some());
+            vote.counted && (expiry(vote.observed_at_ms, freshness_ms) > now_ms || has_checks())
+        };
+        let fresh = self.votes.iter().filter(is_fresh);
+        fresh.filter_map(read)
+    }
+}
+
+impl<S: Scenario<Vote = u8>> Case<'_, S> {
+    /// The weighted mean of all fresh votes. The value of each vote decreases evenly, and reaches 0 after the
+    /// freshness of votes. Returns 0 without votes.
+    #[must_use]
+    pub fn fading_mean(&self) -> f64 {
+        let (mut sum, mut all) = (0.0, 0.0);
+        for vote in self.votes() {
+            // The clock of an agent can be ahead.
+            let age_ms = (self.now_ms - vote.observed_at_ms).max(0);
+            let left_ms = (self.freshness_ms - age_ms).max(0);
+            // Sum whole numbers, and divide only once at the end. This keeps rounding errors small.
+            sum += f64::from(vote.value) * f64::from(vote.weight) * left_ms as f64;
+            all += f64::from(vote.weight) * self.freshness_ms as f64;
+        }
+        if all == 0.0 { 0.0 } else { sum / all }
+    }
+}
+
+impl<S: super::Scenario> Scenario for S {
+    const NAME: &'static str = <S as super::Scenario>::NAME;
+    const REPORT_SCHEMA: &'static str = <S as super::Scenario>::REPORT_SCHEMA;
+    type Report = <S as super::Scenario>::Report;
+    type Read<'r> = <S as super::Scenario>::Read<'r>;
+    type Vote = <S as super::Scenario>::Verdict;
+    type Verdict = <S as super::Scenario>::Verdict;
+    type Tally = <S as super::Scenario>::Tally;
+    type Rules = <S as super::Scenario>::Rules;
+
+    fn new(rules: Self::Rules) -> Self {
+        <S as super::Scenario>::new(rules)
+    }
+
+    fn check(rules: &Self::Rules) -> Vec<String> {
+        <S as super::Scenario>::check(rules)
+    }
+
+    fn canonical(object_id: &str) -> Cow<'_, str> {
+        <S as super::Scenario>::canonical(object_id)
+    }
+
+    fn opinion<'r>(&self, report: &'r Self::Read<'_>) -> Result<Opinion<'r, Self::Vote>, String> {
+        self.validate(report)?;
+        Ok(super::Scenario::opinion(self, report))
+    }
+
+    fn measurement<'r>(&self, report: &'r Self::Read<'_>) -> Measurement<'r> {
+        super::Scenario::measurement(self, report)
+    }
+
+    fn freshness_ms(&self) -> i64 {
+        super::Scenario::freshness_ms(self)
+    }
+
+    fn decide(&self, case: &Case<'_, Self>) -> Decision<Self::Verdict> {
+        self.decide_case(case)
+    }
+
+    fn why(&self, case: &Case<'_, Self>, verdict: Option<Self::Verdict>) -> Option<String> {
+        super::Scenario::why(self, case, verdict)
+    }
+
+    fn unit() -> &'static str {
+        <S as super::Scenario>::unit()
+    }
+
+    fn decides_every_ms(&self) -> Option<i64> {
+        super::Scenario::decides_every_ms(self)
+    }
+}

@@ -1,0 +1,161 @@
+//! The latest report about one check of an agent, and how long it counts.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::voting::votes::expiry;
+
+/// A report of this age, in ms, may come from an agent whose clock is behind. Its trouble must not end too early.
+const SUSPICIOUS_AGE_MS: Range<i64> = 60_000..15 * 60_000;
+/// The longest time that an agent is given to repeat its trouble after a delay, in ms.
+const MAX_GRACE_MS: i64 = 5 * 60_000;
+/// If an end is noticed later than this, in ms, the service was probably not running and may have missed a repeat.
+const LATE_TIMER_MS: i64 = 2_000;
+/// Upper limit for the size of a check without its id and its report, in bytes.
+const CHECK_BYTES: usize = 192;
+
+/// The latest report about one check. Stored rows contain this type, so a change needs a new layout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Check {
+    /// Empty for the reports that name no check.
+    pub id: String,
+    pub observed_at_ms: i64,
+    pub sequence: i64,
+    /// The index of a verdict, or a number. After the trouble has ended, it is the normal vote.
+    pub vote: u8,
+    pub is_trouble: bool,
+    pub weight: u32,
+    pub began_at_ms: Option<i64>,
+    pub validity: Validity,
+    /// Set if the trouble has ended and come back during the open incident.
+    pub recurrence: Option<Recurrence>,
+    /// The report as it was sent, with its frame.
+    pub report: Vec<u8>,
+}
+
+/// How long a check counts. Times are in ms since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Validity {
+    /// For the freshness of votes; then the check is silent.
+    Freshness,
+    /// Until this time; then the check is silent.
+    SilentAt(i64),
+    /// Until this time; then the trouble has ended.
+    EndsAt(i64),
+    /// The trouble ended at this time. From then on, the check counts as normal for the freshness of votes.
+    EndedAt(i64),
+}
+
+/// Trouble that has come back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recurrence {
+    /// When the agent first reported it again, in ms since 1970.
+    pub reported_at_ms: i64,
+    /// Did the agent fail to report the end before?
+    pub was_end_missed: bool,
+}
+
+impl Validity {
+    /// The validity of a report that is processed at `now_ms`. It counts for at most `max_validity_ms`.
+    pub(crate) fn of(
+        valid_until_ms: Option<i64>,
+        is_trouble: bool,
+        observed_at_ms: i64,
+        now_ms: i64,
+        max_validity_ms: i64,
+    ) -> Self {
+        let Some(until_ms) = valid_until_ms else {
+            return Self::Freshness;
+        };
+        let limit_ms = observed_at_ms.saturating_add(max_validity_ms);
+        let age_ms = now_ms.saturating_sub(observed_at_ms);
+        // The agent has not announced an end at the limit. And a very old report must not become a vote for normal.
+        let is_history = until_ms <= now_ms && age_ms >= SUSPICIOUS_AGE_MS.end;
+        if !is_trouble || until_ms > limit_ms || is_history {
+            return Self::SilentAt(until_ms.min(limit_ms));
+        }
+        if SUSPICIOUS_AGE_MS.contains(&age_ms) {
+            return Self::EndsAt(until_ms.max(now_ms + grace_ms(observed_at_ms, until_ms)));
+        }
+        Self::EndsAt(until_ms)
+    }
+}
+
+/// The time within which an agent repeats trouble that it has reported with this validity, in ms.
+fn grace_ms(observed_at_ms: i64, until_ms: i64) -> i64 {
+    until_ms.saturating_sub(observed_at_ms).min(MAX_GRACE_MS)
+}
+
+impl Check {
+    /// What orders the reports about a check.
+    pub(crate) fn order(&self) -> (i64, i64) {
+        (self.observed_at_ms, self.sequence)
+    }
+
+    /// The time of the check's vote: that of the observation, or of the end of the trouble. In ms since 1970.
+    pub(crate) fn voted_at_ms(&self) -> i64 {
+        match self.validity {
+            Validity::EndedAt(at_ms) => at_ms,
+            _ => self.observed_at_ms,
+        }
+    }
+
+    /// When the check ends or falls silent, in ms since 1970.
+    pub(crate) fn expiry_ms(&self, freshness_ms: i64) -> i64 {
+        match self.validity {
+            Validity::Freshness | Validity::EndedAt(_) => expiry(self.voted_at_ms(), freshness_ms),
+            Validity::SilentAt(at_ms) | Validity::EndsAt(at_ms) => at_ms,
+        }
+    }
+
+    /// Ends the trouble if its announced end has come. `normal` is the scenario's normal vote.
+    ///
+    /// Returns `None` if nothing has ended. Otherwise, returns how much longer than usual the incident must wait for the
+    /// trouble to come back, in ms.
+    pub(super) fn end_if_due(&mut self, normal: u8, now_ms: i64) -> Option<i64> {
+        let at_ms = match self.validity {
+            Validity::EndsAt(at_ms) if at_ms <= now_ms => at_ms,
+            _ => return None,
+        };
+        self.validity = Validity::EndedAt(at_ms);
+        (self.vote, self.is_trouble, self.recurrence) = (normal, false, None);
+        let is_late = now_ms - at_ms > LATE_TIMER_MS;
+        Some(i64::from(is_late) * grace_ms(self.observed_at_ms, at_ms))
+    }
+
+    /// Upper limit for the size in memory and in a row, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        CHECK_BYTES + self.id.len() + self.report.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Validity::*, *};
+
+    #[test]
+    fn only_an_announced_end_that_arrives_in_time_ends_trouble() {
+        const MINUTE: i64 = 60_000;
+        // In minutes: the age of the report, and its validity. The present is 0, and the limit is a day.
+        let cases = [
+            (true, 0, None, Freshness),
+            (true, 0, Some(4), EndsAt(4 * MINUTE)),
+            (false, 0, Some(4), SilentAt(4 * MINUTE)),
+            (true, 0, Some(1_440), EndsAt(1_440 * MINUTE)),
+            (true, 0, Some(1_441), SilentAt(1_440 * MINUTE)),
+            // The agent's clock may be behind.
+            (true, 3, Some(4), EndsAt(4 * MINUTE)),
+            (true, 14, Some(4), EndsAt(4 * MINUTE)),
+            (true, 14, Some(10), EndsAt(5 * MINUTE)),
+            (true, 14, Some(240), EndsAt(226 * MINUTE)),
+            (true, 15, Some(4), SilentAt(-11 * MINUTE)),
+            (true, 60, Some(240), EndsAt(180 * MINUTE)),
+        ];
+        for (is_trouble, age, validity, expected) in cases {
+            let until_ms = validity.map(|validity: i64| (validity - age) * MINUTE);
+            let found = Validity::of(until_ms, is_trouble, -age * MINUTE, 0, 1_440 * MINUTE);
+            assert_eq!(found, expected, "{is_trouble} {age} {validity:?}");
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! The checks of the agents of one object. This code is pure.
+//!
+//! An agent has checks if its reports have [`CheckFields`](common::schema::CheckFields). It still has one entry in the
+//! object's [`Votes`](super::Votes), which is a copy of its most serious check. So tallies, rules and states need
+//! not know about checks, and objects without any cost no more.
+
+use std::{cmp::Ordering, collections::BTreeMap};
+
+use common::schema::{Incident, Phase};
+use serde::{Deserialize, Serialize};
+
+mod check;
+
+use check::Recurrence;
+pub(crate) use check::{Check, Validity};
+
+/// Maximum number of checks of one agent about one object.
+pub(crate) const MAX_CHECKS: usize = 100;
+/// Agents usually detect the same outage within this time of each other, in ms.
+const DETECTION_SPREAD_MS: i64 = 60_000;
+/// If an open check has no known beginning, trouble that begins within this time belongs to the open incident; in ms.
+const JOIN_WINDOW_MS: i64 = 3_600_000;
+
+/// The checks of an object. Stored rows contain this type, so a change needs a new layout.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Checks {
+    /// No agent is without a check.
+    agents: BTreeMap<String, AgentChecks>,
+    /// Each [`Recurrence`] says that earlier trouble lasted at least until some time. This is the latest of these times,
+    /// in ms since 1970.
+    trouble_lasted_ms: Option<i64>,
+    /// The sum of [`AgentChecks::bytes`].
+    #[serde(skip)]
+    bytes: usize,
+}
+
+/// The checks of one agent.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct AgentChecks {
+    /// Sorted by id.
+    checks: Vec<Check>,
+    /// The [`Check::order`] of the newest check that was removed. An older report may be about that check, and must not
+    /// open it again.
+    removed: Option<(i64, i64)>,
+}
+
+/// What [`AgentChecks::expire`] has done.
+#[derive(Debug, Default)]
+pub(crate) struct ChecksExpired {
+    /// Set if trouble has reached its announced end; see [`Check::end_if_due`].
+    pub(crate) extra_calm_ms: Option<i64>,
+    /// The newest of the checks that have fallen silent and were removed.
+    pub(crate) silent: Option<Check>,
+}
+
+impl Checks {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
+        let mut checks: Self = postcard::from_bytes(bytes)?;
+        checks.bytes = checks.agents.iter().map(|(id, one)| one.bytes(id)).sum();
+        Ok(checks)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.agents.is_empty()
+    }
+
+    /// Upper limit for the size in memory and in a row, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn of(&self, agent: &[u8]) -> Option<&AgentChecks> {
+        self.agents.get(str::from_utf8(agent).ok()?)
+    }
+
+    /// All checks with their agents, sorted by agent and by check.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Check)> {
+        let agents = self.agents.iter();
+        agents.flat_map(|(id, agent)| agent.checks.iter().map(|check| (id.as_str(), check)))
+    }
+
+    /// Removes the checks of an agent, so that they can be changed and then [put back](Self::put).
+    pub(crate) fn take(&mut self, agent_id: &str) -> Option<AgentChecks> {
+        let agent = self.agents.remove(agent_id)?;
+        self.bytes -= agent.bytes(agent_id);
+        Some(agent)
+    }
+
+    pub(crate) fn put(&mut self, agent_id: &str, agent: AgentChecks) {
+        if !agent.checks.is_empty() {
+            self.bytes += agent.bytes(agent_id);
+            self.agents.insert(agent_id.to_owned(), agent);
+        }
+    }
+
+    /// Sets [`Check::recurrence`] of `new`, a report of `agent` during `incident`. Returns `true` if its trouble has just
+    /// come back.
+    pub(crate) fn note_recurrence(
+        &mut self,
+        agent: &AgentChecks,
+        new: &mut Check,
+        incident: &Incident,
+        freshness_ms: i64,
+    ) -> bool {
+        let Some(began_ms) = new.began_at_ms.filter(|_| new.is_trouble) else {
+            return false;
+        };
+        let (lasted_ms, was_end_missed) = match agent.get(&new.id) {
+            Some(old) if old.is_trouble => {
+                let joins_until_ms = old
+                    .observed_at_ms
+                    .max(incident.began_ms)
+                    .saturating_add(JOIN_WINDOW_MS);
+                if began_ms <= old.began_at_ms.unwrap_or(joins_until_ms) {
+                    new.recurrence = old.recurrence;
+                    return false;
+                }
+                (old.observed_at_ms, true)
+            }
+            Some(old) if old.voted_at_ms() > incident.began_ms => (old.voted_at_ms(), false),
+            _ if agent.open().next().is_some() => return false,
+            // The check may have expired, so only the incident knows when the agents last reported trouble.
+            _ if incident.phase == Phase::AgentsSilent => {
+                let last_report_ms = incident.phase_since_ms.saturating_sub(freshness_ms);
+                if began_ms <= last_report_ms.max(incident.began_ms) {
+                    return false;
+                }
+                (last_report_ms, true)
+            }
+            // An agent that took no part in the outage can be among those that see the next one.
+            _ if began_ms > incident.began_ms.saturating_add(DETECTION_SPREAD_MS) => {
+                (incident.began_ms, false)
+            }
+            _ => return false,
+        };
+        self.trouble_lasted_ms = self.trouble_lasted_ms.max(Some(lasted_ms));
+        new.recurrence = Some(Recurrence {
+            reported_at_ms: new.observed_at_ms,
+            was_end_missed,
+        });
+        true
+    }
+
+    /// The checks whose trouble has come back after all of them had lost the earlier trouble. `None` unless the end of
+    /// one was missed. Monitors that restart one after the other are no such checks, because each still reported the
+    /// earlier trouble when another had begun again.
+    pub(crate) fn recurred(&self) -> Option<Vec<(&str, &Check)>> {
+        let lasted_ms = self.trouble_lasted_ms?;
+        let recurrence = |check: &Check| check.recurrence.filter(|r| r.reported_at_ms > lasted_ms);
+        let recurred = self.iter().filter(|(_, check)| recurrence(check).is_some());
+        let recurred: Vec<_> = recurred.collect();
+        let mut all = recurred.iter().filter_map(|(_, check)| check.recurrence);
+        all.any(|one| one.was_end_missed).then_some(recurred)
+    }
+
+    /// Call this when a new outage is found. The checks that have not recurred yet will report that outage later, which
+    /// must not look like yet another one.
+    pub(crate) fn forget_earlier_beginnings(&mut self) {
+        let checks = self.agents.values_mut().flat_map(|agent| &mut agent.checks);
+        let earlier = checks.filter(|check| check.recurrence.is_none());
+        earlier.for_each(|check| check.began_at_ms = None);
+    }
+
+    /// Call this when an incident begins.
+    pub(crate) fn clear_recurrences(&mut self) {
+        self.trouble_lasted_ms = None;
+        let checks = self.agents.values_mut().flat_map(|agent| &mut agent.checks);
+        checks.for_each(|check| check.recurrence = None);
+    }
+}
+
+impl AgentChecks {
+    /// The checks of an agent whose only vote has expired. `order` is that vote's time and sequence number.
+    pub(crate) fn after_expired_vote(order: (i64, i64)) -> Self {
+        Self {
+            checks: Vec::new(),
+            removed: Some(order),
+        }
+    }
+
+    pub(crate) fn checks(&self) -> &[Check] {
+        &self.checks
+    }
+
+    pub(crate) fn get(&self, id: &str) -> Option<&Check> {
+        self.checks.get(self.find(id).ok()?)
+    }
+
+    fn find(&self, id: &str) -> Result<usize, usize> {
+        self.checks.binary_search_by(|known| (*known.id).cmp(id))
+    }
+
+    fn open(&self) -> impl Iterator<Item = &Check> {
+        self.checks.iter().filter(|check| check.is_trouble)
+    }
+
+    /// See [`Self::removed`].
+    pub(crate) fn removed(&self) -> Option<(i64, i64)> {
+        self.removed
+    }
+
+    /// Compares a report with what is known about its check. It counts only if it is greater.
+    pub(crate) fn compare(&self, new: &Check) -> Ordering {
+        match self.get(&new.id) {
+            Some(old) => new.order().cmp(&old.order()),
+            None if Some(new.order()) < self.removed => Ordering::Less,
+            None => Ordering::Greater,
+        }
+    }
+
+    /// Would `new` be one open check too many at `now_ms`?
+    pub(crate) fn is_full_for(&self, new: &Check, freshness_ms: i64, now_ms: i64) -> bool {
+        let is_open = |check: &&Check| check.is_trouble && check.expiry_ms(freshness_ms) > now_ms;
+        let others = self.checks.iter().filter(|check| check.id != new.id);
+        is_open(&new) && others.filter(is_open).count() >= MAX_CHECKS
+    }
+
+    /// Stores the latest report about a check. Call [`Self::expire`] next.
+    pub(crate) fn insert(&mut self, new: Check) {
+        match self.find(&new.id) {
+            Ok(at) => self.checks[at] = new,
+            Err(at) => self.checks.insert(at, new),
+        }
+    }
+
+    /// Ends trouble whose announced end has come, and removes silent checks. If too many are left, also removes the
+    /// oldest normal ones. `normal` is the scenario's normal vote, if it has one.
+    pub(crate) fn expire(
+        &mut self,
+        normal: Option<u8>,
+        freshness_ms: i64,
+        now_ms: i64,
+    ) -> ChecksExpired {
+        let checks = self.checks.iter_mut();
+        let ends = checks.filter_map(|check| check.end_if_due(normal?, now_ms));
+        let extra_calm_ms = ends.max();
+        let is_silent = |check: &mut Check| check.expiry_ms(freshness_ms) <= now_ms;
+        let silent = self.checks.extract_if(.., is_silent);
+        let silent = silent.max_by_key(Check::order);
+        self.removed = self.removed.max(silent.as_ref().map(Check::order));
+        while self.checks.len() > MAX_CHECKS {
+            let oldest = (0..self.checks.len())
+                .min_by_key(|at| (self.checks[*at].is_trouble, self.checks[*at].order()));
+            let oldest = oldest.map(|at| self.checks.remove(at).order());
+            self.removed = self.removed.max(oldest);
+        }
+        ChecksExpired {
+            extra_calm_ms,
+            silent,
+        }
+    }
+
+    fn bytes(&self, agent_id: &str) -> usize {
+        let checks: usize = self.checks.iter().map(Check::bytes).sum();
+        size_of::<(String, Self)>() + agent_id.len() + checks
+    }
+}
