@@ -1,7 +1,6 @@
 //! The commands `test`, `routes`, `refused` and `resend`. They take the same settings as the notifier itself.
 
 use std::{
-    collections::BTreeSet,
     ffi::OsString,
     io::{self, Write as _},
     process::ExitCode,
@@ -12,42 +11,115 @@ use common::{
     avro::registry::Registry,
     kafka::record::ValueDecoder,
     now_ms,
-    process::{config::parse_from, output},
+    process::{
+        config::{Validate, parse_from},
+        output,
+    },
     schema::{DEAD_LETTER, DeadLetter},
 };
 
 use crate::{
-    Config,
-    active::journal::read_to_end,
-    audience::{Level, Receiver, routes::Routes, transition::Transition},
-    config::CommandConfig,
-    delivery::{Answer, Courier, dead_letters::MAIL_REFUSED},
-    knowledge::{notice::Notice, recipient::Delivery},
+    config::Config,
+    delivery::{Dispatcher, SendResult, dead_letters::MAIL_REFUSED},
+    leader::journal::read_to_end,
+    policy::{notice::Notice, recipient::Delivery},
+    routing::{Level, Receiver, routes::Routes, transition::TransitionPattern},
 };
+use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
 
-/// Runs the command in `args`, which begin with the name of the program. Returns `None` if they name no command. The exit
-/// code of `test` and `resend` is 1 if a message was not accepted.
+/// What the program can do instead of running the notifier.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum NotifierCommand {
+    /// Send a test to each recipient of the routes, or only to those of --to, and show the answers
+    Test,
+    /// Show who is notified of a change of an object, and by which routes
+    Routes,
+    /// List the messages that were refused for good
+    Refused,
+    /// Send refused messages again
+    Resend,
+}
+
+/// Show who is notified of a change of an object, and by which routes
+#[derive(Debug, Parser)]
+struct RoutesArgs {
+    /// Id of the object
+    object: String,
+    /// The change, such as "CLEAR -> UNDER_ATTACK"
+    #[arg(value_parser = change)]
+    change: TransitionPattern,
+    /// A verdict of the scenario that is not an alarm; repeatable
+    #[arg(long, value_name = "VERDICT")]
+    normal: Vec<String>,
+    #[command(flatten)]
+    settings: Config,
+}
+
+impl Validate for RoutesArgs {
+    fn validate(&self) -> Vec<String> {
+        self.settings.validate()
+    }
+}
+
+/// List the messages that were refused for good, or send them again
+#[derive(Debug, Parser)]
+struct RefusedArgs {
+    /// Only the messages at these places of the list, such as 0:17; default: all
+    #[arg(value_name = "PLACE")]
+    places: Vec<String>,
+    #[command(flatten)]
+    settings: Config,
+}
+
+impl Validate for RefusedArgs {
+    fn validate(&self) -> Vec<String> {
+        self.settings.errors()
+    }
+}
+
+/// Runs the command in `args`, which begin with the name of the program. Returns `None` if they name no command. For
+/// `--help`, prints the help and exits. The exit code of `test` and `resend` is 1 if a message was not accepted.
 #[must_use]
 pub fn run(mut args: Vec<OsString>) -> Option<Result<ExitCode>> {
-    let command = args.get(1)?.to_str()?.to_owned();
-    args.remove(1);
-    match command.as_str() {
-        "test" => Some(block_on(test(args))),
-        "routes" => Some(routes(args)),
-        "refused" => Some(block_on(refused(args))),
-        "resend" => Some(block_on(resend(args))),
-        _ => None,
-    }
+    let name = args.get(1)?.to_str()?;
+    let Ok(command) = NotifierCommand::from_str(name, false) else {
+        let error = help().try_get_matches_from(args).err()?;
+        if matches!(
+            error.kind(),
+            ErrorKind::DisplayHelp | ErrorKind::InvalidSubcommand
+        ) {
+            error.exit();
+        }
+        return None;
+    };
+    args.splice(..2, [format!("notifier {name}").into()]);
+    Some(match command {
+        NotifierCommand::Test => block_on(test(args)),
+        NotifierCommand::Routes => routes(&parse_from(args)),
+        NotifierCommand::Refused => block_on(refused(parse_from(args))),
+        NotifierCommand::Resend => block_on(resend(parse_from(args))),
+    })
+}
+
+/// The notifier's flags together with its commands, so that `--help` lists them and a misspelt one gets a suggestion.
+fn help() -> clap::Command {
+    let all = NotifierCommand::value_variants().iter();
+    let commands = all.filter_map(ValueEnum::to_possible_value).map(|value| {
+        let about = value.get_help().cloned().unwrap_or_default();
+        clap::Command::new(value.get_name().to_owned()).about(about)
+    });
+    let help = Config::command().subcommands(commands);
+    help.disable_help_subcommand(true)
 }
 
 fn block_on(command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
     tokio::runtime::Runtime::new()?.block_on(command)
 }
 
-/// The routes. Commands have no log, so this prints the doubts about them.
+/// Reads the routes. Commands have no log, so this prints the warnings about them.
 fn routes_of(config: &Config) -> Result<Routes> {
     let routes = config.routes()?;
-    config.doubts(&routes).iter().for_each(output::complain);
+    config.warnings(&routes).iter().for_each(output::complain);
     Ok(routes)
 }
 
@@ -57,11 +129,11 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
     let has_to = texts.any(|arg| arg == "--to" || arg.starts_with("--to="));
     let mut config: Config = parse_from(args);
     config.routes.take_if(|_| has_to);
-    let (courier, routes) = (Courier::new(&config)?, routes_of(&config)?);
+    let (dispatcher, routes) = (Dispatcher::new(&config)?, routes_of(&config)?);
     let mut has_failed = false;
     for (address, to) in routes.everyone() {
         let notice = Notice::test(&address, &routes, now_ms());
-        let answer = courier.send_test(&to, &notice).await?;
+        let answer = dispatcher.send_test(&to, &notice).await?;
         output::say(format!("{to}: {answer}"));
         has_failed |= match answer.delivery {
             Delivery::Accepted => false,
@@ -78,28 +150,14 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
     Ok(u8::from(has_failed).into())
 }
 
-/// `OBJECT "FROM -> TO"`: prints the recipients that are told of this change, with their routes. The command does not know
-/// the verdicts of all scenarios. `--normal VERDICT` names one that is not an alarm.
-fn routes(mut args: Vec<OsString>) -> Result<ExitCode> {
-    let word = |at: usize| args.get(at).and_then(|arg| arg.to_str());
-    let (object, change) = match (word(1), change(word(2))) {
-        (Some(object), Ok(change)) => (object.to_owned(), change),
-        (_, wrong) => {
-            let usage =
-                "notifier routes OBJECT \"CLEAR -> UNDER_ATTACK\" [--normal VERDICT] [OPTIONS]";
-            let wrong = wrong.err().unwrap_or_default();
-            output::complain(format!("{wrong}\nusage: {usage}"));
-            return Ok(ExitCode::from(2));
-        }
+/// Prints the recipients that are notified of a change, with their routes.
+fn routes(args: &RoutesArgs) -> Result<ExitCode> {
+    let (change, normal) = (&args.change, &args.normal);
+    let level_of = |verdict: &str| match verdict {
+        _ if normal.iter().any(|normal| normal == verdict) => Level::Normal,
+        _ => Level::named(verdict),
     };
-    args.drain(1..3);
-    let normal = take_normal(&mut args);
-    let level_of = |verdict: &str| match normal.iter().any(|normal| normal == verdict) {
-        true => Level::Normal,
-        false => Level::named(verdict),
-    };
-    let config: Config = parse_from(args);
-    let found = routes_of(&config)?.explain(&object, &change, level_of);
+    let found = routes_of(&args.settings)?.explain(&args.object, change, level_of);
     for verdict in change.verdicts().into_iter().flatten() {
         if level_of(verdict) == Level::Alarm && verdict != "UNDER_ATTACK" {
             let hint = format!("if it is none, add --normal {verdict}");
@@ -116,50 +174,30 @@ fn routes(mut args: Vec<OsString>) -> Result<ExitCode> {
 }
 
 /// Reads a single change, such as `CLEAR -> UNDER_ATTACK`.
-fn change(text: Option<&str>) -> Result<Transition, String> {
-    let change: Transition = text.ok_or("the change is missing")?.parse()?;
-    let change = Some(change).filter(Transition::is_a_change);
+fn change(text: &str) -> Result<TransitionPattern, String> {
+    let change: TransitionPattern = text.parse()?;
+    let change = Some(change).filter(TransitionPattern::is_a_change);
     change.ok_or_else(|| "name two verdicts, and not *".to_owned())
 }
 
-/// Removes each `--normal VERDICT` from the arguments, and returns the verdicts.
-fn take_normal(args: &mut Vec<OsString>) -> Vec<String> {
-    let mut verdicts = Vec::new();
-    while let Some(at) = args.iter().position(|arg| arg == "--normal")
-        && let Some(verdict) = args.get(at + 1).and_then(|arg| arg.to_str())
-    {
-        verdicts.push(verdict.to_owned());
-        args.drain(at..at + 2);
-    }
-    verdicts
-}
-
 /// Prints a line for each message that was refused for good.
-async fn refused(args: Vec<OsString>) -> Result<ExitCode> {
-    let CommandConfig { service: config } = parse_from(args);
-    for (place, letter) in read_refused(&config).await? {
+async fn refused(args: RefusedArgs) -> Result<ExitCode> {
+    for (place, letter) in read_refused(&args).await? {
         let at = jiff::Timestamp::from_millisecond(letter.failed_at_ms)?;
-        let at = at.to_zoned(config.zone(None));
+        let at = at.to_zoned(args.settings.zone(None));
         let at = at.strftime("%Y-%m-%d %H:%M:%S %Z");
         writeln!(io::stdout(), "{place}  {at}  {}", letter.detail)?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// `[PLACE ...]`: sends the refused messages at these places again, or all of them, and prints the answers.
-async fn resend(mut args: Vec<OsString>) -> Result<ExitCode> {
-    let places = take_places(&mut args);
-    let CommandConfig { service: config } = parse_from(args);
-    let (courier, mut all) = (Courier::new(&config)?, read_refused(&config).await?);
-    let is_missing = |place: &&String| all.iter().all(|(found, _)| found != *place);
-    if let Some(missing) = places.iter().find(is_missing) {
-        bail!("there is no refused message at {missing}: `notifier refused` lists all places");
-    }
-    all.retain(|(place, _)| places.is_empty() || places.contains(place));
+/// Sends refused messages again, and prints the answers.
+async fn resend(args: RefusedArgs) -> Result<ExitCode> {
+    let dispatcher = Dispatcher::new(&args.settings)?;
     let mut has_failed = false;
-    for (place, letter) in all {
-        let sent = send_again(&courier, letter).await;
-        has_failed |= !(sent.iter()).any(|(_, answer)| answer.is_taken());
+    for (place, letter) in read_refused(&args).await? {
+        let sent = send_again(&dispatcher, letter).await;
+        has_failed |= !(sent.iter()).any(|(_, answer)| answer.is_accepted());
         output::say(match sent {
             Ok((to, answer)) => format!("{place}  {to}: {answer}"),
             Err(error) => format!("{place}  {error:#}"),
@@ -168,19 +206,9 @@ async fn resend(mut args: Vec<OsString>) -> Result<ExitCode> {
     Ok(u8::from(has_failed).into())
 }
 
-/// Removes the places behind the name of the program from `args`, and returns them.
-fn take_places(args: &mut Vec<OsString>) -> BTreeSet<String> {
-    let is_number = |text: &str| text.parse::<u64>().is_ok();
-    let is_place =
-        |arg: &&str| (arg.split_once(':')).is_some_and(|(a, b)| is_number(a) && is_number(b));
-    let places = args.iter().skip(1).map_while(|arg| arg.to_str());
-    let places: Vec<String> = places.take_while(is_place).map(Into::into).collect();
-    args.drain(1..=places.len());
-    places.into_iter().collect()
-}
-
-/// Reads all refused messages, oldest first. Each has its place in the dead letters, as `partition:offset`.
-async fn read_refused(config: &Config) -> Result<Vec<(String, DeadLetter)>> {
+/// Reads the selected refused messages, oldest first. Each has its place in the dead letters, as `partition:offset`.
+async fn read_refused(args: &RefusedArgs) -> Result<Vec<(String, DeadLetter)>> {
+    let (config, places) = (&args.settings, &args.places);
     let reader: ValueDecoder<DeadLetter> =
         ValueDecoder::new(DEAD_LETTER, Registry::new(&config.registry)?)?;
     let (mut records, mut found) = (Vec::new(), Vec::new());
@@ -192,17 +220,22 @@ async fn read_refused(config: &Config) -> Result<Vec<(String, DeadLetter)>> {
         let letter = letter.map_err(|error| anyhow!("dead letter {place}: {error:?}"))?;
         found.extend((letter.reason == MAIL_REFUSED).then_some((place, letter)));
     }
+    let is_missing = |place: &&String| found.iter().all(|(found, _)| found != *place);
+    if let Some(missing) = places.iter().find(is_missing) {
+        bail!("there is no refused message at {missing}: `notifier refused` lists all places");
+    }
+    found.retain(|(place, _)| places.is_empty() || places.contains(place));
     found.sort_by_key(|(_, letter)| letter.failed_at_ms);
     Ok(found)
 }
 
-async fn send_again(courier: &Courier, letter: DeadLetter) -> Result<(Receiver, Answer)> {
+async fn send_again(dispatcher: &Dispatcher, letter: DeadLetter) -> Result<(Receiver, SendResult)> {
     // A dead letter of the first release contains a state instead of a message.
     let message = letter.value.filter(|_| letter.partition < 0);
     let message = message.context("this dead letter has no message")?;
     let to = String::from_utf8(letter.key.unwrap_or_default())?;
     let to: Receiver = to.parse().map_err(|why: String| anyhow!(why))?;
-    let answer = courier.send_again(&to, &message).await;
+    let answer = dispatcher.send_again(&to, &message).await;
     Ok((to, answer))
 }
 

@@ -25,15 +25,15 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::{
-    audience::routes::{Latest, Route},
     metrics,
+    routing::routes::{Route, RoutesWatch},
 };
 
-/// Something that must work so that notices can be sent: its place and its name on `/readyz`.
+/// A dependency that must work so that notices can be sent, with its position and its name on `/readyz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Part(u8, &'static str);
+pub(crate) struct Component(u8, &'static str);
 
-impl Part {
+impl Component {
     /// Works if the topics exist, and this notifier is a member of the group.
     pub(crate) const KAFKA: Self = Self(0, "kafka");
     /// Works if all partitions can be read.
@@ -52,17 +52,17 @@ impl Part {
 
 /// What the active notifier works on.
 #[derive(Debug, Default)]
-pub(crate) struct Load {
+pub(crate) struct LeaderLoad {
     /// The number of partitions of the states topic.
     pub partitions: usize,
     pub incidents: usize,
-    /// For each change that a recipient should know by now, but does not: its time in ms since 1970.
+    /// For each notification that is due and not delivered yet: the time of the change, in ms since 1970.
     pub waiting: Vec<i64>,
 }
 
 /// What has not reached its recipients.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Notices {
+pub(crate) struct NoticeBacklog {
     /// Is this notifier the active one? The others stand by.
     pub is_active: bool,
     /// The number of changes that recipients should have been told of by now, but were not.
@@ -79,50 +79,50 @@ pub(crate) struct Notices {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Health {
     /// Why parts do not work, and when that was last noticed.
-    parts: Arc<Mutex<BTreeMap<Part, (String, Instant)>>>,
-    /// The field `problems` stays empty here.
-    notices: Arc<Mutex<Notices>>,
+    parts: Arc<Mutex<BTreeMap<Component, (String, Instant)>>>,
+    /// `problems` is empty in this copy. [`Self::notices`] fills it from `parts`.
+    notices: Arc<Mutex<NoticeBacklog>>,
 }
 
 impl Health {
     /// The state at start: not a member of the group yet.
     pub(crate) fn starting() -> Self {
         let health = Self::default();
-        health.fails(Part::KAFKA, &"not a member of the group yet");
+        health.set_failed(Component::KAFKA, &"not a member of the group yet");
         health
     }
 
     /// Records that `part` works.
-    pub(crate) fn works(&self, part: Part) {
+    pub(crate) fn set_ok(&self, part: Component) {
         self.parts.lock().remove(&part);
     }
 
     /// Records that `part` does not work. `/readyz` then shows `why`.
-    pub(crate) fn fails(&self, part: Part, why: &dyn std::fmt::Display) {
-        let complaint = (format!("{}: {why}", part.1), Instant::now());
-        self.parts.lock().insert(part, complaint);
+    pub(crate) fn set_failed(&self, part: Component, why: &dyn std::fmt::Display) {
+        let problem = (format!("{}: {why}", part.1), Instant::now());
+        self.parts.lock().insert(part, problem);
     }
 
     /// Does `part` work, as far as known?
-    pub(crate) fn is_working(&self, part: Part) -> bool {
+    pub(crate) fn is_working(&self, part: Component) -> bool {
         !self.parts.lock().contains_key(&part)
     }
 
-    /// Is the complaint about `part` outdated? True if another notifier is active, or if no attempt has failed for the
-    /// time `pause`. `pause` must be longer than the longest time between two attempts.
-    pub(crate) fn is_outdated(&self, part: Part, pause: Duration) -> bool {
+    /// Is the problem with `part` outdated? True if another notifier is active, or if no attempt has failed for the
+    /// time `pause`. `pause` must be longer than the maximum backoff.
+    pub(crate) fn is_outdated(&self, part: Component, pause: Duration) -> bool {
         let is_active = self.notices.lock().is_active;
         (self.parts.lock().get(&part)).is_some_and(|(_, at)| !is_active || at.elapsed() > pause)
     }
 
     /// A line for each part that does not work.
-    pub(crate) fn complaints(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         let parts = self.parts.lock();
         parts.values().map(|(line, _)| line.clone()).collect()
     }
 
     /// Shows the load of this notifier in `/v1/notices` and the metrics; `None` if another notifier is the active one.
-    pub(crate) fn set_load(&self, load: Option<Load>) {
+    pub(crate) fn set_load(&self, load: Option<LeaderLoad>) {
         let (mut notices, is_active) = (self.notices.lock(), load.is_some());
         let load = load.unwrap_or_default();
         (notices.is_active, notices.waiting) = (is_active, load.waiting.len());
@@ -142,9 +142,9 @@ impl Health {
     }
 
     /// What has not reached its recipients.
-    pub(crate) fn notices(&self) -> Notices {
+    pub(crate) fn notices(&self) -> NoticeBacklog {
         let mut notices = self.notices.lock().clone();
-        notices.problems = self.complaints();
+        notices.problems = self.problems();
         notices
     }
 
@@ -152,7 +152,7 @@ impl Health {
     pub(crate) async fn serve(
         self,
         socket: TcpListener,
-        routes: Latest,
+        routes: RoutesWatch,
         access: access::Access,
         stop: Shutdown,
     ) {
@@ -169,23 +169,27 @@ impl Health {
     }
 }
 
-async fn notices(State(health): State<Health>) -> Json<Notices> {
+async fn notices(State(health): State<Health>) -> Json<NoticeBacklog> {
     Json(health.notices())
 }
 
 #[derive(Deserialize)]
-struct About {
+struct ObjectQuery {
     object: String,
 }
 
-/// What the routes of an object advise the person on call. Recipients are left out, because a URL can be a secret.
-async fn advice(State(routes): State<Latest>, Query(about): Query<About>) -> Json<Value> {
+/// Returns the runbooks and contacts in the routes of an object. Recipients are left out, because a URL can be a
+/// secret.
+async fn advice(
+    State(routes): State<RoutesWatch>,
+    Query(about): Query<ObjectQuery>,
+) -> Json<Value> {
     let show = |Route { settings: s, .. }: &Route| json!({"name": s.name, "runbook": s.runbook, "contact": s.contact});
     Json(json!({"routes": Vec::from_iter(routes.borrow().of_object(&about.object).map(show))}))
 }
 
 async fn ready(State(health): State<Health>) -> (StatusCode, String) {
-    match health.complaints().join("\n") {
+    match health.problems().join("\n") {
         lines if lines.is_empty() => (StatusCode::OK, "ready\n".to_owned()),
         lines => (StatusCode::SERVICE_UNAVAILABLE, lines + "\n"),
     }

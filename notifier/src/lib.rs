@@ -1,11 +1,14 @@
 //! Sends notifications about the objects of a state service by mail, to webhooks and to Alertmanager.
 //!
-//! | module | purpose |
+//! Each folder imports only from those above it in this table:
+//!
+//! | | |
 //! |---|---|
-//! | `audience` | who is to be told of what |
-//! | `knowledge` | what is true, what each recipient knows, and the difference |
-//! | `delivery` | how a notice becomes a message, and what the answers mean |
-//! | `active` | the loop of the one active notifier, and its journal |
+//! | `routing` | The recipients, and the routes that select their objects and changes. |
+//! | `policy` | Decides which recipient is notified of what, and when. Pure. |
+//! | `config` | The flags. |
+//! | `delivery` | Turns a notice into a mail or an HTTP request, sends it, and classifies the reply. |
+//! | `leader` | Leader election, the loop of the active notifier, and its journal. |
 //!
 //! After a crash, another notifier continues from the journal. No incident is lost, and only a message whose outcome is
 //! unknown is sent again.
@@ -31,39 +34,41 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-mod active;
-mod audience;
 pub mod commands;
 mod config;
 mod delivery;
 mod health;
-mod knowledge;
+mod leader;
 pub mod metrics;
+mod policy;
+mod routing;
+mod validation;
 
-use audience::{
-    Kind,
-    routes::{Latest, Routes},
-};
 pub use config::Config;
 use delivery::{
-    Courier, archive,
+    Dispatcher, archive,
     dead_letters::DeadLetters,
-    senders::{Senders, Shared},
+    senders::{SendContext, Senders},
 };
-use health::{Health, Part};
+use health::{Component, Health};
+use routing::{
+    RecipientKind,
+    routes::{Routes, RoutesWatch},
+};
 
 /// After the shutdown signal, how long the notifier may take to finish the current mails, commit its offsets and leave
 /// the group. Calls of librdkafka can block for longer. Docker kills a container after 10 s.
-const LAST_CALLS: Duration = Duration::from_secs(8);
-/// How long the HTTP server may take for its last answers, and the archive for its last records.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
-/// While a notice waits for a server that does not work, the time between two failed attempts is at most the longest
-/// pause plus this time. An older complaint is outdated.
-const TRIED_WITHIN: Duration = Duration::from_mins(15);
-/// Time between two test logins at the mail server while it works. A password can expire in a quiet time.
-const CHECKED_EVERY: Duration = Duration::from_mins(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+/// At shutdown, how long the HTTP server may take to finish its requests, and the archive to write its queue.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum duration of one attempt to send a notice. A problem on `/readyz` is outdated if no attempt has confirmed it
+/// within this time plus `--retry-pause-max`.
+const MAX_ATTEMPT_DURATION: Duration = Duration::from_mins(15);
+/// Time between two test logins at the mail server while it works. They reveal an expired password before an alarm
+/// needs it.
+const LOGIN_CHECK_INTERVAL: Duration = Duration::from_mins(15);
 /// Time between two checks whether the routes file has changed.
-const LOOK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5_000 });
+const ROUTES_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs a notifier until `shutdown`. Then it finishes the current mails within 5 s, commits, and leaves its group. It
 /// returns at most 9 s after `shutdown`. A thread may still wait for Kafka then.
@@ -73,7 +78,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5
 /// occurs that a retry cannot repair.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     metrics::define(&config.application_id);
-    let journal = active::journal::settings(&config.kafka, &config.journal());
+    let journal = leader::journal::settings(&config.kafka, &config.journal());
     config.kafka.tell_overwritten(&journal);
     let health = Health::starting();
     let listener = common::http::server::listen(config.listen).await;
@@ -94,7 +99,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     ));
     let notified = notify(config, access, routes_text, current, health, shutdown).await;
     closed.cancel();
-    match timeout(LAST_ANSWERS, server).await {
+    match timeout(DRAIN_TIMEOUT, server).await {
         Ok(ended) => ended.context("the HTTP server")?,
         Err(_) => tracing::warn!("some HTTP clients were still connected"),
     }
@@ -115,18 +120,18 @@ async fn notify(
     };
     let (shared, longest) = (Arc::clone(&parts.shared), config.retry_pause_max);
     tokio::spawn(check_servers(current.subscribe(), shared, longest));
-    let (records, queue) = mpsc::channel(archive::QUEUE);
+    let (records, queue) = mpsc::channel(archive::MAX_QUEUED);
     let archive = tokio::spawn(archive::run(config.clone(), queue));
     let (senders, stop) = (Senders::new(&parts.shared, records), shutdown.clone());
     let working = async {
-        let worked = tokio::task::spawn_blocking(move || active::run(&parts, senders, &stop)).await;
-        drop(timeout(LAST_ANSWERS, archive).await);
+        let worked = tokio::task::spawn_blocking(move || leader::run(&parts, senders, &stop)).await;
+        drop(timeout(DRAIN_TIMEOUT, archive).await);
         worked.context("the thread of the notifier")?
     };
     tokio::select! {
         worked = working => worked,
-        failed = reload_routes(&config, routes_text, &current, &health) => failed.context("signal handlers"),
-        () = async { shutdown.cancelled().await; sleep(LAST_CALLS).await } => {
+        failed = reload_routes(&config, routes_text, &current, &health, ROUTES_POLL_INTERVAL) => failed.context("signal handlers"),
+        () = async { shutdown.cancelled().await; sleep(SHUTDOWN_TIMEOUT).await } => {
             tracing::warn!("leaving the consumer group takes too long; the last mails may be sent again");
             Ok(())
         }
@@ -137,18 +142,19 @@ async fn notify(
 async fn start(
     config: &Config,
     access: Access,
-    routes: Latest,
+    routes: RoutesWatch,
     health: &Health,
-) -> Result<active::Parts> {
+) -> Result<leader::LeaderContext> {
     let registry = Registry::new(&config.registry)?;
-    let courier = Courier::new(config)?;
-    let waiting = |why: &str| health.fails(Part::KAFKA, &why);
-    let create = || active::journal::create_topics(config);
+    let dispatcher = Dispatcher::new(config)?;
+    let waiting = |why: &str| health.set_failed(Component::KAFKA, &why);
+    let create = || leader::journal::create_topics(config);
     config.kafka.patiently(create, waiting).await?;
-    let shared = Arc::new(Shared {
-        courier,
+    let shared = Arc::new(SendContext {
+        dispatcher,
         dead_letters: DeadLetters::new(config, registry.clone())?,
         health: health.clone(),
+        timeouts: config::TIMEOUTS,
     });
     // Register the schema in advance, so that dead letters can be written while the registry does not answer.
     let early = Arc::clone(&shared);
@@ -157,8 +163,8 @@ async fn start(
     waiting(&format!("waiting for topic {topic}"));
     topics::wait_for(&config.kafka.client("notifier"), &topic).await?;
     waiting("not a member of the group yet");
-    health.fails(Part::SMTP, &"not connected yet");
-    Ok(active::Parts {
+    health.set_failed(Component::SMTP, &"not connected yet");
+    Ok(leader::LeaderContext {
         config: config.clone(),
         access,
         topic,
@@ -168,42 +174,48 @@ async fn start(
     })
 }
 
-/// Checks the mail server with test logins, and removes outdated complaints from `/readyz`.
+/// Checks the mail server with test logins, and removes outdated problems from `/readyz`.
 ///
-/// The first login is at the start, and another one follows each change of the routes. A failed login is repeated soon.
-/// A complaint is outdated if no route needs the server any more, or if no notice is sent to it any more. `longest` is
-/// the longest pause between two attempts to send a notice.
-async fn check_servers(mut routes: Latest, shared: Arc<Shared>, longest: Duration) {
+/// The first login is at the start, and another one follows each change of the routes. A failed login is retried soon.
+/// A problem is outdated if no route needs the server any more, or if no notice is sent to it any more. `longest` is
+/// the maximum backoff between two attempts to send a notice.
+async fn check_servers(mut routes: RoutesWatch, shared: Arc<SendContext>, longest: Duration) {
     let health = &shared.health;
-    let is_outdated = |part| health.is_outdated(part, longest + TRIED_WITHIN);
-    // While the mail server accepts no mails, do not repeat a successful login: it would remove that complaint.
-    let is_due = |at: Instant| at.elapsed() > CHECKED_EVERY && health.is_working(Part::SMTP);
+    let is_outdated = |part| health.is_outdated(part, longest + MAX_ATTEMPT_DURATION);
+    // A server can accept logins and still refuse mails. Skip the test login then, because its success would remove the
+    // problem from `/readyz`.
+    let is_due =
+        |at: Instant| at.elapsed() > LOGIN_CHECK_INTERVAL && health.is_working(Component::SMTP);
     // When the last check succeeded; `None` if another one is due.
     let mut checked: Option<Instant> = None;
     loop {
         if routes.has_changed().unwrap_or(false) {
             checked = None;
-            // The complaint can be about a recipient that was removed. If not, the next attempt repeats it.
-            health.works(Part::WEBHOOKS);
+            // The problem may concern a webhook that the new routes have removed. Otherwise, the next attempt reports
+            // it again.
+            health.set_ok(Component::WEBHOOKS);
         }
         let everyone = routes.borrow_and_update().everyone();
-        if !everyone.keys().any(|to| Kind::of(to) == Kind::Person) {
-            health.works(Part::SMTP);
-        } else if checked.is_none_or(is_due) || is_outdated(Part::SMTP) {
-            let connected = shared.courier.mails.check().await;
+        if !everyone
+            .keys()
+            .any(|to| RecipientKind::of(to) == RecipientKind::Person)
+        {
+            health.set_ok(Component::SMTP);
+        } else if checked.is_none_or(is_due) || is_outdated(Component::SMTP) {
+            let connected = shared.dispatcher.mails.check().await;
             checked = connected.is_ok().then(Instant::now);
             match connected {
-                Ok(()) => health.works(Part::SMTP),
+                Ok(()) => health.set_ok(Component::SMTP),
                 Err(answer) => {
                     tracing::warn!("cannot connect or log in to the mail server: {answer}");
                     ::metrics::counter!(metrics::CONNECT_FAILURES).increment(1);
-                    health.fails(Part::SMTP, &answer);
+                    health.set_failed(Component::SMTP, &answer);
                 }
             }
         }
-        for part in [Part::WEBHOOKS, Part::DEAD_LETTERS] {
+        for part in [Component::WEBHOOKS, Component::DEAD_LETTERS] {
             if is_outdated(part) {
-                health.works(part);
+                health.set_ok(part);
             }
         }
         sleep(longest.min(Duration::from_secs(10))).await;
@@ -222,11 +234,12 @@ async fn reload_routes(
     mut known: Option<Vec<u8>>,
     current: &watch::Sender<Routes>,
     health: &Health,
+    interval: Duration,
 ) -> std::io::Result<()> {
     let mut hang_ups = signal(SignalKind::hangup())?;
     let mut is_missing = false;
     loop {
-        let is_asked = timeout(LOOK_EVERY, hang_ups.recv()).await.is_ok();
+        let is_asked = timeout(interval, hang_ups.recv()).await.is_ok();
         let found = read_file(config);
         // While an editor replaces the file, it may be missing for a moment.
         let was_missing = std::mem::replace(&mut is_missing, found.is_none());
@@ -237,13 +250,13 @@ async fn reload_routes(
         match config.routes() {
             Ok(new) => {
                 current.send_replace(new);
-                health.works(Part::ROUTES);
+                health.set_ok(Component::ROUTES);
                 tracing::info!("the routes were read again");
             }
-            Err(mistakes) => {
-                tracing::error!(%mistakes, "the routes file has mistakes, the old routes stay");
+            Err(errors) => {
+                tracing::error!(mistakes = %errors, "the routes file is invalid, keeping the old routes");
                 // With this file, the notifier could not start again.
-                health.fails(Part::ROUTES, &mistakes);
+                health.set_failed(Component::ROUTES, &errors);
             }
         }
     }

@@ -4,12 +4,19 @@ use rdkafka::mocking::MockCluster;
 use super::*;
 use crate::delivery::smtp::tests::TestServer;
 
-pub(crate) fn shared(config: &Config, health: &Health) -> Shared {
+pub(crate) fn shared(config: &Config, health: &Health) -> SendContext {
     let registry = Registry::new(&config.registry).unwrap();
-    Shared {
-        courier: Courier::new(config).unwrap(),
+    SendContext {
+        dispatcher: Dispatcher::new(config).unwrap(),
         dead_letters: DeadLetters::new(config, registry).unwrap(),
         health: health.clone(),
+        timeouts: config::Timeouts {
+            topic_check_interval: Duration::from_secs(2),
+            topic_check: Duration::from_secs(1),
+            stall: Duration::from_secs(1),
+            slow_server: Duration::from_secs(1),
+            registry: Duration::from_secs(2),
+        },
     }
 }
 
@@ -22,23 +29,26 @@ async fn a_routes_file_that_is_gone_is_reported() {
     let args = ["notifier", "--routes", path.to_str().unwrap()];
     let config: Config = try_parse(args.map(Into::into).into()).unwrap();
     let health = Health::starting();
-    health.works(Part::KAFKA);
+    health.set_ok(Component::KAFKA);
     let (current, _watched) = watch::channel(config.routes().unwrap());
     let known = read_file(&config);
     let seen = health.clone();
-    tokio::spawn(async move { reload_routes(&config, known, &current, &health).await });
+    tokio::spawn(async move {
+        reload_routes(&config, known, &current, &health, Duration::from_millis(20)).await
+    });
     for is_gone in [true, false] {
-        match is_gone {
-            true => std::fs::remove_file(&path).unwrap(),
-            false => std::fs::write(&path, text).unwrap(),
+        if is_gone {
+            std::fs::remove_file(&path).unwrap();
+        } else {
+            std::fs::write(&path, text).unwrap();
         }
         let waiting = async {
-            while seen.complaints().concat().contains("No such file") != is_gone {
+            while seen.problems().concat().contains("No such file") != is_gone {
                 sleep(Duration::from_millis(10)).await;
             }
         };
         let waited = timeout(Duration::from_secs(30), waiting).await;
-        assert!(waited.is_ok(), "{:?}", seen.complaints());
+        assert!(waited.is_ok(), "{:?}", seen.problems());
     }
 }
 
@@ -57,8 +67,8 @@ async fn only_a_mail_server_that_a_route_needs_must_answer() {
     let (config, pages) = routes("webhook+http://localhost/hook");
     let (_, mails) = routes("a@example.com");
     let health = Health::starting();
-    health.works(Part::KAFKA);
-    health.fails(Part::SMTP, &"not connected yet");
+    health.set_ok(Component::KAFKA);
+    health.set_failed(Component::SMTP, &"not connected yet");
     let shared = shared(&config, &health);
     let (current, watched) = watch::channel(pages.clone());
     let pause = Duration::from_millis(10);
@@ -66,11 +76,11 @@ async fn only_a_mail_server_that_a_route_needs_must_answer() {
     for (routes, is_needed) in [(pages.clone(), false), (mails, true), (pages, false)] {
         current.send_replace(routes);
         let waiting = async {
-            while health.complaints().is_empty() == is_needed {
+            while health.problems().is_empty() == is_needed {
                 sleep(pause).await;
             }
         };
         let waited = timeout(Duration::from_secs(30), waiting).await;
-        assert!(waited.is_ok(), "{:?}", health.complaints());
+        assert!(waited.is_ok(), "{:?}", health.problems());
     }
 }

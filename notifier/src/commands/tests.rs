@@ -1,30 +1,54 @@
+use common::process::config::{ConfigError, try_parse};
+use expect_test::expect_file;
+
 use super::*;
 use crate::delivery::smtp::tests::TestServer;
 
+/// `UPDATE_EXPECT=1` accepts a change.
 #[test]
-fn normal_verdicts_are_no_settings_of_the_notifier() {
+fn help_is_as_checked_in() {
+    // The help text on a terminal with 100 columns, without values from the environment.
+    let mut command = help()
+        .term_width(100)
+        .mut_args(|arg| arg.hide_env_values(true));
+    let help = command.render_long_help().to_string();
+    expect_file!["../../golden/notifier.help.txt"].assert_eq(&help);
+}
+
+fn parsed<T: Parser + Validate>(args: &[&str]) -> Result<T, ConfigError> {
+    try_parse(["notifier"].iter().chain(args).map(Into::into).collect())
+}
+
+#[test]
+fn routes_takes_a_change_and_normal_verdicts_among_the_settings() {
     let args = [
-        "notifier",
+        "test",
+        "UP -> DOWN",
         "--normal",
         "UP",
         "--to=a@example.com",
         "--normal",
+        "IDLE",
     ];
-    let mut args = args.map(Into::into).into();
-    assert_eq!(take_normal(&mut args), ["UP"]);
-    assert_eq!(args, ["notifier", "--to=a@example.com", "--normal"]);
+    let args: RoutesArgs = parsed(&args).unwrap();
+    assert_eq!(args.object, "test");
+    assert_eq!(args.change.verdicts(), [Some("UP"), Some("DOWN")]);
+    assert_eq!(args.normal, ["UP", "IDLE"]);
+    assert_eq!(args.settings.to.len(), 1);
 }
 
 #[test]
 fn a_wrong_change_is_explained() {
-    assert!(change(Some("CLEAR -> UNDER_ATTACK")).is_ok());
-    for (text, expected) in [
-        (None, "missing"),
-        (Some("* -> CLEAR"), "two verdicts"),
-        (Some("CLEAR -> UNDER_ATACK"), "seems to be UNDER_ATTACK"),
+    for (change, expected) in [
+        (&[][..], "<CHANGE>"),
+        (&["* -> CLEAR"], "two verdicts"),
+        (&["CLEAR -> UNDER_ATACK"], "seems to be UNDER_ATTACK"),
     ] {
-        let why = change(text).unwrap_err();
-        assert!(why.contains(expected), "{why}");
+        let args = [&["shop"], change, &["--to=a@example.com"]].concat();
+        let Err(ConfigError::Clap(error)) = parsed::<RoutesArgs>(&args) else {
+            panic!("{change:?} is accepted");
+        };
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
@@ -38,10 +62,10 @@ async fn each_recipient_gets_a_test_mail() {
         &server.url,
     ];
     let config: Config = parse_from(args.map(Into::into).into());
-    let (courier, routes) = (Courier::new(&config).unwrap(), config.routes().unwrap());
+    let (dispatcher, routes) = (Dispatcher::new(&config).unwrap(), config.routes().unwrap());
     let mut answers = Vec::new();
     for to in routes.everyone().into_values() {
-        let answer = courier
+        let answer = dispatcher
             .send_test(&to, &Notice::test(&to.address(), &routes, 0))
             .await
             .unwrap();
@@ -55,18 +79,8 @@ async fn each_recipient_gets_a_test_mail() {
 }
 
 #[test]
-fn places_are_between_the_command_and_the_settings() {
-    let cases: [(&[&str], &[&str], &[&str]); 3] = [
-        (&[], &[], &[]),
-        (&["--log", "0:1"], &[], &["--log", "0:1"]),
-        // A place can be given twice.
-        (&["0:17", "0:9", "0:17", "--x"], &["0:17", "0:9"], &["--x"]),
-    ];
-    for (given, places, left) in cases {
-        let mut args: Vec<OsString> = vec!["notifier".into()];
-        args.extend(given.iter().map(Into::into));
-        let expected = places.iter().map(|&place| place.to_owned()).collect();
-        assert_eq!(take_places(&mut args), expected, "{given:?}");
-        assert_eq!(args[1..], *left, "{given:?}");
-    }
+fn resend_takes_places_and_needs_no_recipient() {
+    let args: RefusedArgs = parsed(&["0:17", "0:9", "--log", "debug"]).unwrap();
+    assert_eq!(args.places, ["0:17", "0:9"]);
+    assert!(parsed::<RefusedArgs>(&[]).unwrap().places.is_empty());
 }

@@ -6,9 +6,9 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Config,
-    audience::{Level, Page, page_of},
-    knowledge::notice::{Alert, Item, Notice},
+    config::Config,
+    policy::notice::{AlertIdentity, Notice, NoticeItem},
+    routing::{HttpEndpoint, Level, page_of},
 };
 
 /// Alertmanager ends an open alert if it is not sent again within this time, in ms. An outage of Kafka must not end it.
@@ -18,13 +18,16 @@ const NO_END: &str = "0001-01-01T00:00:00Z";
 
 /// The body of a request about `notice`. An Alertmanager gets the body for `POST /api/v2/alerts`. A webhook gets
 /// what an Alertmanager would send to it, in version 4 of that format.
-pub(super) fn encode(config: &Config, to: &Page, notice: &Notice) -> Value {
-    let is_hook = matches!(to, Page::Webhook(_));
+pub(super) fn encode(config: &Config, to: &HttpEndpoint, notice: &Notice) -> Value {
+    let is_hook = matches!(to, HttpEndpoint::Webhook(_));
     let kept_ms = (!is_hook).then(|| notice.at_ms.saturating_add(KEPT_MS));
     let mut alerts = Vec::new();
     for item in &notice.items {
         // A notice of an earlier release has no `alert`.
-        let alert = item.alert.clone().unwrap_or(Alert::of(&item.state.verdict));
+        let alert = item
+            .alert
+            .clone()
+            .unwrap_or(AlertIdentity::of(&item.state.verdict));
         let ended_ms = (item.level() == Level::Normal).then_some(item.changed_ms);
         let replaced = item.replaced.clone().map(|old| (old, Some(notice.at_ms)));
         for (alert, ended_ms) in replaced.into_iter().chain([(alert, ended_ms)]) {
@@ -38,9 +41,8 @@ pub(super) fn encode(config: &Config, to: &Page, notice: &Notice) -> Value {
     }
     let id = &config.application_id;
     let is_firing = notice.others_open > 0 || notice.covers.iter().any(|cover| cover.is_open);
-    match is_hook {
-        false => Value::Array(alerts),
-        true => json!({
+    if is_hook {
+        json!({
             "version": "4",
             "groupKey": format!("{{}}:{{application={id:?}}}"),
             "truncatedAlerts": notice.left_out,
@@ -51,12 +53,19 @@ pub(super) fn encode(config: &Config, to: &Page, notice: &Notice) -> Value {
             "commonAnnotations": common(&alerts, "annotations"),
             "externalURL": config.api_url.as_deref().unwrap_or_default(),
             "alerts": alerts,
-        }),
+        })
+    } else {
+        Value::Array(alerts)
     }
 }
 
 /// An alert that ends at `ends_ms`, and its fingerprint.
-fn describe(config: &Config, item: &Item, alert: Alert, ends_ms: Option<i64>) -> (Value, String) {
+fn describe(
+    config: &Config,
+    item: &NoticeItem,
+    alert: AlertIdentity,
+    ends_ms: Option<i64>,
+) -> (Value, String) {
     let (state, object_id) = (&item.state, &item.state.object_id);
     let mut labels = alert.labels;
     labels.insert("alertname".to_owned(), state.scenario.clone());

@@ -20,20 +20,20 @@ use futures_util::future::join_all;
 use rdkafka::producer::FutureRecord;
 use tokio::{sync::mpsc, task::spawn_blocking};
 
-use crate::Config;
+use crate::config::Config;
 
 /// Maximum number of records that wait.
-pub(crate) const QUEUE: usize = 100_000;
+pub(crate) const MAX_QUEUED: usize = 100_000;
 /// Maximum number of records that are written at the same time.
-const BATCH: usize = 100;
+const MAX_BATCH: usize = 100;
 /// Pause after a failure.
-const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 30_000 });
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Writes the records from `queue`, until that is closed and empty.
 pub(crate) async fn run(config: Config, mut queue: mpsc::Receiver<IncidentMessage>) {
     let topic = TopicNames::of(&config.application_id).incidents;
     let (mut batch, mut opened, mut has_warned) = (Vec::new(), None, false);
-    while !batch.is_empty() || queue.recv_many(&mut batch, BATCH).await > 0 {
+    while !batch.is_empty() || queue.recv_many(&mut batch, MAX_BATCH).await > 0 {
         let attempt = async {
             let (writer, encoder) = match opened.take() {
                 Some(opened) => opened,
@@ -56,7 +56,7 @@ pub(crate) async fn run(config: Config, mut queue: mpsc::Receiver<IncidentMessag
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(topic, "messages are sent, but not archived: {error:#}");
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -65,12 +65,12 @@ pub(crate) async fn run(config: Config, mut queue: mpsc::Receiver<IncidentMessag
 /// Checks that the topic can be written, and registers the schema.
 async fn open(config: &Config, topic: &str) -> Result<(RecordWriter, Encoder<IncidentMessage>)> {
     let mut settings = config.kafka.producer("notifier-archive");
-    // Only the state service knows the settings of the topic.
+    // The brokers must not create the topic, because only the state service knows its settings.
     let writer = RecordWriter::new(settings.set("allow.auto.create.topics", "false"))?;
     let (asking, name) = (writer.clone(), topic.to_owned());
     let ask = move || kafka::access::topics(asking.client(), &[&name], Duration::from_secs(5));
     let missing = MissingAcls(vec![Need::topic(topic, &[Operation::Write])]);
-    // If the brokers do not answer this, the write itself tells.
+    // If this request fails, go on: the write then reports what is wrong.
     for found in spawn_blocking(ask).await?.unwrap_or_default() {
         match found.access {
             Access::Absent => {

@@ -13,14 +13,10 @@ use common::{
 use rdkafka::{error::KafkaError, producer::FutureRecord};
 use tokio::{sync::OnceCell, time::timeout};
 
-use crate::Config;
+use crate::config::{Config, Timeouts};
 
 /// The reason of a dead letter that contains a refused message.
 pub(crate) const MAIL_REFUSED: &str = "mail-refused";
-
-/// Timeout for the registry when a refused message must be stored. The recipient gets no other message during this
-/// time.
-const REGISTRY_PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 30 });
 
 /// The writer of the notifier's dead-letter topic.
 pub(crate) struct DeadLetters {
@@ -71,7 +67,13 @@ impl DeadLetters {
     /// Writes a message that a server has refused for good. The key is the recipient's address, and the value is the
     /// message. A message has no source record. So the dead letter names its own topic as the source, and partition and
     /// offset are -1.
-    pub(crate) async fn write_message(&self, to: &str, bytes: &[u8], detail: &str) -> Result<()> {
+    pub(crate) async fn write_message(
+        &self,
+        to: &str,
+        bytes: &[u8],
+        detail: &str,
+        timeouts: Timeouts,
+    ) -> Result<()> {
         let record = TopicRecord {
             topic: self.topic.clone(),
             partition: -1,
@@ -81,7 +83,7 @@ impl DeadLetters {
             value: Some(bytes.to_vec()),
         };
         let letter = letter(record, MAIL_REFUSED, detail);
-        let encoder = timeout(REGISTRY_PATIENCE, self.encoder()).await;
+        let encoder = timeout(timeouts.registry, self.encoder()).await;
         let encoder = encoder.context("the schema registry does not answer")?;
         self.store(&letter, &encoder.encode(&letter)?).await?;
         Ok(())

@@ -9,32 +9,32 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 use url::{Position, Url};
 
-use super::{Answer, Attempt, alerts, authorities, templates, view::one_line};
+use super::{Attempt, SendResult, alerts, authorities, templates, view::one_line};
 use crate::{
-    Config,
-    audience::Page,
-    knowledge::{notice::Notice, recipient::Delivery},
+    config::Config,
+    policy::{notice::Notice, recipient::Delivery},
+    routing::HttpEndpoint,
 };
 
 /// Time for an answer. If a receiver takes longer, it gets the message again.
-const DEADLINE: Duration = Duration::from_mins(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 /// Timeout for connecting. If no connection is made, the server certainly does not have the message.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pauses in seconds before one of several requests is sent again. Together they outlast a limit of requests per minute.
-const PAUSES: [u64; 6] = [1, 2, 4, 8, 16, 32];
+const BACKOFF_SECONDS: [u64; 6] = [1, 2, 4, 8, 16, 32];
 /// The reading of an answer ends after this number of bytes.
 const READ_BYTES: usize = 2_000;
 /// A part of a URL with this length can be a secret.
 const SECRET_BYTES: usize = 8;
 
 /// Sends notices by HTTP. The HTTP client is created for the first request.
-pub(super) struct Client {
+pub(super) struct WebhookClient {
     config: Config,
     authorities: Vec<Certificate>,
     client: OnceCell<reqwest::Client>,
 }
 
-impl Client {
+impl WebhookClient {
     pub(super) fn new(config: &Config) -> Result<Self> {
         let own = authorities("--webhook-ca-file", config.webhook_ca_file.as_deref())?;
         Ok(Self {
@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// Sends `notice`. The returned message has only the requests that were refused.
-    pub(super) async fn send(&self, to: &Page, notice: &Notice) -> Attempt {
+    pub(super) async fn send(&self, to: &HttpEndpoint, notice: &Notice) -> Attempt {
         let bodies = match &notice.template {
             Some(text) => templates::requests(&self.config, text, notice).context("the template"),
             None => Ok(vec![alerts::encode(&self.config, to, notice)]),
@@ -65,19 +65,25 @@ impl Client {
     /// and the bodies that were refused.
     pub(super) async fn send_all(
         &self,
-        to: &Page,
+        to: &HttpEndpoint,
         bodies: Result<Vec<Value>>,
-    ) -> (Answer, Vec<u8>) {
+    ) -> (SendResult, Vec<u8>) {
         let mut bodies = match bodies {
             Ok(bodies) => Vec::from_iter(bodies.into_iter().rev()),
             // An operator can repair the template, and the next notice then has the new one.
-            Err(why) => return (Answer::failed(Delivery::Retry, format!("{why:#}")), vec![]),
+            Err(why) => {
+                return (
+                    SendResult::failed(Delivery::Retry, format!("{why:#}")),
+                    vec![],
+                );
+            }
         };
-        let (mut is_divided, mut pauses) = (bodies.len() > 1, PAUSES.iter());
+        let (mut is_divided, mut pauses) = (bodies.len() > 1, BACKOFF_SECONDS.iter());
         let (mut refused, mut result) = (Vec::new(), answer(200, ""));
         while let Some(body) = bodies.pop() {
             let answer = self.attempt(to, &body).await;
-            // The next attempt would begin with the first request again. So first try to send the others now.
+            // Retry this request here. A retry of the whole notice would repeat the requests that were already
+            // accepted.
             let is_delayed = answer.delivery == Delivery::Retry && is_divided;
             if let Some(halves) = (answer.code == 413).then(|| halves(&body)).flatten() {
                 bodies.extend(halves.into_iter().rev());
@@ -87,11 +93,11 @@ impl Client {
                 bodies.push(body);
             } else {
                 match answer.delivery {
-                    Delivery::Accepted | Delivery::Unconfirmed => pauses = PAUSES.iter(),
+                    Delivery::Accepted | Delivery::Unconfirmed => pauses = BACKOFF_SECONDS.iter(),
                     Delivery::Refused => refused.extend(format!("{body}\n").bytes()),
                     Delivery::Retry | Delivery::Unknown => bodies.clear(),
                 }
-                if !answer.is_taken() || refused.is_empty() {
+                if !answer.is_accepted() || refused.is_empty() {
                     result = answer;
                 }
             }
@@ -99,9 +105,9 @@ impl Client {
         (result, refused)
     }
 
-    async fn attempt(&self, to: &Page, body: &Value) -> Answer {
-        let (Page::Webhook(mut url) | Page::Alertmanager(mut url)) = to.clone();
-        if matches!(to, Page::Alertmanager(_)) {
+    async fn attempt(&self, to: &HttpEndpoint, body: &Value) -> SendResult {
+        let (HttpEndpoint::Webhook(mut url) | HttpEndpoint::Alertmanager(mut url)) = to.clone();
+        if matches!(to, HttpEndpoint::Alertmanager(_)) {
             let path = format!("{}/api/v2/alerts", url.path().trim_end_matches('/'));
             url.set_path(&path);
         }
@@ -111,12 +117,13 @@ impl Client {
             Err(error) => error.without_url(),
         };
         // If the connection was made, the server may have received the message.
-        let delivery = match error.is_connect() || error.is_builder() {
-            true => Delivery::Retry,
-            false => Delivery::Unknown,
+        let delivery = if error.is_connect() || error.is_builder() {
+            Delivery::Retry
+        } else {
+            Delivery::Unknown
         };
         let error = anyhow::Error::new(error);
-        Answer::failed(delivery, format!("{error}: {}", error.root_cause()))
+        SendResult::failed(delivery, format!("{error}: {}", error.root_cause()))
     }
 
     async fn post(&self, url: &Url, body: &Value) -> reqwest::Result<Response> {
@@ -127,7 +134,9 @@ impl Client {
                 _ => attempt.stop(),
             });
             let client = reqwest::Client::builder().redirect(redirect);
-            let client = client.timeout(DEADLINE).connect_timeout(CONNECT_DEADLINE);
+            let client = client
+                .timeout(REQUEST_TIMEOUT)
+                .connect_timeout(CONNECT_TIMEOUT);
             client.tls_certs_merge(self.authorities.clone()).build()
         };
         let client = self.client.get_or_try_init(make).await?;
@@ -149,7 +158,7 @@ fn halves(body: &Value) -> Option<[Value; 2]> {
 async fn text_of(mut reply: Response, url: &Url) -> String {
     let mut bytes = Vec::new();
     while bytes.len() < READ_BYTES
-        && let Ok(Ok(Some(chunk))) = tokio::time::timeout(CONNECT_DEADLINE, reply.chunk()).await
+        && let Ok(Ok(Some(chunk))) = tokio::time::timeout(CONNECT_TIMEOUT, reply.chunk()).await
     {
         bytes.extend(chunk);
     }
@@ -163,7 +172,7 @@ async fn text_of(mut reply: Response, url: &Url) -> String {
 
 /// What a status with this text means. Only a refusal of the content is final, because an operator can repair the cause of
 /// other errors.
-fn answer(code: u16, text: &str) -> Answer {
+fn answer(code: u16, text: &str) -> SendResult {
     let (delivery, text) = match (code, text) {
         // Teams answers this before it has looked at the message.
         (202, "") => (
@@ -176,7 +185,7 @@ fn answer(code: u16, text: &str) -> Answer {
     };
     let status = StatusCode::from_u16(code).unwrap_or_default();
     let colon = if text.is_empty() { "" } else { ": " };
-    Answer {
+    SendResult {
         delivery,
         detail: format!("{status}{colon}{text}"),
         // A receiver that refuses a message often refuses all, because the URL is not that of a webhook.

@@ -1,4 +1,5 @@
-//! Turns notices into mails and HTTP requests, sends them, and keeps what must be known of them later.
+//! Turns notices into mails and HTTP requests and sends them. Accepted messages are archived, and refused ones become
+//! dead letters.
 
 use std::{fmt, path::Path};
 
@@ -9,21 +10,21 @@ pub(crate) mod archive;
 pub(crate) mod dead_letters;
 mod http;
 pub(crate) mod mail;
-pub(crate) mod mails;
+pub(crate) mod mailer;
 pub(crate) mod senders;
 pub(crate) mod smtp;
 pub(crate) mod templates;
 mod view;
 
 use crate::{
-    Config,
-    audience::Receiver,
-    knowledge::{notice::Notice, recipient::Delivery},
+    config::Config,
+    policy::{notice::Notice, recipient::Delivery},
+    routing::Receiver,
 };
 
 /// The result of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct SendResult {
     /// What the result means for the message.
     pub delivery: Delivery,
     /// The server's reply, or the error of the connection.
@@ -34,7 +35,7 @@ pub(crate) struct Answer {
     pub code: u16,
 }
 
-impl Answer {
+impl SendResult {
     /// An attempt has failed without a reply. Unless the message is refused, that concerns all recipients of the server.
     pub(crate) fn failed(delivery: Delivery, detail: String) -> Self {
         Self {
@@ -46,12 +47,12 @@ impl Answer {
     }
 
     /// Has the server taken the message, with or without confirming it?
-    pub(crate) fn is_taken(&self) -> bool {
+    pub(crate) fn is_accepted(&self) -> bool {
         matches!(self.delivery, Delivery::Accepted | Delivery::Unconfirmed)
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for SendResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.detail)
     }
@@ -61,7 +62,7 @@ impl fmt::Display for Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Attempt {
     /// The answer of the server.
-    pub answer: Answer,
+    pub answer: SendResult,
     /// The message, as it was sent.
     pub message: Vec<u8>,
     /// Title of the message, for logs.
@@ -69,18 +70,18 @@ pub(crate) struct Attempt {
 }
 
 /// Sends to all kinds of receivers.
-pub(crate) struct Courier {
+pub(crate) struct Dispatcher {
     /// Sends mails.
-    pub mails: mails::Mails,
-    http: http::Client,
+    pub mails: mailer::Mailer,
+    http: http::WebhookClient,
 }
 
-impl Courier {
+impl Dispatcher {
     /// A courier with these settings. It does not connect yet.
     pub(crate) fn new(config: &Config) -> Result<Self> {
         Ok(Self {
-            mails: mails::Mails::new(config)?,
-            http: http::Client::new(config)?,
+            mails: mailer::Mailer::new(config)?,
+            http: http::WebhookClient::new(config)?,
         })
     }
 
@@ -88,26 +89,31 @@ impl Courier {
     pub(crate) async fn send(&self, to: &Receiver, notice: &Notice) -> Attempt {
         match to {
             Receiver::Mail(mailbox) => self.mails.send(mailbox, notice).await,
-            Receiver::Page(page) => self.http.send(page, notice).await,
+            Receiver::Http(endpoint) => self.http.send(endpoint, notice).await,
         }
     }
 
     /// Sends the bytes of an earlier message.
-    pub(crate) async fn send_again(&self, to: &Receiver, message: &[u8]) -> Answer {
+    pub(crate) async fn send_again(&self, to: &Receiver, message: &[u8]) -> SendResult {
         match to {
             Receiver::Mail(mailbox) => self.mails.attempt(mailbox, message).await,
-            Receiver::Page(page) => self.http.send_all(page, templates::values(message)).await.0,
+            Receiver::Http(endpoint) => {
+                self.http
+                    .send_all(endpoint, templates::values(message))
+                    .await
+                    .0
+            }
         }
     }
 
     /// Sends the test `notice`. A person gets a mail that only says that it is a test.
-    pub(crate) async fn send_test(&self, to: &Receiver, notice: &Notice) -> Result<Answer> {
+    pub(crate) async fn send_test(&self, to: &Receiver, notice: &Notice) -> Result<SendResult> {
         Ok(match to {
             Receiver::Mail(mailbox) => {
                 let mail = self.mails.writer.write_test(notice, mailbox)?;
                 self.mails.attempt(mailbox, &mail.bytes).await
             }
-            Receiver::Page(page) => self.http.send(page, notice).await.answer,
+            Receiver::Http(endpoint) => self.http.send(endpoint, notice).await.answer,
         })
     }
 }

@@ -1,55 +1,49 @@
 //! Sends notices. Each recipient gets one notice at a time, in a task of its own.
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use ::metrics::{counter, histogram};
 use common::{now_ms, schema::IncidentMessage};
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{Attempt, Courier, dead_letters::DeadLetters};
+use super::{Attempt, Dispatcher, dead_letters::DeadLetters};
 use crate::{
-    audience::{Address, Receiver},
-    health::{Health, Part},
-    knowledge::{notice::Notice, recipient::Delivery},
+    config::Timeouts,
+    health::{Component, Health},
     metrics,
+    policy::{notice::Notice, recipient::Delivery},
+    routing::{Address, Receiver},
 };
 
-/// After this time, `/readyz` says that the server does not answer. The mail no longer counts for the limit of
-/// connections then, so that other mails can be sent.
-const SLOW: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
-
 /// The parts that all tasks share.
-pub(crate) struct Shared {
+pub(crate) struct SendContext {
     /// Sends messages.
-    pub courier: Courier,
+    pub dispatcher: Dispatcher,
     /// Stores messages that were refused, and records that are not states.
     pub dead_letters: DeadLetters,
     /// State for `/readyz`.
     pub health: Health,
+    pub timeouts: Timeouts,
 }
 
 /// The outcome of a notice: its recipient, when it was written in ms since 1970, and what became of it.
-pub(crate) type Outcome = (Address, i64, Delivery);
+pub(crate) type SendOutcome = (Address, i64, Delivery);
 
 /// Starts a task for each notice, and collects the outcomes. Must be used in the context of a tokio runtime.
 pub(crate) struct Senders {
-    shared: Arc<Shared>,
+    shared: Arc<SendContext>,
     archive: mpsc::Sender<IncidentMessage>,
-    tasks: JoinSet<Outcome>,
+    tasks: JoinSet<SendOutcome>,
     /// By recipient: when the notice that is being sent was written.
     busy: HashMap<Address, i64>,
     /// Outcomes that the journal does not have yet. After a failed transaction, the caller must process them again.
     /// Otherwise, accepted messages would be sent again.
-    pub unstored: Vec<Outcome>,
+    pub unstored: Vec<SendOutcome>,
 }
 
 impl Senders {
     /// Creates the senders. `archive` gets a record for each incident in an accepted message.
-    pub(crate) fn new(shared: &Arc<Shared>, archive: mpsc::Sender<IncidentMessage>) -> Self {
+    pub(crate) fn new(shared: &Arc<SendContext>, archive: mpsc::Sender<IncidentMessage>) -> Self {
         Self {
             shared: Arc::clone(shared),
             archive,
@@ -74,7 +68,7 @@ impl Senders {
                     Delivery::Unconfirmed => news + " (not confirmed)",
                     _ => break,
                 };
-                // The queue is full only if the archive cannot be written, and the log says that.
+                // The queue is full only if the archive cannot be written. Its writer logs that.
                 drop(archive.try_send(IncidentMessage {
                     incident_id,
                     recipient: to.to_string(),
@@ -87,7 +81,7 @@ impl Senders {
     }
 
     /// The next outcome, if there is one.
-    pub(crate) fn outcome(&mut self) -> Option<Outcome> {
+    pub(crate) fn outcome(&mut self) -> Option<SendOutcome> {
         let outcome = self.tasks.try_join_next()?.ok()?;
         self.busy.remove(&outcome.0);
         self.unstored.push(outcome.clone());
@@ -108,29 +102,30 @@ impl Senders {
     }
 }
 
-impl Shared {
+impl SendContext {
     /// Sends `notice`, and reports the outcome to the log, the metrics and `/readyz`.
     async fn send(&self, to: &Receiver, notice: &Notice) -> Delivery {
         let (part, kind, mut permit) = match to {
-            Receiver::Mail(_) => (Part::SMTP, "mail", self.courier.mails.turn().await),
-            Receiver::Page(_) => (Part::WEBHOOKS, "alert", None),
+            Receiver::Mail(_) => (Component::SMTP, "mail", self.dispatcher.mails.turn().await),
+            Receiver::Http(_) => (Component::WEBHOOKS, "alert", None),
         };
-        let started = Instant::now();
-        let mut sending = std::pin::pin!(self.courier.send(to, notice));
+        let (started, slow) = (Instant::now(), self.timeouts.slow_server);
+        let mut sending = std::pin::pin!(self.dispatcher.send(to, notice));
         let attempt = tokio::select! {
             attempt = &mut sending => attempt,
-            () = tokio::time::sleep(SLOW) => {
+            () = tokio::time::sleep(slow) => {
                 drop(permit.take());
-                self.health.fails(part, &format!("no answer for {SLOW:?}"));
+                self.health.set_failed(part, &format!("no answer for {slow:?}"));
                 sending.await
             }
         };
         // Let other mails use the connection now, because writing a dead letter takes long if Kafka does not answer.
         drop(permit);
         let Attempt { answer, title, .. } = &attempt;
-        match answer.is_general {
-            true => self.health.fails(part, answer),
-            false => self.health.works(part),
+        if answer.is_general {
+            self.health.set_failed(part, answer);
+        } else {
+            self.health.set_ok(part);
         }
         match answer.delivery {
             Delivery::Accepted | Delivery::Unconfirmed => {
@@ -158,16 +153,14 @@ impl Shared {
         self.health.refused();
         let (letters, address) = (&self.dead_letters, to.address());
         let detail = format!("{to}: {answer}: {title}");
-        if let Err(error) = letters
-            .write_message(&address, &attempt.message, &detail)
-            .await
-        {
+        let writing = letters.write_message(&address, &attempt.message, &detail, self.timeouts);
+        if let Err(error) = writing.await {
             let why = format!("the refused message to {to} cannot be written: {error:#}");
             tracing::error!("{why}");
-            self.health.fails(Part::DEAD_LETTERS, &why);
+            self.health.set_failed(Component::DEAD_LETTERS, &why);
             return Delivery::Retry;
         }
-        self.health.works(Part::DEAD_LETTERS);
+        self.health.set_ok(Component::DEAD_LETTERS);
         Delivery::Refused
     }
 }

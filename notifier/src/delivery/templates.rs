@@ -8,8 +8,8 @@ use minijinja::{
 };
 use serde_json::Value;
 
-use super::view::View;
-use crate::{Config, knowledge::notice::Notice};
+use super::view::TemplateData;
+use crate::{config::Config, policy::notice::Notice};
 
 /// Name and text of each built-in template.
 const BUILT_IN: [(&str, &str); 8] = [
@@ -41,9 +41,10 @@ pub(super) fn built_in() -> Result<Environment<'static>> {
     let error = |why: String| Error::new(ErrorKind::InvalidOperation, why);
     templates.add_function("fail", move |why| Err::<String, _>(error(why)));
     templates.add_filter("tojson", move |value: minijinja::Value| {
-        match value.is_undefined() {
-            true => Err(ErrorKind::UndefinedError.into()),
-            false => serde_json::to_string(&value).map_err(|why| error(why.to_string())),
+        if value.is_undefined() {
+            Err(ErrorKind::UndefinedError.into())
+        } else {
+            serde_json::to_string(&value).map_err(|why| error(why.to_string()))
         }
     });
     for (name, text) in BUILT_IN {
@@ -62,7 +63,7 @@ pub(super) fn samples(one: Notice) -> [Notice; 2] {
 
 /// The bodies of the requests about `notice`: each JSON value that `template` writes.
 pub(super) fn requests(config: &Config, template: &str, notice: &Notice) -> Result<Vec<Value>> {
-    let view = Serde(View::of(config, notice));
+    let view = Serde(TemplateData::of(config, notice));
     values(
         built_in()?
             .render_named_str("template", template, view)?

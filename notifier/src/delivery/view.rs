@@ -9,21 +9,21 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::{
-    Config,
-    audience::{DELETED, Level, page_of},
-    knowledge::notice::{Item, Notice},
+    config::Config,
+    policy::notice::{Notice, NoticeItem},
+    routing::{DELETED, Level, page_of},
 };
 
 /// Maximum number of characters of a text from outside.
-const LONGEST_TEXT: usize = 200;
+const MAX_TEXT_CHARS: usize = 200;
 /// Evidence that was published longer ago than this, in ms, is shown with the time of its state. The attack can have grown
 /// since then, because higher rates alone are not published.
 const FRESH_MS: i64 = 60_000;
 /// Maximum number of objects in a subject.
-const NAMED: usize = 3;
+const MAX_NAMED: usize = 3;
 
 #[derive(Debug, Serialize)]
-pub(super) struct View {
+pub(super) struct TemplateData {
     application_id: String,
     pub(super) subject: String,
     is_reminder: bool,
@@ -112,8 +112,8 @@ struct Object {
     agents: Option<String>,
     reason: String,
     #[serde(rename = "override")]
-    override_: Option<Order>,
-    acknowledgement: Option<Order>,
+    override_: Option<OperatorAction>,
+    acknowledgement: Option<OperatorAction>,
     runbook: Option<String>,
     contact: Option<String>,
     url: Option<String>,
@@ -124,7 +124,7 @@ struct Object {
 
 /// An override or an acknowledgement.
 #[derive(Debug, Clone, Serialize)]
-struct Order {
+struct OperatorAction {
     verdict: Option<String>,
     operator: String,
     note: Option<String>,
@@ -141,10 +141,10 @@ struct Vote {
     line: String,
 }
 
-impl View {
+impl TemplateData {
     pub(super) fn of(config: &Config, notice: &Notice) -> Self {
-        let clock = Clock(config.zone(notice.time_zone.as_deref()));
-        let describe = |item: &Item| Object::of(config, &clock, item, notice.at_ms);
+        let clock = ZonedClock(config.zone(notice.time_zone.as_deref()));
+        let describe = |item: &NoticeItem| Object::of(config, &clock, item, notice.at_ms);
         let groups = groups(notice, &clock, describe);
         let objects = groups.iter().flat_map(|group| &group.objects).collect_vec();
         Self {
@@ -163,13 +163,18 @@ impl View {
 }
 
 /// Groups all objects of `notice` by what it says about them.
-fn groups(notice: &Notice, clock: &Clock, describe: impl Fn(&Item) -> Object) -> Vec<Group> {
-    let mut found: Vec<(Group, Vec<&Item>, Vec<String>)> = Vec::new();
+fn groups(
+    notice: &Notice,
+    clock: &ZonedClock,
+    describe: impl Fn(&NoticeItem) -> Object,
+) -> Vec<Group> {
+    let mut found: Vec<(Group, Vec<&NoticeItem>, Vec<String>)> = Vec::new();
     for (at, cover) in notice.covers.iter().enumerate() {
         let (verdict, item) = (words(&cover.verdict), notice.items.get(at));
         let title = item.map(|item| one_line(&item.title()));
-        // With news, a notice can also remind of incidents that the recipient knows.
-        let is_told = |i: &Item| i.known.as_ref() == Some(&cover.verdict) && i.earlier.is_none();
+        // A notice with changes can also carry reminders. Those get a group of their own.
+        let is_told =
+            |i: &NoticeItem| i.known.as_ref() == Some(&cover.verdict) && i.earlier.is_none();
         let has_news = !notice.is_reminder && notice.covers.len() > 1;
         let is_known = has_news && cover.is_open && item.is_some_and(is_told);
         let fits = |(group, ..): &(Group, _, _)| {
@@ -177,9 +182,10 @@ fn groups(notice: &Notice, clock: &Clock, describe: impl Fn(&Item) -> Object) ->
                 && title.as_ref().is_none_or(|title| *title == group.title)
         };
         let at = found.iter().position(fits).unwrap_or_else(|| {
-            let level = match cover.is_open {
-                true => Level::named(&cover.verdict),
-                false => Level::Normal,
+            let level = if cover.is_open {
+                Level::named(&cover.verdict)
+            } else {
+                Level::Normal
             };
             let group = Group {
                 title: title.unwrap_or(verdict.clone()),
@@ -211,7 +217,7 @@ fn groups(notice: &Notice, clock: &Clock, describe: impl Fn(&Item) -> Object) ->
 }
 
 /// The totals of a group. `has_more` is true if the group has further objects than `items`.
-fn totals(items: &[&Item], has_more: bool, clock: &Clock) -> Vec<String> {
+fn totals(items: &[&NoticeItem], has_more: bool, clock: &ZonedClock) -> Vec<String> {
     let is_now = items.iter().any(|item| item.present.is_some());
     let measured = (items.iter()).flat_map(|i| if is_now { &i.present } else { &i.evidence });
     let rates = measured.clone().filter_map(|evidence| evidence.peak_rate);
@@ -259,7 +265,7 @@ fn guides(objects: &[&Object]) -> Vec<Guide> {
 
 /// The first names of a list.
 fn some_of(mut names: impl Iterator<Item: std::fmt::Display>) -> String {
-    let first = names.by_ref().take(NAMED).join(", ");
+    let first = names.by_ref().take(MAX_NAMED).join(", ");
     first + names.next().map_or("", |_| ", …")
 }
 
@@ -285,7 +291,7 @@ fn subject(notice: &Notice, groups: &[Group]) -> String {
 }
 
 impl Object {
-    fn of(config: &Config, clock: &Clock, item: &Item, now_ms: i64) -> Self {
+    fn of(config: &Config, clock: &ZonedClock, item: &NoticeItem, now_ms: i64) -> Self {
         let state = &item.state;
         let key = format!("{}/{}", config.application_id, state.object_id);
         let (header, votes) = votes(state);
@@ -353,7 +359,7 @@ impl Object {
                 Some(why) => format!("{}: {}", reason(item), one_line(why)),
                 None => reason(item).to_owned(),
             },
-            override_: state.override_.as_ref().map(|o| Order {
+            override_: state.override_.as_ref().map(|o| OperatorAction {
                 verdict: Some(words(&o.verdict)),
                 ..clock.order(&o.operator, &o.note, (o.set_at_ms, o.expires_at_ms))
             }),
@@ -378,20 +384,19 @@ fn colour(level: Level, severity: Option<Severity>) -> &'static str {
     }
 }
 
-/// What the votes say; see [`Item::votes`].
+/// What the votes say; see [`NoticeItem::votes`].
 fn agents(state: &State, votes: (Option<usize>, usize)) -> Option<String> {
     match (state.basis, votes) {
         _ if state.verdict == DELETED => None,
-        (_, (_, 0)) => Some("none reports".to_owned()),
+        (_, (_, 0)) => Some("none reporting".to_owned()),
         (Basis::Votes | Basis::Override, (Some(agree), all)) => {
             Some(format!("{agree} of {all} say so"))
         }
-        (_, (_, 1)) => Some("1 reports".to_owned()),
-        (_, (_, all)) => Some(format!("{all} report")),
+        (_, (_, all)) => Some(format!("{all} reporting")),
     }
 }
 
-fn reason(item: &Item) -> &'static str {
+fn reason(item: &NoticeItem) -> &'static str {
     match item.state.basis {
         _ if item.state.verdict == DELETED => "an operator has deleted it",
         _ if item.paused_ms.is_some() => "the alarm pauses, and may come back",
@@ -453,12 +458,17 @@ fn lasted(ms: i64) -> String {
 }
 
 /// Shows times in the zone of a recipient.
-pub(super) struct Clock(pub(super) TimeZone);
+pub(super) struct ZonedClock(pub(super) TimeZone);
 
-impl Clock {
+impl ZonedClock {
     /// An operator's order that holds from `ms.0` until `ms.1`. A line break in its note becomes a space.
-    fn order(&self, name: &Option<String>, note: &Option<String>, ms: (i64, Option<i64>)) -> Order {
-        Order {
+    fn order(
+        &self,
+        name: &Option<String>,
+        note: &Option<String>,
+        ms: (i64, Option<i64>),
+    ) -> OperatorAction {
+        OperatorAction {
             verdict: None,
             operator: operator(name.as_deref()),
             note: (note.as_ref()).map(|note| one_line(&note.split_whitespace().join(" "))),
@@ -509,7 +519,7 @@ pub(super) fn one_line(text: &str) -> String {
         c.is_control()
             || matches!(c, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    let line: String = text.chars().take(LONGEST_TEXT).collect();
+    let line: String = text.chars().take(MAX_TEXT_CHARS).collect();
     let dots = if line.len() < text.len() { "…" } else { "" };
     line.replace(harmful, "\u{fffd}") + dots
 }

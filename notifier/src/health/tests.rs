@@ -6,16 +6,16 @@ async fn says_why_it_is_not_ready() {
     let (status, text) = ready(State(health.clone())).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(text, "kafka: not a member of the group yet\n");
-    health.works(Part::KAFKA);
-    health.fails(Part::SMTP, &"connection refused");
-    health.fails(Part::REGISTRY, &"timed out");
+    health.set_ok(Component::KAFKA);
+    health.set_failed(Component::SMTP, &"connection refused");
+    health.set_failed(Component::REGISTRY, &"timed out");
     let (_, text) = ready(State(health.clone())).await;
     assert_eq!(
         text,
         "smtp: connection refused\nschema registry: timed out\n"
     );
-    health.works(Part::SMTP);
-    health.works(Part::REGISTRY);
+    health.set_ok(Component::SMTP);
+    health.set_ok(Component::REGISTRY);
     assert_eq!(ready(State(health)).await.0, StatusCode::OK);
 }
 
@@ -23,29 +23,29 @@ async fn says_why_it_is_not_ready() {
 fn a_complaint_is_outdated_when_the_part_is_no_longer_tried() {
     let health = Health::starting();
     let (hour, no_time) = (Duration::from_secs(3_600), Duration::ZERO);
-    assert!(!health.is_outdated(Part::SMTP, no_time), "it works");
-    health.fails(Part::SMTP, &"connection refused");
+    assert!(!health.is_outdated(Component::SMTP, no_time), "it works");
+    health.set_failed(Component::SMTP, &"connection refused");
     assert!(
-        health.is_outdated(Part::SMTP, hour),
+        health.is_outdated(Component::SMTP, hour),
         "another notifier is active"
     );
-    health.set_load(Some(Load::default()));
-    assert!(!health.is_outdated(Part::SMTP, hour));
-    assert!(health.is_outdated(Part::SMTP, no_time));
+    health.set_load(Some(LeaderLoad::default()));
+    assert!(!health.is_outdated(Component::SMTP, hour));
+    assert!(health.is_outdated(Component::SMTP, no_time));
 }
 
 #[tokio::test]
 async fn tells_the_page_what_waits_while_it_is_active() {
     let health = Health::starting();
-    health.works(Part::KAFKA);
-    health.fails(Part::SMTP, &"connection refused");
-    health.set_load(Some(Load {
+    health.set_ok(Component::KAFKA);
+    health.set_failed(Component::SMTP, &"connection refused");
+    health.set_load(Some(LeaderLoad {
         waiting: vec![2_000, 1_000, 3_000],
-        ..Load::default()
+        ..LeaderLoad::default()
     }));
     health.refused();
     let Json(shown) = notices(State(health.clone())).await;
-    let expected = Notices {
+    let expected = NoticeBacklog {
         is_active: true,
         waiting: 3,
         waiting_since_ms: Some(1_000),

@@ -6,15 +6,15 @@ use crate::delivery::mail::tests::{config, storm};
 fn body(is_hook: bool, notice: &Notice) -> Value {
     let url = "http://example.com".parse().unwrap();
     let to = if is_hook {
-        Page::Webhook(url)
+        HttpEndpoint::Webhook(url)
     } else {
-        Page::Alertmanager(url)
+        HttpEndpoint::Alertmanager(url)
     };
     encode(&config(), &to, notice)
 }
 
-fn alert(verdict: &str, severity: &str) -> Option<Alert> {
-    Some(Alert {
+fn alert(verdict: &str, severity: &str) -> Option<AlertIdentity> {
+    Some(AlertIdentity {
         verdict: verdict.to_owned(),
         labels: [("severity".to_owned(), severity.to_owned())].into(),
     })

@@ -34,8 +34,8 @@ fn only_a_refusal_of_the_content_is_final() {
 #[tokio::test]
 async fn an_error_has_its_cause_and_no_secret() {
     // Nothing listens on this port.
-    let hook = Page::Webhook(Url::parse("http://127.0.0.1:9/s3cret").unwrap());
-    let answer = Client::new(&config())
+    let hook = HttpEndpoint::Webhook(Url::parse("http://127.0.0.1:9/s3cret").unwrap());
+    let answer = WebhookClient::new(&config())
         .unwrap()
         .send(&hook, &storm())
         .await
@@ -91,16 +91,16 @@ async fn pages_get_what_they_take() {
         .with_state(Arc::clone(&got));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = |path: &str| Url::parse(&format!("http://{}{path}", listener.local_addr().unwrap()));
-    let hook = Page::Webhook(url("/hook?token=1").unwrap());
-    let alertmanager = Page::Alertmanager(url("/am/").unwrap());
-    let [missing, found, moved, strict] =
-        ["/other", "/found", "/moved", "/strict"].map(|path| Page::Webhook(url(path).unwrap()));
+    let hook = HttpEndpoint::Webhook(url("/hook?token=1").unwrap());
+    let alertmanager = HttpEndpoint::Alertmanager(url("/am/").unwrap());
+    let [missing, found, moved, strict] = ["/other", "/found", "/moved", "/strict"]
+        .map(|path| HttpEndpoint::Webhook(url(path).unwrap()));
     let small = [
-        Page::Webhook(url("/small/hook").unwrap()),
-        Page::Alertmanager(url("/small").unwrap()),
+        HttpEndpoint::Webhook(url("/small/hook").unwrap()),
+        HttpEndpoint::Alertmanager(url("/small").unwrap()),
     ];
     tokio::spawn(async move { axum::serve(listener, router).await });
-    let client = Client::new(&config()).unwrap();
+    let client = WebhookClient::new(&config()).unwrap();
     for page in &small {
         let sent = client.send(page, &storm()).await;
         assert_eq!(sent.answer.delivery, Delivery::Accepted, "{page:?}");
@@ -141,19 +141,19 @@ async fn pages_get_what_they_take() {
 }
 
 /// A webhook with a secret in its URL.
-async fn hook(router: Router) -> Page {
+async fn hook(router: Router) -> HttpEndpoint {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!(
         "http://{}/hooks/very-s3cret",
         listener.local_addr().unwrap()
     );
     tokio::spawn(axum::serve(listener, router).into_future());
-    Page::Webhook(url.parse().unwrap())
+    HttpEndpoint::Webhook(url.parse().unwrap())
 }
 
 #[tokio::test]
 async fn an_answer_is_shown_as_a_short_line_without_secrets() {
-    let client = Client::new(&config()).unwrap();
+    let client = WebhookClient::new(&config()).unwrap();
     let long = "x".repeat(1_000_000);
     for (code, text, expected) in [
         (400, "no_text", "400 Bad Request: no_text".to_owned()),
@@ -182,7 +182,7 @@ async fn each_value_of_a_template_is_a_request_and_only_refused_ones_are_kept() 
         [StatusCode::BAD_REQUEST, StatusCode::OK][usize::from(number % 2)]
     };
     let to = hook(Router::new().fallback(odd)).await;
-    let (client, mut notice) = (Client::new(&config()).unwrap(), storm());
+    let (client, mut notice) = (WebhookClient::new(&config()).unwrap(), storm());
     notice.template = Some("1 2 4 5".to_owned());
     let sent = client.send(&to, &notice).await;
     assert_eq!(sent.answer.delivery, Delivery::Refused);
@@ -197,7 +197,7 @@ async fn each_value_of_a_template_is_a_request_and_only_refused_ones_are_kept() 
 fn a_file_without_authorities_is_refused() {
     let (file, mut config) = (tempfile::NamedTempFile::new().unwrap(), config());
     config.webhook_ca_file = Some(file.path().to_owned());
-    let why = Client::new(&config).err().unwrap().to_string();
+    let why = WebhookClient::new(&config).err().unwrap().to_string();
     assert!(
         why.contains("--webhook-ca-file") && why.contains("no PEM"),
         "{why}"

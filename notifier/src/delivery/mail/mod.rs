@@ -21,9 +21,9 @@ use uuid::Uuid;
 
 use super::{
     templates::{built_in, samples},
-    view::{Clock, View},
+    view::{TemplateData, ZonedClock},
 };
-use crate::{Config, audience::routes::Routes, knowledge::notice::Notice};
+use crate::{config::Config, policy::notice::Notice, routing::routes::Routes};
 
 /// Namespace of the UUIDs in Message-IDs.
 const NAMESPACE: Uuid = Uuid::from_u128(0x6d2c_1f7e_8b5a_4c39_9a0e_57d1_c2b4_e683);
@@ -41,14 +41,14 @@ pub(crate) struct Mail {
 
 /// Writes mails for one application.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct MailWriter {
     config: Config,
     /// The templates in `--templates`, completed by the built-in ones.
     templates: Environment<'static>,
     built_in: Environment<'static>,
 }
 
-impl Writer {
+impl MailWriter {
     /// A writer of mails. Files `mail.txt` and `mail.html` in `--templates` replace the built-in templates.
     pub(crate) fn new(config: &Config) -> Result<Self> {
         let (built_in, folder) = (built_in()?, config.templates.as_deref());
@@ -62,7 +62,7 @@ impl Writer {
             let text = common::process::text::read(&path).with_context(shown)?;
             (templates.add_template_owned(name, text)).with_context(shown)?;
             for sample in samples(Notice::test("", &Routes::default(), 0)) {
-                let view = Serde(View::of(config, &sample));
+                let view = Serde(TemplateData::of(config, &sample));
                 let written = templates.get_template(name)?.render(view);
                 written.with_context(shown)?;
             }
@@ -80,7 +80,7 @@ impl Writer {
 
     /// Writes a text with a template. If the user's template fails, the built-in one replaces it, because the message must
     /// not be lost.
-    fn render(&self, name: &str, view: &View) -> Result<String> {
+    fn render(&self, name: &str, view: &TemplateData) -> Result<String> {
         let render =
             |templates: &Environment<'_>| templates.get_template(name)?.render(Serde(view));
         let rendered = render(&self.templates).or_else(|error| {
@@ -92,7 +92,7 @@ impl Writer {
 
     /// Writes the mail about `notice` for `to`.
     pub(crate) fn write(&self, notice: &Notice, to: &Mailbox) -> Result<Mail> {
-        let view = View::of(&self.config, notice);
+        let view = TemplateData::of(&self.config, notice);
         let text = self.render("mail.txt", &view)?;
         let html = self.render("mail.html", &view)?;
         let boundary = format!("=_{}", self.id(to, notice.at_ms).simple());
@@ -104,7 +104,7 @@ impl Writer {
         let mut subject = view.subject;
         // Gmail and Outlook begin a new conversation for each subject.
         if notice.same_subject == Some(true) {
-            let time = Clock(self.config.zone(notice.time_zone.as_deref())).show(first_ms);
+            let time = ZonedClock(self.config.zone(notice.time_zone.as_deref())).show(first_ms);
             subject = format!("[{}] incident of {time}", self.config.application_id);
         }
         // Some providers replace the Message-ID. So all mails about an incident, the first one too, also refer to a root.

@@ -2,9 +2,9 @@ use common::schema::{Basis, Cause, Evidence, Override, State, Taken, Vote};
 use expect_test::expect_file;
 
 use super::*;
-use crate::knowledge::{
-    missing::Earlier,
-    notice::{Cover, Item},
+use crate::policy::{
+    notice::{NoticeEntry, NoticeItem},
+    pending::MissedIncidents,
 };
 
 const SINCE: i64 = 1_769_860_800_250;
@@ -108,7 +108,7 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
         if !is_alone {
             state.votes.clear();
         }
-        Item {
+        NoticeItem {
             known: None,
             started_ms: state.since_ms - 840_000,
             changed_ms: state.since_ms,
@@ -132,11 +132,11 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
         items: items.collect(),
         covers: states
             .iter()
-            .map(|state| Cover {
+            .map(|state| NoticeEntry {
                 object_id: state.object_id.clone(),
                 verdict: state.verdict.clone(),
                 is_open: state.verdict != "CLEAR",
-                ..Cover::default()
+                ..NoticeEntry::default()
             })
             .collect(),
         ..Notice::default()
@@ -154,16 +154,16 @@ pub(crate) fn config() -> Config {
     common::process::config::try_parse(args.map(Into::into).into()).unwrap()
 }
 
-fn writer_with(templates: &Path) -> Result<Writer> {
+fn writer_with(templates: &Path) -> Result<MailWriter> {
     let templates = Some(templates.to_owned());
-    Writer::new(&Config {
+    MailWriter::new(&Config {
         templates,
         ..config()
     })
 }
 
-pub(crate) fn writer() -> Writer {
-    Writer::new(&config()).unwrap()
+pub(crate) fn writer() -> MailWriter {
+    MailWriter::new(&config()).unwrap()
 }
 
 fn to() -> Mailbox {
@@ -371,7 +371,7 @@ fn an_end_says_who_took_the_incident_and_a_pause_is_named() {
 #[test]
 fn an_earlier_incident_is_told() {
     let mut notice = notice(vec![state()]);
-    notice.items[0].earlier = Some(Earlier {
+    notice.items[0].earlier = Some(MissedIncidents {
         count: 2,
         from_ms: SINCE - 7_200_000,
         until_ms: SINCE - 3_600_000,

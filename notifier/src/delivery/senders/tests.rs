@@ -1,13 +1,18 @@
-use super::*;
-use crate::{
-    Config,
-    delivery::mail::tests::{notice, state},
-    delivery::smtp::tests::TestServer,
-    tests::shared,
-};
 use common::process::config::try_parse;
 use rdkafka::mocking::MockCluster;
 use tokio::time::timeout;
+
+use std::time::Duration;
+
+use super::*;
+use crate::{
+    config::Config,
+    delivery::{
+        mail::tests::{notice, state},
+        smtp::tests::TestServer,
+    },
+    tests::shared,
+};
 
 /// There is only one connection, and the schema registry that the dead letter needs does not answer.
 #[tokio::test(flavor = "multi_thread")]
@@ -36,7 +41,7 @@ async fn a_dead_letter_that_cannot_be_written_does_not_stop_other_mails() {
     assert_eq!(sent, Ok(Delivery::Accepted));
     // The refused message could not be stored, so it is sent again.
     assert_eq!(refused.await.unwrap(), Delivery::Retry);
-    assert!(!health.is_working(Part::DEAD_LETTERS));
+    assert!(!health.is_working(Component::DEAD_LETTERS));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,10 @@ use tokio::{
 };
 
 use super::*;
-use crate::delivery::mail::tests::{notice, state, writer};
+use crate::{
+    config::smtp::hello,
+    delivery::mail::tests::{notice, state, writer},
+};
 
 /// A mail server on a free port. `replies` has the replies that differ from the default, by the beginning of the
 /// command. The command `.` is the end of the content.
@@ -78,14 +81,14 @@ impl TestServer {
         assert!(waited.is_ok(), "{:?}", self.subjects());
     }
 
-    fn client(&self, flags: &[&str]) -> Client {
+    fn client(&self, flags: &[&str]) -> SmtpClient {
         let args = ["notifier", "--to", "a@example.com", "--smtp-url", &self.url];
         let args = args.iter().chain(flags).map(Into::into).collect();
         let config: crate::Config = common::process::config::try_parse(args).unwrap();
-        Client::new(&config.smtp).unwrap()
+        SmtpClient::new(&config.smtp).unwrap()
     }
 
-    async fn send(&self, to: &str, flags: &[&str]) -> Answer {
+    async fn send(&self, to: &str, flags: &[&str]) -> SendResult {
         match self.client(flags).connect().await {
             Ok(mut connection) => {
                 connection

@@ -13,7 +13,7 @@ fn bodies(name: &str, mut notice: Notice) -> Vec<Value> {
 }
 
 /// The mistakes of a route with this template. The file `own.j2` has the text `own`.
-fn mistakes(to: &str, template: &str, own: &str) -> String {
+fn errors(to: &str, template: &str, own: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("routes.toml");
     let route = format!("[[routes]]\nname = 'a'\nrecipients = ['{to}']\ntemplate = '{template}'");
@@ -21,7 +21,7 @@ fn mistakes(to: &str, template: &str, own: &str) -> String {
     std::fs::write(folder.path().join("own.j2"), own).unwrap();
     match try_parse::<Config>(vec!["notifier".into(), "--routes".into(), path.into()]) {
         Ok(_) => String::new(),
-        Err(ConfigError::Invalid(mistakes)) => mistakes.concat(),
+        Err(ConfigError::Invalid(errors)) => errors.concat(),
         Err(ConfigError::Clap(error)) => panic!("{error}"),
     }
 }
@@ -39,10 +39,10 @@ fn requests_are_as_checked_in() {
 fn templates_are_tried_at_the_start() {
     let hook = "webhook+https://chat.example.com/s3cret";
     for name in NAMES {
-        assert_eq!(mistakes(&format!("{hook}#receiver=a"), name, ""), "");
+        assert_eq!(errors(&format!("{hook}#receiver=a"), name, ""), "");
     }
     assert_eq!(
-        mistakes(hook, "own.j2", r#"{"a": {{ subject | tojson }}}"#),
+        errors(hook, "own.j2", r#"{"a": {{ subject | tojson }}}"#),
         ""
     );
     for (to, template, own, expected) in [
@@ -58,7 +58,7 @@ fn templates_are_tried_at_the_start() {
         (hook, "own.j2", &"1 ".repeat(60_000), "more than"),
         ("a@example.com", "slack", "", "webhook"),
     ] {
-        let why = mistakes(to, template, own);
+        let why = errors(to, template, own);
         assert!(
             why.contains(expected) && !why.contains("s3cret"),
             "{template} {own}: {why}"

@@ -12,7 +12,7 @@ fn each_runbook_has_its_objects() {
         for (item, (_, runbook)) in notice.items.iter_mut().zip(runbooks) {
             (item.runbook, item.contact) = (runbook.map(Into::into), None);
         }
-        let guides = View::of(&config, &notice).guides.into_iter();
+        let guides = TemplateData::of(&config, &notice).guides.into_iter();
         let text = guides.map(|guide| format!("{:?} {:?}", guide.runbook, guide.objects));
         text.collect()
     };
@@ -49,19 +49,24 @@ fn agents_and_reason_fit_to_the_verdict() {
             (Some(0), 5),
             Some("0 of 5 say so"),
         ),
-        ("DOWN", Basis::Votes, (None, 5), Some("5 report")),
-        ("UNDETERMINED", Basis::Tie, (Some(0), 4), Some("4 report")),
+        ("DOWN", Basis::Votes, (None, 5), Some("5 reporting")),
+        (
+            "UNDETERMINED",
+            Basis::Tie,
+            (Some(0), 4),
+            Some("4 reporting"),
+        ),
         (
             "UNDETERMINED",
             Basis::NoQuorum,
             (Some(0), 1),
-            Some("1 reports"),
+            Some("1 reporting"),
         ),
         (
             "UNDETERMINED",
             Basis::NoQuorum,
             (Some(0), 0),
-            Some("none reports"),
+            Some("none reporting"),
         ),
         (DELETED, Basis::Votes, (Some(0), 0), None),
     ];

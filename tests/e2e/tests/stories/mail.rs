@@ -101,7 +101,7 @@ async fn a_report_of_every_agent_reaches_the_state_and_the_mail() -> Result<()> 
         let file = app.folder().join("notifier.routes.toml");
         std::fs::write(&file, "[[routes]]\nname = \"nobody\"")?;
         notifier.hang_up()?;
-        let stays = "the routes file has mistakes, the old routes stay";
+        let stays = "the routes file is invalid, keeping the old routes";
         let look = async || Ok(notifier.log().lines_with(stays).len());
         until(stays, PATIENCE, look, |lines| *lines > 0).await?;
         let url = notifier.url().await?;

@@ -117,7 +117,7 @@ async fn a_notifier_goes_on_when_kafka_has_forgotten_its_producer() -> Result<()
             reqwest::get(&url).await?.error_for_status()?;
         }
         let log = notifier.log();
-        ensure!(log.lines_with("has forgotten the producer").len() >= 2);
+        ensure!(log.lines_with("transactional id expired").len() >= 2);
         ensure!(log.lines_with("is interrupted").is_empty());
         Ok(())
     })

@@ -1,0 +1,158 @@
+//! Sends notices by mail. Limits the number of connections, reuses them for waiting mails, and throttles failed logins.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use lettre::message::Mailbox;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::{
+    Attempt, SendResult,
+    mail::MailWriter,
+    smtp::{SmtpClient, SmtpConnection, reply::RefusalTracker},
+};
+use crate::config::Config;
+use crate::policy::{notice::Notice, recipient::Delivery};
+
+/// A connection that was idle for this time is not used again, because the server may have closed it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// After two refused logins, the next attempt waits for this time. Many servers lock out clients that try more often.
+const LOGIN_BACKOFF: Duration = Duration::from_mins(3);
+
+/// Writes mails and sends them.
+pub(crate) struct Mailer {
+    pub(super) writer: MailWriter,
+    smtp: SmtpClient,
+    /// A permit for each connection that may be open.
+    turns: Semaphore,
+    /// Each task that waits for a permit has a clone.
+    waiting: Arc<()>,
+    /// Connections for the tasks that wait.
+    idle: Mutex<Vec<(SmtpConnection, Instant)>>,
+    refusals: Mutex<RefusalTracker>,
+    logins: Mutex<LoginThrottle>,
+}
+
+/// Decides when the notifier may log in.
+#[derive(Default)]
+struct LoginThrottle {
+    /// How often the server has refused the login since the last successful one.
+    refused: u32,
+    /// The last refusal, and the time from which [`LOGIN_BACKOFF`] counts.
+    last: Option<(SendResult, Instant)>,
+}
+
+impl LoginThrottle {
+    /// Begins an attempt. If it is too early for that, returns the last refusal.
+    fn begin(&mut self, now: Instant) -> Result<(), SendResult> {
+        if let Some((answer, tried)) = self.last.as_mut().filter(|_| self.refused > 1) {
+            if now.duration_since(*tried) < LOGIN_BACKOFF {
+                return Err(answer.clone());
+            }
+            // Mails for other recipients wait for the outcome of this attempt.
+            *tried = now;
+        }
+        Ok(())
+    }
+
+    /// Takes the outcome of an attempt. Only a refused user name or password counts as a refusal (RFC 4954, 6).
+    fn end(&mut self, failure: Option<&SendResult>, now: Instant) {
+        match failure {
+            None => *self = Self::default(),
+            Some(answer) if matches!(answer.code, 534 | 535 | 538) => {
+                self.refused += 1;
+                self.last = Some((answer.clone(), now));
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+impl Mailer {
+    pub(super) fn new(config: &Config) -> anyhow::Result<Self> {
+        Ok(Self {
+            writer: MailWriter::new(config)?,
+            smtp: SmtpClient::new(&config.smtp)?,
+            turns: Semaphore::new(config.smtp.smtp_connections),
+            waiting: Arc::default(),
+            idle: Mutex::default(),
+            refusals: Mutex::default(),
+            logins: Mutex::default(),
+        })
+    }
+
+    /// Waits until the caller may use a connection.
+    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        let _waiting = Arc::clone(&self.waiting);
+        self.turns.acquire().await.ok()
+    }
+
+    /// Checks that the server accepts a connection and the login.
+    pub(crate) async fn check(&self) -> Result<(), SendResult> {
+        let _turn = self.turn().await;
+        self.pass_on(self.connect().await?).await;
+        Ok(())
+    }
+
+    /// Keeps a connection that works if a task waits for it, and otherwise closes it.
+    async fn pass_on(&self, connection: SmtpConnection) {
+        if self.idle.lock().len() + 1 < Arc::strong_count(&self.waiting) {
+            return self.idle.lock().push((connection, Instant::now()));
+        }
+        connection.quit().await;
+    }
+
+    /// A connection that was passed on. Otherwise connects and logs in, unless the server has just refused several logins.
+    async fn connect(&self) -> Result<SmtpConnection, SendResult> {
+        self.idle
+            .lock()
+            .retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
+        if let Some((connection, _)) = self.idle.lock().pop() {
+            return Ok(connection);
+        }
+        self.logins.lock().begin(Instant::now())?;
+        let connected = self.smtp.connect().await;
+        let failure = connected.as_ref().err();
+        self.logins.lock().end(failure, Instant::now());
+        connected
+    }
+
+    pub(super) async fn send(&self, to: &Mailbox, notice: &Notice) -> Attempt {
+        match self.writer.write(notice, to) {
+            Ok(mail) => Attempt {
+                answer: self.attempt(to, &mail.bytes).await,
+                title: format!("{} {}", mail.subject, mail.message_id),
+                message: mail.bytes,
+            },
+            Err(error) => Attempt {
+                answer: SendResult::failed(Delivery::Refused, format!("{error:#}")),
+                title: "a mail that cannot be written".to_owned(),
+                message: Vec::new(),
+            },
+        }
+    }
+
+    pub(super) async fn attempt(&self, to: &Mailbox, bytes: &[u8]) -> SendResult {
+        let mut connection = match self.connect().await {
+            Ok(connection) => connection,
+            Err(answer) => return answer,
+        };
+        let (phase, answer) = connection
+            .send(self.writer.sender(), &to.email, bytes)
+            .await;
+        match answer.delivery {
+            Delivery::Accepted => self.pass_on(connection).await,
+            // The server may still wait for content, and would take QUIT for a part of it.
+            Delivery::Unknown => {}
+            _ => connection.quit().await,
+        }
+        let mut refusals = self.refusals.lock();
+        refusals.judge(to.email.as_ref(), phase, answer, Instant::now())
+    }
+}
+
+#[cfg(test)]
+mod tests;

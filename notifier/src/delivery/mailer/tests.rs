@@ -1,0 +1,44 @@
+use super::*;
+use crate::delivery::smtp::{reply::SmtpPhase::Connect, tests::TestServer};
+
+#[test]
+fn refused_logins_are_tried_every_three_minutes() {
+    let mut logins = LoginThrottle::default();
+    let begin = Instant::now();
+    let at = |second| begin + Duration::from_secs(second);
+    let refused = Connect.reply(535, "5.7.8 authentication failed");
+    // Mails for several recipients begin together.
+    for second in [0, 1] {
+        assert_eq!(logins.begin(at(second)), Ok(()));
+    }
+    for second in [2, 3] {
+        logins.end(Some(&refused), at(second));
+    }
+    assert_eq!(logins.begin(at(182)), Err(refused.clone()));
+    assert_eq!(logins.begin(at(183)), Ok(()));
+    assert_eq!(logins.begin(at(183)), Err(refused.clone()));
+    // The server locks the notifier out.
+    let locked = Connect.reply(454, "4.7.0 too many login attempts");
+    logins.end(Some(&locked), at(184));
+    assert_eq!(logins.begin(at(362)), Err(refused));
+    assert_eq!(logins.begin(at(363)), Ok(()));
+    logins.end(None, at(364));
+    assert_eq!(logins.begin(at(365)), Ok(()));
+}
+
+#[tokio::test]
+async fn mails_that_wait_share_a_connection_and_each_ends_with_quit() {
+    let server = TestServer::start(&[("RCPT TO:<c@", "550 5.1.1 no such user")]).await;
+    let mut config = crate::delivery::mail::tests::config();
+    (config.smtp.smtp_url, config.smtp.smtp_connections) = (server.url.parse().unwrap(), 1);
+    let mails = Mailer::new(&config).unwrap();
+    let send = async |to: &str| {
+        let _turn = mails.turn().await;
+        mails.attempt(&to.parse().unwrap(), b"text").await
+    };
+    let (.., checked) = tokio::join!(send("a@example.com"), send("b@example.com"), mails.check());
+    assert_eq!(checked, Ok(()));
+    send("c@example.com").await;
+    let expected = "EHLO MAIL RCPT DATA . MAIL RCPT DATA . QUIT EHLO MAIL RCPT QUIT";
+    assert_eq!(server.commands(), expected);
+}

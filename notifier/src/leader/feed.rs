@@ -1,0 +1,258 @@
+//! Reads the states topic into the [`NotificationPolicy`], and says when that is up to date.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ::metrics::counter;
+use anyhow::Result;
+use common::{
+    kafka::{
+        reader::{Positions, ReadEvent, TopicReader},
+        record::{DecodeError, TopicRecord},
+    },
+    now_ms,
+    schema::State,
+};
+use itertools::Itertools as _;
+use tokio::{runtime::Handle, task::JoinSet, time::timeout};
+
+use super::{LeaderContext, POLL_TIMEOUT, election::LeaderElection, stalls::StallTracker};
+use crate::{config::Timeouts, health::Component, metrics, policy::NotificationPolicy};
+
+/// Maximum number of records between two transactions.
+const MAX_BATCH: usize = 1_000;
+/// How long one pass of the loop waits until a dead letter is written.
+const DEAD_LETTER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The reader of the states topic.
+pub(super) struct StatesFeed<'a> {
+    parts: &'a LeaderContext,
+    pub(super) states: TopicReader,
+    pub(super) positions: Positions,
+    /// Have the positions changed since the last transaction?
+    pub(super) has_moved: bool,
+    /// The offsets that notifiers of the first release have committed. `Some` only at the first start, until all
+    /// partitions were read to their end. The journal is not written during this time, so that an interrupted first
+    /// start is repeated.
+    pub(super) past: Option<Positions>,
+    stalls: StallTracker,
+    timeouts: Timeouts,
+    /// A record that waits for the schema registry, or until it is written to the dead letters.
+    held: Option<TopicRecord>,
+    /// Writes the record in `held` to the dead letters, if it is not a state.
+    rejecting: JoinSet<Result<()>>,
+    /// The time of the start, or of the last record from a partition whose end was not reached yet.
+    read_at: Instant,
+}
+
+impl<'a> StatesFeed<'a> {
+    /// Continues at the `stored` positions, which are `None` at the first start.
+    pub(super) fn open(
+        parts: &'a LeaderContext,
+        election: &LeaderElection,
+        stored: Option<Positions>,
+    ) -> Result<Self> {
+        let positions = stored.clone().unwrap_or_default();
+        let states = TopicReader::open(&parts.config.states_consumer(), &parts.topic, &positions)?;
+        let past = stored
+            .is_none()
+            .then(|| election.committed(states.partitions()));
+        let mut past = past.transpose()?;
+        // If the first release has run, a partition without a committed offset is one of which it has mailed nothing.
+        if let Some(past) = past.as_mut().filter(|past| !past.is_empty()) {
+            for partition in states.partitions() {
+                past.entry(*partition).or_insert(0);
+            }
+        }
+        let timeouts = parts.shared.timeouts;
+        Ok(Self {
+            parts,
+            stalls: StallTracker::new(election.ends(states.partitions(), timeouts.topic_check)),
+            timeouts,
+            states,
+            positions,
+            has_moved: false,
+            past,
+            held: None,
+            rejecting: JoinSet::new(),
+            read_at: Instant::now(),
+        })
+    }
+
+    /// Processes the next records. Returns `true` if notices can be sent now. They do not wait for a record that is held.
+    pub(super) fn read(&mut self, policy: &mut NotificationPolicy) -> Result<bool> {
+        let mut wait = POLL_TIMEOUT;
+        for _ in 0..MAX_BATCH {
+            let held = self.held.take().map(ReadEvent::Record);
+            match held.unwrap_or_else(|| self.states.next(wait)) {
+                ReadEvent::End(partition) => self.end_past(partition),
+                ReadEvent::Nothing => return Ok(self.is_up_to_date()),
+                ReadEvent::Record(record) if self.process(&record, policy)? => {
+                    if self.states.behind().contains(&record.partition) {
+                        self.read_at = Instant::now();
+                    }
+                    self.positions.insert(record.partition, record.offset + 1);
+                    (self.has_moved, wait) = (true, Duration::ZERO);
+                }
+                ReadEvent::Record(record) => {
+                    self.held = Some(record);
+                    return Ok(self.is_up_to_date());
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Were all partitions read to their end since the start? If some of them cannot be read for [`Timeouts::stall`], notices
+    /// are sent nevertheless. Only the first start needs all partitions.
+    fn is_up_to_date(&self) -> bool {
+        let behind = self.states.behind();
+        if behind.is_empty() || self.read_at.elapsed() < self.timeouts.stall {
+            return behind.is_empty();
+        }
+        let why = format!("partition {} cannot be read", behind.iter().join(", "));
+        self.parts.shared.health.set_failed(Component::STATES, &why);
+        self.past.is_none()
+    }
+
+    /// Returns `false` if the caller must call this again with the same record.
+    fn process(&mut self, record: &TopicRecord, policy: &mut NotificationPolicy) -> Result<bool> {
+        let (health, now_ms) = (&self.parts.shared.health, now_ms());
+        let read = |value| Handle::current().block_on(self.parts.reader.read(value));
+        let outcome = match record.value.as_deref().map(read) {
+            None => {
+                let object_id = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
+                policy.deleted(&object_id, record.timestamp_ms.unwrap_or(now_ms), now_ms);
+                "tombstone"
+            }
+            Some(Ok(state)) => {
+                health.set_ok(Component::REGISTRY);
+                self.take(record, state, policy)
+            }
+            Some(Err(DecodeError::Undecodable(reason, detail))) => {
+                if !self.reject(record, reason, detail)? {
+                    return Ok(false);
+                }
+                "dead-letter"
+            }
+            Some(Err(DecodeError::Unavailable(why))) => {
+                tracing::warn!("waiting for the schema registry: {why}");
+                health.set_failed(Component::REGISTRY, &why);
+                std::thread::sleep(POLL_TIMEOUT);
+                return Ok(false);
+            }
+        };
+        counter!(metrics::RECORDS, "outcome" => outcome).increment(1);
+        Ok(true)
+    }
+
+    /// Passes a state on. Returns the outcome for the metrics.
+    fn take(
+        &self,
+        record: &TopicRecord,
+        state: State,
+        policy: &mut NotificationPolicy,
+    ) -> &'static str {
+        let (object_id, now_ms) = (state.object_id.clone(), now_ms());
+        let is_first = state.previous_verdict.as_ref() != Some(&state.verdict)
+            && state.incident.iter().all(|open| open.pause_count == 0);
+        let mailed = self.past.as_ref().map(|past| past.get(&record.partition));
+        // Notifiers of the first release have mailed everything before their committed offset.
+        match mailed.map(|mailed| mailed.map(|offset| record.offset < *offset)) {
+            None => policy.state(state, now_ms),
+            Some(Some(false)) => {
+                policy.past_beginning(&state, now_ms);
+                policy.state(state, now_ms);
+            }
+            Some(was_mailed) => policy.past_state(state, was_mailed.is_some(), now_ms),
+        }
+        if is_first && policy.is_unrouted(&object_id) {
+            tracing::warn!(object_id, "no route reports this alarm to any recipient");
+            counter!(metrics::ALARMS_UNHEARD).increment(1);
+        }
+        let mut outcome = "no-mail";
+        for (to, reason, wait) in policy.explain(&object_id, now_ms) {
+            tracing::debug!(object_id, recipient = %to, ?reason, wait = ?wait(), "a notification is pending");
+            outcome = "mailed";
+        }
+        outcome
+    }
+
+    /// At the first start, ends the special treatment of old records for a partition that was read to its end.
+    fn end_past(&mut self, partition: i32) {
+        if let Some(past) = &mut self.past {
+            past.insert(partition, 0);
+        }
+        if self.states.has_caught_up() {
+            self.past = None;
+            if self
+                .stalls
+                .since(self.timeouts.stall, Instant::now())
+                .is_empty()
+            {
+                self.parts.shared.health.set_ok(Component::STATES);
+            }
+        }
+        // Store the positions even if the topic is empty. Otherwise the next start would count as the first one again.
+        self.has_moved = true;
+    }
+
+    /// Writes a record that is not a state to the dead letters. Returns `false` if the dead letter is not written yet.
+    fn reject(
+        &mut self,
+        record: &TopicRecord,
+        reason: &'static str,
+        detail: String,
+    ) -> Result<bool> {
+        let (partition, offset, shared) = (record.partition, record.offset, &self.parts.shared);
+        if self.rejecting.is_empty() {
+            let what = "a record is not a state, writing it to the dead letters";
+            tracing::error!(
+                topic = record.topic,
+                partition,
+                offset,
+                reason,
+                "{what}: {detail}"
+            );
+            let (shared, record) = (Arc::clone(shared), record.clone());
+            let writing = async move { shared.dead_letters.write(&record, reason, &detail).await };
+            self.rejecting.spawn(writing);
+        }
+        let writing = timeout(DEAD_LETTER_TIMEOUT, self.rejecting.join_next());
+        let Ok(Some(written)) = Handle::current().block_on(writing) else {
+            let record = format!("partition {partition}, offset {offset}");
+            let why = format!("the record at {record} is not a state, and cannot be written yet");
+            shared.health.set_failed(Component::DEAD_LETTERS, &why);
+            return Ok(false);
+        };
+        written??;
+        shared.health.set_ok(Component::DEAD_LETTERS);
+        counter!(metrics::UNDECODABLE, "reason" => reason).increment(1);
+        Ok(true)
+    }
+
+    /// Names the partitions on `/readyz` that have records, but have returned none for [`Timeouts::stall`].
+    pub(super) fn report_stalls(&mut self, election: &LeaderElection) {
+        let error = self.states.take_error().map(|error| format!(": {error}"));
+        // `is_up_to_date` covers the start. While a record is held, no partition is read.
+        if !self.states.has_caught_up() || self.held.is_some() {
+            return;
+        }
+        let (health, now) = (&self.parts.shared.health, Instant::now());
+        let ends = election.ends(self.states.partitions(), self.timeouts.topic_check);
+        self.stalls.compare(&self.states.positions(), &ends, now);
+        let stalled = self
+            .stalls
+            .since(self.timeouts.stall, now)
+            .iter()
+            .join(", ");
+        if stalled.is_empty() {
+            return health.set_ok(Component::STATES);
+        }
+        let why = format!("partition {stalled} cannot be read") + &error.unwrap_or_default();
+        tracing::warn!(topic = self.parts.topic, "{why}");
+        health.set_failed(Component::STATES, &why);
+    }
+}

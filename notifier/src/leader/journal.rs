@@ -1,0 +1,274 @@
+//! The journal: a topic that stores the state of the active notifier.
+//!
+//! The topic is compacted and has one partition. Each row is JSON. Changed rows and the positions in the states topic
+//! are written in one transaction. A notifier that opens the journal fences the previous writer, so only one notifier
+//! can write.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use common::kafka::{
+    self, KafkaArgs, errors,
+    permissions::{MissingAcls, Need},
+    reader::{Positions, ReadEvent, TopicReader},
+    record::TopicRecord,
+    topics::{ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicSpec},
+};
+use rdkafka::{
+    ClientConfig,
+    error::{KafkaError, RDKafkaErrorCode},
+    producer::{BaseRecord, Producer as _},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{config::Config, policy::JournalRow};
+
+/// Version of the rows that this program writes, and the newest one that it reads. Earlier releases ignore
+/// fields that they do not know, so they can take over during an upgrade.
+const VERSION: u32 = 1;
+/// Timeout of a request to Kafka.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+const INCIDENT: &str = "incident/";
+const RECIPIENT: &str = "recipient/";
+const POSITIONS: &str = "positions";
+
+/// The content of the journal.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct JournalContent {
+    /// All objects and recipients.
+    pub rows: Vec<JournalRow>,
+    /// Where to continue in the states topic; `None` before the first start.
+    pub positions: Option<Positions>,
+}
+
+/// The value of a record: a row, with the version of its format.
+#[derive(Debug, Serialize, Deserialize)]
+struct Versioned<T> {
+    version: u32,
+    row: T,
+    /// Only beside the positions: the id of the states topic that they refer to. Earlier releases ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    topic_id: Option<String>,
+}
+
+/// The writer of the journal. Only one notifier can write at a time.
+pub(super) struct Journal {
+    topic: String,
+    pub(super) producer: kafka::Producer,
+    /// The id of the states topic that the positions refer to, if it is known.
+    states_id: Option<String>,
+}
+
+/// Creates the journal and the dead letters if they do not exist, and checks all permissions of the notifier.
+pub(crate) async fn create_topics(config: &Config) -> Result<()> {
+    let spec = |name, is_journal, config| TopicSpec {
+        name,
+        partitions: 1,
+        exact: is_journal,
+        compact: is_journal,
+        config,
+    };
+    let specs = [
+        spec(config.dead_letters(), false, vec![LARGE_RECORDS]),
+        spec(config.journal(), true, vec![LARGE_RECORDS, SMALL_SEGMENTS]),
+    ];
+    let look = TopicAdmin::look(&config.kafka.client("notifier-admin"), REQUEST_TIMEOUT).await?;
+    let found = look.find_or_create(&specs, config.replication_factor).await;
+    // A missing permission can be the reason for an error here. If both fail, return the error that explains more.
+    let permissions = config.permissions();
+    let checked = look.check_permissions(&config.kafka, &permissions).await;
+    let found = match (found, checked) {
+        (found, Ok(())) => found?,
+        (Ok(_), Err(missing)) => return Err(missing.into()),
+        (Err(error), Err(missing)) => return Err(missing.or(error)),
+    };
+    look.close();
+    (found.last()).map_or(Ok(()), |journal| check(&config.journal(), journal))
+}
+
+/// Refuses a journal from which Kafka would also delete rows by their age.
+fn check(name: &str, found: &ExistingTopic) -> Result<()> {
+    let settings = found.settings.as_ref();
+    ensure!(
+        !settings.is_some_and(|settings| settings.has_policy("delete")),
+        "topic {name} must have cleanup.policy=compact alone, or long incidents are forgotten: set it with \
+         `kafka-configs --alter --entity-type topics --entity-name {name} --add-config cleanup.policy=compact`"
+    );
+    Ok(())
+}
+
+/// The settings of the producer of the journal `topic`.
+pub(crate) fn settings(kafka: &KafkaArgs, topic: &str) -> ClientConfig {
+    let mut settings = kafka.producer("notifier-journal");
+    settings
+        .set("transactional.id", topic)
+        .set("transaction.timeout.ms", "60000")
+        // librdkafka refuses a time longer than `transaction.timeout.ms`. Users may have set a longer one for other
+        // producers.
+        .set("message.timeout.ms", "60000")
+        .set("retry.backoff.ms", "10")
+        .set("linger.ms", "0");
+    settings
+}
+
+impl Journal {
+    /// Fences the previous writer, and reads the journal. Blocks.
+    pub(super) fn open(kafka: &KafkaArgs, topic: &str) -> Result<(Self, JournalContent)> {
+        let producer: kafka::Producer = kafka::create(&settings(kafka, topic))?;
+        kafka::await_connection(producer.client());
+        let fenced = producer.init_transactions(REQUEST_TIMEOUT);
+        fenced.map_err(|error| explain(topic, error))?;
+        let (settings, mut rows) = (kafka.consumer("notifier-journal", topic), HashMap::new());
+        read_to_end(settings, topic, |record| {
+            let key = String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned();
+            match record.value {
+                Some(value) => rows.insert(key, value),
+                None => rows.remove(&key),
+            };
+        })?;
+        let (stored, states_id) = decode_all(rows)?;
+        let journal = Self {
+            topic: topic.to_owned(),
+            producer,
+            states_id,
+        };
+        Ok((journal, stored))
+    }
+
+    /// Was the topic `states` deleted and created again since the positions were stored? If so, the caller must discard
+    /// its positions, because the next write stores the id of the new topic. Waits for the brokers up to `within`.
+    pub(super) fn is_another_topic(&mut self, states: &str, within: Duration) -> bool {
+        let found = kafka::access::topics(self.producer.client(), &[states], within);
+        let id = found.ok().and_then(|topics| topics.first()?.id);
+        let earlier = id.and_then(|id| self.states_id.replace(format!("{id:032x}")));
+        earlier.is_some() && earlier != self.states_id
+    }
+
+    /// Writes `rows` and `positions` in one transaction. Blocks. After an error, the journal must be opened again, because
+    /// another notifier has opened it, or the outcome is unknown.
+    pub(super) fn write(
+        &self,
+        rows: impl IntoIterator<Item = JournalRow>,
+        positions: &Positions,
+    ) -> Result<()> {
+        self.producer.begin_transaction()?;
+        for row in rows {
+            let (key, value) = match row {
+                JournalRow::Object(id, row) => {
+                    (INCIDENT.to_owned() + &id, row.map(|r| encode(&r, None)))
+                }
+                JournalRow::Recipient(to, row) => {
+                    (RECIPIENT.to_owned() + &to, Some(encode(&row, None)))
+                }
+            };
+            self.send(&key, value.transpose()?)?;
+        }
+        self.send(POSITIONS, Some(encode(positions, self.states_id.clone())?))?;
+        let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;
+        loop {
+            match self.producer.commit_transaction(REQUEST_TIMEOUT) {
+                Err(KafkaError::Transaction(e))
+                    if e.is_retriable() && Instant::now() < deadline => {}
+                ended => return Ok(ended?),
+            }
+        }
+    }
+
+    fn send(&self, key: &str, value: Option<Vec<u8>>) -> Result<()> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        loop {
+            let mut record = BaseRecord::to(&self.topic).partition(0).key(key);
+            record.payload = value.as_ref();
+            let Err((error, _)) = self.producer.send(record) else {
+                return Ok(());
+            };
+            match error.rdkafka_error_code() {
+                Some(RDKafkaErrorCode::QueueFull) if Instant::now() < deadline => {
+                    self.producer.poll(Duration::from_millis(100));
+                }
+                // If the transaction has failed, `send` does not say why. The calls of the transactional API do.
+                Some(RDKafkaErrorCode::State) => {
+                    bail!(self.producer.begin_transaction().err().unwrap_or(error))
+                }
+                _ => bail!(error),
+            }
+        }
+    }
+}
+
+/// If the brokers refuse the transactional id `id`, names the missing permission.
+fn explain(id: &str, error: KafkaError) -> anyhow::Error {
+    if errors::code(&error) == Some(RDKafkaErrorCode::TransactionalIdAuthorizationFailed) {
+        return MissingAcls(vec![Need::transactional_ids(id)]).into();
+    }
+    anyhow::Error::new(error).context("cannot take over the journal")
+}
+
+fn encode<T: Serialize>(row: &T, topic_id: Option<String>) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec(&Versioned {
+        version: VERSION,
+        row,
+        topic_id,
+    })
+}
+
+fn decode<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<Versioned<T>> {
+    // Check the version first, because rows of a later version may have other fields.
+    let found: serde_json::Value = serde_json::from_slice(value).context(key.to_owned())?;
+    if found["version"].as_u64() > Some(VERSION.into()) {
+        bail!("{key} was written by a later version of the notifier");
+    }
+    serde_json::from_value(found).context(key.to_owned())
+}
+
+/// Passes all records of `topic` to `take`. `settings` are those of a consumer. Blocks.
+pub(crate) fn read_to_end(
+    mut settings: ClientConfig,
+    topic: &str,
+    mut take: impl FnMut(TopicRecord),
+) -> Result<()> {
+    // The broker reports the end of the topic only after this wait.
+    settings.set("fetch.wait.max.ms", "10");
+    let mut reader = TopicReader::open(&settings, topic, &Positions::new())?;
+    let mut heard = Instant::now();
+    while !reader.has_caught_up() {
+        if let ReadEvent::Record(record) = reader.next(Duration::from_millis(100)) {
+            take(record);
+            heard = Instant::now();
+        }
+        ensure!(
+            heard.elapsed() < 3 * REQUEST_TIMEOUT,
+            "topic {topic} cannot be read"
+        );
+    }
+    Ok(())
+}
+
+/// The content of the journal, and the id of the states topic.
+fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, Option<String>)> {
+    let (mut stored, mut states_id) = (JournalContent::default(), None);
+    for (key, value) in rows {
+        if key == POSITIONS {
+            let positions = decode(&key, &value)?;
+            (stored.positions, states_id) = (Some(positions.row), positions.topic_id);
+        } else if let Some(id) = key.strip_prefix(INCIDENT) {
+            let row = decode(&key, &value)?.row;
+            stored
+                .rows
+                .push(JournalRow::Object(id.to_owned(), Some(row)));
+        } else if let Some(to) = key.strip_prefix(RECIPIENT) {
+            let row = decode(&key, &value)?.row;
+            stored.rows.push(JournalRow::Recipient(to.into(), row));
+        } else {
+            bail!("the journal has the unknown key {key}");
+        }
+    }
+    Ok((stored, states_id))
+}
+
+#[cfg(test)]
+mod tests;

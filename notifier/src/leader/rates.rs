@@ -1,0 +1,109 @@
+//! Asks the state service for the present rates of alarms. States have only the rates at their last transition.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use anyhow::Result;
+use common::{http::access::Access, schema::Evidence};
+use serde::Deserialize;
+use tokio::{runtime::Handle, time::timeout};
+
+use crate::{
+    config::Config,
+    policy::{incident::worst, notice::Notice},
+    routing::Level,
+};
+
+/// Rates from a state or from the API are cached for this time, in ms. A failed request is not retried earlier.
+const MAX_AGE_MS: u64 = 10_000;
+/// All notices wait for the answer, but at most for this time.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A page of `GET /v1/alarms`.
+#[derive(Deserialize)]
+struct AlarmsPage {
+    objects: Vec<Alarm>,
+    next: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Alarm {
+    object_id: String,
+    rate: Option<i64>,
+    kind: Option<String>,
+    peak_rate: Option<i64>,
+}
+
+/// The present rates, as far as the state service tells them.
+pub(super) struct LiveRates<'a> {
+    config: &'a Config,
+    access: &'a Access,
+    asked: Option<Instant>,
+    alarms: HashMap<String, Alarm>,
+}
+
+impl<'a> LiveRates<'a> {
+    pub(super) fn new(config: &'a Config, access: &'a Access) -> Self {
+        Self {
+            config,
+            access,
+            asked: None,
+            alarms: HashMap::new(),
+        }
+    }
+
+    /// Adds the present rates to the open incidents of `notice`, unless all their states are new. Blocks.
+    pub(super) fn complete(&mut self, notice: &mut Notice) {
+        let mut open = Vec::from_iter(notice.items.iter_mut());
+        open.retain(|item| item.level() != Level::Normal);
+        if (open.iter()).all(|item| notice.at_ms.abs_diff(item.state.since_ms) < MAX_AGE_MS) {
+            return;
+        }
+        if (self.asked).is_none_or(|at| at.elapsed() > Duration::from_millis(MAX_AGE_MS)) {
+            let asking = async { timeout(REQUEST_TIMEOUT, self.ask()).await? };
+            self.alarms = Handle::current().block_on(asking).unwrap_or_else(|error| {
+                tracing::warn!("a message lacks the present rates, see --service-url: {error:#}");
+                HashMap::new()
+            });
+            self.asked = Some(Instant::now());
+        }
+        for item in open {
+            if let Some(alarm) = self.alarms.get(&item.state.object_id) {
+                let measured = |peak_rate, kind| worst(None, Some(&Evidence { kind, peak_rate }));
+                item.present = alarm.rate.and(measured(alarm.rate, alarm.kind.clone()));
+                item.evidence = worst(measured(alarm.peak_rate, None), item.evidence.as_ref());
+            }
+        }
+    }
+
+    async fn ask(&self) -> Result<HashMap<String, Alarm>> {
+        let (config, mut alarms) = (self.config, HashMap::new());
+        let Some(base) = config.service_url.as_ref().or(config.api_url.as_ref()) else {
+            return Ok(alarms);
+        };
+        let url = format!("{}/v1/alarms?partial=true", base.trim_end_matches('/'));
+        let own = reqwest::Certificate::from_pem_bundle(&self.access.ca().unwrap_or_default())?;
+        let client = reqwest::Client::builder().tls_certs_merge(own).no_proxy();
+        let (client, mut after) = (client.build()?, None);
+        // The token of the instances allows everything. So it is sent only to `--service-url`, and never to
+        // `--api-url`, which may be a proxy.
+        let token = (config.service_url.as_ref()).and(self.access.instance_token());
+        loop {
+            let mut request = client.get(&url).query(&[("after", after)]);
+            if let Some(token) = &token {
+                request = request.bearer_auth(token.expose());
+            }
+            let page: AlarmsPage = request.send().await?.error_for_status()?.json().await?;
+            alarms.extend(page.objects.into_iter().map(|a| (a.object_id.clone(), a)));
+            after = page.next;
+            if after.is_none() {
+                return Ok(alarms);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

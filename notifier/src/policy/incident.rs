@@ -1,0 +1,261 @@
+//! The notifier's copy of an object's latest state and of its incident.
+//!
+//! The incident is the one in the state. States of earlier releases have none, so the rules of [`common::schema::incident`]
+//! derive it from their verdicts.
+
+use common::{
+    now_ms,
+    schema::{
+        Basis, Cause, Evidence, Incident, Severity, State, Taken,
+        incident::{CALM_FOR_MS, IncidentInput, shortened},
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use super::Timing;
+use crate::routing::Level;
+
+/// Maximum number of votes of a state that are kept. Messages show no more.
+const MAX_VOTES: usize = 50;
+/// Maximum length in bytes of a text from agents or operators that is kept.
+const MAX_TEXT_BYTES: usize = 400;
+
+/// An object, from a change of its verdict until the end of the incident. A later alarm gets a new value. All times are
+/// in ms since 1970, and none is later than the notifier's clock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TrackedIncident {
+    /// The latest state, with long texts and lists truncated. Unlike the published state, it keeps the incident after
+    /// its end, and keeps the previous verdict when the state is published again with the same verdict.
+    pub state: State,
+    /// The number of votes for the verdict, and of all votes.
+    pub agents: (usize, usize),
+    /// The verdict before `started_ms`; `None` if the object had no state.
+    pub before: Option<String>,
+    /// The verdict of the last alarm; `None` if there is no incident.
+    pub last_alarm: Option<String>,
+    /// When the incident began. Without an incident, when the verdict first changed.
+    pub started_ms: i64,
+    /// When the verdict last changed.
+    pub changed_ms: i64,
+    /// Since when the notifier knows that the incident is neither acknowledged nor silenced.
+    #[serde(default = "now_ms")]
+    pub unattended_ms: i64,
+    /// What the agents measured during the incident.
+    pub evidence: Option<Evidence>,
+}
+
+impl TrackedIncident {
+    /// Starts to track the object of `state`.
+    pub(crate) fn new(state: State, timing: &Timing, now_ms: i64) -> Self {
+        let started_ms = verdict_since_ms(&state, now_ms);
+        // A state that was published again, for example for an acknowledgement, has its own verdict as the previous one.
+        // Recipients must still be told of such an alarm, so it counts as the object's first state.
+        let is_alarm = Level::of(&state) == Level::Alarm;
+        let before = state.previous_verdict.clone();
+        let mut tracked = Self {
+            before: before.filter(|before| !is_alarm || *before != state.verdict),
+            state: State {
+                incident: None,
+                ..state.clone()
+            },
+            agents: (0, 0),
+            last_alarm: None,
+            started_ms,
+            changed_ms: started_ms,
+            unattended_ms: now_ms,
+            evidence: None,
+        };
+        tracked.update(state, timing, now_ms);
+        tracked
+    }
+
+    /// Does `state` begin another incident? The caller then needs [`Self::new`] instead of [`Self::update`].
+    pub(crate) fn is_replaced_by(&self, state: &State, timing: &Timing, now_ms: i64) -> bool {
+        // Compaction can have removed the states between two incidents.
+        let incident = state.incident.as_ref();
+        let has_missed_end = incident.is_some_and(|incident| incident.began_ms > self.changed_ms)
+            && self.state.incident.as_ref().map(|own| &own.id) != incident.map(|new| &new.id)
+            && self.ended_ms().is_none();
+        Level::of(state) == Level::Alarm
+            && (has_missed_end || !self.is_open(timing, verdict_since_ms(state, now_ms)))
+    }
+
+    /// Takes the next state of the object.
+    pub(crate) fn update(&mut self, mut state: State, timing: &Timing, now_ms: i64) {
+        let (level, at_ms) = (Level::of(&state), verdict_since_ms(&state, now_ms));
+        let is_changed = state.verdict != self.state.verdict;
+        let is_open = level == Level::Alarm || self.is_open(timing, state.since_ms.min(now_ms));
+        state.previous_verdict = self.state.previous_verdict.take();
+        if is_changed {
+            (state.previous_verdict, self.changed_ms) = (Some(self.state.verdict.clone()), at_ms);
+        }
+        if level == Level::Alarm {
+            self.last_alarm = Some(state.verdict.clone());
+        }
+        // If an acknowledgement ends because its incident is over, recipients must not be notified again.
+        let was_attended = self.state.silence.is_some() || is_open && self.is_attended();
+        let agree = state.votes.iter().filter(|v| v.verdict == state.verdict);
+        self.agents = (agree.count(), state.votes.len());
+        let (own, published) = (self.state.incident.take(), state.incident.take());
+        self.evidence = worst(self.evidence.take(), state.evidence.as_ref());
+        self.state = state;
+        if was_attended && !self.is_attended() {
+            self.unattended_ms = now_ms;
+        }
+        self.state.incident = if is_open {
+            published.or_else(|| self.derive(own, is_changed))
+        } else {
+            own
+        };
+        if let Some(peak) = self.state.incident.as_ref().and_then(|i| i.peak.clone()) {
+            let (kind, peak_rate) = (peak.kind, peak.rate);
+            self.evidence = worst(self.evidence.take(), Some(&Evidence { kind, peak_rate }));
+        }
+        shorten(&mut self.state);
+    }
+
+    /// Journal rows written before incidents existed have none. Derives one from the verdict.
+    pub(crate) fn upgrade(&mut self) {
+        if self.level() == Level::Alarm {
+            self.last_alarm = Some(self.state.verdict.clone());
+        }
+        let stored = self.state.incident.take();
+        self.state.incident = stored.or_else(|| self.derive(None, true));
+    }
+
+    /// The incident after the latest state, if the state service has published none. `own` is the incident so far.
+    fn derive(&self, own: Option<Incident>, is_changed: bool) -> Option<Incident> {
+        let (state, alarm) = (&self.state, self.last_alarm.as_deref()?);
+        let severity = state.severity.filter(|s| *s != Severity::Normal);
+        let severity = severity.unwrap_or(Severity::Critical);
+        let object_id = state.object_id.as_bytes();
+        let begin = || Incident::begin(object_id, alarm, severity, self.started_ms);
+        let is_new = own.is_none();
+        let mut incident = own.unwrap_or_else(begin);
+        let sight = match (self.level(), state.basis, state.cause) {
+            (Level::Alarm, ..) => IncidentInput::Alarm(alarm, severity),
+            (Level::Normal, _, Cause::Expiry) => IncidentInput::NormalByExpiry,
+            (Level::Normal, ..) => IncidentInput::Normal,
+            (Level::Unknown, Basis::Tie, _) => IncidentInput::Tied,
+            (Level::Unknown, ..) => IncidentInput::Silent,
+        };
+        // The incident rules only check whether the list of agreeing agents is empty. Old states do not always name an
+        // agent, so an empty id stands in.
+        let is_by_agents = state.basis != Basis::Override || self.agents.0 > 0;
+        if is_by_agents && (is_new || self.level() == Level::Alarm) {
+            incident.agree("");
+        }
+        if is_changed {
+            incident.see(sight, self.changed_ms, CALM_FOR_MS);
+        }
+        let taken = state.acknowledgement.clone().map(|taken| Taken {
+            operator: taken.operator,
+            note: None,
+            at_ms: taken.set_at_ms,
+        });
+        incident.taken = incident.taken.or(taken);
+        Some(incident)
+    }
+
+    /// The level of the latest state.
+    pub(crate) fn level(&self) -> Level {
+        Level::of(&self.state)
+    }
+
+    /// When the object became normal; `None` while the alarm goes on or may go on, and without an incident.
+    pub(crate) fn ended_ms(&self) -> Option<i64> {
+        Some(self.state.incident.as_ref()?.ended_ms?.min(self.changed_ms))
+    }
+
+    /// When the incident is over for the recipients, unless the alarm comes back; `None` if [`Self::ended_ms`] is.
+    pub(crate) fn over_ms(&self, timing: &Timing) -> Option<i64> {
+        let incident = self.state.incident.as_ref()?;
+        // An incident that an operator has set to normal has no `over_ms`, but it ends for the recipients.
+        let calm_ms = (incident.over_ms).and_then(|ms| ms.checked_sub(incident.ended_ms?));
+        let calm_ms = timing.keep_firing_ms.or(calm_ms).unwrap_or(CALM_FOR_MS);
+        Some(self.ended_ms()?.saturating_add(calm_ms))
+    }
+
+    /// Is there an incident that is not over at `now_ms`?
+    pub(crate) fn is_open(&self, timing: &Timing, now_ms: i64) -> bool {
+        self.last_alarm.is_some() && self.over_ms(timing).is_none_or(|over_ms| now_ms < over_ms)
+    }
+
+    /// The verdict of the last alarm, if the alarm may go on although the object is undetermined.
+    pub(crate) fn lost_alarm(&self) -> Option<&str> {
+        let is_lost = self.level() == Level::Unknown && self.ended_ms().is_none();
+        self.last_alarm.as_deref().filter(|_| is_lost)
+    }
+
+    /// Has an operator acknowledged or silenced the object?
+    pub(crate) fn is_attended(&self) -> bool {
+        self.state.acknowledgement.is_some() || self.state.silence.is_some()
+    }
+}
+
+/// A normal state that no state service has published: that of a deleted object, or of a test.
+pub(super) fn normal_state(object_id: &str, scenario: &str, verdict: &str, since_ms: i64) -> State {
+    State {
+        object_id: object_id.to_owned(),
+        scenario: scenario.to_owned(),
+        verdict: verdict.to_owned(),
+        previous_verdict: None,
+        basis: Basis::Override,
+        cause: Cause::Override,
+        since_ms,
+        version: 1,
+        votes: Vec::new(),
+        override_: None,
+        severity: Some(Severity::Normal),
+        evidence: None,
+        acknowledgement: None,
+        silence: None,
+        verdict_since_ms: None,
+        why: None,
+        unit: None,
+        incident: None,
+    }
+}
+
+/// When the object got its verdict. States of the first release have only the time of their last change.
+fn verdict_since_ms(state: &State, now_ms: i64) -> i64 {
+    state.verdict_since_ms.unwrap_or(state.since_ms).min(now_ms)
+}
+
+/// The evidence with the higher rate. If it has no kind, it gets that of the other evidence.
+pub(crate) fn worst(old: Option<Evidence>, new: Option<&Evidence>) -> Option<Evidence> {
+    let mut both: Vec<Evidence> = new.cloned().into_iter().chain(old).collect();
+    both.sort_by_key(|evidence| std::cmp::Reverse(evidence.peak_rate));
+    let kind = both.iter().find_map(|evidence| evidence.kind.as_deref());
+    Some(Evidence {
+        kind: kind.map(|kind| shortened(kind).to_owned()),
+        peak_rate: both.first()?.peak_rate,
+    })
+}
+
+/// Cuts everything that agents and operators can make long, so that each row of the journal fits into a Kafka record.
+fn shorten(state: &mut State) {
+    state.votes.truncate(MAX_VOTES);
+    state.votes.shrink_to_fit();
+    state.evidence = None;
+    let mut texts: Vec<&mut String> = state.votes.iter_mut().map(|v| &mut v.agent_id).collect();
+    let set = state
+        .override_
+        .as_mut()
+        .map(|o| [&mut o.operator, &mut o.note]);
+    let taken = state.acknowledgement.as_mut();
+    let taken = taken.map(|a| [&mut a.operator, &mut a.note]);
+    texts.extend([set, taken].into_iter().flatten().flatten().flatten());
+    if let Some(silence) = &mut state.silence {
+        (silence.operator, silence.note) = (None, None);
+    }
+    if let Some(incident) = &mut state.incident {
+        incident.agents.truncate(1);
+        incident.pauses = Vec::new();
+        texts.extend(incident.taken.iter_mut().flat_map(|t| &mut t.operator));
+    }
+    for text in texts {
+        text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+        text.shrink_to_fit();
+    }
+}

@@ -1,0 +1,475 @@
+//! Decides which recipient is notified of what, and when.
+//!
+//! This module is pure: states, outcomes and the time come in, notices and changed journal rows go out.
+//!
+//! | module | question |
+//! |---|---|
+//! | [`incident`] | What is the latest state of an object, and its incident? |
+//! | [`pending`] | What was a recipient last sent about the object, and which update does it still need? |
+//! | [`recipient`] | When does the recipient get its next notice? |
+//! | [`notice`] | What does the notice say? |
+//!
+//! The journal stores the incidents and, like Alertmanager's notification log, what each recipient was last sent. The
+//! pending updates are not stored, but computed from these two.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use common::schema::State;
+use itertools::Itertools as _;
+use serde::{Deserialize, Serialize};
+
+pub(crate) mod incident;
+pub(crate) mod notice;
+pub(crate) mod pending;
+pub(crate) mod recipient;
+
+use incident::{TrackedIncident, normal_state, worst};
+use notice::{AlertIdentity, Notice};
+use pending::{Delay, MissedIncidents, NotificationLogEntry, NotifyReason, Pending, RecipientCase};
+use recipient::{Delivery, Recipient};
+
+use crate::routing::{Address, DELETED, Level, Receiver, RecipientKind, routes::Routes};
+
+/// While nothing changes, the time between two scans for notices that are due. Each scan visits all open incidents.
+const SCAN_INTERVAL_MS: i64 = 200;
+
+/// Times between notices, in ms.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Timing {
+    /// How long a notice waits after the latest new alarm, so that alarms that begin together are grouped.
+    pub group_wait_ms: i64,
+    /// Minimum time between a recipient's last notice and one with only downgrades and resolutions.
+    pub group_interval_ms: i64,
+    /// How long an object must be normal before its incident is over; `None` if the state service decides.
+    pub keep_firing_ms: Option<i64>,
+    /// Time between reminders of incidents that are not acknowledged; 0 for no reminders.
+    pub repeat_ms: i64,
+    /// First and longest pause after a notice that was not accepted.
+    pub retry_ms: (i64, i64),
+    /// Maximum backoff while each attempt has an unknown outcome. It is long, because the recipient may be receiving
+    /// every copy.
+    pub unknown_pause_ms: i64,
+}
+
+impl Timing {
+    /// The times for one recipient. An Alertmanager groups and reminds by itself, so it gets all that is due at once.
+    fn of(self, to: &str) -> Self {
+        match RecipientKind::of(to) {
+            RecipientKind::Alertmanager => Self {
+                keep_firing_ms: self.keep_firing_ms,
+                retry_ms: self.retry_ms,
+                ..Self::default()
+            },
+            RecipientKind::Person | RecipientKind::Webhook => self,
+        }
+    }
+}
+
+/// An object about which a recipient must be told, or whose incident is open.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TrackedObject {
+    /// The latest state and the incident.
+    #[serde(flatten)]
+    pub tracked: TrackedIncident,
+    /// What each recipient was last sent about the object. There are few recipients, so a list needs less memory than a
+    /// map.
+    pub told: Vec<(Address, NotificationLogEntry)>,
+}
+
+impl TrackedObject {
+    /// Takes the next state.
+    fn update(&mut self, state: State, timing: &Timing, now_ms: i64) {
+        // If a notice was due before this state, it must still be sent, even if this state ends the alarm. Compare with
+        // the state's time and not with the clock, because after an outage of the notifier many states arrive at once.
+        let is_due = |m: Pending| m.is_change() && m.is_due(state.since_ms.min(now_ms));
+        for (_, known) in &mut self.told {
+            known.is_owed |= known.pending.is_some_and(is_due);
+        }
+        if !self.tracked.is_replaced_by(&state, timing, now_ms) {
+            return self.tracked.update(state, timing, now_ms);
+        }
+        // A new incident begins. Keep only the recipients that still need the resolution of the old one, and remember
+        // that incident for their next notice.
+        let old = std::mem::replace(
+            &mut self.tracked,
+            TrackedIncident::new(state, timing, now_ms),
+        );
+        self.told.retain(|(_, known)| known.awaits_resolution());
+        for (_, known) in self.told.iter_mut().filter(|_| old.last_alarm.is_some()) {
+            let earlier = known.earlier.take();
+            known.verdict = None;
+            known.earlier = Some(MissedIncidents {
+                count: earlier.as_ref().map_or(0, |e| e.count).saturating_add(1),
+                from_ms: earlier.as_ref().map_or(old.started_ms, |e| e.from_ms),
+                until_ms: old.ended_ms().unwrap_or(self.tracked.started_ms),
+                evidence: worst(earlier.and_then(|e| e.evidence), old.evidence.as_ref()),
+            });
+        }
+    }
+
+    /// Computes the pending update of each recipient. Must follow each change of the object or of the routes.
+    fn compare(&mut self, routes: &Routes, timing: Timing) {
+        let tracked = &self.tracked;
+        let mut told: HashMap<Address, NotificationLogEntry> = self.told.drain(..).collect();
+        let concerned = routes.recipients_of(&tracked.state.object_id);
+        self.told.reserve_exact(concerned.len());
+        for (to, routes) in concerned {
+            let mut known = told.remove(&to).unwrap_or_default();
+            // If an operator silences or acknowledges an incident before a recipient's first notice, that notice is
+            // cancelled instead of being sent later.
+            let is_acknowledged =
+                tracked.is_attended() && routes.iter().all(|route| route.after_ms > 0);
+            let is_prevented =
+                !known.is_open && (is_acknowledged || tracked.state.silence.is_some());
+            let is_told = known.is_open && known.verdict.as_ref() == Some(&tracked.state.verdict);
+            known.is_owed &= !is_prevented && !is_told;
+            if tracked.level() == Level::Alarm && !known.is_open {
+                (known.verdict, known.end_sent_ms) = (None, None);
+            }
+            if RecipientKind::of(&to) != RecipientKind::Person
+                && known.is_open
+                && known.alert.is_none()
+            {
+                let verdict = tracked
+                    .last_alarm
+                    .as_ref()
+                    .unwrap_or(&tracked.state.verdict);
+                known.alert = Some(AlertIdentity::of(verdict));
+            }
+            known.pending = RecipientCase::new(tracked, &known, &to, &routes, timing).pending();
+            self.told.push((to, known));
+        }
+    }
+
+    /// Is no recipient waiting for an update or a resolution?
+    fn is_settled(&self) -> bool {
+        (self.told.iter()).all(|(_, known)| !known.is_open && known.pending.is_none())
+    }
+}
+
+/// A row of the journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum JournalRow {
+    /// An object by its id; `None` deletes the row.
+    Object(String, Option<Box<TrackedObject>>),
+    /// A recipient by its address.
+    Recipient(Address, Box<Recipient>),
+}
+
+type Objects = HashMap<String, Box<TrackedObject>>;
+
+/// For each recipient: its objects, each with what the recipient was last sent.
+fn by_recipient(
+    objects: &Objects,
+) -> BTreeMap<&Address, Vec<(&TrackedIncident, &NotificationLogEntry)>> {
+    let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for object in objects.values() {
+        for (to, known) in &object.told {
+            found.entry(to).or_default().push((&object.tracked, known));
+        }
+    }
+    found
+}
+
+/// The tracked objects and the state of all recipients. The journal stores both.
+#[derive(Debug, Default)]
+pub(crate) struct NotificationPolicy {
+    timing: Timing,
+    routes: Routes,
+    objects: Objects,
+    recipients: BTreeMap<Address, Recipient>,
+    changed_objects: BTreeSet<String>,
+    changed_recipients: BTreeSet<Address>,
+    /// The time of the last search for notices that are due, in ms since 1970.
+    scanned_ms: Option<i64>,
+}
+
+impl NotificationPolicy {
+    /// Continues with the `rows` of the journal. A notice whose outcome is unknown is sent again.
+    pub(crate) fn new(
+        timing: Timing,
+        routes: Routes,
+        rows: impl IntoIterator<Item = JournalRow>,
+    ) -> Self {
+        let mut all = Self {
+            timing,
+            ..Self::default()
+        };
+        for row in rows {
+            match row {
+                JournalRow::Object(_, None) => {}
+                JournalRow::Object(object_id, Some(mut object)) => {
+                    object.tracked.upgrade();
+                    all.objects.insert(object_id, object);
+                }
+                JournalRow::Recipient(to, stored) => {
+                    drop(all.recipients.insert(to, stored.resumed()));
+                }
+            }
+        }
+        all.set_routes(routes);
+        all
+    }
+
+    /// Takes new routes. New recipients are told of the open incidents, and removed ones get no more notices.
+    pub(crate) fn set_routes(&mut self, routes: Routes) {
+        for to in routes.everyone().into_keys() {
+            self.recipients.entry(to).or_default();
+        }
+        for (to, recipient) in &mut self.recipients {
+            if routes.receiver(to).is_none() && recipient.sending.take().is_some() {
+                *recipient = Recipient::default();
+                self.changed_recipients.insert(to.clone());
+            }
+        }
+        for (object_id, object) in &mut self.objects {
+            object.compare(&routes, self.timing);
+            self.changed_objects.insert(object_id.clone());
+        }
+        self.routes = routes;
+    }
+
+    /// Takes the next state of an object.
+    pub(crate) fn state(&mut self, state: State, now_ms: i64) {
+        let Some(object) = self.objects.get_mut(&state.object_id) else {
+            return self.insert(state, Vec::new(), now_ms);
+        };
+        self.changed_objects.insert(state.object_id.clone());
+        object.update(state, &self.timing, now_ms);
+        object.compare(&self.routes, self.timing);
+    }
+
+    /// Starts to track an object if it has an alarm or a recipient needs a notice. Most states are normal, and must not
+    /// cause a write to the journal.
+    fn insert(&mut self, state: State, told: Vec<(Address, NotificationLogEntry)>, now_ms: i64) {
+        let object_id = state.object_id.clone();
+        let tracked = TrackedIncident::new(state, &self.timing, now_ms);
+        let mut object = TrackedObject { tracked, told };
+        object.compare(&self.routes, self.timing);
+        if object.tracked.last_alarm.is_some() || !object.is_settled() {
+            self.changed_objects.insert(object_id.clone());
+            self.objects.insert(object_id, Box::new(object));
+        }
+    }
+
+    /// Takes a state that was published before the first start. It matters only if it is an alarm. `was_told` is true
+    /// if a notifier of the first release has mailed it.
+    pub(crate) fn past_state(&mut self, mut state: State, was_told: bool, now_ms: i64) {
+        if Level::of(&state) != Level::Alarm {
+            return drop(self.objects.remove(&state.object_id));
+        }
+        let began_ms = state.incident.as_ref().map(|incident| incident.began_ms);
+        state.verdict_since_ms = began_ms.or(state.verdict_since_ms);
+        let mut told = Vec::new();
+        for (to, routes) in self.routes.recipients_of(&state.object_id) {
+            // The first release has mailed the first state of an object only if a route had `NEW -> ...`.
+            let is_mailed = state.previous_verdict.is_some()
+                || (routes.iter()).any(|route| route.wants(None, &state.verdict, Level::Unknown));
+            let known = NotificationLogEntry {
+                verdict: is_mailed.then(|| state.verdict.clone()),
+                is_open: true,
+                sent_ms: now_ms,
+                ..NotificationLogEntry::default()
+            };
+            told.extend(was_told.then_some((to, known)));
+        }
+        self.insert(state, told, now_ms);
+    }
+
+    /// At the first start, call this before [`Self::state`] for each state that the first release has not mailed. If
+    /// `state` ends an unknown alarm, the first release has mailed that alarm, and compaction has removed its record.
+    pub(crate) fn past_beginning(&mut self, state: &State, now_ms: i64) {
+        if !self.objects.contains_key(&state.object_id) {
+            let mut alarm = state.clone();
+            if let Some(previous) = alarm.previous_verdict.take() {
+                (alarm.verdict, alarm.severity, alarm.incident) = (previous, None, None);
+                self.past_state(alarm, true, now_ms);
+            }
+        }
+    }
+
+    /// Takes the deletion of an object at the time `deleted_ms`, which ends its incident.
+    pub(crate) fn deleted(&mut self, object_id: &str, deleted_ms: i64, now_ms: i64) {
+        if let Some(object) = self.objects.get(object_id) {
+            let scenario = &object.tracked.state.scenario;
+            let mut state = normal_state(object_id, scenario, DELETED, deleted_ms);
+            state.unit.clone_from(&object.tracked.state.unit);
+            self.state(state, now_ms);
+        }
+    }
+
+    /// The notices to be sent at `now_ms`. Call [`Self::answered`] with the outcome of each. `complete` can add to a new
+    /// notice before it is stored, unless it is one of the many for an Alertmanager.
+    pub(crate) fn due(
+        &mut self,
+        now_ms: i64,
+        mut complete: impl FnMut(&mut Notice),
+    ) -> Vec<(Receiver, Notice)> {
+        match self.scanned_ms.map(|scanned_ms| now_ms - scanned_ms) {
+            // Stored times can be in the future if the clock was set back, or another machine has written the journal.
+            None | Some(..0) => self.limit_times(now_ms),
+            Some(0..SCAN_INTERVAL_MS) if !self.has_changed() => return Vec::new(),
+            Some(_) => {}
+        }
+        self.scanned_ms = Some(now_ms);
+        self.forget_ended(now_ms);
+        let outdated = (self.recipients.iter_mut())
+            .filter_map(|(to, recipient)| Some((to.clone(), recipient.give_up(now_ms)?)));
+        for (to, notice) in outdated.collect_vec() {
+            self.learn(&to, notice, Delivery::Unknown);
+        }
+        let (mut all, mut notices) = (by_recipient(&self.objects), Vec::new());
+        for (to, recipient) in &mut self.recipients {
+            let (own, timing) = (all.remove(to).unwrap_or_default(), self.timing.of(to));
+            let updates = own.iter().filter_map(|(_, known)| known.pending);
+            if let Some(select_content) =
+                recipient.select_content(&updates.collect_vec(), timing, now_ms)
+            {
+                let mut notice =
+                    Notice::write(to, own, select_content, &self.routes, timing, now_ms);
+                if RecipientKind::of(to) != RecipientKind::Alertmanager {
+                    complete(&mut notice);
+                }
+                recipient.sending = Some(notice);
+                self.changed_recipients.insert(to.clone());
+            }
+            let notice = recipient.attempt(now_ms);
+            notices.extend(notice.and_then(|n| Some((self.routes.receiver(to)?.clone(), n))));
+        }
+        notices
+    }
+
+    /// Takes the outcome of the notice that was written at `at_ms`.
+    pub(crate) fn answered(&mut self, to: &Address, at_ms: i64, delivery: Delivery, now_ms: i64) {
+        if let Some(recipient) = self.recipients.get_mut(to)
+            && let Some((notice, end)) = recipient.answered(at_ms, delivery, &self.timing, now_ms)
+        {
+            self.learn(to, notice, end);
+        }
+    }
+
+    /// Updates the notification log after the attempts to send `notice` have ended with `delivery`.
+    fn learn(&mut self, to: &Address, notice: Notice, delivery: Delivery) {
+        self.changed_recipients.insert(to.clone());
+        let mut alerts = notice.items.into_iter().map(|item| item.alert);
+        for cover in (notice.covers.into_iter()).filter(|_| delivery != Delivery::Retry) {
+            let alert = alerts.next().flatten();
+            let Some(object) = self.objects.get_mut(&cover.object_id) else {
+                continue;
+            };
+            let Some((_, known)) = object.told.iter_mut().find(|(address, _)| address == to) else {
+                continue;
+            };
+            // Another incident of the object can have begun since the notice was written.
+            let started_ms = object.tracked.started_ms;
+            let is_past = cover.started_ms.unwrap_or(started_ms.min(notice.at_ms)) != started_ms;
+            if delivery.is_final() {
+                let is_untold =
+                    |earlier: &MissedIncidents| is_past && (cover.is_open || earlier.count > 1);
+                known.verdict = Some(cover.verdict).filter(|_| !is_past);
+                (known.is_open, known.is_owed) = (cover.is_open, is_past);
+                known.thread.get_or_insert(notice.at_ms);
+                known.sent_ms = notice.at_ms;
+                let end_sent_ms = known.end_sent_ms.or(Some(notice.at_ms));
+                known.end_sent_ms = end_sent_ms.filter(|_| !cover.is_open);
+                known.earlier = known.earlier.take().filter(is_untold);
+                known.alert = alert.filter(|_| cover.is_open || !is_past);
+            } else {
+                (known.verdict, known.is_owed) = (None, true);
+                known.is_open |= cover.is_open;
+                known.alert = known.alert.take().or(alert);
+            }
+            object.compare(&self.routes, self.timing);
+            self.changed_objects.insert(cover.object_id);
+        }
+    }
+
+    /// Forgets the objects without an open incident about which no recipient needs another notice.
+    fn forget_ended(&mut self, now_ms: i64) {
+        let is_idle =
+            |(to, _): &(Address, NotificationLogEntry)| self.recipients[to].sending.is_none();
+        let ended = self.objects.extract_if(|_, object| {
+            object.is_settled()
+                && !object.tracked.is_open(&self.timing, now_ms)
+                && object.told.iter().all(is_idle)
+        });
+        self.changed_objects.extend(ended.map(|(id, _)| id));
+    }
+
+    /// Clamps stored times to `now_ms`. A time in the future would delay notices until the clock reaches it.
+    fn limit_times(&mut self, now_ms: i64) {
+        let recipients = self.recipients.values_mut();
+        let mut times = recipients.flat_map(Recipient::times).collect_vec();
+        for TrackedObject { tracked, told } in self.objects.values_mut().map(AsMut::as_mut) {
+            times.extend([&mut tracked.started_ms, &mut tracked.changed_ms]);
+            times.push(&mut tracked.unattended_ms);
+            times.extend(told.iter_mut().map(|(_, known)| &mut known.sent_ms));
+        }
+        times.retain(|ms| **ms > now_ms);
+        if !times.is_empty() {
+            times.into_iter().for_each(|ms| *ms = now_ms);
+            self.set_routes(self.routes.clone());
+        }
+    }
+
+    /// Has a row changed since the last call of [`Self::changes`]?
+    pub(crate) fn has_changed(&self) -> bool {
+        !self.changed_objects.is_empty() || !self.changed_recipients.is_empty()
+    }
+
+    /// The rows that have changed since the last call. Each is copied only when it is taken.
+    pub(crate) fn changes(&mut self) -> impl Iterator<Item = JournalRow> {
+        let objects = std::mem::take(&mut self.changed_objects).into_iter();
+        let recipients = std::mem::take(&mut self.changed_recipients).into_iter();
+        let object = |id: String| JournalRow::Object(id.clone(), self.objects.get(&id).cloned());
+        let recipient =
+            |to: Address| JournalRow::Recipient(to.clone(), self.recipients[&to].clone().into());
+        objects.map(object).chain(recipients.map(recipient))
+    }
+
+    /// The recipients with a pending change of an object: the reason for each, and why it is not sent at `now_ms`.
+    pub(crate) fn explain(
+        &self,
+        object_id: &str,
+        now_ms: i64,
+    ) -> impl Iterator<Item = (&Receiver, NotifyReason, impl FnOnce() -> Option<Delay>)> {
+        let told = self.objects.get(object_id).into_iter();
+        told.flat_map(|o| &o.told).filter_map(move |(to, known)| {
+            let pending = known.pending.filter(Pending::is_change)?;
+            // This looks at all objects, so it is computed only if the caller asks.
+            let wait = move || match pending.due {
+                Err(wait) => Some(wait),
+                Ok(due_ms) if now_ms < due_ms => Some(Delay::TooEarly),
+                Ok(_) => {
+                    let own = by_recipient(&self.objects).remove(to)?;
+                    let updates = own.iter().filter_map(|(_, known)| known.pending);
+                    self.recipients[to].wait(&updates.collect_vec(), self.timing.of(to), now_ms)
+                }
+            };
+            Some((self.routes.receiver(to)?, pending.reason, wait))
+        })
+    }
+
+    /// Does the object have an alarm of which no recipient was told or will be told?
+    pub(crate) fn is_unrouted(&self, object_id: &str) -> bool {
+        let object = self.objects.get(object_id);
+        object.is_some_and(|object| object.tracked.level() == Level::Alarm && object.is_settled())
+    }
+
+    /// For each recipient and change that it should know at `now_ms`, the time of the change in ms since 1970.
+    pub(crate) fn backlog(&self, now_ms: i64) -> impl Iterator<Item = i64> {
+        self.objects.values().flat_map(move |object| {
+            let updates = object.told.iter().filter_map(|(_, known)| known.pending);
+            let due = updates.filter(move |pending| pending.is_change() && pending.is_due(now_ms));
+            due.map(|_| object.tracked.changed_ms)
+        })
+    }
+
+    /// The number of objects that are remembered.
+    pub(crate) fn objects(&self) -> usize {
+        self.objects.len()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,340 @@
+//! The content of one message.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use common::schema::{Basis, Evidence, Severity, State, Taken, UNDETERMINED};
+use itertools::Itertools as _;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Timing,
+    incident::{TrackedIncident, normal_state},
+    pending::{MissedIncidents, NotificationLogEntry, NotifyReason, Pending, RecipientCase},
+};
+use crate::routing::{Level, RecipientKind, receiver_in, routes::Routes};
+
+/// Maximum number of objects that a mail describes. The others are only counted.
+pub(crate) const MAX_LISTED: usize = 500;
+/// Maximum number of objects in one notice. The row of a recipient must fit into a Kafka record.
+pub(super) const MAX_OBJECTS: usize = 5_000;
+/// Maximum number of alerts in one notice to a webhook or an Alertmanager, which get the whole state of each.
+pub(super) const MAX_ALERTS: usize = 1_000;
+
+/// A message to one recipient, with its pending updates or reminders.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Notice {
+    /// When the notice was written, in ms since 1970. A recipient gets one notice at a time, so this time identifies it.
+    pub at_ms: i64,
+    /// Is the notice a reminder of incidents that are not acknowledged?
+    pub is_reminder: bool,
+    /// All objects of the notice, the most serious, strongest and newest first.
+    pub covers: Vec<NoticeEntry>,
+    /// The descriptions of the first objects in `covers`. A mail has at most [`MAX_LISTED`].
+    pub items: Vec<NoticeItem>,
+    /// When the first notices about these incidents were written, in ms since 1970.
+    pub threads: Vec<i64>,
+    /// The number of other open incidents that the recipient was told of.
+    pub others_open: usize,
+    /// The number of objects that did not fit into this notice.
+    pub left_out: usize,
+    /// The time zone of the recipient, from its routes.
+    pub time_zone: Option<String>,
+    /// The name of a webhook's receiver, from its URL or its routes.
+    pub receiver: Option<String>,
+    /// The text of a webhook's template, from its routes.
+    pub template: Option<String>,
+    /// `false` if the routes say that a mail must not have the headers of automatic mails.
+    pub auto_submitted: Option<bool>,
+    /// `true` if the routes say that all mails about an incident have one subject.
+    pub same_subject: Option<bool>,
+}
+
+/// An object, with what a notice says about it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NoticeEntry {
+    /// Id of the object.
+    pub object_id: String,
+    /// The verdict that the recipient is told.
+    pub verdict: String,
+    /// Does the trouble go on?
+    pub is_open: bool,
+    /// When the trouble began, in ms since 1970. `None` in a notice of an earlier release.
+    pub started_ms: Option<i64>,
+    /// For the archive: the id of the incident, and the update in words. `None` without an incident, and for a repeat.
+    pub story: Option<(String, String)>,
+}
+
+/// The description of an object in a notice. Times are in ms since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NoticeItem {
+    /// The state, with the verdict that the recipient is told. It has votes only if the notice has no other object.
+    pub state: State,
+    /// The verdict that the recipient was told last; `None` if it was not told of the incident.
+    pub known: Option<String>,
+    /// When the incident began.
+    pub started_ms: i64,
+    /// When the object got the verdict. For an alarm that has paused, the time of its first beginning.
+    pub changed_ms: i64,
+    /// Since when the trouble pauses, if it does.
+    pub paused_ms: Option<i64>,
+    /// The verdict of the alarm that may go on while the object is undetermined.
+    pub lost_alarm: Option<String>,
+    /// Who took the incident first, and when.
+    pub taken: Option<Taken>,
+    /// Earlier incidents of the object whose end the recipient was not told of.
+    pub earlier: Option<MissedIncidents>,
+    /// What the agents measured during the incident.
+    pub evidence: Option<Evidence>,
+    /// What the agents measure now, if the state service was asked and has told it.
+    pub present: Option<Evidence>,
+    /// The number of votes for the verdict, and of all votes.
+    pub agents: (usize, usize),
+    /// What to do, from the route.
+    pub runbook: Option<String>,
+    /// Whom to ask, from the route.
+    pub contact: Option<String>,
+    /// The alert, for a webhook or an Alertmanager.
+    pub alert: Option<AlertIdentity>,
+    /// The alert that ends because `alert` has a higher severity.
+    pub replaced: Option<AlertIdentity>,
+}
+
+/// The parts by which pagers recognise an alert. They stay the same from its beginning to its end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AlertIdentity {
+    /// The verdict in the summary.
+    pub verdict: String,
+    /// The label `severity`, and the labels of the routes.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl AlertIdentity {
+    /// An alert as earlier releases have sent it, without further labels. Pagers must recognise its end.
+    pub(crate) fn of(verdict: &str) -> Self {
+        let (verdict, labels) = (verdict.to_owned(), BTreeMap::new());
+        Self { verdict, labels }
+    }
+}
+
+impl RecipientCase<'_> {
+    /// What a notice at `now_ms` says about the object.
+    fn describe(&self, reason: NotifyReason, now_ms: i64) -> (NoticeEntry, NoticeItem) {
+        let (tracked, known) = (self.tracked, self.known);
+        let mut state = tracked.state.clone();
+        let incident = state.incident.take();
+        let (mut started_ms, mut changed_ms) = (tracked.started_ms, tracked.changed_ms);
+        let (mut agents, mut paused_ms) = (tracked.agents, None);
+        if self.is_trouble() {
+            if tracked.level() == Level::Alarm && incident.iter().any(|i| i.pause_count > 0) {
+                changed_ms = started_ms;
+            }
+        } else if known.awaits_resolution() && now_ms < self.end_ms() {
+            let verdict = known.verdict.as_ref().filter(|_| known.is_open);
+            let verdict = verdict.or(tracked.last_alarm.as_ref());
+            state.verdict = verdict.map_or(UNDETERMINED, String::as_str).to_owned();
+            let severity = incident.as_ref().map(|incident| incident.severity);
+            state.severity = severity.filter(|_| state.verdict != UNDETERMINED);
+            (paused_ms, changed_ms, agents.0) =
+                (tracked.ended_ms().or(Some(changed_ms)), started_ms, 0);
+        } else {
+            state.verdict = self.normal_verdict().to_owned();
+            state.severity = Some(Severity::Normal);
+            // If the agents were silent and return long after the incident, the notice shows no duration, because it
+            // would include their silence.
+            let is_later = known.verdict.as_deref() == Some(UNDETERMINED)
+                && tracked.level() == Level::Normal
+                && tracked
+                    .over_ms(&self.timing)
+                    .is_some_and(|ms| ms < changed_ms);
+            if is_later {
+                started_ms = changed_ms;
+            } else {
+                changed_ms = tracked.ended_ms().unwrap_or(changed_ms);
+            }
+        }
+        let is_open = Level::of(&state) != Level::Normal;
+        let (alert, replaced) = self.alert(&state);
+        let item = NoticeItem {
+            known: known.verdict.clone(),
+            started_ms,
+            changed_ms,
+            paused_ms,
+            lost_alarm: tracked.lost_alarm().map(str::to_owned),
+            taken: incident.as_ref().and_then(|i| i.taken.clone()),
+            earlier: known.earlier.clone(),
+            evidence: tracked.evidence.clone(),
+            present: None,
+            agents,
+            runbook: self
+                .routes
+                .iter()
+                .find_map(|route| route.settings.runbook.clone()),
+            contact: self
+                .routes
+                .iter()
+                .find_map(|route| route.settings.contact.clone()),
+            alert: Some(alert).filter(|_| self.kind != RecipientKind::Person),
+            replaced,
+            state,
+        };
+        let is_same = known.verdict.as_ref() == Some(&item.state.verdict);
+        let words = match reason {
+            NotifyReason::Repeat if is_same || !known.is_open => None,
+            NotifyReason::Reminder => Some("reminder".to_owned()),
+            _ if is_open => Some(item.title()),
+            _ => Some("over".to_owned()),
+        };
+        let cover = NoticeEntry {
+            object_id: item.state.object_id.clone(),
+            verdict: item.state.verdict.clone(),
+            is_open,
+            started_ms: Some(tracked.started_ms),
+            story: incident.map(|incident| incident.id).zip(words),
+        };
+        (cover, item)
+    }
+
+    /// The alert for `state`, and the one that it replaces. An alert keeps its labels unless a warning becomes critical.
+    fn alert(&self, state: &State) -> (AlertIdentity, Option<AlertIdentity>) {
+        let incident = self.tracked.state.incident.as_ref();
+        let severity = match incident.map(|incident| incident.severity) {
+            Some(Severity::Critical) => "critical",
+            _ => "warning",
+        };
+        // The first route takes precedence.
+        let labels = self
+            .routes
+            .iter()
+            .rev()
+            .flat_map(|r| r.settings.labels.clone());
+        let default = [("severity".to_owned(), severity.to_owned())];
+        let new = AlertIdentity {
+            verdict: incident.map_or(&state.verdict, |i| &i.verdict).clone(),
+            labels: default.into_iter().chain(labels).collect(),
+        };
+        let is = |alert: &AlertIdentity, severity| {
+            alert.labels.get("severity").is_some_and(|s| s == severity)
+        };
+        match self.known.alert.clone() {
+            Some(old) if is(&old, "warning") && is(&new, "critical") => (new, Some(old)),
+            old => (old.unwrap_or(new), None),
+        }
+    }
+}
+
+impl Notice {
+    /// Writes the notice for `to` at `at_ms`. `own` has all objects of the recipient, and `select_content` selects the
+    /// updates.
+    pub(super) fn write(
+        to: &str,
+        own: Vec<(&TrackedIncident, &NotificationLogEntry)>,
+        select_content: impl Fn(&Pending) -> bool,
+        routes: &Routes,
+        timing: Timing,
+        at_ms: i64,
+    ) -> Self {
+        let (mut notice, kind) = (Self::empty(to, routes, at_ms), RecipientKind::of(to));
+        // Without a template, a webhook gets all open alerts with each message, as it would from an Alertmanager.
+        let gets_all = kind == RecipientKind::Webhook && notice.template.is_none();
+        let mut chosen = Vec::new();
+        for (tracked, known) in own {
+            let reason = known
+                .pending
+                .filter(&select_content)
+                .map(|pending| pending.reason);
+            let is_silenced = tracked.state.silence.is_some();
+            if reason.is_some() || known.is_open && gets_all && !is_silenced {
+                let rate = tracked.evidence.as_ref().and_then(|e| e.peak_rate);
+                let order = (
+                    reason.is_none(),
+                    Reverse((tracked.level(), rate, tracked.changed_ms)),
+                );
+                chosen.push(((order, &tracked.state.object_id), tracked, known, reason));
+            } else if known.is_open && !(is_silenced && tracked.level() == Level::Normal) {
+                notice.others_open += 1;
+            }
+        }
+        chosen.sort_unstable_by_key(|(order, ..)| *order);
+        let mut reasons = chosen.iter().filter_map(|(.., reason)| *reason);
+        notice.is_reminder = reasons.all(|reason| reason == NotifyReason::Reminder);
+        let (listed, covered) = match kind {
+            RecipientKind::Person => (MAX_LISTED, MAX_OBJECTS),
+            RecipientKind::Webhook | RecipientKind::Alertmanager => (MAX_ALERTS, MAX_ALERTS),
+        };
+        let is_alone = chosen.len() == 1;
+        let left_out = chosen.split_off(covered.min(chosen.len()));
+        notice.left_out = left_out.len();
+        notice.others_open += left_out
+            .iter()
+            .filter(|(.., reason)| reason.is_none())
+            .count();
+        let threads = chosen.iter().filter_map(|(_, _, known, _)| known.thread);
+        notice.threads = threads.sorted().dedup().collect();
+        for ((_, object_id), tracked, known, reason) in chosen {
+            let routes = routes.of_object(object_id).filter(|route| route.has(to));
+            let routes = routes.collect_vec();
+            let case = RecipientCase::new(tracked, known, to, &routes, timing);
+            let (cover, mut item) = case.describe(reason.unwrap_or(NotifyReason::Repeat), at_ms);
+            item.state.votes.retain(|_| is_alone);
+            notice.covers.push(cover);
+            notice.items.push(item);
+        }
+        notice.items.truncate(listed);
+        notice
+    }
+
+    /// A notice that tests the recipient `to`. It reports an incident that is already over, so that no pager rings.
+    pub(crate) fn test(to: &str, routes: &Routes, now_ms: i64) -> Self {
+        let state = normal_state("test-of-the-notifier", "test", "TEST", now_ms);
+        let (timing, known) = (Timing::default(), NotificationLogEntry::default());
+        let tracked = TrackedIncident::new(state, &timing, now_ms);
+        let own = routes.of(to).collect_vec();
+        let (cover, item) = RecipientCase::new(&tracked, &known, to, &own, timing)
+            .describe(NotifyReason::Resolved, now_ms);
+        let mut notice = Self::empty(to, routes, now_ms);
+        (notice.covers, notice.items) = (vec![cover], vec![item]);
+        notice
+    }
+
+    /// A notice for `to` without objects.
+    fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
+        let own = || routes.of(to).map(|route| &route.settings);
+        let template = own().find_map(|own| own.template.clone());
+        Self {
+            at_ms,
+            time_zone: own().find_map(|own| own.time_zone.clone()),
+            receiver: receiver_in(to).or_else(|| own().find_map(|own| own.receiver.clone())),
+            template: template.filter(|_| RecipientKind::of(to) == RecipientKind::Webhook),
+            auto_submitted: own().find_map(|own| own.auto_submitted),
+            same_subject: own().find_map(|own| own.same_subject),
+            ..Self::default()
+        }
+    }
+}
+
+impl NoticeItem {
+    /// The number of votes for the verdict, and of all votes. The first number is `None` in a scenario whose agents
+    /// vote with numbers. Such a scenario is recognised by a verdict that the votes have decided although no vote
+    /// equals it.
+    pub(crate) fn votes(&self) -> (Option<usize>, usize) {
+        match (self.state.basis, self.agents) {
+            (Basis::Votes, (0, all)) => (None, all),
+            (_, (agree, all)) => (Some(agree), all),
+        }
+    }
+
+    /// How serious the state is.
+    pub(crate) fn level(&self) -> Level {
+        Level::of(&self.state)
+    }
+
+    /// The verdict in words, or why it is not known whether the alarm goes on.
+    pub(crate) fn title(&self) -> String {
+        match (&self.lost_alarm, self.state.basis) {
+            (None, _) => self.state.verdict.replace('_', " "),
+            (Some(_), Basis::Tie) => "AGENTS DISAGREE".to_owned(),
+            (Some(_), _) => "AGENTS SILENT".to_owned(),
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! Compares what a recipient was last sent about an object with its latest state. [`RecipientCase::pending`] has the
+//! rules.
+
+use common::schema::{Evidence, Severity, UNDETERMINED, incident::CALM_FOR_MS};
+use serde::{Deserialize, Serialize};
+
+use super::{Timing, incident::TrackedIncident, notice::AlertIdentity};
+use crate::routing::{Level, RecipientKind, routes::Route};
+
+/// Time between two repeats of an alert for an Alertmanager, which forgets its alerts when it restarts. This is the
+/// default of `--rules.alert.resend-delay` in Prometheus.
+const RESEND_DELAY_MS: i64 = 60_000;
+/// How long the end of an alert is repeated. This is `resolvedRetention` in Prometheus.
+const RESOLVED_RETENTION_MS: i64 = 15 * 60_000;
+/// A downgrade is delayed by half of the incident's age, because old incidents tend to flap. This caps the delay, as a
+/// multiple of `--keep-firing-for`.
+const MAX_DOWNGRADE_FACTOR: i64 = 5;
+/// The verdict shown in a resolution if the incident ends because no agent reports, so that there is no normal verdict.
+const OVER: &str = "OVER";
+
+/// What one recipient was last sent about one incident. Times are in ms since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NotificationLogEntry {
+    /// The verdict that the recipient was told last; `None` if it was told none, or if that is not certain.
+    pub verdict: Option<String>,
+    /// Was the recipient notified of the incident, or possibly so, and not yet of its resolution?
+    pub is_open: bool,
+    /// Has a notice become due without being delivered? It must then be sent even if the alarm ends first.
+    pub is_owed: bool,
+    /// When the first notice was written. Later mails are replies to that one.
+    pub thread: Option<i64>,
+    /// When the last notice was written.
+    pub sent_ms: i64,
+    /// When the first notice about the end was written.
+    pub end_sent_ms: Option<i64>,
+    /// Earlier incidents of the object whose end the recipient was not told of.
+    pub earlier: Option<MissedIncidents>,
+    /// For a webhook or an Alertmanager, the alert that it has.
+    pub alert: Option<AlertIdentity>,
+    /// The update that the recipient needs next. It is computed, and not stored.
+    #[serde(skip)]
+    pub pending: Option<Pending>,
+}
+
+impl NotificationLogEntry {
+    /// Must the recipient be notified when the incident is resolved?
+    pub(super) fn awaits_resolution(&self) -> bool {
+        self.is_open || self.is_owed
+    }
+}
+
+/// Incidents that were over before a recipient could be told of their end, for example because its server was down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MissedIncidents {
+    /// The number of incidents.
+    pub count: u32,
+    /// When the first one began, in ms since 1970.
+    pub from_ms: i64,
+    /// When the last one ended, in ms since 1970.
+    pub until_ms: i64,
+    /// What the agents measured during the incident with the highest rate.
+    pub evidence: Option<Evidence>,
+}
+
+/// Why a recipient needs a notice about an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NotifyReason {
+    /// An alarm has begun or become more severe, or its acknowledgement or silence has ended.
+    Firing,
+    /// An alarm has paused before the recipient was notified of it. It is added to the recipient's next notice. If
+    /// there is none, it is sent as a resolution.
+    Paused,
+    /// The alarm is less serious, or its agents are silent.
+    Downgrade,
+    /// The incident is resolved.
+    Resolved,
+    /// The incident is still open, and no operator has acknowledged it.
+    Reminder,
+    /// An Alertmanager needs its alert again.
+    Repeat,
+}
+
+/// Why a pending update is not sent now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delay {
+    /// An operator has silenced the object.
+    Silenced,
+    /// An operator has acknowledged the incident, so routes with `after` do not report it.
+    Acknowledged,
+    /// The notice is not due yet, or waits for more alarms to group with.
+    TooEarly,
+    /// The recipient has just had a notice, and this update can wait for `--group-interval`.
+    RateLimited,
+    /// Another notice is being sent, or waits for its next attempt.
+    InFlight,
+}
+
+/// An update about an object that a recipient has not received yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Pending {
+    /// Why the update is needed.
+    pub reason: NotifyReason,
+    /// When the notice is due in ms since 1970, or what an operator has done to hold it back.
+    pub due: Result<i64, Delay>,
+    /// Until this time in ms since 1970, the notice waits for other alarms, because this one may be the first of many.
+    pub fresh_until_ms: i64,
+}
+
+impl Pending {
+    /// Is the notice due at `now_ms`?
+    pub(crate) fn is_due(&self, now_ms: i64) -> bool {
+        self.due.is_ok_and(|due_ms| due_ms <= now_ms)
+    }
+
+    /// Is this a change, and not a reminder or a repeat?
+    pub(crate) fn is_change(&self) -> bool {
+        !matches!(self.reason, NotifyReason::Reminder | NotifyReason::Repeat)
+    }
+}
+
+/// One object, as it concerns one recipient.
+pub(super) struct RecipientCase<'a> {
+    pub(super) tracked: &'a TrackedIncident,
+    pub(super) known: &'a NotificationLogEntry,
+    /// The recipient's routes that match the object.
+    pub(super) routes: &'a [&'a Route],
+    pub(super) kind: RecipientKind,
+    /// The times for this kind of recipient.
+    pub(super) timing: Timing,
+}
+
+impl<'a> RecipientCase<'a> {
+    pub(super) fn new(
+        tracked: &'a TrackedIncident,
+        known: &'a NotificationLogEntry,
+        to: &str,
+        routes: &'a [&'a Route],
+        timing: Timing,
+    ) -> Self {
+        Self {
+            tracked,
+            known,
+            routes,
+            kind: RecipientKind::of(to),
+            timing: timing.of(to),
+        }
+    }
+
+    /// The update that the recipient needs next, and when it is due. `None` if its routes ask for nothing more.
+    pub(super) fn pending(&self) -> Option<Pending> {
+        let (tracked, known) = (self.tracked, self.known);
+        let reason = if self.is_trouble() {
+            self.trouble().or_else(|| self.reminder())
+        } else {
+            self.end()
+        };
+        let (reason, due) = match (reason, self.repeat_ms()) {
+            (Some((reason, Ok(due_ms))), Some(again_ms)) if due_ms <= again_ms => {
+                (reason, Ok(due_ms))
+            }
+            // Repeats continue during a silence, because an Alertmanager resolves alerts that are not repeated.
+            (_, Some(again_ms)) => (NotifyReason::Repeat, Ok(again_ms)),
+            (reason, None) if tracked.state.silence.is_some() => (reason?.0, Err(Delay::Silenced)),
+            (reason, None) => reason?,
+        };
+        let fresh_ms = if known.is_owed {
+            tracked.changed_ms
+        } else {
+            tracked.changed_ms.max(tracked.unattended_ms)
+        };
+        Some(Pending {
+            reason,
+            due,
+            fresh_until_ms: self.grouped(fresh_ms),
+        })
+    }
+
+    /// Is the object firing for this recipient? Otherwise, its alarm is paused or resolved.
+    pub(super) fn is_trouble(&self) -> bool {
+        let (tracked, known) = (self.tracked, self.known);
+        if tracked.level() != Level::Unknown || tracked.lost_alarm().is_some() {
+            return tracked.level() != Level::Normal;
+        }
+        // The object is undetermined, and no alarm goes on. If the recipient still needs the resolution of an incident,
+        // that is sent first.
+        let awaits_end = known.awaits_resolution()
+            && known.verdict.as_deref() != Some(UNDETERMINED)
+            && self.routes.iter().any(|route| self.follows(route));
+        let is_asked = |route: &&Route| self.asks(route, UNDETERMINED, Level::Unknown);
+        !awaits_end && self.routes.iter().any(is_asked)
+    }
+
+    /// The notification of a firing object, unless the recipient already has it or no route asks for it.
+    fn trouble(&self) -> Option<(NotifyReason, Result<i64, Delay>)> {
+        let (tracked, known) = (self.tracked, self.known);
+        let (level, verdict) = (tracked.level(), tracked.state.verdict.as_str());
+        // If an acknowledgement or a silence has ended since the last notice, the recipient is told again.
+        let is_again = known.sent_ms < tracked.unattended_ms && !tracked.is_attended();
+        let told = known.verdict.as_deref().filter(|_| known.is_open);
+        if told == Some(verdict) && !is_again {
+            return None;
+        }
+        let is_wanted = |route: &&&Route| match told.filter(|told| *told != verdict) {
+            _ if known.is_owed || known.is_open && route.transitions.is_none() => true,
+            Some(told) => route.wants(Some(told), verdict, level),
+            None => {
+                self.asks(route, verdict, level)
+                    || tracked.lost_alarm().is_some() && self.follows(route)
+            }
+        };
+        let wanting = self.routes.iter().filter(is_wanted);
+        let route = wanting.min_by_key(|route| (route.after_ms, route.transitions.is_some()))?;
+        let is_milder = tracked.state.severity == Some(Severity::Warning)
+            && told.is_some_and(|told| told != verdict && Level::named(told) == Level::Alarm);
+        let has_paused = tracked.state.incident.iter().any(|i| i.pause_count > 0);
+        // If an alarm pauses and returns, the wait counts from the start of the incident, so that a flapping alarm is
+        // still sent. A route with `transitions` starts the wait again when one alarm verdict replaces another.
+        let adds_up = level == Level::Alarm && (route.transitions.is_none() || has_paused);
+        Some(match level {
+            _ if route.after_ms > 0 && tracked.state.acknowledgement.is_some() => {
+                (NotifyReason::Firing, Err(Delay::Acknowledged))
+            }
+            _ if route.after_ms > 0 && (told.is_none() || is_again) => {
+                let wait_ms = route.after_ms.max(self.timing.group_wait_ms);
+                (
+                    NotifyReason::Firing,
+                    Ok(tracked.unattended_ms.saturating_add(wait_ms)),
+                )
+            }
+            _ if told.is_none() && (known.is_owed || adds_up) => {
+                (NotifyReason::Firing, Ok(self.grouped(tracked.started_ms)))
+            }
+            _ if !known.is_open || level == Level::Alarm && !is_milder => {
+                (NotifyReason::Firing, Ok(self.grouped(tracked.changed_ms)))
+            }
+            _ => {
+                let age_ms = tracked.changed_ms.saturating_sub(tracked.started_ms);
+                let longest_ms = self.calm_ms().saturating_mul(MAX_DOWNGRADE_FACTOR);
+                let wait_ms = (age_ms / 2).min(longest_ms).max(self.calm_ms());
+                (
+                    NotifyReason::Downgrade,
+                    Ok(tracked.changed_ms.saturating_add(wait_ms)),
+                )
+            }
+        })
+    }
+
+    /// The reminder of an incident that the recipient was notified of, and that is neither acknowledged nor silenced.
+    fn reminder(&self) -> Option<(NotifyReason, Result<i64, Delay>)> {
+        let (tracked, known, repeat_ms) = (self.tracked, self.known, self.timing.repeat_ms);
+        let is_wanted = known.verdict.as_ref() == Some(&tracked.state.verdict)
+            || self.routes.iter().any(|route| self.follows(route));
+        let since_ms = known.sent_ms.max(tracked.unattended_ms);
+        (known.is_open && is_wanted && repeat_ms > 0 && !tracked.is_attended()).then_some((
+            NotifyReason::Reminder,
+            Ok(since_ms.saturating_add(repeat_ms)),
+        ))
+    }
+
+    /// The resolution, if the recipient needs one.
+    fn end(&self) -> Option<(NotifyReason, Result<i64, Delay>)> {
+        let (tracked, known, normal) = (self.tracked, self.known, self.normal_verdict());
+        if known.awaits_resolution() {
+            let is_untold = !known.is_open && tracked.last_alarm.is_some();
+            let reason = if is_untold {
+                NotifyReason::Paused
+            } else {
+                NotifyReason::Resolved
+            };
+            return Some((reason, Ok(self.end_ms())));
+        }
+        // A route can ask for an end alone, as `UNDER_ATTACK -> *` does, or for a normal verdict, as `NEW -> *` does.
+        let is_wanted = |route: &&&Route| match tracked.last_alarm.as_deref() {
+            Some(alarm) => route.wants(Some(alarm), normal, Level::Normal) && !self.follows(route),
+            None => tracked.level() == Level::Normal && self.asks(route, normal, Level::Normal),
+        };
+        let wanting = self.routes.iter().filter(is_wanted);
+        let after_ms = wanting.map(|route| route.after_ms).min()?;
+        let due_ms = match tracked.last_alarm {
+            Some(_) => self.end_ms(),
+            None => (tracked.changed_ms).saturating_add(after_ms.max(self.timing.group_wait_ms)),
+        };
+        (known.verdict.as_deref() != Some(normal)).then_some((NotifyReason::Resolved, Ok(due_ms)))
+    }
+
+    /// When an Alertmanager needs the alert again.
+    fn repeat_ms(&self) -> Option<i64> {
+        let known = self.known;
+        let is_recent = |end_ms: i64| known.sent_ms.saturating_sub(end_ms) < RESOLVED_RETENTION_MS;
+        let is_needed =
+            known.is_open || !self.is_trouble() && known.end_sent_ms.is_some_and(is_recent);
+        (self.kind == RecipientKind::Alertmanager && is_needed)
+            .then_some(known.sent_ms.saturating_add(RESEND_DELAY_MS))
+    }
+
+    /// When a paused alarm counts as resolved for this recipient.
+    pub(super) fn end_ms(&self) -> i64 {
+        let tracked = self.tracked;
+        // If a route reports each change to `UNDETERMINED`, its recipient waits the full calm time from the last
+        // change. Otherwise, agents that come and go would cause a notice each time.
+        let from = Some(self.normal_verdict());
+        let watches_agents = self.known.verdict.as_deref() == Some(UNDETERMINED)
+            && (self.routes.iter()).any(|route| route.wants(from, UNDETERMINED, Level::Unknown));
+        match tracked.ended_ms().zip(tracked.over_ms(&self.timing)) {
+            Some((ended_ms, over_ms)) if !watches_agents => over_ms.max(self.grouped(ended_ms)),
+            _ => tracked.changed_ms.saturating_add(self.calm_ms()),
+        }
+    }
+
+    /// The verdict with which the end is told.
+    pub(super) fn normal_verdict(&self) -> &str {
+        let (tracked, state) = (self.tracked, &self.tracked.state);
+        match (tracked.level(), &state.previous_verdict) {
+            (Level::Normal, _) => &state.verdict,
+            (_, Some(previous)) if state.previous_verdict != tracked.last_alarm => previous,
+            _ => OVER,
+        }
+    }
+
+    /// Does `route` ask for a change to `verdict`, from the previous verdict or from the one before the trouble?
+    fn asks(&self, route: &Route, verdict: &str, level: Level) -> bool {
+        let previous = self.tracked.state.previous_verdict.as_deref().map(Some);
+        let mut from = previous.into_iter().chain([self.tracked.before.as_deref()]);
+        from.any(|from| from != Some(verdict) && route.wants(from, verdict, level))
+    }
+
+    /// Does `route` report the beginning of this incident?
+    fn follows(&self, route: &Route) -> bool {
+        let (before, alarm) = (self.tracked.before.as_deref(), &self.tracked.last_alarm);
+        (alarm.as_ref()).is_some_and(|alarm| route.wants(before, alarm, Level::Alarm))
+    }
+
+    /// How long a downgrade or a resolution must last before it is sent, unless the incident has its own end time.
+    fn calm_ms(&self) -> i64 {
+        let calm_ms = self.timing.keep_firing_ms.unwrap_or(CALM_FOR_MS);
+        calm_ms.max(self.timing.group_wait_ms)
+    }
+
+    fn grouped(&self, since_ms: i64) -> i64 {
+        since_ms.saturating_add(self.timing.group_wait_ms)
+    }
+}

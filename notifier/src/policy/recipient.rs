@@ -1,0 +1,232 @@
+//! Decides when a recipient gets its next notice, and what happens after a failed attempt.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Timing,
+    notice::{MAX_LISTED, Notice},
+    pending::{Delay, NotifyReason, Pending},
+};
+
+/// After a notice is due, it waits for further alarms at most this many times [`Timing::group_wait_ms`].
+const MAX_GROUP_WAITS: i64 = 4;
+/// Rate limit: after this number of notices within [`RATE_WINDOW_MS`], new alarms wait for `--group-interval` if they
+/// are fewer than those in the last notice.
+const RATE_LIMIT: usize = 3;
+const RATE_WINDOW_MS: i64 = 10 * 60_000;
+/// After this number of attempts with an unknown outcome, a recipient gets a new notice instead of the same one.
+const MAX_RESENDS: u32 = 5;
+/// A notice with an unknown outcome is resent for at most this time. Then a new one is written, because the old one may
+/// be outdated.
+const MAX_RESEND_AGE_MS: u64 = 15 * 60_000;
+
+/// The outcome of an attempt to send a notice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// The server has accepted the message.
+    Accepted,
+    /// The server has taken the message, but may still drop it without saying so.
+    Unconfirmed,
+    /// The server does not have the message. A later attempt may succeed.
+    Retry,
+    /// The server may or may not have the message.
+    Unknown,
+    /// The server refuses the message for good.
+    Refused,
+}
+
+impl Delivery {
+    /// Does this outcome end the attempts to send the notice?
+    pub(crate) fn is_final(self) -> bool {
+        matches!(self, Self::Accepted | Self::Unconfirmed | Self::Refused)
+    }
+}
+
+/// A recipient's row of the journal. A notice counts when it is accepted or refused for good. Times are in ms since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Recipient {
+    /// The times of the last three notices, the newest first.
+    lately_ms: Vec<i64>,
+    /// The time of the last reminder.
+    reminded_ms: Option<i64>,
+    /// The number of new alarms in the last notice that had any.
+    last_bad: usize,
+    /// The notice that is being sent.
+    pub sending: Option<Notice>,
+    #[serde(skip)]
+    attempts: Attempts,
+}
+
+/// The attempts since a notice was last accepted or refused for good. Times are in ms since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Attempts {
+    /// Since when a new notice is due.
+    due_since_ms: Option<i64>,
+    is_in_flight: bool,
+    failed: u32,
+    /// The number of unknown outcomes. If it is above 0, the recipient may have the last notice.
+    unknown: u32,
+    /// When the last notice was written. Updates that became due later are not in it.
+    written_ms: i64,
+    /// The earliest time of the next attempt.
+    retry_ms: i64,
+    /// The earliest time of the next attempt, if there are updates that the last notice did not have.
+    update_ms: i64,
+}
+
+impl Recipient {
+    /// The recipient after a start of the notifier. The outcome of the notice that was being sent is unknown.
+    pub(super) fn resumed(mut self) -> Self {
+        self.attempts = Attempts::default();
+        self.attempts.unknown = u32::from(self.sending.is_some());
+        self
+    }
+
+    /// The times for which notices wait.
+    pub(super) fn times(&mut self) -> impl Iterator<Item = &mut i64> {
+        let attempts = &mut self.attempts;
+        let past = self.lately_ms.iter_mut().chain(&mut self.reminded_ms);
+        let next = [&mut attempts.retry_ms, &mut attempts.update_ms];
+        past.chain(&mut attempts.due_since_ms).chain(next)
+    }
+
+    /// Why a recipient with these pending `updates` gets no new notice at `now_ms`. `None` if a notice is to be
+    /// written.
+    pub(super) fn wait(&self, updates: &[Pending], timing: Timing, now_ms: i64) -> Option<Delay> {
+        let attempts = &self.attempts;
+        if self.sending.is_some() || now_ms < attempts.update_ms {
+            return Some(Delay::InFlight);
+        } else if !updates.iter().any(|m| self.is_due(m, timing, now_ms)) {
+            return Some(Delay::TooEarly);
+        }
+        let becomes_due = |m, after_ms, until_ms| {
+            self.is_due(m, timing, until_ms) && !self.is_due(m, timing, after_ms)
+        };
+        // After an unknown outcome, the recipient may have the last notice. So only a new update shortens the backoff.
+        let is_new = |m| becomes_due(m, attempts.written_ms, now_ms);
+        if now_ms < attempts.retry_ms && !updates.iter().any(is_new) {
+            return Some(Delay::InFlight);
+        }
+        let bad = bad(updates, now_ms).count();
+        let had = |nth: usize, within_ms| self.lately_ms.get(nth) > Some(&(now_ms - within_ms));
+        let is_small = had(RATE_LIMIT - 1, RATE_WINDOW_MS) && bad < self.last_bad;
+        if had(0, timing.group_interval_ms) && (bad == 0 || is_small) {
+            return Some(Delay::RateLimited);
+        }
+        // Wait while more updates are about to become due, so that many alarms make one notice. New alarms wait only
+        // for other new alarms, not for downgrades or resolutions.
+        let soon_ms = now_ms.saturating_add(timing.group_wait_ms);
+        let counts = |m: &Pending| m.reason == NotifyReason::Firing || bad == 0 && m.is_change();
+        let is_growing = (updates.iter()).any(|m| counts(m) && becomes_due(m, now_ms, soon_ms))
+            || self::bad(updates, now_ms).any(|m| now_ms < m.fresh_until_ms);
+        let waited_ms = now_ms - attempts.due_since_ms.unwrap_or(now_ms);
+        let may_wait = waited_ms < timing.group_wait_ms.saturating_mul(MAX_GROUP_WAITS);
+        (is_growing && may_wait).then_some(Delay::TooEarly)
+    }
+
+    /// Is `pending` due at `at_ms`? The last reminder also counts for the incidents that did not fit into it.
+    fn is_due(&self, pending: &Pending, timing: Timing, at_ms: i64) -> bool {
+        let is_reminded = self.reminded_ms > Some(at_ms.saturating_sub(timing.repeat_ms));
+        pending.is_due(at_ms) && !(pending.reason == NotifyReason::Reminder && is_reminded)
+    }
+
+    /// If a notice is to be written at `now_ms`, selects its content: all updates that are due, and the new alarms that
+    /// are about to be due. If one reminder is due, all reminders are included, provided that they fit beside the
+    /// changes.
+    pub(super) fn select_content(
+        &mut self,
+        updates: &[Pending],
+        timing: Timing,
+        now_ms: i64,
+    ) -> Option<impl Fn(&Pending) -> bool + use<>> {
+        let is_due = |m: &Pending| m.is_due(now_ms) || m.reason == NotifyReason::Paused;
+        let since_ms = self.attempts.due_since_ms.or(Some(now_ms));
+        let has_due = self.sending.is_none() && updates.iter().any(is_due);
+        self.attempts.due_since_ms = since_ms.filter(|_| has_due);
+        if self.wait(updates, timing, now_ms).is_some() {
+            return None;
+        }
+        self.attempts.due_since_ms = None;
+        if let bad @ 1.. = bad(updates, now_ms).count() {
+            self.last_bad = bad;
+        }
+        let is_change = move |m: &Pending| match m.reason {
+            NotifyReason::Firing => m.is_due(now_ms.saturating_add(timing.group_wait_ms)),
+            NotifyReason::Paused => m.due.is_ok(),
+            NotifyReason::Downgrade | NotifyReason::Resolved | NotifyReason::Repeat => {
+                m.is_due(now_ms)
+            }
+            NotifyReason::Reminder => false,
+        };
+        let changes = updates.iter().filter(|m| is_change(m)).count();
+        let mut reminders = updates
+            .iter()
+            .filter(|m| m.reason == NotifyReason::Reminder);
+        let has_room = changes == 0 || changes + reminders.clone().count() <= MAX_LISTED;
+        let reminds = has_room && reminders.any(|m| self.is_due(m, timing, now_ms));
+        Some(move |m: &Pending| is_change(m) || reminds && m.reason == NotifyReason::Reminder)
+    }
+
+    /// Begins an attempt, if there is a notice to send. After an unknown outcome, it is the same one as before.
+    pub(super) fn attempt(&mut self, now_ms: i64) -> Option<Notice> {
+        let attempts = &mut self.attempts;
+        let is_free = !attempts.is_in_flight && now_ms >= attempts.update_ms;
+        let notice = self.sending.as_ref().filter(|_| is_free)?;
+        attempts.is_in_flight = true;
+        Some(notice.clone())
+    }
+
+    /// Ends the attempts to send a notice whose outcome has been unknown for [`MAX_RESEND_AGE_MS`], and returns that notice.
+    pub(super) fn give_up(&mut self, now_ms: i64) -> Option<Notice> {
+        let is_old = |notice: &mut Notice| now_ms.abs_diff(notice.at_ms) >= MAX_RESEND_AGE_MS;
+        let is_free = !self.attempts.is_in_flight;
+        let notice = self.sending.take_if(|notice| is_free && is_old(notice))?;
+        self.attempts.unknown = 0;
+        Some(notice)
+    }
+
+    /// Takes the outcome of an attempt at the notice of `at_ms`. Returns the notice and what has become of it, or `None`
+    /// if the next attempt must send the same one, because the recipient may have it.
+    pub(super) fn answered(
+        &mut self,
+        at_ms: i64,
+        delivery: Delivery,
+        timing: &Timing,
+        now_ms: i64,
+    ) -> Option<(Notice, Delivery)> {
+        let attempts = &mut self.attempts;
+        let notice = self.sending.as_ref().filter(|n| n.at_ms == at_ms)?;
+        if delivery.is_final() {
+            *attempts = Attempts::default();
+            self.lately_ms.insert(0, now_ms);
+            self.lately_ms.truncate(RATE_LIMIT);
+            self.reminded_ms = notice.is_reminder.then_some(now_ms).or(self.reminded_ms);
+            return Some((self.sending.take()?, delivery));
+        }
+        let (first_ms, longest_ms) = timing.retry_ms;
+        let pause_ms = first_ms.saturating_mul(1 << attempts.failed.min(30));
+        let after = |longest_ms: i64| now_ms.saturating_add(pause_ms.min(longest_ms));
+        attempts.is_in_flight = false;
+        attempts.failed += 1;
+        attempts.unknown += u32::from(delivery == Delivery::Unknown);
+        attempts.written_ms = at_ms;
+        attempts.update_ms = after(longest_ms);
+        attempts.retry_ms = if delivery == Delivery::Unknown && attempts.unknown > MAX_RESENDS {
+            after(longest_ms.max(timing.unknown_pause_ms))
+        } else {
+            attempts.update_ms
+        };
+        match attempts.unknown {
+            0 => Some((self.sending.take()?, Delivery::Retry)),
+            1..MAX_RESENDS => None,
+            _ => Some((self.sending.take()?, Delivery::Unknown)),
+        }
+    }
+}
+
+/// The new alarms that are due at `now_ms`.
+fn bad(updates: &[Pending], now_ms: i64) -> impl Iterator<Item = &Pending> {
+    (updates.iter())
+        .filter(move |pending| pending.reason == NotifyReason::Firing && pending.is_due(now_ms))
+}

@@ -1,0 +1,166 @@
+//! Routing: the kinds of recipients, their addresses, and the routes that select their objects and changes.
+
+use std::{fmt, str::FromStr, sync::Arc};
+
+use common::schema::{Severity, State, UNDETERMINED};
+use lettre::{address::AddressError, message::Mailbox};
+use url::{Position, Url};
+
+pub(crate) mod routes;
+pub(crate) mod transition;
+
+/// Identifies a recipient. The address of a webhook can contain a secret.
+pub(crate) type Address = Arc<str>;
+
+/// The verdict of an object that was deleted.
+pub(crate) const DELETED: &str = "DELETED";
+
+/// How serious a state is, for notifications.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Level {
+    /// Everything is as it should be, or the object is deleted.
+    Normal,
+    /// The verdict is undetermined.
+    Unknown,
+    /// [`Severity::Warning`] or [`Severity::Critical`].
+    Alarm,
+}
+
+impl Level {
+    /// The level of `state`. Undetermined states and those of the first release have no severity, so their verdict decides.
+    pub(crate) fn of(state: &State) -> Self {
+        match state.severity {
+            Some(Severity::Normal) => Self::Normal,
+            Some(Severity::Warning | Severity::Critical) => Self::Alarm,
+            None => Self::named(&state.verdict),
+        }
+    }
+
+    /// The level of a verdict whose severity is not known.
+    pub(crate) fn named(verdict: &str) -> Self {
+        match verdict {
+            DELETED | "CLEAR" => Self::Normal,
+            UNDETERMINED => Self::Unknown,
+            _ => Self::Alarm,
+        }
+    }
+}
+
+/// The kind of a recipient. It decides how notices are grouped, and what they contain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecipientKind {
+    /// Gets grouped notices with only what has changed.
+    Person,
+    /// Gets grouped notices with all open alerts.
+    Webhook,
+    /// Gets new alerts without a delay, and all open alerts again every minute.
+    Alertmanager,
+}
+
+impl RecipientKind {
+    /// The kind of the recipient with this address.
+    pub(crate) fn of(address: &str) -> Self {
+        match address.split_once(':').map(|(scheme, _)| scheme) {
+            Some("webhook+http" | "webhook+https") => Self::Webhook,
+            Some("alertmanager+http" | "alertmanager+https") => Self::Alertmanager,
+            _ => Self::Person,
+        }
+    }
+}
+
+/// A recipient of notices.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Receiver {
+    /// A person, by mail.
+    Mail(Mailbox),
+    /// A program, by HTTP.
+    Http(HttpEndpoint),
+}
+
+/// The URL of a receiver, with the format that it accepts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HttpEndpoint {
+    /// Accepts what Alertmanager sends to webhooks.
+    Webhook(Url),
+    /// An Alertmanager, which accepts alerts through its API.
+    Alertmanager(Url),
+}
+
+impl Receiver {
+    /// Identifies the receiver. Mail systems do not distinguish upper and lower case.
+    pub(crate) fn address(&self) -> Address {
+        match self {
+            Self::Mail(mailbox) => mailbox.email.to_string().to_lowercase().into(),
+            Self::Http(HttpEndpoint::Webhook(url)) => format!("webhook+{url}").into(),
+            Self::Http(HttpEndpoint::Alertmanager(url)) => format!("alertmanager+{url}").into(),
+        }
+    }
+}
+
+/// For logs: shows only host and port of a URL, because the path of a webhook can be a secret.
+impl fmt::Display for Receiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let host = |url: &Url| url[Position::BeforeHost..Position::AfterPort].to_owned();
+        match self {
+            Self::Mail(mailbox) => write!(f, "{}", mailbox.email),
+            Self::Http(HttpEndpoint::Webhook(url)) => write!(f, "webhook at {}", host(url)),
+            Self::Http(HttpEndpoint::Alertmanager(url)) => {
+                write!(f, "Alertmanager at {}", host(url))
+            }
+        }
+    }
+}
+
+impl FromStr for Receiver {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let url = |text: &str| match text.parse::<Url>() {
+            Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(url),
+            _ => Err("write webhook+https://HOST/PATH or alertmanager+https://HOST".to_owned()),
+        };
+        match text.split_once('+') {
+            Some(("webhook", text)) => Ok(Self::Http(HttpEndpoint::Webhook(url(text)?))),
+            Some(("alertmanager", text)) => Ok(Self::Http(HttpEndpoint::Alertmanager(url(text)?))),
+            // Do not show the text, because the path of a webhook can be a secret.
+            _ if text.contains("://") => {
+                Err("write webhook+ or alertmanager+ before the URL".into())
+            }
+            _ => (mailbox(text).map(Self::Mail))
+                .map_err(|e| format!("{text:?} is no mail address: {e}")),
+        }
+    }
+}
+
+/// Reads `Name <address>`, or an address alone. Unlike in a mail's header, the name needs no quotes if it has a comma
+/// or a dot. The domain becomes lower-case ASCII (`xn--`), so that it has one spelling, and every mail server takes it.
+pub(crate) fn mailbox(text: &str) -> Result<Mailbox, AddressError> {
+    let text = text.trim();
+    let parts = text.strip_suffix('>').and_then(|t| t.rsplit_once('<'));
+    let Mailbox { name, email } = match (text.parse(), parts) {
+        (Ok(mailbox), _) => mailbox,
+        (Err(_), Some((name, email))) => Mailbox::new(Some(name.trim().into()), email.parse()?),
+        // lettre's parser of mailboxes knows only ASCII.
+        (Err(error), None) => Mailbox::new(None, text.parse().map_err(|_| error)?),
+    };
+    let domain = idna::domain_to_ascii(email.domain()).map_err(|_| AddressError::InvalidDomain)?;
+    let email = lettre::Address::new(email.user(), domain)?;
+    Ok(Mailbox::new(name, email))
+}
+
+/// The name behind `#receiver=` in the address of a webhook. With it, one URL can stand for several recipients.
+pub(crate) fn receiver_in(address: &str) -> Option<String> {
+    let mut pairs = form_urlencoded::parse(address.split_once('#')?.1.as_bytes());
+    pairs.find_map(|(name, value)| (name == "receiver").then(|| value.into_owned()))
+}
+
+/// The address at which the state service shows an object. There, the object can be acknowledged with one click. `base` is
+/// the URL of the service.
+pub(crate) fn page_of(base: &str, object_id: &str) -> String {
+    let id: String = form_urlencoded::byte_serialize(object_id.as_bytes()).collect();
+    // A plus stands for a space only in a query.
+    let id = id.replace('+', "%20");
+    format!("{}/#/objects/{id}", base.trim_end_matches('/'))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,226 @@
+//! Reads the routes file, and finds its mistakes. `routes.example.toml` shows it.
+//!
+//! Routes are in a TOML file of their own, because the settings file can only set flags.
+
+use std::{collections::BTreeMap, path::Path};
+
+use common::process::config::{parse_toml, toml_mistake};
+use globset::GlobSetBuilder;
+use idna::uts46::AsciiDenyList;
+use serde::Deserialize;
+
+use super::{Route, by_address, glob, host_name};
+use crate::routing::RecipientKind;
+
+/// Maximum length of a runbook or a contact, in bytes. Each object in a notice has both, and the notice must fit into a
+/// Kafka record.
+pub(crate) const MAX_TEXT_BYTES: usize = 1_000;
+/// Maximum length of all labels of a route, in bytes. Each alert in a notice has them, too.
+pub(crate) const MAX_LABELS_BYTES: usize = 500;
+/// Maximum length of a template, in bytes. Each notice has it once.
+const MAX_TEMPLATE_BYTES: usize = 100_000;
+/// The built-in templates for webhooks.
+const TEMPLATES: [&str; 5] = ["slack", "mattermost", "teams", "pagerduty", "ntfy"];
+
+/// A route, as the file has it.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RouteSettings {
+    /// Name of the route, as `notifier routes` shows it.
+    pub name: String,
+    recipients: Vec<String>,
+    objects: Option<Vec<String>>,
+    transitions: Option<Vec<String>>,
+    after: Option<String>,
+    severity: Option<String>,
+    /// What to do: a text or a URL.
+    pub runbook: Option<String>,
+    /// Whom to ask.
+    pub contact: Option<String>,
+    /// Time zone of the recipients, as in `Europe/Berlin`.
+    pub time_zone: Option<String>,
+    /// Further labels of alerts. In a [`Route`], they include `severity` if it is set.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// The field `receiver` in messages to webhooks.
+    pub receiver: Option<String>,
+    /// The name or the file of the template for webhooks. In a [`Route`], its text.
+    pub template: Option<String>,
+    /// `false` if mails must not say that a program has sent them.
+    pub auto_submitted: Option<bool>,
+    /// `true` if all mails about an incident must have one subject.
+    pub same_subject: Option<bool>,
+}
+
+impl RouteSettings {
+    /// Warnings about patterns that cannot match, or are unlikely to. The file is accepted nevertheless.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (what, list) in [
+            ("objects", &self.objects),
+            ("transitions", &self.transitions),
+        ] {
+            if list.as_ref().is_some_and(Vec::is_empty) {
+                warnings.push(format!(
+                    "{what} is empty, so nothing matches: remove the setting"
+                ));
+            }
+        }
+        for pattern in self.objects.iter().flatten() {
+            // `10.0.0.*` and `shop.*.com` are globs, but `.*` at the beginning or before a letter is a regular expression.
+            let has_any = |rest: &str| rest.starts_with(char::is_alphanumeric);
+            let is_regex = pattern.contains(['^', '$', '|', '('])
+                || pattern.starts_with(".*")
+                || pattern.split(".*").skip(1).any(has_any);
+            let why = match pattern.chars().next() {
+                _ if is_regex => "looks like a regular expression: write * for any text",
+                None | Some('.') => "matches no site: write it as *.example.com",
+                Some('!') => "does not exclude objects: name those that are to match",
+                _ if pattern.contains([',', ';']) && !pattern.contains('{') => {
+                    "is one name: put each name into quotes of its own"
+                }
+                _ => continue,
+            };
+            warnings.push(format!("objects: {pattern:?} {why}"));
+        }
+        warnings
+    }
+}
+
+/// Reads the routes in the file `path`.
+pub(crate) fn read(path: &Path) -> Result<Vec<Route>, Vec<String>> {
+    let text = common::process::text::read(path).map_err(|error| vec![error.to_string()]);
+    let name = |error| format!("--routes {}: {error}", path.display());
+    let routes = text.and_then(|text| parse(&text, path));
+    routes.map_err(|errors| errors.into_iter().map(name).collect())
+}
+
+/// Parses the text of the routes file at `path`.
+pub(super) fn parse(text: &str, path: &Path) -> Result<Vec<Route>, Vec<String>> {
+    let hint = if text.contains('\u{a0}') || text.contains("```") {
+        "; a text from a web page can have no-break spaces or ```, which TOML does not allow"
+    } else {
+        ""
+    };
+    let mut table: toml::Table = parse_toml(text).map_err(|why| vec![why + hint])?;
+    let raw = table.remove("routes");
+    let unknown = |key| format!("there is no setting {key:?}, only [[routes]]");
+    let mut errors: Vec<String> = table.keys().map(unknown).collect();
+    let Some(toml::Value::Array(raw)) = raw else {
+        errors.push("there is no [[routes]]".to_owned());
+        return Err(errors);
+    };
+    let mut routes: Vec<Route> = Vec::new();
+    for (value, number) in raw.into_iter().zip(1..) {
+        match RouteSettings::deserialize(value) {
+            Ok(settings) => {
+                let name = &settings.name;
+                if routes.iter().any(|route| route.settings.name == *name) {
+                    errors.push(format!("route {number}: there is another named {name:?}"));
+                }
+                routes.push(build(settings, path, &mut errors));
+            }
+            Err(error) => errors.push(format!("route {number}: {}", toml_mistake(&error))),
+        }
+    }
+    errors.is_empty().then_some(routes).ok_or(errors)
+}
+
+/// Converts a route of the file at `path`, and adds its mistakes to `errors`.
+fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route {
+    let name = &raw.name;
+    let mut wrong = |what: &str, why: String| errors.push(format!("route {name:?}: {what}: {why}"));
+    if raw.recipients.is_empty() {
+        wrong("recipients", "there must be at least one".to_owned());
+    }
+    let recipients = by_address(parse_all(&raw.recipients, |why| wrong("recipients", why)));
+    let transitions = raw.transitions.as_ref();
+    let transitions = transitions.map(|texts| parse_all(texts, |why| wrong("transitions", why)));
+    let after = humantime::parse_duration(raw.after.as_deref().unwrap_or("0s"));
+    let after = after.map_err(|e| wrong("after", format!("{e}; write it as 15m or 2h")));
+    for (what, text) in [("runbook", &raw.runbook), ("contact", &raw.contact)] {
+        if text
+            .as_ref()
+            .is_some_and(|text| text.len() > MAX_TEXT_BYTES)
+        {
+            wrong(what, format!("more than {MAX_TEXT_BYTES} bytes"));
+        }
+    }
+    let severity = raw.severity.take();
+    (raw.labels).extend(severity.map(|text| ("severity".to_owned(), text)));
+    if let Err(why) = check_labels(&raw.labels) {
+        wrong("labels", why);
+    }
+    if let Some(name) = raw.template.take() {
+        let text = template(&name, path).map_err(|why| wrong("template", why));
+        raw.template = text.ok();
+        if recipients
+            .keys()
+            .all(|to| RecipientKind::of(to) != RecipientKind::Webhook)
+        {
+            wrong("template", "the route has no webhook".to_owned());
+        }
+    }
+    let (mut objects, mut hosts) = (GlobSetBuilder::new(), GlobSetBuilder::new());
+    for text in raw.objects.iter().flatten().map(|text| text.trim()) {
+        match glob(text) {
+            Ok(glob) => drop(objects.add(glob)),
+            Err(error) => wrong("objects", error.to_string()),
+        }
+        if let Some(Ok(glob)) = host_name(text, AsciiDenyList::EMPTY).as_deref().map(glob) {
+            hosts.add(glob);
+        }
+    }
+    let [objects, hosts] = [objects, hosts].map(|globs| {
+        let built = globs.build().map_err(|e| wrong("objects", e.to_string()));
+        built.unwrap_or_default()
+    });
+    Route {
+        recipients,
+        transitions,
+        after_ms: i64::try_from(after.unwrap_or_default().as_millis()).unwrap_or(i64::MAX),
+        objects: raw.objects.is_some().then_some(objects),
+        hosts,
+        settings: raw,
+    }
+}
+
+/// The text of a built-in template, or of the one in the file `name`, which is relative to the routes file at `path`.
+fn template(name: &str, path: &Path) -> Result<String, String> {
+    if let Some(name) = TEMPLATES.iter().find(|own| own.eq_ignore_ascii_case(name)) {
+        return Ok(format!("{{% include '{name}' %}}"));
+    }
+    let path = path.with_file_name(name);
+    let (shown, all) = (path.display(), TEMPLATES.join(", "));
+    match common::process::text::read(&path) {
+        Ok(text) if text.len() <= MAX_TEMPLATE_BYTES => Ok(text),
+        Ok(_) => Err(format!("{shown} has more than {MAX_TEMPLATE_BYTES} bytes")),
+        Err(error) => Err(format!("{shown}: {error}; built in are {all}")),
+    }
+}
+
+/// Parses all texts, and passes their mistakes to `wrong`.
+fn parse_all<T: std::str::FromStr<Err = String>>(
+    texts: &[String],
+    mut wrong: impl FnMut(String),
+) -> Vec<T> {
+    let parsed = texts
+        .iter()
+        .map(|text| text.trim().parse().map_err(&mut wrong));
+    parsed.flatten().collect()
+}
+
+/// Alertmanager refuses a message if the name of a label is not like that of a variable.
+fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
+    for name in labels.keys() {
+        let is_legal = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        if !is_legal || name.chars().next().is_none_or(|c| c.is_ascii_digit()) {
+            return Err(format!("{name:?} must be a word of letters, digits and _"));
+        } else if ["alertname", "application", "object"].contains(&name.as_str()) {
+            return Err(format!("the notifier sets {name} itself"));
+        }
+    }
+    let bytes: usize = labels.iter().map(|(k, v)| k.len() + v.len()).sum();
+    let fits = (bytes <= MAX_LABELS_BYTES).then_some(());
+    fits.ok_or_else(|| format!("more than {MAX_LABELS_BYTES} bytes"))
+}

@@ -1,0 +1,179 @@
+//! Routes: which recipients are told of which changes.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use globset::{Glob, GlobSet};
+use idna::uts46::{AsciiDenyList, Hyphens, Uts46};
+
+use super::{Address, Level, Receiver, transition::TransitionPattern};
+
+pub(crate) mod file;
+
+use file::RouteSettings;
+
+/// Recipients, with the objects and changes that they are told of.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Route {
+    /// What the file says.
+    pub settings: RouteSettings,
+    /// The recipients, by address.
+    recipients: BTreeMap<Address, Receiver>,
+    /// The changes that begin an incident for the recipients. `None`: each alarm.
+    pub transitions: Option<Vec<TransitionPattern>>,
+    /// Reports only incidents that were not acknowledged within this time, in ms; 0 for all incidents.
+    pub after_ms: i64,
+    /// `None` for all objects.
+    objects: Option<GlobSet>,
+    /// The same patterns for host names, as [`host_name`] spells them.
+    hosts: GlobSet,
+}
+
+impl Route {
+    /// A route for all incidents of all objects.
+    pub(crate) fn everything(name: &str, recipients: Vec<Receiver>) -> Self {
+        let mut route = Self::default();
+        (route.settings.name, route.recipients) = (name.to_owned(), by_address(recipients));
+        route
+    }
+
+    /// Is `to` one of the recipients?
+    pub(crate) fn has(&self, to: &str) -> bool {
+        self.recipients.contains_key(to)
+    }
+
+    /// Is this change the beginning of an incident for the recipients? `level` is the level of the verdict `to`.
+    pub(crate) fn wants(&self, from: Option<&str>, to: &str, level: Level) -> bool {
+        match &self.transitions {
+            None => level == Level::Alarm,
+            Some(transitions) => transitions.iter().any(|t| t.matches(from, to, level)),
+        }
+    }
+}
+
+/// All routes. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Routes(Arc<[Route]>);
+
+/// Receives the new routes after each reload of the file.
+pub(crate) type RoutesWatch = tokio::sync::watch::Receiver<Routes>;
+
+impl Routes {
+    /// Creates the collection of all routes.
+    pub(crate) fn new(routes: Vec<Route>) -> Self {
+        Self(routes.into())
+    }
+
+    /// All recipients, by address.
+    pub(crate) fn everyone(&self) -> BTreeMap<Address, Receiver> {
+        let all = self.0.iter().flat_map(|route| &route.recipients);
+        all.map(|(_, to)| (to.address(), to.clone())).collect()
+    }
+
+    /// The recipient with this address.
+    pub(crate) fn receiver(&self, to: &str) -> Option<&Receiver> {
+        self.0.iter().find_map(|route| route.recipients.get(to))
+    }
+
+    /// The recipients that are told of this object, with their routes.
+    pub(crate) fn recipients_of(&self, object_id: &str) -> BTreeMap<Address, Vec<&Route>> {
+        let mut found: BTreeMap<Address, Vec<&Route>> = BTreeMap::new();
+        for route in self.of_object(object_id) {
+            for to in route.recipients.keys() {
+                found.entry(to.clone()).or_default().push(route);
+            }
+        }
+        found
+    }
+
+    /// The routes of an object. If its id is a host name, patterns match it in any spelling. The rule is the same for all
+    /// scenarios.
+    pub(crate) fn of_object(&self, object_id: &str) -> impl Iterator<Item = &Route> {
+        let host = host_name(object_id, AsciiDenyList::URL);
+        self.0.iter().filter(move |route| {
+            let is_host = |host| route.hosts.is_match(host);
+            (route.objects.as_ref()).is_none_or(|objects| objects.is_match(object_id))
+                || host.as_ref().is_some_and(is_host)
+        })
+    }
+
+    /// All routes of a recipient.
+    pub(crate) fn of(&self, to: &str) -> impl Iterator<Item = &Route> {
+        self.0.iter().filter(move |route| route.has(to))
+    }
+
+    /// The settings of all routes.
+    pub(crate) fn settings(&self) -> impl Iterator<Item = &RouteSettings> {
+        self.0.iter().map(|route| &route.settings)
+    }
+
+    /// Returns who is told of this change, with the names of the routes that cause it. `change` must be a single change
+    /// such as `CLEAR -> UNDER_ATTACK`, without `*`. `level_of` returns the level of a verdict.
+    pub(crate) fn explain(
+        &self,
+        object_id: &str,
+        change: &TransitionPattern,
+        level_of: impl Fn(&str) -> Level,
+    ) -> BTreeMap<String, Vec<String>> {
+        let [from, to] = change.verdicts();
+        let to = to.unwrap_or_default();
+        let level = level_of(to);
+        // A recipient that was told of an incident is also told of its end, and, if its route has no transitions, of each
+        // change until then.
+        let goes_on = |route: &Route| match from.map(|from| (from, level_of(from))) {
+            None | Some((_, Level::Normal)) => false,
+            Some((from, before)) if level == Level::Normal => route.wants(Some(to), from, before),
+            Some((_, before)) => before == Level::Alarm && route.transitions.is_none(),
+        };
+        let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (to_whom, routes) in self.recipients_of(object_id) {
+            let is_telling = |route: &&&Route| route.wants(from, to, level) || goes_on(route);
+            let name = |route: &&Route| {
+                let (name, after) = (&route.settings.name, route.after_ms.unsigned_abs());
+                let time = humantime::format_duration(Duration::from_millis(after));
+                match after {
+                    0 => name.clone(),
+                    _ => format!("{name} (only if nobody acknowledges it within {time})"),
+                }
+            };
+            let names: Vec<String> = routes.iter().filter(is_telling).map(name).collect();
+            if !names.is_empty() {
+                found.insert(to_whom.to_string(), names);
+            }
+        }
+        found
+    }
+}
+
+fn by_address(receivers: Vec<Receiver>) -> BTreeMap<Address, Receiver> {
+    let receivers = receivers.into_iter();
+    receivers.map(|to| (to.address(), to)).collect()
+}
+
+/// One spelling for all spellings of a site, or of a pattern for sites: lower case, no Punycode, and no scheme, usual port,
+/// final dot or slash. `None` if `text` is not a site, for example because it has a character of `refused`.
+fn host_name(text: &str, refused: AsciiDenyList) -> Option<String> {
+    let rest = text
+        .strip_prefix("https://")
+        .or(text.strip_prefix("http://"));
+    let text = rest.unwrap_or(text).trim_end_matches('/');
+    let port = (text.rsplit_once(':')).and_then(|(name, port)| Some((name, port.parse().ok()?)));
+    let (text, port): (_, u16) = port.unwrap_or((text, 443));
+    let text = text.strip_suffix('.').unwrap_or(text);
+    let (name, valid) = Uts46::new().to_unicode(text.as_bytes(), refused, Hyphens::Allow);
+    valid.ok().map(|()| match port {
+        80 | 443 => name.into_owned(),
+        port => format!("{name}:{port}"),
+    })
+}
+
+/// The pattern in `text`. Brackets around an IPv6 address belong to the address. Other brackets are a set of characters.
+fn glob(text: &str) -> Result<Glob, globset::Error> {
+    let bracketed = text.strip_prefix('[').and_then(|text| text.split_once(']'));
+    match bracketed.filter(|(address, _)| address.contains(':')) {
+        Some((address, rest)) => Glob::new(&format!("\\[{address}\\]{rest}")),
+        None => Glob::new(text),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;
