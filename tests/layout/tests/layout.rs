@@ -1,0 +1,242 @@
+//! The folders of each crate form layers. Production code imports only from its own layer and from lower ones, so there
+//! is no circle of files across layers.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
+
+/// The layers of each crate, lowest first. A layer is a module with its submodules, except those that are layers too.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("common", &["process", "avro", "schema", "kafka", "http"]),
+    (
+        "engine",
+        &[
+            "metrics",
+            "runtime::threads",
+            "runtime::kafka",
+            "runtime::store",
+            "runtime::task",
+            "runtime::service",
+            "runtime::worker",
+            "runtime::restore",
+            "runtime::membership",
+            "runtime::instance",
+            "voting::votes",
+            "voting::rules",
+            "voting::scenario",
+            "voting::object",
+            "voting::processor",
+            "voting::audit",
+            "testing",
+        ],
+    ),
+    (
+        "notifier",
+        &[
+            "metrics",
+            "routing",
+            "policy",
+            "config",
+            "health",
+            "delivery",
+            "leader",
+            "validation",
+            "commands",
+        ],
+    ),
+    // A crate without layers is not checked.
+    ("state-service", &[]),
+];
+
+/// The vote and the test drivers are pure, so they do not import these lower layers of the engine, which have threads.
+const THREADED: [&str; 4] = [
+    "runtime::worker",
+    "runtime::restore",
+    "runtime::membership",
+    "runtime::instance",
+];
+
+#[test]
+fn imports_point_down() {
+    let mut wrong = BTreeSet::new();
+    for (name, layers) in LAYERS.iter().filter(|(_, layers)| !layers.is_empty()) {
+        let layer_of = |path: &str| {
+            let matching = (0..layers.len()).filter(|at| is_within(path, layers[*at]));
+            matching.max_by_key(|at| layers[*at].len())
+        };
+        let mut checked = 0;
+        for (module, code) in modules(name) {
+            // These assemble the layers.
+            if ["lib", "main", "compat"].contains(&module.as_str()) {
+                continue;
+            }
+            let is_pure = *name == "engine" && !is_within(&module, "runtime");
+            // `compat::in_…` has the former names of a module's own items.
+            let imports = imports(&module, &code);
+            for import in imports
+                .iter()
+                .filter(|path| !path.starts_with("compat::in_"))
+            {
+                checked += 1;
+                let why = match (layer_of(&module), layer_of(import)) {
+                    (None, _) => "it is in no layer",
+                    (_, None) => "that path is in no layer",
+                    (own, other) if other > own => "that is a higher layer",
+                    _ if is_pure && THREADED.iter().any(|layer| is_within(import, layer)) => {
+                        "it must stay pure"
+                    }
+                    _ => continue,
+                };
+                wrong.insert(format!("{name}: {module} may not import {import}: {why}"));
+            }
+        }
+        assert!(checked > 50, "only {checked} imports were found in {name}");
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn the_runtime_knows_no_votes() {
+    for (module, code) in modules("engine") {
+        let code = code.to_lowercase();
+        for word in ["vote", "voting", "incident"] {
+            assert!(
+                !is_within(&module, "runtime") || !code.contains(word),
+                "{module}: {word}"
+            );
+        }
+    }
+}
+
+/// If the methods of a struct are in many files, any of these files may change any field.
+#[test]
+fn the_methods_of_a_struct_are_in_two_files_at_most() {
+    let modules = modules("engine");
+    for layer in ["runtime::instance", "runtime::worker", "runtime::restore"] {
+        let mut files: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for (module, code) in modules
+            .iter()
+            .filter(|(module, _)| is_within(module, layer))
+        {
+            for line in code.lines().filter(|line| line.starts_with("impl")) {
+                let name = line.rsplit(' ').nth(1).unwrap().split('<').next().unwrap();
+                files.entry(name).or_default().insert(module);
+            }
+        }
+        assert!(files.len() > 5, "{files:?}");
+        files.retain(|_, files| files.len() > 2);
+        assert_eq!(files, BTreeMap::new());
+    }
+}
+
+fn is_within(path: &str, module: &str) -> bool {
+    path.strip_prefix(module)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+/// The production code of a crate, without comments, by the path of its module. Tests may import anything.
+fn modules(name: &str) -> BTreeMap<String, String> {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../{name}/src"));
+    let (mut modules, mut paths) = (BTreeMap::new(), vec![source.clone()]);
+    while let Some(path) = paths.pop() {
+        let stem = path.file_stem().unwrap();
+        if stem == "tests" || stem == "sim" {
+            continue;
+        }
+        if path.is_dir() {
+            paths.extend(
+                fs::read_dir(&path)
+                    .unwrap()
+                    .map(|entry| entry.unwrap().path()),
+            );
+        } else if let Some(file) = path
+            .strip_prefix(&source)
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .strip_suffix(".rs")
+        {
+            let module = file.trim_end_matches("/mod").replace('/', "::");
+            modules.insert(module, production_code(&fs::read_to_string(&path).unwrap()));
+        }
+    }
+    modules
+}
+
+fn production_code(text: &str) -> String {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let lines = code.lines().filter(|line| !line.trim().starts_with("//"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Each path in the code of `module` that begins with `crate::` or `super::`, as a path from the root of the crate.
+fn imports(module: &str, code: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for start in ["crate::", "super::"] {
+        for (at, _) in code.match_indices(start) {
+            // `pub(in crate::a)` is no import, and `$crate::a` is resolved where the macro is used.
+            if !["(in ", "$", "::"]
+                .iter()
+                .any(|before| code[..at].ends_with(before))
+            {
+                expand("", &code[at..], &mut paths);
+            }
+        }
+    }
+    let absolute = |path: &String| {
+        let mut names: Vec<&str> = module.split("::").collect();
+        for name in path.split("::") {
+            match name {
+                "crate" => names.clear(),
+                "super" => _ = names.pop(),
+                "self" | "" => {}
+                name => names.push(name),
+            }
+        }
+        names.join("::")
+    };
+    paths.iter().map(absolute).collect()
+}
+
+/// Adds the paths of the tree at the start of `text`, such as `a::{b, c::d}`, to `paths`. Returns the text after it.
+fn expand<'t>(prefix: &str, text: &'t str, paths: &mut Vec<String>) -> &'t str {
+    let end = text.find(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
+    let (path, rest) = text.split_at(end.unwrap_or(text.len()));
+    let path = format!("{prefix}{path}");
+    let Some(mut rest) = rest.strip_prefix('{').filter(|_| path.ends_with("::")) else {
+        paths.push(path);
+        return rest;
+    };
+    loop {
+        rest = rest.trim_start_matches([',', ' ', '\n']);
+        if let Some(after) = rest.strip_prefix('}') {
+            return after;
+        }
+        rest = expand(&path, rest, paths);
+        // Skips `as name`.
+        rest = &rest[rest.find([',', '}']).unwrap()..];
+    }
+}
+
+#[test]
+fn imports_are_read() {
+    let text = "
+        use crate::{ store::{self, Store as _}, task::*, };
+        use super::super::sibling::Item;
+        // crate::not_this
+        pub(in crate::nor_this) fn f() { crate::worker::now(); }
+#[cfg(test)]
+mod tests { use crate::neither; }";
+    let expected = [
+        "store",
+        "store::Store",
+        "task",
+        "worker::now",
+        "a::sibling::Item",
+    ];
+    assert_eq!(imports("a::b::c", &production_code(text)), expected);
+}
