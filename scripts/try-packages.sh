@@ -36,7 +36,8 @@ inside sh -c 'apt-get install -y --no-install-recommends /tmp/*.deb' >>"$work/in
 if command -v systemd-analyze >/dev/null; then
   systemd-analyze verify --root="$root" --recursive-errors=no --man=no "$root"/lib/systemd/system/shared-state*.service
 else
-  echo "NOT TESTED: the syntax of the units needs systemd-analyze"
+  echo "the check of the units needs systemd-analyze: apt-get install systemd" >&2
+  exit 1
 fi
 
 "$target/debug/test-servers" mail --dir "$work/mail" >"$work/smtp" 2>"$work/mail.log" &

@@ -53,6 +53,20 @@ fn folder_of(program: &Path) -> Option<&Path> {
     Some(folder)
 }
 
+/// Checks that a program which a test needs is installed, by running `command`.
+///
+/// # Errors
+/// The command fails. The error names the Debian `packages` to install.
+pub fn require(command: &[&str], packages: &str) -> Result<()> {
+    let output = Command::new(command[0]).args(&command[1..]).output();
+    anyhow::ensure!(
+        output.is_ok_and(|output| output.status.success()),
+        "this test needs {}: apt-get install {packages}",
+        command[0]
+    );
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,6 @@
 //! A browser for tests of the page: Chromium, driven by `chromedriver` with the WebDriver protocol (JSON over HTTP).
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use reqwest::{Client, Method};
@@ -22,16 +22,12 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Is `chromedriver` installed on this machine? On Debian, the package `chromium-driver` contains it.
-    pub fn is_installed() -> bool {
-        Path::new(DRIVER).exists()
-    }
-
     /// Starts a browser whose window has this size in pixels. `arguments` are further arguments for Chromium.
     ///
     /// # Errors
     /// The browser does not start.
     pub async fn open(app: &Application, size: (u32, u32), arguments: &[&str]) -> Result<Self> {
+        crate::require(&[DRIVER, "--version"], "chromium chromium-driver")?;
         let log = Log::at(app.folder().join("browser.log"));
         let folder = app.folder().display().to_string();
         let driver = Process::start(Program {

@@ -361,12 +361,10 @@ async fn a_notifier_starts_although_kafka_goes_away_while_it_makes_its_topic() -
 /// and send the mails when an operator has corrected the settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn postfix_takes_mails_once_its_rules_are_met() -> Result<()> {
-    if !Postfix::is_installed() {
-        eprintln!(
-            "NOT TESTED: Postfix is missing; `apt-get install postfix sasl2-bin` as root installs it"
-        );
-        return Ok(());
-    }
+    ensure!(
+        Postfix::is_installed(),
+        "this test needs Postfix: apt-get install postfix sasl2-bin"
+    );
     story("postfix", async |app| {
         let service = app.state_service("a", &[])?;
         service.ready().await?;

@@ -1,10 +1,10 @@
 //! Tests the ways by which monitors become agents: many reports in one request, webhooks, and real Prometheus servers.
 
-use std::{collections::BTreeSet, fs, path::Path, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, fs, sync::Arc, time::Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use common::{now_ms, schema::State};
-use e2e::{Api, Application, PATIENCE, story, until};
+use e2e::{Api, Application, PATIENCE, require, story, until};
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -335,15 +335,8 @@ async fn monitor(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_three_prometheus_servers_must_agree() -> Result<()> {
-    if ![PROMETHEUS, BLACKBOX]
-        .iter()
-        .all(|program| Path::new(program).exists())
-    {
-        eprintln!(
-            "NOT TESTED: Prometheus is missing; `apt-get install prometheus prometheus-blackbox-exporter` as root installs it"
-        );
-        return Ok(());
-    }
+    require(&[PROMETHEUS, "--version"], "prometheus")?;
+    require(&[BLACKBOX, "--version"], "prometheus-blackbox-exporter")?;
     story("prometheus", async |app| {
         let flags = [("scenario", "site-down"), ("partitions", "1"), ("incident-ends-after", "100ms")];
         let service = app.state_service("a", &flags)?;

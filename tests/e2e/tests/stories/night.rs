@@ -12,7 +12,7 @@ use common::{
         SiteAttackVerdict::{self, Clear, UnderAttack},
     },
 };
-use e2e::{Application, PATIENCE, story, until};
+use e2e::{Application, PATIENCE, require, story, until};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use reqwest::Method;
@@ -265,12 +265,7 @@ async fn night(app: &Application, says: watch::Sender<(SiteAttackVerdict, usize)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_night_is_four_mails_and_one_page_for_each_site() -> Result<()> {
-    if !Path::new(ALERTMANAGER).exists() {
-        eprintln!(
-            "NOT TESTED: Alertmanager is missing; `apt-get install prometheus-alertmanager` as root installs it"
-        );
-        return Ok(());
-    }
+    require(&[ALERTMANAGER, "--version"], "prometheus-alertmanager")?;
     story("night", async |app| {
         let (says, heard) = watch::channel((Clear, 0));
         tokio::select! {

@@ -111,15 +111,11 @@ async fn without_kafka_it_says_so_and_goes_on_when_it_is_back() -> Result<()> {
             why.contains("Kafka does not confirm")
         })
         .await?;
-        if Browser::is_installed() {
-            let browser = Browser::open(app, (1_200, 600), &[]).await?;
-            browser.go(&service.url().await?).await?;
-            shows(&browser, "#rows", bank).await?;
-            shows(&browser, "#live", "NOT LIVE").await?;
-            browser.close().await?;
-        } else {
-            eprintln!("NOT TESTED: the page during the outage, because Chromium is missing");
-        }
+        let browser = Browser::open(app, (1_200, 600), &[]).await?;
+        browser.go(&service.url().await?).await?;
+        shows(&browser, "#rows", bank).await?;
+        shows(&browser, "#live", "NOT LIVE").await?;
+        browser.close().await?;
 
         kafka.start_broker(0).await?;
         service.ready().await?;

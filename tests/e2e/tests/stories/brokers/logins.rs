@@ -96,10 +96,6 @@ async fn tokens_come_from_a_file_a_command_or_oidc_and_are_renewed() -> Result<(
         let issue = async |_: String| axum::Json(json!({"access_token": token(now_ms() + 60_000)}));
         tokio::spawn(axum::serve(provider, axum::Router::new().fallback(issue)).into_future());
         for (site, settings) in [("file.example.com", &by_file), ("oidc.example.com", &by_oidc)] {
-            if "sasl.oauthbearer.method=oidc".parse::<common::kafka::Setting>().is_err() && *settings == by_oidc {
-                eprintln!("NOT TESTED: this librdkafka was compiled without OIDC");
-                continue;
-            }
             let line = ["report", site, "UNDER_ATTACK", "--agent=me", "--kafka", settings];
             app.agents(site, &line)?.finished().await?;
             catcher.wait_for(|mail| mail.text().contains(site), PATIENCE).await?;

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use common::schema::STATE;
-use e2e::{Application, PATIENCE, published, story_of, until};
+use e2e::{Application, PATIENCE, published, require, story_of, until};
 use test_servers::{Files, Kafka, KafkaOptions, MailCatcher, MailOptions};
 
 use super::{ROUTES, not_ready, own_kafka};
@@ -14,14 +14,11 @@ async fn a_topic_does_without_the_settings_that_a_policy_refuses() -> Result<()>
     let (jars, classes) = (Files::fetch().await?.class_path, tempfile::tempdir()?);
     let source = classes.path().join("Policy.java");
     std::fs::write(&source, include_str!("Policy.java"))?;
-    let Ok(compiled) = Command::new("javac")
+    require(&["javac", "-version"], "default-jdk-headless")?;
+    let compiled = Command::new("javac")
         .args(["-proc:none", "-cp", &jars])
         .arg(source)
-        .output()
-    else {
-        eprintln!("NOT TESTED: a policy for topics needs javac");
-        return Ok(());
-    };
+        .output()?;
     ensure!(compiled.status.success(), "{compiled:?}");
     let path = format!("{jars}:{}", classes.path().display());
     let jvm = [

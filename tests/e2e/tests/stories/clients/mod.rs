@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
-use e2e::{Application, PATIENCE, api::client_builder, eventually, story};
+use e2e::{Application, PATIENCE, api::client_builder, eventually, require, story};
 use reqwest::header;
 use test_servers::{
     port::Port,
@@ -15,19 +15,6 @@ use crate::page::{attack, page_story, shows};
 /// The user `jürgen` with the password `süß`.
 const ACCESS: &str = "[[users]]\nname = 'jürgen'\nroles = ['report', 'operate']\n\
     bcrypt = '$2b$04$/95x5efM40.xVv834xXyUOF8aNEFbQJZ7Mq12EKl1SFmYNKI9W2CO'";
-
-/// Does this command succeed? If not, says that the Debian package is needed.
-fn works(command: &[&str], package: &str) -> bool {
-    let output = Command::new(command[0]).args(&command[1..]).output();
-    let works = output.is_ok_and(|output| output.status.success());
-    if !works {
-        eprintln!(
-            "NOT TESTED: {} needs the package {package}; `make test-all` gets it",
-            command[0]
-        );
-    }
-    works
-}
 
 /// Each client logs in with umlauts, reports an attack, and reads the state. It reads again with the tag, acknowledges twice
 /// with that tag, and opens the watch. It prints each status, and the first line of the watch.
@@ -49,22 +36,13 @@ async fn curl_python_and_java_use_the_api() -> Result<()> {
         let url = service.url().await?;
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stories/clients");
         let python = "/usr/bin/python3";
-        for (program, file, is_there) in [
-            ("sh", "client.sh", works(&["curl", "--version"], "curl")),
-            (
-                python,
-                "client.py",
-                works(&[python, "-c", "import requests"], "python3-requests"),
-            ),
-            (
-                "java",
-                "Client.java",
-                works(&["javac", "-version"], "default-jdk-headless"),
-            ),
+        require(&[python, "-c", "import requests"], "python3-requests")?;
+        require(&["javac", "-version"], "default-jdk-headless")?;
+        for (program, file) in [
+            ("sh", "client.sh"),
+            (python, "client.py"),
+            ("java", "Client.java"),
         ] {
-            if !is_there {
-                continue;
-            }
             let site = file.to_lowercase();
             let mut client = tokio::process::Command::new(program);
             let output = client
@@ -143,9 +121,7 @@ async fn the_page_is_live_behind_caddy_and_nginx() -> Result<()> {
             let (api, client) = (service.api().await?, client_builder().build()?);
             let mut attacked = 0;
             for (name, version) in [("caddy", "version"), ("nginx", "-v")] {
-                if !works(&[name, version], name) {
-                    continue;
-                }
+                require(&[name, version], name)?;
                 let port = Port::reserve()?;
                 let _proxy = proxy(app, name, port.number(), api.url())?;
                 let url = format!("http://127.0.0.1:{}", port.number());

@@ -30,16 +30,12 @@ const REFUSE: &str = "const send = window.fetch; window.fetch = (path, options) 
     `${options?.method ?? 'GET'} ${path}`.includes(window.refused) \
     ? Promise.resolve(Response.json({detail: 'refused by the test'}, {status: 503})) : send(path, options)";
 
-/// Runs a test with a browser that shows the page of the first instance. Without a browser, the test is skipped.
+/// Runs a test with a browser that shows the page of the first instance.
 pub(crate) async fn page_story(
     name: &str,
     flags: &[(&str, &str)],
     tell: impl AsyncFnOnce(&Application, &mut Service, &Browser) -> Result<()>,
 ) -> Result<()> {
-    if !Browser::is_installed() {
-        eprintln!("NOT TESTED: `apt-get install chromium chromium-driver` installs the browser");
-        return Ok(());
-    }
     story(name, async |app| {
         let mut service = app.state_service("a", flags)?;
         let browser = Browser::open(app, SCREEN, &[]).await?;

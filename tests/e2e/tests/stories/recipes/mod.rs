@@ -6,14 +6,13 @@
 use std::{
     fs,
     hash::{DefaultHasher, Hash, Hasher as _},
-    path::Path,
     sync::Arc,
     time::Instant,
 };
 
 use anyhow::{Context as _, Result, ensure};
 use common::now_ms;
-use e2e::{Api, PATIENCE, story, until};
+use e2e::{Api, PATIENCE, require, story, until};
 use reqwest::{Method, header};
 use serde_json::{Value, json};
 use test_servers::{MailCatcher, MailOptions, mail::Message};
@@ -290,15 +289,9 @@ impl Trial {
 }
 
 async fn play_in_random_order(name: &str, episodes: &[Episode]) -> Result<()> {
-    if ![PROMETHEUS, ALERTMANAGER, BLACKBOX]
-        .iter()
-        .all(|program| Path::new(program).exists())
-    {
-        eprintln!(
-            "NOT TESTED: a monitor is missing; `apt-get install prometheus prometheus-alertmanager prometheus-blackbox-exporter` as root installs them"
-        );
-        return Ok(());
-    }
+    require(&[PROMETHEUS, "--version"], "prometheus")?;
+    require(&[ALERTMANAGER, "--version"], "prometheus-alertmanager")?;
+    require(&[BLACKBOX, "--version"], "prometheus-blackbox-exporter")?;
     let seed = std::env::var("SEED").map_or_else(|_| Ok(now_ms()), |seed| seed.parse())?;
     let mut episodes: Vec<_> = episodes.iter().copied().enumerate().collect();
     episodes.sort_by_key(|episode| {
