@@ -6,6 +6,7 @@
 #   scripts/setup.sh servers         also downloads Kafka, a schema registry and Java, while this script and cargo go on
 #   scripts/setup.sh servers node    also for `make test`
 #   scripts/setup.sh servers tests   also for `make test-all`
+#   scripts/setup.sh npm python      also what installs the linters of JavaScript and Python
 #
 # RocksDB and librdkafka are not compiled: cargo links the official builds that Java and Python programs use. They are
 # compiled if there are none for this machine, or if one of these variables is set:
@@ -21,13 +22,15 @@ say() { printf 'setup: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
-servers='' node='' tests='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
+servers='' node='' tests='' npm='' python='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
 for word in "$@"; do
   case $word in
     servers) servers=1 ;;
     node) node=1 ;;
-    tests) node=1 tests=1 ;;
-    *) die "usage: scripts/setup.sh [servers] [node] [tests]" ;;
+    tests) node=1 tests=1 python=1 ;;
+    npm) npm=1 ;;
+    python) python=1 ;;
+    *) die "usage: scripts/setup.sh [servers] [node] [tests] [npm] [python]" ;;
   esac
 done
 
@@ -79,10 +82,16 @@ check() {
   fi
   if [ -n "$node" ]; then
     has_node || need "Node.js 18 or newer (tests of the page)" nodejs
+    have shellcheck || need "ShellCheck (lints of scripts)" shellcheck
+  fi
+  if [ -n "$npm" ]; then
+    have npm || need "npm (installs the linters of JavaScript)" npm
+  fi
+  if [ -n "$python" ]; then
+    has_python || need "Python 3 with venv (linters, and a test with a Python producer)" python3 python3-venv
   fi
   if [ -n "$tests" ]; then
     has_valgrind || need "valgrind (tests count instructions)" valgrind
-    has_python || need "Python 3 with venv (one test runs a Python producer)" python3 python3-venv
   fi
 }
 

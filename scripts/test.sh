@@ -87,7 +87,7 @@ install_postfix() { # for one of the end-to-end tests; needs Debian and root
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
       postfix sasl2-bin libsasl2-modules >/dev/null && return
   fi
-  echo "Postfix cannot be installed here. The story about it will be NOT TESTED."
+  echo "Postfix cannot be installed here. The story about it will fail."
 }
 
 install_monitors() { # for the stories with real monitors; needs Debian and root
@@ -103,7 +103,7 @@ install_monitors() { # for the stories with real monitors; needs Debian and root
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
       "${missing[@]}" >/dev/null && return
   fi
-  echo "${missing[*]} cannot be installed here. The stories with them will be NOT TESTED."
+  echo "${missing[*]} cannot be installed here. The stories with them will fail."
 }
 
 install_chromium() { # for the stories about the page; needs Debian and root
@@ -112,7 +112,7 @@ install_chromium() { # for the stories about the page; needs Debian and root
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
       chromium chromium-driver >/dev/null && return
   fi
-  echo "Chromium cannot be installed here. The stories about the page will be NOT TESTED."
+  echo "Chromium cannot be installed here. The stories about the page will fail."
 }
 
 install_clients() { # for the story with real clients; needs Debian and root
@@ -124,7 +124,7 @@ install_clients() { # for the story with real clients; needs Debian and root
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
       "${missing[@]}" >/dev/null && return
   fi
-  echo "${missing[*]} cannot be installed here. The story with these clients will be NOT TESTED."
+  echo "${missing[*]} cannot be installed here. The story with these clients will fail."
 }
 
 unpack_proxies() { # for the story with proxies; needs Debian
@@ -136,7 +136,7 @@ unpack_proxies() { # for the story with proxies; needs Debian
       mkdir -p "$folder" && cd "$folder" &&
         { apt-get download -qq "$proxy" || { apt-get update -qq && apt-get download -qq "$proxy"; }; } &&
         dpkg-deb --extract "$proxy"_*.deb . && rm "$proxy"_*.deb
-    ) || echo "$proxy cannot be downloaded here. The story with it will be NOT TESTED."
+    ) || echo "$proxy cannot be downloaded here. The story with it will fail."
   done
 }
 
@@ -159,6 +159,7 @@ export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
 
 stage "format" cargo fmt --all --check
+stage "lints of JavaScript, Python and shell" scripts/lint/run.sh
 stage "the modules of the page" node --test state-service/tests/page/*.test.js
 stage "lints and build" cargo build --locked --workspace --all-targets
 stage "unit, property and golden tests" cargo test --locked --workspace --lib --bins "${without_servers[@]}"
@@ -170,6 +171,7 @@ fi
 PROMTOOL=$(scripts/promtool.sh)
 export PROMTOOL
 stage "alert rules" "$PROMTOOL" test rules examples/monitoring/alerts.test.yml
+stage "the linters' own tests" scripts/lint/test.sh
 stage "doc tests" cargo test --locked --workspace --doc
 stage "a new scenario" try_new_scenario
 stage "the test servers' own tests" cargo test --locked --workspace "${of_servers[@]}"

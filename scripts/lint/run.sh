@@ -1,0 +1,85 @@
+#!/usr/bin/env bash
+# Lints JavaScript, Python and shell files, and checks the types of JavaScript (JSDoc) and Python outside of tests.
+#
+#   scripts/lint/run.sh           all files that git does not ignore, except those in exempt.txt
+#   scripts/lint/run.sh FILE...   these files, relative to the current folder
+#
+# The tools for a language are installed when it first has a file to check.
+set -euo pipefail
+here=$(cd "$(dirname "$0")" && pwd)
+
+npm_packages=(eslint@9.39.5 @eslint/js@9.39.5 globals@17.15.1 typescript@5.9.3)
+python_packages=(ruff==0.17.8 mypy==2.5.0)
+versions=$(cksum <<<"${npm_packages[*]} ${python_packages[*]}" | cut -d ' ' -f 1)
+tools=${XDG_CACHE_HOME:-$HOME/.cache}/shared-state/linters-$versions
+
+files=("$@")
+if [ $# = 0 ]; then
+  cd "$here/../.."
+  mapfile -t files < <(git -c core.quotePath=off ls-files --cached --others --exclude-standard | grep -vxFf "$here/exempt.txt")
+fi
+
+javascript=() python=() shell=()
+for file in "${files[@]}"; do
+  [ -f "$file" ] || continue
+  case ${file##*/} in
+    *.js | *.mjs | *.cjs) javascript+=("$file") ;;
+    *.py) python+=("$file") ;;
+    *.sh | *.bash) shell+=("$file") ;;
+    *.*) ;;
+    *)
+      case $(head -n 1 "$file" | tr -d '\0') in
+        '#!'*python*) python+=("$file") ;;
+        '#!'*[/\ ]sh* | '#!'*[/\ ]bash*) shell+=("$file") ;;
+      esac
+      ;;
+  esac
+done
+
+without_tests() { printf '%s\n' "$@" | grep -vE '(^|/)tests/|\.test\.[cm]?js$|(^|/)test_[^/]*\.py$' || true; }
+
+lint_javascript() {
+  local sources errors
+  if [ ! -x "$tools/node_modules/.bin/tsc" ]; then
+    "$here/../setup.sh" npm
+    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$tools" "${npm_packages[@]}"
+  fi
+  # The settings must be beside the packages that they import.
+  cat >"$tools/eslint.config.mjs" <<'END'
+import js from "@eslint/js";
+import globals from "globals";
+export default [
+  js.configs.recommended,
+  { languageOptions: { globals: globals.browser } },
+  { files: ["**/tests/**", "**/*.test.*", "**/scripts/**"], languageOptions: { globals: globals.node } },
+];
+END
+  "$tools/node_modules/.bin/eslint" --config "$tools/eslint.config.mjs" --max-warnings 0 "$@"
+  mapfile -t sources < <(without_tests "$@")
+  if [ ${#sources[@]} = 0 ]; then return; fi
+  errors=$("$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --pretty false \
+    --target es2022 --module es2022 --moduleResolution bundler "${sources[@]}") && return
+  # tsc also checks imported files, which may be exempt. Its indented lines only explain the line before.
+  if grep -v '^ ' <<<"$errors" | grep -vFf <(sed 's/$/(/' "$here/exempt.txt"); then return 1; fi
+}
+
+lint_python() {
+  local sources file
+  if [ ! -x "$tools/venv/bin/mypy" ]; then
+    "$here/../setup.sh" python
+    python3 -m venv "$tools/venv"
+    "$tools/venv/bin/pip" install --quiet --disable-pip-version-check "${python_packages[@]}"
+  fi
+  "$tools/venv/bin/ruff" check --isolated --no-cache --quiet --extend-select B,I,UP "$@"
+  mapfile -t sources < <(without_tests "$@")
+  # One at a time, because mypy refuses two scripts with the same name.
+  for file in "${sources[@]}"; do
+    "$tools/venv/bin/mypy" --strict --allow-untyped-calls --follow-imports silent --ignore-missing-imports \
+      --no-error-summary --cache-dir "$tools/mypy-cache" "$file"
+  done
+}
+
+if [ ${#shell[@]} != 0 ]; then shellcheck "${shell[@]}"; fi
+if [ ${#javascript[@]} != 0 ]; then lint_javascript "${javascript[@]}"; fi
+if [ ${#python[@]} != 0 ]; then lint_python "${python[@]}"; fi
+echo "lint: ${#javascript[@]} JavaScript, ${#python[@]} Python and ${#shell[@]} shell files pass"
