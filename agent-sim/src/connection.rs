@@ -68,7 +68,7 @@ impl Found {
 }
 
 /// A state service that starts at the same time registers its schema within this time.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Args {
     /// Name of the topic to which the reports are sent.
@@ -127,7 +127,7 @@ impl Args {
             let passes = |error: &anyhow::Error| {
                 matches!(error.downcast_ref(), Some(registry::Error::Unavailable(_)))
             };
-            let may_wait = began.elapsed() < REGISTERED_WITHIN;
+            let may_wait = began.elapsed() < REGISTRATION_TIMEOUT;
             match self.schema(&registry, own, may_wait).await {
                 Ok(Some((schema, found))) => {
                     let checks = CheckWriter::new(registry, &topic, &found.text)?;

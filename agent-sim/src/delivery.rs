@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// After Ctrl-C, queued reports are given up if they are not delivered within this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Counts delivered and failed reports. librdkafka calls it for each report.
 #[derive(Debug)]
@@ -181,7 +181,7 @@ impl Delivery {
         while self.producer.in_flight_count() > 0 {
             if shutdown.is_cancelled() {
                 let since = *asked_to_stop.get_or_insert_with(Instant::now);
-                if since.elapsed() > PATIENCE {
+                if since.elapsed() > DELIVERY_TIMEOUT {
                     self.producer
                         .purge(PurgeConfig::default().queue().inflight());
                 }

@@ -3,34 +3,29 @@
 use std::{
     collections::HashSet,
     fs::File,
-    io::{self, BufRead, BufReader, Cursor, ErrorKind, Read as _},
+    io::{self, BufRead, BufReader},
     path::PathBuf,
-    sync::{
-        Arc,
-        mpsc::{Receiver, RecvTimeoutError, sync_channel},
-    },
+    sync::mpsc::{Receiver, RecvTimeoutError, sync_channel},
     time::Duration,
 };
 
 use anyhow::{Context as _, bail};
 use clap::Parser;
-use common::{config::Validate, output, shutdown::Shutdown, telemetry, text};
-use flate2::bufread::MultiGzDecoder;
-use serde_json::Value;
+use common::{avro::recording, config::Validate, output, shutdown::Shutdown, telemetry};
 
 use crate::{
     connection,
     delivery::Delivery,
     ndjson::{self, Replay},
     pace::{Pacer, Speed, now_ms},
-    profile::{self, Profile},
+    profile,
     progress::Progress,
     record::Record,
     summary::Summary,
 };
 
 /// Maximum number of unknown fields that are named.
-const MOST_UNKNOWN: usize = 20;
+const MAX_UNKNOWN_FIELDS: usize = 20;
 
 /// Send a recording: one report per line, as JSON
 ///
@@ -121,86 +116,19 @@ fn read(config: &Config) -> anyhow::Result<Receiver<io::Result<Vec<u8>>>> {
     std::thread::Builder::new()
         .name("replay-reader".into())
         .spawn(move || {
-            let mut from = match as_lines(from) {
-                Ok(from) => from,
+            let lines = match recording::open(from) {
+                Ok(lines) => lines,
                 Err(error) => return drop(to.send(Err(error))),
             };
-            loop {
-                let mut line = Vec::new();
-                let read = match from.read_until(b'\n', &mut line) {
-                    Ok(0) => break,
-                    Ok(_) => Ok(line),
-                    Err(error) => Err(error),
-                };
-                let broken = read.is_err();
-                if to.send(read).is_err() || broken {
+            for line in lines {
+                let is_broken = line.is_err();
+                if to.send(line).is_err() || is_broken {
                     break;
                 }
             }
         })
         .context("cannot start a thread")?;
     Ok(lines)
-}
-
-/// Makes lines of JSON in UTF-8 from a recording in any form.
-fn as_lines(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + Send>> {
-    let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
-    match from.fill_buf()? {
-        [0x1f, 0x8b, ..] => from = Box::new(BufReader::new(MultiGzDecoder::new(from))),
-        [b'P', b'K', 3, 4, ..]
-        | [0x28, 0xb5, 0x2f, 0xfd, ..]
-        | [0xfd, b'7', b'z', ..]
-        | [b'B', b'Z', b'h', ..] => {
-            return Err(invalid(
-                "it is compressed, but not with gzip: unpack it first".to_owned(),
-            ));
-        }
-        _ => {}
-    }
-    let mut from = in_utf8(from)?;
-    let start = from.fill_buf()?.trim_ascii_start();
-    // A line of a log can begin with a bracket, too. It is only a bad line.
-    if !start
-        .strip_prefix(b"[")
-        .is_some_and(|rest| rest.trim_ascii_start().starts_with(b"{"))
-    {
-        return Ok(from);
-    }
-    let reports: Vec<Value> = serde_json::from_reader(from)
-        .map_err(|e| invalid(format!("it is not a whole JSON array: {e}")))?;
-    let lines: String = reports
-        .iter()
-        .map(|report| report.to_string() + "\n")
-        .collect();
-    Ok(Box::new(Cursor::new(lines)))
-}
-
-/// Removes a byte-order mark, and converts UTF-16 to UTF-8. Windows PowerShell writes UTF-16 when output is redirected
-/// to a file.
-fn in_utf8(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + Send>> {
-    const MARK: &[u8] = "\u{feff}".as_bytes();
-    let start = from.fill_buf()?;
-    if start.starts_with(MARK) {
-        from.consume(MARK.len());
-    } else if text::is_utf16(start) {
-        let mut bytes = Vec::new();
-        from.read_to_end(&mut bytes)?;
-        let text =
-            text::decode(bytes).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?;
-        return Ok(Box::new(Cursor::new(text)));
-    }
-    Ok(from)
-}
-
-/// Parses a line of the recording; `None` if it is blank. See [`ndjson::parse_with`] for `is_mistake`.
-fn parse(
-    line: &[u8],
-    profile: &Arc<Profile>,
-    is_mistake: impl FnMut(&str) -> bool,
-) -> Result<Option<Record>, String> {
-    // Refuse other encodings than UTF-8: guessing could change the names of sites.
-    let line = str::from_utf8(line).map_err(|_| "not UTF-8: save the file as UTF-8")?;
-    ndjson::parse_with(line, profile, is_mistake)
 }
 
 fn replay(
@@ -246,7 +174,10 @@ fn send_all(
         number += 1;
         let line = line.with_context(|| format!("{}, line {number}", config.file.display()))?;
         let is_mistake = |name: &str| {
-            if !config.strict && unknown.len() < MOST_UNKNOWN && unknown.insert(name.to_owned()) {
+            if !config.strict
+                && unknown.len() < MAX_UNKNOWN_FIELDS
+                && unknown.insert(name.to_owned())
+            {
                 let file = config.file.display();
                 output::complain(format!(
                     "{file}, line {number}: the schema has no field {name:?}; it is left out"
@@ -254,7 +185,7 @@ fn send_all(
             }
             config.strict
         };
-        let mut report = match parse(&line, &delivery.profile, is_mistake) {
+        let mut report = match ndjson::parse_bytes(&line, &delivery.profile, is_mistake) {
             Ok(Some(report)) => report,
             Ok(None) => continue,
             Err(why) if config.strict => {
@@ -342,59 +273,18 @@ mod tests {
     use common::schema::SITE_ATTACK_REPORT;
 
     use super::*;
-    use crate::{profile::Settings, schema::Schema};
-
-    #[test]
-    fn recordings_of_other_programs_are_read_or_refused() {
-        let sample = include_str!("../samples/wave.ndjson");
-        let with_mark = format!("\u{feff}{sample}").replace('\n', "\r\n");
-        let utf16: Vec<u8> = with_mark
-            .encode_utf16()
-            .flat_map(u16::to_le_bytes)
-            .collect();
-        let schema = Schema::parse(SITE_ATTACK_REPORT, &[]).unwrap();
-        let profile = Arc::new(Profile::new(schema, Settings::default()).unwrap());
-        let parse = |line: &[u8]| parse(line, &profile, |_| true);
-        let expected: Vec<_> = sample.lines().map(|line| parse(line.as_bytes())).collect();
-        let array = format!(" [\n{}]", sample.trim().replace('\n', ",\n"));
-        let mut gzip = Vec::new();
-        flate2::read::GzEncoder::new(&utf16[..], flate2::Compression::fast())
-            .read_to_end(&mut gzip)
-            .unwrap();
-        for (refused, why) in [
-            (&array.as_bytes()[..900], "not a whole JSON array"),
-            (b"PK\x03\x04", "unpack it first"),
-        ] {
-            let error = as_lines(Box::new(Cursor::new(refused.to_vec())))
-                .err()
-                .unwrap();
-            assert!(error.to_string().contains(why), "{error}");
-        }
-        for bytes in [
-            sample.into(),
-            with_mark.into_bytes(),
-            utf16,
-            array.into_bytes(),
-            gzip,
-        ] {
-            let mut from = as_lines(Box::new(Cursor::new(bytes))).unwrap();
-            let mut read = Vec::new();
-            from.read_to_end(&mut read).unwrap();
-            let read: Vec<_> = read.split_inclusive(|b| *b == b'\n').map(parse).collect();
-            assert_eq!(read, expected);
-        }
-        let windows_1252 = b"{\"object_id\": \"z\xfcrich.example\"}";
-        assert!(parse(windows_1252).unwrap_err().contains("UTF-8"));
-    }
+    use crate::{
+        profile::{Profile, Settings},
+        schema::Schema,
+    };
+    use std::sync::Arc;
 
     #[test]
     fn the_reports_of_an_agent_have_different_times() {
         let schema = Schema::parse(SITE_ATTACK_REPORT, &[]).unwrap();
         let profile = Arc::new(Profile::new(schema, Settings::default()).unwrap());
         let line = include_str!("../samples/wave.ndjson").lines().next();
-        let report = parse(line.unwrap().as_bytes(), &profile, |_| true)
-            .unwrap()
-            .unwrap();
+        let report = ndjson::parse(line.unwrap(), &profile).unwrap().unwrap();
         let mut clock = Clock::default();
         let times: Vec<i64> = (0..20).map(|_| clock.now_ms(&report)).collect();
         assert!(times.is_sorted_by(|a, b| a < b), "{times:?}");

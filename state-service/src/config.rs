@@ -15,7 +15,7 @@ use common::{
 };
 use engine::{kafka::transactional::transactional, scenario::general::Scenario};
 
-use crate::{mapping::Mappings, rules::parse_lifetime};
+use crate::{incidents::rules::parse_lifetime, objects::mapping::Mappings};
 
 /// Turns the reports of agents into one trusted state per object, and answers a REST API on any instance
 ///
@@ -23,7 +23,7 @@ use crate::{mapping::Mappings, rules::parse_lifetime};
 /// Every flag can also be set by its environment variable, or in a TOML file under its own name (`quorum = 3`). A flag wins
 /// over the environment, the environment over the file.
 #[derive(Debug, Clone, Parser)]
-#[command(name = program(), version, after_help = examples())]
+#[command(name = program(), version)]
 // clap names a group after its struct. Without this, a scenario with a settings struct `Config` would have the same
 // group twice.
 #[group(skip)]
@@ -97,23 +97,6 @@ pub struct Config<S: Scenario> {
     /// Settings of the logs
     #[command(flatten)]
     pub telemetry: telemetry::Args,
-}
-
-fn examples() -> String {
-    let program = program();
-    // Only the shipped program can run files.
-    let files = match program.as_str() {
-        "state-service" if cfg!(feature = "files") => {
-            "\n\nWith --scenario FILE or --scenario site-down, it runs that scenario instead of site-attack. state-service check FILE checks such a file."
-        }
-        _ => "",
-    };
-    format!(
-        "Example: {program} --bootstrap-servers localhost:9092 --schema-registry-url http://localhost:8081\n\n\
-         {program} backtest shows what other rules would have done; see {program} backtest --help.\n\n\
-         {program} verify recomputes the published states; see {program} verify --help.\n\n\
-         {program} reset takes an application back to its beginning; see {program} reset --help.{files}"
-    )
 }
 
 /// The settings that a service has even if it does not vote. [`Config`] has the same fields itself, because programs use

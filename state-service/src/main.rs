@@ -3,13 +3,9 @@
 use engine::scenario::majority::KOfN;
 use site_attack::SiteAttackBy;
 
-#[cfg(feature = "files")]
-mod files;
-
 fn main() -> std::process::ExitCode {
-    let site_attack = state_service::main::<SiteAttackBy<KOfN>>;
     #[cfg(feature = "files")]
-    return files::main(site_attack);
+    return state_service::main_with_files::<SiteAttackBy<KOfN>>();
     #[cfg(not(feature = "files"))]
-    site_attack()
+    state_service::main::<SiteAttackBy<KOfN>>()
 }

@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::Xoshiro256PlusPlus};
 use crate::waves::{Attack, Sky, Waves, millis};
 
 /// Maximum delay of a report, as a number of slots.
-const LONGEST_DELAY: u64 = 10_000;
+const MAX_DELAY: u64 = 10_000;
 /// Values of `attack_kind` in reports of an attack.
 const KINDS: [&str; 3] = ["http-flood", "syn-flood", "credential-stuffing"];
 
@@ -183,7 +183,7 @@ impl Generator {
     }
 
     fn hold(&mut self, report: Option<Observation>) {
-        let longest = (2 * self.pairs).clamp(2, LONGEST_DELAY);
+        let longest = (2 * self.pairs).clamp(2, MAX_DELAY);
         let due = self.slot + self.rng.random_range(1..=longest);
         if let Some(report) = report {
             self.held.insert((due, self.turn), report);

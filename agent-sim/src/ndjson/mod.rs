@@ -5,9 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use common::{schema::CheckFields, time::other_unit};
+use common::{avro::recording, schema::CheckFields, time::other_unit};
 use serde::Serialize;
-use serde_json::{Map, Value};
 
 use crate::{checks, pace::Speed, profile::Profile, record::Record};
 
@@ -27,20 +26,20 @@ pub fn parse(line: &str, profile: &Arc<Profile>) -> Result<Option<Record>, Strin
 pub fn parse_with(
     line: &str,
     profile: &Arc<Profile>,
+    is_mistake: impl FnMut(&str) -> bool,
+) -> Result<Option<Record>, String> {
+    parse_bytes(line.as_bytes(), profile, is_mistake)
+}
+
+/// Like [`parse_with`], for a line that may not be UTF-8.
+pub(crate) fn parse_bytes(
+    line: &[u8],
+    profile: &Arc<Profile>,
     mut is_mistake: impl FnMut(&str) -> bool,
 ) -> Result<Option<Record>, String> {
-    // Files that were joined can have a byte-order mark at the beginning of each part.
-    let line = line.trim_start_matches('\u{feff}');
-    if line.trim().is_empty() {
+    let Some(mut fields) = recording::parse_line(line)? else {
         return Ok(None);
-    }
-    if !line.trim_start().starts_with('{') {
-        return Err("not a JSON object: a recording has one on each line".to_owned());
-    }
-    let mut fields: Map<String, Value> = serde_json::from_str(line).map_err(|e| {
-        // Remove the line number from the error. It is always 1, because serde_json gets a single line.
-        e.to_string().replace(" at line 1 column", " at column")
-    })?;
+    };
     fields.retain(|name, _| {
         profile.schema.position(name).is_some() || checks::is_field(name) || is_mistake(name)
     });

@@ -2,6 +2,8 @@ use common::schema::{CheckCodec, SITE_ATTACK_REPORT, SiteAttackReport, SiteAttac
 use proptest::prelude::*;
 use serde_json::json;
 
+use serde_json::Value;
+
 use super::*;
 use crate::{profile::Settings, schema::Schema};
 

@@ -20,6 +20,8 @@ mod aliases;
 mod flat;
 mod plain;
 pub mod put;
+#[doc(hidden)]
+pub mod recording;
 
 /// A parsed record schema with its id in the schema registry.
 #[derive(Debug)]

@@ -43,6 +43,9 @@ mod outcomes;
 pub mod query;
 pub mod reset;
 mod tasks;
+#[cfg(feature = "test-instance")]
+#[doc(hidden)]
+pub mod tests;
 mod view;
 mod workers;
 

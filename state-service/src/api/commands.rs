@@ -1,0 +1,199 @@
+//! Handlers for the commands of operators. The answer has the position of the command in the reports topic. With `?wait`,
+//! it is sent when the command has been applied, or when the time is over.
+
+use std::time::Duration;
+
+use axum::{
+    Json,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
+use common::{http::Problem, schema::Action};
+use engine::scenario::general::Scenario;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{
+    body::JsonBody,
+    context::ScenarioApp,
+    etag::IfMatch,
+    extract::{ObjectId, Running, WriteRequest},
+};
+use crate::objects::{
+    bulk::{BulkCommand, BulkResult},
+    commands::{CommandArguments, OperatorCommand},
+    execute::WriteReceipt,
+};
+
+// The serde names of these types are their names in the OpenAPI document, and so in generated clients.
+
+/// Body of a request that sets the state of an object.
+#[derive(Debug, Deserialize)]
+#[serde(rename = "Set", deny_unknown_fields)]
+pub(super) struct OverrideBody {
+    /// The verdict to set: one of the scenario's verdicts.
+    verdict: String,
+    /// Name of the operator.
+    operator: Option<String>,
+    /// The operator's reason for the override.
+    note: Option<String>,
+    /// How long the override lasts, such as `15m`. Without this field, it lasts until an operator ends it.
+    expires_in: Option<String>,
+}
+
+impl From<OverrideBody> for CommandArguments {
+    fn from(body: OverrideBody) -> Self {
+        Self {
+            operator: body.operator,
+            verdict: Some(body.verdict),
+            note: body.note,
+            expires_in: body.expires_in,
+        }
+    }
+}
+
+/// Body of a request that acknowledges or silences an object.
+#[derive(Debug, Deserialize)]
+#[serde(rename = "Note", deny_unknown_fields)]
+pub(super) struct NoteBody {
+    /// Name of the operator.
+    operator: Option<String>,
+    /// The operator's note for others who read the state.
+    note: Option<String>,
+    /// How long the acknowledgement or the silence lasts, such as `15m`.
+    expires_in: Option<String>,
+}
+
+impl From<NoteBody> for CommandArguments {
+    fn from(body: NoteBody) -> Self {
+        Self {
+            operator: body.operator,
+            verdict: None,
+            note: body.note,
+            expires_in: body.expires_in,
+        }
+    }
+}
+
+/// Body of the answer to a request that changed an object.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Written {
+    /// Position of the command, such as `3:1042`. A read with this position as `at_least` sees the change.
+    position: String,
+    /// Was the command applied before the answer was sent?
+    applied: bool,
+    /// Why the record will not have the effect that the client expects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+impl WriteReceipt {
+    fn status(&self) -> StatusCode {
+        if self.is_applied {
+            StatusCode::OK
+        } else {
+            StatusCode::ACCEPTED
+        }
+    }
+}
+
+impl IntoResponse for WriteReceipt {
+    fn into_response(self) -> Response {
+        let status = self.status();
+        let written = Written {
+            position: self.position.to_string(),
+            applied: self.is_applied,
+            warning: self.warning,
+        };
+        (status, Json(written)).into_response()
+    }
+}
+
+/// Executes the command `C`, whose arguments are in the body `B`.
+pub(super) async fn with_body<S: Scenario, C: OperatorCommand, B: Into<CommandArguments>>(
+    Running(app): Running<ScenarioApp<S>>,
+    ObjectId(id): ObjectId,
+    request: WriteRequest,
+    IfMatch(condition): IfMatch,
+    JsonBody(body): JsonBody<B>,
+) -> Result<WriteReceipt, Problem> {
+    let mut arguments: CommandArguments = body.into();
+    arguments.operator = request.operator(arguments.operator);
+    let id = app.objects.stored_id(id, Duration::ZERO).await?;
+    Ok(app
+        .objects
+        .execute::<C>(&id, arguments, condition, request.deadline)
+        .await?)
+}
+
+/// Executes the command `C`, whose only argument is the operator.
+pub(super) async fn without_body<S: Scenario, C: OperatorCommand>(
+    Running(app): Running<ScenarioApp<S>>,
+    ObjectId(id): ObjectId,
+    request: WriteRequest,
+    IfMatch(condition): IfMatch,
+) -> Result<WriteReceipt, Problem> {
+    let arguments = CommandArguments {
+        operator: request.operator(None),
+        ..CommandArguments::default()
+    };
+    let id = app.objects.stored_id(id, Duration::ZERO).await?;
+    Ok(app
+        .objects
+        .execute::<C>(&id, arguments, condition, request.deadline)
+        .await?)
+}
+
+/// Body of a request that changes many objects.
+#[derive(Debug, Deserialize)]
+#[serde(rename = "Order", deny_unknown_fields)]
+pub(super) struct BulkRequest {
+    /// Ids of the objects.
+    objects: Vec<String>,
+    action: Action,
+    /// The verdict for `SET_STATE`.
+    verdict: Option<String>,
+    /// Name of the operator.
+    operator: Option<String>,
+    /// The operator's reason.
+    note: Option<String>,
+    /// How long the acknowledgement, the silence or the override lasts, such as `15m`.
+    expires_in: Option<String>,
+    /// Should `ACKNOWLEDGE` also replace existing acknowledgements?
+    #[serde(default)]
+    take_over: bool,
+}
+
+/// PATCH /v1/objects: executes the same command for many objects. The results have the order of the ids.
+pub(super) async fn bulk<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    request: WriteRequest,
+    IfMatch(condition): IfMatch,
+    JsonBody(body): JsonBody<BulkRequest>,
+) -> Result<Json<Value>, Problem> {
+    if condition.is_some() {
+        let why = "If-Match has the version of one object: send a request for each object";
+        return Err(Problem::bad_request(why));
+    }
+    let command = BulkCommand {
+        action: body.action,
+        arguments: CommandArguments {
+            operator: request.operator(body.operator),
+            verdict: body.verdict,
+            note: body.note,
+            expires_in: body.expires_in,
+        },
+        take_over: body.take_over,
+        deadline: request.deadline,
+    };
+    let results = app.objects.execute_all(&body.objects, &command).await?;
+    let show = |(id, BulkResult { receipt, before })| {
+        let (status, name, text) = match receipt.map_err(Problem::from) {
+            Ok(receipt) => (receipt.status(), "position", receipt.position.to_string()),
+            Err(problem) => (problem.status(), "detail", problem.detail().to_owned()),
+        };
+        json!({"object_id": id, "status": status.as_u16(), "before": before, name: text})
+    };
+    let results: Vec<Value> = body.objects.iter().zip(results).map(show).collect();
+    Ok(Json(json!({ "results": results })))
+}

@@ -1,0 +1,75 @@
+//! Answers health checks, and requests for the metrics and for the state of the cluster.
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json, extract::State};
+use common::http::{Problem, access::Caller};
+use engine::instance::query::View;
+use serde::{Deserialize, Serialize};
+
+use super::context::ApiContext;
+use crate::cluster::ClusterError;
+
+/// GET /livez: status 200 if no thread of the process is stuck. Otherwise, the process should be restarted.
+pub(crate) async fn live<A>(State(context): State<ApiContext<A>>) -> Result<&'static str, Problem> {
+    let stuck = match context.cluster() {
+        Ok(cluster) => cluster.query.view().borrow().stuck.clone(),
+        // The service is still starting, and waits for Kafka or the registry.
+        Err(_) => None,
+    };
+    stuck.map_or(Ok("alive\n"), |why| Err(Problem::unavailable(why)))
+}
+
+/// GET /readyz: status 200 if the instance processes all partitions that it owns.
+pub(crate) async fn ready<A>(
+    State(context): State<ApiContext<A>>,
+) -> Result<&'static str, Problem> {
+    if context.stopping.is_cancelled() {
+        return Err(ClusterError::Stopping.into());
+    }
+    let cluster = context.cluster()?;
+    match &cluster.query.view().borrow().not_ready {
+        None => Ok("ready\n"),
+        Some(why) => Err(Problem::unavailable(why.clone())),
+    }
+}
+
+/// Who has sent the request.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Me {
+    /// Name of the user or token; null without access control.
+    name: Option<String>,
+    roles: Vec<String>,
+}
+
+/// GET /v1/me: who has sent the request, and what the caller may do.
+pub(crate) async fn me(Extension(caller): Extension<Caller>) -> Json<Me> {
+    Json(Me {
+        roles: caller.roles.names().map(str::to_owned).collect(),
+        name: caller.name,
+    })
+}
+
+/// GET /metrics: all metrics in the text format of Prometheus.
+pub(crate) async fn metrics<A>(State(context): State<ApiContext<A>>) -> String {
+    context.metrics.render()
+}
+
+/// The instances and partitions of the application, as this instance knows them.
+#[derive(Serialize)]
+pub(crate) struct ClusterView {
+    #[serde(flatten)]
+    view: View,
+    /// Id of each instance that does not answer at its advertised address, with the reason.
+    unreachable: BTreeMap<String, String>,
+}
+
+/// GET /v1/cluster: the instances and partitions of the application.
+pub(crate) async fn cluster<A>(
+    State(context): State<ApiContext<A>>,
+) -> Result<Json<ClusterView>, Problem> {
+    let cluster = context.cluster()?;
+    let view = cluster.query.view().borrow().clone();
+    let unreachable = cluster.peers.unreachable();
+    Ok(Json(ClusterView { view, unreachable }))
+}

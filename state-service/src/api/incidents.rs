@@ -1,0 +1,121 @@
+//! Handlers for incidents.
+
+use std::time::Duration;
+
+use axum::{
+    Json,
+    http::header,
+    response::{IntoResponse as _, Response},
+};
+use common::{http::Problem, incident::began_ms, now_ms};
+use engine::scenario::general::Scenario;
+use serde::Deserialize;
+
+use super::{
+    context::ScenarioApp,
+    extract::{Params, PathParam, Running},
+};
+use crate::{
+    incidents::selection::{IncidentPage, IncidentQuery, IncidentStatus},
+    objects::{
+        list::{MAX_PAGE_SIZE, VerdictFilter},
+        read::check_id,
+    },
+};
+
+/// Query parameters of a request for a list of incidents.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct IncidentOptions {
+    /// Only incidents that were open at this time or later. The default is 24 hours ago.
+    since: Option<String>,
+    /// Only incidents that began at this time or earlier.
+    until: Option<String>,
+    /// Only incidents with one of these verdicts, which are separated by commas.
+    verdict: Option<String>,
+    /// Only incidents of this object.
+    object: Option<String>,
+    status: Option<IncidentStatus>,
+    /// Only incidents that come after this one in the list. Clients take it from `next` of the previous page.
+    after: Option<String>,
+    /// Maximum number of incidents to return.
+    limit: Option<usize>,
+}
+
+/// GET /v1/incidents: a page of incidents, the newest first.
+pub(super) async fn list<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    Params(options): Params<IncidentOptions>,
+) -> Result<Json<IncidentPage>, Problem> {
+    let listed_ms = now_ms();
+    let time = |name, text: &str| {
+        common::time::moment(text, listed_ms)
+            .map_err(|why| Problem::bad_request(format!("{name}={text}: {why}")))
+    };
+    let after = options.after.map(|id| match began_ms(&id) {
+        Some(began_ms) => Ok((began_ms, id)),
+        None => Err(Problem::bad_request(
+            "after: pass the value of `next` from the previous page",
+        )),
+    });
+    let mut query = IncidentQuery {
+        since_ms: time("since", options.since.as_deref().unwrap_or("24h"))?,
+        until_ms: options.until.map(|text| time("until", &text)).transpose()?,
+        after: after.transpose()?,
+        verdicts: VerdictFilter::parse::<S>(options.verdict.as_deref())?,
+        object_id: None,
+        status: options.status,
+        limit: options
+            .limit
+            .unwrap_or(MAX_PAGE_SIZE)
+            .clamp(1, MAX_PAGE_SIZE),
+    };
+    if query
+        .until_ms
+        .is_some_and(|until_ms| until_ms < query.since_ms)
+    {
+        return Err(Problem::bad_request(
+            "until is before since, whose default is 24h",
+        ));
+    }
+    if let Some(id) = options.object {
+        check_id(&id, app.objects.max_object_id_bytes)?;
+        query.object_id = Some(app.objects.stored_id(id, Duration::ZERO).await?);
+    }
+    Ok(Json(app.incidents.list(query, listed_ms).await?))
+}
+
+/// Query parameters of a request for one incident.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TimelineOptions {
+    #[serde(default)]
+    format: Format,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Format {
+    #[default]
+    Json,
+    Markdown,
+}
+
+/// GET /v1/incidents/{id}: an incident with its timeline.
+pub(super) async fn get<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    PathParam(id): PathParam,
+    Params(options): Params<TimelineOptions>,
+) -> Result<Response, Problem> {
+    let timeline = app.incidents.timeline(&id).await?;
+    Ok(match options.format {
+        Format::Json => Json(timeline).into_response(),
+        Format::Markdown => {
+            let headers = [
+                (header::CONTENT_TYPE, "text/markdown; charset=utf-8"),
+                (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            ];
+            (headers, timeline.markdown(S::unit())).into_response()
+        }
+    })
+}

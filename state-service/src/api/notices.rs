@@ -1,0 +1,129 @@
+//! Passes on what the notifier says about mails that wait and about routes, so that the page can show it.
+
+use std::time::Duration;
+
+use axum::{
+    Json,
+    extract::State,
+    http::{Method, StatusCode},
+};
+use common::{config::secret::without_login, http::Problem};
+use engine::scenario::general::Scenario;
+use reqwest::Url;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{
+    context::{ApiContext, ScenarioApp},
+    extract::Params,
+};
+use crate::config::with_scheme;
+
+/// Timeout of a request to a notifier.
+const NOTIFIER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// GET /v1/notices: the answer of the active notifier.
+pub(crate) async fn notices<S: Scenario>(
+    State(context): State<ApiContext<ScenarioApp<S>>>,
+) -> Result<Json<Value>, Problem> {
+    ask(&context, "/v1/notices", |answer| {
+        answer["is_active"] == true
+    })
+    .await
+}
+
+/// Query parameters of a request for the routes of an object.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RoutesOptions {
+    object: String,
+}
+
+/// GET /v1/notices/routes?object=ID: the runbooks and contacts of an object, from any notifier.
+pub(crate) async fn routes<S: Scenario>(
+    State(context): State<ApiContext<ScenarioApp<S>>>,
+    about: Result<Params<RoutesOptions>, Problem>,
+) -> Result<Json<Value>, Problem> {
+    let Params(about) =
+        about.map_err(|_| Problem::bad_request("name the object: ?object=shop.example.com"))?;
+    let object: String = form_urlencoded::byte_serialize(about.object.as_bytes()).collect();
+    ask(
+        &context,
+        &format!("/v1/notices/routes?object={object}"),
+        |_| true,
+    )
+    .await
+}
+
+/// Asks one notifier after the other, until an answer `is_wanted`.
+async fn ask<S: Scenario>(
+    context: &ApiContext<ScenarioApp<S>>,
+    path: &str,
+    is_wanted: fn(&Value) -> bool,
+) -> Result<Json<Value>, Problem> {
+    let app = context.app()?;
+    if app.notifier_urls.is_empty() {
+        let why = "no notifier is known; set --notifier-url";
+        return Err(Problem::new(StatusCode::NOT_FOUND, why));
+    }
+    let mut others = Vec::new();
+    for url in &app.notifier_urls {
+        let scheme = if context.access.has_tls() {
+            "https"
+        } else {
+            "http"
+        };
+        let url = with_scheme(url.trim_end_matches('/'), scheme);
+        let shown = shown(&url);
+        let answer = async {
+            let request = app
+                .objects
+                .cluster
+                .client
+                .request(Method::GET, format!("{url}{path}"));
+            let answer = request.await?.timeout(NOTIFIER_TIMEOUT).send().await?;
+            answer.error_for_status()?.json::<Value>().await
+        };
+        match answer.await {
+            Ok(answer) if is_wanted(&answer) => return Ok(Json(answer)),
+            Ok(_) => others.push(format!("{shown} stands by")),
+            Err(error) if error.status() == Some(StatusCode::UNAUTHORIZED) => {
+                others.push(format!(
+                    "{shown} does not know this instance; the access files of both need the same [instances]"
+                ));
+            }
+            Err(error) => {
+                tracing::debug!(%error, shown, "a notifier did not answer");
+                others.push(format!("{shown} does not answer"));
+            }
+        }
+    }
+    Err(Problem::unavailable(format!(
+        "no notifier is active: {}",
+        others.join(", ")
+    )))
+}
+
+/// Removes the login from the URL of a notifier, because error messages show the URL to all clients with read access.
+fn shown(url: &str) -> String {
+    let url = Url::parse(url).map(without_login);
+    let url = url.as_ref().map_or("an invalid URL", Url::as_str);
+    url.trim_end_matches('/').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_password_is_shown() {
+        let cases = [
+            ("http://notifier:8090", "http://notifier:8090"),
+            ("https://me:secret@notifier/a", "https://notifier/a"),
+            ("http://me:secret@", "an invalid URL"),
+        ];
+        for (url, expected) in cases {
+            assert_eq!(shown(url), expected);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Handlers that read one object: its state, its reports, its history, or what would change its verdict.
+
+use axum::{
+    Json,
+    body::Bytes,
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use common::http::Problem;
+use engine::scenario::{general::Scenario, view};
+use serde::Serialize;
+
+use super::{context::ScenarioApp, error::no_such_route, etag::StateVersion, extract::Running};
+use crate::{
+    cluster::{
+        Cluster, RemoteAnswer,
+        batches::MAX_OBJECTS,
+        client::OUTCOME,
+        gather::GatherScope,
+        position::CommandOutcome,
+        read::{ObjectRead, ReadResult},
+    },
+    objects::{ObjectError, ObjectService, idn, read::KnownObject},
+};
+
+/// GET /v1/objects/{id}: the state of an object.
+pub(super) async fn get<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    read: ObjectRead,
+) -> Result<Response, Problem> {
+    state(&app.objects, read).await
+}
+
+/// The answer to `GET /v1/objects/{id}`.
+pub(super) async fn state<S: Scenario>(
+    objects: &ObjectService<S>,
+    read: ObjectRead,
+) -> Result<Response, Problem> {
+    let (read, found) = objects.read(read).await?;
+    let ReadResult::Local(task, row) = found else {
+        return pass_on(read.id, found);
+    };
+    let state = row.map_or(Ok(None), |row| objects.state(&read.id, &row));
+    let mut response = match state.map_err(|e| Problem::internal(&e))? {
+        Some(state) => {
+            // `axum::Json` begins with a small buffer, and would copy most states several times.
+            let mut body = Vec::with_capacity(1_024);
+            serde_json::to_writer(&mut body, &state).map_err(|e| Problem::internal(&e))?;
+            let mut response = json(&read.id, body.into());
+            response.extensions_mut().insert(StateVersion {
+                version: state.version,
+            });
+            response
+        }
+        None => Problem::from(ObjectError::UnknownObject(read.id)).into_response(),
+    };
+    if let Some(position) = read.at_least {
+        let outcome = CommandOutcome::from(task.outcome(position.offset));
+        response.headers_mut().insert(OUTCOME, outcome.to_header());
+    }
+    Ok(response)
+}
+
+/// GET /v1/objects/{id}/reports: the latest report of each agent about an object.
+pub(super) async fn reports<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    read: ObjectRead,
+) -> Result<Response, Problem> {
+    at_owner(&app, read, |object| app.objects.reports(object)).await
+}
+
+/// GET /v1/objects/{id}/history: the last transitions of an object.
+pub(super) async fn history<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    read: ObjectRead,
+) -> Result<Response, Problem> {
+    at_owner(&app, read, async |object| Ok(object.history::<S>())).await
+}
+
+/// GET /v1/objects/{id}/votes-needed: how many further votes would change the verdict.
+pub(super) async fn votes_needed<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    read: ObjectRead,
+) -> Result<Response, Problem> {
+    let count = async |object| app.objects.count(&object, view::votes_needed::<S>);
+    at_owner(&app, read, count).await
+}
+
+/// GET /v1/objects/{id}/agents-needed: how many of the agents must agree to change the verdict.
+pub(super) async fn agents_needed<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    read: ObjectRead,
+) -> Result<Response, Problem> {
+    let count = async |object| app.objects.count(&object, view::agents_needed::<S>);
+    at_owner(&app, read, count).await
+}
+
+/// Answers with what `show` makes of an object. If another instance owns the object, that one gets the request.
+async fn at_owner<S: Scenario, T: Serialize, F: Future<Output = Result<T, ObjectError>>>(
+    app: &ScenarioApp<S>,
+    read: ObjectRead,
+    show: impl FnOnce(KnownObject) -> F,
+) -> Result<Response, Problem> {
+    match app.objects.read(read).await? {
+        (read, ReadResult::Local(_, row)) => {
+            Ok(Json(show(KnownObject::new(read.id, row)?).await?).into_response())
+        }
+        (read, found) => pass_on(read.id, found),
+    }
+}
+
+/// Answers with what another instance has found for the object `id`.
+pub(super) fn pass_on(id: String, found: ReadResult) -> Result<Response, Problem> {
+    match found {
+        ReadResult::Remote(answer) => Ok(answer.into_response()),
+        ReadResult::Batched(Some(state)) => Ok(json(&id, state)),
+        ReadResult::Batched(None) | ReadResult::Local(..) => {
+            Err(ObjectError::UnknownObject(id).into())
+        }
+    }
+}
+
+impl IntoResponse for RemoteAnswer {
+    fn into_response(self) -> Response {
+        let mut response = Response::new(self.body.into());
+        (*response.status_mut(), *response.headers_mut()) = (self.status, self.headers);
+        response
+    }
+}
+
+/// Answers with the state of the object `id`, which is JSON.
+fn json(id: &str, state: Bytes) -> Response {
+    let mut response = Response::new(idn::with_name(id, state).into());
+    let format = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(header::CONTENT_TYPE, format);
+    response
+}
+
+/// POST /v1/internal/states: the states of several objects, for another instance.
+pub(super) async fn states<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    scope: GatherScope,
+    Json(ids): Json<Vec<String>>,
+) -> Result<Vec<u8>, Problem> {
+    batch(&app.objects.cluster, &scope, &ids, |id, row| {
+        app.objects.state(id, row)
+    })
+}
+
+/// Answers a batch of reads if it comes from an instance. `show` converts the id and the row of an object.
+pub(super) fn batch<T: Serialize>(
+    cluster: &Cluster,
+    scope: &GatherScope,
+    ids: &[String],
+    show: impl Fn(&str, &[u8]) -> Result<T, String>,
+) -> Result<Vec<u8>, Problem> {
+    if *scope == GatherScope::Cluster {
+        return Err(no_such_route());
+    }
+    if ids.len() > MAX_OBJECTS {
+        let why = format!("at most {MAX_OBJECTS} objects");
+        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+    }
+    Ok(cluster.answer_batch(ids, show)?)
+}

@@ -1,0 +1,379 @@
+//! The operations of the API. The router and the OpenAPI document are made from the same list of them.
+//!
+//! The document takes the parameters and fields from the types that the handler reads. A new query parameter also needs a
+//! sentence in [`PARAMETERS`].
+
+use axum::{
+    Router,
+    handler::Handler,
+    http::Method,
+    routing::{MethodFilter, MethodRouter, on},
+};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::{commands::Written, context::ApiContext, extract::WriteOptions, reports::Received};
+
+mod shape;
+
+/// The meaning of each parameter in a path or a query.
+const PARAMETERS: &[(&str, &str)] = &[
+    ("after", "The value of `next` on the previous page."),
+    (
+        "agent",
+        "The id of the agent. With access control, it must be the login.",
+    ),
+    (
+        "at_least",
+        "The position of a write, such as `3:1042`. The read waits until that write is applied.",
+    ),
+    ("format", "The format of the answer."),
+    ("id", "The id, percent-encoded."),
+    ("incident", "Only objects with an open incident."),
+    (
+        "last_event_id",
+        "Continues after this event, like the header `Last-Event-ID`.",
+    ),
+    ("limit", "The maximum number of items, at most 1,000."),
+    ("object", "The id of an object."),
+    (
+        "operator",
+        "Who sends the request. With access control, the login counts instead.",
+    ),
+    (
+        "partial",
+        "Leaves out objects for which no instance answers.",
+    ),
+    (
+        "since",
+        "The beginning: how long ago (`24h`), a time with its zone, or ms since 1970.",
+    ),
+    (
+        "stale",
+        "How old the answer may be while Kafka does not answer, such as `10m`.",
+    ),
+    ("status", "Only incidents with this status."),
+    ("tool", "The name of a mapping, such as `uptime-kuma`."),
+    ("until", "The end, written like `since`."),
+    ("verdict", "Only these verdicts, separated by commas."),
+    (
+        "wait",
+        "How long to wait until the write is applied, such as `5s`; at most `60s`.",
+    ),
+];
+
+/// Makes a JSON Schema.
+type Shape = fn() -> Value;
+
+/// A method of a path, with its handler and its description.
+pub(crate) struct Operation<A> {
+    handler: MethodRouter<ApiContext<A>>,
+    doc: OperationDoc,
+}
+
+/// What the document says about an operation.
+#[derive(Clone)]
+pub(super) struct OperationDoc {
+    method: Method,
+    path: &'static str,
+    summary: &'static str,
+    query: Option<Shape>,
+    /// Fields of `query` that this operation refuses.
+    refused: &'static [&'static str],
+    body: Option<Shape>,
+    answer: Shape,
+    /// The media types of the answer.
+    formats: &'static [&'static str],
+    /// Does the operation answer 202 unless it waits?
+    is_write: bool,
+    has_if_match: bool,
+}
+
+impl<A: Send + Sync + 'static> Operation<A> {
+    /// An operation without a query or a body, which answers with a JSON object.
+    pub(crate) fn new<T: 'static>(
+        method: Method,
+        path: &'static str,
+        handler: impl Handler<T, ApiContext<A>>,
+        summary: &'static str,
+    ) -> Self {
+        let filter = MethodFilter::try_from(method.clone()).expect("a method of HTTP itself");
+        let doc = OperationDoc {
+            method,
+            path,
+            summary,
+            query: None,
+            refused: &[],
+            body: None,
+            answer: || json!({"type": "object"}),
+            formats: &[JSON],
+            is_write: false,
+            has_if_match: false,
+        };
+        Self {
+            handler: on(filter, handler),
+            doc,
+        }
+    }
+
+    /// The query has the fields of `T`.
+    pub(crate) fn query<T: DeserializeOwned>(mut self) -> Self {
+        self.doc.query = Some(shape::of::<T>);
+        self
+    }
+
+    /// The handler refuses these fields of the query.
+    pub(crate) fn without(mut self, refused: &'static [&'static str]) -> Self {
+        self.doc.refused = refused;
+        self
+    }
+
+    /// The body is a `T`.
+    pub(crate) fn body<T: DeserializeOwned>(mut self) -> Self {
+        self.doc.body = Some(shape::of::<T>);
+        self
+    }
+
+    /// The body has some fields of the report `T`, and the handler adds the others. It can also have the fields of checks.
+    pub(crate) fn part_of<T: DeserializeOwned>(mut self) -> Self {
+        self.doc.body = Some(report::<T>);
+        self
+    }
+
+    /// Like [`Self::part_of`], but the body can also be an array.
+    pub(crate) fn parts_of<T: DeserializeOwned>(mut self) -> Self {
+        self.doc.body =
+            Some(|| json!({"anyOf": [report::<T>(), {"type": "array", "items": report::<T>()}]}));
+        self
+    }
+
+    /// The answer is a `T`.
+    pub(crate) fn answers<T: DeserializeOwned>(mut self) -> Self {
+        self.doc.answer = shape::of::<T>;
+        self
+    }
+
+    /// The answer has one of these media types, instead of JSON alone.
+    pub(crate) fn formats(mut self, formats: &'static [&'static str]) -> Self {
+        self.doc.formats = formats;
+        self
+    }
+
+    /// The operation writes one record, and answers with its position.
+    pub(crate) fn writes(mut self) -> Self {
+        self.doc.is_write = true;
+        self.query::<WriteOptions>().answers::<Written>()
+    }
+
+    /// The operation writes reports, and says which ones it has refused.
+    pub(crate) fn receives(mut self) -> Self {
+        self.doc.is_write = true;
+        self.answers::<Received>()
+    }
+
+    /// The operation writes a command, and obeys `If-Match`.
+    pub(crate) fn commands(mut self) -> Self {
+        self.doc.has_if_match = true;
+        self.writes()
+    }
+}
+
+/// The schema of `T`, without required fields.
+fn report<T: DeserializeOwned>() -> Value {
+    let mut schema = shape::of::<T>();
+    schema["required"] = json!([]);
+    let checks = shape::of::<common::schema::CheckFields>();
+    if let Some(fields) = schema["properties"].as_object_mut() {
+        for (name, field) in checks["properties"].as_object().into_iter().flatten() {
+            fields.entry(name).or_insert_with(|| field.clone());
+        }
+    }
+    schema
+}
+
+const JSON: &str = "application/json";
+
+/// Routes the operations, and serves their document. `schemas` are Avro schemas, from which the fields of types with the
+/// same name get their descriptions.
+pub(super) fn router<A: Send + Sync + 'static>(
+    operations: Vec<Operation<A>>,
+    schemas: Vec<&'static str>,
+) -> Router<ApiContext<A>> {
+    let docs = Vec::from_iter(operations.iter().map(|one| one.doc.clone()));
+    let serve = async move || axum::Json(document(&docs, &schemas));
+    let router = Router::new().route("/v1/openapi.json", axum::routing::get(serve));
+    operations.into_iter().fold(router, |router, one| {
+        router.route(one.doc.path, one.handler)
+    })
+}
+
+fn document(operations: &[OperationDoc], schemas: &[&str]) -> Value {
+    let problem = json!({"title": "Problem", "type": "object", "required": ["status", "detail"], "properties": {
+        "type": {"type": "string"},
+        "title": {"type": "string"},
+        "status": {"type": "integer"},
+        "detail": {"type": "string", "description": "What is wrong, and what to do."},
+    }});
+    let (mut paths, mut types) = (json!({}), json!({}));
+    for doc in operations {
+        paths[doc.path][doc.method.as_str().to_lowercase()] = doc.describe();
+    }
+    let mut responses = json!({"Problem": {
+        "description": "An error. After status 503, try again as `Retry-After` says.",
+        "content": {"application/problem+json": {"schema": problem}},
+    }});
+    name_types(&mut paths, &mut types);
+    name_types(&mut responses, &mut types);
+    for schema in schemas {
+        explain(
+            &serde_json::from_str(schema).unwrap_or_default(),
+            &mut types,
+        );
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {"title": "shared-state", "version": env!("CARGO_PKG_VERSION")},
+        // The login is needed only with an access file.
+        "security": [{}, {"password": []}, {"token": []}],
+        "paths": paths,
+        "components": {
+            "schemas": types,
+            "responses": responses,
+            "securitySchemes": {
+                "password": {"type": "http", "scheme": "basic"},
+                "token": {"type": "http", "scheme": "bearer"},
+            },
+        },
+    })
+}
+
+impl OperationDoc {
+    fn describe(&self) -> Value {
+        let content = self.formats.iter().map(|format| match *format {
+            JSON => (*format, json!({"schema": (self.answer)()})),
+            _ => (*format, json!({"schema": {"type": "string"}})),
+        });
+        let content = Value::from_iter(content);
+        let mut responses =
+            json!({"200": {"description": "The request has succeeded.", "content": content}});
+        let mut parameters = self.parameters();
+        let mut header = |name: &str, text: &str| {
+            parameters.push(json!({"name": name, "in": "header", "description": text, "schema": {"type": "string"}}));
+        };
+        let problem = json!({"$ref": "#/components/responses/Problem"});
+        if self.method == Method::GET && self.formats.contains(&JSON) {
+            header("If-None-Match", "The `ETag` of an earlier answer.");
+            responses["200"]["headers"] = json!({"ETag": {"schema": {"type": "string"}}});
+            responses["304"] = json!({"description": "The answer is still the same."});
+        }
+        if self.is_write {
+            let text = "Kafka has stored the record. It may not be applied yet.";
+            responses["202"] = json!({"description": text, "content": content});
+        }
+        if self.has_if_match {
+            header(
+                "If-Match",
+                "The `ETag` or the version that the state must still have.",
+            );
+            responses["412"] = problem.clone();
+        }
+        responses["default"] = problem;
+        let words = self
+            .path
+            .trim_start_matches("/v1")
+            .split(|c: char| !c.is_alphanumeric());
+        let words = words.filter(|word| !word.is_empty());
+        let id = words.fold(self.method.as_str().to_lowercase(), |id, word| {
+            format!("{id}_{word}")
+        });
+        let mut operation =
+            json!({"operationId": id, "summary": self.summary, "parameters": parameters});
+        if let Some(body) = self.body {
+            operation["requestBody"] =
+                json!({"required": true, "content": {JSON: {"schema": body()}}});
+        }
+        operation["responses"] = responses;
+        operation
+    }
+
+    /// The parameters of the path and of the query.
+    fn parameters(&self) -> Vec<Value> {
+        let parameter = |name: &str, place: &str, required: bool, schema: &Value| {
+            let text = PARAMETERS
+                .iter()
+                .find(|(known, _)| *known == name)
+                .map(|(_, text)| text);
+            json!({"name": name, "in": place, "required": required, "description": text, "schema": schema})
+        };
+        let in_path = self
+            .path
+            .split('/')
+            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+        let mut all = Vec::from_iter(
+            in_path.map(|name| parameter(name, "path", true, &json!({"type": "string"}))),
+        );
+        let query = self.query.map(|shape| shape()).unwrap_or_default();
+        for (name, schema) in query["properties"].as_object().into_iter().flatten() {
+            let required = query["required"]
+                .as_array()
+                .is_some_and(|all| all.iter().any(|one| one == name));
+            if !self.refused.contains(&name.as_str()) {
+                // A query has no null.
+                all.push(parameter(
+                    name,
+                    "query",
+                    required,
+                    schema.pointer("/anyOf/0").unwrap_or(schema),
+                ));
+            }
+        }
+        all
+    }
+}
+
+/// Moves each schema with a title to `types`, and leaves a reference. If two types have the same name, as generic ones
+/// can, the second one stays in its place.
+fn name_types(value: &mut Value, types: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| name_types(item, types)),
+        Value::Object(fields) => fields
+            .values_mut()
+            .for_each(|field| name_types(field, types)),
+        _ => {}
+    }
+    let Some(name) = value["title"].as_str().map(str::to_owned) else {
+        return;
+    };
+    if types.get(&name).is_none_or(|known| known == value) {
+        let reference = json!({"$ref": format!("#/components/schemas/{name}")});
+        types[&name] = std::mem::replace(value, reference);
+    } else if let Some(fields) = value.as_object_mut() {
+        fields.shift_remove("title");
+    }
+}
+
+/// Copies the documentation of the records in an Avro schema to the types with the same names.
+fn explain(avro: &Value, types: &mut Value) {
+    avro.as_array()
+        .into_iter()
+        .flatten()
+        .for_each(|branch| explain(branch, types));
+    if let Some(items) = avro.get("items") {
+        explain(items, types);
+    }
+    for field in avro["fields"].as_array().into_iter().flatten() {
+        explain(&field["type"], types);
+        let (record, name) = (
+            avro["name"].as_str().unwrap_or_default(),
+            field["name"].as_str().unwrap_or_default(),
+        );
+        if let Some(property) = types.pointer_mut(&format!("/{record}/properties/{name}"))
+            && let Some(text) = field.get("doc")
+        {
+            property["description"] = text.clone();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

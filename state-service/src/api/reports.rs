@@ -1,0 +1,268 @@
+//! Handlers that accept reports: one, many, or as the webhook of a monitor sends them.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use axum::{
+    Extension, Json,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
+use common::{
+    avro::recording,
+    http::{Problem, access::Caller},
+    now_ms,
+};
+use engine::scenario::general::Scenario;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    body::{HookBody, JsonBody, TextBody, not_json},
+    context::ScenarioApp,
+    extract::{ObjectId, Params, PathParam, Running, WriteRequest},
+};
+use crate::objects::{
+    ObjectService,
+    execute::WriteReceipt,
+    ingest::{IngestOutcome, Ingested, MAX_REPORTS},
+    mapping::{HookOptions, ReportFields},
+};
+
+/// A report of a request; `None` if a mapping skips it.
+type Item = Result<Option<ReportFields>, String>;
+
+/// Body of the answer to a request with reports.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Received {
+    /// Number of reports that Kafka has stored.
+    accepted: usize,
+    /// Number of items that are not votes, such as a test message.
+    skipped: usize,
+    /// The reports that were not accepted.
+    refused: Vec<Remark>,
+    /// The accepted reports that will not count, and faults of the sender, such as a wrong clock.
+    warnings: Vec<Remark>,
+}
+
+/// What is wrong with one report.
+#[derive(Debug, Serialize, Deserialize)]
+struct Remark {
+    /// The index of the report in the request; the first one is 0.
+    index: usize,
+    /// The status that a request with only this report would get.
+    status: u16,
+    detail: String,
+}
+
+/// POST /v1/objects/{id}/reports: one report about the object in the path.
+pub(super) async fn one<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    ObjectId(id): ObjectId,
+    request: WriteRequest,
+    JsonBody(fields): JsonBody<ReportFields>,
+) -> Result<WriteReceipt, Problem> {
+    Ok(app
+        .objects
+        .ingest(id, fields, request.login.as_deref(), request.deadline)
+        .await?)
+}
+
+/// POST /v1/reports: one report, an array of reports, or one report on each line.
+pub(super) async fn many<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    Extension(caller): Extension<Caller>,
+    TextBody(body): TextBody,
+) -> Result<Received, Problem> {
+    let parse = move |_: &ObjectService<S>| items(&body).map(Into::into);
+    app.objects
+        .ingest_all(caller.name, true, parse)
+        .await
+        .map(Received::from)
+}
+
+/// POST /v1/hooks/{tool}: turns the body of a tool's webhook into reports.
+pub(super) async fn hook<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    Extension(caller): Extension<Caller>,
+    PathParam(tool): PathParam,
+    Params(given): Params<HookOptions>,
+    body: HookBody,
+) -> Result<Received, Problem> {
+    receive_hook(&app, tool, caller.name, given, body).await
+}
+
+/// POST /api/v2/alerts: accepts what Prometheus sends to an Alertmanager.
+pub(super) async fn alerts<S: Scenario>(
+    Running(app): Running<ScenarioApp<S>>,
+    Extension(caller): Extension<Caller>,
+    Params(given): Params<HookOptions>,
+    body: HookBody,
+) -> Result<Response, Problem> {
+    let received = receive_hook(&app, "prometheus".to_owned(), caller.name, given, body).await?;
+    let mut answer = received.into_response();
+    // Clients that are generated from Alertmanager's API take only this status for success.
+    if answer.status().is_success() {
+        *answer.status_mut() = StatusCode::OK;
+    }
+    Ok(answer)
+}
+
+async fn receive_hook<S: Scenario>(
+    app: &ScenarioApp<S>,
+    tool: String,
+    login: Option<String>,
+    mut given: HookOptions,
+    body: HookBody,
+) -> Result<Received, Problem> {
+    given.agent = given.agent.or_else(|| login.clone());
+    let sender = login.clone();
+    let parse = move |objects: &ObjectService<S>| {
+        let mapping = objects.mappings.get(&tool)?;
+        Ok(objects.map(mapping, &body.parse()?, &given, sender.as_deref()))
+    };
+    app.objects
+        .ingest_all(login, false, parse)
+        .await
+        .map(Received::from)
+}
+
+/// The reports in a body: a JSON object, an array of them, or one on each line that is not empty.
+fn items(body: &str) -> Result<Vec<Item>, Problem> {
+    let item = |value| match value {
+        Value::Object(fields) => Ok(Some(fields)),
+        _ => Err("a report is a JSON object".to_owned()),
+    };
+    let error = match serde_json::from_str(body) {
+        Ok(Value::Array(values)) => return Ok(values.into_iter().map(item).collect()),
+        Ok(value) => return Ok(vec![item(value)]),
+        Err(error) => error,
+    };
+    let lines = body
+        .lines()
+        .map(|line| recording::parse_line(line.as_bytes()));
+    let items: Vec<Item> = lines
+        .filter(|item| *item != Ok(None))
+        .take(MAX_REPORTS + 1)
+        .collect();
+    // The lines of a damaged array are not reports, even if one of them looks like it.
+    if !items.iter().any(Result::is_ok) || body.trim_start().starts_with('[') {
+        return Err(not_json(error));
+    }
+    Ok(items)
+}
+
+impl From<Ingested> for Received {
+    fn from(ingested: Ingested) -> Self {
+        let remark = |index, status: StatusCode, detail| Remark {
+            index,
+            status: status.as_u16(),
+            detail,
+        };
+        let warning = |index, detail| remark(index, StatusCode::ACCEPTED, detail);
+        let mut received = Self::default();
+        for (index, outcome) in ingested.items.into_iter().enumerate() {
+            match outcome {
+                IngestOutcome::Accepted(why) => {
+                    received.accepted += 1;
+                    received.warnings.extend(why.map(|why| warning(index, why)));
+                }
+                IngestOutcome::Skipped => received.skipped += 1,
+                IngestOutcome::Refused(error) => {
+                    let problem = Problem::from(error);
+                    received.refused.push(remark(
+                        index,
+                        problem.status(),
+                        problem.detail().to_owned(),
+                    ));
+                }
+            }
+        }
+        for (index, why) in ingested.warnings {
+            received.warnings.push(warning(index, why.to_string()));
+        }
+        received
+    }
+}
+
+impl IntoResponse for Received {
+    fn into_response(self) -> Response {
+        self.log();
+        (self.status(), Json(self)).into_response()
+    }
+}
+
+impl Received {
+    /// 503 if the client should send the request again, the status of the first refusal if nothing was accepted, or 202.
+    fn status(&self) -> StatusCode {
+        let unavailable = self.refused.iter().find(|remark| remark.status == 503);
+        let refused = unavailable.or(self.refused.first().filter(|_| self.accepted == 0));
+        let status = refused.and_then(|remark| StatusCode::from_u16(remark.status).ok());
+        status.unwrap_or(StatusCode::ACCEPTED)
+    }
+
+    /// Logs one refusal a minute, because most monitors do not show the answer.
+    fn log(&self) {
+        static LOGGED_MINUTE: AtomicI64 = AtomicI64::new(0);
+        let minute = now_ms() / 60_000;
+        if let Some(first) = self.refused.first()
+            && LOGGED_MINUTE.swap(minute, Ordering::Relaxed) != minute
+        {
+            tracing::warn!(
+                refused = self.refused.len(),
+                first = first.detail,
+                "reports by HTTP were refused"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_is_one_report_an_array_or_lines() {
+        let cases: [(&str, Option<&[bool]>); 9] = [
+            ("{\n\"a\": 1\n}", Some(&[true])),
+            ("[{}, 7, {}]", Some(&[true, false, true])),
+            ("[]", Some(&[])),
+            ("{}\r\n\r\n{\"a\":\r\n{}\r\n", Some(&[true, false, true])),
+            ("7", Some(&[false])),
+            ("[\n{},\n{}\n", None),
+            ("{\n\"a\": 1,\n}", None),
+            ("object,verdict", None),
+            ("", None),
+        ];
+        for (body, expected) in cases {
+            let found = items(body).ok();
+            let found: Option<Vec<bool>> =
+                found.map(|items| items.iter().map(Result::is_ok).collect());
+            assert_eq!(found.as_deref(), expected, "{body}");
+        }
+    }
+
+    #[test]
+    fn the_status_says_whether_to_send_again() {
+        let cases: [(usize, &[u16], u16); 5] = [
+            (0, &[], 202),
+            (1, &[422], 202),
+            (0, &[403, 422], 403),
+            (1, &[422, 503], 503),
+            (0, &[422, 503], 503),
+        ];
+        for (accepted, refused, expected) in cases {
+            let remark = |status: &u16| Remark {
+                index: 0,
+                status: *status,
+                detail: String::new(),
+            };
+            let refused = refused.iter().map(remark).collect();
+            let received = Received {
+                accepted,
+                refused,
+                ..Received::default()
+            };
+            assert_eq!(received.status().as_u16(), expected);
+        }
+    }
+}

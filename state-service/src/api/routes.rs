@@ -1,0 +1,173 @@
+//! The routes of the API. To add one, add an [`Operation`] here, and a row to the manual's page about the API.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Router,
+    extract::Request,
+    http::{Method, StatusCode},
+    response::{IntoResponse as _, Response},
+    routing::post,
+};
+use common::{
+    http::Problem,
+    schema::{
+        self, ClearAcknowledgement, ClearOverride, ClearSilence, DeleteObject, SetAcknowledgement,
+        SetSilence, SetState,
+    },
+};
+use engine::scenario::{general::Scenario, view::Alarm};
+use futures_util::future::BoxFuture;
+
+use super::{
+    commands::{self, NoteBody, OverrideBody, with_body, without_body},
+    context::{ApiContext, ScenarioApp},
+    error::no_such_route,
+    extract::{ReadOptions, WriteOptions},
+    health, incidents,
+    lists::{self, ListOptions},
+    notices, objects,
+    openapi::{self, Operation},
+    page, reports, watch,
+};
+use crate::{
+    cluster::{batches, client::HOP, read::ObjectRead},
+    objects::{
+        list::{ListItem as _, Page},
+        mapping::HookOptions,
+        read::{History, ReportView, check_id},
+        summary::Summary,
+    },
+};
+
+/// The API of a scenario.
+#[rustfmt::skip]
+fn scenario_operations<S: Scenario>() -> Vec<Operation<ScenarioApp<S>>> {
+    use Method as M;
+    vec![
+        Operation::new(M::GET, "/v1/objects", lists::objects::<S>, "List states")
+            .query::<ListOptions>().answers::<Page>(),
+        Operation::new(M::PATCH, "/v1/objects", commands::bulk::<S>, "Do the same with many objects")
+            .query::<WriteOptions>().body::<commands::BulkRequest>(),
+        Operation::new(M::GET, Alarm::PATH, lists::alarms::<S>, "List the objects in trouble, with their present rates")
+            .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<Alarm>>(),
+        Operation::new(M::GET, "/v1/summary", lists::summary::<S>, "Count the objects with each verdict")
+            .query::<lists::SummaryOptions>().answers::<Summary>(),
+        Operation::new(M::GET, "/v1/incidents", incidents::list::<S>, "List incidents, the newest first")
+            .query::<incidents::IncidentOptions>(),
+        Operation::new(M::GET, "/v1/incidents/{id}", incidents::get::<S>, "Read the timeline of an incident")
+            .query::<incidents::TimelineOptions>().formats(&["application/json", "text/markdown"]),
+        Operation::new(M::GET, "/v1/watch", watch::watch::<S>, "Get the current states, then every transition")
+            .query::<watch::WatchOptions>().formats(&["text/event-stream"]),
+        Operation::new(M::GET, "/v1/notices", notices::notices::<S>, "Ask the notifier which mails wait"),
+        Operation::new(M::GET, "/v1/notices/routes", notices::routes::<S>, "Ask the notifier for the runbooks of an object")
+            .query::<notices::RoutesOptions>(),
+        Operation::new(M::GET, "/v1/objects/{id}", objects::get::<S>, "Read a state")
+            .query::<ReadOptions>().answers::<schema::State>(),
+        Operation::new(M::PUT, "/v1/objects/{id}", with_body::<S, SetState, OverrideBody>, "Set the state by an override")
+            .commands().body::<OverrideBody>(),
+        Operation::new(M::DELETE, "/v1/objects/{id}", without_body::<S, DeleteObject>, "Delete an object and its reports")
+            .commands(),
+        Operation::new(M::GET, "/v1/objects/{id}/reports", objects::reports::<S>, "Read the latest report of each agent")
+            .query::<ReadOptions>().answers::<Vec<ReportView>>(),
+        Operation::new(M::POST, "/v1/objects/{id}/reports", reports::one::<S>, "Send a report")
+            .writes().part_of::<S::Report>(),
+        Operation::new(M::POST, "/v1/reports", reports::many::<S>, "Send one report, an array of reports, or one on each line")
+            .receives().parts_of::<S::Report>(),
+        Operation::new(M::POST, "/v1/hooks/{tool}", reports::hook::<S>, "Turn the webhook of a tool into reports")
+            .receives().query::<HookOptions>().body::<serde_json::Value>(),
+        Operation::new(M::POST, "/api/v2/alerts", reports::alerts::<S>, "Turn the alerts of Prometheus into reports")
+            .answers::<reports::Received>().query::<HookOptions>().body::<Vec<serde_json::Value>>(),
+        Operation::new(M::GET, "/v1/objects/{id}/history", objects::history::<S>, "Read the last transitions")
+            .query::<ReadOptions>().answers::<History>(),
+        Operation::new(M::GET, "/v1/objects/{id}/votes-needed", objects::votes_needed::<S>, "Count the further votes that each verdict needs")
+            .query::<ReadOptions>().answers::<BTreeMap<String, Option<u32>>>(),
+        Operation::new(M::GET, "/v1/objects/{id}/agents-needed", objects::agents_needed::<S>, "Count the agents that each verdict needs")
+            .query::<ReadOptions>().answers::<BTreeMap<String, Option<u32>>>(),
+        Operation::new(M::DELETE, "/v1/objects/{id}/override", without_body::<S, ClearOverride>, "End the override")
+            .commands(),
+        Operation::new(M::PUT, "/v1/objects/{id}/acknowledgement", with_body::<S, SetAcknowledgement, NoteBody>, "Acknowledge an object")
+            .commands().body::<NoteBody>(),
+        Operation::new(M::DELETE, "/v1/objects/{id}/acknowledgement", without_body::<S, ClearAcknowledgement>, "End the acknowledgement")
+            .commands(),
+        Operation::new(M::PUT, "/v1/objects/{id}/silence", with_body::<S, SetSilence, NoteBody>, "Silence an object; needs expires_in")
+            .commands().body::<NoteBody>(),
+        Operation::new(M::DELETE, "/v1/objects/{id}/silence", without_body::<S, ClearSilence>, "End the silence")
+            .commands(),
+    ]
+}
+
+/// The operations that all services have.
+#[rustfmt::skip]
+fn common_operations<A: Send + Sync + 'static>() -> [Operation<A>; 5] {
+    let text = &["text/plain"];
+    [
+        Operation::new(Method::GET, "/v1/me", health::me, "Read the caller's name and roles").answers::<health::Me>(),
+        Operation::new(Method::GET, "/v1/cluster", health::cluster::<A>, "List instances and partitions"),
+        Operation::new(Method::GET, "/livez", health::live::<A>, "Check that the process works").formats(text),
+        Operation::new(Method::GET, "/readyz", health::ready::<A>, "Check that the instance is ready").formats(text),
+        Operation::new(Method::GET, "/metrics", health::metrics::<A>, "Read the metrics for Prometheus").formats(text),
+    ]
+}
+
+/// Answers a request without the router; `None` if the router must answer it.
+pub(super) type FastPath<A> = fn(&ApiContext<A>, &Request) -> Option<BoxFuture<'static, Response>>;
+
+/// The routes that only one kind of service has.
+pub(crate) struct Routes<A> {
+    /// The public API.
+    pub(super) operations: Vec<Operation<A>>,
+    /// Avro schemas that explain the fields in the API.
+    pub(super) schemas: Vec<&'static str>,
+    /// The routes that the OpenAPI document leaves out: the page, and those for other instances.
+    pub(super) others: Router<ApiContext<A>>,
+    pub(super) fast_path: FastPath<A>,
+}
+
+impl<A: Send + Sync + 'static> Routes<A> {
+    /// Adds the routes that all services have.
+    pub(super) fn into_router(mut self, context: ApiContext<A>) -> Router {
+        self.operations.extend(common_operations());
+        let no_such_method = Problem::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "this path has no such method",
+        );
+        openapi::router(self.operations, self.schemas)
+            .merge(self.others)
+            .fallback(async || no_such_route())
+            .method_not_allowed_fallback(async || no_such_method)
+            .with_state(context)
+    }
+}
+
+/// The routes of a scenario.
+pub(crate) fn of_scenario<S: Scenario>() -> Routes<ScenarioApp<S>> {
+    Routes {
+        operations: scenario_operations::<S>(),
+        schemas: vec![schema::STATE, S::report_schema()],
+        others: page::routes().route(batches::PATH, post(objects::states::<S>)),
+        fast_path: read_object::<S>,
+    }
+}
+
+/// Answers `GET /v1/objects/{id}` without the router, which would take an eighth of the time. Leaves the request to the
+/// router if it has parameters or escaped characters, or if it must be refused.
+fn read_object<S: Scenario>(
+    context: &ApiContext<ScenarioApp<S>>,
+    request: &Request,
+) -> Option<BoxFuture<'static, Response>> {
+    let id = request.uri().path().strip_prefix("/v1/objects/")?;
+    if request.method() != Method::GET || request.uri().query().is_some() || id.contains(['/', '%'])
+    {
+        return None;
+    }
+    check_id(id, context.max_object_id_bytes).ok()?;
+    let app = context.app().ok()?;
+    let read = ObjectRead {
+        is_forwarded: request.headers().contains_key(HOP),
+        ..ObjectRead::new(id.to_owned())
+    };
+    Some(Box::pin(async move {
+        objects::state(&app.objects, read).await.into_response()
+    }))
+}

@@ -1,0 +1,367 @@
+//! Two instances of site-attack in this process, with one partition. The first instance owns it.
+//!
+//! The API, the processor and the store are the real ones. The topics are in librdkafka's mock broker, and one thread takes
+//! the place of the engine's workers. The processor's clock stands still between records, so no vote expires.
+
+use std::{
+    path::Path,
+    sync::{Arc, LazyLock},
+    thread,
+    time::Duration,
+};
+
+use clap::Parser as _;
+use common::{
+    avro::{Encoder, Schema},
+    http::access::Access,
+    kafka, now_ms,
+    registry::Registry,
+    schema,
+    shutdown::Shutdown,
+    topics::Names,
+};
+use engine::{
+    instance::{
+        query::{InstanceView, TaskView, View},
+        tests::TestInstance,
+    },
+    kafka::fetch::SourceRecord,
+    scenario::{Codecs, ScenarioProcessor, general::Scenario as _},
+    store::{Shared, Store, memory::Pool},
+    task::{self, Task, epoch::Destination, intake::Limits},
+};
+use rdkafka::{
+    Message as _, Offset, TopicPartitionList,
+    consumer::Consumer as _,
+    mocking::MockCluster,
+    producer::{BaseRecord, DefaultProducerContext, Producer as _},
+};
+use reqwest::{RequestBuilder, header::HeaderMap};
+use serde_json::{Value, json};
+use site_attack::SiteAttack;
+use tokio::{net::TcpListener, sync::watch};
+
+use crate::{
+    api::{
+        self,
+        context::{ApiContext, ContextParts, ServiceStage},
+        routes::{self, Routes},
+    },
+    cluster::Cluster,
+    config::Config,
+    server::{scenario::ScenarioParts, schemas::RegisteredSchemas, topics::TopicLayout},
+};
+
+/// Index of the instance that owns all objects.
+pub(super) const OWNER: usize = 0;
+/// Index of the instance that forwards all reads.
+pub(super) const OTHER: usize = 1;
+
+pub(super) struct TestApp {
+    urls: [String; 2],
+    pub(super) instances: [Arc<TestInstance>; 2],
+    pub(super) stopping: [Shutdown; 2],
+    pub(super) brokers: MockCluster<'static, DefaultProducerContext>,
+    /// Cancelled to end the worker.
+    ended: Shutdown,
+    worker: Option<thread::JoinHandle<()>>,
+}
+
+/// The answer to a request. A body that is not JSON is null.
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) status: u16,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Value,
+}
+
+impl TestApp {
+    /// Starts both instances with these further flags.
+    pub(super) async fn start(flags: &[&str]) -> Self {
+        let brokers = MockCluster::new(1).unwrap();
+        let names = Names::of(SiteAttack::name());
+        for topic in [&names.reports, &names.states, &names.incidents] {
+            brokers.create_topic(topic, 1, 1).unwrap();
+        }
+        let bootstrap = brokers.bootstrap_servers();
+        // The mock answers an empty fetch only after the whole wait, even if a record arrives.
+        let usual = [
+            "test",
+            "--bootstrap-servers",
+            &bootstrap,
+            "--kafka",
+            "fetch.wait.max.ms=5",
+            "--kafka",
+            "log_level=3",
+        ];
+        let config = Config::<SiteAttack>::parse_from(usual.iter().chain(flags));
+        let listeners = [listen().await, listen().await];
+        let urls = listeners.each_ref().map(url);
+        let store = Store::open(&Shared::in_memory().unwrap(), Path::new("/test"), "test", 0);
+        let store = Arc::new(store.unwrap());
+        let instances = [(OWNER, Some(Arc::clone(&store))), (OTHER, None)]
+            .map(|(index, store)| Arc::new(TestInstance::new(view(index, &urls), store)));
+        let stopping = [Shutdown::new(), Shutdown::new()];
+        let access = Access::read(&config.access).unwrap();
+        for (index, listener) in listeners.into_iter().enumerate() {
+            let (query, stopping) = (instances[index].query.clone(), stopping[index].clone());
+            let cluster = Arc::new(Cluster::new(query, access.clone(), stopping.clone()));
+            let layout = TopicLayout {
+                partitions: 1,
+                tombstone_retention: None,
+                archive: Ok(()),
+            };
+            let app = parts(&config)
+                .into_app(Arc::clone(&cluster), layout)
+                .unwrap();
+            let stage = ServiceStage::Running(cluster, Arc::new(app));
+            serve(
+                listener,
+                routes::of_scenario(),
+                stage,
+                access.clone(),
+                stopping,
+            );
+        }
+        let (ended, owner) = (Shutdown::new(), Arc::clone(&instances[OWNER]));
+        let end = ended.clone();
+        let worker = Some(thread::spawn(move || work(&config, &store, &owner, &end)));
+        Self {
+            urls,
+            instances,
+            stopping,
+            brokers,
+            ended,
+            worker,
+        }
+    }
+
+    /// A request to an instance. `line` has the method and the path, such as `GET /v1/objects`.
+    pub(super) fn request(&self, instance: usize, line: &str) -> RequestBuilder {
+        // Each test has its own runtime, so connections must not be shared.
+        static CLIENT: LazyLock<reqwest::Client> = LazyLock::new(|| {
+            reqwest::Client::builder()
+                .no_proxy()
+                .pool_max_idle_per_host(0)
+                .build()
+                .unwrap()
+        });
+        let (method, path) = line.split_once(' ').unwrap();
+        let request = CLIENT.request(
+            method.parse().unwrap(),
+            format!("{}{path}", self.urls[instance]),
+        );
+        request.timeout(Duration::from_secs(60))
+    }
+
+    /// Sends a request to the instance that does not own the objects. A null `body` is left out.
+    pub(super) async fn call(&self, line: &str, body: Value) -> Answer {
+        let request = self.request(OTHER, line);
+        send(if body.is_null() {
+            request
+        } else {
+            request.json(&body)
+        })
+        .await
+    }
+
+    /// The body of a read that must succeed.
+    pub(super) async fn get(&self, path: &str) -> Value {
+        let answer = self.call(&format!("GET {path}"), Value::Null).await;
+        assert_eq!(answer.status, 200, "{path}: {answer:?}");
+        answer.body
+    }
+
+    /// Lets two agents report this verdict, which is enough to decide.
+    pub(super) async fn vote(&self, id: &str, verdict: &str) {
+        for agent in ["waf-1", "waf-2"] {
+            // The position in the topic orders the reports of a test, because several can have the same millisecond.
+            static SEQUENCE: std::sync::atomic::AtomicI64 = std::sync::atomic::AtomicI64::new(1);
+            let sequence = SEQUENCE.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            let report = json!({"agent_id": agent, "verdict": verdict, "sequence": sequence});
+            let answer = self
+                .call(&format!("POST /v1/objects/{id}/reports?wait=30s"), report)
+                .await;
+            assert_eq!(answer.status, 200, "{answer:?}");
+        }
+    }
+
+    /// Waits until the owner has applied all earlier records.
+    pub(super) async fn settle(&self) {
+        let answer = self
+            .call("DELETE /v1/objects/nothing.example?wait=30s", Value::Null)
+            .await;
+        assert_eq!(answer.status, 200, "{answer:?}");
+    }
+
+    /// Ends the worker. Records are still stored, but no longer applied.
+    pub(super) fn stop_worker(&mut self) {
+        self.ended.cancel();
+        if let Some(worker) = self.worker.take() {
+            assert!(worker.join().is_ok() || thread::panicking());
+        }
+    }
+}
+
+impl Drop for TestApp {
+    fn drop(&mut self) {
+        self.stop_worker();
+    }
+}
+
+pub(super) async fn send(request: RequestBuilder) -> Answer {
+    let answer = request.send().await.unwrap();
+    Answer {
+        status: answer.status().as_u16(),
+        headers: answer.headers().clone(),
+        body: answer.json().await.unwrap_or_default(),
+    }
+}
+
+/// Serves these routes as a service that waits for Kafka, and returns its URL.
+pub(crate) async fn starting<A: Send + Sync + 'static>(routes: Routes<A>) -> String {
+    let listener = listen().await;
+    let (url, stage) = (
+        url(&listener),
+        ServiceStage::Starting("waiting for Kafka".into()),
+    );
+    serve(listener, routes, stage, Access::open(), Shutdown::new());
+    url
+}
+
+async fn listen() -> TcpListener {
+    TcpListener::bind("127.0.0.1:0").await.unwrap()
+}
+
+fn url(listener: &TcpListener) -> String {
+    format!("http://{}", listener.local_addr().unwrap())
+}
+
+fn serve<A: Send + Sync + 'static>(
+    listener: TcpListener,
+    routes: Routes<A>,
+    stage: ServiceStage<A>,
+    access: Access,
+    stopping: Shutdown,
+) {
+    let context = ApiContext::new(ContextParts {
+        stage: watch::channel(stage).1,
+        metrics: common::metrics::recorder(),
+        access,
+        max_object_id_bytes: 512,
+        stopping,
+    });
+    tokio::spawn(api::serve(listener, routes, context, Shutdown::new()));
+}
+
+fn view(index: usize, urls: &[String; 2]) -> View {
+    let instance = |(index, url): (usize, &String)| InstanceView {
+        id: index.to_string(),
+        endpoint: url.clone(),
+        rack: None,
+        present: true,
+        restores: [].into(),
+    };
+    let task = TaskView {
+        partition: 0,
+        owner: Some(OWNER.to_string()),
+        running: true,
+        standbys: Vec::new(),
+        warming_up: None,
+    };
+    View {
+        instance: index.to_string(),
+        partitions: 1,
+        instances: urls.iter().enumerate().map(instance).collect(),
+        tasks: vec![task],
+        ..View::default()
+    }
+}
+
+/// The parts of an instance. The schemas get the same ids in each call.
+fn parts(config: &Config<SiteAttack>) -> ScenarioParts<'_, SiteAttack> {
+    let (registry, mut ids) = (Registry::offline(), 1..);
+    let mut register = |text: &str| registry.remember(ids.next().unwrap(), text).unwrap();
+    let codecs = Codecs::new(Encoder::new(register(schema::STATE))).unwrap();
+    let codecs = codecs.with_archive(Encoder::new(register(schema::INCIDENT_EVENT)));
+    let schemas = RegisteredSchemas {
+        dead_letters: Encoder::new(register(schema::DEAD_LETTER)),
+        commands: schema::COMMAND_SCHEMAS
+            .iter()
+            .map(|text| register(text))
+            .collect(),
+        reports: Encoder::new(register(SiteAttack::report_schema())),
+        checks_schema_id: Arc::new(register(codecs.checks().schema()).id.into()),
+        codecs: Arc::new(codecs.with_registry(registry.clone())),
+        registry,
+    };
+    ScenarioParts {
+        config,
+        scenario: Arc::new(SiteAttack::new(config.rules.clone())),
+        schemas,
+        mappings: config.read_mappings().unwrap(),
+        late: Arc::default(),
+    }
+}
+
+struct KnownSchemas(Registry);
+
+impl task::Schemas for KnownSchemas {
+    fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>> {
+        self.0.known(id).map(Ok)
+    }
+}
+
+/// Processes and commits one record after the other, until `ended`.
+fn work(config: &Config<SiteAttack>, store: &Arc<Store>, owner: &TestInstance, ended: &Shutdown) {
+    let (parts, names) = (parts(config), Names::of(SiteAttack::name()));
+    let settings = task::Settings {
+        source_topic: names.reports.as_str().into(),
+        partitions: 1,
+        limits: Limits {
+            object_id_bytes: 512,
+            record_bytes: config.application.max_record_bytes,
+        },
+        dead_letters: parts.schemas.dead_letters.clone(),
+        objects: Pool::of(16 << 20),
+    };
+    let processor: ScenarioProcessor<SiteAttack> = parts.factory()(0);
+    let task = Task::new(0, settings, processor, Arc::clone(store), 0).unwrap();
+    let mut task = task.with_layout(Arc::new(engine::store::OBJECT_LAYOUT.into()));
+    let mut schemas = KnownSchemas(parts.schemas.registry.clone());
+    let consumer: kafka::Consumer = kafka::create(&config.kafka.consumer("test", "test")).unwrap();
+    let producer: kafka::Producer = kafka::create(&config.kafka.producer("test")).unwrap();
+    let mut reports = TopicPartitionList::new();
+    reports
+        .add_partition_offset(&names.reports, 0, Offset::Offset(0))
+        .unwrap();
+    consumer.assign(&reports).unwrap();
+    while !ended.is_cancelled() {
+        let Some(Ok(message)) = consumer.poll(Duration::from_millis(20)) else {
+            continue;
+        };
+        let (offset, key, value) = (message.offset(), message.key(), message.payload());
+        let record = SourceRecord {
+            offset,
+            timestamp_ms: message.timestamp().to_millis(),
+            key,
+            value,
+        };
+        task.process(&record, &mut schemas, now_ms()).unwrap();
+        let epoch = task.close_epoch().unwrap();
+        for output in epoch.outputs.iter() {
+            let topic = match output.to {
+                Destination::States => &names.states,
+                Destination::Incidents => &names.incidents,
+                _ => continue,
+            };
+            let mut record = BaseRecord::<[u8], [u8]>::to(topic);
+            (record.key, record.payload) = (output.key, output.value);
+            producer.send(record).unwrap();
+        }
+        producer.flush(Duration::from_secs(30)).unwrap();
+        epoch.apply_to(store, offset + 1).unwrap();
+        task.committed();
+        owner.committed(&epoch);
+    }
+}

@@ -1,0 +1,149 @@
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+
+use super::*;
+
+/// In the year 2100.
+const FUTURE_MS: i64 = 4_102_444_800_000;
+/// In the year 2020.
+const PAST_MS: i64 = 1_600_000_000_000;
+
+fn report(fields: &Value) -> Value {
+    let mut report = json!({"object_id": "shop.example", "agent_id": "waf-1", "verdict": "CLEAR"});
+    report
+        .as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
+    report
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_routes_refuse_the_same_reports() {
+    let app = TestApp::start(&["--max-record-bytes", "4096"]).await;
+    #[rustfmt::skip]
+    let cases = [
+        (json!({"verdict": "FINE"}), 422, "not a report of site-attack"),
+        (json!({"observed_at": 1}), 422, "unknown field `observed_at`"),
+        (json!({"agent_id": " "}), 422, "must not be empty"),
+        (json!({"observed_at_ms": FUTURE_MS}), 422, "ahead"),
+        (json!({"valid_until_ms": PAST_MS}), 422, "is before observed_at_ms"),
+        (json!({"detail": "d".repeat(5_000)}), 413, "shorter text"),
+    ];
+    for (fields, status, text) in cases {
+        let one = app
+            .call("POST /v1/objects/shop.example/reports", report(&fields))
+            .await;
+        one.assert_problem(status, text);
+        let many = app.call("POST /v1/reports", json!([report(&fields)])).await;
+        let detail = many.body["refused"][0]["detail"].as_str().unwrap();
+        assert!(many.status == status && detail.contains(text), "{many:?}");
+    }
+    let other = app
+        .call("POST /v1/objects/blog.example/reports", report(&json!({})))
+        .await;
+    other.assert_problem(422, "the report is about");
+    app.settle().await;
+    assert_eq!(app.get("/v1/summary").await["objects"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_good_lines_of_a_batch_count() {
+    let app = TestApp::start(&[]).await;
+    let lines = [
+        report(&json!({"verdict": "UNDER_ATTACK"})).to_string(),
+        "{\"object_id\":".to_owned(),
+        String::new(),
+        report(&json!({"agent_id": "waf-2", "check_id": "probe"})).to_string(),
+        report(&json!({"agent_id": "waf-3", "observed_at_ms": PAST_MS})).to_string(),
+        report(&json!({})).to_string(),
+    ];
+    let answer = send(
+        app.request(OTHER, "POST /v1/reports")
+            .body(lines.join("\r\n")),
+    )
+    .await;
+    assert_eq!(
+        (answer.status, &answer.body["accepted"]),
+        (202, &json!(4)),
+        "{answer:?}"
+    );
+    assert_eq!(column(&answer.body["refused"], "index"), json!([1]));
+    assert_eq!(column(&answer.body["warnings"], "index"), json!([3]));
+    app.settle().await;
+    assert_eq!(
+        app.get("/v1/objects/shop.example").await["verdict"],
+        "CLEAR"
+    );
+    let reports = app.get("/v1/objects/shop.example/reports").await;
+    assert_eq!(reports[1]["checks"][0]["check_id"], "probe");
+
+    let too_many = send(
+        app.request(OTHER, "POST /v1/reports")
+            .body("{}\n".repeat(10_001)),
+    )
+    .await;
+    too_many.assert_problem(413, "at most 10000 reports");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_kafka_refuses_must_be_sent_again() {
+    let app = TestApp::start(&[]).await;
+    let refusal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
+    app.brokers
+        .request_errors(RDKafkaApiKey::Produce, &[refusal]);
+    let answer = app.call("POST /v1/reports", report(&json!({}))).await;
+    assert_eq!(
+        (answer.status, &answer.body["accepted"]),
+        (503, &json!(0)),
+        "{answer:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_webhooks_of_monitors_vote() {
+    let app = TestApp::start(&[]).await;
+    let labels =
+        json!({"alertname": "Flood", "instance": "https://shop.example/", "severity": "critical"});
+    let alert = json!({"status": "firing", "labels": labels, "startsAt": "2020-09-13T12:00:00Z"});
+    let body = json!({"alerts": [alert]});
+    let hook = app
+        .call("POST /v1/hooks/alertmanager?agent=am", body.clone())
+        .await;
+    assert_eq!(
+        (hook.status, &hook.body["accepted"]),
+        (202, &json!(1)),
+        "{hook:?}"
+    );
+    let alert = json!({"labels": labels, "startsAt": "2020-09-13T12:00:00Z", "endsAt": "2100-01-01T00:00:00Z"});
+    let alerts = app
+        .call("POST /api/v2/alerts?agent=prometheus", json!([alert]))
+        .await;
+    assert_eq!(
+        (alerts.status, &alerts.body["accepted"]),
+        (200, &json!(1)),
+        "{alerts:?}"
+    );
+    app.settle().await;
+    assert_eq!(
+        app.get("/v1/objects/shop.example").await["verdict"],
+        "UNDER_ATTACK"
+    );
+
+    let test = app
+        .call(
+            "POST /v1/hooks/uptime-kuma?agent=kuma",
+            json!({"heartbeat": null, "monitor": null, "msg": "Testing"}),
+        )
+        .await;
+    assert_eq!(
+        (test.status, &test.body["skipped"]),
+        (202, &json!(1)),
+        "{test:?}"
+    );
+    app.call("POST /v1/hooks/nagios", body)
+        .await
+        .assert_problem(404, "choose from alertmanager");
+    let form = app
+        .request(OWNER, "POST /v1/hooks/alertmanager")
+        .body("a=1");
+    send(form).await.assert_problem(400, "not JSON");
+}

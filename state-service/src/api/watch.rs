@@ -1,0 +1,94 @@
+//! The handler of `GET /v1/watch`, which answers with server-sent events.
+
+use std::{convert::Infallible, sync::Arc};
+
+use axum::{
+    body::Body,
+    extract::{Extension, State},
+    http::{HeaderMap, HeaderName, StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
+use common::http::{Problem, access::Peer};
+use engine::scenario::general::Scenario;
+use futures_util::{StreamExt as _, stream};
+use serde::Deserialize;
+
+use super::{
+    context::{ApiContext, ScenarioApp},
+    extract::{Params, Running},
+};
+use crate::{cluster::ClusterError, objects::list::VerdictFilter, watch::watcher::Watcher};
+
+/// Query parameters of a watch request.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WatchOptions {
+    /// Send only transitions from or to one of these verdicts, which are separated by commas.
+    verdict: Option<String>,
+    /// The id of the last event that the client has received, if it cannot send the header `Last-Event-ID`.
+    last_event_id: Option<String>,
+}
+
+/// GET /v1/watch: the current states, then every transition. The answer ends when this instance stops, or when the access
+/// file changes.
+pub(super) async fn watch<S: Scenario>(
+    State(context): State<ApiContext<ScenarioApp<S>>>,
+    Running(app): Running<ScenarioApp<S>>,
+    Extension(Peer(peer)): Extension<Peer>,
+    headers: HeaderMap,
+    Params(options): Params<WatchOptions>,
+) -> Result<Response, Problem> {
+    let access_changes = context.access.changes();
+    // The login may have been removed since it was checked, while the body of the request arrived.
+    if context.access.caller(&headers, Some(peer)).await.is_err() {
+        let why = "log in, or send a valid token";
+        return Err(Problem::new(StatusCode::UNAUTHORIZED, why));
+    }
+    let filter = VerdictFilter::parse::<S>(options.verdict.as_deref())?;
+    // A browser that connects again sends the same URL, and a newer header.
+    let header = headers.get("last-event-id").and_then(|id| id.to_str().ok());
+    let mut last = [header, options.last_event_id.as_deref()]
+        .into_iter()
+        .flatten();
+    let last = last.find(|id| !id.is_empty()).map(str::parse);
+    let last = last.transpose().map_err(Problem::bad_request)?;
+
+    let mut watcher = Watcher::start(
+        Arc::clone(&app.objects),
+        Arc::clone(&app.feed),
+        filter,
+        last,
+    )
+    .await?;
+    let first = context
+        .stopping
+        .run_until_cancelled(watcher.first_page())
+        .await;
+    let first = first.ok_or(ClusterError::Stopping)?;
+    if context.access.changes() != access_changes {
+        return Err(Problem::unavailable(
+            "the access file has changed: try again",
+        ));
+    }
+    let later = stream::unfold(
+        (watcher, context),
+        move |(mut watcher, context)| async move {
+            let events = context
+                .stopping
+                .run_until_cancelled(watcher.next_events())
+                .await??;
+            (context.access.changes() == access_changes).then_some((events, (watcher, context)))
+        },
+    );
+    let events = stream::iter(first?).chain(later).map(Ok::<_, Infallible>);
+    let headers = [
+        (header::CONTENT_TYPE, "text/event-stream"),
+        // A proxy that compresses holds events back until it has enough of them. Most obey `no-transform`, but Caddy 2.6
+        // only leaves an answer alone that names its encoding.
+        (header::CACHE_CONTROL, "no-store, no-transform"),
+        (header::CONTENT_ENCODING, "identity"),
+        // Proxies such as nginx would otherwise collect events before they send them.
+        (HeaderName::from_static("x-accel-buffering"), "no"),
+    ];
+    Ok((headers, Body::from_stream(events)).into_response())
+}

@@ -1,0 +1,267 @@
+//! The command `backtest`: runs today's rules and new ones over past reports, and compares their incidents.
+
+use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use clap::{CommandFactory as _, Parser};
+use common::{
+    config::{Validate, parse_part, program},
+    output, schema,
+    time::moment_from_now,
+};
+use engine::{
+    scenario::{Codecs, general::Scenario, replay::Replay},
+    store::memory::Pool,
+    task::{
+        self,
+        intake::{Limits, MAX_RECORD_BYTES},
+    },
+};
+
+use crate::{
+    cli::offline::{OfflineApp, OfflineArgs, encoder},
+    incidents::rules::RuleFlags,
+};
+
+mod comparison;
+mod picture;
+mod sources;
+mod warm_up;
+
+use comparison::Comparison;
+
+/// Memory for the objects of one replay, in bytes.
+const OBJECTS_BYTES: usize = 32 << 20;
+
+/// What would other rules have done? Runs today's rules and new ones over past reports, and compares their incidents
+///
+/// Today's rules come from the settings file, the environment and --today. Flags such as --quorum change them into the new
+/// ones. Nothing is written to Kafka.
+#[derive(Debug, Parser)]
+#[command(
+    override_usage = format!("{} backtest [OPTIONS]", program()),
+    after_help = format!("Example: {} backtest --since 7d --quorum 3", program())
+)]
+#[group(skip)]
+struct BacktestConfig<S: Scenario> {
+    /// The beginning: how long ago, or a time with its zone; default: 24h, or all of a recording
+    #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
+    since: Option<i64>,
+    /// The end, written like --since; default: now, or the end of a recording
+    #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
+    until: Option<i64>,
+    /// Begin to read the topic this long before --since; default: one freshness and one --incident-ends-after, plus
+    /// --max-validity if earlier reports have valid_until_ms
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    warm_up: Option<Duration>,
+    /// Read this recording instead of the reports topic: one report on each line, as JSON
+    #[arg(long, value_name = "FILE")]
+    recording: Option<PathBuf>,
+    /// A flag with which the service runs today, such as quorum=3; repeatable
+    #[arg(long, value_name = "FLAG=VALUE")]
+    today: Vec<String>,
+    /// Print all incidents as JSON
+    #[arg(long)]
+    json: bool,
+    /// Draw the incidents of both rules into this SVG file
+    #[arg(long, value_name = "FILE")]
+    picture: Option<PathBuf>,
+    #[command(flatten)]
+    application: OfflineArgs,
+    #[command(flatten, next_help_heading = "Rules")]
+    rules: RuleFlags<S>,
+}
+
+impl<S: Scenario> Validate for BacktestConfig<S> {
+    fn validate(&self) -> Vec<String> {
+        let mut mistakes = S::check(&self.rules.scenario);
+        if self
+            .since
+            .zip(self.until)
+            .is_some_and(|(since, until)| since >= until)
+        {
+            mistakes.push("since: must be before --until".to_owned());
+        }
+        mistakes
+    }
+}
+
+/// Splits the arguments into those for today's rules and those for the new ones. `rules` has the flags of [`RuleFlags`].
+fn split_args(args: &[OsString], rules: &clap::Command) -> [Vec<OsString>; 2] {
+    let words: Vec<String> = args
+        .iter()
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
+    let (mut shared, mut today, mut new) = (Vec::new(), Vec::new(), Vec::new());
+    let mut words = words.into_iter();
+    while let Some(word) = words.next() {
+        let (flag, has_value) = word
+            .split_once('=')
+            .map_or((&*word, false), |(flag, _)| (flag, true));
+        let name = flag.strip_prefix("--").unwrap_or_default();
+        let rule = rules
+            .get_arguments()
+            .find(|arg| arg.get_long() == Some(name));
+        let needs_value =
+            !has_value && rule.map_or(name == "today", |rule| rule.get_action().takes_values());
+        let whole = match needs_value.then(|| words.next()).flatten() {
+            Some(value) => format!("{word}={value}"),
+            None => word.clone(),
+        };
+        match (rule, whole.strip_prefix("--today=")) {
+            (_, Some(flag)) => today.push(format!("--{}", flag.trim_start_matches('-'))),
+            (Some(rule), _) => new.push((whole, rule.is_required_set())),
+            (None, _) => shared.push(whole),
+        }
+    }
+    let is_same = |one: &str, other: &str| one.split('=').next() == other.split('=').next();
+    // What only one side names counts for both, except for the flags that are being tried.
+    let kept = today
+        .iter()
+        .filter(|flag| !new.iter().any(|(other, _)| is_same(flag, other)));
+    let required = new.iter().filter(|(flag, is_required)| {
+        *is_required && !today.iter().any(|other| is_same(flag, other))
+    });
+    let of_today = shared
+        .iter()
+        .chain(&today)
+        .chain(required.map(|(flag, _)| flag));
+    let of_new = shared
+        .iter()
+        .chain(kept)
+        .chain(new.iter().map(|(flag, _)| flag));
+    [
+        of_today.map(Into::into).collect(),
+        of_new.map(Into::into).collect(),
+    ]
+}
+
+/// Runs the command. `args` are without the word `backtest`.
+pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
+    let service = crate::config::Config::<S>::command();
+    let configs: [BacktestConfig<S>; 2] =
+        split_args(args, &RuleFlags::<S>::command()).map(|args| parse_part(args, &service));
+    configs[0]
+        .application
+        .run(("backtest", S::name()), ExitCode::FAILURE, |application| {
+            run(&configs, application).map(|()| ExitCode::SUCCESS)
+        })
+}
+
+fn run<S: Scenario>(
+    configs: &[BacktestConfig<S>; 2],
+    application: &OfflineApp,
+) -> anyhow::Result<()> {
+    let config = &configs[0];
+    let codecs =
+        Codecs::new(encoder(schema::STATE)?)?.with_archive(encoder(schema::INCIDENT_EVENT)?);
+    let factory = ReplayFactory {
+        rules: configs.each_ref().map(|config| &config.rules),
+        codecs: Arc::new(codecs.with_registry(application.registry.clone())),
+        application,
+    };
+    let read = match &config.recording {
+        Some(path) => sources::recording(&factory, path, config.since, config.until)
+            .with_context(|| path.display().to_string())?,
+        None => {
+            let until_ms = config.until.unwrap_or(i64::MAX).min(common::now_ms());
+            let since_ms = config.since.unwrap_or(until_ms - 86_400_000);
+            let from_ms = warm_up::begin_ms(&factory, since_ms, config.warm_up)?;
+            sources::topic(&factory, from_ms, since_ms..until_ms)?
+        }
+    };
+    let comparison = Comparison::of(read);
+    if let Some(path) = &config.picture {
+        let written = std::fs::write(path, picture::draw(&comparison));
+        written.with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    output::say(match config.json {
+        true => serde_json::to_string(&comparison)?,
+        false => comparison.to_string(),
+    });
+    Ok(())
+}
+
+/// Makes the replays for today's rules and for the new ones.
+struct ReplayFactory<'b, S: Scenario> {
+    rules: [&'b RuleFlags<S>; 2],
+    codecs: Arc<Codecs<S>>,
+    application: &'b OfflineApp,
+}
+
+impl<S: Scenario> ReplayFactory<'_, S> {
+    /// The shortest warm-up, in ms. It is enough for reports without `valid_until_ms`.
+    fn earlier_ms(&self) -> i64 {
+        let needs = |rules: &RuleFlags<S>| {
+            S::new(rules.scenario.clone())
+                .freshness_ms()
+                .saturating_add(rules.calm_for_ms())
+        };
+        needs(self.rules[0]).max(needs(self.rules[1]))
+    }
+
+    fn replays(&self, partition: u32, partitions: u32) -> anyhow::Result<[Replay<S>; 2]> {
+        let replay = |rules: &RuleFlags<S>| {
+            let settings = task::Settings {
+                source_topic: self.application.names.reports.as_str().into(),
+                partitions,
+                limits: Limits {
+                    object_id_bytes: usize::MAX,
+                    record_bytes: MAX_RECORD_BYTES,
+                },
+                dead_letters: encoder(schema::DEAD_LETTER)?,
+                objects: Pool::of(OBJECTS_BYTES),
+            };
+            anyhow::Ok(Replay::new(
+                rules.processor(&self.codecs),
+                partition,
+                settings,
+            )?)
+        };
+        Ok([replay(self.rules[0])?, replay(self.rules[1])?])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Arg;
+
+    use super::*;
+
+    #[test]
+    fn flags_of_the_rules_are_new_unless_today_names_them() {
+        let flag = |name: &'static str| Arg::new(name).long(name);
+        let rules = clap::Command::new("rules").args([
+            flag("quorum"),
+            flag("freshness"),
+            flag("scenario").required(true),
+        ]);
+        let cases = [
+            (
+                "p --since 7d --quorum 3",
+                "p --since 7d",
+                "p --since 7d --quorum=3",
+            ),
+            (
+                "p --today quorum=4 --today=freshness=5m --quorum=3",
+                "p --quorum=4 --freshness=5m",
+                "p --freshness=5m --quorum=3",
+            ),
+            (
+                "p --scenario a --quorum 3",
+                "p --scenario=a",
+                "p --scenario=a --quorum=3",
+            ),
+            (
+                "p --scenario b --today scenario=a --json",
+                "p --json --scenario=a",
+                "p --json --scenario=b",
+            ),
+        ];
+        for (given, today, new) in cases {
+            let args: Vec<OsString> = given.split(' ').map(Into::into).collect();
+            let found = split_args(&args, &rules).map(|words| words.join(" ".as_ref()));
+            assert_eq!(found, [today, new], "{given}");
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Feeds the replays from the reports topic, or from a recording.
+
+use std::{
+    fs::File,
+    io::BufReader,
+    ops::Range,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, ensure};
+use common::{
+    avro::{Encoder, Schema, recording},
+    past::{self, PATIENCE},
+    registry::Registry,
+};
+use engine::{
+    kafka::fetch::{Fetched, Fetcher, SourceRecord},
+    scenario::{
+        general::Scenario,
+        replay::{Found, Replay},
+    },
+    task::{Schemas, processor::Reason},
+};
+use tokio::runtime::Handle;
+
+use super::ReplayFactory;
+use crate::objects::report::ReportEncoder;
+
+/// Number of records that are taken from librdkafka at once.
+const BATCH: usize = 1_000;
+
+/// What was read, and what today's rules and the new ones have made of it.
+#[derive(Debug, Default)]
+pub(super) struct ReplayResult {
+    /// From `--since` to `--until`, in ms since 1970. If the first record is newer, the range begins there.
+    pub(super) time: Range<i64>,
+    pub(super) records: u64,
+    pub(super) found: [Found; 2],
+}
+
+impl ReplayResult {
+    fn finish<S: Scenario>(&mut self, replays: [Replay<S>; 2]) -> anyhow::Result<()> {
+        for (all, replay) in self.found.iter_mut().zip(replays) {
+            let found = replay.finish(self.time.end)?;
+            all.incidents.extend(found.incidents);
+            all.rejected += found.rejected;
+        }
+        Ok(())
+    }
+}
+
+/// Looks schemas up, and waits for the answer.
+struct BlockingLookup<'r>(&'r Registry);
+
+impl Schemas for BlockingLookup<'_> {
+    fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>> {
+        past::schema(self.0, &Handle::current(), id).ok()
+    }
+}
+
+/// Replays the reports topic from `from_ms` on, one partition after the other. A record is processed at the time of its
+/// timestamp.
+pub(super) fn topic<S: Scenario>(
+    factory: &ReplayFactory<'_, S>,
+    from_ms: i64,
+    time: Range<i64>,
+) -> anyhow::Result<ReplayResult> {
+    let application = factory.application;
+    let topic = &application.names.reports;
+    let offsets = application.open(topic)?.offsets(from_ms)?;
+    // The reports topic can have more partitions than the state. The service has forwarded their records.
+    let partitions = application.open(&application.names.states)?.partitions();
+    // The timestamp of a record whose agent's clock was ahead would move the clock of the replay.
+    let from_the_future = application.rejected(from_ms, |letter| {
+        letter.reason == Reason::FromTheFuture.name()
+    })?;
+    // Batches take much less time than single records.
+    let mut fetcher = Fetcher::new(&application.consumer, BATCH)?;
+    let (mut read, mut first_ms) = (
+        ReplayResult {
+            time: time.clone(),
+            ..ReplayResult::default()
+        },
+        time.end,
+    );
+    let all: i64 = offsets
+        .iter()
+        .take(partitions)
+        .map(|offsets| offsets.end - offsets.start)
+        .sum();
+    let mut pace = application.pace(all);
+    for (partition, offsets) in (0..)
+        .zip(offsets)
+        .take(partitions)
+        .filter(|(_, offsets)| !offsets.is_empty())
+    {
+        let mut replays = factory.replays(partition, u32::try_from(partitions)?)?;
+        fetcher.assign(topic, partition, offsets.start)?;
+        let (mut is_done, mut heard) = (false, Instant::now());
+        while !is_done {
+            ensure!(
+                heard.elapsed() < PATIENCE,
+                "partition {partition} of {topic} returns no records"
+            );
+            let batch = fetcher.next(Duration::from_millis(20));
+            for fetched in batch.iter() {
+                match fetched {
+                    Fetched::Record(of, record) if of == partition && !is_done => {
+                        if !from_the_future.is_empty()
+                            && from_the_future.contains(&(partition, record.offset))
+                        {
+                            continue;
+                        }
+                        let at_ms = record.timestamp_ms.unwrap_or_default();
+                        is_done = record.offset >= offsets.end || at_ms > time.end;
+                        for replay in replays.iter_mut().filter(|_| !is_done) {
+                            replay.feed(
+                                &record,
+                                at_ms,
+                                &mut BlockingLookup(&factory.application.registry),
+                            )?;
+                        }
+                        read.records += u64::from(!is_done);
+                        first_ms = first_ms.min(at_ms);
+                    }
+                    Fetched::End(end) => is_done |= end.partition == partition,
+                    Fetched::Trouble(_, why) => {
+                        tracing::warn!(why, "cannot read the reports, retrying");
+                    }
+                    Fetched::Record(..) => {}
+                }
+            }
+            if batch
+                .iter()
+                .any(|fetched| matches!(fetched, Fetched::Record(..)))
+            {
+                pace.keep(read.records);
+                heard = Instant::now();
+            }
+        }
+        fetcher.unassign(topic, partition)?;
+        read.finish(replays)?;
+    }
+    read.time.start = time.start.max(first_ms);
+    Ok(read)
+}
+
+/// Replays a recording. A report is processed at the time of its observation.
+pub(super) fn recording<S: Scenario>(
+    factory: &ReplayFactory<'_, S>,
+    path: &Path,
+    since_ms: Option<i64>,
+    until_ms: Option<i64>,
+) -> anyhow::Result<ReplayResult> {
+    let lines = recording::open(Box::new(BufReader::new(File::open(path)?)))?;
+    let registry = &factory.application.registry;
+    let encoder = ReportEncoder {
+        scenario: Arc::new(S::new(factory.rules[0].scenario.clone())),
+        codecs: Arc::clone(&factory.codecs),
+        reports: Encoder::new(registry.remember(1, S::report_schema())?),
+    };
+    let with_checks = registry.remember(2, factory.codecs.checks().schema())?;
+    let mut replays = factory.replays(0, 1)?;
+    let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
+    for (line, number) in lines.zip(1..) {
+        let encode = || {
+            let fields = recording::parse_line(&line?).map_err(anyhow::Error::msg)?;
+            let report = fields.map(|fields| encoder.encode(fields, &[], Some(with_checks.id)));
+            anyhow::Ok(report.transpose()?)
+        };
+        let Some(report) = encode().with_context(|| format!("line {number}"))? else {
+            continue;
+        };
+        let at_ms = report.observed_at_ms;
+        if until_ms.is_some_and(|until_ms| at_ms > until_ms) {
+            continue;
+        }
+        let record = SourceRecord {
+            offset: number,
+            timestamp_ms: Some(at_ms),
+            key: Some(report.object.as_bytes()),
+            value: Some(&report.value),
+        };
+        for replay in &mut replays {
+            replay.feed(
+                &record,
+                at_ms,
+                &mut BlockingLookup(&factory.application.registry),
+            )?;
+        }
+        (records, first_ms, last_ms) = (records + 1, first_ms.min(at_ms), last_ms.max(at_ms));
+    }
+    ensure!(records > 0, "the recording has no reports of this time");
+    let time = since_ms.unwrap_or(first_ms).max(first_ms)..until_ms.unwrap_or(last_ms);
+    let mut read = ReplayResult {
+        time,
+        records,
+        ..ReplayResult::default()
+    };
+    read.finish(replays)?;
+    Ok(read)
+}

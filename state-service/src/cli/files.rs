@@ -1,0 +1,45 @@
+//! The flag `--scenario` and the command `check` of the program `state-service`.
+
+use std::{path::PathBuf, process::ExitCode};
+
+use clap::{Parser, ValueEnum as _};
+use common::{config::program, output};
+use engine::scenario::general::Scenario;
+use from_file::{File, FromFile};
+
+use super::{CliCommand, Invocation};
+
+/// Check the file of a scenario, and say what it means
+#[derive(Parser)]
+#[command(override_usage = format!("{} check FILE", program()))]
+struct CheckArgs {
+    /// The file, or the name of a shipped one, such as site-down
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+/// Like [`main`](crate::main), but runs the scenario that `--scenario` names instead of `S`, if there is one.
+#[must_use]
+pub fn main_with_files<S: Scenario>() -> ExitCode {
+    let invocation = Invocation::of_process(CliCommand::value_variants());
+    let run = || {
+        if invocation.command == Some(CliCommand::Check) {
+            let CheckArgs { file } = CheckArgs::parse_from(invocation.args);
+            output::say(File::open(&file.to_string_lossy())?.describe());
+            return Ok(ExitCode::SUCCESS);
+        }
+        // The scenario decides which settings exist, so it must be known before they are read.
+        let name = common::config::peek(&invocation.args, "scenario", "SCENARIO");
+        let Some(name) = name.filter(|name| name != S::name()) else {
+            return Ok(invocation.run::<S>());
+        };
+        File::open(&name)?.adopt().map_err(|why| vec![why])?;
+        Ok(invocation.run::<FromFile>())
+    };
+    let code = run().unwrap_or_else(|errors: Vec<String>| {
+        errors.into_iter().for_each(output::complain);
+        ExitCode::from(2)
+    });
+    output::flush();
+    code
+}

@@ -1,0 +1,158 @@
+//! The command line: picks the command, reads its settings, and runs it. Without a command, the program runs the service.
+
+use std::{ffi::OsString, process::ExitCode};
+
+use anyhow::Context as _;
+use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
+use common::{
+    config::{Validate, program},
+    http::server::raise_file_limit,
+    output,
+    shutdown::{self, Shutdown},
+    telemetry,
+};
+use engine::scenario::general::Scenario;
+
+use crate::{config::Config, incidents::rules::RuleFlags, server};
+
+mod backtest;
+#[cfg(feature = "files")]
+pub(crate) mod files;
+mod offline;
+pub(crate) mod reset;
+mod verify;
+
+/// What the program can do instead of running the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum CliCommand {
+    /// Show what other rules would have done with past reports
+    Backtest,
+    /// Recompute the published states from the reports, and name each difference
+    Verify,
+    /// Take an application back to its beginning
+    Reset,
+    /// Check the file of a scenario, and say what it means
+    Check,
+}
+
+/// The arguments of this process.
+pub(crate) struct Invocation {
+    /// The commands that this program has.
+    offered: &'static [CliCommand],
+    pub(crate) command: Option<CliCommand>,
+    /// The program's name and all arguments except the command.
+    pub(crate) args: Vec<OsString>,
+}
+
+impl Invocation {
+    pub(crate) fn of_process(offered: &'static [CliCommand]) -> Self {
+        let mut args: Vec<OsString> = std::env::args_os().collect();
+        let command = args
+            .get(1)
+            .and_then(|word| CliCommand::from_str(word.to_str()?, false).ok());
+        let command = command.filter(|command| offered.contains(command));
+        if command.is_some() {
+            args.remove(1);
+        }
+        Self {
+            offered,
+            command,
+            args,
+        }
+    }
+
+    /// Runs the command, or the service, of the scenario `S`.
+    fn run<S: Scenario>(self) -> ExitCode {
+        let code = match self.command {
+            Some(CliCommand::Backtest) => backtest::main::<S>(&self.args),
+            Some(CliCommand::Verify) => verify::main::<S>(self.args),
+            Some(CliCommand::Reset) => reset::main(S::name(), &Config::<S>::command(), self.args),
+            Some(CliCommand::Check) => {
+                unreachable!("only `files` offers it, and runs it before it knows the scenario")
+            }
+            None => self.serve::<Config<S>>(
+                |config| &config.telemetry,
+                async |config, stop| {
+                    let flags = common::config::texts::<Config<S>>();
+                    server::scenario::run_with(
+                        config,
+                        flags.as_ref().map(RuleFlags::<S>::flags),
+                        stop,
+                    )
+                    .await
+                },
+            ),
+        };
+        output::flush();
+        code
+    }
+
+    /// Reads the settings `C`, and runs a service until a signal stops it. `logs` returns the settings of its logs.
+    pub(crate) fn serve<C: Parser + Validate + 'static>(
+        self,
+        logs: fn(&C) -> &telemetry::Args,
+        run: impl AsyncFnOnce(C, Shutdown) -> anyhow::Result<()>,
+    ) -> ExitCode {
+        common::panics::end_the_process();
+        if let Err(error) = self
+            .with_commands(C::command())
+            .try_get_matches_from(&self.args)
+            && matches!(
+                error.kind(),
+                ErrorKind::DisplayHelp | ErrorKind::InvalidSubcommand
+            )
+        {
+            error.exit();
+        }
+        let config: C = common::config::parse_from(self.args);
+        telemetry::init(logs(&config));
+        small_pages();
+        raise_file_limit();
+        shutdown::run(async |shutdown| {
+            telemetry::reload_on_hang_up(logs).context("signal handlers")?;
+            shutdown::restart_for_certificates(shutdown, async |stop| run(config, stop).await).await
+        })
+    }
+
+    /// Adds the commands to the service's flags, so that `--help` lists them and a misspelt one gets a suggestion.
+    fn with_commands(&self, service: clap::Command) -> clap::Command {
+        let program = program();
+        let mut after_help = format!(
+            "Example: {program} --bootstrap-servers localhost:9092 --schema-registry-url http://localhost:8081\n\n\
+             {program} COMMAND --help explains a command."
+        );
+        if self.offered.contains(&CliCommand::Check) {
+            after_help += "\n\nWith --scenario FILE or --scenario site-down, the program runs that scenario instead of its own.";
+        }
+        let commands = self
+            .offered
+            .iter()
+            .filter_map(ValueEnum::to_possible_value)
+            .map(|value| {
+                clap::Command::new(value.get_name().to_owned())
+                    .about(value.get_help().cloned().unwrap_or_default())
+            });
+        service
+            .subcommands(commands)
+            .disable_help_subcommand(true)
+            .after_help(after_help)
+    }
+}
+
+/// The complete `main` of a state service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. With the
+/// argument `reset`, resets the application instead. With `backtest`, tries other rules on past reports, and with `verify`,
+/// checks the published states. A panic ends the process.
+#[must_use]
+pub fn main<S: Scenario>() -> ExitCode {
+    Invocation::of_process(&[CliCommand::Backtest, CliCommand::Verify, CliCommand::Reset])
+        .run::<S>()
+}
+
+/// Turns off huge pages, which take a tenth more memory, because objects of different sizes leave them half empty. The
+/// allocator does not request them (feature `no_thp`), but some kernels use them by default.
+fn small_pages() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::debug!(%error, "huge pages stay");
+    }
+}

@@ -1,0 +1,173 @@
+//! What the offline commands `backtest` and `verify` share. They read the topics of an application, and write nothing.
+
+use std::{
+    collections::HashSet,
+    path::PathBuf,
+    process::ExitCode,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use common::{
+    avro::{Decoder, Encoder, Schema},
+    kafka, output,
+    past::{self, Topic},
+    registry::{self, Registry},
+    schema::{DEAD_LETTER, DeadLetter},
+    telemetry,
+    topics::{Names, check_application_id},
+    wire,
+};
+use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
+
+/// Where the application is.
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub(crate) struct OfflineArgs {
+    /// Read at most this number of records a second, to spare the brokers
+    #[arg(long, value_name = "RECORDS", default_value_t = 500_000, value_parser = clap::value_parser!(u32).range(1..))]
+    max_rate: u32,
+    /// TOML file with the settings of the service
+    #[arg(long, env = "CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Application whose topics are read; default: the scenario's name
+    #[arg(long, env = "APPLICATION_ID", value_name = "NAME", value_parser = check_application_id)]
+    application_id: Option<String>,
+    #[command(flatten)]
+    kafka: kafka::Args,
+    #[command(flatten)]
+    registry: registry::Args,
+    #[command(flatten)]
+    telemetry: telemetry::Args,
+}
+
+impl OfflineArgs {
+    /// Runs the command `command` of the scenario `name`. If it fails, prints why, and returns `failure`.
+    pub(crate) fn run(
+        &self,
+        (command, name): (&str, &str),
+        failure: ExitCode,
+        run: impl FnOnce(&OfflineApp) -> anyhow::Result<ExitCode>,
+    ) -> ExitCode {
+        telemetry::init(&self.telemetry);
+        // A service on the same machine gets the processor first.
+        _ = rustix::process::nice(10);
+        let in_runtime = || {
+            let runtime = tokio::runtime::Runtime::new()?;
+            let _entered = runtime.enter();
+            run(&OfflineApp {
+                names: Names::of(self.application_id.as_deref().unwrap_or(name)),
+                registry: Registry::new(&self.registry)?,
+                consumer: past::consumer(&self.kafka, command),
+                max_rate: self.max_rate,
+            })
+        };
+        in_runtime().unwrap_or_else(|error| {
+            output::complain(format!("{command}: {}", kafka::explain(&error)));
+            failure
+        })
+    }
+}
+
+/// The topics and the schemas of an application.
+pub(crate) struct OfflineApp {
+    pub(crate) names: Names,
+    pub(crate) registry: Registry,
+    /// The settings of a consumer.
+    pub(crate) consumer: rdkafka::ClientConfig,
+    max_rate: u32,
+}
+
+impl OfflineApp {
+    pub(crate) fn open(&self, topic: &str) -> anyhow::Result<Topic> {
+        Topic::open(&self.consumer, topic)
+    }
+
+    /// The schema of a value. The inner error says why it has none.
+    pub(crate) fn schema_of(&self, value: &[u8]) -> anyhow::Result<Result<Arc<Schema>, String>> {
+        match wire::split(value) {
+            Ok((id, _)) => past::schema(&self.registry, &Handle::current(), id),
+            Err(error) => Ok(Err(error.to_string())),
+        }
+    }
+
+    /// Decodes a value. The inner error says why that is not possible.
+    pub(crate) fn decode<T: DeserializeOwned>(
+        &self,
+        decoder: &Decoder<T>,
+        value: &[u8],
+    ) -> anyhow::Result<Result<T, String>> {
+        Ok(self
+            .schema_of(value)?
+            .and_then(|schema| match schema.name == decoder.name() {
+                true => decoder
+                    .decode(&schema, &value[wire::HEADER_LEN..])
+                    .map_err(|error| error.to_string()),
+                false => Err(format!("it is a {}, not a {}", schema.name, decoder.name())),
+            }))
+    }
+
+    /// The partition and offset of each record since `since_ms` whose dead letter is `wanted`.
+    pub(crate) fn rejected(
+        &self,
+        since_ms: i64,
+        wanted: impl Fn(&DeadLetter) -> bool,
+    ) -> anyhow::Result<HashSet<(u32, i64)>> {
+        let (decoder, mut found) = (Decoder::new(DEAD_LETTER)?, HashSet::new());
+        self.open(&self.names.dead_letters)?
+            .read(since_ms, |record| {
+                let letter = self
+                    .decode(&decoder, &record.value.unwrap_or_default())?
+                    .ok()
+                    .filter(&wanted);
+                found.extend(letter.map(|letter| (letter.partition.unsigned_abs(), letter.offset)));
+                Ok(())
+            })?;
+        Ok(found)
+    }
+
+    /// The pace for reading about this number of records.
+    pub(crate) fn pace(&self, records: i64) -> RateLimiter {
+        RateLimiter {
+            max_rate: self.max_rate,
+            total: records,
+            began: Instant::now(),
+            reported: Instant::now(),
+        }
+    }
+}
+
+/// Keeps the reading below `--max-rate`, and shows its progress.
+pub(crate) struct RateLimiter {
+    max_rate: u32,
+    total: i64,
+    began: Instant,
+    reported: Instant,
+}
+
+impl RateLimiter {
+    /// Call this from time to time, with the number of records that were read so far.
+    pub(crate) fn keep(&mut self, records: u64) {
+        let allowed = Duration::from_secs(records) / self.max_rate;
+        std::thread::sleep(allowed.saturating_sub(self.began.elapsed()));
+        // Cron mails everything that a command prints.
+        if self.reported.elapsed() >= Duration::from_secs(10)
+            && std::io::IsTerminal::is_terminal(&std::io::stderr())
+        {
+            self.reported = Instant::now();
+            output::complain(format!("{records} of about {} records", self.total));
+        }
+    }
+}
+
+/// An encoder whose schema is not registered.
+pub(crate) fn encoder<T: serde::Serialize>(schema: &str) -> anyhow::Result<Encoder<T>> {
+    Ok(Encoder::new(Arc::new(Schema::parse(0, schema)?)))
+}
+
+/// A time as a report shows it, in UTC.
+pub(crate) fn time(at_ms: i64) -> String {
+    let at = jiff::Timestamp::from_millisecond(at_ms).unwrap_or_default();
+    at.strftime("%Y-%m-%d %H:%M:%S").to_string()
+}

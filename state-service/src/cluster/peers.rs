@@ -1,0 +1,240 @@
+//! Checks whether the instances reach each other at the addresses that they advertise.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use axum::http::{Method, StatusCode, header};
+use engine::instance::query::{InstanceView, Query};
+use parking_lot::RwLock;
+use serde::Deserialize;
+
+use super::client::{PeerClient, root_cause};
+
+/// Pause between two scans for new instances. An address that does not work is checked again at the same interval.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two checks of an address that works.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Timeout of a check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// An address counts as wrong after this number of failed checks. An instance that has ended is no longer in the
+/// cluster by then, so it is not reported.
+const MAX_FAILURES: u32 = 3;
+
+/// The instances that this one cannot reach: the id of each, with the reason.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    wrong: RwLock<BTreeMap<String, String>>,
+}
+
+/// The fields of an instance's answer to `GET /v1/cluster` that this module uses.
+#[derive(Debug, Deserialize)]
+struct ClusterAnswer {
+    instance: String,
+    /// The instances that the answering instance cannot reach. Empty for instances of the first release, which do not
+    /// check.
+    #[serde(default)]
+    unreachable: BTreeMap<String, String>,
+}
+
+/// The checks of an instance's address so far.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct PeerCheck {
+    endpoint: String,
+    failures: u32,
+    at: Option<Instant>,
+}
+
+impl Peers {
+    /// Id of each instance that does not answer at its advertised address, with the reason.
+    pub(crate) fn unreachable(&self) -> BTreeMap<String, String> {
+        self.wrong.read().clone()
+    }
+
+    /// Returns why the instance with this id cannot be reached; `None` if no check says so.
+    pub(crate) fn why_unreachable(&self, instance: &str) -> Option<String> {
+        self.wrong.read().get(instance).cloned()
+    }
+
+    /// Checks the addresses of all other instances regularly. Never returns, and ends when the future is dropped.
+    pub(crate) async fn watch(&self, client: &PeerClient, query: &Query) {
+        let mut checks: BTreeMap<String, PeerCheck> = BTreeMap::new();
+        let mut not_reached_by = BTreeMap::new();
+        loop {
+            tokio::time::sleep(SCAN_INTERVAL).await;
+            let (me, others) = others(query);
+            checks.retain(|id, _| others.iter().any(|other| other.id == *id));
+            self.wrong.write().retain(|id, _| checks.contains_key(id));
+            for other in others {
+                let check = checks.entry(other.id.clone()).or_default();
+                if check.endpoint != other.endpoint {
+                    *check = PeerCheck {
+                        endpoint: other.endpoint.clone(),
+                        ..PeerCheck::default()
+                    };
+                }
+                let is_recent = check.at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL);
+                if check.failures == 0 && is_recent {
+                    continue;
+                }
+                check.at = Some(Instant::now());
+                match ask(client, &other).await {
+                    Ok(unreachable) => {
+                        check.failures = 0;
+                        if self.wrong.write().remove(&other.id).is_some() {
+                            tracing::info!(instance = other.id, "the instance can be reached");
+                        }
+                        note_own_address(&me, &other, unreachable.get(&me), &mut not_reached_by);
+                    }
+                    Err(why) => {
+                        check.failures += 1;
+                        if check.failures == MAX_FAILURES {
+                            tracing::warn!(
+                                instance = other.id,
+                                "{why}; requests for its objects fail here"
+                            );
+                        }
+                        if check.failures >= MAX_FAILURES {
+                            self.wrong.write().insert(other.id, why);
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the id of this instance, and all other instances that send heartbeats.
+fn others(query: &Query) -> (String, Vec<InstanceView>) {
+    let view = query.view();
+    let view = view.borrow();
+    let others = view.instances.iter();
+    let others = others.filter(|other| other.present && other.id != view.instance);
+    (view.instance.clone(), others.cloned().collect())
+}
+
+/// Asks the instance `other` which instances it cannot reach.
+///
+/// # Errors
+/// The address does not answer, or another instance answers there.
+async fn ask(
+    client: &PeerClient,
+    other: &InstanceView,
+) -> Result<BTreeMap<String, String>, String> {
+    let (id, endpoint) = (&other.id, &other.endpoint);
+    let answer = async {
+        let request = client.request(Method::GET, format!("{endpoint}/v1/cluster"));
+        request.await?.timeout(CHECK_TIMEOUT).send().await
+    };
+    let answer = answer.await.map_err(|error| {
+        tracing::debug!(%error, id, endpoint, "an instance cannot be reached");
+        let cause = root_cause(&error);
+        format!("instance {id} cannot be reached at {endpoint}, its --advertise: {cause}")
+    })?;
+    let format = answer.headers().get(header::CONTENT_TYPE);
+    let is_problem = format.is_some_and(|format| format == "application/problem+json");
+    match answer.status() {
+        // The instance answers, but is still starting, or is stopping.
+        StatusCode::SERVICE_UNAVAILABLE if is_problem => return Ok(BTreeMap::new()),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_problem => {
+            return Err(format!(
+                "instance {id} at {endpoint} refuses the token of this one: the access files of both need the same \
+                 [instances]"
+            ));
+        }
+        _ => {}
+    }
+    match answer.json::<ClusterAnswer>().await {
+        Ok(answer) if answer.instance == *id => Ok(answer.unreachable),
+        Ok(answer) => Err(format!(
+            "instance {id} advertises {endpoint}, where instance {} answers",
+            answer.instance
+        )),
+        Err(_) => Err(format!(
+            "instance {id} advertises {endpoint}, where another program answers"
+        )),
+    }
+}
+
+/// Logs a warning if the instance `other` cannot reach this one, once for each reason. `why` is the reason, or `None`
+/// if it can.
+fn note_own_address(
+    me: &str,
+    other: &InstanceView,
+    why: Option<&String>,
+    not_reached_by: &mut BTreeMap<String, String>,
+) {
+    match why {
+        Some(why) if not_reached_by.get(&other.id) != Some(why) => {
+            tracing::warn!(
+                instance = me,
+                "instance {} says: {why}: set --advertise to a URL by which the other instances reach this one",
+                other.id
+            );
+            not_reached_by.insert(other.id.clone(), why.clone());
+        }
+        Some(_) => {}
+        None => drop(not_reached_by.remove(&other.id)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{Json, Router, routing::get};
+    use common::http::{Problem, access::Access};
+    use serde_json::json;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// What a check says about the instance `b` if a server with these routes is at its address.
+    async fn checked(router: Router) -> Result<BTreeMap<String, String>, String> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let server = tokio::spawn(async move { axum::serve(listener, router).await });
+        let other = InstanceView {
+            id: "b".into(),
+            endpoint,
+            rack: None,
+            present: true,
+            restores: BTreeMap::new(),
+        };
+        let answer = ask(&PeerClient::new(Access::open()), &other).await;
+        server.abort();
+        answer
+    }
+
+    #[tokio::test]
+    async fn only_the_instance_itself_counts_as_reached() {
+        let at = |body| Router::new().route("/v1/cluster", get(async move || Json(body)));
+        let starting = async || Problem::unavailable("still starting");
+        let refusing = async || Problem::new(StatusCode::UNAUTHORIZED, "log in");
+        let proxy = async || (StatusCode::SERVICE_UNAVAILABLE, "no backend");
+        let cases = [
+            (at(json!({"instance": "b"})), None),
+            (Router::new().route("/v1/cluster", get(starting)), None),
+            (
+                at(json!({"instance": "c"})),
+                Some("where instance c answers"),
+            ),
+            (at(json!("welcome")), Some("where another program answers")),
+            (Router::new(), Some("where another program answers")),
+            (
+                Router::new().route("/v1/cluster", get(proxy)),
+                Some("where another program answers"),
+            ),
+            (
+                Router::new().route("/v1/cluster", get(refusing)),
+                Some("need the same [instances]"),
+            ),
+        ];
+        for (router, expected) in cases {
+            let answer = checked(router).await;
+            match expected {
+                None => assert_eq!(answer, Ok(BTreeMap::new())),
+                Some(why) => assert!(answer.unwrap_err().contains(why)),
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The timeline of an incident as Markdown, for a ticket.
+
+use std::time::Duration;
+
+use common::schema::{Phase, with_unit};
+use jiff::Timestamp;
+
+use super::timeline::{Timeline, TimelineEvent};
+
+impl Timeline {
+    /// The timeline as a heading, a list of facts and a table. Times are in UTC. `unit` is that of the
+    /// scenario's measurements.
+    pub(crate) fn markdown(&self, unit: &str) -> String {
+        let incident = &self.listed.incident;
+        let (object, verdict) = (
+            code(&self.listed.object_id),
+            incident.verdict.replace('_', " "),
+        );
+        let status = match (incident.phase, incident.ended_ms) {
+            (Phase::Over, Some(ended_ms)) => {
+                format!("over; it lasted {}", span(incident.began_ms, ended_ms))
+            }
+            (Phase::Over, None) => "over; the archive lacks its end".to_owned(),
+            (Phase::Alarm, _) => "open".to_owned(),
+            (Phase::AgentsSilent, _) => "open; the agents are silent".to_owned(),
+            (Phase::AgentsTied, _) => "open; the votes are tied".to_owned(),
+            (Phase::SetToNormal, _) => {
+                "open; an operator has set it to normal against its agents".to_owned()
+            }
+            (Phase::Fading | Phase::Calm, _) => "open; normal at the moment".to_owned(),
+        };
+        let mut lines = vec![
+            format!("# {verdict}: {object}\n"),
+            format!("- Status: {status}"),
+        ];
+        if let Some(peak) = &incident.peak {
+            lines.push(format!(
+                "- Peak: {}",
+                measured(peak.kind.as_deref(), peak.rate, unit)
+            ));
+        }
+        if !incident.agents.is_empty() {
+            let agents: Vec<String> = incident.agents.iter().map(|agent| code(agent)).collect();
+            lines.push(format!("- Agents that agreed: {}", agents.join(", ")));
+        }
+        if incident.pause_count > 0 {
+            lines.push(format!("- Pauses: {}", incident.pause_count));
+        }
+        if let Some(taken) = &incident.taken {
+            let (by, after) = (
+                operator(taken.operator.as_deref()),
+                span(incident.began_ms, taken.at_ms),
+            );
+            let note = taken
+                .note
+                .as_deref()
+                .map(|note| format!(": {}", code(note)));
+            lines.push(format!(
+                "- Taken by {by} after {after}{}",
+                note.unwrap_or_default()
+            ));
+        }
+        lines.push(format!("- Incident: {}\n", incident.id));
+        lines.push("| time (UTC) | what happened |\n|---|---|".to_owned());
+        for step in &self.steps {
+            // In a table, a bar ends the cell even within code.
+            let what = describe(&step.what, step.at_ms, unit).replace('|', "\\|");
+            lines.push(format!("| {} | {what} |", time(step.at_ms)));
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
+    match what {
+        TimelineEvent::FirstReport { agent_id } => format!("{} saw it first", code(agent_id)),
+        TimelineEvent::Began => "the alarm began".to_owned(),
+        TimelineEvent::Peak { kind, rate } => {
+            format!("peak: {}", measured(kind.as_deref(), *rate, unit))
+        }
+        TimelineEvent::Paused { until_ms } => format!("a pause of {}", span(at_ms, *until_ms)),
+        TimelineEvent::AgentsSilent {
+            until_ms: Some(until_ms),
+        } => format!("the agents were silent for {}", span(at_ms, *until_ms)),
+        TimelineEvent::AgentsSilent { until_ms: None } => "the agents fell silent".to_owned(),
+        TimelineEvent::Taken { operator: by } => format!("{} took it", operator(by.as_deref())),
+        TimelineEvent::Told { recipient, news } => {
+            format!("{} was told: {}", code(recipient), code(news))
+        }
+        TimelineEvent::Ended => "the alarm ended".to_owned(),
+        TimelineEvent::Over => "the incident was over".to_owned(),
+        TimelineEvent::Deleted { operator: by } => {
+            format!("{} deleted the object", operator(by.as_deref()))
+        }
+    }
+}
+
+fn operator(name: Option<&str>) -> String {
+    name.map_or_else(|| "an operator".to_owned(), code)
+}
+
+fn measured(kind: Option<&str>, rate: Option<i64>, unit: &str) -> String {
+    let parts = rate
+        .map(|rate| with_unit(rate, unit))
+        .into_iter()
+        .chain(kind.map(code));
+    parts.collect::<Vec<_>>().join(" ")
+}
+
+/// Writes a text from an agent or an operator as code. Within code, Markdown has no links, tags or mentions.
+fn code(text: &str) -> String {
+    let text = text.replace(char::is_control, " ");
+    let longest = text.split(|c| c != '`').map(str::len).max();
+    match longest.unwrap_or(0) {
+        0 if !text.is_empty() => format!("`{text}`"),
+        longest => format!("{fence} {text} {fence}", fence = "`".repeat(longest + 1)),
+    }
+}
+
+fn time(at_ms: i64) -> String {
+    let time = Timestamp::from_millisecond(at_ms);
+    time.map_or_else(
+        |_| at_ms.to_string(),
+        |time| time.strftime("%Y-%m-%d %H:%M:%S").to_string(),
+    )
+}
+
+/// The time between two moments, rounded to seconds.
+fn span(from_ms: i64, until_ms: i64) -> String {
+    let ms = u64::try_from(until_ms.saturating_sub(from_ms)).unwrap_or(0);
+    humantime::format_duration(Duration::from_secs((ms + 500) / 1_000)).to_string()
+}

@@ -1,0 +1,173 @@
+//! The settings that decide about states. Each instance writes them to the incidents topic, so that `verify` knows which
+//! rules were in force.
+
+use std::{sync::Arc, time::Duration};
+
+use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
+use common::{
+    avro::Encoder,
+    kafka,
+    registry::Registry,
+    schema::{RULES_IN_FORCE, RulesInForce},
+};
+use engine::scenario::{Codecs, ScenarioProcessor, general::Scenario};
+use rdkafka::producer::FutureRecord;
+
+/// The key of [`RulesInForce`].
+pub(crate) const KEY: &str = "rules";
+
+/// The flags that decide about states.
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub(crate) struct RuleFlags<S: Scenario> {
+    /// An incident is over when its object has been normal for this time
+    #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
+    incident_ends_after: Duration,
+    /// A report with valid_until_ms counts for at most this time
+    #[arg(long, env = "MAX_VALIDITY", value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
+    max_validity: Duration,
+    /// Remove an object that has had no fresh vote, override, silence or open incident for this time; default: as in the
+    /// scenario's file, or never
+    #[arg(long, env = "FORGET_AFTER", value_name = "DURATION", value_parser = parse_lifetime)]
+    forget_after: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) scenario: S::Rules,
+}
+
+impl<S: Scenario> RuleFlags<S> {
+    /// A command with only these flags. It does not look at the environment.
+    pub(crate) fn command() -> Command {
+        let command = Self::augment_args(Command::new("rules").no_binary_name(true));
+        command.mut_args(|arg| arg.env(None::<&'static str>))
+    }
+
+    /// The flags with their values in `matches`, such as `quorum=2`. Flags that can have a secret are left out.
+    pub(crate) fn flags(matches: &ArgMatches) -> Vec<String> {
+        let mut flags = Vec::new();
+        for arg in Self::command()
+            .get_arguments()
+            .filter(|arg| !arg.is_hide_env_values_set())
+        {
+            let values = matches.try_get_raw(arg.get_id().as_str()).ok().flatten();
+            let (Some(name), Some(values)) = (arg.get_long(), values) else {
+                continue;
+            };
+            for value in values.map(std::ffi::OsStr::to_string_lossy) {
+                match arg.get_action().takes_values() {
+                    true => flags.push(format!("{name}={value}")),
+                    false
+                        if arg
+                            .get_default_values()
+                            .iter()
+                            .any(|usual| usual == &*value)
+                            || value == "false" => {}
+                    false => flags.push(name.to_owned()),
+                }
+            }
+        }
+        flags
+    }
+
+    /// Reads what [`Self::flags`] has returned.
+    pub(crate) fn of(flags: &[String]) -> Result<Self, String> {
+        let matches =
+            Self::command().try_get_matches_from(flags.iter().map(|flag| format!("--{flag}")));
+        let rules = matches.and_then(|matches| Self::from_arg_matches(&matches));
+        let rules = rules.map_err(|error| {
+            error
+                .to_string()
+                .lines()
+                .next()
+                .unwrap_or_default()
+                .replace("error: ", "")
+        })?;
+        match S::check(&rules.scenario).join("; ") {
+            mistakes if mistakes.is_empty() => Ok(rules),
+            mistakes => Err(mistakes),
+        }
+    }
+
+    /// The time after which an incident ends, in ms.
+    pub(crate) fn calm_for_ms(&self) -> i64 {
+        as_ms(self.incident_ends_after)
+    }
+
+    /// The longest time for which a report with `valid_until_ms` counts, in ms.
+    pub(crate) fn max_validity_ms(&self) -> i64 {
+        as_ms(self.max_validity)
+    }
+
+    /// A processor for past records. It accepts all times, because the dead letters say what the service has refused.
+    pub(crate) fn processor(&self, codecs: &Arc<Codecs<S>>) -> ScenarioProcessor<S> {
+        let scenario = Arc::new(S::new(self.scenario.clone()));
+        let processor = ScenarioProcessor::new(scenario, Arc::clone(codecs), i64::MAX);
+        processor
+            .with_calm_for(self.calm_for_ms())
+            .with_max_validity(self.max_validity_ms())
+            .with_forget_after(self.forget_after.map(as_ms))
+            .without_warnings()
+    }
+}
+
+pub(crate) fn as_ms(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Parses a time for which something is kept. It must not be 0, which other programs read as "for ever".
+pub(crate) fn parse_lifetime(text: &str) -> anyhow::Result<Duration> {
+    let duration = humantime::parse_duration(text)?;
+    anyhow::ensure!(duration.as_secs() >= 1, "must be at least 1s");
+    Ok(duration)
+}
+
+/// Writes the rules to `topic`. A failure is only logged, because the service works without that record.
+pub(crate) async fn publish(
+    kafka: kafka::Args,
+    registry: Registry,
+    topic: String,
+    rules: RulesInForce,
+) {
+    let write = async {
+        let value =
+            Encoder::new(registry.register(&topic, RULES_IN_FORCE).await?).encode(&rules)?;
+        let writer = kafka::Writer::new(&kafka.producer("rules"))?;
+        let written = writer
+            .write(FutureRecord::to(&topic).key(KEY).payload(&value))
+            .await;
+        // Closing a producer blocks.
+        tokio::task::spawn_blocking(move || drop(writer));
+        anyhow::Ok(written?)
+    };
+    if let Err(error) = write.await {
+        tracing::warn!(
+            topic,
+            error = format!("{error:#}"),
+            "the rules were not archived; verify will need them as flags"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::scenario::majority::KOfN;
+
+    use super::*;
+
+    type Tested = RuleFlags<site_attack::SiteAttackBy<KOfN>>;
+
+    #[test]
+    fn flags_are_written_with_their_defaults_and_read_again() {
+        let matches = Tested::command().get_matches_from(["--quorum", "3", "--weight", "a=2,b=4"]);
+        let flags = Tested::flags(&matches);
+        assert_eq!(
+            flags.join(" "),
+            "incident-ends-after=1m max-validity=7d freshness=60s quorum=3 weight=a=2 weight=b=4"
+        );
+        let rules = Tested::of(&flags).unwrap().scenario;
+        assert_eq!((rules.quorum, rules.weight.len()), (3, 2));
+        let unknown = Tested::of(&["colour=red".to_owned()]).err().unwrap();
+        assert!(unknown.contains("--colour"), "{unknown}");
+        let at_once = Tested::of(&["forget-after=0s".to_owned()]).err().unwrap();
+        assert!(at_once.contains("at least 1s"), "{at_once}");
+    }
+}

@@ -1,0 +1,168 @@
+//! Makes a page of incidents from the open ones and the records of the archive. This code is pure.
+
+use std::collections::{BTreeMap, HashMap};
+
+use common::schema::{Event, Incident, IncidentEvent, Phase};
+use serde::{Deserialize, Serialize};
+
+use crate::objects::list::VerdictFilter;
+
+/// An incident with its object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct ListedIncident {
+    pub(crate) object_id: String,
+    #[serde(flatten)]
+    pub(crate) incident: Incident,
+}
+
+impl ListedIncident {
+    /// An incident that is not open, and whose last record is `event`. If that is not its end, the end is missing: the
+    /// application was reset, or the archive could not be written then. The incident then has no time of its end.
+    pub(super) fn over(event: IncidentEvent) -> Self {
+        let mut incident = event.incident;
+        if incident.phase != Phase::Over {
+            (incident.phase, incident.phase_since_ms) = (Phase::Over, event.at_ms);
+            (incident.ended_ms, incident.over_ms) = (None, None);
+        }
+        Self {
+            object_id: event.object_id,
+            incident,
+        }
+    }
+}
+
+/// Is an incident open or over?
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum IncidentStatus {
+    Open,
+    Over,
+}
+
+/// An incident that began up to this long before the open ones were listed may be missing among them, because it was not
+/// committed yet. In ms.
+const JUST_BEGUN_MS: i64 = 5_000;
+
+/// The order of incidents: the time of the beginning, then the id.
+type SortKey = (i64, String);
+
+/// Which incidents a client wants.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct IncidentQuery {
+    /// Only incidents that were open at this time or later, in ms since 1970.
+    pub(crate) since_ms: i64,
+    /// Only incidents that began at this time or earlier, in ms since 1970.
+    pub(crate) until_ms: Option<i64>,
+    /// Only incidents that come after this one in the list.
+    pub(crate) after: Option<SortKey>,
+    pub(crate) verdicts: VerdictFilter,
+    pub(crate) object_id: Option<String>,
+    pub(crate) status: Option<IncidentStatus>,
+    /// Maximum number of incidents on the page.
+    pub(crate) limit: usize,
+}
+
+impl IncidentQuery {
+    fn has(
+        &self,
+        ListedIncident {
+            object_id,
+            incident,
+        }: &ListedIncident,
+    ) -> bool {
+        let is_over = incident.phase == Phase::Over;
+        let is_next =
+            |(began_ms, id): &SortKey| (incident.began_ms, &incident.id) < (*began_ms, id);
+        (!is_over || incident.phase_since_ms >= self.since_ms)
+            && self
+                .until_ms
+                .is_none_or(|until_ms| incident.began_ms <= until_ms)
+            && self.after.as_ref().is_none_or(is_next)
+            && self.verdicts.has(&incident.verdict)
+            && self.object_id.as_ref().is_none_or(|id| id == object_id)
+            && self
+                .status
+                .is_none_or(|status| (status == IncidentStatus::Over) == is_over)
+    }
+
+    /// Begins a page. `open` are all incidents that were open at `listed_ms`.
+    pub(crate) fn begin(self, open: Vec<ListedIncident>, listed_ms: i64) -> PageCollector {
+        let open = open.into_iter().map(|one| (one.incident.id.clone(), one));
+        PageCollector {
+            selection: self,
+            listed_ms,
+            open: open.collect(),
+            without_end: HashMap::new(),
+            found: BTreeMap::new(),
+        }
+    }
+}
+
+/// Collects a page while the archive is read. It holds one page, and the incidents that were open at the same time.
+pub(crate) struct PageCollector {
+    selection: IncidentQuery,
+    listed_ms: i64,
+    /// By the id of the incident.
+    open: HashMap<String, ListedIncident>,
+    /// The last record of each incident whose end has not been read yet, by its id.
+    without_end: HashMap<String, IncidentEvent>,
+    /// The newest incidents so far: one more than fits on the page.
+    found: BTreeMap<SortKey, ListedIncident>,
+}
+
+/// A page of incidents, the newest first.
+#[derive(Debug, Serialize)]
+pub(crate) struct IncidentPage {
+    pub(super) incidents: Vec<ListedIncident>,
+    /// Value of the parameter `after` that returns the next page. The last page has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) next: Option<String>,
+}
+
+impl PageCollector {
+    /// Takes the next record of the archive.
+    pub(crate) fn read(&mut self, event: IncidentEvent) {
+        let id = &event.incident.id;
+        if matches!(event.event, Event::Over | Event::Deleted) {
+            self.without_end.remove(id);
+            self.open.remove(id);
+            self.add(ListedIncident::over(event));
+        } else if !self.open.contains_key(id) {
+            self.without_end.insert(id.clone(), event);
+        }
+    }
+
+    fn add(&mut self, listed: ListedIncident) {
+        if self.selection.has(&listed) {
+            let order = (listed.incident.began_ms, listed.incident.id.clone());
+            self.found.insert(order, listed);
+            if self.found.len() > self.selection.limit + 1 {
+                self.found.pop_first();
+            }
+        }
+    }
+
+    /// Ends the page after the last record.
+    pub(crate) fn finish(mut self) -> IncidentPage {
+        for event in std::mem::take(&mut self.without_end).into_values() {
+            self.add(match event.at_ms >= self.listed_ms - JUST_BEGUN_MS {
+                true => ListedIncident {
+                    object_id: event.object_id,
+                    incident: event.incident,
+                },
+                false => ListedIncident::over(event),
+            });
+        }
+        for listed in std::mem::take(&mut self.open).into_values() {
+            self.add(listed);
+        }
+        let mut incidents: Vec<ListedIncident> = self.found.into_values().rev().collect();
+        let has_more = incidents.len() > self.selection.limit;
+        incidents.truncate(self.selection.limit);
+        let last = incidents.last().filter(|_| has_more);
+        IncidentPage {
+            next: last.map(|last| last.incident.id.clone()),
+            incidents,
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The timeline of one incident: all that happened, in the order of time. This code is pure.
+
+use common::schema::{Event, Incident, Phase};
+use serde::Serialize;
+
+use super::{archive::ArchiveEntry, selection::ListedIncident};
+
+/// An incident with its timeline.
+#[derive(Debug, Serialize)]
+pub(crate) struct Timeline {
+    #[serde(flatten)]
+    pub(super) listed: ListedIncident,
+    /// TimelineEvent happened, the oldest first.
+    #[serde(rename = "story")]
+    pub(super) steps: Vec<TimelineEntry>,
+}
+
+/// Something that happened.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct TimelineEntry {
+    /// When it happened, in ms since 1970.
+    pub(super) at_ms: i64,
+    #[serde(flatten)]
+    pub(super) what: TimelineEvent,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "event", rename_all = "SCREAMING_SNAKE_CASE")]
+pub(super) enum TimelineEvent {
+    FirstReport {
+        agent_id: String,
+    },
+    Began,
+    Peak {
+        kind: Option<String>,
+        rate: Option<i64>,
+    },
+    Paused {
+        until_ms: i64,
+    },
+    /// `until_ms` is `None` while the silence lasts.
+    AgentsSilent {
+        until_ms: Option<i64>,
+    },
+    Taken {
+        operator: Option<String>,
+    },
+    Told {
+        recipient: String,
+        news: String,
+    },
+    Ended,
+    Over,
+    Deleted {
+        operator: Option<String>,
+    },
+}
+
+impl Timeline {
+    /// The object that the records of an incident belong to; `None` if the state service has written none of them.
+    pub(crate) fn object_id(entries: &[ArchiveEntry]) -> Option<&str> {
+        entries.iter().find_map(|entry| match entry {
+            ArchiveEntry::Event(event) => Some(event.object_id.as_str()),
+            ArchiveEntry::Message(_) => None,
+        })
+    }
+
+    /// Do the records of an incident have its end?
+    pub(crate) fn has_end(entries: &[ArchiveEntry]) -> bool {
+        let is_end = |entry: &ArchiveEntry| matches!(entry, ArchiveEntry::Event(e) if e.incident.phase == Phase::Over);
+        entries.iter().any(is_end)
+    }
+
+    /// Tells the timeline from the records of an incident. `open` is the incident as its object has it now, if it is still
+    /// open. Returns `None` if the state service has written none of the records.
+    pub(crate) fn of(entries: Vec<ArchiveEntry>, open: Option<Incident>) -> Option<Self> {
+        let (mut later, mut last) = (Vec::new(), None);
+        for entry in entries {
+            match entry {
+                ArchiveEntry::Message(message) => later.push((
+                    message.at_ms,
+                    TimelineEvent::Told {
+                        recipient: message.recipient,
+                        news: message.news,
+                    },
+                )),
+                ArchiveEntry::Event(event) => {
+                    let operator = event.operator.clone();
+                    let what = match event.event {
+                        Event::Began => None,
+                        Event::Taken => Some(TimelineEvent::Taken { operator }),
+                        Event::Over => Some(TimelineEvent::Over),
+                        Event::Deleted => Some(TimelineEvent::Deleted { operator }),
+                    };
+                    later.extend(what.map(|what| (event.at_ms, what)));
+                    last = Some(*event);
+                }
+            }
+        }
+        let mut listed = ListedIncident::over(last?);
+        listed.incident = open.unwrap_or(listed.incident);
+        let steps = steps_in(&listed.incident).into_iter().chain(later);
+        let mut steps: Vec<TimelineEntry> = steps
+            .map(|(at_ms, what)| TimelineEntry { at_ms, what })
+            .collect();
+        steps.sort_by_key(|step| step.at_ms);
+        // A notifier that crashes can record a message twice.
+        steps.dedup();
+        Some(Self { listed, steps })
+    }
+}
+
+/// TimelineEvent the incident itself knows, with the times.
+fn steps_in(incident: &Incident) -> Vec<(i64, TimelineEvent)> {
+    let mut steps = Vec::new();
+    if let Some(first) = &incident.first_report {
+        let agent_id = first.agent_id.clone();
+        steps.push((first.at_ms, TimelineEvent::FirstReport { agent_id }));
+    }
+    steps.push((incident.began_ms, TimelineEvent::Began));
+    if let Some(peak) = &incident.peak {
+        let (kind, rate) = (peak.kind.clone(), peak.rate);
+        steps.push((peak.at_ms, TimelineEvent::Peak { kind, rate }));
+    }
+    for pause in &incident.pauses {
+        let until_ms = pause.until_ms;
+        steps.push(match pause.agents_silent {
+            true => (
+                pause.from_ms,
+                TimelineEvent::AgentsSilent {
+                    until_ms: Some(until_ms),
+                },
+            ),
+            false => (pause.from_ms, TimelineEvent::Paused { until_ms }),
+        });
+    }
+    if incident.phase == Phase::AgentsSilent {
+        steps.push((
+            incident.phase_since_ms,
+            TimelineEvent::AgentsSilent { until_ms: None },
+        ));
+    }
+    steps.extend(incident.ended_ms.map(|at_ms| (at_ms, TimelineEvent::Ended)));
+    steps
+}

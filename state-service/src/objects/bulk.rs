@@ -1,0 +1,116 @@
+//! Executes the same command for many objects. Each object gets its own record, and its own result.
+
+use std::time::{Duration, Instant};
+
+use common::schema::{
+    Action, ClearAcknowledgement, ClearOverride, ClearSilence, SetAcknowledgement, SetSilence,
+    SetState,
+};
+use engine::scenario::general::Scenario;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use serde_json::{Value, json};
+
+use super::{
+    ObjectError, ObjectService,
+    commands::CommandArguments,
+    execute::{Precondition, WriteReceipt},
+    list::MAX_PAGE_SIZE,
+    read::check_id,
+};
+
+/// Number of commands that are written and awaited at the same time. Each may need a connection to another instance.
+const CONCURRENCY: usize = 100;
+/// How often an object is tried whose state changes while it is acknowledged.
+const MAX_ATTEMPTS: usize = 3;
+/// Maximum length of the operator's name and the note together, in bytes. They are copied into each command.
+const MAX_TEXT_BYTES: usize = 10_000;
+
+/// A command for many objects.
+pub(crate) struct BulkCommand {
+    pub(crate) action: Action,
+    pub(crate) arguments: CommandArguments,
+    /// Does an acknowledgement also replace existing ones?
+    pub(crate) take_over: bool,
+    pub(crate) deadline: Option<Instant>,
+}
+
+/// The result of a [`BulkCommand`] for one object.
+pub(crate) struct BulkResult {
+    pub(crate) receipt: Result<WriteReceipt, ObjectError>,
+    /// The acknowledgement, silence or override that the object had before; null if none.
+    pub(crate) before: Value,
+}
+
+impl<S: Scenario> ObjectService<S> {
+    /// Returns the results in the order of `ids`.
+    pub(crate) async fn execute_all(
+        &self,
+        ids: &[String],
+        command: &BulkCommand,
+    ) -> Result<Vec<BulkResult>, ObjectError> {
+        let arguments = &command.arguments;
+        let invalid = |why| Err(ObjectError::Invalid(why));
+        if ids.len() > MAX_PAGE_SIZE {
+            return invalid(format!("objects: at most {MAX_PAGE_SIZE} in one request"));
+        }
+        if arguments.verdict.is_some() != (command.action == Action::SetState) {
+            return invalid("SET_STATE needs a verdict, and no other action takes one".to_owned());
+        }
+        let texts = [&arguments.operator, &arguments.note].into_iter().flatten();
+        if texts.map(String::len).sum::<usize>() > MAX_TEXT_BYTES {
+            return invalid(format!("operator and note: at most {MAX_TEXT_BYTES} bytes"));
+        }
+        let results = stream::iter(ids.to_vec()).map(|id| async move {
+            let mut attempts = 0;
+            loop {
+                attempts += 1;
+                let mut before = Value::Null;
+                let receipt = Box::pin(self.attempt(&id, command, &mut before)).await;
+                match receipt {
+                    // The state has changed after it was read. The next attempt sees whether a colleague has acknowledged it.
+                    Err(ObjectError::VersionChanged(_)) if attempts < MAX_ATTEMPTS => continue,
+                    Ok(_) | Err(ObjectError::AlreadyAcknowledged) => {}
+                    Err(_) => before = Value::Null,
+                }
+                return BulkResult { receipt, before };
+            }
+        });
+        Ok(results.buffered(CONCURRENCY).collect().await)
+    }
+
+    /// Executes the command for one object, and sets `before` to what it replaces.
+    async fn attempt(
+        &self,
+        id: &str,
+        command: &BulkCommand,
+        before: &mut Value,
+    ) -> Result<WriteReceipt, ObjectError> {
+        check_id(id, self.max_object_id_bytes)?;
+        let id = &self.stored_id(id.to_owned(), Duration::ZERO).await?;
+        let state = self.current_state(id).await?;
+        let version = state.as_ref().map_or(0, |state| state.version);
+        *before = state.map_or(Value::Null, |state| match command.action {
+            Action::SetState | Action::ClearOverride => json!(state.override_),
+            Action::Acknowledge | Action::ClearAcknowledgement => json!(state.acknowledgement),
+            Action::Silence | Action::ClearSilence => json!(state.silence),
+        });
+        let must_be_free = command.action == Action::Acknowledge && !command.take_over;
+        if must_be_free && !before.is_null() {
+            return Err(ObjectError::AlreadyAcknowledged);
+        }
+        let (args, deadline) = (command.arguments.clone(), command.deadline);
+        // Without a deadline, nobody would notice a failed condition and try again.
+        let condition =
+            (must_be_free && deadline.is_some()).then(|| Precondition::Versions(vec![version]));
+        #[rustfmt::skip]
+        let execution = match command.action {
+            Action::SetState => self.execute::<SetState>(id, args, condition, deadline).boxed(),
+            Action::ClearOverride => self.execute::<ClearOverride>(id, args, condition, deadline).boxed(),
+            Action::Acknowledge => self.execute::<SetAcknowledgement>(id, args, condition, deadline).boxed(),
+            Action::ClearAcknowledgement => self.execute::<ClearAcknowledgement>(id, args, condition, deadline).boxed(),
+            Action::Silence => self.execute::<SetSilence>(id, args, condition, deadline).boxed(),
+            Action::ClearSilence => self.execute::<ClearSilence>(id, args, condition, deadline).boxed(),
+        };
+        execution.await
+    }
+}

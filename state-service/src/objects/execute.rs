@@ -1,0 +1,110 @@
+//! Executes the command of an operator: writes it to the reports topic, and waits for its outcome if the client asks.
+
+use std::time::{Duration, Instant};
+
+use common::{now_ms, schema::IfVersion};
+use engine::{scenario::general::Scenario, task::processor::Reason};
+
+use super::{
+    ObjectError, ObjectService,
+    commands::{CommandArguments, OperatorCommand},
+};
+use crate::cluster::position::{CommandOutcome, RecordPosition};
+
+/// How long a command with a condition is awaited by default. The client must learn whether the condition has held.
+const CONDITION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What must hold for a command to be applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Precondition {
+    /// The object must have a state.
+    Exists,
+    /// The state must have one of these versions. An object without a state has version 0.
+    Versions(Vec<i64>),
+}
+
+impl Precondition {
+    /// The version that the command must expect, if the state has the version `current` now.
+    ///
+    /// # Errors
+    /// The condition cannot hold any more.
+    pub(crate) fn version(&self, current: i64) -> Result<i64, ObjectError> {
+        let version = match self {
+            Self::Exists => Some(current).filter(|current| *current > 0),
+            // A watch can have a version some milliseconds before a read has it. So the owner decides about later versions.
+            Self::Versions(versions) => versions.iter().copied().filter(|v| *v >= current).min(),
+        };
+        version
+            .ok_or_else(|| ObjectError::VersionChanged(format!("the state has version {current}")))
+    }
+}
+
+/// A record that Kafka has stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct WriteReceipt {
+    pub(crate) position: RecordPosition,
+    /// Is it known that the owner has applied the record?
+    pub(crate) is_applied: bool,
+    /// Why the record will not have the effect that the client expects.
+    pub(crate) warning: Option<String>,
+}
+
+impl<S: Scenario> ObjectService<S> {
+    /// Executes the command `C` for the object that is stored under `id`. With a `deadline`, waits until then for the
+    /// owner to apply it.
+    pub(crate) async fn execute<C: OperatorCommand>(
+        &self,
+        id: &str,
+        arguments: CommandArguments,
+        condition: Option<Precondition>,
+        mut deadline: Option<Instant>,
+    ) -> Result<WriteReceipt, ObjectError> {
+        let command = C::build::<S::Verdict>(id.to_owned(), arguments, now_ms())?;
+        if C::NEEDS_UPGRADE && !self.cluster.query.is_upgraded() {
+            return Err(ObjectError::EarlierRelease);
+        }
+        let mut if_version = None;
+        if let Some(condition) = condition {
+            // The owner checks the version when it applies the command. This earlier check only saves a dead letter.
+            let state = self.current_state(id).await?;
+            if_version = Some(condition.version(state.map_or(0, |state| state.version))?);
+            deadline.get_or_insert(Instant::now() + CONDITION_TIMEOUT);
+        }
+        let value = self.writer.encode(&IfVersion {
+            command,
+            if_version,
+        })?;
+        self.writer.check_size(&value)?;
+        self.write(id, &value, deadline).await
+    }
+
+    /// Writes a record about the object `id`. With a `deadline`, waits until then for its outcome.
+    pub(super) async fn write(
+        &self,
+        id: &str,
+        value: &[u8],
+        deadline: Option<Instant>,
+    ) -> Result<WriteReceipt, ObjectError> {
+        let position = self.writer.send(id, value).await?;
+        let outcome = match deadline {
+            Some(deadline) => self.cluster.outcome(id, position, deadline).await,
+            None => CommandOutcome::Unknown,
+        };
+        match outcome {
+            CommandOutcome::Rejected {
+                reason: Some(Reason::VersionChanged),
+                detail,
+            } => Err(ObjectError::VersionChanged(detail)),
+            CommandOutcome::Rejected { reason, detail } => Err(ObjectError::DeadLetter {
+                position,
+                reason,
+                detail,
+            }),
+            outcome => Ok(WriteReceipt {
+                position,
+                is_applied: outcome == CommandOutcome::Accepted,
+                warning: None,
+            }),
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Accepts the reports of agents that have no Kafka client, and writes them to the reports topic.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use common::now_ms;
+use engine::scenario::general::Scenario;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::{
+    ObjectError, ObjectService,
+    execute::WriteReceipt,
+    mapping::{HookOptions, HookRequest, MappedBody, Mapping, MonitorWarning, ReportFields},
+    report::ReportOrigin,
+};
+
+/// Maximum number of reports in one request.
+pub(crate) const MAX_REPORTS: usize = 10_000;
+/// Maximum number of warnings about monitors in the log of one minute.
+const MAX_LOGGED_WARNINGS: usize = 10;
+
+/// The outcome of one item of a batch.
+pub(crate) enum IngestOutcome {
+    /// Kafka has stored the report. The text says why it will not count as its agent expects.
+    Accepted(Option<String>),
+    /// The item is no vote, such as a test message.
+    Skipped,
+    Refused(ObjectError),
+}
+
+/// The outcome of a batch of reports.
+pub(crate) struct Ingested {
+    pub(crate) items: Vec<IngestOutcome>,
+    /// Faults of the sender, such as a wrong clock, each with the index of an item.
+    pub(crate) warnings: Vec<(usize, MonitorWarning)>,
+}
+
+impl<S: Scenario> ObjectService<S> {
+    /// Writes one report about the object `id`. With a `deadline`, waits until then for the owner to apply it.
+    pub(crate) async fn ingest(
+        &self,
+        id: String,
+        fields: ReportFields,
+        login: Option<&str>,
+        deadline: Option<Instant>,
+    ) -> Result<WriteReceipt, ObjectError> {
+        let id = self.stored_id(id, Duration::ZERO).await?;
+        let arrived_ms = now_ms();
+        let origin = ReportOrigin {
+            object: Some(&id),
+            login,
+            is_strict: true,
+            arrived_ms,
+            sequence: arrived_ms,
+        };
+        let report = self.check_report(fields, &origin)?;
+        let mut receipt = self.write(&id, &report.value, deadline).await?;
+        receipt.warning = report.warning;
+        Ok(receipt)
+    }
+
+    /// Turns the body of a webhook into reports.
+    pub(crate) fn map(
+        &self,
+        mapping: &Mapping,
+        body: &Value,
+        given: &HookOptions,
+        login: Option<&str>,
+    ) -> MappedBody {
+        let request = HookRequest {
+            given,
+            login,
+            scenario: S::name(),
+            arrived_ms: now_ms(),
+        };
+        self.mappings
+            .reports(mapping, body, &request, MAX_REPORTS + 1)
+    }
+
+    /// Checks the reports that `parse` returns, and writes the good ones in their order. `is_strict` refuses unknown fields.
+    pub(crate) async fn ingest_all<E: From<ObjectError> + Send + 'static>(
+        self: &Arc<Self>,
+        login: Option<String>,
+        is_strict: bool,
+        parse: impl FnOnce(&Self) -> Result<MappedBody, E> + Send + 'static,
+    ) -> Result<Ingested, E> {
+        let objects = Arc::clone(self);
+        let check_all = move || {
+            // Read the clock before `parse` does. Otherwise, a mapped validity could end before its report was observed.
+            let (login, arrived_ms) = (login.as_deref(), now_ms());
+            let MappedBody { reports, warnings } = parse(&objects)?;
+            if reports.len() > MAX_REPORTS {
+                let why = format!("at most {MAX_REPORTS} reports in one request");
+                return Err(E::from(ObjectError::TooLarge(why)));
+            }
+            // The sequence number grows, so that the later of two reports without a time wins.
+            let checked = reports
+                .into_iter()
+                .zip(arrived_ms..)
+                .map(|(item, sequence)| {
+                    let origin = ReportOrigin {
+                        object: None,
+                        login,
+                        is_strict,
+                        arrived_ms,
+                        sequence,
+                    };
+                    let fields = item.map_err(ObjectError::Invalid)?;
+                    fields
+                        .map(|fields| objects.check_report(fields, &origin))
+                        .transpose()
+                });
+            Ok((Vec::from_iter(checked), warnings))
+        };
+        // Thousands of reports would delay the other requests of this thread.
+        let checked = tokio::task::spawn_blocking(check_all).await;
+        let (checked, warnings) = checked.map_err(ObjectError::internal)??;
+        let good = checked.iter().flatten().flatten();
+        let records: Vec<_> = good
+            .map(|report| (&*report.object, &*report.value))
+            .collect();
+        let mut written = self.writer.send_all(&records).await.into_iter();
+        let items = checked.into_iter().map(|report| match report {
+            Ok(Some(report)) => match written.next() {
+                Some(Ok(_)) => IngestOutcome::Accepted(report.warning),
+                _ => IngestOutcome::Refused(ObjectError::NotConfirmed),
+            },
+            Ok(None) => IngestOutcome::Skipped,
+            Err(error) => IngestOutcome::Refused(error),
+        });
+        let items = items.collect();
+        warnings
+            .iter()
+            .for_each(|(_, warning)| log_warning(warning));
+        Ok(Ingested { items, warnings })
+    }
+}
+
+/// Logs each kind of warning once a minute for each agent, because most monitors do not show the answer.
+fn log_warning(warning: &MonitorWarning) {
+    static LOGGED: Mutex<Vec<(i64, String)>> = Mutex::new(Vec::new());
+    let entry = (now_ms() / 60_000, warning.topic());
+    let mut logged = LOGGED.lock();
+    logged.retain(|(minute, _)| *minute == entry.0);
+    if logged.len() < MAX_LOGGED_WARNINGS && !logged.contains(&entry) {
+        logged.push(entry);
+        tracing::warn!(%warning, "a monitor needs attention");
+    }
+}

@@ -1,0 +1,351 @@
+//! Lists objects in pages, sorted by id. Each instance contributes the objects of its partitions.
+
+use std::collections::BTreeMap;
+
+use common::{
+    now_ms,
+    schema::{Severity, State, UNDETERMINED, Verdict as _},
+};
+use engine::{
+    instance::query::LocalTask,
+    scenario::{
+        general::Scenario,
+        view::{self, Alarm},
+    },
+    store::{INCIDENT_LAYOUT, IsMarked, OBJECT, row_key},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{ObjectError, ObjectService, idn};
+use crate::cluster::{
+    Cluster, ClusterError,
+    gather::{GatherScope, ReadTolerance, gather},
+};
+
+/// Maximum number of objects on a page.
+pub(crate) const MAX_PAGE_SIZE: usize = 1_000;
+
+/// Selects a page of objects. The default is the first page of all objects.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ListQuery {
+    pub(crate) scope: GatherScope,
+    pub(crate) verdicts: VerdictFilter,
+    /// Only objects with an open incident.
+    pub(crate) with_incident: bool,
+    /// Only objects whose id is greater than this one.
+    pub(crate) after: Option<String>,
+    pub(crate) limit: Option<usize>,
+    pub(crate) tolerance: ReadTolerance,
+}
+
+impl ListQuery {
+    /// The query string of the same request to another instance. It asks for one object more than `limit`: if that object
+    /// exists, there is a next page.
+    fn forwarded(&self, limit: usize) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        let (verdicts, stale) = (&self.verdicts.0, self.tolerance.stale);
+        for (name, value) in [
+            ("limit", Some((limit + 1).to_string())),
+            (
+                "verdict",
+                (!verdicts.is_empty()).then(|| verdicts.join(",")),
+            ),
+            ("incident", self.with_incident.then(|| "open".to_owned())),
+            ("after", self.after.clone()),
+            (
+                "stale",
+                (!stale.is_zero()).then(|| format!("{}ms", stale.as_millis())),
+            ),
+        ] {
+            query.extend_pairs(value.map(|value| (name, value)));
+        }
+        query.finish()
+    }
+}
+
+/// Selects states by their verdict. The default selects all.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct VerdictFilter(pub(crate) Vec<String>);
+
+impl VerdictFilter {
+    /// Parses verdicts that are separated by commas.
+    pub(crate) fn parse<S: Scenario>(verdicts: Option<&str>) -> Result<Self, ObjectError> {
+        let verdicts = verdicts
+            .into_iter()
+            .flat_map(|verdicts| verdicts.split(','));
+        let verdicts: Vec<_> = verdicts.map(str::to_owned).collect();
+        let known: Vec<&str> = view::verdicts::<S>().collect();
+        match verdicts
+            .iter()
+            .find(|verdict| !known.contains(&verdict.as_str()))
+        {
+            Some(verdict) => Err(ObjectError::Malformed(format!(
+                "verdict={verdict} does not exist; choose one of {}",
+                known.join(", ")
+            ))),
+            None => Ok(Self(verdicts)),
+        }
+    }
+
+    pub(crate) fn has(&self, verdict: &str) -> bool {
+        self.0.is_empty() || self.0.iter().any(|known| known == verdict)
+    }
+}
+
+/// An object in a list.
+pub(crate) trait ListItem {
+    /// The path under which other instances have the list.
+    const PATH: &str = "/v1/objects";
+
+    /// The id by which the list is sorted.
+    fn object_id(&self) -> &str;
+}
+
+impl ListItem for State {
+    fn object_id(&self) -> &str {
+        &self.object_id
+    }
+}
+
+impl ListItem for Alarm {
+    const PATH: &str = "/v1/alarms";
+
+    fn object_id(&self) -> &str {
+        &self.object_id
+    }
+}
+
+/// A page of objects, sorted by id.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Page<T = State> {
+    pub(crate) objects: Vec<T>,
+    /// The international names among the objects as people write them, by object id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    names: BTreeMap<String, String>,
+    /// Value of the parameter `after` that returns the next page. The last page has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) next: Option<String>,
+    /// The page size that was used, if the client asked for another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<usize>,
+    /// Are objects missing, because they cannot be read at the moment?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    partial: bool,
+}
+
+impl<S: Scenario> ObjectService<S> {
+    /// A page of states.
+    pub(crate) async fn list(&self, query: &ListQuery) -> Result<Page, ObjectError> {
+        if query.with_incident {
+            self.require_incidents(query)?;
+        }
+        if query.scope != GatherScope::Cluster
+            || query.verdicts.0.len() < 2
+            || self.cluster.query.is_upgraded()
+        {
+            return self.states(query).await;
+        }
+        // Instances of release 0.1 understand only one verdict.
+        let mut pages = Vec::new();
+        for verdict in &query.verdicts.0 {
+            let verdicts = VerdictFilter(vec![verdict.clone()]);
+            pages.push(
+                self.states(&ListQuery {
+                    verdicts,
+                    ..query.clone()
+                })
+                .await?,
+            );
+        }
+        Ok(merge(
+            pages,
+            query.limit.unwrap_or(MAX_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE),
+        ))
+    }
+
+    /// A page of the objects in trouble, with the present rate of each.
+    pub(crate) async fn alarms(&self, query: &ListQuery) -> Result<Page<Alarm>, ObjectError> {
+        self.require_incidents(query)?;
+        let (scenario, codecs, now_ms) = (&self.encoder.scenario, &self.encoder.codecs, now_ms());
+        let read = |id: &str, row: &[u8]| view::alarm::<S>(scenario, codecs, id, row, now_ms);
+        collect(
+            &self.cluster,
+            query,
+            Some(view::may_be_in_trouble::<S>),
+            read,
+        )
+        .await
+    }
+
+    /// Refuses a client's request while an instance runs whose release has no incidents: it would not understand it.
+    fn require_incidents(&self, query: &ListQuery) -> Result<(), ObjectError> {
+        if query.scope == GatherScope::Cluster
+            && self.cluster.query.object_layout() < INCIDENT_LAYOUT
+        {
+            return Err(ObjectError::EarlierRelease);
+        }
+        Ok(())
+    }
+
+    async fn states(&self, query: &ListQuery) -> Result<Page, ObjectError> {
+        let filter = &query.verdicts;
+        let read = |id: &str, row: &[u8]| {
+            // Most rows can be skipped without decoding their votes.
+            if !view::verdict::<S>(row).is_some_and(|verdict| filter.has(verdict)) {
+                Ok(None)
+            } else if query.with_incident {
+                view::state_with_incident(&*self.encoder.scenario, id, row, now_ms())
+            } else {
+                self.state(id, row)
+            }
+        };
+        let is_wanted_and_normal = |verdict: &S::Verdict| {
+            verdict.severity() == Severity::Normal && filter.has(verdict.name())
+        };
+        let wants_normal = S::Verdict::all().iter().any(is_wanted_and_normal);
+        let index: Option<IsMarked> =
+            if query.with_incident || !wants_normal && !filter.has(UNDETERMINED) {
+                Some(view::may_be_in_trouble::<S>)
+            } else {
+                (!wants_normal).then_some(view::is_unusual::<S>)
+            };
+        collect(&self.cluster, query, index, read).await
+    }
+}
+
+/// Merges pages with different objects. Each has the first `limit` of them.
+fn merge<T: ListItem>(pages: Vec<Page<T>>, limit: usize) -> Page<T> {
+    let has_more = pages.iter().any(|page| page.next.is_some());
+    let partial = pages.iter().any(|page| page.partial);
+    let reduced = pages.first().and_then(|page| page.limit);
+    let objects = pages.into_iter().flat_map(|page| page.objects).collect();
+    let mut page = first(objects, limit);
+    if has_more {
+        page.next = page.objects.last().map(|o| o.object_id().to_owned());
+    }
+    (page.partial, page.limit) = (partial, reduced);
+    page
+}
+
+/// Collects a page of objects from all instances. `read` converts the id and the row of an object, or returns `None` to
+/// leave it out. With an `index`, the stores scan only the rows for which that function is true.
+pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
+    cluster: &Cluster,
+    query: &ListQuery,
+    index: Option<IsMarked>,
+    read: impl Fn(&str, &[u8]) -> Result<Option<T>, String>,
+) -> Result<Page<T>, ObjectError> {
+    let asked = query.limit.unwrap_or(MAX_PAGE_SIZE);
+    let limit = asked.clamp(
+        1,
+        MAX_PAGE_SIZE + usize::from(query.scope != GatherScope::Cluster),
+    );
+    let after = query.after.as_deref().unwrap_or_default();
+    let read = |tasks: &[LocalTask]| {
+        Ok(Page {
+            objects: scan(tasks, after, limit, index, &read)?,
+            names: BTreeMap::new(),
+            next: None,
+            limit: None,
+            partial: false,
+        })
+    };
+    let path = format!("{}?{}", T::PATH, query.forwarded(limit));
+    let found = gather(cluster, &query.scope, &path, query.tolerance, read).await?;
+    let parts = found.parts.into_iter();
+    let objects = parts.flat_map(|part: Page<T>| part.objects).collect();
+    let mut page = first(objects, limit);
+    page.partial = found.is_partial;
+    page.limit = Some(limit).filter(|limit| *limit != asked);
+    Ok(page)
+}
+
+/// Sorts the objects by id, and makes a page of the first `limit` of them.
+fn first<T: ListItem>(mut objects: Vec<T>, limit: usize) -> Page<T> {
+    objects.sort_by(|a, b| a.object_id().cmp(b.object_id()));
+    // While a partition moves, two instances can return the same object.
+    objects.dedup_by(|a, b| a.object_id() == b.object_id());
+    let more = objects.len() > limit;
+    objects.truncate(limit);
+    let last = objects.last().map(|o| o.object_id().to_owned());
+    let ids = objects.iter().map(ListItem::object_id);
+    Page {
+        names: ids
+            .filter_map(|id| idn::unicode_name(id).map(|name| (id.to_owned(), name)))
+            .collect(),
+        next: last.filter(|_| more),
+        objects,
+        limit: None,
+        partial: false,
+    }
+}
+
+/// Reads up to `limit` + 1 objects after the id `after` from the store of each task.
+fn scan<T>(
+    tasks: &[LocalTask],
+    after: &str,
+    limit: usize,
+    index: Option<IsMarked>,
+    read: impl Fn(&str, &[u8]) -> Result<Option<T>, String>,
+) -> Result<Vec<T>, ClusterError> {
+    let mut objects = Vec::new();
+    for task in tasks {
+        let mut found = 0;
+        let mut bad = None;
+        let visit = |key: &[u8], row: &[u8]| {
+            let id = String::from_utf8_lossy(key.get(1..).unwrap_or_default());
+            if id == after {
+                return true;
+            }
+            match read(&id, row) {
+                Ok(Some(object)) => {
+                    objects.push(object);
+                    found += 1;
+                }
+                Ok(None) => {}
+                Err(what) => bad = Some(what),
+            }
+            found <= limit && bad.is_none()
+        };
+        let from = row_key(OBJECT, after.as_bytes());
+        let scanned = match index {
+            Some(is_marked) => task.store.scan_marked(is_marked, &from, visit),
+            None => task.store.scan(&from, visit),
+        };
+        scanned.map_err(ClusterError::internal)?;
+        if let Some(what) = bad {
+            return Err(ClusterError::Internal(what));
+        }
+    }
+    Ok(objects)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl ListItem for &str {
+        fn object_id(&self) -> &str {
+            self
+        }
+    }
+
+    #[test]
+    fn merged_pages_have_the_first_objects() {
+        let merged = |pages: &[&[&'static str]]| {
+            let pages = pages.iter().map(|ids| first(ids.to_vec(), 3));
+            let page = merge(pages.collect(), 3);
+            (page.objects, page.next)
+        };
+        assert_eq!(merged(&[&["b"], &["a"]]), (vec!["a", "b"], None));
+        let next = |id: &str| Some(id.to_owned());
+        let cases: [(&[&[&'static str]], _); 3] = [
+            (&[&["a", "b", "c", "d"], &[]], next("c")),
+            (&[&["a", "c", "d"], &["b", "e"]], next("c")),
+            (&[&["a"], &["b", "c"]], None),
+        ];
+        for (pages, next) in cases {
+            assert_eq!(merged(pages), (vec!["a", "b", "c"], next), "{pages:?}");
+        }
+    }
+}

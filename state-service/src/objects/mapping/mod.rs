@@ -1,0 +1,211 @@
+//! Turns the JSON body of a tool's webhook into reports. A mapping says where each field of a report is in the body.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    hash::{BuildHasher as _, RandomState},
+    path::PathBuf,
+};
+
+use common::schema::{Severity, Verdict};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::ObjectError;
+
+mod expiry;
+mod report;
+mod selectors;
+
+use expiry::{AlertMemory, AlertMessage, AlertStatus};
+pub(crate) use report::{HookRequest, MappedBody, MonitorWarning};
+use selectors::{Selectors, as_text};
+
+/// The mappings that need no file.
+#[rustfmt::skip]
+const SHIPPED: [(&str, &str); 6] = [
+    ("alertmanager", include_str!("../../../mappings/alertmanager.toml")),
+    ("crowdsec", include_str!("../../../mappings/crowdsec.toml")),
+    ("crowdsec-sites", include_str!("../../../mappings/crowdsec-sites.toml")),
+    ("grafana", include_str!("../../../mappings/alertmanager.toml")),
+    ("prometheus", include_str!("../../../mappings/prometheus.toml")),
+    ("uptime-kuma", include_str!("../../../mappings/uptime-kuma.toml")),
+];
+
+/// The fields of a report, as JSON.
+pub(crate) type ReportFields = Map<String, Value>;
+
+/// The content of a mapping's file. `docs/mappings.md` explains the fields.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Mapping {
+    items: Option<Selectors>,
+    #[serde(default)]
+    truncated: Selectors,
+    #[serde(default)]
+    skip_if: Selectors,
+    #[serde(default)]
+    skip_if_null: Selectors,
+    object: Selectors,
+    #[serde(default)]
+    agent: Selectors,
+    #[serde(default)]
+    check: Selectors,
+    time: Option<Selectors>,
+    #[serde(default)]
+    began: Selectors,
+    #[serde(default)]
+    valid_for: Selectors,
+    verdict: Option<Selectors>,
+    #[serde(default)]
+    verdicts: BTreeMap<String, String>,
+    #[serde(default)]
+    alarm_until: Selectors,
+    #[serde(default)]
+    expires: Selectors,
+    #[serde(default)]
+    fields: BTreeMap<String, Selectors>,
+    #[serde(default)]
+    optional_fields: BTreeMap<String, Selectors>,
+}
+
+/// What a request says about all items of its body.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct HookOptions {
+    /// Id of the object, instead of what the body says.
+    pub(crate) object: Option<String>,
+    /// Id of the agent, instead of what the body says.
+    pub(crate) agent: Option<String>,
+}
+
+/// The mappings of a service, and what they need to know about its scenario.
+#[derive(Debug)]
+pub(crate) struct Mappings {
+    by_name: BTreeMap<String, Mapping>,
+    verdicts: Vec<(&'static str, Severity)>,
+    /// The Avro type of each field of a report, such as `double`, without null.
+    types: HashMap<String, String>,
+    /// The alerts of mappings with `expires`.
+    alerts: Mutex<AlertMemory>,
+    hasher: RandomState,
+}
+
+impl Mappings {
+    /// Reads the shipped mappings and `files`, for a scenario with the verdicts `V` and this schema of reports.
+    ///
+    /// # Errors
+    /// One sentence for each file with a mistake.
+    pub(crate) fn read<V: Verdict>(files: &[PathBuf], schema: &str) -> Result<Self, Vec<String>> {
+        let schema: Value = serde_json::from_str(schema).unwrap_or_default();
+        let typed = |field: &Value| {
+            let mut kinds = field["type"].as_array().into_iter().flatten();
+            let kind = kinds.find(|kind| *kind != "null").unwrap_or(&field["type"]);
+            (as_text(&field["name"]), as_text(kind))
+        };
+        let mut all = Self {
+            by_name: BTreeMap::new(),
+            verdicts: V::all().iter().map(|v| (v.name(), v.severity())).collect(),
+            types: schema["fields"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(typed)
+                .collect(),
+            alerts: Mutex::default(),
+            hasher: RandomState::new(),
+        };
+        let shipped =
+            SHIPPED.map(|(name, text)| Ok((name.to_owned(), common::config::parse_toml(text)?)));
+        let own = files.iter().map(|path| {
+            let text = common::text::read(path).map_err(|error| error.to_string());
+            let mapping = text.and_then(|text| all.parse(&text));
+            let mapping = mapping.map_err(|why| format!("mapping: {}: {why}", path.display()))?;
+            let name = path.file_stem().unwrap_or_default().to_string_lossy();
+            Ok((name.into_owned(), mapping))
+        });
+        let read: Vec<Result<_, String>> = shipped.into_iter().chain(own).collect();
+        let mistakes: Vec<String> = read
+            .iter()
+            .filter_map(|one| one.as_ref().err())
+            .cloned()
+            .collect();
+        all.by_name = read.into_iter().flatten().collect();
+        if mistakes.is_empty() {
+            Ok(all)
+        } else {
+            Err(mistakes)
+        }
+    }
+
+    /// Reads a user's mapping, which must fit the scenario.
+    fn parse(&self, text: &str) -> Result<Mapping, String> {
+        let mapping: Mapping = common::config::parse_toml(text)?;
+        if mapping.verdict.is_some() == mapping.verdicts.is_empty() {
+            return Err("verdict and the table [verdicts] need each other".to_owned());
+        }
+        let has_rival = mapping.verdict.is_some()
+            || !mapping.alarm_until.is_empty()
+            || !mapping.valid_for.is_empty();
+        if has_rival && !mapping.expires.is_empty() {
+            return Err(
+                "expires replaces verdict, alarm_until and valid_for: remove them".to_owned(),
+            );
+        }
+        let mut words = mapping.verdicts.values();
+        if let Some(word) = words.find(|word| *word != "skip" && self.verdict(word).is_none()) {
+            let names: Vec<&str> = self.verdicts.iter().map(|(name, _)| *name).collect();
+            return Err(format!(
+                "{word} is not a verdict: write normal, alarm, skip, {}",
+                names.join(", ")
+            ));
+        }
+        match mapping
+            .fields
+            .keys()
+            .find(|name| !self.types.contains_key(*name))
+        {
+            Some(name) => Err(format!(
+                "the reports of this scenario have no field {name}: remove it, or move it to [optional_fields]"
+            )),
+            None => Ok(mapping),
+        }
+    }
+
+    /// The verdict with this name. `normal` is the first normal verdict, and `alarm` the first of the most serious ones.
+    fn verdict(&self, word: &str) -> Option<(&'static str, Severity)> {
+        let mut all = self.verdicts.iter().copied();
+        match word {
+            "normal" => all.find(|(_, severity)| *severity == Severity::Normal),
+            "alarm" => all.rev().max_by_key(|(_, severity)| *severity),
+            name => all.find(|(known, _)| *known == name),
+        }
+    }
+
+    /// The mapping with this name.
+    ///
+    /// # Errors
+    /// Lists the names.
+    pub(crate) fn get(&self, name: &str) -> Result<&Mapping, ObjectError> {
+        self.by_name.get(name).ok_or_else(|| {
+            let names: Vec<&str> = self.by_name.keys().map(String::as_str).collect();
+            ObjectError::UnknownMapping(format!(
+                "there is no mapping {name:?}: choose from {}, or add one with --mapping",
+                names.join(", ")
+            ))
+        })
+    }
+
+    /// Reads a message about an alert of a mapping with `expires`, as [`AlertMemory::read`] does.
+    fn read_alert(
+        &self,
+        identity: impl std::hash::Hash,
+        message: AlertMessage,
+    ) -> (AlertStatus, Option<i64>) {
+        let alert = self.hasher.hash_one((identity, message.began_ms));
+        self.alerts.lock().read(alert, message)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,337 @@
+//! Applies a mapping to the body of a request.
+
+use std::{cmp::Reverse, collections::HashMap, fmt, time::Duration};
+
+use common::schema::Severity;
+use serde_json::Value;
+
+use super::{
+    HookOptions, Mapping, Mappings, ReportFields,
+    expiry::{AlertMessage, AlertStatus, END_MARGIN_MS},
+    selectors::{BodyItem, as_list, as_text, fingerprint},
+};
+
+/// Longer texts are cut off, in bytes. Tools put whole answers of servers into their messages.
+const MAX_TEXT_BYTES: usize = 1_000;
+/// Maximum length of a report's `check_id`, in bytes.
+const MAX_CHECK_ID_BYTES: usize = 200;
+
+/// The circumstances of a request.
+#[derive(Debug)]
+pub(crate) struct HookRequest<'r> {
+    pub(crate) given: &'r HookOptions,
+    /// The name of the sender, if it has logged in.
+    pub(crate) login: Option<&'r str>,
+    /// The name of the service's scenario.
+    pub(crate) scenario: &'r str,
+    pub(crate) arrived_ms: i64,
+}
+
+/// What a body says.
+#[derive(Debug, Default)]
+pub(crate) struct MappedBody {
+    /// For each item: its report, `None` if it is skipped, or what is wrong with it.
+    pub(crate) reports: Vec<Result<Option<ReportFields>, String>>,
+    /// The first warning of each kind for each agent, with the index of its item.
+    pub(crate) warnings: Vec<(usize, MonitorWarning)>,
+}
+
+/// Something that the operator of a monitor should mend, although no report was refused.
+#[derive(Debug, Clone)]
+pub(crate) struct MonitorWarning {
+    agent: String,
+    cause: WarningCause,
+}
+
+#[derive(Debug, Clone)]
+enum WarningCause {
+    /// The sender has left out this many items.
+    Truncated(u64),
+    /// The agent's clock is ahead by at least this many ms; behind if negative.
+    Clock(i64),
+    /// The expression of a field has failed.
+    Field(String),
+}
+
+impl MonitorWarning {
+    /// Equal for warnings that differ only in their details.
+    pub(crate) fn topic(&self) -> String {
+        format!("{:?} {}", std::mem::discriminant(&self.cause), self.agent)
+    }
+}
+
+impl fmt::Display for MonitorWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let agent = &self.agent;
+        match &self.cause {
+            WarningCause::Truncated(count) => write!(
+                f,
+                "{agent:?} has truncated its list, so {count} alerts do not vote: set its maximum number of alerts to 0"
+            ),
+            WarningCause::Clock(ms) => write!(
+                f,
+                "the clock of {agent:?} is at least {} {}: synchronise it",
+                humantime::format_duration(Duration::from_secs(ms.unsigned_abs() / 1_000)),
+                if *ms > 0 { "ahead" } else { "behind" }
+            ),
+            WarningCause::Field(why) => write!(f, "a report of {agent:?} lacks a field: {why}"),
+        }
+    }
+}
+
+/// The place of a vote: an agent has one for each object and check.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Slot {
+    object: String,
+    agent: String,
+    check: Option<String>,
+}
+
+struct Vote {
+    slot: Slot,
+    severity: Severity,
+    valid_until_ms: Option<i64>,
+    fields: ReportFields,
+}
+
+impl Mappings {
+    /// Turns the first `most` items of a body into reports.
+    pub(crate) fn reports(
+        &self,
+        mapping: &Mapping,
+        body: &Value,
+        request: &HookRequest<'_>,
+        most: usize,
+    ) -> MappedBody {
+        let whole = BodyItem::new(body, request.scenario);
+        let items = mapping.items.as_ref().map(|places| {
+            let items = places.find(&whole)?;
+            items.ok_or_else(|| format!("the body has nothing at {places}"))
+        });
+        let items = match items.transpose() {
+            Ok(items) => items,
+            Err(why) => return vec![Err(why)].into(),
+        };
+        let items = as_list(items.as_deref().unwrap_or(body)).iter().take(most);
+        let (mut votes, mut warnings) = (Vec::new(), HashMap::new());
+        for (index, item) in items.enumerate() {
+            let item = BodyItem::new(item, request.scenario);
+            let mut warn = |agent: &str, cause| {
+                let agent = agent.to_owned();
+                let warning = MonitorWarning { agent, cause };
+                warnings.entry(warning.topic()).or_insert((index, warning));
+            };
+            votes.push(self.vote(mapping, &item, request, &mut warn));
+        }
+        let mut warnings: Vec<_> = warnings.into_values().collect();
+        warnings.sort_by_key(|(index, _)| *index);
+        let truncated = mapping.truncated.find(&whole).ok().flatten();
+        if let Some(count @ 1..) = truncated.and_then(|count| count.as_u64()) {
+            let first = votes.iter().flatten().flatten().next();
+            let agent = first.map(|vote| &vote.slot.agent);
+            let agent = agent.or(request.given.agent.as_ref()).cloned();
+            let (agent, cause) = (agent.unwrap_or_default(), WarningCause::Truncated(count));
+            warnings.push((votes.len(), MonitorWarning { agent, cause }));
+        }
+        if mapping.time.is_none() {
+            keep_the_most_serious(&mut votes);
+        }
+        let fields = |vote: Result<Option<Vote>, _>| Ok(vote?.map(|vote| vote.fields));
+        let reports = votes.into_iter().map(fields).collect();
+        MappedBody { reports, warnings }
+    }
+
+    fn vote(
+        &self,
+        mapping: &Mapping,
+        item: &BodyItem<'_>,
+        request: &HookRequest<'_>,
+        warn: &mut impl FnMut(&str, WarningCause),
+    ) -> Result<Option<Vote>, String> {
+        let has_null = mapping.skip_if_null.first(item, Value::is_null)?.is_some();
+        if has_null || mapping.skip_if.holds(item)? {
+            return Ok(None);
+        }
+        let arrived_ms = request.arrived_ms;
+        let mut word = mapping.word(item, arrived_ms)?;
+        if self.verdict(word).is_none() {
+            return Ok(None);
+        }
+        let slot = mapping.slot(item, request.given)?;
+        let time = mapping.time.as_ref().map(|places| {
+            let time = places.time(item)?;
+            time.ok_or_else(|| format!("no time at {places}"))
+        });
+        let observed_ms = time.transpose()?;
+        let began_ms = mapping.began.time_if_set(item)?;
+        let valid_for_ms = mapping.valid_for.duration(item)?;
+        let mut valid_until_ms = valid_for_ms.map(|ms| arrived_ms.saturating_add(ms));
+        if let Some(ends_ms) = mapping.expires.time_if_set(item)? {
+            let message = AlertMessage {
+                began_ms,
+                ends_ms,
+                arrived_ms,
+            };
+            // The login is part of the identity, because reports under a false name are refused only later.
+            let (status, skew_ms) = self.read_alert((request.login, &slot), message);
+            if let Some(ms) = skew_ms {
+                warn(&slot.agent, WarningCause::Clock(ms));
+            }
+            match status {
+                AlertStatus::Firing { until_ms } => valid_until_ms = Some(until_ms),
+                AlertStatus::Resolved => word = "normal",
+                AlertStatus::Unknown => return Ok(None),
+            }
+        }
+        let Some((verdict, severity)) = self.verdict(word) else {
+            return Ok(None);
+        };
+        let is_trouble = |_: &i64| severity != Severity::Normal;
+        let (began_ms, valid_until_ms) = (
+            began_ms.filter(is_trouble),
+            valid_until_ms.filter(is_trouble),
+        );
+        let known = [
+            ("object_id", Value::from(&*slot.object)),
+            ("agent_id", slot.agent.as_str().into()),
+            ("verdict", verdict.into()),
+            ("observed_at_ms", observed_ms.into()),
+            ("check_id", slot.check.as_deref().into()),
+            ("began_at_ms", began_ms.into()),
+            ("valid_until_ms", valid_until_ms.into()),
+        ];
+        let known = known.into_iter().filter(|(_, value)| !value.is_null());
+        let mut fields: ReportFields = known.map(|(name, value)| (name.into(), value)).collect();
+        for (name, places) in mapping.optional_fields.iter().chain(&mapping.fields) {
+            let Some(kind) = self.types.get(name) else {
+                continue;
+            };
+            match places.find(item) {
+                Ok(value) => {
+                    let value = value.and_then(|value| convert(&value, kind));
+                    fields.extend(value.map(|value| (name.clone(), value)));
+                }
+                Err(why) => warn(&slot.agent, WarningCause::Field(why)),
+            }
+        }
+        Ok(Some(Vote {
+            slot,
+            severity,
+            valid_until_ms,
+            fields,
+        }))
+    }
+}
+
+impl From<Vec<Result<Option<ReportFields>, String>>> for MappedBody {
+    fn from(reports: Vec<Result<Option<ReportFields>, String>>) -> Self {
+        let warnings = Vec::new();
+        Self { reports, warnings }
+    }
+}
+
+impl Mapping {
+    /// What an item means: `normal`, `alarm`, `skip`, or the name of a verdict.
+    fn word(&self, item: &BodyItem<'_>, now_ms: i64) -> Result<&str, String> {
+        let Some(places) = &self.verdict else {
+            return Ok(match self.alarm_until.time_if_set(item)? {
+                Some(ms) if ms <= now_ms + END_MARGIN_MS => "normal",
+                _ => "alarm",
+            });
+        };
+        let value = places.text(item)?;
+        let value = value.ok_or_else(|| format!("no verdict at {places}"))?;
+        let word = self.verdicts.get(&value).map(String::as_str);
+        word.ok_or_else(|| format!("the mapping has no verdict for {value:?}"))
+    }
+
+    fn slot(&self, item: &BodyItem<'_>, given: &HookOptions) -> Result<Slot, String> {
+        let object = match &given.object {
+            Some(object) => Some(object.clone()),
+            None => self.object.text(item)?,
+        };
+        let object = object.ok_or_else(|| format!("no object at {}", self.object))?;
+        let agent = match &given.agent {
+            Some(agent) => Some(agent.clone()),
+            None => self.agent.text(item)?,
+        };
+        let agent = agent.ok_or_else(|| match self.agent.is_empty() {
+            true => "no agent: log in, or add ?agent=NAME to the URL".to_owned(),
+            false => format!(
+                "no agent: log in, add ?agent=NAME to the URL, or send it at {}",
+                self.agent
+            ),
+        })?;
+        Ok(Slot {
+            object: without_logins(&object),
+            agent,
+            check: self.check.text(item)?.as_deref().map(check_id),
+        })
+    }
+}
+
+/// The id of the check with this name. The end of a long name becomes a fingerprint, so that names stay different.
+fn check_id(name: &str) -> String {
+    let name = without_logins(name);
+    if name.len() <= MAX_CHECK_ID_BYTES {
+        return name;
+    }
+    let end = fingerprint(&name);
+    name[..name.floor_char_boundary(MAX_CHECK_ID_BYTES - end.len())].to_owned() + &end
+}
+
+/// Removes `user:password@` from each URL in a text.
+fn without_logins(text: &str) -> String {
+    let mut parts = text.split("://");
+    let mut clean = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let authority = part
+            .split(|c: char| "/?#".contains(c) || c.is_whitespace())
+            .next();
+        let login = authority.and_then(|authority| authority.rfind('@'));
+        clean.extend(["://", &part[login.map_or(0, |at| at + 1)..]]);
+    }
+    clean
+}
+
+/// Converts a value for a field of this Avro type. A measurement that is not a number is left out, so that the
+/// vote still counts.
+fn convert(value: &Value, kind: &str) -> Option<Value> {
+    let text = as_text(value);
+    let number = text
+        .trim()
+        .parse::<f64>()
+        .ok()
+        .filter(|number| number.is_finite());
+    match kind {
+        "double" | "float" => number.map(Value::from),
+        "int" | "long" => number.map(|number| number.round().into()),
+        "string" => {
+            let text = without_logins(&text);
+            Some(text[..text.floor_char_boundary(MAX_TEXT_BYTES)].into())
+        }
+        _ => Some(value.clone()),
+    }
+}
+
+/// If a body has several votes for one slot, keeps the most serious one. Among equals, it keeps the one that is valid
+/// for the longest time, and then the first.
+fn keep_the_most_serious(votes: &mut [Result<Option<Vote>, String>]) {
+    let mut best = HashMap::new();
+    for (index, vote) in votes.iter().enumerate() {
+        if let Ok(Some(vote)) = vote {
+            let rank = (vote.severity, vote.valid_until_ms, Reverse(index));
+            let known = best.entry(&vote.slot).or_insert(rank);
+            *known = rank.max(*known);
+        }
+    }
+    let mut is_kept = vec![false; votes.len()];
+    for (_, _, Reverse(index)) in best.into_values() {
+        is_kept[index] = true;
+    }
+    for (vote, is_kept) in votes.iter_mut().zip(is_kept) {
+        if vote.is_ok() && !is_kept {
+            *vote = Ok(None);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! What the API does with objects, without HTTP: it reads, lists, executes commands and ingests reports.
+//!
+//! Functions take parsed values and return an [`ObjectError`]. Reads find the object's owner through
+//! [`cluster`](crate::cluster). Commands and reports go to the reports topic, and the owner applies them from there.
+
+use std::sync::{Arc, OnceLock};
+
+use common::registry::Registry;
+use engine::{
+    scenario::{general::Scenario, late::LateReports},
+    task::processor::{EARLIER_RELEASE, Reason},
+};
+
+use crate::cluster::{Cluster, ClusterError, position::RecordPosition};
+
+pub(crate) mod bulk;
+pub(crate) mod commands;
+pub(crate) mod execute;
+pub(crate) mod idn;
+pub(crate) mod ingest;
+pub(crate) mod list;
+pub(crate) mod mapping;
+pub(crate) mod read;
+pub(crate) mod report;
+pub(crate) mod summary;
+pub(crate) mod writer;
+
+/// The objects of a running scenario.
+pub(crate) struct ObjectService<S: Scenario> {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) writer: writer::ReportsWriter,
+    pub(crate) encoder: report::ReportEncoder<S>,
+    /// Id of the schema of reports with checks, once it is registered.
+    pub(crate) checks_schema_id: Arc<OnceLock<u32>>,
+    pub(crate) registry: Registry,
+    pub(crate) late: Arc<LateReports>,
+    pub(crate) mappings: mapping::Mappings,
+    /// How far the clock of an agent may be ahead, in ms.
+    pub(crate) max_skew_ms: i64,
+    /// The longest time for which a report counts, in ms.
+    pub(crate) max_validity_ms: i64,
+    pub(crate) max_object_id_bytes: usize,
+}
+
+/// Why a request about objects has failed. The text is for the client.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ObjectError {
+    /// An id or a parameter cannot be parsed.
+    #[error("{0}")]
+    Malformed(String),
+    /// A report or a command can be parsed, but breaks a rule.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    TooLarge(String),
+    #[error("{login:?} cannot report as {agent:?}")]
+    OtherAgent { login: String, agent: String },
+    #[error("object {0:?} is not known; no report about it has been processed")]
+    UnknownObject(String),
+    #[error("{0}")]
+    UnknownMapping(String),
+    #[error("already acknowledged")]
+    AlreadyAcknowledged,
+    #[error("nothing was changed, because {0}: read the object again, and decide anew")]
+    VersionChanged(String),
+    #[error("the record at position {position} became a dead letter: {}: {detail}", reason.map_or("refused", Reason::name))]
+    DeadLetter {
+        position: RecordPosition,
+        reason: Option<Reason>,
+        detail: String,
+    },
+    #[error("Kafka did not confirm the record; it may or may not be applied later")]
+    NotConfirmed,
+    #[error("{EARLIER_RELEASE}")]
+    EarlierRelease,
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+}
+
+impl ObjectError {
+    fn internal(error: impl std::fmt::Display) -> Self {
+        ClusterError::internal(error).into()
+    }
+
+    fn invalid(error: impl std::fmt::Display) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}

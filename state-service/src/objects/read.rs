@@ -1,0 +1,210 @@
+//! Reads an object's state, and turns its row into reports and history.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use common::{
+    now_ms,
+    schema::{CheckFields, State},
+    wire,
+};
+use engine::{
+    scenario::{
+        general::Scenario,
+        object::{Stored, StoredCheck},
+        view,
+    },
+    task::intake::check_key,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{ObjectError, ObjectService};
+use crate::cluster::{
+    ClusterError,
+    read::{ObjectRead, ReadResult},
+};
+
+/// An agent's latest report.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReportView {
+    agent_id: String,
+    /// Does the report count in the current vote? It does not if it is too old.
+    counted: bool,
+    weight: u32,
+    /// The fields of the report, as the agent sent them. For an agent with checks, it is that of the most serious one.
+    report: Value,
+    /// The agent's checks, sorted by id.
+    checks: Vec<CheckView>,
+}
+
+/// The latest report about one check of an agent.
+#[derive(Debug, Serialize, Deserialize)]
+struct CheckView {
+    /// Null if the report names no check.
+    check_id: Option<String>,
+    /// Does the check report trouble that has not ended?
+    open: bool,
+    began_at_ms: Option<i64>,
+    valid_until_ms: Option<i64>,
+    /// The other fields of the report.
+    report: Value,
+}
+
+/// The last transitions of an object.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct History {
+    object_id: String,
+    /// The newest first.
+    transitions: Vec<view::Transition>,
+}
+
+/// The row of an object that has a state.
+pub(crate) struct KnownObject {
+    id: String,
+    row: Vec<u8>,
+    stored: Stored,
+}
+
+impl KnownObject {
+    /// Fails for an object without a state. An object that was silenced before its first report has a row, but no state.
+    pub(crate) fn new(id: String, row: Option<Vec<u8>>) -> Result<Self, ObjectError> {
+        let stored = row.as_deref().map(Stored::decode).transpose();
+        match (row, stored.map_err(ObjectError::internal)?) {
+            (Some(row), Some(stored)) if stored.current.is_some() => Ok(Self { id, row, stored }),
+            _ => Err(ObjectError::UnknownObject(id)),
+        }
+    }
+
+    pub(crate) fn history<S: Scenario>(self) -> History {
+        History {
+            transitions: view::history::<S>(&self.stored),
+            object_id: self.id,
+        }
+    }
+}
+
+/// Checks an object id that a client has sent.
+pub(crate) fn check_id(id: &str, max_bytes: usize) -> Result<(), ObjectError> {
+    check_key(Some(id.as_bytes()), max_bytes).map_err(ObjectError::Malformed)?;
+    Ok(())
+}
+
+impl<S: Scenario> ObjectService<S> {
+    /// Reads an object under the id that it is stored with. Returns the read with that id, and its result.
+    pub(crate) async fn read(
+        &self,
+        mut read: ObjectRead,
+    ) -> Result<(ObjectRead, ReadResult), ObjectError> {
+        // An instance that forwards a request has already replaced the id.
+        if !read.is_forwarded {
+            read.id = self.stored_id(read.id, read.stale).await?;
+        }
+        let found = read.run(&self.cluster).await?;
+        Ok((read, found))
+    }
+
+    /// Returns the id under which an object is stored: `id` itself if such an object exists, otherwise the scenario's
+    /// canonical spelling of `id`. `stale` is as in [`ObjectRead`].
+    pub(crate) async fn stored_id(
+        &self,
+        id: String,
+        stale: Duration,
+    ) -> Result<String, ObjectError> {
+        let canonical = S::canonical(&id);
+        if canonical == id {
+            return Ok(id);
+        }
+        let canonical = canonical.into_owned();
+        let read = ObjectRead {
+            stale,
+            ..ObjectRead::new(id)
+        };
+        Ok(match read.run(&self.cluster).await? {
+            ReadResult::Local(_, Some(_)) | ReadResult::Batched(Some(_)) => read.id,
+            // An instance that takes requests over while this one stops may have found the canonical spelling itself.
+            ReadResult::Remote(answer) if answer.status.is_success() => {
+                serde_json::from_slice(&answer.body)
+                    .map_or(canonical, |state: State| state.object_id)
+            }
+            _ => canonical,
+        })
+    }
+
+    /// The current state of the object that is stored under `id`; `None` if the object is not known.
+    pub(crate) async fn current_state(&self, id: &str) -> Result<Option<State>, ObjectError> {
+        let json = match ObjectRead::new(id.to_owned()).run(&self.cluster).await? {
+            ReadResult::Local(_, None) | ReadResult::Batched(None) => return Ok(None),
+            ReadResult::Local(_, Some(row)) => {
+                return self.state(id, &row).map_err(ObjectError::internal);
+            }
+            ReadResult::Batched(Some(json)) => json,
+            ReadResult::Remote(answer) if answer.status == StatusCode::NOT_FOUND => {
+                return Ok(None);
+            }
+            ReadResult::Remote(answer) => answer.body,
+        };
+        let why = "the instance that owns the object has not sent its state";
+        serde_json::from_slice(&json).map_err(|_| ClusterError::unavailable(why).into())
+    }
+
+    /// The state in an object's row; `None` if the object has no state yet.
+    pub(crate) fn state(&self, id: &str, row: &[u8]) -> Result<Option<State>, String> {
+        view::state_with_why(&*self.encoder.scenario, id, row, now_ms())
+    }
+
+    /// Returns what `count` computes from the scenario, the object's row and the current time.
+    pub(crate) fn count<T>(
+        &self,
+        object: &KnownObject,
+        count: fn(&S, &[u8], i64) -> Result<T, String>,
+    ) -> Result<T, ObjectError> {
+        count(&self.encoder.scenario, &object.row, now_ms()).map_err(ObjectError::internal)
+    }
+
+    /// The latest report of each agent.
+    pub(crate) async fn reports(
+        &self,
+        object: KnownObject,
+    ) -> Result<Vec<ReportView>, ObjectError> {
+        let checks = StoredCheck::decode_all(&object.row).map_err(ObjectError::internal)?;
+        let mut checks = checks.into_iter().peekable();
+        let mut reports = Vec::new();
+        for slot in object.stored.slots {
+            let mut view = ReportView {
+                report: self.decode_report(&slot.report).await?.0,
+                agent_id: slot.agent_id,
+                counted: slot.counted,
+                weight: slot.weight,
+                checks: Vec::new(),
+            };
+            while let Some(check) = checks.next_if(|check| check.agent_id == view.agent_id) {
+                let (report, fields) = self.decode_report(&check.report).await?;
+                view.checks.push(CheckView {
+                    check_id: fields.check_id,
+                    open: check.is_open,
+                    began_at_ms: fields.began_at_ms,
+                    valid_until_ms: fields.valid_until_ms,
+                    report,
+                });
+            }
+            reports.push(view);
+        }
+        Ok(reports)
+    }
+
+    /// The scenario's fields of a stored report, and what it says about its check.
+    async fn decode_report(&self, value: &[u8]) -> Result<(Value, CheckFields), ObjectError> {
+        let codecs = &self.encoder.codecs;
+        let (schema_id, datum) = wire::split(value).map_err(ObjectError::internal)?;
+        let writer = self.registry.resolve(schema_id).await;
+        let writer = writer.map_err(|error| ClusterError::unavailable(error.to_string()))?;
+        let report = codecs
+            .report(&writer, datum)
+            .map_err(ObjectError::internal)?;
+        let report = serde_json::to_value(report).map_err(ObjectError::internal)?;
+        // Releases without checks have stored reports without validating these fields.
+        let check = codecs.checks().read(&writer, datum).unwrap_or_default();
+        Ok((report, check))
+    }
+}

@@ -1,0 +1,320 @@
+//! Turns a report in JSON into a record of the reports topic. All routes check reports here, in
+//! [`ObjectService::check_report`].
+
+use std::{sync::Arc, time::Duration};
+
+use common::{avro::Encoder, now_ms, schema::CheckFields, wire};
+use engine::{
+    scenario::{Codecs, check_time, general::Scenario},
+    task::intake::check_key,
+};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::{ObjectError, ObjectService};
+
+const CHECKS_NOT_REGISTERED: &str = "the report counts without check_id, began_at_ms and valid_until_ms, because the \
+    schema registry has not accepted the schema with these fields: see the log of the service";
+
+/// Encodes the reports of a scenario.
+pub(crate) struct ReportEncoder<S: Scenario> {
+    pub(crate) scenario: Arc<S>,
+    pub(crate) codecs: Arc<Codecs<S>>,
+    pub(crate) reports: Encoder<S::Report>,
+}
+
+/// A report that the scenario accepts.
+pub(crate) struct EncodedReport {
+    pub(crate) object: String,
+    agent: String,
+    pub(crate) observed_at_ms: i64,
+    check: CheckFields,
+    /// The value of the record.
+    pub(crate) value: Vec<u8>,
+    /// Why the report will not count as its agent expects.
+    pub(super) warning: Option<String>,
+}
+
+impl<S: Scenario> ReportEncoder<S> {
+    /// Encodes a report, and checks what depends on neither the sender nor the clock. `given` is as in [`read`].
+    /// `checks_schema_id` is the id of the schema of reports with checks, if it is registered.
+    pub(crate) fn encode(
+        &self,
+        mut fields: Map<String, Value>,
+        given: &[String],
+        checks_schema_id: Option<u32>,
+    ) -> Result<EncodedReport, ObjectError> {
+        let check = self
+            .codecs
+            .checks()
+            .take(&mut fields)
+            .map_err(ObjectError::invalid)?;
+        let report: S::Report = read(fields.into(), given)
+            .map_err(|why| ObjectError::Invalid(format!("not a report of {}: {why}", S::name())))?;
+        let mut value = self.reports.encode(&report).map_err(ObjectError::invalid)?;
+        let datum = &value[wire::HEADER_LEN..];
+        let checked = self
+            .codecs
+            .check(&self.scenario, self.reports.schema(), datum);
+        let (object, agent, observed_at_ms) = checked.map_err(ObjectError::Invalid)?;
+        check
+            .validate(observed_at_ms)
+            .map_err(ObjectError::invalid)?;
+        let mut warning = None;
+        if !check.is_empty() {
+            match checks_schema_id {
+                Some(id) => value = self.codecs.checks().append(&value, &check, id),
+                None => warning = Some(CHECKS_NOT_REGISTERED.to_owned()),
+            }
+        }
+        Ok(EncodedReport {
+            object,
+            agent,
+            observed_at_ms,
+            check,
+            value,
+            warning,
+        })
+    }
+}
+
+/// What a request says about a report, besides the report's own fields.
+pub(super) struct ReportOrigin<'r> {
+    /// The object that the request names.
+    pub(super) object: Option<&'r str>,
+    /// The name under which the sender has logged in.
+    pub(super) login: Option<&'r str>,
+    /// Are unknown fields refused?
+    pub(super) is_strict: bool,
+    /// When the request arrived, in ms since 1970.
+    pub(super) arrived_ms: i64,
+    /// The sequence number of a report that has none.
+    pub(super) sequence: i64,
+}
+
+impl<S: Scenario> ObjectService<S> {
+    /// Completes, encodes and checks a report. Refuses what would become a dead letter, as far as that is known without
+    /// the object's state.
+    pub(super) fn check_report(
+        &self,
+        mut fields: Map<String, Value>,
+        origin: &ReportOrigin<'_>,
+    ) -> Result<EncodedReport, ObjectError> {
+        let given: Vec<String> = fields
+            .keys()
+            .filter(|_| origin.is_strict)
+            .cloned()
+            .collect();
+        complete(&mut fields, origin);
+        let mut report =
+            self.encoder
+                .encode(fields, &given, self.checks_schema_id.get().copied())?;
+        let (object, agent, observed_at_ms) =
+            (&report.object, &report.agent, report.observed_at_ms);
+        if agent.trim().is_empty() {
+            return Err(ObjectError::invalid("agent_id must not be empty"));
+        }
+        if let Some(login) = origin.login.filter(|login| login != agent) {
+            return Err(ObjectError::OtherAgent {
+                login: login.to_owned(),
+                agent: report.agent,
+            });
+        }
+        if let Some(id) = origin
+            .object
+            .filter(|id| S::canonical(id) != S::canonical(object))
+        {
+            return Err(ObjectError::Invalid(format!(
+                "the report is about {object:?}, not {id:?}"
+            )));
+        }
+        check_key(Some(object.as_bytes()), self.max_object_id_bytes)
+            .map_err(ObjectError::Invalid)?;
+        check_time(agent, observed_at_ms, origin.arrived_ms, self.max_skew_ms)
+            .map_err(|rejected| ObjectError::Invalid(rejected.detail))?;
+        self.writer.check_size(&report.value)?;
+        let age_ms = now_ms().saturating_sub(observed_at_ms);
+        report.warning = report
+            .warning
+            .or_else(|| match report.check.valid_until_ms {
+                None => too_old(age_ms, self.encoder.scenario.freshness_ms()),
+                Some(until_ms) => doubtful_validity(
+                    age_ms,
+                    until_ms.saturating_sub(observed_at_ms),
+                    self.max_validity_ms,
+                ),
+            });
+        Ok(report)
+    }
+}
+
+/// Says that a report of this age does not count; `None` if it does.
+fn too_old(age_ms: i64, freshness_ms: i64) -> Option<String> {
+    (age_ms >= freshness_ms).then(|| {
+        format!(
+            "the report does not count: it was observed {} ago, and votes count for {} (--freshness). Check the agent's \
+             clock and time zone, or leave the time out",
+            shown(age_ms),
+            shown(freshness_ms)
+        )
+    })
+}
+
+/// Says that a report of this age and validity does not count for as long as it says; `None` if it does.
+fn doubtful_validity(age_ms: i64, validity_ms: i64, max_validity_ms: i64) -> Option<String> {
+    if validity_ms > max_validity_ms {
+        let limit = shown(max_validity_ms);
+        return Some(format!(
+            "the report counts for only {limit} (--max-validity), and its trouble does not end then"
+        ));
+    }
+    (age_ms > validity_ms).then(|| {
+        let ago = shown(age_ms - validity_ms);
+        format!("valid_until_ms passed {ago} ago: check the agent's clock and time zone")
+    })
+}
+
+fn shown(ms: i64) -> humantime::FormattedDuration {
+    humantime::format_duration(Duration::from_secs(ms.unsigned_abs() / 1_000))
+}
+
+/// Adds what a report lacks: the object, the agent who has logged in, the time, and a sequence number that grows.
+fn complete(fields: &mut Map<String, Value>, origin: &ReportOrigin<'_>) {
+    let mut add = |name: &str, value: Value| {
+        fields.entry(name).or_insert(value);
+    };
+    if let Some(object) = origin.object {
+        add("object_id", object.into());
+    }
+    if let Some(login) = origin.login {
+        add("agent_id", login.into());
+    }
+    add("observed_at_ms", origin.arrived_ms.into());
+    add("sequence", origin.sequence.into());
+}
+
+/// Converts JSON into a report. Refuses unknown fields that the client has sent: if `observed_at_ms` were misspelt, an
+/// old report would count as a new one. `given` has the names of all fields that the client has sent.
+fn read<R: DeserializeOwned>(mut fields: Value, given: &[String]) -> Result<R, String> {
+    without_point_zero(&mut fields);
+    let mut unknown = Vec::new();
+    let mut note = |path: serde_ignored::Path<'_>| unknown.push(path.to_string());
+    let report =
+        serde_path_to_error::deserialize(serde_ignored::Deserializer::new(fields, &mut note));
+    let report = report.map_err(|error| error.to_string())?;
+    let is_given = |path: &String| {
+        given
+            .iter()
+            .any(|name| path.split('.').next() == Some(name))
+    };
+    match unknown.iter().find(|path| is_given(path)) {
+        Some(name) => Err(format!("unknown field `{name}`")),
+        None => Ok(report),
+    }
+}
+
+/// Makes integers of numbers such as `17.0`, which some languages write for all numbers.
+fn without_point_zero(value: &mut Value) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            let whole = number.as_f64().filter(|n| n.fract() == 0.0);
+            if let Some(whole) = whole.and_then(|n| format!("{n:.0}").parse::<i64>().ok()) {
+                *value = whole.into();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(without_point_zero),
+        Value::Object(fields) => fields.values_mut().for_each(without_point_zero),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+    use serde_json::json;
+
+    use super::*;
+
+    fn origin(login: Option<&str>) -> ReportOrigin<'_> {
+        ReportOrigin {
+            object: Some("shop"),
+            login,
+            is_strict: true,
+            arrived_ms: 7,
+            sequence: 7,
+        }
+    }
+
+    #[test]
+    fn a_report_gets_only_what_it_lacks() {
+        let completed = |fields: Value, login| {
+            let Value::Object(mut fields) = fields else {
+                panic!("no object: {fields}")
+            };
+            complete(&mut fields, &origin(login));
+            Value::from(fields)
+        };
+        let all =
+            json!({"object_id": "shop", "agent_id": "waf-1", "observed_at_ms": 7, "sequence": 7});
+        assert_eq!(completed(json!({}), Some("waf-1")), all);
+        assert_eq!(completed(json!({"agent_id": "waf-1"}), None), all);
+        let own =
+            json!({"object_id": "other", "agent_id": "a", "observed_at_ms": 1, "sequence": 2});
+        assert_eq!(completed(own.clone(), Some("b")), own);
+    }
+
+    #[test]
+    fn a_validity_that_is_too_long_or_over_gets_a_warning() {
+        let warning = |age_ms, validity_ms| doubtful_validity(age_ms, validity_ms, 60_000);
+        assert_eq!(warning(1_000, 60_000), None);
+        assert!(
+            warning(0, 60_001)
+                .unwrap()
+                .contains("only 1m (--max-validity)")
+        );
+        assert!(warning(9_000, 4_000).unwrap().contains("passed 5s ago"));
+    }
+
+    #[test]
+    fn whole_numbers_may_have_a_point_and_a_wrong_field_is_named() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct Report {
+            sequence: i64,
+            rate: f64,
+        }
+        let read = |fields| read::<Report>(fields, &[]);
+        let (sequence, rate) = (1_769_860_800_000, 9.0);
+        assert_eq!(
+            read(json!({"sequence": 1.769_860_8e12, "rate": 9.0})),
+            Ok(Report { sequence, rate })
+        );
+        let wrong = read(json!({"sequence": 1.5, "rate": 9})).unwrap_err();
+        assert!(wrong.starts_with("sequence: invalid type"), "{wrong}");
+    }
+
+    #[test]
+    fn misspelt_fields_are_named() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct Report {
+            agent_id: String,
+        }
+        let given = |fields: Value| -> Result<Report, String> {
+            let names: Vec<String> = fields.as_object().unwrap().keys().cloned().collect();
+            let mut fields = fields.as_object().unwrap().clone();
+            // This kind of report has no field for the time.
+            complete(&mut fields, &origin(None));
+            read(fields.into(), &names)
+        };
+        let report = Report {
+            agent_id: "a".into(),
+        };
+        assert_eq!(given(json!({"agent_id": "a"})), Ok(report));
+        let misspelt = given(json!({"agent_id": "a", "observed_at": 1}));
+        assert_eq!(misspelt, Err("unknown field `observed_at`".into()));
+        assert!(
+            given(json!({"agent": "a"}))
+                .unwrap_err()
+                .contains("agent_id")
+        );
+    }
+}

@@ -1,0 +1,130 @@
+//! Counts the objects with each verdict.
+
+use std::collections::BTreeMap;
+
+use common::{
+    now_ms,
+    schema::{Severity, Verdict as _},
+};
+use engine::{
+    instance::query::LocalTask,
+    scenario::{
+        general::Scenario,
+        late::{LateReport, LateReports},
+        view,
+    },
+    store,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ObjectError, ObjectService};
+use crate::cluster::{
+    ClusterError,
+    gather::{GatherScope, ReadTolerance, gather},
+};
+
+/// The number of objects with each verdict.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    /// The scenario that decides, such as `site-attack`.
+    scenario: String,
+    /// The unit of the scenario's measurements, such as `/s` or `ms`.
+    #[serde(default)]
+    unit: String,
+    /// Number of objects.
+    objects: u64,
+    /// Number of objects with each verdict, in the order of the scenario.
+    verdicts: Vec<VerdictCount>,
+    /// Number of objects without a fresh vote, override or silence that stay for ever, because `--forget-after` is not set.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    idle: u64,
+    /// The agents whose reports have just come too late to count.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    late: Vec<LateReport>,
+    /// Are objects missing, because they cannot be read at the moment?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    partial: bool,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// The number of objects with a verdict.
+#[derive(Debug, Serialize, Deserialize)]
+struct VerdictCount {
+    verdict: String,
+    /// How serious the verdict is; null for `UNDETERMINED`.
+    severity: Option<Severity>,
+    objects: u64,
+}
+
+/// The numbers of objects in some partitions.
+pub(crate) struct ObjectCounts {
+    /// Has all verdicts of the scenario, also those that no object has.
+    pub(crate) by_verdict: BTreeMap<&'static str, u64>,
+    pub(crate) idle: u64,
+}
+
+impl ObjectCounts {
+    /// The first call for a task reads all its rows; afterwards, the engine keeps the counts up to date.
+    pub(crate) fn of<S: Scenario>(tasks: &[LocalTask]) -> Result<Self, store::Error> {
+        let mut by_verdict: BTreeMap<_, _> = view::verdicts::<S>().map(|name| (name, 0)).collect();
+        let mut idle = 0;
+        for task in tasks {
+            let found = loop {
+                if let Some(found) = view::count::<S>(&task.store)? {
+                    break found;
+                }
+            };
+            for (verdict, objects) in found {
+                *by_verdict.entry(verdict).or_default() += objects;
+            }
+            idle += view::count_idle::<S>(&task.store);
+        }
+        Ok(Self { by_verdict, idle })
+    }
+
+    fn summary<S: Scenario>(&self, late: &LateReports, partial: bool) -> Summary {
+        let count = |verdict: &'static str| VerdictCount {
+            verdict: verdict.to_owned(),
+            severity: S::Verdict::named(verdict).map(S::Verdict::severity),
+            objects: self.by_verdict[verdict],
+        };
+        Summary {
+            scenario: S::name().to_owned(),
+            unit: S::unit().to_owned(),
+            objects: self.by_verdict.values().sum(),
+            verdicts: view::verdicts::<S>().map(count).collect(),
+            idle: self.idle,
+            late: late.recent(now_ms()),
+            partial,
+        }
+    }
+}
+
+impl<S: Scenario> ObjectService<S> {
+    /// Adds up the summaries of the instances.
+    pub(crate) async fn summary(
+        &self,
+        scope: &GatherScope,
+        tolerance: ReadTolerance,
+    ) -> Result<Summary, ObjectError> {
+        let path = format!("/v1/summary?stale={}ms", tolerance.stale.as_millis());
+        let count =
+            |tasks: &[LocalTask]| ObjectCounts::of::<S>(tasks).map_err(ClusterError::internal);
+        let read = |tasks: &[LocalTask]| Ok(count(tasks)?.summary::<S>(&self.late, false));
+        let found = gather(&self.cluster, scope, &path, tolerance, read).await?;
+        let (mut total, late) = (count(&[])?, LateReports::default());
+        for part in found.parts {
+            part.late.into_iter().for_each(|report| late.add(report));
+            total.idle += part.idle;
+            for count in part.verdicts {
+                if let Some(objects) = total.by_verdict.get_mut(&*count.verdict) {
+                    *objects += count.objects;
+                }
+            }
+        }
+        Ok(total.summary::<S>(&late, found.is_partial))
+    }
+}

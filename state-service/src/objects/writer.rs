@@ -1,0 +1,128 @@
+//! Writes commands of operators, and reports that came by HTTP, to the reports topic. The service processes them there
+//! like the records of agents.
+
+use std::sync::Arc;
+
+use common::{
+    avro::{Encoder, Schema},
+    kafka,
+    partitioner::partition_of,
+    schema::Command,
+};
+use rdkafka::{
+    ClientConfig,
+    error::KafkaError,
+    producer::{FutureRecord, future_producer::Delivery},
+};
+use tokio::sync::OnceCell;
+
+use super::ObjectError;
+use crate::cluster::position::RecordPosition;
+
+pub(crate) struct ReportsWriter {
+    config: ClientConfig,
+    /// Created for the first record, because most instances never write one.
+    writer: OnceCell<kafka::Writer>,
+    topic: String,
+    max_record_bytes: usize,
+    /// Number of partitions of the application's state. The reports topic can have more, but those are not used.
+    partitions: u32,
+    /// The registered form of each schema in [`COMMAND_SCHEMAS`](common::schema::COMMAND_SCHEMAS).
+    command_schemas: Vec<Arc<Schema>>,
+}
+
+impl ReportsWriter {
+    pub(crate) fn new(
+        kafka: &kafka::Args,
+        topic: String,
+        partitions: u32,
+        command_schemas: Vec<Arc<Schema>>,
+        max_record_bytes: usize,
+    ) -> Self {
+        let mut config = kafka.producer(&format!("{topic}-commands"));
+        // Send each record at once, because an HTTP client waits for the answer. The user's settings take precedence.
+        for (key, value) in [("linger.ms", "0"), ("message.timeout.ms", "10000")] {
+            if config.get(key).is_none() {
+                config.set(key, value);
+            }
+        }
+        Self {
+            config,
+            writer: OnceCell::new(),
+            topic,
+            max_record_bytes,
+            partitions,
+            command_schemas,
+        }
+    }
+
+    pub(super) fn encode<T: Command>(&self, command: &T) -> Result<Vec<u8>, ObjectError> {
+        let encoder = Encoder::new(Arc::clone(&self.command_schemas[T::INDEX]));
+        encoder.encode(command).map_err(ObjectError::internal)
+    }
+
+    /// Refuses a record that the service would write to the dead letters because of its size.
+    pub(super) fn check_size(&self, value: &[u8]) -> Result<(), ObjectError> {
+        if value.len() > self.max_record_bytes {
+            return Err(ObjectError::TooLarge(format!(
+                "this makes a record of {} bytes, more than the {} allowed: write a shorter text",
+                value.len(),
+                self.max_record_bytes
+            )));
+        }
+        Ok(())
+    }
+
+    /// Writes an encoded command or report about an object.
+    pub(super) async fn send(
+        &self,
+        object_id: &str,
+        value: &[u8],
+    ) -> Result<RecordPosition, ObjectError> {
+        let delivery = async {
+            self.writer()
+                .await?
+                .write(self.record(object_id, value))
+                .await
+        };
+        position(delivery.await.inspect_err(|error| {
+            tracing::warn!(%error, object_id, "a record was not written");
+        }))
+    }
+
+    /// Writes encoded reports in this order, each with the id of its object. Returns the result for each one.
+    pub(super) async fn send_all(
+        &self,
+        records: &[(&str, &[u8])],
+    ) -> Vec<Result<RecordPosition, ObjectError>> {
+        let Ok(writer) = self.writer().await else {
+            return vec![Err(ObjectError::NotConfirmed); records.len()];
+        };
+        let records: Vec<_> = records
+            .iter()
+            .map(|(id, value)| self.record(id, value))
+            .collect();
+        let deliveries = writer.write_all(records.into_iter()).await;
+        deliveries.into_iter().map(position).collect()
+    }
+
+    async fn writer(&self) -> Result<&kafka::Writer, KafkaError> {
+        let writer = async || kafka::Writer::new(&self.config);
+        self.writer.get_or_try_init(writer).await
+    }
+
+    fn record<'r>(&'r self, object_id: &'r str, value: &'r [u8]) -> FutureRecord<'r, str, [u8]> {
+        let mut record = FutureRecord::to(&self.topic).key(object_id).payload(value);
+        // Choose the partition here. The producer would also use partitions that were added to the topic later.
+        record.partition = i32::try_from(partition_of(object_id.as_bytes(), self.partitions)).ok();
+        record
+    }
+}
+
+fn position(delivery: Result<Delivery, KafkaError>) -> Result<RecordPosition, ObjectError> {
+    let delivery = delivery.map_err(|_| ObjectError::NotConfirmed)?;
+    Ok(RecordPosition {
+        partition: delivery.partition.unsigned_abs(),
+        offset: delivery.offset,
+    })
+}

@@ -1,0 +1,300 @@
+//! What all services have in common, whether they vote or not: they answer requests from the start on, wait for Kafka,
+//! run an instance of the engine, and hand over when they stop.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use common::{
+    avro::Encoder, http::access::Access, registry::Registry, schema::DeadLetter,
+    shutdown::Shutdown, topics::Names,
+};
+use engine::{
+    instance::{
+        self, Instance,
+        identity::{self, Identity},
+        query::Query,
+    },
+    kafka::transactional::transactional,
+    store::{
+        Shared,
+        memory::{Pool, Shares},
+    },
+    task::{self, intake::Limits, lookup::Lookup, processor::Processor},
+    worker::Factory,
+};
+use tokio::{runtime::Handle, sync::watch};
+
+use super::{
+    memory_limit, schemas,
+    topics::{RequiredTopics, TopicLayout},
+};
+use crate::{
+    api::{
+        self,
+        context::{ApiContext, ContextParts, ServiceStage},
+        routes::Routes,
+    },
+    cluster::Cluster,
+    config::Common,
+    metrics,
+};
+
+/// After this instance has handed over its partitions, it still answers open requests for up to this time. Other
+/// instances take over within 2 s, so that these requests can be passed on.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A service that answers requests. `A` is what the request handlers of this kind of service use.
+pub(crate) struct Host<A> {
+    pub(crate) settings: Common,
+    pub(crate) application_id: String,
+    pub(crate) names: Names,
+    access: Access,
+    bound: SocketAddr,
+    stage: watch::Sender<ServiceStage<A>>,
+    stopping: Shutdown,
+    /// Cancelled to end the server.
+    serving: Shutdown,
+    /// Cancelled when the server has ended.
+    served: Shutdown,
+}
+
+impl<A: Send + Sync + 'static> Host<A> {
+    /// Starts to answer requests. `name` is the default application id. The service runs until `stopping`.
+    ///
+    /// # Errors
+    /// The address is in use, or the access file has a mistake.
+    pub(crate) async fn open(
+        settings: Common,
+        name: &'static str,
+        routes: Routes<A>,
+        stopping: &Shutdown,
+    ) -> anyhow::Result<Self> {
+        // After an error, the service cancels this token itself. It is a child token, because cancelling the token of
+        // the caller would also stop other services that use it.
+        let stopping = stopping.child_token();
+        let kafka = &settings.kafka;
+        kafka.tell_overwritten(&transactional(kafka, ""));
+        let metrics = common::metrics::recorder();
+        let application_id = settings.application.application_id.as_deref();
+        let application_id = application_id.unwrap_or(name).to_owned();
+        metrics::define(&metrics, name, &application_id);
+        let listener = common::http::server::listen(settings.listen)
+            .await
+            .with_context(|| format!("cannot listen on {}", settings.listen))?;
+        let bound = listener.local_addr()?;
+        let access = Access::read(&settings.access)?;
+        let (stage, context) =
+            watch::channel(ServiceStage::Starting("waiting for Kafka".to_owned()));
+        let context = ApiContext::new(ContextParts {
+            stage: context,
+            metrics,
+            access: access.clone(),
+            max_object_id_bytes: settings.application.max_object_id_bytes,
+            stopping: stopping.clone(),
+        });
+        let serving = Shutdown::new();
+        let server = api::serve(listener, routes, context, serving.clone());
+        let served = Shutdown::new();
+        let ends = served.clone().drop_guard();
+        tokio::spawn(async move {
+            server.await;
+            drop(ends);
+        });
+        tracing::info!(address = %bound, "listening");
+        Ok(Self {
+            names: Names::of(&application_id),
+            application_id,
+            settings,
+            access,
+            bound,
+            stage,
+            stopping,
+            serving,
+            served,
+        })
+    }
+
+    /// Claims the id and the folder of this instance.
+    ///
+    /// # Errors
+    /// Another process uses them, or the folder cannot be written.
+    pub(crate) fn claim(&self) -> anyhow::Result<Identity> {
+        let (application_id, settings) = (&self.application_id, &self.settings.application);
+        let id = settings.instance_id.as_deref();
+        let identity = identity::claim(&settings.state_dir, application_id, id)?;
+        tracing::info!(application_id, instance = identity.instance_id, "starting");
+        Ok(identity)
+    }
+
+    /// Creates missing topics and checks existing ones. Retries until the brokers answer and all permissions are
+    /// granted. Only a service that `has_incidents` gets a topic for them.
+    ///
+    /// # Errors
+    /// A topic has wrong settings.
+    pub(crate) async fn topics(&self, has_incidents: bool) -> anyhow::Result<TopicLayout> {
+        let settings = &self.settings;
+        let wanted = RequiredTopics {
+            kafka: &settings.kafka,
+            application_id: &self.application_id,
+            names: &self.names,
+            partitions: settings.application.partitions,
+            replication: settings.application.replication_factor,
+            has_incidents,
+        };
+        let waiting = |why: &str| self.wait_for(format!("waiting for Kafka: {why}"));
+        let layout = settings.kafka.patiently(|| wanted.ensure(), waiting);
+        let layout = layout.await?;
+        tracing::debug!("the topics are there");
+        self.wait_for("waiting for the schema registry".to_owned());
+        Ok(layout)
+    }
+
+    /// Creates the client of the schema registry. While the service starts, `/readyz` shows why the registry does not
+    /// register its schemas.
+    ///
+    /// # Errors
+    /// The settings are invalid.
+    pub(crate) async fn registry(&self) -> anyhow::Result<Registry> {
+        let registry = schemas::client(&self.settings.registry).await?;
+        let (stage, mut trouble) = (self.stage.clone(), registry.trouble());
+        tokio::spawn(async move {
+            while trouble.changed().await.is_ok() {
+                let why = trouble.borrow_and_update().clone();
+                stage.send_if_modified(|stage| {
+                    let is_starting = matches!(stage, ServiceStage::Starting(_));
+                    if is_starting {
+                        let shown = format!("waiting for the schema registry: {why}");
+                        *stage = ServiceStage::Starting(shown);
+                    }
+                    is_starting
+                });
+            }
+        });
+        Ok(registry)
+    }
+
+    /// Shows in `/readyz` what the service waits for.
+    pub(crate) fn wait_for(&self, what: String) {
+        self.stage.send_replace(ServiceStage::Starting(what));
+    }
+
+    /// Starts the instance. `factory` creates the processor of a partition.
+    ///
+    /// # Errors
+    /// A thread or a Kafka client cannot be started.
+    pub(crate) async fn start<P: Processor>(
+        &self,
+        identity: Identity,
+        layout: &TopicLayout,
+        registry: &Registry,
+        dead_letters: Encoder<DeadLetter>,
+        factory: Factory<P>,
+    ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
+        let settings = &self.settings.application;
+        // This call resolves the host names of the brokers, which can take some time.
+        let endpoint = tokio::task::block_in_place(|| {
+            self.settings.endpoint(self.bound, self.access.has_tls())
+        });
+        tracing::info!(endpoint, "other instances reach this one here");
+        memory_limit::check(settings.memory_mb);
+        let shares = Shares::of(settings.memory_mb, settings.workers);
+        let instance = instance::Settings {
+            kafka: self.settings.kafka.clone(),
+            application_id: self.application_id.clone(),
+            partitions: layout.partitions,
+            endpoint,
+            rack: settings.rack.clone(),
+            rules: settings.rules(),
+            restart_grace: settings.restart_grace,
+            shared: match layout.tombstone_retention {
+                Some(time) => Shared::on_disk(shares.stores).with_deletions_kept_for(time),
+                None => Shared::on_disk(shares.stores),
+            },
+            workers: settings.workers,
+            stuck_after: settings.stuck_after,
+            commit_interval: settings.commit_interval,
+            task: task::Settings {
+                source_topic: self.names.reports.as_str().into(),
+                partitions: layout.partitions,
+                limits: Limits {
+                    object_id_bytes: settings.max_object_id_bytes,
+                    record_bytes: settings.max_record_bytes,
+                },
+                dead_letters,
+                objects: Pool::of(shares.objects),
+            },
+            shares,
+            factory,
+            lookup: Lookup::new(registry.clone(), Handle::current()),
+            names: self.names.clone(),
+            identity,
+        };
+        // Start the instance on a thread for blocking work, because it first reads the topics with instances and plans.
+        let mut options = settings.options();
+        options.archives = layout.archive.is_ok();
+        let start = move || Instance::start_with(instance, options);
+        let instance = tokio::task::spawn_blocking(start).await??;
+        let cluster = Cluster::new(instance.query(), self.access.clone(), self.stopping.clone());
+        Ok((instance, Arc::new(cluster)))
+    }
+
+    /// From now on, answers all requests.
+    pub(crate) fn started(&self, cluster: &Arc<Cluster>, app: Arc<A>) {
+        let running = ServiceStage::Running(Arc::clone(cluster), app);
+        self.stage.send_replace(running);
+    }
+
+    /// Waits for the start of an instance, and runs it until the service is stopped. Then commits, and hands the
+    /// partitions over to other instances. `work` runs beside the instance, and never returns.
+    ///
+    /// # Errors
+    /// The instance cannot start or continue.
+    pub(crate) async fn run<W: Future<Output = ()>>(
+        &self,
+        starting: impl Future<Output = anyhow::Result<(Instance, Arc<Cluster>)>>,
+        work: impl FnOnce(Query) -> W,
+    ) -> anyhow::Result<()> {
+        let Some(started) = self.stopping.run_until_cancelled(starting).await else {
+            return Ok(());
+        };
+        let (instance, cluster) = started?;
+        let mut view = instance.query().view();
+        let leaves = async {
+            // This fails when the instance has ended.
+            drop(view.wait_for(|view| view.is_leaving).await);
+        };
+        tokio::select! {
+            () = work(instance.query()) => Ok(()),
+            () = cluster.peers.watch(&cluster.client, &cluster.query) => Ok(()),
+            ended = instance.ended() => ended,
+            () = self.stopping.cancelled() => {
+                // The only instance must answer its clients itself. So finish their requests before it stops.
+                if cluster.is_alone() {
+                    self.close().await;
+                    return instance.stop().await;
+                }
+                // The partitions move at once. Meanwhile, and for some time after, reads are passed on to the others.
+                let accepting = tokio::time::sleep(self.settings.accept_after_stop);
+                tokio::join!(instance.stop(), accepting).0
+            }
+            // After an error, other instances answer the clients of this one, as after a signal.
+            () = leaves => {
+                self.stopping.cancel();
+                instance.stop().await
+            }
+        }
+    }
+
+    /// Ends the server, after the current requests.
+    pub(crate) async fn close(&self) {
+        if self.serving.is_cancelled() {
+            return;
+        }
+        self.serving.cancel();
+        // Do not let a slow client delay the end.
+        let ended = tokio::time::timeout(DRAIN_TIMEOUT, self.served.cancelled()).await;
+        if ended.is_err() {
+            tracing::warn!("some clients were still connected");
+        }
+    }
+}

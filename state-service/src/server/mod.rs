@@ -1,0 +1,10 @@
+//! Starts and stops a service. [`host`] has what all services do; [`scenario`] and [`service`] add the parts of their kind.
+
+mod host;
+mod memory_limit;
+mod object_gauges;
+pub(crate) mod scenario;
+pub(crate) mod schemas;
+pub(crate) mod service;
+mod source_topic;
+pub(crate) mod topics;

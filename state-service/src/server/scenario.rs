@@ -1,0 +1,192 @@
+//! Runs a scenario: connects the engine with the API.
+
+use std::sync::Arc;
+
+use common::{record::Reader, schema::RulesInForce, shutdown::Shutdown, topics::Names};
+use engine::{
+    instance::Instance,
+    scenario::{ScenarioProcessor, general::Scenario, late::LateReports},
+    worker::Factory,
+};
+
+use super::{host::Host, object_gauges, schemas::RegisteredSchemas, topics::TopicLayout};
+use crate::{
+    api::{context::ScenarioApp, routes},
+    cluster::Cluster,
+    config::Config,
+    incidents::{
+        IncidentService,
+        archive::IncidentArchive,
+        rules::{self, as_ms},
+    },
+    objects::{ObjectService, mapping::Mappings, report::ReportEncoder, writer::ReportsWriter},
+    watch::feed::TransitionFeed,
+};
+
+/// Runs a state service until `shutdown`. Then commits, and hands the partitions over to other instances.
+///
+/// # Errors
+/// The service cannot start or continue, for example because its address is in use, or a topic has wrong settings. If
+/// the brokers or the registry do not answer, the service waits instead of failing.
+pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::Result<()> {
+    run_with(config, None, shutdown).await
+}
+
+/// `flags` are the rules in `config` as texts, if they are known.
+pub(crate) async fn run_with<S: Scenario>(
+    config: Config<S>,
+    flags: Option<Vec<String>>,
+    shutdown: Shutdown,
+) -> anyhow::Result<()> {
+    let host = Host::open(
+        config.common(),
+        S::name(),
+        routes::of_scenario::<S>(),
+        &shutdown,
+    )
+    .await?;
+    let scenario = Arc::new(S::new(config.rules.clone()));
+    let forgets = config.forget_after.is_some() || scenario.forget_after_ms().is_some();
+    let starting = prepare(&config, scenario, flags, &host);
+    let count = |query| object_gauges::update::<S>(query, forgets);
+    let result = host.run(starting, count).await;
+    host.close().await;
+    result
+}
+
+/// Waits for Kafka and the schema registry, and starts the engine.
+async fn prepare<S: Scenario>(
+    config: &Config<S>,
+    scenario: Arc<S>,
+    flags: Option<Vec<String>>,
+    host: &Host<ScenarioApp<S>>,
+) -> anyhow::Result<(Instance, Arc<Cluster>)> {
+    let mappings = config.read_mappings();
+    let mappings = mappings.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
+    let identity = host.claim()?;
+    let names = &host.names;
+    let registered = async { RegisteredSchemas::register(names, host.registry().await?).await };
+    let (schemas, layout) = tokio::try_join!(registered, host.topics(true))?;
+    let (registry, dead_letters) = (schemas.registry.clone(), schemas.dead_letters.clone());
+    match (&layout.archive, flags) {
+        (Err(why), _) => tracing::warn!("{why}"),
+        (Ok(()), Some(flags)) => {
+            let instance = identity.instance_id.clone();
+            let started = RulesInForce {
+                instance,
+                started_ms: common::now_ms(),
+                flags,
+            };
+            tokio::spawn(rules::publish(
+                config.kafka.clone(),
+                registry.clone(),
+                names.incidents.clone(),
+                started,
+            ));
+        }
+        (Ok(()), None) => {}
+    }
+    let parts = ScenarioParts {
+        config,
+        scenario,
+        schemas,
+        mappings,
+        late: Arc::default(),
+    };
+    let started = host.start(identity, &layout, &registry, dead_letters, parts.factory());
+    let (instance, cluster) = started.await?;
+    host.started(
+        &cluster,
+        Arc::new(parts.into_app(Arc::clone(&cluster), layout)?),
+    );
+    Ok((instance, cluster))
+}
+
+/// What the processors and the API of a scenario are made from.
+pub(crate) struct ScenarioParts<'c, S: Scenario> {
+    pub(crate) config: &'c Config<S>,
+    pub(crate) scenario: Arc<S>,
+    pub(crate) schemas: RegisteredSchemas<S>,
+    pub(crate) mappings: Mappings,
+    pub(crate) late: Arc<LateReports>,
+}
+
+impl<S: Scenario> ScenarioParts<'_, S> {
+    /// Creates the processor of each partition.
+    pub(crate) fn factory(&self) -> Factory<ScenarioProcessor<S>> {
+        let (scenario, codecs, late) = (
+            Arc::clone(&self.scenario),
+            Arc::clone(&self.schemas.codecs),
+            Arc::clone(&self.late),
+        );
+        let Config {
+            max_skew,
+            incident_ends_after,
+            max_validity,
+            forget_after,
+            ..
+        } = *self.config;
+        Arc::new(move |_| {
+            ScenarioProcessor::new(Arc::clone(&scenario), Arc::clone(&codecs), as_ms(max_skew))
+                .with_calm_for(as_ms(incident_ends_after))
+                .with_max_validity(as_ms(max_validity))
+                .with_forget_after(forget_after.map(as_ms))
+                .with_late_reports(Arc::clone(&late))
+        })
+    }
+
+    /// Creates what the request handlers use.
+    pub(crate) fn into_app(
+        self,
+        cluster: Arc<Cluster>,
+        layout: TopicLayout,
+    ) -> anyhow::Result<ScenarioApp<S>> {
+        let (config, schemas) = (self.config, self.schemas);
+        let names = Names::of(config.application_id());
+        let consumer = |purpose| config.kafka.consumer(purpose, config.application_id());
+        let archive = match layout.archive {
+            Ok(()) => Ok(IncidentArchive::new(
+                consumer("incidents"),
+                names.incidents,
+                &schemas.registry,
+            )?),
+            Err(why) => Err(why),
+        };
+        let states = Reader::of_states(schemas.registry.clone())?;
+        let feed = TransitionFeed::new(
+            consumer("watch"),
+            names.states,
+            states,
+            cluster.query.states_id(),
+        );
+        let max_record_bytes = config.application.max_record_bytes;
+        let objects = Arc::new(ObjectService {
+            cluster,
+            writer: ReportsWriter::new(
+                &config.kafka,
+                names.reports,
+                layout.partitions,
+                schemas.commands,
+                max_record_bytes,
+            ),
+            encoder: ReportEncoder {
+                scenario: self.scenario,
+                codecs: schemas.codecs,
+                reports: schemas.reports,
+            },
+            checks_schema_id: schemas.checks_schema_id,
+            registry: schemas.registry,
+            late: self.late,
+            mappings: self.mappings,
+            max_skew_ms: as_ms(config.max_skew),
+            max_validity_ms: as_ms(config.max_validity),
+            max_object_id_bytes: config.application.max_object_id_bytes,
+        });
+        Ok(ScenarioApp {
+            objects: Arc::clone(&objects),
+            incidents: IncidentService { objects, archive },
+            feed: Arc::new(feed),
+            notifier_urls: config.notifier_urls.clone(),
+        })
+    }
+}

@@ -1,0 +1,115 @@
+//! Registers the schemas of the service, and creates the encoders and decoders that use them.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use common::{
+    avro::{Encoder, Schema},
+    registry::{self, Registry},
+    schema::{self, CheckCodec},
+    topics::Names,
+};
+use engine::scenario::{Codecs, general::Scenario};
+use futures_util::future::join_all;
+
+/// Time between two attempts to register the schema of reports with checks.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Creates the client of the schema registry. This is done on another thread, because loading the system's certificates
+/// takes 0.1 s. The topics are checked at the same time.
+///
+/// # Errors
+/// The settings are invalid.
+pub(crate) async fn client(args: &registry::Args) -> anyhow::Result<Registry> {
+    let args = args.clone();
+    let registry = tokio::task::spawn_blocking(move || Registry::new(&args));
+    registry.await.context("client of the schema registry")?
+}
+
+pub(crate) struct RegisteredSchemas<S: Scenario> {
+    pub(crate) registry: Registry,
+    pub(crate) codecs: Arc<Codecs<S>>,
+    pub(crate) dead_letters: Encoder<schema::DeadLetter>,
+    /// The registered form of each schema in [`schema::COMMAND_SCHEMAS`].
+    pub(crate) commands: Vec<Arc<Schema>>,
+    pub(crate) reports: Encoder<S::Report>,
+    /// Id of the schema of reports with checks, once it is registered.
+    pub(crate) checks_schema_id: Arc<OnceLock<u32>>,
+}
+
+impl<S: Scenario> RegisteredSchemas<S> {
+    /// Registers all schemas of the service. Retries until the registry answers.
+    ///
+    /// # Errors
+    /// The scenario's schema is invalid.
+    pub(crate) async fn register(names: &Names, registry: Registry) -> anyhow::Result<Self> {
+        let dead_letters = async {
+            let topic = &names.dead_letters;
+            Ok(registry.encoder(topic, schema::DEAD_LETTER).await)
+        };
+        let register = |schema: &&'static str| registry.register_patiently(&names.reports, schema);
+        let commands = join_all(schema::COMMAND_SCHEMAS.iter().map(register));
+        let commands = async { Ok(commands.await) };
+        let events = async {
+            Ok(registry
+                .encoder(&names.incidents, schema::INCIDENT_EVENT)
+                .await)
+        };
+        let codecs = Codecs::register(&registry, names);
+        let (codecs, events, dead_letters, commands) =
+            tokio::try_join!(codecs, events, dead_letters, commands)?;
+        let reports = registry.encoder(&names.reports, S::report_schema()).await;
+        let checks_schema_id = register_checks(&registry, codecs.checks(), names).await;
+        tracing::debug!("the schemas are registered");
+        Ok(Self {
+            registry,
+            codecs: Arc::new(codecs.with_archive(events)),
+            dead_letters,
+            commands,
+            reports,
+            checks_schema_id,
+        })
+    }
+}
+
+/// Registers the schema of reports with checks. If that fails, the service starts anyway and goes on trying, because a
+/// read-only registry that was filled for an earlier release lacks this schema.
+async fn register_checks(
+    registry: &Registry,
+    codec: &CheckCodec,
+    names: &Names,
+) -> Arc<OnceLock<u32>> {
+    for field in codec.shadowed() {
+        tracing::warn!(
+            field,
+            "the scenario's reports have their own field with this name, so it says nothing about checks"
+        );
+    }
+    let (registry, codec) = (registry.clone(), codec.clone());
+    let topic = CheckCodec::subject_topic(&names.reports);
+    let error = match registry.register(&topic, codec.schema()).await {
+        Ok(schema) => return Arc::new(schema.id.into()),
+        Err(error) => error,
+    };
+    tracing::warn!(
+        %error,
+        schema = codec.schema(),
+        "reports by HTTP lose check_id, began_at_ms and valid_until_ms until this schema is registered, retrying"
+    );
+    let id = Arc::new(OnceLock::new());
+    let wanted = Arc::downgrade(&id);
+    tokio::spawn(async move {
+        while wanted.upgrade().is_some_and(|id| id.get().is_none()) {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            let registered = registry.register(&topic, codec.schema()).await;
+            if let (Ok(schema), Some(id)) = (registered, wanted.upgrade()) {
+                tracing::info!("the schema of reports with checks is registered");
+                id.get_or_init(|| schema.id);
+            }
+        }
+    });
+    id
+}

@@ -1,0 +1,304 @@
+//! Creates the missing topics of the application, and checks the existing ones.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use common::{
+    kafka,
+    permissions::{Missing, Need, Operation},
+    topics::{Found, LARGE_RECORDS, Names, SMALL_SEGMENTS, Spec, Topics},
+};
+use engine::{
+    instance::kafka_monitor::{
+        archive_need, deleted_changelog, needs, reset_command, too_few_partitions,
+    },
+    worker::commit::{is_refused, transactional},
+};
+use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, producer::Producer as _};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a new changelog keeps tombstones of deleted objects: 24 h, the default of Kafka. Without this setting, the
+/// default of the cluster would apply, which can be shorter.
+const TOMBSTONE_RETENTION: (&str, &str) = ("delete.retention.ms", "86400000");
+
+/// How long a new incidents topic keeps its records: 90 days.
+const INCIDENT_RETENTION: (&str, &str) = ("retention.ms", "7776000000");
+
+/// What the service needs to know about its topics.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TopicLayout {
+    /// Number of partitions of the application's state. The reports topic can have more partitions.
+    pub(crate) partitions: u32,
+    /// How long the changelog keeps tombstones of deleted objects; `None` if this program may not read that setting.
+    pub(crate) tombstone_retention: Option<Duration>,
+    /// Can incidents be archived? If not, the text says why.
+    pub(crate) archive: Result<(), String>,
+}
+
+/// What the application requires from Kafka.
+pub(crate) struct RequiredTopics<'a> {
+    pub(crate) kafka: &'a kafka::Args,
+    pub(crate) application_id: &'a str,
+    pub(crate) names: &'a Names,
+    /// Number of partitions of a new application. An existing one keeps its number.
+    pub(crate) partitions: u32,
+    pub(crate) replication: i32,
+    /// Does the service have incidents?
+    pub(crate) has_incidents: bool,
+}
+
+impl RequiredTopics<'_> {
+    /// Creates missing topics, and checks existing ones and the permissions.
+    ///
+    /// # Errors
+    /// A topic has wrong settings, a permission is missing, or the brokers do not answer.
+    pub(crate) async fn ensure(&self) -> anyhow::Result<TopicLayout> {
+        let kafka = self.kafka.client(&format!("{}-admin", self.application_id));
+        let topics = Topics::look(&kafka, REQUEST_TIMEOUT).await?;
+        let layout = match self.has_lost_its_changelog(&topics).await {
+            Ok(true) => bail!(deleted_changelog(&self.names.changelog)),
+            Ok(false) => self.find_or_create(&topics).await,
+            Err(error) => Err(error),
+        };
+        // A missing permission can be the reason for an error here. So first report all missing permissions together,
+        // and the error only if there are none.
+        let needs = needs(self.application_id, self.names);
+        let checked = topics.check_permissions(self.kafka, &needs).await;
+        if let Err(Missing(mut missing)) = checked {
+            missing.extend(self.refused_ids().await);
+            let missing = Missing(missing);
+            return Err(match layout {
+                Ok(_) => missing.into(),
+                Err(error) => missing.or(error),
+            });
+        }
+        topics.close();
+        layout
+    }
+
+    async fn find_or_create(&self, topics: &Topics) -> anyhow::Result<TopicLayout> {
+        let names = self.names;
+        let state = topics.partitions(&names.changelog);
+        let existing = topics.partitions(&names.reports);
+        let wanted = state.unwrap_or(self.partitions);
+        let source = [spec(&names.reports, wanted, Vec::new())];
+        let found = topics.ensure(&source, self.replication).await?;
+        let reports = found.first().copied().unwrap_or(wanted);
+        let partitions = partitions(names, reports, state)?;
+        if let (None, Some(existing)) = (state, existing)
+            && existing < self.partitions
+        {
+            tracing::warn!("{}", few_partitions(names, existing, self.partitions));
+        }
+        let others = [
+            compacted(&names.changelog, partitions, vec![TOMBSTONE_RETENTION]),
+            compacted(&names.states, partitions, Vec::new()),
+            compacted(&names.instances, 1, vec![SMALL_SEGMENTS]),
+            compacted(&names.plans, 1, Vec::new()),
+            spec(&names.dead_letters, partitions, vec![LARGE_RECORDS]),
+        ];
+        let found = topics.find_or_create(&others, self.replication);
+        let (found, archive) = tokio::join!(found, self.archive(topics));
+        let found = found?;
+        for (spec, found) in others.iter().zip(&found).filter(|(spec, _)| spec.compact) {
+            check_policy(names, &spec.name, found)?;
+        }
+        let changelog = found.first().and_then(|found| found.settings.as_ref());
+        let tombstone_retention = changelog.and_then(|settings| settings.delete_retention_ms);
+        Ok(TopicLayout {
+            partitions,
+            tombstone_retention: tombstone_retention.map(Duration::from_millis),
+            archive: archive?,
+        })
+    }
+
+    /// Creates the incidents topic if it is missing. The inner error names missing permissions. The service runs without
+    /// them, because installations of earlier releases have not granted them.
+    async fn archive(&self, topics: &Topics) -> anyhow::Result<Result<(), String>> {
+        if !self.has_incidents {
+            return Ok(Err("this service has no incidents".to_owned()));
+        }
+        let wanted = [spec(&self.names.incidents, 1, vec![INCIDENT_RETENTION])];
+        let found = topics.ensure(&wanted, self.replication).await;
+        let needs = [archive_need(self.names)];
+        let error = match (found, topics.check_permissions(self.kafka, &needs).await) {
+            (Ok(_), Ok(())) => return Ok(Ok(())),
+            (Err(error), Ok(())) => error,
+            // A broker may not know the topic yet that was just created.
+            (Ok(_), Err(Missing(needs))) if needs[0].operations == [Operation::Create] => {
+                return Ok(Ok(()));
+            }
+            (Ok(_), Err(missing)) => missing.into(),
+            (Err(error), Err(missing)) => missing.or(error),
+        };
+        let Missing(needs) = error.downcast()?;
+        let options = needs.iter().map(ToString::to_string).collect::<Vec<_>>();
+        Ok(Err(format!(
+            "incidents are not archived: grant the permission `{}` with kafka-acls, and restart the instances",
+            options.join(" ")
+        )))
+    }
+
+    /// Is the changelog missing, although the application has processed reports? Its committed offsets show that it
+    /// has.
+    async fn has_lost_its_changelog(&self, topics: &Topics) -> anyhow::Result<bool> {
+        let names = self.names;
+        let changelog = topics.partitions(&names.changelog);
+        let (None, Some(partitions)) = (changelog, topics.partitions(&names.reports)) else {
+            return Ok(false);
+        };
+        let id = self.application_id;
+        let config = self.kafka.consumer(&format!("{id}-admin"), id);
+        let mut reports = TopicPartitionList::new();
+        for partition in 0..i32::try_from(partitions)? {
+            reports.add_partition(&names.reports, partition);
+        }
+        let committed = tokio::task::spawn_blocking(move || {
+            let client: kafka::Consumer = kafka::create(&config)?;
+            client.committed_offsets(reports, REQUEST_TIMEOUT)
+        });
+        let committed = committed
+            .await?
+            .context("cannot read the committed offsets")?;
+        let mut offsets = committed.elements().into_iter().map(|one| one.offset());
+        Ok(offsets.any(|offset| matches!(offset, Offset::Offset(_))))
+    }
+
+    /// Returns the permission to use the application's transactional ids, if the brokers refuse it. Brokers only say so
+    /// when an id is used, so this starts a producer.
+    async fn refused_ids(&self) -> Option<Need> {
+        let prefix = format!("{}-", self.application_id);
+        let config = transactional(self.kafka, &format!("{prefix}permissions"));
+        let is_refused = tokio::task::spawn_blocking(move || {
+            let producer: kafka::Producer = kafka::create(&config).ok()?;
+            let claimed = producer.init_transactions(REQUEST_TIMEOUT);
+            Some(claimed.is_err_and(|error| is_refused(&error)))
+        });
+        let is_refused = is_refused.await.ok().flatten().unwrap_or(false);
+        is_refused.then(|| Need::transactional_ids(&prefix))
+    }
+}
+
+/// Returns the number of partitions of the application's state. `reports` is the number of partitions of the reports
+/// topic. `state` is that of the changelog, or `None` if the changelog does not exist yet.
+fn partitions(names: &Names, reports: u32, state: Option<u32>) -> anyhow::Result<u32> {
+    let state = state.unwrap_or(reports);
+    if reports < state {
+        bail!(too_few_partitions(&names.reports, reports, state));
+    }
+    Ok(state)
+}
+
+/// The advice if the reports topic existed before the application, with fewer partitions than `wanted`. An agent or an
+/// operator has created it, or a broker did when an agent first wrote to it.
+fn few_partitions(names: &Names, existing: u32, wanted: u32) -> String {
+    format!(
+        "topic {reports} existed before this service started, with {existing} of {wanted} partitions (--partitions), \
+         and so has this application. For {wanted}: stop the service, run `{reset}`, delete \
+         topic {states}, run `kafka-topics --alter --topic {reports} --partitions {wanted}`, and start the service",
+        reports = names.reports,
+        states = names.states,
+        reset = reset_command(&names.changelog),
+    )
+}
+
+/// Refuses a clean-up policy that loses state. `compact,delete` also deletes the rows of objects that have not changed
+/// for some time.
+fn check_policy(names: &Names, topic: &str, found: &Found) -> anyhow::Result<()> {
+    let settings = found.settings.as_ref();
+    let Some(settings) = settings.filter(|settings| settings.has_policy("delete")) else {
+        return Ok(());
+    };
+    let policy = &settings.cleanup_policy;
+    let remedy = format!(
+        "set it with `kafka-configs --alter --entity-type topics --entity-name {topic} --add-config \
+         cleanup.policy=compact`"
+    );
+    if topic == names.states {
+        tracing::warn!(
+            topic,
+            "cleanup.policy={policy} deletes the states of quiet objects, which new consumers then miss: {remedy}"
+        );
+        return Ok(());
+    }
+    bail!(
+        "topic {topic} has cleanup.policy={policy}, which deletes the state of quiet objects: {remedy}"
+    )
+}
+
+/// A topic with exactly `partitions` partitions, which keeps the last record of each key.
+fn compacted(name: &str, partitions: u32, mut config: Vec<(&'static str, &'static str)>) -> Spec {
+    config.push(LARGE_RECORDS);
+    Spec {
+        exact: true,
+        compact: true,
+        ..spec(name, partitions, config)
+    }
+}
+
+/// A topic with any number of partitions, whose records are deleted after some time. A missing topic is created with
+/// `partitions`.
+fn spec(name: &str, partitions: u32, config: Vec<(&'static str, &'static str)>) -> Spec {
+    Spec {
+        name: name.to_owned(),
+        partitions,
+        exact: false,
+        compact: false,
+        config,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use common::topics::Settings;
+
+    use super::*;
+
+    #[test]
+    fn the_state_keeps_its_number_of_partitions() {
+        let names = Names::of("a");
+        let cases = [
+            // A new application has no changelog yet, so `state` is `None`.
+            (8, None, Ok(8)),
+            (8, Some(8), Ok(8)),
+            // An operator has added a partition to the reports topic.
+            (9, Some(8), Ok(8)),
+            // The reports topic was deleted, and a broker has created it again with one partition.
+            (1, Some(8), Err("--alter --topic a.reports --partitions 8")),
+        ];
+        for (reports, state, expected) in cases {
+            let found = partitions(&names, reports, state).map_err(|error| error.to_string());
+            match expected {
+                Ok(expected) => assert_eq!(found, Ok(expected), "{reports} {state:?}"),
+                Err(expected) => assert!(found.unwrap_err().contains(expected)),
+            }
+        }
+    }
+
+    #[test]
+    fn a_policy_that_loses_state_is_refused() {
+        let names = Names::of("a");
+        for (topic, policy, fits) in [
+            (&names.changelog, "compact", true),
+            (&names.changelog, "compact,delete", false),
+            (&names.plans, "delete, compact", false),
+            (&names.instances, "compact,delete", false),
+            // The states topic may have this policy: the service does not read it, so only other consumers lose
+            // records.
+            (&names.states, "compact,delete", true),
+        ] {
+            let found = Found {
+                partitions: 1,
+                settings: Some(Settings {
+                    cleanup_policy: policy.to_owned(),
+                    ..Settings::default()
+                }),
+            };
+            let checked = check_policy(&names, topic, &found);
+            assert_eq!(checked.is_ok(), fits, "{topic}: {checked:?}");
+        }
+        let unread = Found::default();
+        assert!(check_policy(&names, &names.changelog, &unread).is_ok());
+    }
+}

@@ -1,0 +1,7 @@
+//! The feed of transitions for `GET /v1/watch`. One [`feed`] reads the states topic for all clients of an instance, and
+//! each client has a [`watcher`].
+
+pub(crate) mod feed;
+pub(crate) mod position;
+mod transitions;
+pub(crate) mod watcher;
