@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read as _};
 use flate2::bufread::MultiGzDecoder;
 use serde_json::{Map, Value};
 
-use crate::text;
+use crate::process::text;
 
 /// The lines of a recording, for [`parse_line`].
 ///

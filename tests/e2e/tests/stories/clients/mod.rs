@@ -1,6 +1,6 @@
 //! Tests the API with the clients that people use, and the page behind the proxies that they use.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path};
 
 use anyhow::{Result, ensure};
 use e2e::{Application, PATIENCE, api::client_builder, eventually, require, story};

@@ -1,0 +1,724 @@
+//! The topics of an application: names, settings, and how they are created and checked.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, bail};
+use futures_util::future::join_all;
+use rdkafka::{
+    ClientConfig,
+    admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier},
+    client::Client,
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
+    metadata::{MetadataBroker, MetadataTopic},
+    producer::Producer as _,
+};
+
+pub use crate::kafka::LARGEST_RECORD_BYTES;
+use crate::kafka::{
+    self, KafkaArgs, KafkaContext,
+    errors::BrokerRefusal,
+    permissions::{self, MissingAcls, Need, Operation},
+};
+
+/// Topic setting that makes a topic accept records of up to [`LARGEST_RECORD_BYTES`].
+pub const LARGE_RECORDS: (&str, &str) = (MAX_MESSAGE_BYTES, "8388608");
+
+/// Timeout for asking the brokers about one consumer group.
+const GROUP_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Topic setting for compacted topics that are written all the time. Kafka compacts only closed segments. By default, a
+/// segment is closed after a week or 1 GiB, and a program that starts would have to read all of that. Some managed clusters
+/// allow no smaller segments than these.
+pub const SMALL_SEGMENTS: (&str, &str) = ("segment.bytes", "52428800");
+
+const CLEANUP_POLICY: &str = "cleanup.policy";
+const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+const RETENTION_MS: &str = "retention.ms";
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+
+/// Settings that a new topic does without if the brokers refuse them, the least important first.
+const OPTIONAL: [&str; 5] = [
+    SMALL_SEGMENTS.0,
+    RETENTION_MS,
+    DELETE_RETENTION_MS,
+    MAX_MESSAGE_BYTES,
+    MIN_INSYNC_REPLICAS,
+];
+
+/// The names and values of settings of a new topic.
+type Pairs = Vec<(&'static str, &'static str)>;
+
+/// The topics of one application, named after its id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicNames {
+    /// `<id>.reports`: the reports of agents and the commands of operators.
+    pub reports: String,
+    /// `<id>.states`: the output, with one record for each change of an object's state.
+    pub states: String,
+    /// `<id>.changelog`: internal topic with the rows of all stores. Instances restore their stores from it.
+    pub changelog: String,
+    /// `<id>.instances`: internal topic in which each instance says that it runs and which partitions it has.
+    pub instances: String,
+    /// `<id>.plans`: internal topic with the current assignment of partitions to instances.
+    pub plans: String,
+    /// `<id>.dead-letters`: the records of `<id>.reports` that could not be processed.
+    pub dead_letters: String,
+    /// `<id>.incidents`: the archive of incidents, and of the messages about them. Only scenarios have it.
+    pub incidents: String,
+}
+
+impl TopicNames {
+    /// The names of all topics of the application `application_id`.
+    #[must_use]
+    pub fn of(application_id: &str) -> Self {
+        let name = |what: &str| format!("{application_id}.{what}");
+        Self {
+            reports: name("reports"),
+            states: name("states"),
+            changelog: name("changelog"),
+            instances: name("instances"),
+            plans: name("plans"),
+            dead_letters: name("dead-letters"),
+            incidents: name("incidents"),
+        }
+    }
+}
+
+/// Checks an application id. All topic names begin with it, so it must consist of characters that Kafka allows in them.
+///
+/// # Errors
+/// Returns the rule that the id breaks.
+pub fn check_application_id(id: &str) -> Result<String, String> {
+    let legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if id.is_empty() || id.len() > 200 || !id.chars().all(legal) {
+        return Err(
+            "an application id is 1 to 200 of a-z, A-Z, 0-9, '.', '_' and '-' (it starts topic names)"
+                .into(),
+        );
+    }
+    Ok(id.to_owned())
+}
+
+/// What a program requires of a topic. A missing topic is created accordingly.
+#[derive(Debug, Clone)]
+pub struct TopicSpec {
+    /// Name of the topic.
+    pub name: String,
+    /// Number of partitions that a missing topic is created with.
+    pub partitions: u32,
+    /// If true, an existing topic must have exactly `partitions` partitions. If false, it may have any number.
+    pub exact: bool,
+    /// Required `cleanup.policy`: `compact` if true, `delete` if false.
+    pub compact: bool,
+    /// Other settings that a missing topic is created with. If an existing topic has a smaller `max.message.bytes`, a
+    /// warning is logged. If the brokers refuse this setting, `segment.bytes`, `retention.ms`, `delete.retention.ms` or
+    /// `min.insync.replicas`, the topic is created without it, with a warning.
+    pub config: Vec<(&'static str, &'static str)>,
+}
+
+/// A topic that exists.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExistingTopic {
+    /// Number of partitions of the topic.
+    pub partitions: u32,
+    /// Settings of the topic; `None` if this program may not read them.
+    pub settings: Option<TopicSettings>,
+}
+
+/// Settings of an existing topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TopicSettings {
+    /// The topic's `cleanup.policy`, such as `compact` or `compact,delete`; empty if the brokers do not return it.
+    pub cleanup_policy: String,
+    /// The topic's `delete.retention.ms`: how long a compacted topic keeps tombstones.
+    pub delete_retention_ms: Option<u64>,
+    /// The topic's `max.message.bytes`: the largest batch of records that it accepts.
+    pub max_message_bytes: Option<u64>,
+}
+
+impl TopicSettings {
+    /// Does the topic have the clean-up policy `policy`? A topic can have two, `compact` and `delete`.
+    #[must_use]
+    pub fn has_policy(&self, policy: &str) -> bool {
+        self.cleanup_policy
+            .split(',')
+            .any(|one| one.trim() == policy)
+    }
+}
+
+/// Creates missing topics, checks existing ones, and returns the number of partitions of each topic in `topics`.
+///
+/// # Errors
+/// Fails like [`TopicAdmin::look`] and [`TopicAdmin::ensure`].
+pub async fn ensure(
+    kafka: &ClientConfig,
+    topics: &[TopicSpec],
+    replication: i32,
+    timeout: Duration,
+) -> anyhow::Result<Vec<u32>> {
+    let admin = TopicAdmin::look(kafka, timeout).await?;
+    let counts = admin.ensure(topics, replication).await?;
+    admin.close();
+    Ok(counts)
+}
+
+type Admin = AdminClient<KafkaContext>;
+
+/// Makes a blocking call on a thread for such calls. So the program can end while the call waits for the brokers.
+async fn ask<T: Send + 'static>(
+    admin: &Arc<Admin>,
+    call: impl FnOnce(&Client<KafkaContext>) -> KafkaResult<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let admin = Arc::clone(admin);
+    let called = tokio::task::spawn_blocking(move || {
+        let answer = call(admin.inner());
+        // If no broker has answered, the logs have the reason.
+        kafka::native::serve_logs(admin.inner());
+        answer
+    });
+    Ok(called.await??)
+}
+
+/// The topics of a Kafka cluster at the time of [`Self::look`], and a client that creates and checks topics.
+pub struct TopicAdmin {
+    admin: Arc<Admin>,
+    timeout: Duration,
+    /// The topics that exist, by name.
+    known: HashMap<String, Shape>,
+    /// The ids of the running brokers.
+    brokers: Vec<i32>,
+}
+
+#[derive(Clone, Copy)]
+struct Shape {
+    partitions: u32,
+    replicas: usize,
+}
+
+impl Shape {
+    /// Returns `None` if the brokers have not described the topic.
+    fn of(topic: &MetadataTopic) -> Option<Self> {
+        let partitions = u32::try_from(topic.partitions().len()).ok()?;
+        let replicas = topic.partitions().first()?.replicas().len();
+        topic.error().is_none().then_some(Self {
+            partitions,
+            replicas,
+        })
+    }
+}
+
+impl TopicAdmin {
+    /// Lists the topics of the cluster. `timeout` applies to this request and to each later request of the returned
+    /// client.
+    ///
+    /// # Errors
+    /// When the brokers do not answer.
+    pub async fn look(kafka: &ClientConfig, timeout: Duration) -> anyhow::Result<Self> {
+        let admin: Admin = kafka::create(kafka).context("Kafka admin client")?;
+        let admin = Arc::new(admin);
+        let known = ask(&admin, move |client| {
+            // Request all topics, because a request for one topic by name can create it.
+            let metadata = client.fetch_metadata(None, timeout)?;
+            let known = metadata
+                .topics()
+                .iter()
+                .filter_map(|topic| Some((topic.name().to_owned(), Shape::of(topic)?)));
+            let brokers = metadata.brokers().iter().map(MetadataBroker::id);
+            Ok((known.collect(), brokers.collect()))
+        });
+        let (known, brokers) = known.await.context("cannot list topics")?;
+        Ok(Self {
+            admin,
+            timeout,
+            known,
+            brokers,
+        })
+    }
+
+    /// The number of partitions of a topic; `None` if the topic did not exist when the topics were listed.
+    #[must_use]
+    pub fn partitions(&self, name: &str) -> Option<u32> {
+        self.known.get(name).map(|shape| shape.partitions)
+    }
+
+    /// Creates missing topics, checks existing ones, and returns the number of partitions of each topic in `topics`.
+    ///
+    /// # Errors
+    /// Fails like [`Self::find_or_create`].
+    pub async fn ensure(&self, topics: &[TopicSpec], replication: i32) -> anyhow::Result<Vec<u32>> {
+        let found = self.find_or_create(topics, replication).await?;
+        Ok(found.iter().map(|topic| topic.partitions).collect())
+    }
+
+    /// Creates missing topics, checks existing ones, and returns the number of partitions and the settings of each
+    /// topic. Logs a warning that names the topics whose settings this program may not read.
+    ///
+    /// # Errors
+    /// The brokers do not answer, or an existing topic has another number of partitions or another clean-up policy. The
+    /// message names the topic, its setting and the required one.
+    pub async fn find_or_create(
+        &self,
+        topics: &[TopicSpec],
+        replication: i32,
+    ) -> anyhow::Result<Vec<ExistingTopic>> {
+        // Handle the topics in parallel, because each takes several requests. If one topic cannot be created, the
+        // others are still created. A check of permissions then names only the topic that failed.
+        let all = topics.iter().map(|spec| self.ensure_one(spec, replication));
+        let found = join_all(all).await;
+        let found = found
+            .into_iter()
+            .collect::<anyhow::Result<Vec<ExistingTopic>>>()?;
+        let unread = topics.iter().zip(&found);
+        let unread = unread.filter(|(_, found)| found.settings.is_none());
+        let unread: Vec<&str> = unread.map(|(spec, _)| spec.name.as_str()).collect();
+        if !unread.is_empty() {
+            tracing::warn!(
+                topics = unread.join(", "),
+                "cannot check {CLEANUP_POLICY}, {MAX_MESSAGE_BYTES} and {DELETE_RETENTION_MS} of these topics \
+                 without the permission DescribeConfigs; continuing"
+            );
+        }
+        Ok(found)
+    }
+
+    /// Checks that the brokers allow this program everything in `needs`.
+    ///
+    /// # Errors
+    /// Returns [`MissingAcls`] with all permissions that the program lacks. Returns `Ok` if the brokers do not say what is
+    /// allowed.
+    pub async fn check_permissions(
+        &self,
+        kafka: &KafkaArgs,
+        needs: &[Need],
+    ) -> Result<(), MissingAcls> {
+        let (kafka, needs, timeout) = (kafka.clone(), needs.to_vec(), self.timeout);
+        let lacking = ask(&self.admin, move |client| {
+            let mut lacking = permissions::ask(client, &needs, timeout)?.lacking;
+            // Ask about consumer groups only if a topic is refused, because each group takes up to 3 s. If only a group
+            // is refused, its consumer reports the error.
+            if !lacking.is_empty() {
+                lacking.extend(permissions::refused_groups(
+                    &kafka,
+                    &needs,
+                    GROUP_REQUEST_TIMEOUT,
+                ));
+            }
+            Ok(lacking)
+        });
+        match lacking.await {
+            Ok(lacking) if lacking.is_empty() => Ok(()),
+            Ok(lacking) => Err(MissingAcls(lacking)),
+            Err(error) => {
+                tracing::debug!(%error, "the brokers do not tell what is allowed");
+                Ok(())
+            }
+        }
+    }
+
+    /// Closes the Kafka client in the background, because closing takes up to 0.1 s. Must be called in a tokio runtime.
+    pub fn close(self) {
+        tokio::task::spawn_blocking(move || drop(self));
+    }
+
+    async fn ensure_one(
+        &self,
+        spec: &TopicSpec,
+        replication: i32,
+    ) -> anyhow::Result<ExistingTopic> {
+        let (admin, timeout) = (&self.admin, self.timeout);
+        let (shape, is_as_specified) = match self.known.get(&spec.name) {
+            Some(shape) => (*shape, false),
+            None => {
+                let is_as_specified = self.create(spec, replication).await?;
+                (shape(admin, &spec.name, timeout).await?, is_as_specified)
+            }
+        };
+        let Shape {
+            partitions,
+            replicas,
+        } = shape;
+        if spec.exact && partitions != spec.partitions {
+            bail!(
+                "topic {0} has {partitions} partitions and must have {1}: keys would be looked for on \
+                 the wrong partition; reset the application and delete this topic, as docs/operations.md says \
+                 under \"More partitions\", or choose another application id",
+                spec.name,
+                spec.partitions
+            );
+        }
+        let mut settings = is_as_specified.then(|| spec.settings());
+        if (settings.is_none() || replicas >= 3)
+            && let Some(described) = existing_settings(admin, spec, timeout).await?
+        {
+            let found = TopicSettings {
+                cleanup_policy: value(&described, CLEANUP_POLICY).unwrap_or_default(),
+                delete_retention_ms: value(&described, DELETE_RETENTION_MS),
+                max_message_bytes: value(&described, MAX_MESSAGE_BYTES),
+            };
+            check_settings(spec, &found)?;
+            settings = Some(found);
+            if replicas >= 3 && value(&described, MIN_INSYNC_REPLICAS) == Some(1) {
+                tracing::warn!(
+                    topic = spec.name,
+                    replicas,
+                    "with {MIN_INSYNC_REPLICAS}=1, the loss of one broker can lose committed records: set it to 2 \
+                     with kafka-configs"
+                );
+            }
+        }
+        Ok(ExistingTopic {
+            partitions,
+            settings,
+        })
+    }
+
+    /// Creates a topic with as many of its optional settings as the brokers accept. Returns `false` if some are left
+    /// out, or if the topic exists already.
+    async fn create(&self, spec: &TopicSpec, replication: i32) -> anyhow::Result<bool> {
+        let (topic, timeout) = (&spec.name, self.timeout);
+        let partitions = i32::try_from(spec.partitions).context("partitions")?;
+        let mut wanted = spec.config.clone();
+        wanted.push((CLEANUP_POLICY, policy(spec.compact)));
+        let (replicas, needs_minimum) = self.durability(replication).await;
+        if needs_minimum && wanted.iter().all(|(key, _)| *key != MIN_INSYNC_REPLICAS) {
+            wanted.push((MIN_INSYNC_REPLICAS, "2"));
+        }
+        let (mut reasons, mut last_code) = (Vec::new(), RDKafkaErrorCode::Unknown);
+        // Each cluster has its own words for a refused setting, so only trying tells which one it is.
+        for (settings, left_out) in choices(&wanted) {
+            let name = topic.clone();
+            let refusal = ask(&self.admin, move |client| {
+                kafka::access::create_topic(
+                    client,
+                    &name,
+                    (partitions, replicas),
+                    &settings,
+                    timeout,
+                )
+            });
+            let refusal = refusal
+                .await
+                .with_context(|| format!("cannot create topic {topic}"))?;
+            let Some((code, words)) = refusal else {
+                tracing::info!(topic, partitions, "topic created");
+                for (key, value) in &left_out {
+                    let why = reasons.join("; ");
+                    tracing::warn!(
+                        topic,
+                        why,
+                        "the brokers refuse {key}={value}, so the topic has their default"
+                    );
+                }
+                return Ok(left_out.is_empty());
+            };
+            if !reasons.contains(&words) {
+                reasons.push(words);
+            }
+            last_code = code;
+            match code {
+                RDKafkaErrorCode::TopicAlreadyExists => return Ok(false),
+                RDKafkaErrorCode::PolicyViolation
+                | RDKafkaErrorCode::InvalidConfig
+                | RDKafkaErrorCode::InvalidRequest => {}
+                _ => break,
+            }
+        }
+        let advice = match (last_code, replicas) {
+            (RDKafkaErrorCode::InvalidReplicationFactor, 1..) => {
+                format!(": fewer than {replicas} brokers are running, see --replication-factor")
+            }
+            (RDKafkaErrorCode::InvalidReplicationFactor, _) => {
+                ": too few brokers are running, see --replication-factor".to_owned()
+            }
+            _ => String::new(),
+        };
+        let refusal = BrokerRefusal {
+            error: KafkaError::AdminOp(last_code),
+            words: reasons.join("; "),
+        };
+        Err(refusal).context(format!("cannot create topic {topic}{advice}"))
+    }
+
+    /// Returns the number of replicas of a new topic (-1 for the brokers' default), and whether the topic needs
+    /// `min.insync.replicas=2`. A higher default of the brokers is kept.
+    async fn durability(&self, replication: i32) -> (i32, bool) {
+        let defaults = match self.brokers[..] {
+            // Without the permission to read a broker's settings, the defaults stay unknown.
+            [broker, _, _, ..] => {
+                describe(&self.admin, ResourceSpecifier::Broker(broker), self.timeout)
+                    .await
+                    .ok()
+            }
+            _ => None,
+        };
+        let default = |key| value::<i32>(defaults.as_ref()?, key);
+        let replicas = match replication {
+            1.. => Some(replication),
+            _ => default("default.replication.factor"),
+        };
+        match (replicas, default(MIN_INSYNC_REPLICAS)) {
+            (Some(replicas @ 3..), Some(1)) | (Some(replicas @ 3), None) => (replicas, true),
+            _ => (replication, false),
+        }
+    }
+}
+
+/// All ways to divide `wanted` into settings that are kept and [`OPTIONAL`] ones that are left out, the best first.
+fn choices(wanted: &Pairs) -> Vec<(Pairs, Pairs)> {
+    let mut choices = vec![(wanted.clone(), Pairs::new())];
+    for optional in OPTIONAL {
+        let Some(pair) = wanted.iter().find(|(key, _)| *key == optional) else {
+            continue;
+        };
+        for (mut kept, mut left_out) in choices.clone() {
+            kept.retain(|other| other != pair);
+            left_out.push(*pair);
+            choices.push((kept, left_out));
+        }
+    }
+    choices
+}
+
+impl TopicSpec {
+    /// The settings of a topic that was created with this `Spec`.
+    fn settings(&self) -> TopicSettings {
+        let number = |wanted| {
+            let mut config = self.config.iter();
+            config.find(|(key, _)| *key == wanted)?.1.parse().ok()
+        };
+        TopicSettings {
+            cleanup_policy: policy(self.compact).to_owned(),
+            delete_retention_ms: number(DELETE_RETENTION_MS),
+            max_message_bytes: number(MAX_MESSAGE_BYTES),
+        }
+    }
+}
+
+/// Waits until the brokers know a new topic.
+async fn shape(admin: &Arc<Admin>, name: &str, timeout: Duration) -> anyhow::Result<Shape> {
+    let deadline = tokio::time::Instant::now() + timeout;
+    loop {
+        let topic = name.to_owned();
+        let found = ask(admin, move |client| {
+            let metadata = client.fetch_metadata(Some(&topic), Duration::from_secs(5))?;
+            let found = metadata.topics().iter().find(|t| t.name() == topic);
+            let error = found.and_then(MetadataTopic::error);
+            Ok((found.and_then(Shape::of), error.map(RDKafkaErrorCode::from)))
+        });
+        match found.await {
+            Ok((Some(shape), _)) => return Ok(shape),
+            Ok((_, Some(RDKafkaErrorCode::TopicAuthorizationFailed))) => {
+                bail!("topic {name} exists, but this program may not use it")
+            }
+            _ => {}
+        }
+        if tokio::time::Instant::now() > deadline {
+            let late = KafkaError::MetadataFetch(RDKafkaErrorCode::OperationTimedOut);
+            return Err(late).with_context(|| {
+                format!("the brokers return nothing about topic {name}; is the cluster healthy?")
+            });
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Reads the settings of a topic. Returns `None` if this program may not read them.
+async fn existing_settings(
+    admin: &Arc<Admin>,
+    spec: &TopicSpec,
+    timeout: Duration,
+) -> anyhow::Result<Option<ConfigResource>> {
+    let deadline = tokio::time::Instant::now() + timeout;
+    loop {
+        let found = describe(admin, ResourceSpecifier::Topic(&spec.name), timeout).await;
+        let found =
+            found.with_context(|| format!("cannot read the settings of topic {}", spec.name))?;
+        if value::<String>(&found, CLEANUP_POLICY).is_some_and(|policy| !policy.is_empty()) {
+            return Ok(Some(found));
+        }
+        // The broker has returned no settings. Either this program may not read them, or the topic was just
+        // created, and this broker does not know it yet.
+        let read = Need::topic(&spec.name, &[Operation::DescribeConfigs]);
+        let answer = ask(admin, move |client| {
+            permissions::ask(client, &[read], timeout)
+        });
+        let answer = answer.await?;
+        if !answer.lacking.is_empty() || tokio::time::Instant::now() > deadline {
+            return Ok(None);
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+fn check_settings(spec: &TopicSpec, found: &TopicSettings) -> anyhow::Result<()> {
+    if found.has_policy("compact") != spec.compact {
+        bail!(
+            "topic {} has cleanup.policy={} and must have {}: set it with kafka-configs, \
+             or choose another application id",
+            spec.name,
+            found.cleanup_policy,
+            policy(spec.compact)
+        );
+    }
+    if let Some(wanted) = too_small(&spec.config, found.max_message_bytes) {
+        tracing::warn!(
+            topic = spec.name,
+            "{MAX_MESSAGE_BYTES}={} is less than what may be written here: set it to {wanted} with \
+             kafka-configs; a larger record would end the service",
+            found.max_message_bytes.unwrap_or_default(),
+        );
+    }
+    Ok(())
+}
+
+/// Returns the `max.message.bytes` in `config` if it is more than `found`, the value of the existing topic.
+fn too_small<'a>(config: &[(&str, &'a str)], found: Option<u64>) -> Option<&'a str> {
+    let mut config = config.iter();
+    let (_, wanted) = config.find(|(key, _)| *key == MAX_MESSAGE_BYTES)?;
+    let less = found? < wanted.parse().ok()?;
+    less.then_some(*wanted)
+}
+
+/// Reads the settings of a topic or a broker.
+async fn describe(
+    admin: &Admin,
+    resource: ResourceSpecifier<'_>,
+    timeout: Duration,
+) -> anyhow::Result<ConfigResource> {
+    let options = AdminOptions::new().request_timeout(Some(timeout));
+    let described = admin.describe_configs(&[resource], &options).await?.pop();
+    Ok(described
+        .context("the answer is empty")?
+        .map_err(KafkaError::AdminOp)?)
+}
+
+fn value<T: std::str::FromStr>(settings: &ConfigResource, key: &str) -> Option<T> {
+    settings.get(key)?.value.as_ref()?.parse().ok()
+}
+
+/// Waits until the topic `name` exists, for a service that uses the topic of another one.
+///
+/// # Errors
+/// The Kafka settings are invalid, the brokers refuse to describe the topic, or it is missing for five minutes.
+pub async fn wait_for(kafka: &ClientConfig, name: &str) -> anyhow::Result<()> {
+    let needs = [Need::topic(name, &[Operation::Describe])];
+    wait_at_most(kafka, &needs, Duration::from_mins(5)).await
+}
+
+/// Waits until the brokers answer and all topics of `needs` exist.
+///
+/// # Errors
+/// The Kafka settings are invalid, a topic is missing for a minute, or this program lacks a permission. In the last case,
+/// the error is [`MissingAcls`].
+pub async fn wait_for_access(kafka: &ClientConfig, needs: &[Need]) -> anyhow::Result<()> {
+    wait_at_most(kafka, needs, Duration::from_mins(1)).await
+}
+
+/// Like [`wait_for_access`]. `patience` begins when the brokers first say that a topic is missing.
+///
+/// # Errors
+/// Fails like [`wait_for_access`].
+pub async fn wait_at_most(
+    kafka: &ClientConfig,
+    needs: &[Need],
+    patience: Duration,
+) -> anyhow::Result<()> {
+    let mut missing_since = None;
+    let mut pause = Duration::from_millis(100);
+    loop {
+        // Create a new client for each attempt: a client that has lost all brokers may not find them again.
+        let client: kafka::Producer =
+            kafka::create(kafka).context("the Kafka settings make no client")?;
+        let needs = needs.to_vec();
+        let ask = move || {
+            let answer = permissions::ask(client.client(), &needs, Duration::from_secs(5));
+            kafka::native::serve_logs(client.client());
+            answer
+        };
+        let asked = tokio::task::spawn_blocking(ask).await;
+        match asked.context("asking for the topics")? {
+            Ok(answer) if !answer.lacking.is_empty() => {
+                return Err(MissingAcls(answer.lacking).into());
+            }
+            Ok(answer) => match answer.absent().next() {
+                None => return Ok(()),
+                Some(topic) => {
+                    let application = topic.rsplit_once('.').map_or(topic, |(id, _)| id);
+                    let advice = format!(
+                        "start the state service of {application}, which creates it, or correct the application id"
+                    );
+                    if missing_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+                        bail!("topic {topic} does not exist: {advice}");
+                    }
+                    tracing::warn!(
+                        topic,
+                        "the topic does not exist yet, waiting for it: {advice}"
+                    );
+                }
+            },
+            Err(error) => {
+                let error = kafka::explain(&error.into());
+                tracing::warn!(%error, "Kafka does not answer yet, trying again");
+            }
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(Duration::from_secs(5));
+    }
+}
+
+fn policy(compact: bool) -> &'static str {
+    if compact { "compact" } else { "delete" }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_program_can_end_while_it_waits_for_brokers() {
+        // Accepts connections, and never answers.
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = silent.local_addr().unwrap().to_string();
+        let mut kafka = ClientConfig::new();
+        kafka.set("bootstrap.servers", address);
+        let looking = TopicAdmin::look(&kafka, Duration::from_millis(100));
+        assert!(looking.now_or_never().is_none());
+    }
+
+    #[test]
+    fn the_least_important_setting_is_left_out_first() {
+        let (required, large, small) = ((CLEANUP_POLICY, "compact"), LARGE_RECORDS, SMALL_SEGMENTS);
+        let expected = [
+            (vec![required, large, small], vec![]),
+            (vec![required, large], vec![small]),
+            (vec![required, small], vec![large]),
+            (vec![required], vec![small, large]),
+        ];
+        assert_eq!(choices(&vec![required, large, small]), expected);
+    }
+
+    #[test]
+    fn a_topic_that_takes_less_than_may_be_written_is_found() {
+        let other = ("retention.ms", "1");
+        let bytes = LARGEST_RECORD_BYTES as u64;
+        let cases = [
+            (vec![], Some(1), None),
+            (vec![other], Some(1), None),
+            (vec![other, LARGE_RECORDS], Some(bytes), None),
+            (vec![LARGE_RECORDS], Some(bytes - 1), Some(LARGE_RECORDS.1)),
+            (vec![LARGE_RECORDS], None, None),
+        ];
+        for (config, found, expected) in cases {
+            assert_eq!(too_small(&config, found), expected, "{config:?} {found:?}");
+        }
+    }
+}
