@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Creates the pictures in docs/notifier.md from the mails in notifier/golden. Needs chromium and python3.
+# Creates the pictures in docs/guides/notifier.md from the mails in notifier/golden. Needs chromium and python3.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

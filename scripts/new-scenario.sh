@@ -84,5 +84,5 @@ Created $folder. Next:
 
   $run
 
-report.avsc and src/lib.rs say what agents report and what the state is. docs/your-own-scenario.md explains them.
+report.avsc and src/lib.rs say what agents report and what the state is. docs/guides/your-own-scenario.md explains them.
 END

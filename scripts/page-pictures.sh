@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Creates the pictures in docs/page.md: the real page in Chromium, with real servers. Needs chromium and chromium-driver.
+# Creates the pictures in docs/guides/page.md: the real page in Chromium, with real servers. Needs chromium and chromium-driver.
 # The pictures have the font of the package fonts-inter, if it is installed.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks a change, with the fastest checks first. Stops at the first one that fails, and then prints how long each took.
 #
-#   scripts/test.sh        format, lints, all unit tests, and the stories that show each promise of docs/reliability.md
+#   scripts/test.sh        format, lints, all unit tests, and the stories that show each promise of docs/explanations/reliability.md
 #   scripts/test.sh all    also every other story, the test servers' own tests, the promises on an older Kafka, counted
 #                          instructions, and random faults
 set -euo pipefail
@@ -64,11 +64,11 @@ mapfile -t of_servers < <(test_targets tests/servers tests/faults)
 mapfile -t stories < <(test_targets tests/e2e)
 
 # The manual names a story for each promise.
-mapfile -t promises < <(sed -n '/^## What is guaranteed/,/^## How/p' docs/reliability.md | grep -o '`[a-z_]*::[a-z0-9_:]*`' | tr -d '`' | sort -u)
+mapfile -t promises < <(sed -n '/^## What is guaranteed/,/^## How/p' docs/explanations/reliability.md | grep -o '`[a-z_]*::[a-z0-9_:]*`' | tr -d '`' | sort -u)
 test_promises() {
   local known unknown
   known=$(cargo test --locked --workspace --test=stories -- --list | sed -n 's/: test$//p')
-  unknown=$(printf '%s\n' "${promises[@]}" | grep -vxF "$known") && { echo "docs/reliability.md names a test that does not exist: $unknown"; return 1; }
+  unknown=$(printf '%s\n' "${promises[@]}" | grep -vxF "$known") && { echo "docs/explanations/reliability.md names a test that does not exist: $unknown"; return 1; }
   "$target/debug/test-servers" exec -- cargo test --locked --workspace --test=stories -- --exact "${promises[@]}"
 }
 

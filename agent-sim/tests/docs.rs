@@ -1,11 +1,11 @@
-//! Checks the profile in `docs/agents.md`.
+//! Checks the profile in `docs/guides/agents.md`.
 
 use agent_sim::{
     profile::{Profile, Settings},
     schema::Schema,
 };
 
-const PAGE: &str = include_str!("../../docs/agents.md");
+const PAGE: &str = include_str!("../../docs/guides/agents.md");
 
 /// The schema of the reports that the profile is for.
 const SCHEMA: &str = include_str!("../../scenarios/link-health/report.avsc");

@@ -1,4 +1,4 @@
-//! The metrics of the engine: one table, which `docs/metrics.md` shows to operators.
+//! The metrics of the engine: one table, which `docs/reference/metrics.md` shows to operators.
 
 use common::metrics::{Kind, Metric};
 

@@ -33,7 +33,7 @@ const SHIPPED: [(&str, &str); 6] = [
 /// The fields of a report, as JSON.
 pub(crate) type Fields = Map<String, Value>;
 
-/// The content of a mapping's file. `docs/mappings.md` explains the fields.
+/// The content of a mapping's file. `docs/reference/mappings.md` explains the fields.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Mapping {

@@ -333,7 +333,7 @@ fn copies_of_the_shipped_mappings_fit_each_scenario() {
 
 #[test]
 fn the_example_of_the_manual_works() {
-    let manual = include_str!("../../../docs/mappings.md");
+    let manual = include_str!("../../../docs/reference/mappings.md");
     let block = |kind: &str| {
         manual
             .split(kind)

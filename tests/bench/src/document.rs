@@ -1,4 +1,4 @@
-//! Writes `docs/performance.md` and its charts from the results of a run.
+//! Writes `docs/explanations/performance.md` and its charts from the results of a run.
 //!
 //! The text is in `document/template.md`. Placeholders such as `{{machine}}` are replaced by results. The others are
 //! `software`, `run`, `targets`, `settings`, `table WORK`, `plots WORK`, `page` (the size of the web page) and `flames`

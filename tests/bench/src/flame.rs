@@ -44,7 +44,11 @@ pub struct Args {
     #[arg(long, default_value_t = 100_000)]
     objects: usize,
     /// Folder for `flame-ours.svg` and `flame-streams.svg`
-    #[arg(long, value_name = "DIR", default_value = "docs/performance")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "docs/explanations/performance"
+    )]
     out: PathBuf,
 }
 

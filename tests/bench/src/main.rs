@@ -57,7 +57,7 @@ struct RunArgs {
     /// Part of the full sizes, for a trial
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// Folder for the document, with a folder `performance` for the rest; by default docs if all is measured at
+    /// Folder for the document, with a folder `performance` for the rest; by default docs/explanations if all is measured at
     /// full size in at least three rounds, otherwise target/bench
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -69,14 +69,14 @@ struct DocumentArgs {
     #[arg(
         long,
         value_name = "FILE",
-        default_value = "docs/performance/results.json"
+        default_value = "docs/explanations/performance/results.json"
     )]
     from: PathBuf,
     /// Results of a later run with --only; they replace those of the same kinds of work
     #[arg(long, value_name = "FILE")]
     add: Option<PathBuf>,
     /// Folder for the document
-    #[arg(long, value_name = "DIR", default_value = "docs")]
+    #[arg(long, value_name = "DIR", default_value = "docs/explanations")]
     out: PathBuf,
 }
 
@@ -158,7 +158,11 @@ fn folder(args: &RunArgs) -> Result<PathBuf> {
         .context("the crate is not in the project")?;
     // Replace the published document only after a complete run.
     let complete = args.only.is_empty() && args.rounds >= 3 && (args.scale - 1.0).abs() < 1e-9;
-    Ok(project.join(if complete { "docs" } else { "target/bench" }))
+    Ok(project.join(if complete {
+        "docs/explanations"
+    } else {
+        "target/bench"
+    }))
 }
 
 /// Prints the tables. Then prints a line for each target, in a format that other programs can read.

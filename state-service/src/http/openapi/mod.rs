@@ -1,6 +1,6 @@
 //! The operations of the API. The router and the OpenAPI document are made from the same list of them.
 //!
-//! To add a route, add an [`Operation`] to a list, and a row to `docs/api.md`. The document takes the parameters and
+//! To add a route, add an [`Operation`] to a list, and a row to `docs/reference/api.md`. The document takes the parameters and
 //! fields from the types that the handler reads. A new query parameter also needs a sentence in [`PARAMETERS`].
 
 use axum::{

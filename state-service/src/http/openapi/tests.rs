@@ -60,7 +60,7 @@ async fn the_document_is_as_checked_in() {
 
 #[tokio::test]
 async fn the_router_and_the_manual_have_the_operations_of_the_document() {
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/api.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/api.md");
     let manual = fs::read_to_string(manual).unwrap();
     let (_, document) = ask("get", "/v1/openapi.json").await;
     for (path, operations) in document["paths"].as_object().unwrap() {
@@ -77,7 +77,10 @@ async fn the_router_and_the_manual_have_the_operations_of_the_document() {
             let is_listed = ['`', '?']
                 .iter()
                 .any(|end| manual.contains(&format!("{row}{end}")));
-            assert_eq!(is_listed, is_routed, "{method} {path} in docs/api.md");
+            assert_eq!(
+                is_listed, is_routed,
+                "{method} {path} in docs/reference/api.md"
+            );
         }
     }
 }

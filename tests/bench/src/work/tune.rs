@@ -62,7 +62,7 @@ pub struct Args {
     #[arg(
         long,
         value_name = "FILE",
-        default_value = "docs/performance/tune.json"
+        default_value = "docs/explanations/performance/tune.json"
     )]
     out: PathBuf,
 }

@@ -1,7 +1,7 @@
 //! End-to-end tests with real servers. Most of them share one Kafka and one schema registry, and each has its own
 //! application id. Tests that break a broker start their own.
 //!
-//! `make test-all` runs all of them, and `make test` those that `docs/reliability.md` names. To run only these:
+//! `make test-all` runs all of them, and `make test` those that `docs/explanations/reliability.md` names. To run only these:
 //! `cargo run -p test-servers -- exec -- cargo test -p e2e`.
 
 mod access;

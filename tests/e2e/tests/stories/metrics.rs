@@ -103,7 +103,7 @@ async fn metrics_are_described_documented_and_complete() -> Result<()> {
         let all = format!("{}{}", metrics.text(), notifier.metrics().await?.text());
         lint(&all)?;
 
-        let manual = project_file("docs/metrics.md")?;
+        let manual = project_file("docs/reference/metrics.md")?;
         let mut exported = BTreeSet::new();
         for line in all.lines() {
             let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|l| l.split_once(' '))
@@ -119,7 +119,7 @@ async fn metrics_are_described_documented_and_complete() -> Result<()> {
                 |line: &str| line.starts_with(&format!("| `{name}` |")) && line.contains(&end);
             ensure!(
                 manual.lines().any(row),
-                "docs/metrics.md lacks | `{name}` | … {end}"
+                "docs/reference/metrics.md lacks | `{name}` | … {end}"
             );
         }
         let documented = names_in(&manual);

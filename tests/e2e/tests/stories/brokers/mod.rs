@@ -279,7 +279,7 @@ async fn reports_on_added_partitions_count_once() -> Result<()> {
             ensure!(api.state(site).await?.verdict == "UNDER_ATTACK", "{site}");
         }
 
-        // To use the new partitions, follow the steps in docs/operations.md.
+        // To use the new partitions, follow the steps in docs/operate/operations.md.
         ensure!(service.terminate().await? == 0, "{}", service.end_of_log());
         let (code, said) = reset(app, "a", &["--execute"]).await?;
         ensure!(code == Some(0), "{said}");

@@ -69,7 +69,7 @@ async fn storm(app: &Application, step: u32) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "makes the pictures in docs/page.md: run scripts/page-pictures.sh"]
+#[ignore = "makes the pictures in docs/guides/page.md: run scripts/page-pictures.sh"]
 async fn pictures() -> Result<()> {
     let flags = [
         ("quorum", "2"),

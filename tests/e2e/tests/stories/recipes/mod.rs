@@ -1,4 +1,4 @@
-//! Real monitors, set up by pasting from `docs/monitors.md`, watch a site through outages, silences and restarts. Each
+//! Real monitors, set up by pasting from `docs/guides/monitors.md`, watch a site through outages, silences and restarts. Each
 //! outage that two monitors let through must be mailed once, and so must its end. Any other mail is wrong.
 //!
 //! The order of the episodes is random. `SEED=7` repeats the order of a run that has printed this seed.

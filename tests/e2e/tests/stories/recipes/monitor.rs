@@ -40,7 +40,7 @@ const FASTER: [(&str, &str); 4] = [
 
 /// The block of the manual that begins with this comment.
 pub(super) fn recipe(comment: &str) -> Result<String> {
-    let manual = include_str!("../../../../../docs/monitors.md");
+    let manual = include_str!("../../../../../docs/guides/monitors.md");
     let block = manual.split_once(&format!("\n# {comment}\n"));
     let block = block.and_then(|(_, rest)| rest.split_once("```"));
     let (block, _) = block.with_context(|| format!("the manual has no block {comment:?}"))?;
