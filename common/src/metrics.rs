@@ -97,6 +97,18 @@ impl Metric {
         self.name
     }
 
+    /// Type of the metric.
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// The name under which the metric is also exported, if it was renamed.
+    #[must_use]
+    pub fn old_name(&self) -> Option<&'static str> {
+        self.old.map(|old| old.name)
+    }
+
     /// Explanation of the metric, as shown by `/metrics`.
     #[must_use]
     pub fn help(&self) -> &'static str {
