@@ -1,4 +1,4 @@
-//! The routes of the API. To add one, add an [`Operation`] here, and a row to the manual's page about the API.
+//! The routes of the API. To add one, add an [`Operation`] here, and a row to `docs/reference/api.md`.
 
 use std::collections::BTreeMap;
 
