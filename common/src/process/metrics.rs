@@ -99,7 +99,7 @@ impl Metric {
 
     /// Type of the metric.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> MetricKind {
         self.kind
     }
 
