@@ -135,7 +135,7 @@ impl Args {
                 }
                 Ok(None) => tokio::time::sleep(Duration::from_millis(500)).await,
                 Err(error) if passes(&error) => {
-                    tracing::warn!(%error, "the schema of reports is not known yet, trying again");
+                    tracing::warn!(%error, "the schema of reports is not known yet, retrying");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
                 Err(error) => return Err(error),
@@ -210,13 +210,13 @@ impl Args {
                 "the application {id} reads {names}, and not {name}"
             );
             let (_, text, referenced) = registry.latest(&topic, name).await?;
-            let mistakes = Schema::parse(&text, &referenced)?.unreadable(&fields);
+            let errors = Schema::parse(&text, &referenced)?.unreadable(&fields);
             // The latest version can come from an agent. Then the application may read another version.
             let subject = format!("{topic}-{name}");
             ensure!(
-                mistakes.is_empty() || registry.find(&subject, own).await.is_some(),
+                errors.is_empty() || registry.find(&subject, own).await.is_some(),
                 "the application {id} cannot read reports with this schema:\n  - {}",
-                mistakes.join("\n  - ")
+                errors.join("\n  - ")
             );
         }
         Ok(Found {

@@ -205,9 +205,10 @@ fn send_all(
         if !pacer.wait_until(due) {
             break;
         }
-        let now_ms = match needs_order {
-            true => clock.now_ms(&report),
-            false => now_ms(),
+        let now_ms = if needs_order {
+            clock.now_ms(&report)
+        } else {
+            now_ms()
         };
         times.retime(&mut report, start_ms, now_ms);
         if !delivery.send(&report, shutdown)? {

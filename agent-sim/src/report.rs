@@ -92,13 +92,13 @@ pub struct Config {
 
 impl Validate for Config {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = self.connection.mistakes();
+        let mut errors = self.connection.mistakes();
         for (name, value) in [("OBJECT", &self.object), ("--agent", &self.agent)] {
             if value.is_empty() {
-                mistakes.push(format!("{name}: must not be empty"));
+                errors.push(format!("{name}: must not be empty"));
             }
         }
-        mistakes
+        errors
     }
 }
 
@@ -146,9 +146,10 @@ impl From<Observation> for SiteAttackReport {
         Self {
             object_id: seen.object_id,
             agent_id: seen.agent_id,
-            verdict: match seen.sees_trouble {
-                true => SiteAttackVerdict::UnderAttack,
-                false => SiteAttackVerdict::Clear,
+            verdict: if seen.sees_trouble {
+                SiteAttackVerdict::UnderAttack
+            } else {
+                SiteAttackVerdict::Clear
             },
             observed_at_ms: seen.observed_at_ms,
             sequence: seen.sequence,

@@ -180,10 +180,10 @@ impl<S: Scenario> Config<S> {
 
 impl<S: Scenario> Validate for Config<S> {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = self.common().mistakes();
-        mistakes.extend(S::check(&self.rules));
-        mistakes.extend(self.read_mappings().err().unwrap_or_default());
-        mistakes
+        let mut errors = self.common().mistakes();
+        errors.extend(S::check(&self.rules));
+        errors.extend(self.read_mappings().err().unwrap_or_default());
+        errors
     }
 }
 
@@ -210,15 +210,15 @@ impl Common {
 
     /// One sentence for each mistake in the settings.
     pub(crate) fn mistakes(&self) -> Vec<String> {
-        let mut mistakes = self.application.check();
-        mistakes.extend(self.kafka.mistakes(&transactional(&self.kafka, "check")));
+        let mut errors = self.application.check();
+        errors.extend(self.kafka.mistakes(&transactional(&self.kafka, "check")));
         let advertised = self.advertise.as_deref();
         if advertised.is_some_and(|url| !is_endpoint(&with_scheme(url, "http"))) {
             // Do not show the URL, because it can have a password.
             let why = "advertise: write an HTTP URL without a login, such as http://10.0.0.7:8080";
-            mistakes.push(why.to_owned());
+            errors.push(why.to_owned());
         }
-        mistakes
+        errors
     }
 }
 
@@ -265,9 +265,10 @@ fn reachable_from(brokers: &str, bound: SocketAddr) -> impl Iterator<Item = Sock
     let resolve = |broker: &str| {
         let broker = broker.trim();
         let address = broker.split_once("://").map_or(broker, |(_, rest)| rest);
-        let found = match address.contains(':') {
-            true => address.to_socket_addrs(),
-            false => (address, KAFKA_PORT).to_socket_addrs(),
+        let found = if address.contains(':') {
+            address.to_socket_addrs()
+        } else {
+            (address, KAFKA_PORT).to_socket_addrs()
         };
         found.ok()
     };

@@ -45,12 +45,12 @@ pub struct Config<S: Service> {
 
 impl<S: Service> Validate for Config<S> {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = self.common.mistakes();
+        let mut errors = self.common.mistakes();
         let id = self.common.application.application_id.as_deref();
         if self.source_topic == Some(Names::of(id.unwrap_or(S::NAME)).reports) {
-            mistakes.push("source-topic: the service reads its own topic anyway; name that of another application".into());
+            errors.push("source-topic: the service reads its own topic anyway; name that of another application".into());
         }
-        mistakes
+        errors
     }
 }
 

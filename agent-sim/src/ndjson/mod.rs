@@ -132,13 +132,14 @@ impl Replay {
             Speed::Max => {
                 let before = || self.given.range(..=observed).next_back();
                 let after = || self.given.first_key_value();
-                let given = match observed >= latest {
-                    true => now_ms,
-                    false => match (before(), after()) {
+                let given = if observed >= latest {
+                    now_ms
+                } else {
+                    match (before(), after()) {
                         (Some((_, given)), _) => given.saturating_add(1).min(now_ms),
                         (None, Some((_, given))) => given.saturating_sub(1),
                         (None, None) => now_ms,
-                    },
+                    }
                 };
                 self.given.insert(observed, given);
                 if self.given.len() > REMEMBERED {

@@ -101,13 +101,14 @@ impl Behaviour {
         let of: Vec<Self> = of
             .map(|value| Self::parse(field, value))
             .collect::<Result<_, _>>()?;
-        let weights: Vec<f64> = match table.contains_key("weights") {
-            true => list("weights")
+        let weights: Vec<f64> = if table.contains_key("weights") {
+            list("weights")
                 .into_iter()
                 .flatten()
                 .filter_map(Value::as_f64)
-                .collect(),
-            false => vec![1.0; of.len()],
+                .collect()
+        } else {
+            vec![1.0; of.len()]
         };
         if of.is_empty() || weights.len() != of.len() {
             return Err(
@@ -139,9 +140,10 @@ impl Behaviour {
                 weights,
                 per_object,
             } => {
-                let chosen = match per_object {
-                    true => weights.sample(&mut Xoshiro256PlusPlus::seed_from_u64(dice.object)),
-                    false => weights.sample(&mut dice.report),
+                let chosen = if per_object {
+                    weights.sample(&mut Xoshiro256PlusPlus::seed_from_u64(dice.object))
+                } else {
+                    weights.sample(&mut dice.report)
                 };
                 of[chosen].value(dice)
             }

@@ -88,12 +88,12 @@ impl Files {
             settings.fill_others(&schema);
         }
         let profile = Profile::new(schema, settings);
-        profile.map(Arc::new).map_err(|mistakes| {
+        profile.map(Arc::new).map_err(|errors| {
             let what = match &self.path {
                 Some(path) => format!("profile {} does not fit {record}", path.display()),
                 None => format!("{record} needs a profile; --print-profile prints the rest of it"),
             };
-            anyhow!("{what}:\n  - {}", mistakes.join("\n  - "))
+            anyhow!("{what}:\n  - {}", errors.join("\n  - "))
         })
     }
 }
@@ -160,9 +160,10 @@ impl Role {
     fn candidates(self, schema: &Schema) -> String {
         let fields = schema.fields.iter().filter(|field| self.fits(field));
         let names: Vec<&str> = fields.map(|field| &*field.name).collect();
-        match names.is_empty() {
-            true => "a field of the right type, and there is none".to_owned(),
-            false => names.join(" or "),
+        if names.is_empty() {
+            "a field of the right type, and there is none".to_owned()
+        } else {
+            names.join(" or ")
         }
     }
 
@@ -245,39 +246,39 @@ impl Profile {
     /// Returns one sentence for each mistake. It begins with the name of the setting, and says what would be right.
     pub fn new(schema: Schema, mut settings: Settings) -> Result<Self, Vec<String>> {
         settings.complete(&schema);
-        let mut mistakes = Vec::new();
+        let mut errors = Vec::new();
         let mut sources: Vec<Option<Source>> = vec![None; schema.fields.len()];
         for (key, value) in &settings.roles {
             match Role::parse(key, value, &schema) {
                 Ok((_, place)) if sources[place].is_some() => {
-                    mistakes.push(format!("{key}: {value} is named twice"));
+                    errors.push(format!("{key}: {value} is named twice"));
                 }
                 Ok((role, place)) => sources[place] = Some(Source::Role(role)),
-                Err(why) => mistakes.push(format!("{key}: {why}")),
+                Err(why) => errors.push(format!("{key}: {why}")),
             }
         }
         for (name, value) in &settings.fields {
             let Some(place) = schema.position(name) else {
                 let names = schema.names();
-                mistakes.push(format!("{name}: unknown field; a report has {names}"));
+                errors.push(format!("{name}: unknown field; a report has {names}"));
                 continue;
             };
             if let Some(Source::Role(role)) = sources[place] {
                 let role = role.key();
-                mistakes.push(format!(
+                errors.push(format!(
                     "{name}: remove it from [fields], or remove `{role}`"
                 ));
                 continue;
             }
             match Source::parse(&schema.fields[place], value) {
                 Ok(source) => sources[place] = Some(source),
-                Err(all) => mistakes.extend(all.iter().map(|why| format!("{name}: {why}"))),
+                Err(all) => errors.extend(all.iter().map(|why| format!("{name}: {why}"))),
             }
         }
         for role in Role::REQUIRED {
             if !settings.roles.contains_key(role.key()) {
                 let fields = role.candidates(&schema);
-                mistakes.push(format!("{}: must name {fields}", role.key()));
+                errors.push(format!("{}: must name {fields}", role.key()));
             }
         }
         for field in schema
@@ -285,7 +286,7 @@ impl Profile {
             .iter()
             .filter(|field| !settings.mentions(field))
         {
-            mistakes.push(format!(
+            errors.push(format!(
                 "{}: write a value in [fields]; it must be {field}",
                 field.name
             ));
@@ -300,7 +301,7 @@ impl Profile {
         let has_sequence = place(Role::Sequence).is_some();
         let sources: Option<Vec<Source>> = sources.into_iter().collect();
         match (places, sources) {
-            (Some(((object, time), agent)), Some(sources)) if mistakes.is_empty() => Ok(Self {
+            (Some(((object, time), agent)), Some(sources)) if errors.is_empty() => Ok(Self {
                 schema,
                 settings,
                 sources,
@@ -309,7 +310,7 @@ impl Profile {
                 agent,
                 has_sequence,
             }),
-            _ => Err(mistakes),
+            _ => Err(errors),
         }
     }
 
@@ -333,10 +334,13 @@ impl Profile {
                 Source::Role(Role::Sequence) => seen.sequence.into(),
                 Source::Role(Role::AttackKind) => seen.attack_kind.take().into(),
                 Source::Role(Role::Rate) => seen.rate.into(),
-                Source::Value { calm, wave } => match seen.sees_trouble {
-                    false => calm.value(&mut dice),
-                    true => wave.value(&mut dice),
-                },
+                Source::Value { calm, wave } => {
+                    if seen.sees_trouble {
+                        wave.value(&mut dice)
+                    } else {
+                        calm.value(&mut dice)
+                    }
+                }
             }
         };
         let values = self.sources.iter().map(value).collect();

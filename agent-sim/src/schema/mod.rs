@@ -229,9 +229,10 @@ impl Field {
             (Kind::Enum { symbols, .. }, value) => symbols.iter().any(|symbol| value == symbol),
             (Kind::Other(_), _) => true,
         };
-        match fits {
-            true => Ok(value),
-            false => Err(format!("{value} is not {self}")),
+        if fits {
+            Ok(value)
+        } else {
+            Err(format!("{value} is not {self}"))
         }
     }
 }

@@ -75,9 +75,10 @@ fn fields_accept_what_their_types_say() {
     ];
     for (kind, good, bad, expected) in cases {
         let field = format!(r#"{{"name": "f", "type": {kind}}}"#);
-        let schema = match kind.contains("n.Level") {
-            true => record(&[&defined, &field]),
-            false => record(&[&field]),
+        let schema = if kind.contains("n.Level") {
+            record(&[&defined, &field])
+        } else {
+            record(&[&field])
         };
         let field = schema.fields.last().unwrap();
         for value in good.as_array().unwrap() {

@@ -98,14 +98,15 @@ impl OfflineApp {
         decoder: &Decoder<T>,
         value: &[u8],
     ) -> anyhow::Result<Result<T, String>> {
-        Ok(self
-            .schema_of(value)?
-            .and_then(|schema| match schema.name == decoder.name() {
-                true => decoder
+        Ok(self.schema_of(value)?.and_then(|schema| {
+            if schema.name == decoder.name() {
+                decoder
                     .decode(&schema, &value[wire::HEADER_LEN..])
-                    .map_err(|error| error.to_string()),
-                false => Err(format!("it is a {}, not a {}", schema.name, decoder.name())),
-            }))
+                    .map_err(|error| error.to_string())
+            } else {
+                Err(format!("it is a {}, not a {}", schema.name, decoder.name()))
+            }
+        }))
     }
 
     /// The partition and offset of each record since `since_ms` whose dead letter is `wanted`.

@@ -122,11 +122,12 @@ fn show(target: &Target, survey: &Survey) {
     }
     for slot in &survey.slots {
         let folder = slot.folder.display();
-        match slot.in_use {
-            true => output::say(format!(
+        if slot.in_use {
+            output::say(format!(
                 "  {folder}: in use, its instance must be stopped first"
-            )),
-            false => output::say(format!("  {folder}: its stores are removed")),
+            ))
+        } else {
+            output::say(format!("  {folder}: its stores are removed"))
         }
     }
 }

@@ -84,7 +84,7 @@ fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
         } => format!("the agents were silent for {}", span(at_ms, *until_ms)),
         TimelineEvent::AgentsSilent { until_ms: None } => "the agents fell silent".to_owned(),
         TimelineEvent::Taken { operator: by } => format!("{} took it", operator(by.as_deref())),
-        TimelineEvent::Told { recipient, news } => {
+        TimelineEvent::Notified { recipient, news } => {
             format!("{} was told: {}", code(recipient), code(news))
         }
         TimelineEvent::Ended => "the alarm ended".to_owned(),

@@ -53,15 +53,14 @@ impl<S: Scenario> RuleFlags<S> {
                 continue;
             };
             for value in values.map(std::ffi::OsStr::to_string_lossy) {
-                match arg.get_action().takes_values() {
-                    true => flags.push(format!("{name}={value}")),
-                    false
-                        if arg
-                            .get_default_values()
-                            .iter()
-                            .any(|usual| usual == &*value)
-                            || value == "false" => {}
-                    false => flags.push(name.to_owned()),
+                let is_default = arg
+                    .get_default_values()
+                    .iter()
+                    .any(|usual| usual == &*value);
+                if arg.get_action().takes_values() {
+                    flags.push(format!("{name}={value}"));
+                } else if !is_default && value != "false" {
+                    flags.push(name.to_owned());
                 }
             }
         }
@@ -82,8 +81,8 @@ impl<S: Scenario> RuleFlags<S> {
                 .replace("error: ", "")
         })?;
         match S::check(&rules.scenario).join("; ") {
-            mistakes if mistakes.is_empty() => Ok(rules),
-            mistakes => Err(mistakes),
+            errors if errors.is_empty() => Ok(rules),
+            errors => Err(errors),
         }
     }
 

@@ -145,12 +145,13 @@ impl PageCollector {
     /// Ends the page after the last record.
     pub(crate) fn finish(mut self) -> IncidentPage {
         for event in std::mem::take(&mut self.without_end).into_values() {
-            self.add(match event.at_ms >= self.listed_ms - JUST_BEGUN_MS {
-                true => ListedIncident {
+            self.add(if event.at_ms >= self.listed_ms - JUST_BEGUN_MS {
+                ListedIncident {
                     object_id: event.object_id,
                     incident: event.incident,
-                },
-                false => ListedIncident::over(event),
+                }
+            } else {
+                ListedIncident::over(event)
             });
         }
         for listed in std::mem::take(&mut self.open).into_values() {

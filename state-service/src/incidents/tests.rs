@@ -146,7 +146,7 @@ fn pages_have_each_incident_once() {
         });
         pages.push(objects);
         let Some(id) = next else { break };
-        after = Some((common::incident::began_ms(&id).unwrap(), id));
+        after = Some((began_ms(&id).unwrap(), id));
     }
     assert_eq!(pages, ["f+ e", "d c+", "b a"]);
 }

@@ -45,7 +45,8 @@ pub(super) enum TimelineEvent {
     Taken {
         operator: Option<String>,
     },
-    Told {
+    #[serde(rename = "TOLD")]
+    Notified {
         recipient: String,
         news: String,
     },
@@ -71,7 +72,7 @@ impl Timeline {
         entries.iter().any(is_end)
     }
 
-    /// Tells the timeline from the records of an incident. `open` is the incident as its object has it now, if it is still
+    /// Builds the timeline from the records of an incident. `open` is the incident as its object has it now, if it is still
     /// open. Returns `None` if the state service has written none of the records.
     pub(crate) fn of(entries: Vec<ArchiveEntry>, open: Option<Incident>) -> Option<Self> {
         let (mut later, mut last) = (Vec::new(), None);
@@ -79,7 +80,7 @@ impl Timeline {
             match entry {
                 ArchiveEntry::Message(message) => later.push((
                     message.at_ms,
-                    TimelineEvent::Told {
+                    TimelineEvent::Notified {
                         recipient: message.recipient,
                         news: message.news,
                     },
@@ -124,14 +125,15 @@ fn steps_in(incident: &Incident) -> Vec<(i64, TimelineEvent)> {
     }
     for pause in &incident.pauses {
         let until_ms = pause.until_ms;
-        steps.push(match pause.agents_silent {
-            true => (
+        steps.push(if pause.agents_silent {
+            (
                 pause.from_ms,
                 TimelineEvent::AgentsSilent {
                     until_ms: Some(until_ms),
                 },
-            ),
-            false => (pause.from_ms, TimelineEvent::Paused { until_ms }),
+            )
+        } else {
+            (pause.from_ms, TimelineEvent::Paused { until_ms })
         });
     }
     if incident.phase == Phase::AgentsSilent {

@@ -99,7 +99,7 @@ impl<S: Scenario> ObjectService<S> {
             return Err(ObjectError::AlreadyAcknowledged);
         }
         let (args, deadline) = (command.arguments.clone(), command.deadline);
-        // Without a deadline, nobody would notice a failed condition and try again.
+        // A condition makes the request wait, so it is set only if the client has asked to wait.
         let condition =
             (must_be_free && deadline.is_some()).then(|| Precondition::Versions(vec![version]));
         #[rustfmt::skip]

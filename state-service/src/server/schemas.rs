@@ -62,7 +62,8 @@ impl<S: Scenario> RegisteredSchemas<S> {
         let (codecs, events, dead_letters, commands) =
             tokio::try_join!(codecs, events, dead_letters, commands)?;
         let reports = registry.encoder(&names.reports, S::report_schema()).await;
-        let checks_schema_id = register_checks(&registry, codecs.checks(), names).await;
+        let checks_schema_id =
+            register_checks(&registry, codecs.checks(), names, RETRY_INTERVAL).await;
         tracing::debug!("the schemas are registered");
         Ok(Self {
             registry,
@@ -81,6 +82,7 @@ async fn register_checks(
     registry: &Registry,
     codec: &CheckCodec,
     names: &Names,
+    retry_interval: Duration,
 ) -> Arc<OnceLock<u32>> {
     for field in codec.shadowed() {
         tracing::warn!(
@@ -103,7 +105,7 @@ async fn register_checks(
     let wanted = Arc::downgrade(&id);
     tokio::spawn(async move {
         while wanted.upgrade().is_some_and(|id| id.get().is_none()) {
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            tokio::time::sleep(retry_interval).await;
             let registered = registry.register(&topic, codec.schema()).await;
             if let (Ok(schema), Some(id)) = (registered, wanted.upgrade()) {
                 tracing::info!("the schema of reports with checks is registered");
@@ -112,4 +114,54 @@ async fn register_checks(
         }
     });
     id
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use axum::{Json, Router, http::StatusCode};
+    use clap::Parser as _;
+    use serde_json::json;
+    use site_attack::SiteAttack;
+
+    use super::*;
+    use crate::config::Config;
+
+    #[tokio::test]
+    async fn the_schema_of_checks_is_registered_once_the_registry_accepts_it() {
+        static IS_WRITABLE: AtomicBool = AtomicBool::new(false);
+        let answer = async || {
+            if IS_WRITABLE.load(Ordering::Relaxed) {
+                return (StatusCode::OK, Json(json!({"id": 7})));
+            }
+            let error = json!({"error_code": 42205, "message": "read-only mode"});
+            (StatusCode::UNPROCESSABLE_ENTITY, Json(error))
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+        let config = Config::<SiteAttack>::parse_from([
+            "test",
+            "--bootstrap-servers=unused",
+            "--schema-registry-url",
+            &url,
+        ]);
+        let registry = Registry::new(&config.registry).unwrap();
+        let codec = CheckCodec::new(SiteAttack::report_schema()).unwrap();
+
+        let id =
+            register_checks(&registry, &codec, &Names::of("a"), Duration::from_millis(1)).await;
+        assert_eq!(id.get(), None);
+        IS_WRITABLE.store(true, Ordering::Relaxed);
+        let registered = async {
+            while id.get().is_none() {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), registered)
+            .await
+            .unwrap();
+        assert_eq!(id.get(), Some(&7));
+    }
 }

@@ -152,37 +152,36 @@ pub struct Config {
 
 impl Validate for Config {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = self.connection.mistakes();
+        let mut errors = self.connection.mistakes();
         let settings = self.settings(0);
         if self.agents == 0 {
-            mistakes.push("--agents: there must be at least one".to_owned());
+            errors.push("--agents: there must be at least one".to_owned());
         }
         if settings.objects.is_empty() {
-            mistakes
-                .push("--objects: there must be at least one; or name them with --object".into());
+            errors.push("--objects: there must be at least one; or name them with --object".into());
         }
         let named = self.object_names.iter();
         if named.clone().any(String::is_empty) {
-            mistakes.push("--object: a name must not be empty".into());
+            errors.push("--object: a name must not be empty".into());
         }
         let (silent, lying, all) = (settings.silent, settings.lying, self.agents);
         if silent.saturating_add(lying) > all {
-            mistakes.push(format!(
+            errors.push(format!(
                 "--silent {silent} and --lying {lying} are more than the {all} agents there are"
             ));
         }
         if self.attacked > 0 && self.wave.is_zero() {
-            mistakes.push("--wave: a wave must last; use --attacked 0 for none".into());
+            errors.push("--wave: a wave must last; use --attacked 0 for none".into());
         }
         if self.to.is_some() {
             if self.rate == Rate::Max {
-                mistakes.push("--to: a recording needs times, so give --rate a number".into());
+                errors.push("--to: a recording needs times, so give --rate a number".into());
             }
             if self.count.is_none() && self.duration.is_none() {
-                mistakes.push("--to: a recording must end, so give --count or --duration".into());
+                errors.push("--to: a recording must end, so give --count or --duration".into());
             }
         }
-        mistakes
+        errors
     }
 }
 
@@ -198,9 +197,12 @@ impl Config {
 
     /// Like [`Self::settings`], for reports with the record name `record`. Only site-attack gets names of sites.
     pub(super) fn settings_for(&self, record: &str, start_ms: i64) -> Settings {
-        let default_object = |number: usize| match record == SITE_ATTACK_RECORD {
-            true => format!("site-{number:04}.example.com"),
-            false => format!("object-{number:04}"),
+        let default_object = |number: usize| {
+            if record == SITE_ATTACK_RECORD {
+                format!("site-{number:04}.example.com")
+            } else {
+                format!("object-{number:04}")
+            }
         };
         let mut objects = match (&self.object_names[..], self.only_attack) {
             (_, true) => Vec::new(),

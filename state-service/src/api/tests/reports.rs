@@ -24,7 +24,7 @@ async fn all_routes_refuse_the_same_reports() {
         (json!({"verdict": "FINE"}), 422, "not a report of site-attack"),
         (json!({"observed_at": 1}), 422, "unknown field `observed_at`"),
         (json!({"agent_id": " "}), 422, "must not be empty"),
-        (json!({"observed_at_ms": FUTURE_MS}), 422, "ahead"),
+        (json!({"observed_at_ms": FUTURE_MS}), 422, "in the future"),
         (json!({"valid_until_ms": PAST_MS}), 422, "is before observed_at_ms"),
         (json!({"detail": "d".repeat(5_000)}), 413, "shorter text"),
     ];

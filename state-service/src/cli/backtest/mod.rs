@@ -74,15 +74,15 @@ struct BacktestConfig<S: Scenario> {
 
 impl<S: Scenario> Validate for BacktestConfig<S> {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = S::check(&self.rules.scenario);
+        let mut errors = S::check(&self.rules.scenario);
         if self
             .since
             .zip(self.until)
             .is_some_and(|(since, until)| since >= until)
         {
-            mistakes.push("since: must be before --until".to_owned());
+            errors.push("since: must be before --until".to_owned());
         }
-        mistakes
+        errors
     }
 }
 
@@ -175,9 +175,10 @@ fn run<S: Scenario>(
         let written = std::fs::write(path, picture::draw(&comparison));
         written.with_context(|| format!("cannot write {}", path.display()))?;
     }
-    output::say(match config.json {
-        true => serde_json::to_string(&comparison)?,
-        false => comparison.to_string(),
+    output::say(if config.json {
+        serde_json::to_string(&comparison)?
+    } else {
+        comparison.to_string()
     });
     Ok(())
 }

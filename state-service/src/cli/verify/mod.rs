@@ -60,11 +60,11 @@ struct VerifyConfig<S: Scenario> {
 
 impl<S: Scenario> Validate for VerifyConfig<S> {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = S::check(&self.rules.scenario);
+        let mut errors = S::check(&self.rules.scenario);
         if self.since > common::now_ms() {
-            mistakes.push("since: must not be in the future".to_owned());
+            errors.push("since: must not be in the future".to_owned());
         }
-        mistakes
+        errors
     }
 }
 

@@ -246,9 +246,10 @@ impl<S: Scenario> PartitionCheck<'_, S> {
             return Ok(None);
         };
         // An object that an earlier release has stored keeps its spelling.
-        let id = match states.before.contains_key(&key) || states.since.contains_key(&key) {
-            true => Some(key),
-            false => Some(S::canonical(&key).into_owned()).filter(is_here),
+        let id = if states.before.contains_key(&key) || states.since.contains_key(&key) {
+            Some(key)
+        } else {
+            Some(S::canonical(&key).into_owned()).filter(is_here)
         };
         let value = record.value.unwrap_or_default();
         let input = self

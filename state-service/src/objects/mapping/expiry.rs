@@ -55,9 +55,10 @@ pub(super) enum AlertStatus {
 /// The status of an alert, from this message and the previous one with its status.
 fn status(message: AlertMessage, previous: Option<(AlertMessage, AlertStatus)>) -> AlertStatus {
     let Some((previous, previous_status)) = previous else {
-        return match message.looks_ended() {
-            true => AlertStatus::Unknown,
-            false => firing(message, 0),
+        return if message.looks_ended() {
+            AlertStatus::Unknown
+        } else {
+            firing(message, 0)
         };
     };
     let is_repeat = message.arrived_ms - previous.arrived_ms > DUPLICATE_WINDOW_MS;
@@ -79,9 +80,10 @@ fn status(message: AlertMessage, previous: Option<(AlertMessage, AlertStatus)>) 
 fn firing(message: AlertMessage, step_ms: i64) -> AlertStatus {
     // An alert that ends sooner after its beginning does not come from a Prometheus with default settings.
     let is_usual = |began_ms| message.ends_ms - began_ms >= DEFAULT_VALIDITY_MS;
-    let usual_ms = match message.began_ms.is_none_or(is_usual) {
-        true => DEFAULT_VALIDITY_MS,
-        false => 0,
+    let usual_ms = if message.began_ms.is_none_or(is_usual) {
+        DEFAULT_VALIDITY_MS
+    } else {
+        0
     };
     let estimate_ms = step_ms.saturating_mul(2).min(MAX_ESTIMATE_MS);
     let until_ms = message.arrived_ms + usual_ms.max(estimate_ms);

@@ -125,16 +125,16 @@ impl Mappings {
             Ok((name.into_owned(), mapping))
         });
         let read: Vec<Result<_, String>> = shipped.into_iter().chain(own).collect();
-        let mistakes: Vec<String> = read
+        let errors: Vec<String> = read
             .iter()
             .filter_map(|one| one.as_ref().err())
             .cloned()
             .collect();
         all.by_name = read.into_iter().flatten().collect();
-        if mistakes.is_empty() {
+        if errors.is_empty() {
             Ok(all)
         } else {
-            Err(mistakes)
+            Err(errors)
         }
     }
 

@@ -255,12 +255,15 @@ impl Mapping {
             Some(agent) => Some(agent.clone()),
             None => self.agent.text(item)?,
         };
-        let agent = agent.ok_or_else(|| match self.agent.is_empty() {
-            true => "no agent: log in, or add ?agent=NAME to the URL".to_owned(),
-            false => format!(
-                "no agent: log in, add ?agent=NAME to the URL, or send it at {}",
-                self.agent
-            ),
+        let agent = agent.ok_or_else(|| {
+            if self.agent.is_empty() {
+                "no agent: log in, or add ?agent=NAME to the URL".to_owned()
+            } else {
+                format!(
+                    "no agent: log in, add ?agent=NAME to the URL, or send it at {}",
+                    self.agent
+                )
+            }
         })?;
         Ok(Slot {
             object: without_logins(&object),

@@ -78,9 +78,10 @@ fn votes(tool: &str, query: Value, body: &Value) -> Vec<String> {
 /// `base` with the fields of `changes`, also in nested objects.
 fn with(mut base: Value, changes: &Value) -> Value {
     for (name, value) in changes.as_object().unwrap() {
-        base[name] = match base[name].is_object() && value.is_object() {
-            true => with(base[name].take(), value),
-            false => value.clone(),
+        base[name] = if base[name].is_object() && value.is_object() {
+            with(base[name].take(), value)
+        } else {
+            value.clone()
         };
     }
     base
