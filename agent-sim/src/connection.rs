@@ -68,7 +68,7 @@ impl Found {
 }
 
 /// A state service that starts at the same time registers its schema within this time.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Args {
     /// Name of the topic to which the reports are sent.
@@ -127,7 +127,7 @@ impl Args {
             let passes = |error: &anyhow::Error| {
                 matches!(error.downcast_ref(), Some(registry::Error::Unavailable(_)))
             };
-            let may_wait = began.elapsed() < REGISTERED_WITHIN;
+            let may_wait = began.elapsed() < REGISTRATION_TIMEOUT;
             match self.schema(&registry, own, may_wait).await {
                 Ok(Some((schema, found))) => {
                     let checks = CheckWriter::new(registry, &topic, &found.text)?;
@@ -135,7 +135,7 @@ impl Args {
                 }
                 Ok(None) => tokio::time::sleep(Duration::from_millis(500)).await,
                 Err(error) if passes(&error) => {
-                    tracing::warn!(%error, "the schema of reports is not known yet, trying again");
+                    tracing::warn!(%error, "the schema of reports is not known yet, retrying");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
                 Err(error) => return Err(error),
@@ -210,13 +210,13 @@ impl Args {
                 "the application {id} reads {names}, and not {name}"
             );
             let (_, text, referenced) = registry.latest(&topic, name).await?;
-            let mistakes = Schema::parse(&text, &referenced)?.unreadable(&fields);
+            let errors = Schema::parse(&text, &referenced)?.unreadable(&fields);
             // The latest version can come from an agent. Then the application may read another version.
             let subject = format!("{topic}-{name}");
             ensure!(
-                mistakes.is_empty() || registry.find(&subject, own).await.is_some(),
+                errors.is_empty() || registry.find(&subject, own).await.is_some(),
                 "the application {id} cannot read reports with this schema:\n  - {}",
-                mistakes.join("\n  - ")
+                errors.join("\n  - ")
             );
         }
         Ok(Found {

@@ -21,6 +21,8 @@ mod aliases;
 mod flat;
 mod plain;
 pub mod put;
+#[doc(hidden)]
+pub mod recording;
 pub mod registry;
 pub mod wire;
 

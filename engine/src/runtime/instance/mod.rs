@@ -49,6 +49,9 @@ mod outcomes;
 pub mod query;
 pub mod reset;
 mod tasks;
+#[cfg(feature = "test-instance")]
+#[doc(hidden)]
+pub mod tests;
 mod view;
 mod workers;
 
