@@ -154,7 +154,7 @@ pub(crate) mod in_scenario {
 
     pub mod history {
         pub use crate::voting::object::history::{
-            OperatorCommand as Command, StoredTransition as Transition, *,
+            StoredCommand as Command, StoredTransition as Transition, *,
         };
     }
 

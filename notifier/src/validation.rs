@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Config {
-    /// The routes of the file, and a route for `--to`. Logs the [doubts](Self::doubts) about them.
+    /// The routes of the file, and a route for `--to`. Logs the [warnings](Self::warnings) about them.
     pub(crate) fn routes(&self) -> anyhow::Result<Routes> {
         let routes = self.read_routes();
         let routes = routes.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;

@@ -30,7 +30,7 @@ pub(super) struct TemplateData {
     /// The objects by verdict, the most serious first.
     groups: Vec<Group>,
     /// The object, if the notice has only one.
-    single: Option<Object>,
+    single: Option<ObjectData>,
     /// The runbooks and contacts for the objects, if the notice has several.
     guides: Vec<Guide>,
     /// The number of objects that follow in the next mails.
@@ -54,7 +54,7 @@ struct Guide {
 #[derive(Debug, Default, Serialize)]
 struct Group {
     verdict: String,
-    /// See [`Object::title`].
+    /// See [`ObjectData::title`].
     title: String,
     /// Does the recipient know these incidents? Always `false` in a reminder, where it is true for all groups.
     is_known: bool,
@@ -63,7 +63,7 @@ struct Group {
     /// The sum of the rates, the kinds, the beginning, and who took the incidents. Empty for a single object.
     totals: Vec<String>,
     /// The strongest first.
-    objects: Vec<Object>,
+    objects: Vec<ObjectData>,
     /// The number of objects that are not in `objects`.
     more: usize,
     /// The names of the first objects.
@@ -71,7 +71,7 @@ struct Group {
 }
 
 #[derive(Debug, Clone, Serialize)]
-struct Object {
+struct ObjectData {
     object_id: String,
     /// The id as people write it: `münchen.example` instead of `xn--mnchen-3ya.example`.
     name: String,
@@ -118,7 +118,7 @@ struct Object {
     contact: Option<String>,
     url: Option<String>,
     header: String,
-    votes: Vec<Vote>,
+    votes: Vec<VoteData>,
     more_votes: usize,
 }
 
@@ -133,7 +133,7 @@ struct OperatorAction {
 }
 
 #[derive(Debug, Clone, Serialize)]
-struct Vote {
+struct VoteData {
     agent_id: String,
     verdict: String,
     weight: i64,
@@ -144,7 +144,7 @@ struct Vote {
 impl TemplateData {
     pub(super) fn of(config: &Config, notice: &Notice) -> Self {
         let clock = ZonedClock(config.zone(notice.time_zone.as_deref()));
-        let describe = |item: &NoticeItem| Object::of(config, &clock, item, notice.at_ms);
+        let describe = |item: &NoticeItem| ObjectData::of(config, &clock, item, notice.at_ms);
         let groups = groups(notice, &clock, describe);
         let objects = groups.iter().flat_map(|group| &group.objects).collect_vec();
         Self {
@@ -166,7 +166,7 @@ impl TemplateData {
 fn groups(
     notice: &Notice,
     clock: &ZonedClock,
-    describe: impl Fn(&NoticeItem) -> Object,
+    describe: impl Fn(&NoticeItem) -> ObjectData,
 ) -> Vec<Group> {
     let mut found: Vec<(Group, Vec<&NoticeItem>, Vec<String>)> = Vec::new();
     for (at, cover) in notice.covers.iter().enumerate() {
@@ -247,9 +247,9 @@ fn rate(evidence: &Option<Evidence>) -> Option<i64> {
 }
 
 /// The runbooks and contacts of the routes, each with its objects. Objects whose incident is over are left out.
-fn guides(objects: &[&Object]) -> Vec<Guide> {
+fn guides(objects: &[&ObjectData]) -> Vec<Guide> {
     let open = || objects.iter().filter(|object| !object.is_over);
-    let texts = |object: &&Object| (object.runbook.clone(), object.contact.clone());
+    let texts = |object: &&ObjectData| (object.runbook.clone(), object.contact.clone());
     let is_for_all = open().map(texts).all_equal();
     let guides = open().map(texts).unique().filter(|t| *t != (None, None));
     let guides = guides.map(|guide| {
@@ -290,7 +290,7 @@ fn subject(notice: &Notice, groups: &[Group]) -> String {
     one_line(&format!("{still}{}", parts.join("; ")))
 }
 
-impl Object {
+impl ObjectData {
     fn of(config: &Config, clock: &ZonedClock, item: &NoticeItem, now_ms: i64) -> Self {
         let state = &item.state;
         let key = format!("{}/{}", config.application_id, state.object_id);
@@ -487,16 +487,16 @@ impl ZonedClock {
 }
 
 /// The header of the text table, and the votes with their lines.
-fn votes(state: &State) -> (String, Vec<Vote>) {
-    let shown = state.votes.iter().map(|vote| Vote {
+fn votes(state: &State) -> (String, Vec<VoteData>) {
+    let shown = state.votes.iter().map(|vote| VoteData {
         agent_id: one_line(&vote.agent_id),
         verdict: words(&vote.verdict),
         weight: vote.weight,
         age: lasted(state.since_ms.saturating_sub(vote.observed_at_ms)),
         line: String::new(),
     });
-    let mut votes: Vec<Vote> = shown.collect();
-    let width = |title: &str, of: fn(&Vote) -> &str| {
+    let mut votes: Vec<VoteData> = shown.collect();
+    let width = |title: &str, of: fn(&VoteData) -> &str| {
         let widths = votes.iter().map(|vote| of(vote).chars().count());
         widths.max().unwrap_or(0).max(title.len())
     };

@@ -20,7 +20,7 @@ async fn says_why_it_is_not_ready() {
 }
 
 #[test]
-fn a_complaint_is_outdated_when_the_part_is_no_longer_tried() {
+fn a_problem_is_outdated_when_its_component_is_no_longer_used() {
     let health = Health::starting();
     let (hour, no_time) = (Duration::from_secs(3_600), Duration::ZERO);
     assert!(!health.is_outdated(Component::SMTP, no_time), "it works");

@@ -24,12 +24,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A page of `GET /v1/alarms`.
 #[derive(Deserialize)]
 struct AlarmsPage {
-    objects: Vec<Alarm>,
+    objects: Vec<AlarmRate>,
     next: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Alarm {
+struct AlarmRate {
     object_id: String,
     rate: Option<i64>,
     kind: Option<String>,
@@ -41,7 +41,7 @@ pub(super) struct LiveRates<'a> {
     config: &'a Config,
     access: &'a Access,
     asked: Option<Instant>,
-    alarms: HashMap<String, Alarm>,
+    alarms: HashMap<String, AlarmRate>,
 }
 
 impl<'a> LiveRates<'a> {
@@ -78,7 +78,7 @@ impl<'a> LiveRates<'a> {
         }
     }
 
-    async fn ask(&self) -> Result<HashMap<String, Alarm>> {
+    async fn ask(&self) -> Result<HashMap<String, AlarmRate>> {
         let (config, mut alarms) = (self.config, HashMap::new());
         let Some(base) = config.service_url.as_ref().or(config.api_url.as_ref()) else {
             return Ok(alarms);

@@ -57,9 +57,9 @@ pub(crate) struct NoticeEntry {
     pub object_id: String,
     /// The verdict that the recipient is told.
     pub verdict: String,
-    /// Does the trouble go on?
+    /// Is the incident still open?
     pub is_open: bool,
-    /// When the trouble began, in ms since 1970. `None` in a notice of an earlier release.
+    /// When the incident began, in ms since 1970. `None` in a notice of an earlier release.
     pub started_ms: Option<i64>,
     /// For the archive: the id of the incident, and the update in words. `None` without an incident, and for a repeat.
     pub story: Option<(String, String)>,
@@ -76,7 +76,7 @@ pub(crate) struct NoticeItem {
     pub started_ms: i64,
     /// When the object got the verdict. For an alarm that has paused, the time of its first beginning.
     pub changed_ms: i64,
-    /// Since when the trouble pauses, if it does.
+    /// Since when the alarm pauses, if it does.
     pub paused_ms: Option<i64>,
     /// The verdict of the alarm that may go on while the object is undetermined.
     pub lost_alarm: Option<String>,
@@ -125,7 +125,7 @@ impl RecipientCase<'_> {
         let incident = state.incident.take();
         let (mut started_ms, mut changed_ms) = (tracked.started_ms, tracked.changed_ms);
         let (mut agents, mut paused_ms) = (tracked.agents, None);
-        if self.is_trouble() {
+        if self.is_firing() {
             if tracked.level() == Level::Alarm && incident.iter().any(|i| i.pause_count > 0) {
                 changed_ms = started_ms;
             }

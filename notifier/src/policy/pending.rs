@@ -150,8 +150,8 @@ impl<'a> RecipientCase<'a> {
     /// The update that the recipient needs next, and when it is due. `None` if its routes ask for nothing more.
     pub(super) fn pending(&self) -> Option<Pending> {
         let (tracked, known) = (self.tracked, self.known);
-        let reason = if self.is_trouble() {
-            self.trouble().or_else(|| self.reminder())
+        let reason = if self.is_firing() {
+            self.firing().or_else(|| self.reminder())
         } else {
             self.end()
         };
@@ -177,7 +177,7 @@ impl<'a> RecipientCase<'a> {
     }
 
     /// Is the object firing for this recipient? Otherwise, its alarm is paused or resolved.
-    pub(super) fn is_trouble(&self) -> bool {
+    pub(super) fn is_firing(&self) -> bool {
         let (tracked, known) = (self.tracked, self.known);
         if tracked.level() != Level::Unknown || tracked.lost_alarm().is_some() {
             return tracked.level() != Level::Normal;
@@ -192,7 +192,7 @@ impl<'a> RecipientCase<'a> {
     }
 
     /// The notification of a firing object, unless the recipient already has it or no route asks for it.
-    fn trouble(&self) -> Option<(NotifyReason, Result<i64, Delay>)> {
+    fn firing(&self) -> Option<(NotifyReason, Result<i64, Delay>)> {
         let (tracked, known) = (self.tracked, self.known);
         let (level, verdict) = (tracked.level(), tracked.state.verdict.as_str());
         // If an acknowledgement or a silence has ended since the last notice, the recipient is told again.
@@ -289,7 +289,7 @@ impl<'a> RecipientCase<'a> {
         let known = self.known;
         let is_recent = |end_ms: i64| known.sent_ms.saturating_sub(end_ms) < RESOLVED_RETENTION_MS;
         let is_needed =
-            known.is_open || !self.is_trouble() && known.end_sent_ms.is_some_and(is_recent);
+            known.is_open || !self.is_firing() && known.end_sent_ms.is_some_and(is_recent);
         (self.kind == RecipientKind::Alertmanager && is_needed)
             .then_some(known.sent_ms.saturating_add(RESEND_DELAY_MS))
     }
@@ -318,7 +318,7 @@ impl<'a> RecipientCase<'a> {
         }
     }
 
-    /// Does `route` ask for a change to `verdict`, from the previous verdict or from the one before the trouble?
+    /// Does `route` ask for a change to `verdict`, from the previous verdict or from the one before the incident?
     fn asks(&self, route: &Route, verdict: &str, level: Level) -> bool {
         let previous = self.tracked.state.previous_verdict.as_deref().map(Some);
         let mut from = previous.into_iter().chain([self.tracked.before.as_deref()]);

@@ -13,7 +13,7 @@ fn errors(args: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn tells_all_mistakes_at_once() {
+fn reports_all_errors_at_once() {
     assert_eq!(errors(&["--to", "a@example.com"]), Vec::<String>::new());
     assert_eq!(
         errors(&[]),
@@ -96,7 +96,7 @@ fn a_display_name_may_have_a_comma() {
 }
 
 #[test]
-fn doubtful_settings_are_named_and_accepted() {
+fn suspicious_settings_are_accepted_with_a_warning() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let route = "name = 'a'\nrecipients = ['a@localhost']\ntime_zone = 'Lost/City'\nobjects = []";
     std::fs::write(file.path(), format!("[[routes]]\n{route}")).unwrap();

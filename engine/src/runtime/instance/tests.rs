@@ -69,6 +69,8 @@ impl TestInstance {
 
     /// Acts as if Kafka had stopped answering just now.
     pub fn end_lease(&self) {
-        self.query.lease.set_end(crate::membership::lease::now());
+        self.query
+            .lease
+            .set_end(crate::runtime::membership::lease::now());
     }
 }

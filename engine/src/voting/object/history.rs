@@ -29,12 +29,12 @@ pub struct StoredTransition {
     /// What caused the transition.
     pub cause: Cause,
     /// The operator's command that caused it, if any.
-    pub command: Option<OperatorCommand>,
+    pub command: Option<StoredCommand>,
 }
 
 /// A command of an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OperatorCommand {
+pub struct StoredCommand {
     /// What the operator did.
     pub action: Action,
     /// Name of the operator.
@@ -43,7 +43,7 @@ pub struct OperatorCommand {
     pub note: Option<String>,
 }
 
-impl OperatorCommand {
+impl StoredCommand {
     /// Creates a command. Long texts are cut.
     pub(crate) fn new(action: Action, operator: Option<&str>, note: Option<&str>) -> Self {
         let cut = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
@@ -56,7 +56,7 @@ impl OperatorCommand {
 }
 
 impl StoredTransition {
-    pub(crate) fn to(current: &CurrentState, command: Option<OperatorCommand>) -> Self {
+    pub(crate) fn to(current: &CurrentState, command: Option<StoredCommand>) -> Self {
         Self {
             version: current.version,
             at_ms: current.since_ms,
@@ -86,7 +86,7 @@ impl TransitionHistory {
         history: &mut Option<Box<Self>>,
         before: Option<&CurrentState>,
         now: &CurrentState,
-        command: Option<OperatorCommand>,
+        command: Option<StoredCommand>,
     ) {
         let Some(before) = before else {
             // The object's row has its first state anyway.
@@ -276,7 +276,7 @@ mod tests {
             state(2, Some(0), Basis::Votes),
             state(3, Some(1), Basis::Override),
         );
-        let command = OperatorCommand::new(Action::SetState, Some("ann"), None);
+        let command = StoredCommand::new(Action::SetState, Some("ann"), None);
         TransitionHistory::add(&mut history, Some(&calm), &attacked, Some(command));
         let mut row = Vec::new();
         history.unwrap().encode(&mut row);
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn long_texts_are_cut() {
         let long = "ä".repeat(MAX_TEXT_BYTES);
-        let command = OperatorCommand::new(Action::SetState, Some(&long), Some("short"));
+        let command = StoredCommand::new(Action::SetState, Some(&long), Some("short"));
         assert_eq!(command.operator.unwrap().len(), MAX_TEXT_BYTES);
         assert_eq!(command.note.unwrap(), "short");
     }

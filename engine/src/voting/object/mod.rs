@@ -13,7 +13,7 @@ use common::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    object::history::{OperatorCommand, TransitionHistory},
+    object::history::{StoredCommand, TransitionHistory},
     scenario::general::{Case, Previous, Scenario, VoteValue},
     votes::{
         Ballot, Decision, Opinion, Tally as _, Votes, checks::Checks, expiry,
@@ -425,7 +425,7 @@ impl<S: Scenario> Object<S> {
     pub(crate) fn remember(
         &mut self,
         replaced: &Replaced,
-        command: Option<OperatorCommand>,
+        command: Option<StoredCommand>,
         upgraded: bool,
     ) {
         if let Some(now) = &self.current

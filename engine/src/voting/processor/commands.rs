@@ -15,7 +15,7 @@ use crate::{
         processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected},
     },
     voting::{
-        object::{MAX_COMMAND_BYTES, Object, OverrideRow, history::OperatorCommand, verdict_index},
+        object::{MAX_COMMAND_BYTES, Object, OverrideRow, history::StoredCommand, verdict_index},
         scenario::general::Scenario,
     },
 };
@@ -44,7 +44,7 @@ pub(crate) fn process<S: Scenario>(
         record,
     };
     let by =
-        |action, operator: Option<String>| OperatorCommand::new(action, operator.as_deref(), None);
+        |action, operator: Option<String>| StoredCommand::new(action, operator.as_deref(), None);
     match command {
         AnyCommand::SetState(command) => target.set_state(command),
         AnyCommand::ClearOverride(c) => {
@@ -111,7 +111,7 @@ impl<S: Scenario> Target<'_, S> {
             return Ok(());
         }
         let (operator, note) = (command.operator.as_deref(), command.note.as_deref());
-        self.update.command = Some(OperatorCommand::new(Action::SetState, operator, note));
+        self.update.command = Some(StoredCommand::new(Action::SetState, operator, note));
         object.override_ = Some(Box::new(OverrideRow {
             verdict: verdict_index(verdict),
             operator: command.operator,
@@ -123,7 +123,7 @@ impl<S: Scenario> Target<'_, S> {
         Ok(())
     }
 
-    fn clear_override(mut self, by: OperatorCommand) -> Result<(), Failure> {
+    fn clear_override(mut self, by: StoredCommand) -> Result<(), Failure> {
         let entry = self.objects.entry(self.record.key)?;
         if entry.get().is_some_and(|o| o.override_.is_some())
             && let Some(object) = entry.get_mut()
@@ -139,7 +139,7 @@ impl<S: Scenario> Target<'_, S> {
         check_storable(self.record, self.update.upgraded)?;
         check_end(command.expires_at_ms)?;
         let (operator, note) = (command.operator.as_deref(), command.note.as_deref());
-        let by = OperatorCommand::new(Action::Acknowledge, operator, note);
+        let by = StoredCommand::new(Action::Acknowledge, operator, note);
         let acknowledgement = Acknowledgement {
             operator: command.operator,
             note: command.note,
@@ -153,7 +153,7 @@ impl<S: Scenario> Target<'_, S> {
     fn acknowledge(
         mut self,
         acknowledgement: Option<Acknowledgement>,
-        by: OperatorCommand,
+        by: StoredCommand,
     ) -> Result<(), Failure> {
         let now_ms = self.update.now_ms;
         let entry = self.objects.entry(self.record.key)?;
@@ -184,7 +184,7 @@ impl<S: Scenario> Target<'_, S> {
         check_storable(self.record, self.update.upgraded)?;
         check_end(Some(command.expires_at_ms))?;
         let (operator, note) = (command.operator.as_deref(), command.note.as_deref());
-        let by = OperatorCommand::new(Action::Silence, operator, note);
+        let by = StoredCommand::new(Action::Silence, operator, note);
         let silence = Silence {
             operator: command.operator,
             note: command.note,
@@ -196,7 +196,7 @@ impl<S: Scenario> Target<'_, S> {
 
     /// Replaces the silence of an object; `None` ends it. An unknown object can be silenced too. It gets no state
     /// before its first report or override.
-    fn silence(mut self, silence: Option<Silence>, by: OperatorCommand) -> Result<(), Failure> {
+    fn silence(mut self, silence: Option<Silence>, by: StoredCommand) -> Result<(), Failure> {
         // A command that is processed after its expiry still ends the previous silence.
         let silence = silence.filter(|silence| silence.expires_at_ms > self.update.now_ms);
         let entry = self.objects.entry(self.record.key)?;

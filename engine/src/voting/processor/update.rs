@@ -6,7 +6,7 @@ use super::{ScenarioProcessor, evidence, view};
 use crate::{
     runtime::task::{epoch::Outputs, objects::Objects, processor::Context, timers::Timers},
     voting::{
-        object::{INCIDENT_LAYOUT, Object, history::OperatorCommand},
+        object::{INCIDENT_LAYOUT, Object, history::StoredCommand},
         scenario::general::Scenario,
         votes::Measurement,
     },
@@ -23,7 +23,7 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     /// Can all running instances read a row with an incident? If not, only existing incidents go on.
     pub(crate) begins_incidents: bool,
     /// The operator's command that changes the object, if any. It becomes part of the object's history.
-    pub(crate) command: Option<OperatorCommand>,
+    pub(crate) command: Option<StoredCommand>,
     /// Set if trouble has reached the end that its agent announced: how much longer than usual the incident waits for it to
     /// come back, in ms.
     pub(crate) extra_calm_ms: Option<i64>,

@@ -45,7 +45,7 @@ async fn a_dead_letter_that_cannot_be_written_does_not_stop_other_mails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_news_that_a_server_has_accepted_is_archived() {
+async fn only_accepted_notices_are_archived() {
     let brokers = MockCluster::new(1).unwrap();
     let server = TestServer::start(&[("RCPT TO:<busy@", "450 4.2.1 later")]).await;
     let bootstrap = brokers.bootstrap_servers();

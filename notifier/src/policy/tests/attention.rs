@@ -275,7 +275,7 @@ fn other_incidents_do_not_delay_a_reminder() {
 }
 
 #[test]
-fn steady_news_does_not_put_off_a_reminder() {
+fn steady_changes_do_not_delay_a_reminder() {
     let mut world = World::new(OPS);
     world.verdict("shop", "UNDER_ATTACK");
     world.until(60);
@@ -289,7 +289,7 @@ fn steady_news_does_not_put_off_a_reminder() {
 }
 
 #[test]
-fn a_long_reminder_does_not_leave_out_news() {
+fn a_long_reminder_does_not_leave_out_changes() {
     let mut world = World::new(OPS);
     for site in 0..MAX_LISTED {
         world.verdict(&format!("s{site}"), "UNDER_ATTACK");

@@ -40,7 +40,7 @@ proptest! {
     /// Random histories with failures. In the end, every recipient knows the current states, was told of each attack
     /// that lasted long enough, and was told nothing twice, unless the outcomes of too many attempts were unknown.
     #[test]
-    fn recipients_know_the_truth_in_the_end(steps in proptest::collection::vec(step(), 1..60)) {
+    fn recipients_eventually_have_the_latest_state(steps in proptest::collection::vec(step(), 1..60)) {
         let mut world = World::new(BOTH);
         // `attacked` has the objects under attack, with the beginning, and whether another incident began then. `calm`
         // has the objects that are `CLEAR`, with the beginning.

@@ -125,7 +125,7 @@ fn an_incident_whose_end_compaction_has_removed_is_followed_by_another() {
 }
 
 #[test]
-fn bad_news_waits_for_the_interval_only_if_it_is_small_and_frequent() {
+fn new_alarms_are_rate_limited_only_if_they_are_few_and_frequent() {
     let mut world = World::new(OPS);
     // The second at which attacks begin, their number, and the second of their notice.
     for (second, sites, expected) in [

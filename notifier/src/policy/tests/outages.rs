@@ -55,7 +55,7 @@ fn a_recipient_that_fails_does_not_prolong_an_incident_for_the_others() {
 }
 
 #[test]
-fn a_recipient_that_always_answers_too_late_gets_the_latest_news() {
+fn a_recipient_that_always_times_out_gets_the_latest_state() {
     let mut world = World::new(OPS);
     world.is_late = true;
     let ops = Address::from("ops@example.com");

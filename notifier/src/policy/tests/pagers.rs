@@ -143,7 +143,7 @@ fn a_webhook_keeps_an_alert_that_pauses() {
 }
 
 #[test]
-fn a_webhook_with_a_template_gets_only_news_for_each_receiver() {
+fn a_webhook_with_a_template_gets_only_changes_for_each_receiver() {
     let hooks = "'webhook+http://a.example/#receiver=x%201', 'webhook+http://a.example/'";
     let route = OPS.replace("\"ops@example.com\"", hooks);
     let mut world = World::new(&format!("{route}template = 'ntfy'\nreceiver = 'y'"));

@@ -47,7 +47,7 @@ pub struct Link {
     last_plan: i64,
     /// Collects the rows that were written before this process started; `None` after that. The topic may still have the
     /// heartbeats of several days, of which only the last one of each instance matters.
-    old_rows: Option<LastRows>,
+    old_rows: Option<LatestRows>,
 }
 
 /// A topic that is being read to its end. Reading begins at the last known record, so that the first response has a
@@ -103,7 +103,7 @@ impl Link {
             catch_up: None,
             instances: TopicPosition::default(),
             last_plan: 0,
-            old_rows: Some(LastRows::default()),
+            old_rows: Some(LatestRows::default()),
         })
     }
 
@@ -269,9 +269,9 @@ fn name_of(topic: MembershipTopic, names: &TopicNames) -> &str {
 
 /// The last row of each instance, with its offset.
 #[derive(Default)]
-struct LastRows(HashMap<Vec<u8>, (i64, Option<Vec<u8>>)>);
+struct LatestRows(HashMap<Vec<u8>, (i64, Option<Vec<u8>>)>);
 
-impl LastRows {
+impl LatestRows {
     fn add(&mut self, offset: i64, id: &[u8], row: Option<&[u8]>) {
         let row = row.map(<[u8]>::to_vec);
         match self.0.get_mut(id) {

@@ -27,7 +27,7 @@ const UNIT: usize = 8;
 #[derive(Debug)]
 pub(super) struct RowLog {
     records: RecordArena,
-    rows: Vec<Entry>,
+    rows: Vec<SortKey>,
     /// The prefix that all keys share.
     common: Vec<u8>,
     /// Replaced rows are counted again when the records are larger than this, in bytes.
@@ -59,7 +59,7 @@ impl RowLog {
             self.shorten_common(key);
         }
         let at = self.records.add(key, value);
-        self.rows.push(Entry::new(&key[self.common.len()..], at));
+        self.rows.push(SortKey::new(&key[self.common.len()..], at));
     }
 
     /// Updates all rows for a shorter common prefix. This happens at most once per byte of the first key.
@@ -67,7 +67,7 @@ impl RowLog {
         self.common.truncate(common_prefix_len(&self.common, key));
         for row in &mut self.rows {
             let (key, _) = self.records.get(row.at());
-            *row = Entry::new(&key[self.common.len()..], row.at());
+            *row = SortKey::new(&key[self.common.len()..], row.at());
         }
     }
 
@@ -111,7 +111,7 @@ impl RowLog {
 
     /// Memory in bytes. Sorting needs no additional memory.
     pub(super) fn bytes(&self) -> usize {
-        self.records.bytes() + self.rows.capacity() * size_of::<Entry>()
+        self.records.bytes() + self.rows.capacity() * size_of::<SortKey>()
     }
 
     /// Frees unused memory.
@@ -151,7 +151,7 @@ impl RowLog {
 }
 
 /// The length of the next group of rows to be read together. All rows of a key are in the same group.
-fn end_of_group(rows: &[Entry]) -> usize {
+fn end_of_group(rows: &[SortKey]) -> usize {
     let mut end = rows.len().min(LOOK_AHEAD);
     while end < rows.len() && rows[end - 1].has_head_of(rows[end]) {
         end += 1;
@@ -161,11 +161,14 @@ fn end_of_group(rows: &[Entry]) -> usize {
 
 /// The last row of each key, sorted by key, from rows that are sorted by the first bytes of their keys. Prefetches all
 /// records, which are scattered in memory, so that their cache misses overlap.
-fn last_rows<'r>(rows: &mut [Entry], records: &'r RecordArena) -> impl Iterator<Item = RowRef<'r>> {
+fn last_rows<'r>(
+    rows: &mut [SortKey],
+    records: &'r RecordArena,
+) -> impl Iterator<Item = RowRef<'r>> {
     for row in &*rows {
         black_box(records.prefetch(row.at()));
     }
-    let key = |row: &Entry| records.get(row.at()).0;
+    let key = |row: &SortKey| records.get(row.at()).0;
     for alike in rows.chunk_by_mut(|a, b| a.has_head_of(*b)) {
         // Usually all these rows have the same key, and are sorted already.
         if alike.windows(2).any(|pair| key(&pair[0]) != key(&pair[1])) {
@@ -173,7 +176,7 @@ fn last_rows<'r>(rows: &mut [Entry], records: &'r RecordArena) -> impl Iterator<
         }
     }
     let same = rows.chunk_by(|a, b| a.has_head_of(*b) && key(a) == key(b));
-    let last = same.filter_map(<[Entry]>::last);
+    let last = same.filter_map(<[SortKey]>::last);
     let last: SmallVec<[RowRef<'_>; LOOK_AHEAD]> = last.map(|row| records.get(row.at())).collect();
     for (key, value) in &last {
         black_box(value.map_or(key.len(), prefetch));
@@ -184,9 +187,9 @@ fn last_rows<'r>(rows: &mut [Entry], records: &'r RecordArena) -> impl Iterator<
 /// The first bytes of a key after the common prefix, and the position of the row, as a number that sorts by key first
 /// and then by age.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Entry(u128);
+struct SortKey(u128);
 
-impl Entry {
+impl SortKey {
     const HEAD: usize = size_of::<u128>() - size_of::<ArenaPosition>();
 
     fn new(key: &[u8], at: ArenaPosition) -> Self {

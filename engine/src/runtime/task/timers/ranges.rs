@@ -44,10 +44,10 @@ impl<'k> KeyRange<'k> {
 
 /// Builds ranges from objects that are added in the order of their keys.
 #[derive(Debug, Default)]
-pub(crate) struct RangeBuilder<'k>(Vec<Pending<'k>>);
+pub(crate) struct RangeBuilder<'k>(Vec<OpenRange<'k>>);
 
 #[derive(Debug)]
-struct Pending<'k> {
+struct OpenRange<'k> {
     range: KeyRange<'k>,
     /// Position of the first object in the restored table.
     position: u32,
@@ -71,7 +71,7 @@ impl<'k> RangeBuilder<'k> {
                     last: key,
                     until_ms: due_ms,
                 };
-                self.0.push(Pending {
+                self.0.push(OpenRange {
                     range,
                     position,
                     due_ms,

@@ -89,7 +89,7 @@ impl SearchNode {
     /// The same node with the incident of `state`, which depends on times that only the service knew.
     pub(super) fn with_incident_of<S: Scenario>(&self, state: &State) -> Result<Self, Failure> {
         let mut object = self.object::<S>()?.unwrap_or_default();
-        take_story(&mut object, state);
+        copy_incident(&mut object, state);
         Ok(Self::of(Some(&object), self.position, self.now_ms))
     }
 
@@ -117,13 +117,13 @@ impl SearchNode {
         object.acknowledgement = state.acknowledgement.clone().map(Box::new);
         object.silence = state.silence.clone().map(Box::new);
         object.timer_ms = Some(self.now_ms);
-        take_story(&mut object, state);
+        copy_incident(&mut object, state);
         object.set_verdict_since(state.verdict_since_ms.unwrap_or(state.since_ms));
         Ok(Self::of(Some(&object), self.position, self.now_ms))
     }
 }
 
-fn take_story<S: Scenario>(object: &mut Object<S>, state: &State) {
+fn copy_incident<S: Scenario>(object: &mut Object<S>, state: &State) {
     object.incident = state.incident.clone().map(Box::new);
     let over_ms = state.incident.as_ref().and_then(|open| open.over_ms);
     let silence_ms = state.silence.as_ref().map(|silence| silence.expires_at_ms);

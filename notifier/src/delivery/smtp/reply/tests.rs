@@ -55,7 +55,7 @@ fn other_refusals_are_final_after_some_time() {
     let (accepted, vague) = ((Content, 250, ""), (Recipient, 550, "prohibited"));
     let (spam, full) = ((Content, 550, "5.7.1 spam"), (Recipient, 452, "4.2.2 full"));
     let login = (Recipient, 530, "5.7.0 log in first");
-    // Each story has the second, the recipient and the reply; then the outcome, and whether `/readyz` shows it.
+    // Each case has the second, the recipient and the reply; then the outcome, and whether `/readyz` shows it.
     #[rustfmt::skip]
     let stories: [&[_]; 6] = [
         &[(0, "a", vague, Retry, true), (3 * HOUR, "a", vague, Retry, true), (4 * HOUR, "a", vague, Refused, true),
