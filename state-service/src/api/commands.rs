@@ -13,6 +13,8 @@ use engine::scenario::general::Scenario;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::error::ApiResult;
+use super::extract::App;
 use super::{
     body::JsonBody,
     context::ScenarioApp,
@@ -111,12 +113,12 @@ impl IntoResponse for WriteReceipt {
 
 /// Executes the command `C`, whose arguments are in the body `B`.
 pub(super) async fn with_body<S: Scenario, C: OperatorCommand, B: Into<CommandArguments>>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     ObjectId(id): ObjectId,
     request: WriteRequest,
     IfMatch(condition): IfMatch,
     JsonBody(body): JsonBody<B>,
-) -> Result<WriteReceipt, Problem> {
+) -> ApiResult<WriteReceipt> {
     let mut arguments: CommandArguments = body.into();
     arguments.operator = request.operator(arguments.operator);
     let id = app.objects.stored_id(id, Duration::ZERO).await?;
@@ -128,11 +130,11 @@ pub(super) async fn with_body<S: Scenario, C: OperatorCommand, B: Into<CommandAr
 
 /// Executes the command `C`, whose only argument is the operator.
 pub(super) async fn without_body<S: Scenario, C: OperatorCommand>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     ObjectId(id): ObjectId,
     request: WriteRequest,
     IfMatch(condition): IfMatch,
-) -> Result<WriteReceipt, Problem> {
+) -> ApiResult<WriteReceipt> {
     let arguments = CommandArguments {
         operator: request.operator(None),
         ..CommandArguments::default()
@@ -166,11 +168,11 @@ pub(super) struct BulkRequest {
 
 /// PATCH /v1/objects: executes the same command for many objects. The results have the order of the ids.
 pub(super) async fn bulk<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     request: WriteRequest,
     IfMatch(condition): IfMatch,
     JsonBody(body): JsonBody<BulkRequest>,
-) -> Result<Json<Value>, Problem> {
+) -> ApiResult<Json<Value>> {
     if condition.is_some() {
         let why = "If-Match has the version of one object: send a request for each object";
         return Err(Problem::bad_request(why));

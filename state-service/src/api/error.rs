@@ -8,6 +8,8 @@ use crate::{
     watch::watcher::WatchError,
 };
 
+pub(super) type ApiResult<T> = Result<T, Problem>;
+
 impl From<ClusterError> for Problem {
     fn from(error: ClusterError) -> Self {
         let status = match error {

@@ -1,6 +1,7 @@
 //! Extractors: they parse the head of a request into the values that handlers take. [`body`](super::body) parses bodies.
 
 use std::{
+    ops::Deref,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -12,7 +13,8 @@ use axum::{
 use common::http::{Problem, access::Caller};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::context::ApiContext;
+use super::context::{ApiContext, ScenarioApp};
+use super::error::ApiResult;
 use crate::{
     cluster::{
         OWNER_TIMEOUT,
@@ -29,10 +31,21 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 /// The running service. While it is starting, the request is refused with what the service waits for.
 pub(super) struct Running<A>(pub(super) Arc<A>);
 
+/// The running scenario.
+pub(super) type App<S> = Running<ScenarioApp<S>>;
+
+impl<A> Deref for Running<A> {
+    type Target = A;
+
+    fn deref(&self) -> &A {
+        &self.0
+    }
+}
+
 impl<A: Send + Sync> FromRequestParts<ApiContext<A>> for Running<A> {
     type Rejection = Problem;
 
-    async fn from_request_parts(_: &mut Parts, context: &ApiContext<A>) -> Result<Self, Problem> {
+    async fn from_request_parts(_: &mut Parts, context: &ApiContext<A>) -> ApiResult<Self> {
         context.app().map(Self)
     }
 }
@@ -43,7 +56,7 @@ pub(super) struct Params<T>(pub(super) T);
 impl<C: Sync, T: DeserializeOwned> FromRequestParts<C> for Params<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &C) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &C) -> ApiResult<Self> {
         let query = Query::try_from_uri(&parts.uri);
         let Query(params) = query.map_err(|e| Problem::bad_request(e.body_text()))?;
         Ok(Self(params))
@@ -56,7 +69,7 @@ pub(super) struct PathParam(pub(super) String);
 impl<C: Send + Sync> FromRequestParts<C> for PathParam {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, context: &C) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, context: &C) -> ApiResult<Self> {
         let path = Path::from_request_parts(parts, context).await;
         let Path(value) = path.map_err(|e| Problem::bad_request(e.body_text()))?;
         Ok(Self(value))
@@ -69,10 +82,7 @@ pub(super) struct ObjectId(pub(super) String);
 impl<A: Send + Sync> FromRequestParts<ApiContext<A>> for ObjectId {
     type Rejection = Problem;
 
-    async fn from_request_parts(
-        parts: &mut Parts,
-        context: &ApiContext<A>,
-    ) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, context: &ApiContext<A>) -> ApiResult<Self> {
         let PathParam(id) = PathParam::from_request_parts(parts, context).await?;
         check_id(&id, context.max_object_id_bytes)?;
         Ok(Self(id))
@@ -82,7 +92,7 @@ impl<A: Send + Sync> FromRequestParts<ApiContext<A>> for ObjectId {
 impl<C: Sync> FromRequestParts<C> for GatherScope {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &C) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _: &C) -> ApiResult<Self> {
         if !parts.headers.contains_key(HOP) {
             return Ok(Self::Cluster);
         }
@@ -113,10 +123,7 @@ pub(super) struct ReadOptions {
 impl<A: Send + Sync> FromRequestParts<ApiContext<A>> for ObjectRead {
     type Rejection = Problem;
 
-    async fn from_request_parts(
-        parts: &mut Parts,
-        context: &ApiContext<A>,
-    ) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, context: &ApiContext<A>) -> ApiResult<Self> {
         let ObjectId(id) = ObjectId::from_request_parts(parts, context).await?;
         let Params::<ReadOptions>(options) = Params::from_request_parts(parts, context).await?;
         let at_least = options.at_least.map(|text| text.parse());
@@ -167,7 +174,7 @@ impl WriteRequest {
 impl<C: Sync> FromRequestParts<C> for WriteRequest {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, context: &C) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, context: &C) -> ApiResult<Self> {
         let Params::<WriteOptions>(options) = Params::from_request_parts(parts, context).await?;
         Ok(Self {
             login: parts
@@ -181,11 +188,11 @@ impl<C: Sync> FromRequestParts<C> for WriteRequest {
 }
 
 /// Parses the query parameter `stale`.
-pub(super) fn stale(text: Option<String>) -> Result<Duration, Problem> {
+pub(super) fn stale(text: Option<String>) -> ApiResult<Duration> {
     Ok(duration("stale", text)?.unwrap_or_default())
 }
 
-fn wait(text: Option<String>) -> Result<Option<Duration>, Problem> {
+fn wait(text: Option<String>) -> ApiResult<Option<Duration>> {
     match duration("wait", text)? {
         Some(wait) if wait > MAX_WAIT => Err(Problem::bad_request("wait: at most 60s")),
         wait => Ok(wait),
@@ -193,7 +200,7 @@ fn wait(text: Option<String>) -> Result<Option<Duration>, Problem> {
 }
 
 /// Parses a duration such as `5s` in the query parameter `name`.
-fn duration(name: &str, text: Option<String>) -> Result<Option<Duration>, Problem> {
+fn duration(name: &str, text: Option<String>) -> ApiResult<Option<Duration>> {
     let parse = |text: String| {
         humantime::parse_duration(&text).map_err(|e| {
             Problem::bad_request(format!("{name}={text}: {e}; write it as 5s or 500ms"))

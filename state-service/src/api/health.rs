@@ -8,10 +8,11 @@ use engine::instance::query::View;
 use serde::{Deserialize, Serialize};
 
 use super::context::ApiContext;
+use super::error::ApiResult;
 use crate::cluster::ClusterError;
 
 /// GET /livez: status 200 if no thread of the process is stuck. Otherwise, the process should be restarted.
-pub(crate) async fn live<A>(State(context): State<ApiContext<A>>) -> Result<&'static str, Problem> {
+pub(super) async fn live<A>(State(context): State<ApiContext<A>>) -> ApiResult<&'static str> {
     let stuck = match context.cluster() {
         Ok(cluster) => cluster.query.view().borrow().stuck.clone(),
         // The service is still starting, and waits for Kafka or the registry.
@@ -21,9 +22,7 @@ pub(crate) async fn live<A>(State(context): State<ApiContext<A>>) -> Result<&'st
 }
 
 /// GET /readyz: status 200 if the instance processes all partitions that it owns.
-pub(crate) async fn ready<A>(
-    State(context): State<ApiContext<A>>,
-) -> Result<&'static str, Problem> {
+pub(super) async fn ready<A>(State(context): State<ApiContext<A>>) -> ApiResult<&'static str> {
     if context.stopping.is_cancelled() {
         return Err(ClusterError::Stopping.into());
     }
@@ -36,14 +35,14 @@ pub(crate) async fn ready<A>(
 
 /// Who has sent the request.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Me {
+pub(super) struct Me {
     /// Name of the user or token; null without access control.
     name: Option<String>,
     roles: Vec<String>,
 }
 
 /// GET /v1/me: who has sent the request, and what the caller may do.
-pub(crate) async fn me(Extension(caller): Extension<Caller>) -> Json<Me> {
+pub(super) async fn me(Extension(caller): Extension<Caller>) -> Json<Me> {
     Json(Me {
         roles: caller.roles.names().map(str::to_owned).collect(),
         name: caller.name,
@@ -51,13 +50,13 @@ pub(crate) async fn me(Extension(caller): Extension<Caller>) -> Json<Me> {
 }
 
 /// GET /metrics: all metrics in the text format of Prometheus.
-pub(crate) async fn metrics<A>(State(context): State<ApiContext<A>>) -> String {
+pub(super) async fn metrics<A>(State(context): State<ApiContext<A>>) -> String {
     context.metrics.render()
 }
 
 /// The instances and partitions of the application, as this instance knows them.
 #[derive(Serialize)]
-pub(crate) struct ClusterView {
+pub(super) struct ClusterView {
     #[serde(flatten)]
     view: View,
     /// Id of each instance that does not answer at its advertised address, with the reason.
@@ -65,9 +64,9 @@ pub(crate) struct ClusterView {
 }
 
 /// GET /v1/cluster: the instances and partitions of the application.
-pub(crate) async fn cluster<A>(
+pub(super) async fn cluster<A>(
     State(context): State<ApiContext<A>>,
-) -> Result<Json<ClusterView>, Problem> {
+) -> ApiResult<Json<ClusterView>> {
     let cluster = context.cluster()?;
     let view = cluster.query.view().borrow().clone();
     let unreachable = cluster.peers.unreachable();

@@ -11,6 +11,8 @@ use common::{http::Problem, incident::began_ms, now_ms};
 use engine::scenario::general::Scenario;
 use serde::Deserialize;
 
+use super::error::ApiResult;
+use super::extract::App;
 use super::{
     context::ScenarioApp,
     extract::{Params, PathParam, Running},
@@ -44,9 +46,9 @@ pub(super) struct IncidentOptions {
 
 /// GET /v1/incidents: a page of incidents, the newest first.
 pub(super) async fn list<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     Params(options): Params<IncidentOptions>,
-) -> Result<Json<IncidentPage>, Problem> {
+) -> ApiResult<Json<IncidentPage>> {
     let listed_ms = now_ms();
     let time = |name, text: &str| {
         common::time::moment(text, listed_ms)
@@ -103,10 +105,10 @@ enum Format {
 
 /// GET /v1/incidents/{id}: an incident with its timeline.
 pub(super) async fn get<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     PathParam(id): PathParam,
     Params(options): Params<TimelineOptions>,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     let timeline = app.incidents.timeline(&id).await?;
     Ok(match options.format {
         Format::Json => Json(timeline).into_response(),

@@ -5,6 +5,8 @@ use common::http::Problem;
 use engine::scenario::{general::Scenario, view::Alarm};
 use serde::Deserialize;
 
+use super::error::ApiResult;
+use super::extract::App;
 use super::{
     context::ScenarioApp,
     extract::{Params, Running, stale},
@@ -46,7 +48,7 @@ enum Open {
 
 impl ListOptions {
     /// The query without the parameters `verdict` and `incident`, which only the list of states has.
-    pub(super) fn into_query(self, scope: GatherScope) -> Result<ListQuery, Problem> {
+    pub(super) fn into_query(self, scope: GatherScope) -> ApiResult<ListQuery> {
         let (stale, partial) = (stale(self.stale)?, self.partial);
         Ok(ListQuery {
             scope,
@@ -60,10 +62,10 @@ impl ListOptions {
 
 /// GET /v1/objects: a page of objects, sorted by id.
 pub(super) async fn objects<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     scope: GatherScope,
     Params(options): Params<ListOptions>,
-) -> Result<Json<Page>, Problem> {
+) -> ApiResult<Json<Page>> {
     let query = ListQuery {
         verdicts: VerdictFilter::parse::<S>(options.verdict.as_deref())?,
         with_incident: options.incident.is_some(),
@@ -74,10 +76,10 @@ pub(super) async fn objects<S: Scenario>(
 
 /// GET /v1/alarms: a page of the objects in trouble, sorted by id.
 pub(super) async fn alarms<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     scope: GatherScope,
     Params(options): Params<ListOptions>,
-) -> Result<Json<Page<Alarm>>, Problem> {
+) -> ApiResult<Json<Page<Alarm>>> {
     if options.verdict.is_some() || options.incident.is_some() {
         let why = "only /v1/objects has the parameters verdict and incident";
         return Err(Problem::bad_request(why));
@@ -98,10 +100,10 @@ pub(super) struct SummaryOptions {
 
 /// GET /v1/summary: the number of objects with each verdict.
 pub(super) async fn summary<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     scope: GatherScope,
     Params(options): Params<SummaryOptions>,
-) -> Result<Json<Summary>, Problem> {
+) -> ApiResult<Json<Summary>> {
     let (stale, partial) = (stale(options.stale)?, options.partial);
     Ok(Json(
         app.objects

@@ -13,6 +13,7 @@ use reqwest::Url;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::error::ApiResult;
 use super::{
     context::{ApiContext, ScenarioApp},
     extract::Params,
@@ -23,9 +24,9 @@ use crate::config::with_scheme;
 const NOTIFIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// GET /v1/notices: the answer of the active notifier.
-pub(crate) async fn notices<S: Scenario>(
+pub(super) async fn notices<S: Scenario>(
     State(context): State<ApiContext<ScenarioApp<S>>>,
-) -> Result<Json<Value>, Problem> {
+) -> ApiResult<Json<Value>> {
     ask(&context, "/v1/notices", |answer| {
         answer["is_active"] == true
     })
@@ -35,24 +36,20 @@ pub(crate) async fn notices<S: Scenario>(
 /// Query parameters of a request for the routes of an object.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RoutesOptions {
+pub(super) struct RoutesOptions {
     object: String,
 }
 
 /// GET /v1/notices/routes?object=ID: the runbooks and contacts of an object, from any notifier.
-pub(crate) async fn routes<S: Scenario>(
+pub(super) async fn routes<S: Scenario>(
     State(context): State<ApiContext<ScenarioApp<S>>>,
-    about: Result<Params<RoutesOptions>, Problem>,
-) -> Result<Json<Value>, Problem> {
+    about: ApiResult<Params<RoutesOptions>>,
+) -> ApiResult<Json<Value>> {
     let Params(about) =
         about.map_err(|_| Problem::bad_request("name the object: ?object=shop.example.com"))?;
     let object: String = form_urlencoded::byte_serialize(about.object.as_bytes()).collect();
-    ask(
-        &context,
-        &format!("/v1/notices/routes?object={object}"),
-        |_| true,
-    )
-    .await
+    let path = format!("/v1/notices/routes?object={object}");
+    ask(&context, &path, |_| true).await
 }
 
 /// Asks one notifier after the other, until an answer `is_wanted`.
@@ -60,27 +57,20 @@ async fn ask<S: Scenario>(
     context: &ApiContext<ScenarioApp<S>>,
     path: &str,
     is_wanted: fn(&Value) -> bool,
-) -> Result<Json<Value>, Problem> {
+) -> ApiResult<Json<Value>> {
     let app = context.app()?;
     if app.notifier_urls.is_empty() {
         let why = "no notifier is known; set --notifier-url";
         return Err(Problem::new(StatusCode::NOT_FOUND, why));
     }
+    let (has_tls, client) = (context.access.has_tls(), &app.objects.cluster.client);
+    let scheme = if has_tls { "https" } else { "http" };
     let mut others = Vec::new();
     for url in &app.notifier_urls {
-        let scheme = if context.access.has_tls() {
-            "https"
-        } else {
-            "http"
-        };
         let url = with_scheme(url.trim_end_matches('/'), scheme);
         let shown = shown(&url);
         let answer = async {
-            let request = app
-                .objects
-                .cluster
-                .client
-                .request(Method::GET, format!("{url}{path}"));
+            let request = client.request(Method::GET, format!("{url}{path}"));
             let answer = request.await?.timeout(NOTIFIER_TIMEOUT).send().await?;
             answer.error_for_status()?.json::<Value>().await
         };

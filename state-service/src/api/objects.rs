@@ -10,6 +10,8 @@ use common::http::Problem;
 use engine::scenario::{general::Scenario, view};
 use serde::Serialize;
 
+use super::error::ApiResult;
+use super::extract::App;
 use super::{context::ScenarioApp, error::no_such_route, etag::StateVersion, extract::Running};
 use crate::{
     cluster::{
@@ -24,10 +26,7 @@ use crate::{
 };
 
 /// GET /v1/objects/{id}: the state of an object.
-pub(super) async fn get<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
-    read: ObjectRead,
-) -> Result<Response, Problem> {
+pub(super) async fn get<S: Scenario>(app: App<S>, read: ObjectRead) -> ApiResult<Response> {
     state(&app.objects, read).await
 }
 
@@ -35,7 +34,7 @@ pub(super) async fn get<S: Scenario>(
 pub(super) async fn state<S: Scenario>(
     objects: &ObjectService<S>,
     read: ObjectRead,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     let (read, found) = objects.read(read).await?;
     let ReadResult::Local(task, row) = found else {
         return pass_on(read.id, found);
@@ -62,35 +61,29 @@ pub(super) async fn state<S: Scenario>(
 }
 
 /// GET /v1/objects/{id}/reports: the latest report of each agent about an object.
-pub(super) async fn reports<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
-    read: ObjectRead,
-) -> Result<Response, Problem> {
+pub(super) async fn reports<S: Scenario>(app: App<S>, read: ObjectRead) -> ApiResult<Response> {
     at_owner(&app, read, |object| app.objects.reports(object)).await
 }
 
 /// GET /v1/objects/{id}/history: the last transitions of an object.
-pub(super) async fn history<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
-    read: ObjectRead,
-) -> Result<Response, Problem> {
+pub(super) async fn history<S: Scenario>(app: App<S>, read: ObjectRead) -> ApiResult<Response> {
     at_owner(&app, read, async |object| Ok(object.history::<S>())).await
 }
 
 /// GET /v1/objects/{id}/votes-needed: how many further votes would change the verdict.
 pub(super) async fn votes_needed<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     read: ObjectRead,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     let count = async |object| app.objects.count(&object, view::votes_needed::<S>);
     at_owner(&app, read, count).await
 }
 
 /// GET /v1/objects/{id}/agents-needed: how many of the agents must agree to change the verdict.
 pub(super) async fn agents_needed<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     read: ObjectRead,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     let count = async |object| app.objects.count(&object, view::agents_needed::<S>);
     at_owner(&app, read, count).await
 }
@@ -100,7 +93,7 @@ async fn at_owner<S: Scenario, T: Serialize, F: Future<Output = Result<T, Object
     app: &ScenarioApp<S>,
     read: ObjectRead,
     show: impl FnOnce(KnownObject) -> F,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     match app.objects.read(read).await? {
         (read, ReadResult::Local(_, row)) => {
             Ok(Json(show(KnownObject::new(read.id, row)?).await?).into_response())
@@ -110,7 +103,7 @@ async fn at_owner<S: Scenario, T: Serialize, F: Future<Output = Result<T, Object
 }
 
 /// Answers with what another instance has found for the object `id`.
-pub(super) fn pass_on(id: String, found: ReadResult) -> Result<Response, Problem> {
+pub(super) fn pass_on(id: String, found: ReadResult) -> ApiResult<Response> {
     match found {
         ReadResult::Remote(answer) => Ok(answer.into_response()),
         ReadResult::Batched(Some(state)) => Ok(json(&id, state)),
@@ -138,10 +131,10 @@ fn json(id: &str, state: Bytes) -> Response {
 
 /// POST /v1/internal/states: the states of several objects, for another instance.
 pub(super) async fn states<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     scope: GatherScope,
     Json(ids): Json<Vec<String>>,
-) -> Result<Vec<u8>, Problem> {
+) -> ApiResult<Vec<u8>> {
     batch(&app.objects.cluster, &scope, &ids, |id, row| {
         app.objects.state(id, row)
     })
@@ -153,7 +146,7 @@ pub(super) fn batch<T: Serialize>(
     scope: &GatherScope,
     ids: &[String],
     show: impl Fn(&str, &[u8]) -> Result<T, String>,
-) -> Result<Vec<u8>, Problem> {
+) -> ApiResult<Vec<u8>> {
     if *scope == GatherScope::Cluster {
         return Err(no_such_route());
     }

@@ -16,6 +16,8 @@ use engine::scenario::general::Scenario;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::error::ApiResult;
+use super::extract::App;
 use super::{
     body::{HookBody, JsonBody, TextBody, not_json},
     context::ScenarioApp,
@@ -56,11 +58,11 @@ struct Remark {
 
 /// POST /v1/objects/{id}/reports: one report about the object in the path.
 pub(super) async fn one<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     ObjectId(id): ObjectId,
     request: WriteRequest,
     JsonBody(fields): JsonBody<ReportFields>,
-) -> Result<WriteReceipt, Problem> {
+) -> ApiResult<WriteReceipt> {
     Ok(app
         .objects
         .ingest(id, fields, request.login.as_deref(), request.deadline)
@@ -69,10 +71,10 @@ pub(super) async fn one<S: Scenario>(
 
 /// POST /v1/reports: one report, an array of reports, or one report on each line.
 pub(super) async fn many<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     Extension(caller): Extension<Caller>,
     TextBody(body): TextBody,
-) -> Result<Received, Problem> {
+) -> ApiResult<Received> {
     let parse = move |_: &ObjectService<S>| items(&body).map(Into::into);
     app.objects
         .ingest_all(caller.name, true, parse)
@@ -82,22 +84,22 @@ pub(super) async fn many<S: Scenario>(
 
 /// POST /v1/hooks/{tool}: turns the body of a tool's webhook into reports.
 pub(super) async fn hook<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     Extension(caller): Extension<Caller>,
     PathParam(tool): PathParam,
     Params(given): Params<HookOptions>,
     body: HookBody,
-) -> Result<Received, Problem> {
+) -> ApiResult<Received> {
     receive_hook(&app, tool, caller.name, given, body).await
 }
 
 /// POST /api/v2/alerts: accepts what Prometheus sends to an Alertmanager.
 pub(super) async fn alerts<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     Extension(caller): Extension<Caller>,
     Params(given): Params<HookOptions>,
     body: HookBody,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     let received = receive_hook(&app, "prometheus".to_owned(), caller.name, given, body).await?;
     let mut answer = received.into_response();
     // Clients that are generated from Alertmanager's API take only this status for success.
@@ -113,7 +115,7 @@ async fn receive_hook<S: Scenario>(
     login: Option<String>,
     mut given: HookOptions,
     body: HookBody,
-) -> Result<Received, Problem> {
+) -> ApiResult<Received> {
     given.agent = given.agent.or_else(|| login.clone());
     let sender = login.clone();
     let parse = move |objects: &ObjectService<S>| {
@@ -127,7 +129,7 @@ async fn receive_hook<S: Scenario>(
 }
 
 /// The reports in a body: a JSON object, an array of them, or one on each line that is not empty.
-fn items(body: &str) -> Result<Vec<Item>, Problem> {
+fn items(body: &str) -> ApiResult<Vec<Item>> {
     let item = |value| match value {
         Value::Object(fields) => Ok(Some(fields)),
         _ => Err("a report is a JSON object".to_owned()),

@@ -10,6 +10,7 @@ use common::http::Problem;
 use engine::service::{Service, Value as _};
 use serde_json::{Map, Value};
 
+use super::error::ApiResult;
 use super::{
     extract::{Params, ReadOptions, Running},
     lists::ListOptions,
@@ -69,7 +70,7 @@ async fn list<S: Service>(
     Running(cluster): Running<Cluster>,
     scope: GatherScope,
     Params(options): Params<ListOptions>,
-) -> Result<Json<Page<ValueView>>, Problem> {
+) -> ApiResult<Json<Page<ValueView>>> {
     if options.verdict.is_some() {
         return Err(Problem::bad_request("this service has no verdicts"));
     }
@@ -83,7 +84,7 @@ async fn list<S: Service>(
 async fn value<S: Service>(
     Running(cluster): Running<Cluster>,
     read: ObjectRead,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     match read.run(&cluster).await? {
         ReadResult::Local(_, Some(row)) => {
             let shown = show::<S>(&read.id, &row).map_err(|e| Problem::internal(&e))?;
@@ -98,6 +99,6 @@ async fn values<S: Service>(
     Running(cluster): Running<Cluster>,
     scope: GatherScope,
     Json(ids): Json<Vec<String>>,
-) -> Result<Vec<u8>, Problem> {
+) -> ApiResult<Vec<u8>> {
     batch(&cluster, &scope, &ids, show::<S>)
 }

@@ -13,6 +13,8 @@ use engine::scenario::general::Scenario;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 
+use super::error::ApiResult;
+use super::extract::App;
 use super::{
     context::{ApiContext, ScenarioApp},
     extract::{Params, Running},
@@ -33,11 +35,11 @@ pub(super) struct WatchOptions {
 /// file changes.
 pub(super) async fn watch<S: Scenario>(
     State(context): State<ApiContext<ScenarioApp<S>>>,
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     Extension(Peer(peer)): Extension<Peer>,
     headers: HeaderMap,
     Params(options): Params<WatchOptions>,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     let access_changes = context.access.changes();
     // The login may have been removed since it was checked, while the body of the request arrived.
     if context.access.caller(&headers, Some(peer)).await.is_err() {

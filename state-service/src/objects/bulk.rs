@@ -10,6 +10,7 @@ use engine::scenario::general::Scenario;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde_json::{Value, json};
 
+use super::ObjectResult;
 use super::{
     ObjectError, ObjectService,
     commands::CommandArguments,
@@ -36,7 +37,7 @@ pub(crate) struct BulkCommand {
 
 /// The result of a [`BulkCommand`] for one object.
 pub(crate) struct BulkResult {
-    pub(crate) receipt: Result<WriteReceipt, ObjectError>,
+    pub(crate) receipt: ObjectResult<WriteReceipt>,
     /// The acknowledgement, silence or override that the object had before; null if none.
     pub(crate) before: Value,
 }
@@ -47,7 +48,7 @@ impl<S: Scenario> ObjectService<S> {
         &self,
         ids: &[String],
         command: &BulkCommand,
-    ) -> Result<Vec<BulkResult>, ObjectError> {
+    ) -> ObjectResult<Vec<BulkResult>> {
         let arguments = &command.arguments;
         let invalid = |why| Err(ObjectError::Invalid(why));
         if ids.len() > MAX_PAGE_SIZE {
@@ -84,7 +85,7 @@ impl<S: Scenario> ObjectService<S> {
         id: &str,
         command: &BulkCommand,
         before: &mut Value,
-    ) -> Result<WriteReceipt, ObjectError> {
+    ) -> ObjectResult<WriteReceipt> {
         check_id(id, self.max_object_id_bytes)?;
         let id = &self.stored_id(id.to_owned(), Duration::ZERO).await?;
         let state = self.current_state(id).await?;

@@ -1,13 +1,11 @@
 //! The commands of operators: how the arguments of a request become the record of each command.
 //!
-//! To offer a command in the API, implement [`OperatorCommand`] for its record here, and add a route in `api/routes.rs`.
+//! To offer a command in the API, add it to `operator_commands!` here, and add a route in `api/routes.rs`.
 
-use common::schema::{
-    ClearAcknowledgement, ClearOverride, ClearSilence, Command, DeleteObject, SetAcknowledgement,
-    SetSilence, SetState, Verdict,
-};
+use common::schema::{self, Command, Verdict};
 
 use super::ObjectError;
+use super::ObjectResult;
 
 /// The latest end that an override, an acknowledgement or a silence can have, in ms from now: a hundred years.
 const MAX_DURATION_MS: i64 = 36_525 * 24 * 3_600_000;
@@ -26,102 +24,66 @@ pub(crate) struct CommandArguments {
 pub(crate) trait OperatorCommand: Command + Sized + Send + Sync + 'static {
     /// Does release 0.1 lack this command? Then it is refused while an instance of that release runs. If that instance
     /// owned the object, it would write a dead letter, but a waiting client would hear that the command was applied.
-    const NEEDS_UPGRADE: bool = true;
+    const NEEDS_UPGRADE: bool;
 
     /// Checks the arguments, and creates the record. `V` is the scenario's type of verdicts.
-    fn build<V: Verdict>(
-        object_id: String,
-        arguments: CommandArguments,
-        issued_at_ms: i64,
-    ) -> Result<Self, ObjectError>;
+    fn build<V: Verdict>(id: String, arguments: CommandArguments) -> ObjectResult<Self>;
 }
 
-impl OperatorCommand for SetState {
-    const NEEDS_UPGRADE: bool = false;
-
-    fn build<V: Verdict>(
-        object_id: String,
-        arguments: CommandArguments,
-        issued_at_ms: i64,
-    ) -> Result<Self, ObjectError> {
-        let verdict = arguments.verdict.unwrap_or_default();
-        if V::named(&verdict).is_none() {
-            let names: Vec<&str> = V::all().iter().map(|verdict| verdict.name()).collect();
-            let names = names.join(", ");
-            let why = format!("{verdict:?} is not a verdict; choose one of {names}");
-            return Err(ObjectError::Invalid(why));
-        }
-        Ok(Self {
-            object_id,
-            verdict,
-            operator: arguments.operator,
-            note: arguments.note,
-            expires_at_ms: expiry(arguments.expires_in, issued_at_ms)?,
-            issued_at_ms,
-        })
-    }
-}
-
-impl OperatorCommand for SetAcknowledgement {
-    fn build<V: Verdict>(
-        object_id: String,
-        arguments: CommandArguments,
-        issued_at_ms: i64,
-    ) -> Result<Self, ObjectError> {
-        Ok(Self {
-            object_id,
-            operator: arguments.operator,
-            note: arguments.note,
-            expires_at_ms: expiry(arguments.expires_in, issued_at_ms)?,
-            issued_at_ms,
-        })
-    }
-}
-
-impl OperatorCommand for SetSilence {
-    fn build<V: Verdict>(
-        object_id: String,
-        arguments: CommandArguments,
-        issued_at_ms: i64,
-    ) -> Result<Self, ObjectError> {
-        let missing = "expires_in is missing: say how long the silence lasts, for example 2h";
-        let expires_at_ms = expiry(arguments.expires_in, issued_at_ms)?;
-        Ok(Self {
-            object_id,
-            operator: arguments.operator,
-            note: arguments.note,
-            expires_at_ms: expires_at_ms.ok_or_else(|| ObjectError::invalid(missing))?,
-            issued_at_ms,
-        })
-    }
-}
-
-/// Declares commands whose only argument is the operator.
-macro_rules! without_arguments {
-    ($($command:ident { needs_upgrade: $needs_upgrade:literal },)*) => {$(
-        impl OperatorCommand for $command {
+/// Implements [`OperatorCommand`]. Each entry has the fields of the record besides `object_id`, `operator` and
+/// `issued_at_ms`, made from the arguments `given`, the time `now_ms` and the type of verdicts `V`.
+macro_rules! operator_commands {
+    (|$given:ident, $now_ms:ident| $($command:ident($needs_upgrade:expr) { $($fields:tt)* })*) => {$(
+        impl OperatorCommand for schema::$command {
             const NEEDS_UPGRADE: bool = $needs_upgrade;
 
-            fn build<V: Verdict>(
-                object_id: String,
-                CommandArguments { operator, .. }: CommandArguments,
-                issued_at_ms: i64,
-            ) -> Result<Self, ObjectError> {
-                Ok(Self { object_id, operator, issued_at_ms })
+            fn build<V: Verdict>(object_id: String, $given: CommandArguments) -> ObjectResult<Self> {
+                let $now_ms = common::now_ms();
+                Ok(Self { object_id, operator: $given.operator, issued_at_ms: $now_ms, $($fields)* })
             }
         }
     )*};
 }
 
-without_arguments! {
-    ClearOverride { needs_upgrade: false },
-    DeleteObject { needs_upgrade: false },
-    ClearAcknowledgement { needs_upgrade: true },
-    ClearSilence { needs_upgrade: true },
+const IN_FIRST_RELEASE: bool = false;
+const ADDED_LATER: bool = true;
+
+operator_commands! { |given, now_ms|
+    SetState(IN_FIRST_RELEASE) {
+        verdict: known_verdict::<V>(given.verdict.unwrap_or_default())?,
+        note: given.note,
+        expires_at_ms: expiry(given.expires_in, now_ms)?,
+    }
+    ClearOverride(IN_FIRST_RELEASE) {}
+    DeleteObject(IN_FIRST_RELEASE) {}
+    SetAcknowledgement(ADDED_LATER) {
+        note: given.note,
+        expires_at_ms: expiry(given.expires_in, now_ms)?,
+    }
+    ClearAcknowledgement(ADDED_LATER) {}
+    SetSilence(ADDED_LATER) {
+        note: given.note,
+        expires_at_ms: expiry(given.expires_in, now_ms)?.ok_or_else(|| {
+            ObjectError::invalid("expires_in is missing: say how long the silence lasts, for example 2h")
+        })?,
+    }
+    ClearSilence(ADDED_LATER) {}
+}
+
+fn known_verdict<V: Verdict>(verdict: String) -> ObjectResult<String> {
+    if V::named(&verdict).is_some() {
+        return Ok(verdict);
+    }
+    let names: Vec<&str> = V::all().iter().map(|verdict| verdict.name()).collect();
+    let why = format!(
+        "{verdict:?} is not a verdict; choose one of {}",
+        names.join(", ")
+    );
+    Err(ObjectError::Invalid(why))
 }
 
 /// The time at which `expires_in` has passed, in ms since 1970.
-fn expiry(expires_in: Option<String>, now_ms: i64) -> Result<Option<i64>, ObjectError> {
+fn expiry(expires_in: Option<String>, now_ms: i64) -> ObjectResult<Option<i64>> {
     let Some(text) = expires_in else {
         return Ok(None);
     };

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use common::{now_ms, schema::IfVersion};
+use common::schema::IfVersion;
 use engine::{scenario::general::Scenario, task::processor::Reason};
 
+use super::ObjectResult;
 use super::{
     ObjectError, ObjectService,
     commands::{CommandArguments, OperatorCommand},
@@ -28,7 +29,7 @@ impl Precondition {
     ///
     /// # Errors
     /// The condition cannot hold any more.
-    pub(crate) fn version(&self, current: i64) -> Result<i64, ObjectError> {
+    pub(crate) fn version(&self, current: i64) -> ObjectResult<i64> {
         let version = match self {
             Self::Exists => Some(current).filter(|current| *current > 0),
             // A watch can have a version some milliseconds before a read has it. So the owner decides about later versions.
@@ -58,8 +59,8 @@ impl<S: Scenario> ObjectService<S> {
         arguments: CommandArguments,
         condition: Option<Precondition>,
         mut deadline: Option<Instant>,
-    ) -> Result<WriteReceipt, ObjectError> {
-        let command = C::build::<S::Verdict>(id.to_owned(), arguments, now_ms())?;
+    ) -> ObjectResult<WriteReceipt> {
+        let command = C::build::<S::Verdict>(id.to_owned(), arguments)?;
         if C::NEEDS_UPGRADE && !self.cluster.query.is_upgraded() {
             return Err(ObjectError::EarlierRelease);
         }
@@ -84,7 +85,7 @@ impl<S: Scenario> ObjectService<S> {
         id: &str,
         value: &[u8],
         deadline: Option<Instant>,
-    ) -> Result<WriteReceipt, ObjectError> {
+    ) -> ObjectResult<WriteReceipt> {
         let position = self.writer.send(id, value).await?;
         let outcome = match deadline {
             Some(deadline) => self.cluster.outcome(id, position, deadline).await,

@@ -10,6 +10,7 @@ use engine::scenario::general::Scenario;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use super::ObjectResult;
 use super::{
     ObjectError, ObjectService,
     execute::WriteReceipt,
@@ -46,7 +47,7 @@ impl<S: Scenario> ObjectService<S> {
         fields: ReportFields,
         login: Option<&str>,
         deadline: Option<Instant>,
-    ) -> Result<WriteReceipt, ObjectError> {
+    ) -> ObjectResult<WriteReceipt> {
         let id = self.stored_id(id, Duration::ZERO).await?;
         let arrived_ms = now_ms();
         let origin = ReportOrigin {

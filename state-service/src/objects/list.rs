@@ -16,6 +16,7 @@ use engine::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::ObjectResult;
 use super::{ObjectError, ObjectService, idn};
 use crate::cluster::{
     Cluster, ClusterError,
@@ -69,7 +70,7 @@ pub(crate) struct VerdictFilter(pub(crate) Vec<String>);
 
 impl VerdictFilter {
     /// Parses verdicts that are separated by commas.
-    pub(crate) fn parse<S: Scenario>(verdicts: Option<&str>) -> Result<Self, ObjectError> {
+    pub(crate) fn parse<S: Scenario>(verdicts: Option<&str>) -> ObjectResult<Self> {
         let verdicts = verdicts
             .into_iter()
             .flat_map(|verdicts| verdicts.split(','));
@@ -135,7 +136,7 @@ pub(crate) struct Page<T = State> {
 
 impl<S: Scenario> ObjectService<S> {
     /// A page of states.
-    pub(crate) async fn list(&self, query: &ListQuery) -> Result<Page, ObjectError> {
+    pub(crate) async fn list(&self, query: &ListQuery) -> ObjectResult<Page> {
         if query.with_incident {
             self.require_incidents(query)?;
         }
@@ -164,7 +165,7 @@ impl<S: Scenario> ObjectService<S> {
     }
 
     /// A page of the objects in trouble, with the present rate of each.
-    pub(crate) async fn alarms(&self, query: &ListQuery) -> Result<Page<Alarm>, ObjectError> {
+    pub(crate) async fn alarms(&self, query: &ListQuery) -> ObjectResult<Page<Alarm>> {
         self.require_incidents(query)?;
         let (scenario, codecs, now_ms) = (&self.encoder.scenario, &self.encoder.codecs, now_ms());
         let read = |id: &str, row: &[u8]| view::alarm::<S>(scenario, codecs, id, row, now_ms);
@@ -178,7 +179,7 @@ impl<S: Scenario> ObjectService<S> {
     }
 
     /// Refuses a client's request while an instance runs whose release has no incidents: it would not understand it.
-    fn require_incidents(&self, query: &ListQuery) -> Result<(), ObjectError> {
+    fn require_incidents(&self, query: &ListQuery) -> ObjectResult<()> {
         if query.scope == GatherScope::Cluster
             && self.cluster.query.object_layout() < INCIDENT_LAYOUT
         {
@@ -187,7 +188,7 @@ impl<S: Scenario> ObjectService<S> {
         Ok(())
     }
 
-    async fn states(&self, query: &ListQuery) -> Result<Page, ObjectError> {
+    async fn states(&self, query: &ListQuery) -> ObjectResult<Page> {
         let filter = &query.verdicts;
         let read = |id: &str, row: &[u8]| {
             // Most rows can be skipped without decoding their votes.
@@ -234,7 +235,7 @@ pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
     query: &ListQuery,
     index: Option<IsMarked>,
     read: impl Fn(&str, &[u8]) -> Result<Option<T>, String>,
-) -> Result<Page<T>, ObjectError> {
+) -> ObjectResult<Page<T>> {
     let asked = query.limit.unwrap_or(MAX_PAGE_SIZE);
     let limit = asked.clamp(
         1,

@@ -42,6 +42,8 @@ pub(crate) struct ObjectService<S: Scenario> {
     pub(crate) max_object_id_bytes: usize,
 }
 
+pub(crate) type ObjectResult<T> = Result<T, ObjectError>;
+
 /// Why a request about objects has failed. The text is for the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ObjectError {

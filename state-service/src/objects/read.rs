@@ -19,6 +19,7 @@ use engine::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::ObjectResult;
 use super::{ObjectError, ObjectService};
 use crate::cluster::{
     ClusterError,
@@ -68,7 +69,7 @@ pub(crate) struct KnownObject {
 
 impl KnownObject {
     /// Fails for an object without a state. An object that was silenced before its first report has a row, but no state.
-    pub(crate) fn new(id: String, row: Option<Vec<u8>>) -> Result<Self, ObjectError> {
+    pub(crate) fn new(id: String, row: Option<Vec<u8>>) -> ObjectResult<Self> {
         let stored = row.as_deref().map(Stored::decode).transpose();
         match (row, stored.map_err(ObjectError::internal)?) {
             (Some(row), Some(stored)) if stored.current.is_some() => Ok(Self { id, row, stored }),
@@ -85,7 +86,7 @@ impl KnownObject {
 }
 
 /// Checks an object id that a client has sent.
-pub(crate) fn check_id(id: &str, max_bytes: usize) -> Result<(), ObjectError> {
+pub(crate) fn check_id(id: &str, max_bytes: usize) -> ObjectResult<()> {
     check_key(Some(id.as_bytes()), max_bytes).map_err(ObjectError::Malformed)?;
     Ok(())
 }
@@ -95,7 +96,7 @@ impl<S: Scenario> ObjectService<S> {
     pub(crate) async fn read(
         &self,
         mut read: ObjectRead,
-    ) -> Result<(ObjectRead, ReadResult), ObjectError> {
+    ) -> ObjectResult<(ObjectRead, ReadResult)> {
         // An instance that forwards a request has already replaced the id.
         if !read.is_forwarded {
             read.id = self.stored_id(read.id, read.stale).await?;
@@ -106,11 +107,7 @@ impl<S: Scenario> ObjectService<S> {
 
     /// Returns the id under which an object is stored: `id` itself if such an object exists, otherwise the scenario's
     /// canonical spelling of `id`. `stale` is as in [`ObjectRead`].
-    pub(crate) async fn stored_id(
-        &self,
-        id: String,
-        stale: Duration,
-    ) -> Result<String, ObjectError> {
+    pub(crate) async fn stored_id(&self, id: String, stale: Duration) -> ObjectResult<String> {
         let canonical = S::canonical(&id);
         if canonical == id {
             return Ok(id);
@@ -132,7 +129,7 @@ impl<S: Scenario> ObjectService<S> {
     }
 
     /// The current state of the object that is stored under `id`; `None` if the object is not known.
-    pub(crate) async fn current_state(&self, id: &str) -> Result<Option<State>, ObjectError> {
+    pub(crate) async fn current_state(&self, id: &str) -> ObjectResult<Option<State>> {
         let json = match ObjectRead::new(id.to_owned()).run(&self.cluster).await? {
             ReadResult::Local(_, None) | ReadResult::Batched(None) => return Ok(None),
             ReadResult::Local(_, Some(row)) => {
@@ -158,15 +155,12 @@ impl<S: Scenario> ObjectService<S> {
         &self,
         object: &KnownObject,
         count: fn(&S, &[u8], i64) -> Result<T, String>,
-    ) -> Result<T, ObjectError> {
+    ) -> ObjectResult<T> {
         count(&self.encoder.scenario, &object.row, now_ms()).map_err(ObjectError::internal)
     }
 
     /// The latest report of each agent.
-    pub(crate) async fn reports(
-        &self,
-        object: KnownObject,
-    ) -> Result<Vec<ReportView>, ObjectError> {
+    pub(crate) async fn reports(&self, object: KnownObject) -> ObjectResult<Vec<ReportView>> {
         let checks = StoredCheck::decode_all(&object.row).map_err(ObjectError::internal)?;
         let mut checks = checks.into_iter().peekable();
         let mut reports = Vec::new();
@@ -194,7 +188,7 @@ impl<S: Scenario> ObjectService<S> {
     }
 
     /// The scenario's fields of a stored report, and what it says about its check.
-    async fn decode_report(&self, value: &[u8]) -> Result<(Value, CheckFields), ObjectError> {
+    async fn decode_report(&self, value: &[u8]) -> ObjectResult<(Value, CheckFields)> {
         let codecs = &self.encoder.codecs;
         let (schema_id, datum) = wire::split(value).map_err(ObjectError::internal)?;
         let writer = self.registry.resolve(schema_id).await;

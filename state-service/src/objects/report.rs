@@ -11,6 +11,7 @@ use engine::{
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use super::ObjectResult;
 use super::{ObjectError, ObjectService};
 
 const CHECKS_NOT_REGISTERED: &str = "the report counts without check_id, began_at_ms and valid_until_ms, because the \
@@ -43,7 +44,7 @@ impl<S: Scenario> ReportEncoder<S> {
         mut fields: Map<String, Value>,
         given: &[String],
         checks_schema_id: Option<u32>,
-    ) -> Result<EncodedReport, ObjectError> {
+    ) -> ObjectResult<EncodedReport> {
         let check = self
             .codecs
             .checks()
@@ -99,7 +100,7 @@ impl<S: Scenario> ObjectService<S> {
         &self,
         mut fields: Map<String, Value>,
         origin: &ReportOrigin<'_>,
-    ) -> Result<EncodedReport, ObjectError> {
+    ) -> ObjectResult<EncodedReport> {
         let given: Vec<String> = fields
             .keys()
             .filter(|_| origin.is_strict)

@@ -17,6 +17,7 @@ use engine::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::ObjectResult;
 use super::{ObjectError, ObjectService};
 use crate::cluster::{
     ClusterError,
@@ -109,7 +110,7 @@ impl<S: Scenario> ObjectService<S> {
         &self,
         scope: &GatherScope,
         tolerance: ReadTolerance,
-    ) -> Result<Summary, ObjectError> {
+    ) -> ObjectResult<Summary> {
         let path = format!("/v1/summary?stale={}ms", tolerance.stale.as_millis());
         let count =
             |tasks: &[LocalTask]| ObjectCounts::of::<S>(tasks).map_err(ClusterError::internal);

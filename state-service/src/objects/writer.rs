@@ -17,6 +17,7 @@ use rdkafka::{
 use tokio::sync::OnceCell;
 
 use super::ObjectError;
+use super::ObjectResult;
 use crate::cluster::position::RecordPosition;
 
 pub(crate) struct ReportsWriter {
@@ -56,13 +57,13 @@ impl ReportsWriter {
         }
     }
 
-    pub(super) fn encode<T: Command>(&self, command: &T) -> Result<Vec<u8>, ObjectError> {
+    pub(super) fn encode<T: Command>(&self, command: &T) -> ObjectResult<Vec<u8>> {
         let encoder = Encoder::new(Arc::clone(&self.command_schemas[T::INDEX]));
         encoder.encode(command).map_err(ObjectError::internal)
     }
 
     /// Refuses a record that the service would write to the dead letters because of its size.
-    pub(super) fn check_size(&self, value: &[u8]) -> Result<(), ObjectError> {
+    pub(super) fn check_size(&self, value: &[u8]) -> ObjectResult<()> {
         if value.len() > self.max_record_bytes {
             return Err(ObjectError::TooLarge(format!(
                 "this makes a record of {} bytes, more than the {} allowed: write a shorter text",
@@ -74,11 +75,7 @@ impl ReportsWriter {
     }
 
     /// Writes an encoded command or report about an object.
-    pub(super) async fn send(
-        &self,
-        object_id: &str,
-        value: &[u8],
-    ) -> Result<RecordPosition, ObjectError> {
+    pub(super) async fn send(&self, object_id: &str, value: &[u8]) -> ObjectResult<RecordPosition> {
         let delivery = async {
             self.writer()
                 .await?
@@ -94,7 +91,7 @@ impl ReportsWriter {
     pub(super) async fn send_all(
         &self,
         records: &[(&str, &[u8])],
-    ) -> Vec<Result<RecordPosition, ObjectError>> {
+    ) -> Vec<ObjectResult<RecordPosition>> {
         let Ok(writer) = self.writer().await else {
             return vec![Err(ObjectError::NotConfirmed); records.len()];
         };
@@ -119,7 +116,7 @@ impl ReportsWriter {
     }
 }
 
-fn position(delivery: Result<Delivery, KafkaError>) -> Result<RecordPosition, ObjectError> {
+fn position(delivery: Result<Delivery, KafkaError>) -> ObjectResult<RecordPosition> {
     let delivery = delivery.map_err(|_| ObjectError::NotConfirmed)?;
     Ok(RecordPosition {
         partition: delivery.partition.unsigned_abs(),
