@@ -4,7 +4,7 @@ use std::sync::{LazyLock, OnceLock};
 
 use anyhow::Context as _;
 use common::{
-    registry::Registry,
+    avro::registry::Registry,
     schema::{CheckCodec, CheckFields},
 };
 use serde_json::{Map, Value};

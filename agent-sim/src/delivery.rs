@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use common::{avro::Encoder, kafka, shutdown::Shutdown};
+use common::{avro::Encoder, kafka, process::shutdown::Shutdown};
 use rdkafka::{
     ClientContext,
     config::RDKafkaLogLevel,
@@ -34,7 +34,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Counts delivered and failed reports. librdkafka calls it for each report.
 #[derive(Debug)]
 pub struct Outcome {
-    connection: kafka::Context,
+    connection: kafka::KafkaContext,
     delivered: AtomicU64,
     failed: AtomicU64,
     first_error: OnceLock<String>,
@@ -111,7 +111,7 @@ impl Delivery {
         let profile = files.profile(fields)?;
         let settings = args.producer();
         let outcome = Outcome {
-            connection: kafka::Context::of(&settings),
+            connection: kafka::KafkaContext::of(&settings),
             delivered: AtomicU64::default(),
             failed: AtomicU64::default(),
             first_error: OnceLock::new(),

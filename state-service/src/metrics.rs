@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use common::metrics::{Kind, Metric, Metrics};
+use common::process::metrics::{Metric, MetricKind, Metrics};
 
 use ::metrics::Counter;
 use parking_lot::Mutex;
@@ -18,28 +18,28 @@ const BUILD_INFO: &str = "shared_state_build_info";
 pub const METRICS: &[Metric] = &[
     Metric::new(
         OBJECTS,
-        Kind::Gauge,
+        MetricKind::Gauge,
         "Objects on the partitions of this instance, by verdict",
     ),
     Metric::new(
         IDLE_OBJECTS,
-        Kind::Gauge,
+        MetricKind::Gauge,
         "Objects on the partitions of this instance that have no fresh vote and stay, because --forget-after is not set",
     ),
     Metric::new(
         HTTP_REQUESTS,
-        Kind::Counter,
+        MetricKind::Counter,
         "HTTP requests, by method and status",
     )
     .formerly("http_requests_total"),
     Metric::new(
         WATCHERS,
-        Kind::Gauge,
+        MetricKind::Gauge,
         "Clients that watch transitions at this instance",
     ),
     Metric::new(
         BUILD_INFO,
-        Kind::Gauge,
+        MetricKind::Gauge,
         "1, with version, scenario and application as labels",
     ),
 ];

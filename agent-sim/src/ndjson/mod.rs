@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use common::{avro::recording, schema::CheckFields, time::other_unit};
+use common::{avro::recording, process::time::other_unit, schema::CheckFields};
 use serde::Serialize;
 
 use crate::{checks, pace::Speed, profile::Profile, record::Record};

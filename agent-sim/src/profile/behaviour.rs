@@ -140,7 +140,7 @@ impl Behaviour {
                 weights,
                 per_object,
             } => {
-                let chosen = if per_object {
+                let chosen = if *per_object {
                     weights.sample(&mut Xoshiro256PlusPlus::seed_from_u64(dice.object))
                 } else {
                     weights.sample(&mut dice.report)

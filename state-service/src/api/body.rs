@@ -13,7 +13,7 @@ use common::{
         Problem,
         server::{self, LARGEST_BODY},
     },
-    text,
+    process::text,
 };
 use flate2::read::MultiGzDecoder;
 use serde::de::DeserializeOwned;

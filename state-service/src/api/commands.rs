@@ -13,13 +13,11 @@ use engine::scenario::general::Scenario;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::error::ApiResult;
-use super::extract::App;
 use super::{
     body::JsonBody,
-    context::ScenarioApp,
+    error::ApiResult,
     etag::IfMatch,
-    extract::{ObjectId, Running, WriteRequest},
+    extract::{App, ObjectId, WriteRequest},
 };
 use crate::objects::{
     bulk::{BulkCommand, BulkResult},

@@ -13,8 +13,10 @@ use axum::{
 use common::http::{Problem, access::Caller};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::context::{ApiContext, ScenarioApp};
-use super::error::ApiResult;
+use super::{
+    context::{ApiContext, ScenarioApp},
+    error::ApiResult,
+};
 use crate::{
     cluster::{
         OWNER_TIMEOUT,

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use axum::{Extension, Json, extract::State};
 use common::http::{Problem, access::Caller};
-use engine::instance::query::View;
+use engine::runtime::instance::query::ClusterView;
 use serde::{Deserialize, Serialize};
 
-use super::context::ApiContext;
-use super::error::ApiResult;
+use super::{context::ApiContext, error::ApiResult};
 use crate::cluster::ClusterError;
 
 /// GET /livez: status 200 if no thread of the process is stuck. Otherwise, the process should be restarted.
@@ -56,9 +55,9 @@ pub(super) async fn metrics<A>(State(context): State<ApiContext<A>>) -> String {
 
 /// The instances and partitions of the application, as this instance knows them.
 #[derive(Serialize)]
-pub(super) struct ClusterView {
+pub(super) struct ClusterAnswer {
     #[serde(flatten)]
-    view: View,
+    view: ClusterView,
     /// Id of each instance that does not answer at its advertised address, with the reason.
     unreachable: BTreeMap<String, String>,
 }
@@ -66,9 +65,9 @@ pub(super) struct ClusterView {
 /// GET /v1/cluster: the instances and partitions of the application.
 pub(super) async fn cluster<A>(
     State(context): State<ApiContext<A>>,
-) -> ApiResult<Json<ClusterView>> {
+) -> ApiResult<Json<ClusterAnswer>> {
     let cluster = context.cluster()?;
     let view = cluster.query.view().borrow().clone();
     let unreachable = cluster.peers.unreachable();
-    Ok(Json(ClusterView { view, unreachable }))
+    Ok(Json(ClusterAnswer { view, unreachable }))
 }

@@ -7,15 +7,13 @@ use axum::{
     http::header,
     response::{IntoResponse as _, Response},
 };
-use common::{http::Problem, incident::began_ms, now_ms};
+use common::{http::Problem, process::time::now_ms, schema::incident::began_ms};
 use engine::scenario::general::Scenario;
 use serde::Deserialize;
 
-use super::error::ApiResult;
-use super::extract::App;
 use super::{
-    context::ScenarioApp,
-    extract::{Params, PathParam, Running},
+    error::ApiResult,
+    extract::{App, Params, PathParam},
 };
 use crate::{
     incidents::selection::{IncidentPage, IncidentQuery, IncidentStatus},
@@ -51,7 +49,7 @@ pub(super) async fn list<S: Scenario>(
 ) -> ApiResult<Json<IncidentPage>> {
     let listed_ms = now_ms();
     let time = |name, text: &str| {
-        common::time::moment(text, listed_ms)
+        common::process::time::moment(text, listed_ms)
             .map_err(|why| Problem::bad_request(format!("{name}={text}: {why}")))
     };
     let after = options.after.map(|id| match began_ms(&id) {

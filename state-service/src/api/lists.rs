@@ -2,14 +2,12 @@
 
 use axum::Json;
 use common::http::Problem;
-use engine::scenario::{general::Scenario, view::Alarm};
+use engine::{scenario::general::Scenario, voting::processor::view::Alarm};
 use serde::Deserialize;
 
-use super::error::ApiResult;
-use super::extract::App;
 use super::{
-    context::ScenarioApp,
-    extract::{Params, Running, stale},
+    error::ApiResult,
+    extract::{App, Params, stale},
 };
 use crate::{
     cluster::gather::{GatherScope, ReadTolerance},

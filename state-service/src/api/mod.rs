@@ -18,7 +18,7 @@ use common::{
         panicked,
         server::{self, Limits},
     },
-    shutdown::Shutdown,
+    process::shutdown::Shutdown,
 };
 use tokio::net::TcpListener;
 use tower::{ServiceExt as _, service_fn};
@@ -93,7 +93,7 @@ async fn answer<A: Send + Sync + 'static>(
             None => answer_or_hand_over(&context, request, fast_path, router).await,
         }
     };
-    let response = common::panics::catch_async(std::pin::pin!(response)).await;
+    let response = common::process::panics::catch_async(std::pin::pin!(response)).await;
     let response = response.unwrap_or_else(panicked);
     count_request(method, response.status());
     Ok(response)

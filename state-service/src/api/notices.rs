@@ -7,15 +7,15 @@ use axum::{
     extract::State,
     http::{Method, StatusCode},
 };
-use common::{config::secret::without_login, http::Problem};
+use common::{http::Problem, process::config::secret::without_login};
 use engine::scenario::general::Scenario;
 use reqwest::Url;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::error::ApiResult;
 use super::{
     context::{ApiContext, ScenarioApp},
+    error::ApiResult,
     extract::Params,
 };
 use crate::config::with_scheme;

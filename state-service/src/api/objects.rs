@@ -7,12 +7,15 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use common::http::Problem;
-use engine::scenario::{general::Scenario, view};
+use engine::{scenario::general::Scenario, voting::processor::view};
 use serde::Serialize;
 
-use super::error::ApiResult;
-use super::extract::App;
-use super::{context::ScenarioApp, error::no_such_route, etag::StateVersion, extract::Running};
+use super::{
+    context::ScenarioApp,
+    error::{ApiResult, no_such_route},
+    etag::StateVersion,
+    extract::App,
+};
 use crate::{
     cluster::{
         Cluster, RemoteAnswer,

@@ -10,18 +10,17 @@ use axum::{
 use common::{
     avro::recording,
     http::{Problem, access::Caller},
-    now_ms,
+    process::time::now_ms,
 };
 use engine::scenario::general::Scenario;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::error::ApiResult;
-use super::extract::App;
 use super::{
     body::{HookBody, JsonBody, TextBody, not_json},
     context::ScenarioApp,
-    extract::{ObjectId, Params, PathParam, Running, WriteRequest},
+    error::ApiResult,
+    extract::{App, ObjectId, Params, PathParam, WriteRequest},
 };
 use crate::objects::{
     ObjectService,

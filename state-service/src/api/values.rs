@@ -7,11 +7,11 @@ use axum::{
     routing::post,
 };
 use common::http::Problem;
-use engine::service::{Service, Value as _};
+use engine::{runtime::task::processor::Value as _, service::Service};
 use serde_json::{Map, Value};
 
-use super::error::ApiResult;
 use super::{
+    error::ApiResult,
     extract::{Params, ReadOptions, Running},
     lists::ListOptions,
     objects::{batch, pass_on},

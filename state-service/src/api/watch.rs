@@ -13,11 +13,10 @@ use engine::scenario::general::Scenario;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 
-use super::error::ApiResult;
-use super::extract::App;
 use super::{
     context::{ApiContext, ScenarioApp},
-    extract::{Params, Running},
+    error::ApiResult,
+    extract::{App, Params},
 };
 use crate::{cluster::ClusterError, objects::list::VerdictFilter, watch::watcher::Watcher};
 

@@ -9,14 +9,18 @@ use std::{
 };
 
 use common::{
-    avro::{Decoder, Encoder, Schema},
-    kafka, output,
-    past::{self, Topic},
-    registry::{self, Registry},
+    avro::{
+        Decoder, Encoder, Schema,
+        registry::{self, Registry},
+        wire,
+    },
+    kafka::{
+        self,
+        reader::{self, TopicReader},
+        topics::{TopicNames, check_application_id},
+    },
+    process::{logging, output},
     schema::{DEAD_LETTER, DeadLetter},
-    telemetry,
-    topics::{Names, check_application_id},
-    wire,
 };
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
@@ -35,11 +39,11 @@ pub(crate) struct OfflineArgs {
     #[arg(long, env = "APPLICATION_ID", value_name = "NAME", value_parser = check_application_id)]
     application_id: Option<String>,
     #[command(flatten)]
-    kafka: kafka::Args,
+    kafka: kafka::KafkaArgs,
     #[command(flatten)]
-    registry: registry::Args,
+    registry: registry::RegistryArgs,
     #[command(flatten)]
-    telemetry: telemetry::Args,
+    telemetry: logging::LogArgs,
 }
 
 impl OfflineArgs {
@@ -50,16 +54,16 @@ impl OfflineArgs {
         failure: ExitCode,
         run: impl FnOnce(&OfflineApp) -> anyhow::Result<ExitCode>,
     ) -> ExitCode {
-        telemetry::init(&self.telemetry);
+        logging::init(&self.telemetry);
         // A service on the same machine gets the processor first.
         _ = rustix::process::nice(10);
         let in_runtime = || {
             let runtime = tokio::runtime::Runtime::new()?;
             let _entered = runtime.enter();
             run(&OfflineApp {
-                names: Names::of(self.application_id.as_deref().unwrap_or(name)),
+                names: TopicNames::of(self.application_id.as_deref().unwrap_or(name)),
                 registry: Registry::new(&self.registry)?,
-                consumer: past::consumer(&self.kafka, command),
+                consumer: reader::offline_settings(&self.kafka, command),
                 max_rate: self.max_rate,
             })
         };
@@ -72,7 +76,7 @@ impl OfflineArgs {
 
 /// The topics and the schemas of an application.
 pub(crate) struct OfflineApp {
-    pub(crate) names: Names,
+    pub(crate) names: TopicNames,
     pub(crate) registry: Registry,
     /// The settings of a consumer.
     pub(crate) consumer: rdkafka::ClientConfig,
@@ -80,14 +84,14 @@ pub(crate) struct OfflineApp {
 }
 
 impl OfflineApp {
-    pub(crate) fn open(&self, topic: &str) -> anyhow::Result<Topic> {
-        Topic::open(&self.consumer, topic)
+    pub(crate) fn open(&self, topic: &str) -> anyhow::Result<TopicReader> {
+        TopicReader::connect(&self.consumer, topic)
     }
 
     /// The schema of a value. The inner error says why it has none.
     pub(crate) fn schema_of(&self, value: &[u8]) -> anyhow::Result<Result<Arc<Schema>, String>> {
         match wire::split(value) {
-            Ok((id, _)) => past::schema(&self.registry, &Handle::current(), id),
+            Ok((id, _)) => registry::resolve_blocking(&self.registry, &Handle::current(), id),
             Err(error) => Ok(Err(error.to_string())),
         }
     }

@@ -12,8 +12,8 @@ use axum::{
     body::Bytes,
     http::{HeaderMap, HeaderValue, Method, StatusCode, header},
 };
-use common::{http::access::Access, shutdown::Shutdown};
-use engine::instance::query::{LocalTask, Query, Route};
+use common::{http::access::Access, process::shutdown::Shutdown};
+use engine::runtime::instance::query::{LocalTask, Query, ReadRoute};
 
 pub(crate) mod batches;
 pub(crate) mod client;
@@ -145,12 +145,12 @@ impl Cluster {
                 left.is_none_or(|left| Instant::now() + Duration::from_secs(left) < deadline)
             };
             let why = match query.route_partition(partition) {
-                Route::Local(task) => return Ok(Owner::Local(task)),
+                ReadRoute::Local(task) => return Ok(Owner::Local(task)),
                 // This instance is stopping, and there is no other one that could take over the partition.
                 _ if self.stopping.is_cancelled() && self.is_alone() => {
                     return Err(ClusterError::Stopping);
                 }
-                Route::Remote { instance, endpoint } if !is_forwarded => {
+                ReadRoute::Remote { instance, endpoint } if !is_forwarded => {
                     match self.peers.why_unreachable(&instance) {
                         Some(why) => return Err(ClusterError::unavailable(why)),
                         None if is_soon(query.seconds_left(partition)) => {
@@ -159,8 +159,10 @@ impl Cluster {
                         None => format!("instance {instance} is restoring the object"),
                     }
                 }
-                Route::Remote { instance, .. } => format!("instance {instance} owns the object"),
-                Route::Nowhere(why) => why,
+                ReadRoute::Remote { instance, .. } => {
+                    format!("instance {instance} owns the object")
+                }
+                ReadRoute::Nowhere(why) => why,
             };
             let seconds_left = query.seconds_left(partition);
             // Do not wait if another instance has forwarded the request, because that instance retries it.
@@ -309,7 +311,7 @@ fn unreachable_at(endpoint: &str, error: &reqwest::Error) -> String {
 /// Waits until the instance at `endpoint` loses one of the partitions. A request to a suspended instance is then given
 /// up as soon as another instance takes over, instead of at its timeout.
 async fn owner_changes(query: &Query, partitions: &BTreeSet<u32>, endpoint: &str) {
-    let is_there = |partition: &u32| matches!(query.route_partition(*partition), Route::Remote { endpoint: at, .. } if at == endpoint);
+    let is_there = |partition: &u32| matches!(query.route_partition(*partition), ReadRoute::Remote { endpoint: at, .. } if at == endpoint);
     let mut view = query.view();
     while partitions.iter().all(is_there) {
         if view.changed().await.is_err() {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::http::{Method, StatusCode, header};
-use engine::instance::query::{InstanceView, Query};
+use engine::runtime::instance::query::{InstanceView, Query};
 use parking_lot::RwLock;
 use serde::Deserialize;
 
@@ -30,7 +30,7 @@ pub(crate) struct Peers {
 
 /// The fields of an instance's answer to `GET /v1/cluster` that this module uses.
 #[derive(Debug, Deserialize)]
-struct ClusterAnswer {
+struct PeerAnswer {
     instance: String,
     /// The instances that the answering instance cannot reach. Empty for instances of the first release, which do not
     /// check.
@@ -145,7 +145,7 @@ async fn ask(
         }
         _ => {}
     }
-    match answer.json::<ClusterAnswer>().await {
+    match answer.json::<PeerAnswer>().await {
         Ok(answer) if answer.instance == *id => Ok(answer.unreachable),
         Ok(answer) => Err(format!(
             "instance {id} advertises {endpoint}, where instance {} answers",

@@ -1,7 +1,7 @@
 //! The position of a record in the reports topic, and the outcome of processing it.
 
 use axum::http::HeaderValue;
-use engine::{instance::query::Outcome, task::processor::Reason};
+use engine::runtime::{instance::query::RecordOutcome, task::processor::Reason};
 
 /// Where a command or a report was written in the reports topic. In the API, it has the form `partition:offset`, such as `3:1042`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,12 +44,12 @@ pub(crate) enum CommandOutcome {
     },
 }
 
-impl From<Outcome> for CommandOutcome {
-    fn from(outcome: Outcome) -> Self {
+impl From<RecordOutcome> for CommandOutcome {
+    fn from(outcome: RecordOutcome) -> Self {
         match outcome {
-            Outcome::Accepted => Self::Accepted,
-            Outcome::Unknown => Self::Unknown,
-            Outcome::Rejected(why) => Self::Rejected {
+            RecordOutcome::Accepted => Self::Accepted,
+            RecordOutcome::Unknown => Self::Unknown,
+            RecordOutcome::Rejected(why) => Self::Rejected {
                 reason: Some(why.reason),
                 detail: why.detail,
             },

@@ -4,10 +4,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use common::{
-    record::{self, Reader, Record},
-    registry::Registry,
+    avro::registry::Registry,
+    kafka::{
+        reader::{ReadEvent, TopicReader},
+        record::{self, TopicRecord, ValueDecoder},
+    },
     schema::{INCIDENT_EVENT, INCIDENT_MESSAGE, IncidentEvent, IncidentMessage},
-    states::{Next, States},
 };
 use rdkafka::ClientConfig;
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -34,8 +36,8 @@ pub(crate) enum ArchiveEntry {
 pub(crate) struct IncidentArchive {
     settings: ClientConfig,
     topic: String,
-    events: Reader<IncidentEvent>,
-    messages: Reader<IncidentMessage>,
+    events: ValueDecoder<IncidentEvent>,
+    messages: ValueDecoder<IncidentMessage>,
     readers: Semaphore,
 }
 
@@ -46,14 +48,14 @@ impl IncidentArchive {
         topic: String,
         registry: &Registry,
     ) -> anyhow::Result<Self> {
-        engine::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
+        engine::runtime::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
         // At the end of a topic, the broker waits this long before it answers a fetch. Only that answer reports the end.
         settings.set("fetch.wait.max.ms", "10");
         Ok(Self {
             settings,
             topic,
-            events: Reader::new(INCIDENT_EVENT, registry.clone())?,
-            messages: Reader::new(INCIDENT_MESSAGE, registry.clone())?,
+            events: ValueDecoder::new(INCIDENT_EVENT, registry.clone())?,
+            messages: ValueDecoder::new(INCIDENT_MESSAGE, registry.clone())?,
             readers: Semaphore::new(MAX_READERS),
         })
     }
@@ -75,14 +77,14 @@ impl IncidentArchive {
         // Kafka gives negative times other meanings.
         let since_ms = since_ms.saturating_sub(CLOCK_MARGIN_MS).max(0);
         tokio::task::block_in_place(|| {
-            let (mut topic, _) = States::open_since(&self.settings, &self.topic, since_ms)?;
+            let (mut topic, _) = TopicReader::open_since(&self.settings, &self.topic, since_ms)?;
             while !topic.has_caught_up() {
                 ensure!(
                     Instant::now() < deadline,
                     "topic {} was not read to its end within {READ_TIMEOUT:?}; ask for a shorter time",
                     self.topic
                 );
-                if let Next::Record(record) = topic.next(Duration::from_millis(100))
+                if let ReadEvent::Record(record) = topic.next(Duration::from_millis(100))
                     && id.is_none_or(|id| record.key.as_deref() == Some(id.as_bytes()))
                     && let Some(entry) = Handle::current().block_on(self.decode(&record))?
                 {
@@ -96,23 +98,23 @@ impl IncidentArchive {
     }
 
     /// Returns `None` for a record that is neither an event nor a message. Later releases may write other records.
-    async fn decode(&self, record: &Record) -> anyhow::Result<Option<ArchiveEntry>> {
+    async fn decode(&self, record: &TopicRecord) -> anyhow::Result<Option<ArchiveEntry>> {
         if record.key.as_deref() == Some(super::rules::KEY.as_bytes()) {
             return Ok(None);
         }
         let value = record.value.as_deref().unwrap_or_default();
         let read = match self.events.read(value).await {
-            Err(record::Error::Undecodable("unexpected-type", _)) => {
+            Err(record::DecodeError::Undecodable("unexpected-type", _)) => {
                 self.messages.read(value).await.map(ArchiveEntry::Message)
             }
             read => read.map(|event| ArchiveEntry::Event(Box::new(event))),
         };
         match read {
             Ok(entry) => Ok(Some(entry)),
-            Err(record::Error::Unavailable(why)) => {
+            Err(record::DecodeError::Unavailable(why)) => {
                 bail!("the schema registry does not answer: {why}")
             }
-            Err(record::Error::Undecodable(reason, detail)) => {
+            Err(record::DecodeError::Undecodable(reason, detail)) => {
                 let offset = record.offset;
                 tracing::warn!(
                     offset,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use common::{incident::began_ms, schema::State};
+use common::schema::{State, incident::began_ms};
 use engine::scenario::general::Scenario;
 
 use crate::objects::{ObjectError, ObjectService, list::ListQuery};

@@ -5,12 +5,14 @@ use std::{sync::Arc, time::Duration};
 
 use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use common::{
-    avro::Encoder,
+    avro::{Encoder, registry::Registry},
     kafka,
-    registry::Registry,
     schema::{RULES_IN_FORCE, RulesInForce},
 };
-use engine::scenario::{Codecs, ScenarioProcessor, general::Scenario};
+use engine::{
+    scenario::general::Scenario,
+    voting::processor::{Codecs, ScenarioProcessor},
+};
 use rdkafka::producer::FutureRecord;
 
 /// The key of [`RulesInForce`].
@@ -121,7 +123,7 @@ pub(crate) fn parse_lifetime(text: &str) -> anyhow::Result<Duration> {
 
 /// Writes the rules to `topic`. A failure is only logged, because the service works without that record.
 pub(crate) async fn publish(
-    kafka: kafka::Args,
+    kafka: kafka::KafkaArgs,
     registry: Registry,
     topic: String,
     rules: RulesInForce,
@@ -129,7 +131,7 @@ pub(crate) async fn publish(
     let write = async {
         let value =
             Encoder::new(registry.register(&topic, RULES_IN_FORCE).await?).encode(&rules)?;
-        let writer = kafka::Writer::new(&kafka.producer("rules"))?;
+        let writer = kafka::RecordWriter::new(&kafka.producer("rules"))?;
         let written = writer
             .write(FutureRecord::to(&topic).key(KEY).payload(&value))
             .await;

@@ -10,9 +10,8 @@ use engine::scenario::general::Scenario;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use super::ObjectResult;
 use super::{
-    ObjectError, ObjectService,
+    ObjectError, ObjectResult, ObjectService,
     commands::CommandArguments,
     execute::{Precondition, WriteReceipt},
     list::MAX_PAGE_SIZE,

@@ -4,8 +4,7 @@
 
 use common::schema::{self, Command, Verdict};
 
-use super::ObjectError;
-use super::ObjectResult;
+use super::{ObjectError, ObjectResult};
 
 /// The latest end that an override, an acknowledgement or a silence can have, in ms from now: a hundred years.
 const MAX_DURATION_MS: i64 = 36_525 * 24 * 3_600_000;
@@ -38,7 +37,7 @@ macro_rules! operator_commands {
             const NEEDS_UPGRADE: bool = $needs_upgrade;
 
             fn build<V: Verdict>(object_id: String, $given: CommandArguments) -> ObjectResult<Self> {
-                let $now_ms = common::now_ms();
+                let $now_ms = common::process::time::now_ms();
                 Ok(Self { object_id, operator: $given.operator, issued_at_ms: $now_ms, $($fields)* })
             }
         }

@@ -3,11 +3,10 @@
 use std::time::{Duration, Instant};
 
 use common::schema::IfVersion;
-use engine::{scenario::general::Scenario, task::processor::Reason};
+use engine::{runtime::task::processor::Reason, scenario::general::Scenario};
 
-use super::ObjectResult;
 use super::{
-    ObjectError, ObjectService,
+    ObjectError, ObjectResult, ObjectService,
     commands::{CommandArguments, OperatorCommand},
 };
 use crate::cluster::position::{CommandOutcome, RecordPosition};

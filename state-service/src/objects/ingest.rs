@@ -5,14 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::now_ms;
+use common::process::time::now_ms;
 use engine::scenario::general::Scenario;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::ObjectResult;
 use super::{
-    ObjectError, ObjectService,
+    ObjectError, ObjectResult, ObjectService,
     execute::WriteReceipt,
     mapping::{HookOptions, HookRequest, MappedBody, Mapping, MonitorWarning, ReportFields},
     report::ReportOrigin,

@@ -3,21 +3,23 @@
 use std::collections::BTreeMap;
 
 use common::{
-    now_ms,
+    process::time::now_ms,
     schema::{Severity, State, UNDETERMINED, Verdict as _},
 };
 use engine::{
-    instance::query::LocalTask,
-    scenario::{
-        general::Scenario,
-        view::{self, Alarm},
+    runtime::{
+        instance::query::LocalTask,
+        store::{IsMarked, OBJECT, row_key},
     },
-    store::{INCIDENT_LAYOUT, IsMarked, OBJECT, row_key},
+    scenario::general::Scenario,
+    voting::{
+        object::INCIDENT_LAYOUT,
+        processor::view::{self, Alarm},
+    },
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::ObjectResult;
-use super::{ObjectError, ObjectService, idn};
+use super::{ObjectError, ObjectResult, ObjectService, idn};
 use crate::cluster::{
     Cluster, ClusterError,
     gather::{GatherScope, ReadTolerance, gather},

@@ -5,10 +5,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use common::registry::Registry;
+use common::avro::registry::Registry;
 use engine::{
-    scenario::{general::Scenario, late::LateReports},
-    task::processor::{EARLIER_RELEASE, Reason},
+    runtime::task::processor::{EARLIER_RELEASE, Reason},
+    scenario::general::Scenario,
+    voting::processor::late::LateReports,
 };
 
 use crate::cluster::{Cluster, ClusterError, position::RecordPosition};

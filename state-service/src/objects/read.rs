@@ -4,23 +4,22 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use common::{
-    now_ms,
+    avro::wire,
+    process::time::now_ms,
     schema::{CheckFields, State},
-    wire,
 };
 use engine::{
-    scenario::{
-        general::Scenario,
-        object::{Stored, StoredCheck},
-        view,
+    runtime::task::intake::check_key,
+    scenario::general::Scenario,
+    voting::{
+        object::{StoredCheck, StoredObject},
+        processor::view,
     },
-    task::intake::check_key,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::ObjectResult;
-use super::{ObjectError, ObjectService};
+use super::{ObjectError, ObjectResult, ObjectService};
 use crate::cluster::{
     ClusterError,
     read::{ObjectRead, ReadResult},
@@ -64,13 +63,13 @@ pub(crate) struct History {
 pub(crate) struct KnownObject {
     id: String,
     row: Vec<u8>,
-    stored: Stored,
+    stored: StoredObject,
 }
 
 impl KnownObject {
     /// Fails for an object without a state. An object that was silenced before its first report has a row, but no state.
     pub(crate) fn new(id: String, row: Option<Vec<u8>>) -> ObjectResult<Self> {
-        let stored = row.as_deref().map(Stored::decode).transpose();
+        let stored = row.as_deref().map(StoredObject::decode).transpose();
         match (row, stored.map_err(ObjectError::internal)?) {
             (Some(row), Some(stored)) if stored.current.is_some() => Ok(Self { id, row, stored }),
             _ => Err(ObjectError::UnknownObject(id)),

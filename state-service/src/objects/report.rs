@@ -3,16 +3,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use common::{avro::Encoder, now_ms, schema::CheckFields, wire};
+use common::{
+    avro::{Encoder, wire},
+    process::time::now_ms,
+    schema::CheckFields,
+};
 use engine::{
-    scenario::{Codecs, check_time, general::Scenario},
-    task::intake::check_key,
+    runtime::task::intake::check_key,
+    scenario::general::Scenario,
+    voting::processor::{Codecs, check_time},
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::ObjectResult;
-use super::{ObjectError, ObjectService};
+use super::{ObjectError, ObjectResult, ObjectService};
 
 const CHECKS_NOT_REGISTERED: &str = "the report counts without check_id, began_at_ms and valid_until_ms, because the \
     schema registry has not accepted the schema with these fields: see the log of the service";

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use common::{
     avro::{Encoder, Schema},
-    kafka,
-    partitioner::partition_of,
+    kafka::{self, partitioner::partition_of},
     schema::Command,
 };
 use rdkafka::{
@@ -16,14 +15,13 @@ use rdkafka::{
 };
 use tokio::sync::OnceCell;
 
-use super::ObjectError;
-use super::ObjectResult;
+use super::{ObjectError, ObjectResult};
 use crate::cluster::position::RecordPosition;
 
 pub(crate) struct ReportsWriter {
     config: ClientConfig,
     /// Created for the first record, because most instances never write one.
-    writer: OnceCell<kafka::Writer>,
+    writer: OnceCell<kafka::RecordWriter>,
     topic: String,
     max_record_bytes: usize,
     /// Number of partitions of the application's state. The reports topic can have more, but those are not used.
@@ -34,7 +32,7 @@ pub(crate) struct ReportsWriter {
 
 impl ReportsWriter {
     pub(crate) fn new(
-        kafka: &kafka::Args,
+        kafka: &kafka::KafkaArgs,
         topic: String,
         partitions: u32,
         command_schemas: Vec<Arc<Schema>>,
@@ -103,8 +101,8 @@ impl ReportsWriter {
         deliveries.into_iter().map(position).collect()
     }
 
-    async fn writer(&self) -> Result<&kafka::Writer, KafkaError> {
-        let writer = async || kafka::Writer::new(&self.config);
+    async fn writer(&self) -> Result<&kafka::RecordWriter, KafkaError> {
+        let writer = async || kafka::RecordWriter::new(&self.config);
         self.writer.get_or_try_init(writer).await
     }
 

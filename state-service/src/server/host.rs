@@ -5,10 +5,13 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use common::{
-    avro::Encoder, http::access::Access, registry::Registry, schema::DeadLetter,
-    shutdown::Shutdown, topics::Names,
+    avro::{Encoder, registry::Registry},
+    http::access::Access,
+    kafka::topics::TopicNames,
+    process::shutdown::Shutdown,
+    schema::DeadLetter,
 };
-use engine::{
+use engine::runtime::{
     instance::{
         self, Instance,
         identity::{self, Identity},
@@ -16,11 +19,11 @@ use engine::{
     },
     kafka::transactional::transactional,
     store::{
-        Shared,
-        memory::{Pool, Shares},
+        StoreResources,
+        memory::{MemoryPool, MemoryShares},
     },
-    task::{self, intake::Limits, lookup::Lookup, processor::Processor},
-    worker::Factory,
+    task::{self, intake::RecordLimits, lookup::SchemaLookup, processor::Processor},
+    worker::ProcessorFactory,
 };
 use tokio::{runtime::Handle, sync::watch};
 
@@ -47,7 +50,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct Host<A> {
     pub(crate) settings: Common,
     pub(crate) application_id: String,
-    pub(crate) names: Names,
+    pub(crate) names: TopicNames,
     access: Access,
     bound: SocketAddr,
     stage: watch::Sender<ServiceStage<A>>,
@@ -74,7 +77,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         let stopping = stopping.child_token();
         let kafka = &settings.kafka;
         kafka.tell_overwritten(&transactional(kafka, ""));
-        let metrics = common::metrics::recorder();
+        let metrics = common::process::metrics::recorder();
         let application_id = settings.application.application_id.as_deref();
         let application_id = application_id.unwrap_or(name).to_owned();
         metrics::define(&metrics, name, &application_id);
@@ -102,7 +105,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         });
         tracing::info!(address = %bound, "listening");
         Ok(Self {
-            names: Names::of(&application_id),
+            names: TopicNames::of(&application_id),
             application_id,
             settings,
             access,
@@ -188,7 +191,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         layout: &TopicLayout,
         registry: &Registry,
         dead_letters: Encoder<DeadLetter>,
-        factory: Factory<P>,
+        factory: ProcessorFactory<P>,
     ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
         let settings = &self.settings.application;
         // This call resolves the host names of the brokers, which can take some time.
@@ -197,8 +200,8 @@ impl<A: Send + Sync + 'static> Host<A> {
         });
         tracing::info!(endpoint, "other instances reach this one here");
         memory_limit::check(settings.memory_mb);
-        let shares = Shares::of(settings.memory_mb, settings.workers);
-        let instance = instance::Settings {
+        let shares = MemoryShares::of(settings.memory_mb, settings.workers);
+        let instance = instance::InstanceSettings {
             kafka: self.settings.kafka.clone(),
             application_id: self.application_id.clone(),
             partitions: layout.partitions,
@@ -207,25 +210,25 @@ impl<A: Send + Sync + 'static> Host<A> {
             rules: settings.rules(),
             restart_grace: settings.restart_grace,
             shared: match layout.tombstone_retention {
-                Some(time) => Shared::on_disk(shares.stores).with_deletions_kept_for(time),
-                None => Shared::on_disk(shares.stores),
+                Some(time) => StoreResources::on_disk(shares.stores).with_deletions_kept_for(time),
+                None => StoreResources::on_disk(shares.stores),
             },
             workers: settings.workers,
             stuck_after: settings.stuck_after,
             commit_interval: settings.commit_interval,
-            task: task::Settings {
+            task: task::TaskSettings {
                 source_topic: self.names.reports.as_str().into(),
                 partitions: layout.partitions,
-                limits: Limits {
+                limits: RecordLimits {
                     object_id_bytes: settings.max_object_id_bytes,
                     record_bytes: settings.max_record_bytes,
                 },
                 dead_letters,
-                objects: Pool::of(shares.objects),
+                objects: MemoryPool::of(shares.objects),
             },
             shares,
             factory,
-            lookup: Lookup::new(registry.clone(), Handle::current()),
+            lookup: SchemaLookup::new(registry.clone(), Handle::current()),
             names: self.names.clone(),
             identity,
         };

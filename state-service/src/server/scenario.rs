@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
-use common::{record::Reader, schema::RulesInForce, shutdown::Shutdown, topics::Names};
+use common::{
+    kafka::{record::ValueDecoder, topics::TopicNames},
+    process::shutdown::Shutdown,
+    schema::RulesInForce,
+};
 use engine::{
-    instance::Instance,
-    scenario::{ScenarioProcessor, general::Scenario, late::LateReports},
-    worker::Factory,
+    runtime::{instance::Instance, worker::ProcessorFactory},
+    scenario::general::Scenario,
+    voting::processor::{ScenarioProcessor, late::LateReports},
 };
 
 use super::{host::Host, object_gauges, schemas::RegisteredSchemas, topics::TopicLayout};
@@ -74,7 +78,7 @@ async fn prepare<S: Scenario>(
             let instance = identity.instance_id.clone();
             let started = RulesInForce {
                 instance,
-                started_ms: common::now_ms(),
+                started_ms: common::process::time::now_ms(),
                 flags,
             };
             tokio::spawn(rules::publish(
@@ -113,7 +117,7 @@ pub(crate) struct ScenarioParts<'c, S: Scenario> {
 
 impl<S: Scenario> ScenarioParts<'_, S> {
     /// Creates the processor of each partition.
-    pub(crate) fn factory(&self) -> Factory<ScenarioProcessor<S>> {
+    pub(crate) fn factory(&self) -> ProcessorFactory<ScenarioProcessor<S>> {
         let (scenario, codecs, late) = (
             Arc::clone(&self.scenario),
             Arc::clone(&self.schemas.codecs),
@@ -142,7 +146,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
         layout: TopicLayout,
     ) -> anyhow::Result<ScenarioApp<S>> {
         let (config, schemas) = (self.config, self.schemas);
-        let names = Names::of(config.application_id());
+        let names = TopicNames::of(config.application_id());
         let consumer = |purpose| config.kafka.consumer(purpose, config.application_id());
         let archive = match layout.archive {
             Ok(()) => Ok(IncidentArchive::new(
@@ -152,7 +156,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             )?),
             Err(why) => Err(why),
         };
-        let states = Reader::of_states(schemas.registry.clone())?;
+        let states = ValueDecoder::of_states(schemas.registry.clone())?;
         let feed = TransitionFeed::new(
             consumer("watch"),
             names.states,

@@ -7,12 +7,14 @@ use std::{
 
 use anyhow::Context as _;
 use common::{
-    avro::{Encoder, Schema},
-    registry::{self, Registry},
+    avro::{
+        Encoder, Schema,
+        registry::{self, Registry},
+    },
+    kafka::topics::TopicNames,
     schema::{self, CheckCodec},
-    topics::Names,
 };
-use engine::scenario::{Codecs, general::Scenario};
+use engine::{scenario::general::Scenario, voting::processor::Codecs};
 use futures_util::future::join_all;
 
 /// Time between two attempts to register the schema of reports with checks.
@@ -23,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// The settings are invalid.
-pub(crate) async fn client(args: &registry::Args) -> anyhow::Result<Registry> {
+pub(crate) async fn client(args: &registry::RegistryArgs) -> anyhow::Result<Registry> {
     let args = args.clone();
     let registry = tokio::task::spawn_blocking(move || Registry::new(&args));
     registry.await.context("client of the schema registry")?
@@ -45,7 +47,7 @@ impl<S: Scenario> RegisteredSchemas<S> {
     ///
     /// # Errors
     /// The scenario's schema is invalid.
-    pub(crate) async fn register(names: &Names, registry: Registry) -> anyhow::Result<Self> {
+    pub(crate) async fn register(names: &TopicNames, registry: Registry) -> anyhow::Result<Self> {
         let dead_letters = async {
             let topic = &names.dead_letters;
             Ok(registry.encoder(topic, schema::DEAD_LETTER).await)
@@ -81,7 +83,7 @@ impl<S: Scenario> RegisteredSchemas<S> {
 async fn register_checks(
     registry: &Registry,
     codec: &CheckCodec,
-    names: &Names,
+    names: &TopicNames,
     retry_interval: Duration,
 ) -> Arc<OnceLock<u32>> {
     for field in codec.shadowed() {
@@ -150,8 +152,13 @@ mod tests {
         let registry = Registry::new(&config.registry).unwrap();
         let codec = CheckCodec::new(SiteAttack::report_schema()).unwrap();
 
-        let id =
-            register_checks(&registry, &codec, &Names::of("a"), Duration::from_millis(1)).await;
+        let id = register_checks(
+            &registry,
+            &codec,
+            &TopicNames::of("a"),
+            Duration::from_millis(1),
+        )
+        .await;
         assert_eq!(id.get(), None);
         IS_WRITABLE.store(true, Ordering::Relaxed);
         let registered = async {

@@ -3,8 +3,13 @@
 use std::sync::{Arc, OnceLock};
 
 use anyhow::ensure;
-use common::{avro, registry, schema, shutdown::Shutdown, topics};
-use engine::{instance::Instance, service::Service};
+use common::{
+    avro::{self, registry},
+    kafka::topics,
+    process::shutdown::Shutdown,
+    schema,
+};
+use engine::{runtime::instance::Instance, service::Service};
 
 use super::{host::Host, source_topic::TopicCopier};
 use crate::{api::values, cluster::Cluster, config::Common};
@@ -88,7 +93,11 @@ fn check_kind<S: Service>(application_id: &str, published: &[String]) -> anyhow:
 
 #[cfg(test)]
 mod tests {
-    use engine::service::{Context, Encoder, Event, Failure, JsonValue, Processor};
+    use common::avro::Encoder;
+    use engine::{
+        runtime::task::processor::{Context, Event, Failure, Processor},
+        service::JsonValue,
+    };
     use serde::{Deserialize, Serialize};
 
     use super::*;

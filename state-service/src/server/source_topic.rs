@@ -13,13 +13,14 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use common::{
-    kafka,
-    partitioner::partition_of,
-    registry::{self, Registry},
-    shutdown::Shutdown,
-    wire,
+    avro::{
+        registry::{self, Registry},
+        wire,
+    },
+    kafka::{self, partitioner::partition_of},
+    process::shutdown::Shutdown,
 };
-use engine::{
+use engine::runtime::{
     instance::query::Query,
     kafka::transactional::{claim_id, transactional},
 };
@@ -43,7 +44,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// What is copied where.
 #[derive(Clone)]
 pub(crate) struct TopicCopier {
-    pub(crate) kafka: kafka::Args,
+    pub(crate) kafka: kafka::KafkaArgs,
     pub(crate) registry: Registry,
     /// The consumer group, and the transactional id.
     pub(crate) name: String,
@@ -141,7 +142,7 @@ impl TopicCopier {
             let known = self.registry.known(id).map(Ok);
             match known.unwrap_or_else(|| Handle::current().block_on(self.registry.resolve(id))) {
                 Ok(schema) if schema.name.starts_with("sharedstate.command.") => return Ok(()),
-                Ok(_) | Err(registry::Error::Unknown { .. }) => {}
+                Ok(_) | Err(registry::RegistryError::Unknown { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use common::{schema::State, states::Positions};
+use common::{kafka::reader::Positions, schema::State};
 use serde::Serialize;
 
 use super::position::FeedPosition;

@@ -12,23 +12,24 @@ use std::{
 
 use clap::Parser as _;
 use common::{
-    avro::{Encoder, Schema},
+    avro::{Encoder, Schema, registry::Registry},
     http::access::Access,
-    kafka, now_ms,
-    registry::Registry,
+    kafka::{self, topics::TopicNames},
+    process::{shutdown::Shutdown, time::now_ms},
     schema,
-    shutdown::Shutdown,
-    topics::Names,
 };
 use engine::{
-    instance::{
-        query::{InstanceView, TaskView, View},
-        tests::TestInstance,
+    runtime::{
+        instance::{
+            query::{ClusterView, InstanceView, TaskView},
+            tests::TestInstance,
+        },
+        kafka::fetch::SourceRecord,
+        store::{Store, StoreResources, memory::MemoryPool},
+        task::{self, Task, epoch::Destination, intake::RecordLimits},
     },
-    kafka::fetch::SourceRecord,
-    scenario::{Codecs, ScenarioProcessor, general::Scenario as _},
-    store::{Shared, Store, memory::Pool},
-    task::{self, Task, epoch::Destination, intake::Limits},
+    scenario::general::Scenario as _,
+    voting::processor::{Codecs, ScenarioProcessor},
 };
 use rdkafka::{
     Message as _, Offset, TopicPartitionList,
@@ -79,7 +80,7 @@ impl TestApp {
     /// Starts both instances with these further flags.
     pub(super) async fn start(flags: &[&str]) -> Self {
         let brokers = MockCluster::new(1).unwrap();
-        let names = Names::of(SiteAttack::name());
+        let names = TopicNames::of(SiteAttack::name());
         for topic in [&names.reports, &names.states, &names.incidents] {
             brokers.create_topic(topic, 1, 1).unwrap();
         }
@@ -97,7 +98,12 @@ impl TestApp {
         let config = Config::<SiteAttack>::parse_from(usual.iter().chain(flags));
         let listeners = [listen().await, listen().await];
         let urls = listeners.each_ref().map(url);
-        let store = Store::open(&Shared::in_memory().unwrap(), Path::new("/test"), "test", 0);
+        let store = Store::open(
+            &StoreResources::in_memory().unwrap(),
+            Path::new("/test"),
+            "test",
+            0,
+        );
         let store = Arc::new(store.unwrap());
         let instances = [(OWNER, Some(Arc::clone(&store))), (OTHER, None)]
             .map(|(index, store)| Arc::new(TestInstance::new(view(index, &urls), store)));
@@ -246,7 +252,7 @@ fn serve<A: Send + Sync + 'static>(
 ) {
     let context = ApiContext::new(ContextParts {
         stage: watch::channel(stage).1,
-        metrics: common::metrics::recorder(),
+        metrics: common::process::metrics::recorder(),
         access,
         max_object_id_bytes: 512,
         stopping,
@@ -254,7 +260,7 @@ fn serve<A: Send + Sync + 'static>(
     tokio::spawn(api::serve(listener, routes, context, Shutdown::new()));
 }
 
-fn view(index: usize, urls: &[String; 2]) -> View {
+fn view(index: usize, urls: &[String; 2]) -> ClusterView {
     let instance = |(index, url): (usize, &String)| InstanceView {
         id: index.to_string(),
         endpoint: url.clone(),
@@ -269,7 +275,7 @@ fn view(index: usize, urls: &[String; 2]) -> View {
         standbys: Vec::new(),
         warming_up: None,
     };
-    View {
+    ClusterView {
         instance: index.to_string(),
         partitions: 1,
         instances: urls.iter().enumerate().map(instance).collect(),
@@ -314,20 +320,20 @@ impl task::Schemas for KnownSchemas {
 
 /// Processes and commits one record after the other, until `ended`.
 fn work(config: &Config<SiteAttack>, store: &Arc<Store>, owner: &TestInstance, ended: &Shutdown) {
-    let (parts, names) = (parts(config), Names::of(SiteAttack::name()));
-    let settings = task::Settings {
+    let (parts, names) = (parts(config), TopicNames::of(SiteAttack::name()));
+    let settings = task::TaskSettings {
         source_topic: names.reports.as_str().into(),
         partitions: 1,
-        limits: Limits {
+        limits: RecordLimits {
             object_id_bytes: 512,
             record_bytes: config.application.max_record_bytes,
         },
         dead_letters: parts.schemas.dead_letters.clone(),
-        objects: Pool::of(16 << 20),
+        objects: MemoryPool::of(16 << 20),
     };
     let processor: ScenarioProcessor<SiteAttack> = parts.factory()(0);
     let task = Task::new(0, settings, processor, Arc::clone(store), 0).unwrap();
-    let mut task = task.with_layout(Arc::new(engine::store::OBJECT_LAYOUT.into()));
+    let mut task = task.with_layout(Arc::new(engine::runtime::store::OBJECT_LAYOUT.into()));
     let mut schemas = KnownSchemas(parts.schemas.registry.clone());
     let consumer: kafka::Consumer = kafka::create(&config.kafka.consumer("test", "test")).unwrap();
     let producer: kafka::Producer = kafka::create(&config.kafka.producer("test")).unwrap();

@@ -5,14 +5,18 @@ use std::{ffi::OsString, process::ExitCode, sync::Arc, time::Duration};
 use clap::{CommandFactory as _, Parser};
 use common::{
     avro::Decoder,
-    config::{Validate, parse_part, program},
-    output,
+    process::{
+        config::{Validate, parse_part, program},
+        output,
+    },
     schema::{self, RULES_IN_FORCE, RulesInForce},
 };
-use engine::scenario::{
-    Codecs,
-    general::Scenario,
-    verify::{Tolerance, Verifier},
+use engine::{
+    scenario::general::Scenario,
+    voting::{
+        audit::verify::{Tolerance, Verifier},
+        processor::Codecs,
+    },
 };
 
 use crate::{
@@ -38,7 +42,7 @@ use summary::VerifySummary;
 #[group(skip)]
 struct VerifyConfig<S: Scenario> {
     /// The beginning: how long ago, or a time with its zone
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = common::time::moment_from_now)]
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = common::process::time::moment_from_now)]
     since: i64,
     /// How late an expiry may be published while its partition is at work
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
@@ -61,7 +65,7 @@ struct VerifyConfig<S: Scenario> {
 impl<S: Scenario> Validate for VerifyConfig<S> {
     fn validate(&self) -> Vec<String> {
         let mut errors = S::check(&self.rules.scenario);
-        if self.since > common::now_ms() {
+        if self.since > common::process::time::now_ms() {
             errors.push("since: must not be in the future".to_owned());
         }
         errors

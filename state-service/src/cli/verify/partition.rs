@@ -9,14 +9,14 @@ use std::{
 use anyhow::ensure;
 use common::{
     avro::Decoder,
-    partitioner::partition_of,
-    past::Topic,
-    record::Record,
+    kafka::{partitioner::partition_of, reader::TopicReader, record::TopicRecord},
     schema::{STATE, State},
 };
-use engine::scenario::{
-    general::Scenario,
-    verify::{Input, Partition, Past, Published, Times, Verifier},
+use engine::{
+    scenario::general::Scenario,
+    voting::audit::verify::{
+        InputRecord, ObjectTimeline, PartitionFacts, PublishedState, Times, Verifier,
+    },
 };
 
 use super::summary::VerifySummary;
@@ -37,7 +37,7 @@ pub(super) struct PartitionCheck<'c, S: Scenario> {
 
 /// The reports topic.
 struct Reports {
-    topic: Topic,
+    topic: TopicReader,
     /// Number of partitions of the state. The reports topic can have more, whose records the service has forwarded.
     partitions: u32,
     /// The records that have become dead letters.
@@ -49,8 +49,8 @@ struct Reports {
 /// The records of one partition of the states topic, by object. Of those before the beginning, only the last one is kept.
 #[derive(Default)]
 struct States {
-    before: HashMap<String, Record>,
-    since: HashMap<String, Vec<Record>>,
+    before: HashMap<String, TopicRecord>,
+    since: HashMap<String, Vec<TopicRecord>>,
 }
 
 /// The objects whose hash has this remainder. Their reports fit into memory together.
@@ -110,10 +110,10 @@ impl<S: Scenario> PartitionCheck<'_, S> {
         for (number, ((published, wanted), kept)) in
             (0..).zip(published.into_iter().zip(wanted).zip(kept))
         {
-            let mut partition = Partition {
+            let mut partition = PartitionFacts {
                 since_ms: self.since_ms,
                 has_earlier_records: wanted.start > 0,
-                ..Partition::default()
+                ..PartitionFacts::default()
             };
             if wanted.start > 0 && wanted.start == kept.start {
                 partition.since_ms =
@@ -129,14 +129,14 @@ impl<S: Scenario> PartitionCheck<'_, S> {
     /// The time from which a partition can be checked if Kafka may have deleted reports that the check needs.
     fn after_deleted_reports(
         &mut self,
-        reports: &mut Topic,
+        reports: &mut TopicReader,
         number: i32,
         kept: Range<i64>,
     ) -> anyhow::Result<i64> {
         reports.start([(number, kept)])?;
         let first_ms = reports.next_record()?.and_then(|first| first.timestamp_ms);
         let since_ms = first_ms
-            .unwrap_or_else(common::now_ms)
+            .unwrap_or_else(common::process::time::now_ms)
             .saturating_add(self.verifier.earlier_ms());
         if since_ms > self.since_ms {
             let since = time(since_ms);
@@ -150,7 +150,7 @@ impl<S: Scenario> PartitionCheck<'_, S> {
         reports: &mut Reports,
         (number, offsets): (i32, Range<i64>),
         states: &States,
-        partition: &mut Partition,
+        partition: &mut PartitionFacts,
     ) -> anyhow::Result<()> {
         let (hasher, decoder) = (RandomState::new(), Decoder::<State>::new(STATE)?);
         let mut shares = vec![Share {
@@ -160,7 +160,7 @@ impl<S: Scenario> PartitionCheck<'_, S> {
         while let Some(mut share) = shares.pop() {
             let has =
                 |share: Share, id: &str| hasher.hash_one(id) % share.divisor == share.remainder;
-            let (mut inputs, mut bytes) = (HashMap::<String, Vec<Input>>::new(), 0);
+            let (mut inputs, mut bytes) = (HashMap::<String, Vec<InputRecord>>::new(), 0);
             let is_first_reading = share.divisor == 1;
             reports.topic.start([(number, offsets.clone())])?;
             while let Some(record) = reports.topic.next_record()? {
@@ -199,7 +199,7 @@ impl<S: Scenario> PartitionCheck<'_, S> {
                 let since = states.since.get(id).into_iter().flatten().map(decode);
                 let since = since.collect::<anyhow::Result<Vec<_>>>()?;
                 let inputs = inputs.get(id).map_or(&[][..], Vec::as_slice);
-                let past = Past {
+                let past = ObjectTimeline {
                     object_id: id,
                     inputs,
                     before: before.as_ref(),
@@ -230,8 +230,8 @@ impl<S: Scenario> PartitionCheck<'_, S> {
         &self,
         reports: &mut Reports,
         states: &States,
-        record: Record,
-    ) -> anyhow::Result<Option<(String, Input)>> {
+        record: TopicRecord,
+    ) -> anyhow::Result<Option<(String, InputRecord)>> {
         reports.read += 1;
         if reports.read.is_multiple_of(1_000) {
             reports.pace.keep(reports.read);
@@ -256,7 +256,7 @@ impl<S: Scenario> PartitionCheck<'_, S> {
             .application
             .schema_of(&value)?
             .ok()
-            .map(|schema| Input {
+            .map(|schema| InputRecord {
                 offset: record.offset,
                 written_ms: record.timestamp_ms.unwrap_or_default(),
                 schema,
@@ -265,12 +265,16 @@ impl<S: Scenario> PartitionCheck<'_, S> {
         Ok(id.zip(input))
     }
 
-    fn published(&self, decoder: &Decoder<State>, record: &Record) -> anyhow::Result<Published> {
+    fn published(
+        &self,
+        decoder: &Decoder<State>,
+        record: &TopicRecord,
+    ) -> anyhow::Result<PublishedState> {
         let state = record
             .value
             .as_ref()
             .map(|value| self.application.decode(decoder, value));
-        Ok(Published {
+        Ok(PublishedState {
             offset: record.offset,
             written_ms: record.timestamp_ms.unwrap_or_default(),
             state: state.transpose()?.transpose(),
@@ -279,7 +283,7 @@ impl<S: Scenario> PartitionCheck<'_, S> {
 }
 
 /// Reads the partition that `topic` has started with, and notes in `partition` what its records show.
-fn read_states(topic: &mut Topic, partition: &mut Partition) -> anyhow::Result<States> {
+fn read_states(topic: &mut TopicReader, partition: &mut PartitionFacts) -> anyhow::Result<States> {
     let (mut states, mut at_work) = (States::default(), Vec::new());
     partition.whole_from = i64::MAX;
     while let Some(record) = topic.next_record()? {

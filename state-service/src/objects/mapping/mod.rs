@@ -115,10 +115,10 @@ impl Mappings {
             alerts: Mutex::default(),
             hasher: RandomState::new(),
         };
-        let shipped =
-            SHIPPED.map(|(name, text)| Ok((name.to_owned(), common::config::parse_toml(text)?)));
+        let shipped = SHIPPED
+            .map(|(name, text)| Ok((name.to_owned(), common::process::config::parse_toml(text)?)));
         let own = files.iter().map(|path| {
-            let text = common::text::read(path).map_err(|error| error.to_string());
+            let text = common::process::text::read(path).map_err(|error| error.to_string());
             let mapping = text.and_then(|text| all.parse(&text));
             let mapping = mapping.map_err(|why| format!("mapping: {}: {why}", path.display()))?;
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
@@ -140,7 +140,7 @@ impl Mappings {
 
     /// Reads a user's mapping, which must fit the scenario.
     fn parse(&self, text: &str) -> Result<Mapping, String> {
-        let mapping: Mapping = common::config::parse_toml(text)?;
+        let mapping: Mapping = common::process::config::parse_toml(text)?;
         if mapping.verdict.is_some() == mapping.verdicts.is_empty() {
             return Err("verdict and the table [verdicts] need each other".to_owned());
         }
