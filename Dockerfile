@@ -83,6 +83,13 @@ EXPOSE 8090
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD http-ok "$NOTIFIER_LISTEN" /readyz
 CMD ["notifier"]
 
+# Runs deploy/compose/setup.sh, which checks the settings of both programs, and writes their logins to /etc/shared-state.
+FROM runtime AS setup
+USER 0
+RUN install -d -o shared-state -g 0 -m 770 /etc/shared-state
+USER 10001:10001
+COPY --from=build /programs/state-service /programs/notifier /usr/local/bin/
+
 # The command names the program, such as link-health.
 FROM runtime AS scenarios
 COPY --from=build-scenarios /scenarios/ /usr/local/bin/

@@ -1,4 +1,4 @@
-# A whole installation on one machine: `docker compose up --build --wait`, then
+# The demo. For an installation to keep, see deploy/compose. Run `docker compose up --build --wait`, then
 #
 #   http://127.0.0.1:8080   the page and the API, answered by any instance of the state service
 #   http://127.0.0.1:8025   the mails
@@ -165,56 +165,20 @@ services:
     restart: unless-stopped
 
   kafka:
-    image: apache/kafka:4.3.1
+    extends: { file: deploy/compose/servers.yaml, service: kafka }
     environment:
-      KAFKA_NODE_ID: "1"
-      KAFKA_PROCESS_ROLES: broker,controller
-      KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kafka:9093
-      KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
       # Services ask for kafka:19092, programs on this machine for localhost:9092.
       KAFKA_LISTENERS: INTERNAL://:19092,EXTERNAL://:9092,CONTROLLER://:9093
       KAFKA_ADVERTISED_LISTENERS: INTERNAL://kafka:19092,EXTERNAL://localhost:${KAFKA_PORT:-9092}
       KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: INTERNAL:PLAINTEXT,EXTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT
-      KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
-      KAFKA_LOG_DIRS: /var/lib/kafka/data
-      # One broker: nobody to replicate to.
-      KAFKA_DEFAULT_REPLICATION_FACTOR: "1"
-      KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: "1"
-      KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: "1"
-      KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: "1"
-      KAFKA_SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR: "1"
-      KAFKA_SHARE_COORDINATOR_STATE_TOPIC_MIN_ISR: "1"
-      KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: "0"
-      KAFKA_AUTO_CREATE_TOPICS_ENABLE: "false"
-      KAFKA_HEAP_OPTS: -Xms256m -Xmx512m
     volumes: ["kafka:/var/lib/kafka/data"]
     ports: ["127.0.0.1:${KAFKA_PORT:-9092}:9092"]
-    healthcheck:
-      test: [CMD, bash, -c, "</dev/tcp/localhost/19092"]
-      interval: 2s
-      timeout: 2s
-      start_period: 60s
-      retries: 5
-    stop_grace_period: 30s
-    restart: unless-stopped
 
   registry:
-    image: apicurio/apicurio-registry:3.3.3
-    environment:
-      # Schemas are kept in Kafka: they are needed as long as the messages are.
-      APICURIO_STORAGE_KIND: kafkasql
-      APICURIO_KAFKASQL_BOOTSTRAP_SERVERS: kafka:19092
+    extends: { file: deploy/compose/servers.yaml, service: registry }
     ports: ["127.0.0.1:${REGISTRY_PORT:-8070}:8080"]
     depends_on:
       kafka: { condition: service_healthy }
-    healthcheck:
-      test: [CMD, /bin/bash, /http-ok, "8080", /apis/ccompat/v7/subjects]
-      interval: 2s
-      timeout: 3s
-      start_period: 120s
-      retries: 5
-    volumes: ["./scripts/http-ok.sh:/http-ok:ro"]
-    restart: unless-stopped
 
   mail:
     image: axllent/mailpit:v1.27

@@ -1,0 +1,47 @@
+# Kafka and the schema registry on one machine. The demo and the installation both extend these services.
+services:
+  kafka:
+    image: apache/kafka:4.3.1
+    environment:
+      KAFKA_NODE_ID: "1"
+      KAFKA_PROCESS_ROLES: broker,controller
+      KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kafka:9093
+      KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
+      KAFKA_LISTENERS: INTERNAL://:19092,CONTROLLER://:9093
+      KAFKA_ADVERTISED_LISTENERS: INTERNAL://kafka:19092
+      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT
+      KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
+      KAFKA_LOG_DIRS: /var/lib/kafka/data
+      # There is only one broker.
+      KAFKA_DEFAULT_REPLICATION_FACTOR: "1"
+      KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: "1"
+      KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: "1"
+      KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: "1"
+      KAFKA_SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR: "1"
+      KAFKA_SHARE_COORDINATOR_STATE_TOPIC_MIN_ISR: "1"
+      KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: "0"
+      KAFKA_AUTO_CREATE_TOPICS_ENABLE: "false"
+      KAFKA_HEAP_OPTS: -Xms256m -Xmx512m
+    healthcheck:
+      test: [CMD, bash, -c, "</dev/tcp/localhost/19092"]
+      interval: 2s
+      timeout: 2s
+      start_period: 60s
+      retries: 5
+    stop_grace_period: 30s
+    restart: unless-stopped
+
+  registry:
+    image: apicurio/apicurio-registry:3.3.3
+    environment:
+      # Schemas are kept in Kafka: they are needed as long as the messages are.
+      APICURIO_STORAGE_KIND: kafkasql
+      APICURIO_KAFKASQL_BOOTSTRAP_SERVERS: kafka:19092
+    healthcheck:
+      test: [CMD, /bin/bash, /http-ok, "8080", /apis/ccompat/v7/subjects]
+      interval: 2s
+      timeout: 3s
+      start_period: 120s
+      retries: 5
+    volumes: ["../../scripts/http-ok.sh:/http-ok:ro"]
+    restart: unless-stopped

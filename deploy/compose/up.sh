@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# Starts the installation, or applies new settings or a new release to it. Running containers are replaced only after
+# all checks have passed.
+set -euo pipefail
+cd "$(dirname "$0")"
+
+say() { printf 'up.sh: %s\n' "$*" >&2; }
+random() { od -An -N"$1" -tx1 /dev/urandom | tr -d ' \n'; }
+
+test_mail=test-mail
+case "$*" in
+  '') ;;
+  --no-test-mail) test_mail=no-test-mail ;;
+  *) say "usage: ./up.sh [--no-test-mail]"; exit 2 ;;
+esac
+
+if [ ! -e .env ]; then
+  (
+    umask 077
+    sed -e "s/^ADMIN_PASSWORD=.*/ADMIN_PASSWORD='$(random 12)'/" \
+      -e "s/^AGENT_TOKENS=.*/AGENT_TOKENS=berlin:$(random 24),paris:$(random 24)/" example.env >.env
+  )
+  say "wrote $PWD/.env, with a random password and random tokens"
+  say "fill in the mail server, the sender and the recipients, then run this again"
+  exit 2
+fi
+
+names=$(./check-env.sh .env)
+
+say "building the programs; the first time, this takes up to half an hour"
+docker compose --profile setup build
+
+docker compose run --rm --no-TTY setup "$test_mail" "$names" </dev/null || {
+  say "nothing was started or changed"
+  exit 2
+}
+
+# Compose does not notice changes in `config` or in the generated files, so the programs are always replaced.
+if ! { docker compose up --wait kafka registry &&
+  docker compose up --wait --no-deps --force-recreate state-service notifier api; }; then
+  docker compose logs --tail 10 state-service notifier >&2
+  say "a container is not ready; \`docker compose ps\` and \`docker compose logs\` in $PWD say more"
+  exit 1
+fi
+say "ready at http://$(docker compose port api 8080); log in with ADMIN_USER and ADMIN_PASSWORD of .env"
