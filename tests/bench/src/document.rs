@@ -1,8 +1,9 @@
-//! Writes `docs/explanations/performance.md` and its charts from the results of a run.
+//! Writes `docs/explanations/performance.md`, its appendix and its charts from the results of a run.
 //!
-//! The text is in `document/template.md`. Placeholders such as `{{machine}}` are replaced by results. The others are
-//! `software`, `run`, `targets`, `settings`, `table WORK`, `plots WORK`, `page` (the size of the web page) and `flames`
-//! (links to the flame graphs).
+//! The texts are in the folder `document`. Placeholders such as `{{machine}}` are replaced by results. The others are
+//! `software`, `run`, `targets`, `missed` (the targets that are not met), `settings`, `table WORK`, `plots WORK`, `page`
+//! (the size of the web page), `flames` (links to the flame graphs), `median WORK; CASE; SYSTEM; METRIC`, and
+//! `compare WORK; CASE; METRIC`.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -14,19 +15,25 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use crate::plots::PLOTS;
-use crate::results::Results;
+use crate::report::Spread;
+use crate::results::{METRICS, Results};
 use crate::systems::{OURS, STREAMS};
 use crate::targets;
 
 /// The text of the document with placeholders for the results.
-const TEMPLATE: &str = include_str!("document/template.md");
+const SUMMARY: &str = include_str!("document/summary.md");
+/// The text of the appendix, which has all tables.
+const APPENDIX: &str = include_str!("document/appendix.md");
 /// Name of the document without its extension. The folder with the charts has the same name.
 const NAME: &str = "performance";
+
+/// Stands in place of a figure after a run that has measured only some kinds of work.
+const NOT_MEASURED: &str = "(not measured)";
 
 /// The flame graphs that `bench flame` draws: the file name, and the name of the system.
 pub const FLAMES: [(&str, &str); 2] = [("flame-ours.svg", OURS), ("flame-streams.svg", STREAMS)];
 
-/// Writes the document to `folder`, and the charts to a folder next to it.
+/// Writes the document and its appendix to `folder`, and the charts to a folder next to them.
 ///
 /// # Errors
 /// A file cannot be written.
@@ -39,12 +46,15 @@ pub fn write(results: &Results, folder: &Path) -> Result<()> {
             drawn.push(plot.name);
         }
     }
-    let text = fill(TEMPLATE, |name| match name {
-        "flames" => Ok(flames(&plots)),
-        _ => part(results, &drawn, name),
-    })?;
-    let path = folder.join(format!("{NAME}.md"));
-    fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
+    for (template, ending) in [(SUMMARY, ".md"), (APPENDIX, "-appendix.md")] {
+        let text = fill(template, |name| match name {
+            "flames" => Ok(flames(&plots)),
+            _ => part(results, &drawn, name),
+        })?;
+        let path = folder.join(format!("{NAME}{ending}"));
+        fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    Ok(())
 }
 
 /// Replaces each placeholder `{{name}}` in the template by what `part` returns for the name.
@@ -72,12 +82,63 @@ fn part(results: &Results, drawn: &[&str], name: &str) -> Result<String> {
         ),
         "run" => about(results),
         "targets" => targets::table(results).text(),
+        "missed" => missed(results),
+        "median" => {
+            let [work, case, system, metric] = arguments(of)?;
+            median(results, (work, case, system), metric)?
+        }
+        "compare" => compare(results, arguments(of)?)?,
         "settings" => settings(results),
         "table" => table(results, of),
         "plots" => plots(drawn, of),
         "page" => page()?,
         _ => bail!("the template asks for {name}, which does not exist"),
     })
+}
+
+fn arguments<const N: usize>(text: &str) -> Result<[&str; N]> {
+    let arguments: Vec<_> = text.split("; ").collect();
+    let arguments = arguments.try_into().ok();
+    arguments.with_context(|| format!("the template has {text:?} instead of {N} arguments"))
+}
+
+/// The median of a metric, in the unit and with the digits of its column in the appendix.
+fn median(results: &Results, (work, case, system): (&str, &str, &str), id: &str) -> Result<String> {
+    let metric = METRICS.iter().find(|metric| metric.id == id);
+    let metric =
+        metric.with_context(|| format!("the template asks for the unknown metric {id}"))?;
+    Ok(results.median(work, case, system, id).map_or_else(
+        || NOT_MEASURED.to_owned(),
+        |median| format!("{:.*}", metric.digits, median / metric.unit),
+    ))
+}
+
+/// Three cells of a table: the medians of shared-state and Kafka Streams, and the median of their ratios in each round.
+fn compare(results: &Results, [work, case, metric]: [&str; 3]) -> Result<String> {
+    let ratios = results.each_round().filter_map(|round| {
+        let of = |system| round.median(work, case, system, metric);
+        Some(of(OURS)? / of(STREAMS)?)
+    });
+    let ratio = match Spread::of(ratios) {
+        Some(Spread { median, .. }) if median < 1.0 => format!("{median:.2}"),
+        Some(Spread { median, .. }) => format!("{median:.1}"),
+        None => NOT_MEASURED.to_owned(),
+    };
+    let of = |system| median(results, (work, case, system), metric);
+    Ok(format!("{} | {} | {ratio}", of(OURS)?, of(STREAMS)?))
+}
+
+fn missed(results: &Results) -> String {
+    let missed = targets::TARGETS.iter().filter(|target| {
+        let numbers = target.numbers(results);
+        numbers.is_some_and(|numbers| !target.bound.keeps(numbers.median))
+    });
+    let missed = list(missed.map(|target| target.what.to_owned()));
+    if missed.is_empty() {
+        "none".to_owned()
+    } else {
+        missed
+    }
 }
 
 fn list(parts: impl Iterator<Item = String>) -> String {
@@ -178,7 +239,7 @@ mod tests {
         let results = sample(&[("drain", "few", OURS, &[("reports_per_s", 500_000.0)])]);
         let folder = tempfile::tempdir().unwrap();
         write(&results, folder.path()).unwrap();
-        let text = fs::read_to_string(folder.path().join("performance.md")).unwrap();
+        let text = fs::read_to_string(folder.path().join("performance-appendix.md")).unwrap();
         assert!(!text.contains("{{"), "{text}");
         assert!(text.contains("| few "), "{text}");
         assert!(text.contains("performance/drain-wall.svg"), "{text}");
@@ -188,14 +249,42 @@ mod tests {
         // Only flame graphs that `bench flame` has drawn are linked.
         fs::write(files.join(FLAMES[0].0), "").unwrap();
         write(&results, folder.path()).unwrap();
-        let text = fs::read_to_string(folder.path().join("performance.md")).unwrap();
+        let text = fs::read_to_string(folder.path().join("performance-appendix.md")).unwrap();
         assert!(text.contains("(performance/flame-ours.svg)"), "{text}");
         assert!(!text.contains("flame-streams"), "{text}");
     }
 
     #[test]
+    fn a_ratio_compares_the_systems_within_each_round() {
+        let run = |system, values| ("drain", "few", system, values);
+        let [one, two, eight] = [1.0, 2.0, 8.0].map(|value| [("cpu_s", value)]);
+        let ours = [&one, &two, &eight].map(|values| run(OURS, &values[..]));
+        let theirs = [&two, &eight, &one].map(|values| run(STREAMS, &values[..]));
+        let mut results = sample(&[ours, theirs].concat());
+        for (index, run) in results.measurements.iter_mut().enumerate() {
+            run.round = index % 3;
+        }
+        let cells = part(&results, &[], "compare drain; few; cpu_s").unwrap();
+        assert_eq!(cells, "2.0 | 2.0 | 0.50");
+    }
+
+    #[test]
+    fn the_published_page_is_short_and_has_the_published_results() {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/explanations");
+        let results = Results::read(&folder.join("performance/results.json")).unwrap();
+        let text = fill(SUMMARY, |name| part(&results, &[], name)).unwrap();
+        let published = fs::read_to_string(folder.join("performance.md")).unwrap();
+        assert_eq!(published, text, "run `bench document`");
+        assert!(!text.contains(NOT_MEASURED), "{text}");
+        assert!(text.split_whitespace().count() <= 900);
+        assert!(text.lines().all(|line| line.matches('|').count() <= 6));
+    }
+
+    #[test]
     fn a_template_may_only_ask_for_what_exists() {
         let results = sample(&[("drain", "few", OURS, &[("reports_per_s", 500_000.0)])]);
-        assert!(part(&results, &[], "typo").is_err());
+        for name in ["typo", "compare drain; few", "compare drain; few; typo"] {
+            assert!(part(&results, &[], name).is_err(), "{name}");
+        }
     }
 }

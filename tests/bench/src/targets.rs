@@ -95,7 +95,7 @@ fn restored(results: &Results, metric: &str) -> Option<f64> {
     times(results, "restore", &case, metric)
 }
 
-/// All targets, in the order in which docs/explanations/performance.md lists them.
+/// All targets, in the order in which the appendix on performance lists them.
 pub const TARGETS: [Target; 22] = [
     target(
         "drain-100k-cpu",

@@ -21,6 +21,7 @@ mod connections;
 mod disk;
 mod fetching;
 mod incidents;
+mod installation;
 mod mail;
 mod mail_faults;
 mod many;
@@ -47,6 +48,7 @@ mod standbys;
 mod stores;
 mod takeovers;
 mod timers;
+mod tutorial;
 mod verify;
 mod watch;
 

@@ -1,0 +1,8 @@
+//! Tests of the manual that need no servers. The tutorial and the installation also have end-to-end tests.
+
+#![cfg(test)]
+
+mod env_file;
+mod flags;
+mod links;
+mod metrics;
