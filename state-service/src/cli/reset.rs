@@ -127,12 +127,11 @@ fn show(target: &ResetTarget, survey: &ResetPlan) {
     }
     for slot in &survey.slots {
         let folder = slot.folder.display();
-        if slot.in_use {
-            output::say(format!(
-                "  {folder}: in use, its instance must be stopped first"
-            ))
+        let fate = if slot.in_use {
+            "in use, its instance must be stopped first"
         } else {
-            output::say(format!("  {folder}: its stores are removed"))
-        }
+            "its stores are removed"
+        };
+        output::say(format!("  {folder}: {fate}"));
     }
 }
