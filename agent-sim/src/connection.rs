@@ -7,11 +7,12 @@ use std::{
 
 use anyhow::{bail, ensure};
 use common::{
-    avro, kafka,
-    permissions::{Need, Operation},
-    registry::{self, Registry},
+    avro::{
+        self,
+        registry::{self, Registry},
+    },
+    kafka::{self, access::Operation, permissions::Need, topics},
     schema::SITE_ATTACK_REPORT,
-    topics,
 };
 use rdkafka::ClientConfig;
 
@@ -38,10 +39,10 @@ pub struct Args {
     pub application_id: String,
     /// Settings of the Kafka client
     #[command(flatten)]
-    pub kafka: kafka::Args,
+    pub kafka: kafka::KafkaArgs,
     /// Settings of the client of the schema registry
     #[command(flatten)]
-    pub registry: registry::Args,
+    pub registry: registry::RegistryArgs,
 }
 
 /// The schema that reports are written with.
@@ -74,7 +75,7 @@ impl Args {
     /// Name of the topic to which the reports are sent.
     #[must_use]
     pub fn topic(&self) -> String {
-        topics::Names::of(&self.application_id).reports
+        topics::TopicNames::of(&self.application_id).reports
     }
 
     /// Settings of the Kafka producer. The queue and the batches are large, for a high rate of reports, unless the user
@@ -125,7 +126,10 @@ impl Args {
         let began = Instant::now();
         loop {
             let passes = |error: &anyhow::Error| {
-                matches!(error.downcast_ref(), Some(registry::Error::Unavailable(_)))
+                matches!(
+                    error.downcast_ref(),
+                    Some(registry::RegistryError::Unavailable(_))
+                )
             };
             let may_wait = began.elapsed() < REGISTRATION_TIMEOUT;
             match self.schema(&registry, own, may_wait).await {

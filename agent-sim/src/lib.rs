@@ -9,7 +9,7 @@
 use std::ffi::OsString;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use common::{config::parse_part, shutdown::Shutdown, telemetry};
+use common::process::{config::parse_part, logging, shutdown::Shutdown};
 
 mod checks;
 pub mod connection;
@@ -88,7 +88,7 @@ impl Command {
 
     /// The settings of the logs.
     #[must_use]
-    pub fn telemetry(&self) -> &telemetry::Args {
+    pub fn logging(&self) -> &logging::LogArgs {
         match self {
             Self::Simulate(config) => &config.telemetry,
             Self::Replay(config) => &config.telemetry,

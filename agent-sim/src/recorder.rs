@@ -9,15 +9,15 @@ use std::{
 use anyhow::{Context as _, ensure};
 use clap::Parser;
 use common::{
-    config::Validate,
-    output,
-    past::{self, Topic},
-    record::Record,
-    registry::Registry,
-    shutdown::Shutdown,
-    telemetry,
-    time::moment_from_now,
-    wire,
+    avro::{
+        registry::{self, Registry},
+        wire,
+    },
+    kafka::{
+        reader::{self, TopicReader},
+        record::TopicRecord,
+    },
+    process::{config::Validate, logging, output, shutdown::Shutdown, time::moment_from_now},
 };
 use flate2::{Compression, write::GzEncoder};
 use serde_json::Value;
@@ -53,7 +53,7 @@ pub struct Config {
     pub connection: connection::Args,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: logging::LogArgs,
 }
 
 impl Validate for Config {
@@ -72,13 +72,13 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
 
 /// One partition, with its next record.
 struct Partition {
-    topic: Topic,
-    next: Option<Record>,
+    topic: TopicReader,
+    next: Option<TopicRecord>,
 }
 
 impl Partition {
     /// Returns the next record, and reads the one after it.
-    fn advance(&mut self) -> anyhow::Result<Option<Record>> {
+    fn advance(&mut self) -> anyhow::Result<Option<TopicRecord>> {
         let after = self.topic.next_record()?;
         Ok(std::mem::replace(&mut self.next, after))
     }
@@ -89,22 +89,23 @@ fn record(config: &Config, shutdown: &Shutdown) -> anyhow::Result<()> {
         config.connection.topic(),
         Registry::new(&config.connection.registry)?,
     );
-    let settings = past::consumer(&config.connection.kafka, "agent-sim");
-    let offsets = Topic::open(&settings, &topic)?.offsets(config.since.unwrap_or_default())?;
+    let settings = reader::offline_settings(&config.connection.kafka, "agent-sim");
+    let offsets =
+        TopicReader::connect(&settings, &topic)?.offsets(config.since.unwrap_or_default())?;
     let mut partitions = Vec::new();
     for (number, offsets) in (0..)
         .zip(offsets)
         .filter(|(_, offsets)| !offsets.is_empty())
     {
         let mut partition = Partition {
-            topic: Topic::open(&settings, &topic)?,
+            topic: TopicReader::connect(&settings, &topic)?,
             next: None,
         };
         partition.topic.start([(number, offsets)])?;
         partition.advance()?;
         partitions.push(partition);
     }
-    let until_ms = config.until.unwrap_or_else(common::now_ms);
+    let until_ms = config.until.unwrap_or_else(common::process::time::now_ms);
     let write = |out: &mut dyn Write| {
         let (mut written, mut left_out) = (0_u64, 0_u64);
         // A record from the future must not hold back the rest of its partition.
@@ -162,11 +163,11 @@ fn write_to(
 }
 
 /// The fields of a report; `None` if the record is not one.
-fn report(registry: &Registry, record: &Record) -> anyhow::Result<Option<Value>> {
+fn report(registry: &Registry, record: &TopicRecord) -> anyhow::Result<Option<Value>> {
     let Ok((id, datum)) = wire::split(record.value.as_deref().unwrap_or_default()) else {
         return Ok(None);
     };
-    let schema = past::schema(registry, &Handle::current(), id)?.ok();
+    let schema = registry::resolve_blocking(registry, &Handle::current(), id)?.ok();
     let schema = schema.filter(|schema| !schema.name.starts_with("sharedstate.command."));
     Ok(schema.and_then(|schema| schema.read(datum).ok()))
 }

@@ -11,7 +11,10 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use clap::Parser;
-use common::{avro::recording, config::Validate, output, shutdown::Shutdown, telemetry};
+use common::{
+    avro::recording,
+    process::{config::Validate, logging, output, shutdown::Shutdown},
+};
 
 use crate::{
     connection,
@@ -78,7 +81,7 @@ pub struct Config {
     pub connection: connection::Args,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: logging::LogArgs,
 }
 
 impl Validate for Config {

@@ -6,12 +6,9 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Parser;
 use common::{
     avro::Encoder,
-    config::Validate,
-    kafka, output,
+    kafka,
+    process::{config::Validate, logging, output, shutdown::Shutdown, time::moment_from_now},
     schema::{CheckFields, SiteAttackReport, SiteAttackVerdict},
-    shutdown::Shutdown,
-    telemetry,
-    time::moment_from_now,
 };
 use rdkafka::producer::FutureRecord;
 
@@ -87,7 +84,7 @@ pub struct Config {
     pub connection: connection::Args,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: logging::LogArgs,
 }
 
 impl Validate for Config {
@@ -175,7 +172,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
                 config.connection.kafka.bootstrap_servers,
                 config.connection.registry.addresses(),
                 config.connection.topic(),
-                kafka::trouble().map(|why| format!(" The last error was: {why}")).unwrap_or_default()
+                kafka::last_connection_error().map(|why| format!(" The last error was: {why}")).unwrap_or_default()
             ),
         },
         () = shutdown.cancelled() => bail!("stopped before the report was acknowledged"),
@@ -191,7 +188,7 @@ async fn send(config: &Config) -> anyhow::Result<()> {
         schema.name
     );
     let encoder = Encoder::new(schema);
-    let writer = kafka::Writer::new(&config.connection.producer())
+    let writer = kafka::RecordWriter::new(&config.connection.producer())
         .context("the Kafka settings make no producer")?;
     let report = report(config, now_ms());
     let mut value = encoder.encode(&report)?;

@@ -9,11 +9,15 @@ use std::{
 
 use clap::Parser;
 use common::{
-    config::{Validate, program},
+    avro::registry,
     http::{access, server},
-    kafka, registry, telemetry,
+    kafka,
+    process::{
+        config::{Validate, program},
+        logging,
+    },
 };
-use engine::{kafka::transactional::transactional, scenario::general::Scenario};
+use engine::{runtime::kafka::transactional::transactional, scenario::general::Scenario};
 
 use crate::{incidents::rules::parse_lifetime, objects::mapping::Mappings};
 
@@ -81,22 +85,22 @@ pub struct Config<S: Scenario> {
     pub mappings: Vec<PathBuf>,
     /// Who may do what
     #[command(flatten)]
-    pub access: access::Args,
+    pub access: access::AccessArgs,
     /// Settings of the application and its engine
     #[command(flatten)]
-    pub application: engine::instance::config::Args,
+    pub application: engine::runtime::instance::config::InstanceArgs,
     /// Settings of the Kafka clients
     #[command(flatten)]
-    pub kafka: kafka::Args,
+    pub kafka: kafka::KafkaArgs,
     /// Settings of the client of the schema registry
     #[command(flatten)]
-    pub registry: registry::Args,
+    pub registry: registry::RegistryArgs,
     /// Settings of the scenario
     #[command(flatten)]
     pub rules: S::Rules,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: logging::LogArgs,
 }
 
 /// The settings that a service has even if it does not vote. [`Config`] has the same fields itself, because programs use
@@ -126,19 +130,19 @@ pub struct Common {
     pub accept_after_stop: Duration,
     /// Who may do what
     #[command(flatten)]
-    pub access: access::Args,
+    pub access: access::AccessArgs,
     /// Settings of the application and its engine
     #[command(flatten)]
-    pub application: engine::instance::config::Args,
+    pub application: engine::runtime::instance::config::InstanceArgs,
     /// Settings of the Kafka clients
     #[command(flatten)]
-    pub kafka: kafka::Args,
+    pub kafka: kafka::KafkaArgs,
     /// Settings of the client of the schema registry
     #[command(flatten)]
-    pub registry: registry::Args,
+    pub registry: registry::RegistryArgs,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: logging::LogArgs,
 }
 
 impl<S: Scenario> Config<S> {

@@ -7,10 +7,12 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser};
 use common::{
-    config::{Validate, program},
-    output,
-    shutdown::Shutdown,
-    topics::Names,
+    kafka::topics::TopicNames,
+    process::{
+        config::{Validate, program},
+        output,
+        shutdown::Shutdown,
+    },
 };
 use engine::service::Service;
 
@@ -47,7 +49,7 @@ impl<S: Service> Validate for Config<S> {
     fn validate(&self) -> Vec<String> {
         let mut errors = self.common.mistakes();
         let id = self.common.application.application_id.as_deref();
-        if self.source_topic == Some(Names::of(id.unwrap_or(S::NAME)).reports) {
+        if self.source_topic == Some(TopicNames::of(id.unwrap_or(S::NAME)).reports) {
             errors.push("source-topic: the service reads its own topic anyway; name that of another application".into());
         }
         errors

@@ -7,7 +7,7 @@
 use std::{mem, path::PathBuf, sync::Arc};
 
 use anyhow::{Context as _, anyhow};
-use common::text;
+use common::process::text;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -7,7 +7,11 @@ use std::{
 };
 
 use anyhow::Context as _;
-use common::{output, registry::Registry, schema::SITE_ATTACK_REPORT, shutdown::Shutdown};
+use common::{
+    avro::registry::Registry,
+    process::{output, shutdown::Shutdown},
+    schema::SITE_ATTACK_REPORT,
+};
 
 use crate::{
     connection::SITE_ATTACK_RECORD,

@@ -28,6 +28,22 @@ const MOVED: &[(&str, &str)] = &[
     ("engine::worker::standstill", "engine::runtime::worker::stall"),
     ("notifier::active", "notifier::leader"),
     ("notifier::active::seat", "notifier::leader::election"),
+    ("state_service::archive", "state_service::incidents::archive"),
+    ("state_service::backtest", "state_service::cli::backtest"),
+    ("state_service::batches", "state_service::cluster::batches"),
+    ("state_service::host", "state_service::server::host"),
+    ("state_service::http", "state_service::api"),
+    ("state_service::http::reports::batch", "state_service::api::reports"),
+    ("state_service::http::watch", "state_service::watch::watcher"),
+    ("state_service::http::writes", "state_service::objects::writer"),
+    ("state_service::memory_limit", "state_service::server::memory_limit"),
+    ("state_service::metrics", "state_service::server::object_gauges"),
+    ("state_service::news", "state_service::watch::feed"),
+    ("state_service::peers", "state_service::cluster::peers"),
+    ("state_service::rules", "state_service::incidents::rules"),
+    ("state_service::schemas", "state_service::server::schemas"),
+    ("state_service::source_topic", "state_service::server::source_topic"),
+    ("state_service::topics", "state_service::server::topics"),
 ];
 
 /// The directives to add for those that name former paths: `common::topics=debug` gives `common::kafka::topics=debug`.

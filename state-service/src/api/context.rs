@@ -4,8 +4,7 @@ use std::{ops::Deref, sync::Arc};
 
 use common::{
     http::{Problem, access::Access},
-    metrics::Metrics,
-    shutdown::Shutdown,
+    process::{metrics::Metrics, shutdown::Shutdown},
 };
 use engine::scenario::general::Scenario;
 use tokio::sync::watch::Receiver;

@@ -7,13 +7,13 @@ use axum::{
     http::header,
     response::{IntoResponse as _, Response},
 };
-use common::{http::Problem, incident::began_ms, now_ms};
+use common::{http::Problem, process::time::now_ms, schema::incident::began_ms};
 use engine::scenario::general::Scenario;
 use serde::Deserialize;
 
 use super::{
-    context::ScenarioApp,
-    extract::{Params, PathParam, Running},
+    error::ApiResult,
+    extract::{App, Params, PathParam},
 };
 use crate::{
     incidents::selection::{IncidentPage, IncidentQuery, IncidentStatus},
@@ -44,12 +44,12 @@ pub(super) struct IncidentOptions {
 
 /// GET /v1/incidents: a page of incidents, the newest first.
 pub(super) async fn list<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     Params(options): Params<IncidentOptions>,
-) -> Result<Json<IncidentPage>, Problem> {
+) -> ApiResult<Json<IncidentPage>> {
     let listed_ms = now_ms();
     let time = |name, text: &str| {
-        common::time::moment(text, listed_ms)
+        common::process::time::moment(text, listed_ms)
             .map_err(|why| Problem::bad_request(format!("{name}={text}: {why}")))
     };
     let after = options.after.map(|id| match began_ms(&id) {
@@ -103,10 +103,10 @@ enum Format {
 
 /// GET /v1/incidents/{id}: an incident with its timeline.
 pub(super) async fn get<S: Scenario>(
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     PathParam(id): PathParam,
     Params(options): Params<TimelineOptions>,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     let timeline = app.incidents.timeline(&id).await?;
     Ok(match options.format {
         Format::Json => Json(timeline).into_response(),

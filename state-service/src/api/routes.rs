@@ -16,7 +16,7 @@ use common::{
         SetSilence, SetState,
     },
 };
-use engine::scenario::{general::Scenario, view::Alarm};
+use engine::{scenario::general::Scenario, voting::processor::view::Alarm};
 use futures_util::future::BoxFuture;
 
 use super::{

@@ -15,7 +15,8 @@ use serde::Deserialize;
 
 use super::{
     context::{ApiContext, ScenarioApp},
-    extract::{Params, Running},
+    error::ApiResult,
+    extract::{App, Params},
 };
 use crate::{cluster::ClusterError, objects::list::VerdictFilter, watch::watcher::Watcher};
 
@@ -33,11 +34,11 @@ pub(super) struct WatchOptions {
 /// file changes.
 pub(super) async fn watch<S: Scenario>(
     State(context): State<ApiContext<ScenarioApp<S>>>,
-    Running(app): Running<ScenarioApp<S>>,
+    app: App<S>,
     Extension(Peer(peer)): Extension<Peer>,
     headers: HeaderMap,
     Params(options): Params<WatchOptions>,
-) -> Result<Response, Problem> {
+) -> ApiResult<Response> {
     let access_changes = context.access.changes();
     // The login may have been removed since it was checked, while the body of the request arrived.
     if context.access.caller(&headers, Some(peer)).await.is_err() {

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Parser, ValueEnum as _};
-use common::{config::program, output};
+use common::process::{config::program, output};
 use engine::scenario::general::Scenario;
 use from_file::{File, FromFile};
 
@@ -29,7 +29,7 @@ pub fn main_with_files<S: Scenario>() -> ExitCode {
             return Ok(ExitCode::SUCCESS);
         }
         // The scenario decides which settings exist, so it must be known before they are read.
-        let name = common::config::peek(&invocation.args, "scenario", "SCENARIO");
+        let name = common::process::config::peek(&invocation.args, "scenario", "SCENARIO");
         let Some(name) = name.filter(|name| name != S::name()) else {
             return Ok(invocation.run::<S>());
         };

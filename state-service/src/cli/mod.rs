@@ -5,11 +5,13 @@ use std::{ffi::OsString, process::ExitCode};
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
 use common::{
-    config::{Validate, program},
     http::server::raise_file_limit,
-    output,
-    shutdown::{self, Shutdown},
-    telemetry,
+    kafka::certificates,
+    process::{
+        config::{Validate, program},
+        logging, output,
+        shutdown::{self, Shutdown},
+    },
 };
 use engine::scenario::general::Scenario;
 
@@ -73,7 +75,7 @@ impl Invocation {
             None => self.serve::<Config<S>>(
                 |config| &config.telemetry,
                 async |config, stop| {
-                    let flags = common::config::texts::<Config<S>>();
+                    let flags = common::process::config::texts::<Config<S>>();
                     server::scenario::run_with(
                         config,
                         flags.as_ref().map(RuleFlags::<S>::flags),
@@ -90,10 +92,10 @@ impl Invocation {
     /// Reads the settings `C`, and runs a service until a signal stops it. `logs` returns the settings of its logs.
     pub(crate) fn serve<C: Parser + Validate + 'static>(
         self,
-        logs: fn(&C) -> &telemetry::Args,
+        logs: fn(&C) -> &logging::LogArgs,
         run: impl AsyncFnOnce(C, Shutdown) -> anyhow::Result<()>,
     ) -> ExitCode {
-        common::panics::end_the_process();
+        common::process::panics::end_the_process();
         if let Err(error) = self
             .with_commands(C::command())
             .try_get_matches_from(&self.args)
@@ -104,13 +106,13 @@ impl Invocation {
         {
             error.exit();
         }
-        let config: C = common::config::parse_from(self.args);
-        telemetry::init(logs(&config));
+        let config: C = common::process::config::parse_from(self.args);
+        logging::init(logs(&config));
         small_pages();
         raise_file_limit();
         shutdown::run(async |shutdown| {
-            telemetry::reload_on_hang_up(logs).context("signal handlers")?;
-            shutdown::restart_for_certificates(shutdown, async |stop| run(config, stop).await).await
+            logging::reload_on_hang_up(logs).context("signal handlers")?;
+            certificates::restart_on_renewal(shutdown, async |stop| run(config, stop).await).await
         })
     }
 

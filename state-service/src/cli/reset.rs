@@ -5,11 +5,16 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
 use clap::{Command, Parser};
 use common::{
-    config::{Validate, program},
-    kafka, output, telemetry,
-    topics::{Names, check_application_id},
+    kafka::{
+        self,
+        topics::{TopicNames, check_application_id},
+    },
+    process::{
+        config::{Validate, program},
+        logging, output,
+    },
 };
-use engine::instance::reset::{Survey, Target, execute, survey};
+use engine::runtime::instance::reset::{ResetPlan, ResetTarget, execute, survey};
 
 /// Take an application back to its beginning: its source topic is processed again
 ///
@@ -41,10 +46,10 @@ pub(crate) struct ResetConfig {
     state_dir: PathBuf,
     /// Settings of the Kafka clients
     #[command(flatten)]
-    kafka: kafka::Args,
+    kafka: kafka::KafkaArgs,
     /// Settings of the logs
     #[command(flatten)]
-    telemetry: telemetry::Args,
+    telemetry: logging::LogArgs,
 }
 
 impl Validate for ResetConfig {
@@ -56,9 +61,9 @@ impl Validate for ResetConfig {
 /// Runs the command. Without the flag `--application-id`, it resets the application `name`. `service` is the
 /// command that runs the service.
 pub(crate) fn main(name: &str, service: &Command, args: Vec<OsString>) -> ExitCode {
-    common::panics::end_the_process();
-    let config: ResetConfig = common::config::parse_part(args, service);
-    telemetry::init(&config.telemetry);
+    common::process::panics::end_the_process();
+    let config: ResetConfig = common::process::config::parse_part(args, service);
+    logging::init(&config.telemetry);
     let result = tokio::runtime::Runtime::new()
         .map_err(anyhow::Error::from)
         .and_then(|runtime| runtime.block_on(run(name, config)));
@@ -75,7 +80,7 @@ pub(crate) fn main(name: &str, service: &Command, args: Vec<OsString>) -> ExitCo
 }
 
 async fn run(name: &str, config: ResetConfig) -> anyhow::Result<()> {
-    let target = Target {
+    let target = ResetTarget {
         application_id: config.application_id.unwrap_or_else(|| name.to_owned()),
         kafka: config.kafka,
         state_dir: config.state_dir,
@@ -102,14 +107,14 @@ async fn run(name: &str, config: ResetConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn show(target: &Target, survey: &Survey) {
+fn show(target: &ResetTarget, survey: &ResetPlan) {
     for id in &survey.active {
         output::say(format!("  instance {id} runs: it must be stopped first"));
     }
     for id in &survey.silent {
         output::say(format!("  instance {id} never said goodbye: it is fenced"));
     }
-    let source = Names::of(&target.application_id).reports;
+    let source = TopicNames::of(&target.application_id).reports;
     for (partition, (offset, end)) in survey.offsets.iter().enumerate() {
         if let Some(offset) = offset {
             output::say(format!(
@@ -122,12 +127,11 @@ fn show(target: &Target, survey: &Survey) {
     }
     for slot in &survey.slots {
         let folder = slot.folder.display();
-        if slot.in_use {
-            output::say(format!(
-                "  {folder}: in use, its instance must be stopped first"
-            ))
+        let fate = if slot.in_use {
+            "in use, its instance must be stopped first"
         } else {
-            output::say(format!("  {folder}: its stores are removed"))
-        }
+            "its stores are removed"
+        };
+        output::say(format!("  {folder}: {fate}"));
     }
 }

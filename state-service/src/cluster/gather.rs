@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use engine::instance::query::LocalTask;
+use engine::runtime::instance::query::LocalTask;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 

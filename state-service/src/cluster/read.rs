@@ -6,8 +6,8 @@ use std::{
 };
 
 use axum::{body::Bytes, http::StatusCode};
-use engine::{
-    instance::query::{LocalTask, Route},
+use engine::runtime::{
+    instance::query::{LocalTask, ReadRoute},
     store::{OBJECT, row_key},
 };
 use serde::Serialize;
@@ -194,7 +194,7 @@ impl Cluster {
     ) -> Result<Vec<u8>, ClusterError> {
         let mut lines = Vec::new();
         for id in ids {
-            if let Route::Local(task) = self.query.route(id.as_bytes()) {
+            if let ReadRoute::Local(task) = self.query.route(id.as_bytes()) {
                 let row = read_row(&task, id);
                 // Check this after reading the row, as for a single object.
                 if self.query.is_current(&task, Duration::ZERO) {

@@ -1,6 +1,5 @@
-use common::{
-    incident::Sight,
-    schema::{Event, FirstReport, Incident, Phase, Severity, Taken},
+use common::schema::{
+    Event, FirstReport, Incident, Phase, Severity, Taken, incident::IncidentInput,
 };
 use expect_test::expect;
 
@@ -154,7 +153,7 @@ fn pages_have_each_incident_once() {
 #[test]
 fn a_story_tells_everything_in_order_and_keeps_texts_as_text() {
     let object = "shop.example.com";
-    let attack = Sight::Alarm("UNDER_ATTACK", Severity::Critical);
+    let attack = IncidentInput::Alarm("UNDER_ATTACK", Severity::Critical);
     let mut incident = Incident::begin(object.as_bytes(), "UNDER_ATTACK", Severity::Critical, T0);
     incident.first_report = Some(FirstReport {
         agent_id: "waf-1".into(),
@@ -170,11 +169,15 @@ fn a_story_tells_everything_in_order_and_keeps_texts_as_text() {
         at_ms: T0 + 95_000,
     });
     let taken = event(object, Event::Taken, T0 + 95_000, &incident);
-    for (sight, at_s) in [(Sight::Normal, 120), (attack, 130), (Sight::Silent, 200)] {
+    for (sight, at_s) in [
+        (IncidentInput::Normal, 120),
+        (attack, 130),
+        (IncidentInput::Silent, 200),
+    ] {
         incident.see(sight, T0 + at_s * 1_000, 60_000);
     }
     let open = incident.clone();
-    incident.see(Sight::Normal, T0 + 500_000, 60_000);
+    incident.see(IncidentInput::Normal, T0 + 500_000, 60_000);
     incident.close(T0 + 600_000);
     let over = event(object, Event::Over, T0 + 560_000, &incident);
     let told = || {

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use common::{now_ms, schema::IfVersion};
-use engine::{scenario::general::Scenario, task::processor::Reason};
+use common::schema::IfVersion;
+use engine::{runtime::task::processor::Reason, scenario::general::Scenario};
 
 use super::{
-    ObjectError, ObjectService,
+    ObjectError, ObjectResult, ObjectService,
     commands::{CommandArguments, OperatorCommand},
 };
 use crate::cluster::position::{CommandOutcome, RecordPosition};
@@ -28,7 +28,7 @@ impl Precondition {
     ///
     /// # Errors
     /// The condition cannot hold any more.
-    pub(crate) fn version(&self, current: i64) -> Result<i64, ObjectError> {
+    pub(crate) fn version(&self, current: i64) -> ObjectResult<i64> {
         let version = match self {
             Self::Exists => Some(current).filter(|current| *current > 0),
             // A watch can have a version some milliseconds before a read has it. So the owner decides about later versions.
@@ -58,8 +58,8 @@ impl<S: Scenario> ObjectService<S> {
         arguments: CommandArguments,
         condition: Option<Precondition>,
         mut deadline: Option<Instant>,
-    ) -> Result<WriteReceipt, ObjectError> {
-        let command = C::build::<S::Verdict>(id.to_owned(), arguments, now_ms())?;
+    ) -> ObjectResult<WriteReceipt> {
+        let command = C::build::<S::Verdict>(id.to_owned(), arguments)?;
         if C::NEEDS_UPGRADE && !self.cluster.query.is_upgraded() {
             return Err(ObjectError::EarlierRelease);
         }
@@ -84,7 +84,7 @@ impl<S: Scenario> ObjectService<S> {
         id: &str,
         value: &[u8],
         deadline: Option<Instant>,
-    ) -> Result<WriteReceipt, ObjectError> {
+    ) -> ObjectResult<WriteReceipt> {
         let position = self.writer.send(id, value).await?;
         let outcome = match deadline {
             Some(deadline) => self.cluster.outcome(id, position, deadline).await,

@@ -5,13 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::now_ms;
+use common::process::time::now_ms;
 use engine::scenario::general::Scenario;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{
-    ObjectError, ObjectService,
+    ObjectError, ObjectResult, ObjectService,
     execute::WriteReceipt,
     mapping::{HookOptions, HookRequest, MappedBody, Mapping, MonitorWarning, ReportFields},
     report::ReportOrigin,
@@ -46,7 +46,7 @@ impl<S: Scenario> ObjectService<S> {
         fields: ReportFields,
         login: Option<&str>,
         deadline: Option<Instant>,
-    ) -> Result<WriteReceipt, ObjectError> {
+    ) -> ObjectResult<WriteReceipt> {
         let id = self.stored_id(id, Duration::ZERO).await?;
         let arrived_ms = now_ms();
         let origin = ReportOrigin {

@@ -5,10 +5,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use common::registry::Registry;
+use common::avro::registry::Registry;
 use engine::{
-    scenario::{general::Scenario, late::LateReports},
-    task::processor::{EARLIER_RELEASE, Reason},
+    runtime::task::processor::{EARLIER_RELEASE, Reason},
+    scenario::general::Scenario,
+    voting::processor::late::LateReports,
 };
 
 use crate::cluster::{Cluster, ClusterError, position::RecordPosition};
@@ -41,6 +42,8 @@ pub(crate) struct ObjectService<S: Scenario> {
     pub(crate) max_validity_ms: i64,
     pub(crate) max_object_id_bytes: usize,
 }
+
+pub(crate) type ObjectResult<T> = Result<T, ObjectError>;
 
 /// Why a request about objects has failed. The text is for the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

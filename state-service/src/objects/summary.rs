@@ -3,21 +3,20 @@
 use std::collections::BTreeMap;
 
 use common::{
-    now_ms,
+    process::time::now_ms,
     schema::{Severity, Verdict as _},
 };
 use engine::{
-    instance::query::LocalTask,
-    scenario::{
-        general::Scenario,
+    runtime::{instance::query::LocalTask, store},
+    scenario::general::Scenario,
+    voting::processor::{
         late::{LateReport, LateReports},
         view,
     },
-    store,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ObjectError, ObjectService};
+use super::{ObjectResult, ObjectService};
 use crate::cluster::{
     ClusterError,
     gather::{GatherScope, ReadTolerance, gather},
@@ -68,7 +67,7 @@ pub(crate) struct ObjectCounts {
 
 impl ObjectCounts {
     /// The first call for a task reads all its rows; afterwards, the engine keeps the counts up to date.
-    pub(crate) fn of<S: Scenario>(tasks: &[LocalTask]) -> Result<Self, store::Error> {
+    pub(crate) fn of<S: Scenario>(tasks: &[LocalTask]) -> Result<Self, store::StoreError> {
         let mut by_verdict: BTreeMap<_, _> = view::verdicts::<S>().map(|name| (name, 0)).collect();
         let mut idle = 0;
         for task in tasks {
@@ -109,7 +108,7 @@ impl<S: Scenario> ObjectService<S> {
         &self,
         scope: &GatherScope,
         tolerance: ReadTolerance,
-    ) -> Result<Summary, ObjectError> {
+    ) -> ObjectResult<Summary> {
         let path = format!("/v1/summary?stale={}ms", tolerance.stale.as_millis());
         let count =
             |tasks: &[LocalTask]| ObjectCounts::of::<S>(tasks).map_err(ClusterError::internal);

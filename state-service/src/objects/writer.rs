@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use common::{
     avro::{Encoder, Schema},
-    kafka,
-    partitioner::partition_of,
+    kafka::{self, partitioner::partition_of},
     schema::Command,
 };
 use rdkafka::{
@@ -16,13 +15,13 @@ use rdkafka::{
 };
 use tokio::sync::OnceCell;
 
-use super::ObjectError;
+use super::{ObjectError, ObjectResult};
 use crate::cluster::position::RecordPosition;
 
 pub(crate) struct ReportsWriter {
     config: ClientConfig,
     /// Created for the first record, because most instances never write one.
-    writer: OnceCell<kafka::Writer>,
+    writer: OnceCell<kafka::RecordWriter>,
     topic: String,
     max_record_bytes: usize,
     /// Number of partitions of the application's state. The reports topic can have more, but those are not used.
@@ -33,7 +32,7 @@ pub(crate) struct ReportsWriter {
 
 impl ReportsWriter {
     pub(crate) fn new(
-        kafka: &kafka::Args,
+        kafka: &kafka::KafkaArgs,
         topic: String,
         partitions: u32,
         command_schemas: Vec<Arc<Schema>>,
@@ -56,13 +55,13 @@ impl ReportsWriter {
         }
     }
 
-    pub(super) fn encode<T: Command>(&self, command: &T) -> Result<Vec<u8>, ObjectError> {
+    pub(super) fn encode<T: Command>(&self, command: &T) -> ObjectResult<Vec<u8>> {
         let encoder = Encoder::new(Arc::clone(&self.command_schemas[T::INDEX]));
         encoder.encode(command).map_err(ObjectError::internal)
     }
 
     /// Refuses a record that the service would write to the dead letters because of its size.
-    pub(super) fn check_size(&self, value: &[u8]) -> Result<(), ObjectError> {
+    pub(super) fn check_size(&self, value: &[u8]) -> ObjectResult<()> {
         if value.len() > self.max_record_bytes {
             return Err(ObjectError::TooLarge(format!(
                 "this makes a record of {} bytes, more than the {} allowed: write a shorter text",
@@ -74,11 +73,7 @@ impl ReportsWriter {
     }
 
     /// Writes an encoded command or report about an object.
-    pub(super) async fn send(
-        &self,
-        object_id: &str,
-        value: &[u8],
-    ) -> Result<RecordPosition, ObjectError> {
+    pub(super) async fn send(&self, object_id: &str, value: &[u8]) -> ObjectResult<RecordPosition> {
         let delivery = async {
             self.writer()
                 .await?
@@ -94,7 +89,7 @@ impl ReportsWriter {
     pub(super) async fn send_all(
         &self,
         records: &[(&str, &[u8])],
-    ) -> Vec<Result<RecordPosition, ObjectError>> {
+    ) -> Vec<ObjectResult<RecordPosition>> {
         let Ok(writer) = self.writer().await else {
             return vec![Err(ObjectError::NotConfirmed); records.len()];
         };
@@ -106,8 +101,8 @@ impl ReportsWriter {
         deliveries.into_iter().map(position).collect()
     }
 
-    async fn writer(&self) -> Result<&kafka::Writer, KafkaError> {
-        let writer = async || kafka::Writer::new(&self.config);
+    async fn writer(&self) -> Result<&kafka::RecordWriter, KafkaError> {
+        let writer = async || kafka::RecordWriter::new(&self.config);
         self.writer.get_or_try_init(writer).await
     }
 
@@ -119,7 +114,7 @@ impl ReportsWriter {
     }
 }
 
-fn position(delivery: Result<Delivery, KafkaError>) -> Result<RecordPosition, ObjectError> {
+fn position(delivery: Result<Delivery, KafkaError>) -> ObjectResult<RecordPosition> {
     let delivery = delivery.map_err(|_| ObjectError::NotConfirmed)?;
     Ok(RecordPosition {
         partition: delivery.partition.unsigned_abs(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engine::{instance::query::Query, scenario::general::Scenario};
+use engine::{runtime::instance::query::Query, scenario::general::Scenario};
 
 use crate::{
     metrics::{IDLE_OBJECTS, OBJECTS},

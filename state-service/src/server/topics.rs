@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use common::{
-    kafka,
-    permissions::{Missing, Need, Operation},
-    topics::{Found, LARGE_RECORDS, Names, SMALL_SEGMENTS, Spec, Topics},
+use common::kafka::{
+    self,
+    access::Operation,
+    permissions::{MissingAcls, Need},
+    topics::{ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicNames, TopicSpec},
 };
-use engine::{
+use engine::runtime::{
     instance::kafka_monitor::{
         archive_need, deleted_changelog, needs, reset_command, too_few_partitions,
     },
-    worker::commit::{is_refused, transactional},
+    kafka::transactional::{is_refused, transactional},
 };
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, producer::Producer as _};
 
@@ -38,9 +39,9 @@ pub(crate) struct TopicLayout {
 
 /// What the application requires from Kafka.
 pub(crate) struct RequiredTopics<'a> {
-    pub(crate) kafka: &'a kafka::Args,
+    pub(crate) kafka: &'a kafka::KafkaArgs,
     pub(crate) application_id: &'a str,
-    pub(crate) names: &'a Names,
+    pub(crate) names: &'a TopicNames,
     /// Number of partitions of a new application. An existing one keeps its number.
     pub(crate) partitions: u32,
     pub(crate) replication: i32,
@@ -55,7 +56,7 @@ impl RequiredTopics<'_> {
     /// A topic has wrong settings, a permission is missing, or the brokers do not answer.
     pub(crate) async fn ensure(&self) -> anyhow::Result<TopicLayout> {
         let kafka = self.kafka.client(&format!("{}-admin", self.application_id));
-        let topics = Topics::look(&kafka, REQUEST_TIMEOUT).await?;
+        let topics = TopicAdmin::look(&kafka, REQUEST_TIMEOUT).await?;
         let layout = match self.has_lost_its_changelog(&topics).await {
             Ok(true) => bail!(deleted_changelog(&self.names.changelog)),
             Ok(false) => self.find_or_create(&topics).await,
@@ -65,9 +66,9 @@ impl RequiredTopics<'_> {
         // and the error only if there are none.
         let needs = needs(self.application_id, self.names);
         let checked = topics.check_permissions(self.kafka, &needs).await;
-        if let Err(Missing(mut missing)) = checked {
+        if let Err(MissingAcls(mut missing)) = checked {
             missing.extend(self.refused_ids().await);
-            let missing = Missing(missing);
+            let missing = MissingAcls(missing);
             return Err(match layout {
                 Ok(_) => missing.into(),
                 Err(error) => missing.or(error),
@@ -77,7 +78,7 @@ impl RequiredTopics<'_> {
         layout
     }
 
-    async fn find_or_create(&self, topics: &Topics) -> anyhow::Result<TopicLayout> {
+    async fn find_or_create(&self, topics: &TopicAdmin) -> anyhow::Result<TopicLayout> {
         let names = self.names;
         let state = topics.partitions(&names.changelog);
         let existing = topics.partitions(&names.reports);
@@ -115,7 +116,7 @@ impl RequiredTopics<'_> {
 
     /// Creates the incidents topic if it is missing. The inner error names missing permissions. The service runs without
     /// them, because installations of earlier releases have not granted them.
-    async fn archive(&self, topics: &Topics) -> anyhow::Result<Result<(), String>> {
+    async fn archive(&self, topics: &TopicAdmin) -> anyhow::Result<Result<(), String>> {
         if !self.has_incidents {
             return Ok(Err("this service has no incidents".to_owned()));
         }
@@ -126,13 +127,13 @@ impl RequiredTopics<'_> {
             (Ok(_), Ok(())) => return Ok(Ok(())),
             (Err(error), Ok(())) => error,
             // A broker may not know the topic yet that was just created.
-            (Ok(_), Err(Missing(needs))) if needs[0].operations == [Operation::Create] => {
+            (Ok(_), Err(MissingAcls(needs))) if needs[0].operations == [Operation::Create] => {
                 return Ok(Ok(()));
             }
             (Ok(_), Err(missing)) => missing.into(),
             (Err(error), Err(missing)) => missing.or(error),
         };
-        let Missing(needs) = error.downcast()?;
+        let MissingAcls(needs) = error.downcast()?;
         let options = needs.iter().map(ToString::to_string).collect::<Vec<_>>();
         Ok(Err(format!(
             "incidents are not archived: grant the permission `{}` with kafka-acls, and restart the instances",
@@ -142,7 +143,7 @@ impl RequiredTopics<'_> {
 
     /// Is the changelog missing, although the application has processed reports? Its committed offsets show that it
     /// has.
-    async fn has_lost_its_changelog(&self, topics: &Topics) -> anyhow::Result<bool> {
+    async fn has_lost_its_changelog(&self, topics: &TopicAdmin) -> anyhow::Result<bool> {
         let names = self.names;
         let changelog = topics.partitions(&names.changelog);
         let (None, Some(partitions)) = (changelog, topics.partitions(&names.reports)) else {
@@ -182,7 +183,7 @@ impl RequiredTopics<'_> {
 
 /// Returns the number of partitions of the application's state. `reports` is the number of partitions of the reports
 /// topic. `state` is that of the changelog, or `None` if the changelog does not exist yet.
-fn partitions(names: &Names, reports: u32, state: Option<u32>) -> anyhow::Result<u32> {
+fn partitions(names: &TopicNames, reports: u32, state: Option<u32>) -> anyhow::Result<u32> {
     let state = state.unwrap_or(reports);
     if reports < state {
         bail!(too_few_partitions(&names.reports, reports, state));
@@ -192,7 +193,7 @@ fn partitions(names: &Names, reports: u32, state: Option<u32>) -> anyhow::Result
 
 /// The advice if the reports topic existed before the application, with fewer partitions than `wanted`. An agent or an
 /// operator has created it, or a broker did when an agent first wrote to it.
-fn few_partitions(names: &Names, existing: u32, wanted: u32) -> String {
+fn few_partitions(names: &TopicNames, existing: u32, wanted: u32) -> String {
     format!(
         "topic {reports} existed before this service started, with {existing} of {wanted} partitions (--partitions), \
          and so has this application. For {wanted}: stop the service, run `{reset}`, delete \
@@ -205,7 +206,7 @@ fn few_partitions(names: &Names, existing: u32, wanted: u32) -> String {
 
 /// Refuses a clean-up policy that loses state. `compact,delete` also deletes the rows of objects that have not changed
 /// for some time.
-fn check_policy(names: &Names, topic: &str, found: &Found) -> anyhow::Result<()> {
+fn check_policy(names: &TopicNames, topic: &str, found: &ExistingTopic) -> anyhow::Result<()> {
     let settings = found.settings.as_ref();
     let Some(settings) = settings.filter(|settings| settings.has_policy("delete")) else {
         return Ok(());
@@ -228,9 +229,13 @@ fn check_policy(names: &Names, topic: &str, found: &Found) -> anyhow::Result<()>
 }
 
 /// A topic with exactly `partitions` partitions, which keeps the last record of each key.
-fn compacted(name: &str, partitions: u32, mut config: Vec<(&'static str, &'static str)>) -> Spec {
+fn compacted(
+    name: &str,
+    partitions: u32,
+    mut config: Vec<(&'static str, &'static str)>,
+) -> TopicSpec {
     config.push(LARGE_RECORDS);
-    Spec {
+    TopicSpec {
         exact: true,
         compact: true,
         ..spec(name, partitions, config)
@@ -239,8 +244,8 @@ fn compacted(name: &str, partitions: u32, mut config: Vec<(&'static str, &'stati
 
 /// A topic with any number of partitions, whose records are deleted after some time. A missing topic is created with
 /// `partitions`.
-fn spec(name: &str, partitions: u32, config: Vec<(&'static str, &'static str)>) -> Spec {
-    Spec {
+fn spec(name: &str, partitions: u32, config: Vec<(&'static str, &'static str)>) -> TopicSpec {
+    TopicSpec {
         name: name.to_owned(),
         partitions,
         exact: false,
@@ -251,13 +256,13 @@ fn spec(name: &str, partitions: u32, config: Vec<(&'static str, &'static str)>) 
 
 #[cfg(test)]
 mod tests {
-    use common::topics::Settings;
+    use common::kafka::topics::TopicSettings;
 
     use super::*;
 
     #[test]
     fn the_state_keeps_its_number_of_partitions() {
-        let names = Names::of("a");
+        let names = TopicNames::of("a");
         let cases = [
             // A new application has no changelog yet, so `state` is `None`.
             (8, None, Ok(8)),
@@ -278,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_policy_that_loses_state_is_refused() {
-        let names = Names::of("a");
+        let names = TopicNames::of("a");
         for (topic, policy, fits) in [
             (&names.changelog, "compact", true),
             (&names.changelog, "compact,delete", false),
@@ -288,9 +293,9 @@ mod tests {
             // records.
             (&names.states, "compact,delete", true),
         ] {
-            let found = Found {
+            let found = ExistingTopic {
                 partitions: 1,
-                settings: Some(Settings {
+                settings: Some(TopicSettings {
                     cleanup_policy: policy.to_owned(),
                     ..Settings::default()
                 }),
@@ -298,7 +303,7 @@ mod tests {
             let checked = check_policy(&names, topic, &found);
             assert_eq!(checked.is_ok(), fits, "{topic}: {checked:?}");
         }
-        let unread = Found::default();
+        let unread = ExistingTopic::default();
         assert!(check_policy(&names, &names.changelog, &unread).is_ok());
     }
 }

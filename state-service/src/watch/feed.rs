@@ -14,12 +14,14 @@ use std::{
 };
 
 use common::{
-    now_ms,
-    record::{self, Reader, Record},
+    kafka::{
+        reader::{Positions, ReadEvent, TopicReader},
+        record::{self, TopicRecord, ValueDecoder},
+    },
+    process::time::now_ms,
     schema::State,
-    states::{Next, Positions, States},
 };
-use engine::instance::query::TopicId;
+use engine::runtime::instance::query::TopicId;
 use parking_lot::RwLock;
 use rdkafka::ClientConfig;
 use tokio::{runtime::Handle, sync::watch};
@@ -40,7 +42,7 @@ pub(crate) struct TransitionFeed {
     settings: ClientConfig,
     topic: String,
     topic_id: TopicId,
-    reader: Arc<Reader<State>>,
+    reader: Arc<ValueDecoder<State>>,
     transitions: Arc<RwLock<RecentTransitions>>,
     latest: OnceLock<watch::Receiver<Option<u64>>>,
     /// Does the reading thread wait for the schema registry?
@@ -52,10 +54,10 @@ impl TransitionFeed {
     pub(crate) fn new(
         mut settings: ClientConfig,
         topic: String,
-        reader: Reader<State>,
+        reader: ValueDecoder<State>,
         topic_id: TopicId,
     ) -> Self {
-        engine::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
+        engine::runtime::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
         Self {
             settings,
             topic,
@@ -109,7 +111,7 @@ struct FeedThread {
     settings: ClientConfig,
     topic: String,
     topic_id: TopicId,
-    reader: Arc<Reader<State>>,
+    reader: Arc<ValueDecoder<State>>,
     transitions: Arc<RwLock<RecentTransitions>>,
     latest: watch::Sender<Option<u64>>,
     is_waiting: Arc<AtomicBool>,
@@ -130,7 +132,7 @@ impl FeedThread {
                 (states, positions) = self.open(now_ms());
                 self.transitions.write().start_again_at(&positions);
             }
-            if let Next::Record(record) = states.next(POLL_TIMEOUT) {
+            if let ReadEvent::Record(record) = states.next(POLL_TIMEOUT) {
                 self.add(&record);
             }
             if states.has_caught_up() {
@@ -145,9 +147,9 @@ impl FeedThread {
     }
 
     /// Opens the topic at this time. Retries until Kafka answers.
-    fn open(&self, since_ms: i64) -> (States, Positions) {
+    fn open(&self, since_ms: i64) -> (TopicReader, Positions) {
         loop {
-            match States::open_since(&self.settings, &self.topic, since_ms) {
+            match TopicReader::open_since(&self.settings, &self.topic, since_ms) {
                 Ok(opened) => return opened,
                 Err(error) => {
                     tracing::warn!(
@@ -160,21 +162,21 @@ impl FeedThread {
         }
     }
 
-    fn add(&self, record: &Record) {
+    fn add(&self, record: &TopicRecord) {
         let object_id = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
         let change = match &record.value {
             None => StateChange::Deleted(object_id.into_owned()),
             Some(value) => loop {
                 let read = self.runtime.block_on(self.reader.read(value));
-                let is_waiting = matches!(read, Err(record::Error::Unavailable(_)));
+                let is_waiting = matches!(read, Err(record::DecodeError::Unavailable(_)));
                 self.is_waiting.store(is_waiting, Ordering::Relaxed);
                 match read {
                     Ok(state) => break StateChange::State(Box::new(state)),
-                    Err(record::Error::Unavailable(why)) => {
+                    Err(record::DecodeError::Unavailable(why)) => {
                         tracing::warn!(why, "schema lookup for watchers failed, retrying");
                         thread::sleep(RETRY_INTERVAL);
                     }
-                    Err(record::Error::Undecodable(reason, detail)) => {
+                    Err(record::DecodeError::Undecodable(reason, detail)) => {
                         tracing::warn!(reason, detail, "a record of the states topic is skipped");
                         return;
                     }
@@ -189,7 +191,7 @@ impl FeedThread {
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
-    use common::{kafka, registry::Registry};
+    use common::{avro::registry::Registry, kafka};
     use rdkafka::{mocking::MockCluster, producer::FutureRecord};
 
     use super::*;
@@ -197,9 +199,9 @@ mod tests {
     #[derive(Debug, Clone, clap::Parser)]
     struct Settings {
         #[command(flatten)]
-        kafka: kafka::Args,
+        kafka: kafka::KafkaArgs,
         #[command(flatten)]
-        registry: common::registry::Args,
+        registry: common::avro::registry::RegistryArgs,
     }
 
     /// The schema of a state is unknown, and no registry listens.
@@ -217,13 +219,13 @@ mod tests {
             no_registry,
         ];
         let settings = Settings::parse_from(args);
-        let writer = kafka::Writer::new(&settings.kafka.producer("test")).unwrap();
+        let writer = kafka::RecordWriter::new(&settings.kafka.producer("test")).unwrap();
         let record = FutureRecord::to("a.states").key("shop");
         writer
             .write(record.payload(&[0, 0, 0, 0, 9, 1]))
             .await
             .unwrap();
-        let reader = Reader::of_states(Registry::new(&settings.registry).unwrap()).unwrap();
+        let reader = ValueDecoder::of_states(Registry::new(&settings.registry).unwrap()).unwrap();
         let feed = TransitionFeed::new(
             settings.kafka.consumer("test", "test"),
             "a.states".to_owned(),

@@ -1,6 +1,6 @@
 //! The position of a watcher in the states topic. It is the id of each event, so a watcher can continue at any instance.
 
-use common::states::Positions;
+use common::kafka::reader::Positions;
 
 /// The next offset of each partition. As text, the offsets are in hexadecimal and separated by dots.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

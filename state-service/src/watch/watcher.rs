@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::now_ms;
+use common::process::time::now_ms;
 use engine::scenario::general::Scenario;
 use serde_json::json;
 use tokio::{sync::watch, task::JoinHandle};
@@ -195,7 +195,7 @@ impl<S: Scenario> Watcher<S> {
             let (objects, query) = (Arc::clone(&self.objects), query.clone());
             let page = async move {
                 // Like in a request handler, a panic fails only this request.
-                let page = common::panics::catch_async(objects.list(&query)).await;
+                let page = common::process::panics::catch_async(objects.list(&query)).await;
                 page.unwrap_or_else(|_| Err(unreadable()))
             };
             PageTask(tokio::spawn(page))

@@ -48,8 +48,21 @@ const LAYERS: &[(&str, &[&str])] = &[
             "commands",
         ],
     ),
-    // A crate without layers is not checked.
-    ("state-service", &[]),
+    (
+        "state-service",
+        &[
+            "metrics",
+            "cluster",
+            "objects",
+            "incidents",
+            "watch",
+            "config",
+            "api",
+            "server",
+            "cli",
+            "processor",
+        ],
+    ),
 ];
 
 /// The vote and the test drivers are pure, so they do not import these lower layers of the engine, which have threads.
@@ -63,7 +76,7 @@ const THREADED: [&str; 4] = [
 #[test]
 fn imports_point_down() {
     let mut wrong = BTreeSet::new();
-    for (name, layers) in LAYERS.iter().filter(|(_, layers)| !layers.is_empty()) {
+    for (name, layers) in LAYERS {
         let layer_of = |path: &str| {
             let matching = (0..layers.len()).filter(|at| is_within(path, layers[*at]));
             matching.max_by_key(|at| layers[*at].len())

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Parser;
-use common::{config::Validate, telemetry, time::other_unit};
+use common::process::{config::Validate, logging, time::other_unit};
 
 use crate::{
     connection::{self, SITE_ATTACK_RECORD},
@@ -147,7 +147,7 @@ pub struct Config {
     pub connection: connection::Args,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: logging::LogArgs,
 }
 
 impl Validate for Config {

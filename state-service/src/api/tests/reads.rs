@@ -1,4 +1,4 @@
-use engine::store::FIRST_OBJECT_LAYOUT;
+use engine::runtime::store::FIRST_OBJECT_LAYOUT;
 
 use super::*;
 use crate::cluster::{batches::MAX_OBJECTS, client::HOP};

@@ -206,7 +206,7 @@ impl fmt::Display for Comparison {
 #[cfg(test)]
 pub(super) mod tests {
     use common::schema::Severity;
-    use engine::scenario::replay::Found;
+    use engine::voting::audit::replay::ReplayEvent;
     use expect_test::expect;
 
     use super::*;
@@ -220,7 +220,7 @@ pub(super) mod tests {
                 incident.agree("probe");
                 ((*object).to_owned(), incident)
             };
-            Found {
+            ReplayEvent {
                 incidents: incidents.iter().map(incident).collect(),
                 rejected: 0,
             }
@@ -252,7 +252,7 @@ pub(super) mod tests {
                 incident.ended_ms = Some(ended_ms);
                 ("a".to_owned(), incident)
             };
-            Found {
+            ReplayEvent {
                 incidents: [(1, 5), (5, 9), (20, 20)].map(incident).into(),
                 rejected: 0,
             }

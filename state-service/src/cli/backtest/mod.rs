@@ -5,17 +5,23 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::Arc, time::Dura
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser};
 use common::{
-    config::{Validate, parse_part, program},
-    output, schema,
-    time::moment_from_now,
+    process::{
+        config::{Validate, parse_part, program},
+        output,
+        time::moment_from_now,
+    },
+    schema,
 };
 use engine::{
-    scenario::{Codecs, general::Scenario, replay::Replay},
-    store::memory::Pool,
-    task::{
-        self,
-        intake::{Limits, MAX_RECORD_BYTES},
+    runtime::{
+        store::memory::MemoryPool,
+        task::{
+            self,
+            intake::{MAX_RECORD_BYTES, RecordLimits},
+        },
     },
+    scenario::general::Scenario,
+    voting::{audit::replay::Replay, processor::Codecs},
 };
 
 use crate::{
@@ -164,7 +170,10 @@ fn run<S: Scenario>(
         Some(path) => sources::recording(&factory, path, config.since, config.until)
             .with_context(|| path.display().to_string())?,
         None => {
-            let until_ms = config.until.unwrap_or(i64::MAX).min(common::now_ms());
+            let until_ms = config
+                .until
+                .unwrap_or(i64::MAX)
+                .min(common::process::time::now_ms());
             let since_ms = config.since.unwrap_or(until_ms - 86_400_000);
             let from_ms = warm_up::begin_ms(&factory, since_ms, config.warm_up)?;
             sources::topic(&factory, from_ms, since_ms..until_ms)?
@@ -203,15 +212,15 @@ impl<S: Scenario> ReplayFactory<'_, S> {
 
     fn replays(&self, partition: u32, partitions: u32) -> anyhow::Result<[Replay<S>; 2]> {
         let replay = |rules: &RuleFlags<S>| {
-            let settings = task::Settings {
+            let settings = task::TaskSettings {
                 source_topic: self.application.names.reports.as_str().into(),
                 partitions,
-                limits: Limits {
+                limits: RecordLimits {
                     object_id_bytes: usize::MAX,
                     record_bytes: MAX_RECORD_BYTES,
                 },
                 dead_letters: encoder(schema::DEAD_LETTER)?,
-                objects: Pool::of(OBJECTS_BYTES),
+                objects: MemoryPool::of(OBJECTS_BYTES),
             };
             anyhow::Ok(Replay::new(
                 rules.processor(&self.codecs),

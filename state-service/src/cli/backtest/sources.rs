@@ -11,17 +11,19 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use common::{
-    avro::{Encoder, Schema, recording},
-    past::{self, PATIENCE},
-    registry::Registry,
+    avro::{
+        Encoder, Schema, recording,
+        registry::{self, Registry},
+    },
+    kafka::reader::READ_TIMEOUT,
 };
 use engine::{
-    kafka::fetch::{Fetched, Fetcher, SourceRecord},
-    scenario::{
-        general::Scenario,
-        replay::{Found, Replay},
+    runtime::{
+        kafka::fetch::{Fetched, Fetcher, SourceRecord},
+        task::{Schemas, processor::Reason},
     },
-    task::{Schemas, processor::Reason},
+    scenario::general::Scenario,
+    voting::audit::replay::{Replay, ReplayEvent},
 };
 use tokio::runtime::Handle;
 
@@ -37,7 +39,7 @@ pub(super) struct ReplayResult {
     /// From `--since` to `--until`, in ms since 1970. If the first record is newer, the range begins there.
     pub(super) time: Range<i64>,
     pub(super) records: u64,
-    pub(super) found: [Found; 2],
+    pub(super) found: [ReplayEvent; 2],
 }
 
 impl ReplayResult {
@@ -56,7 +58,7 @@ struct BlockingLookup<'r>(&'r Registry);
 
 impl Schemas for BlockingLookup<'_> {
     fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>> {
-        past::schema(self.0, &Handle::current(), id).ok()
+        registry::resolve_blocking(self.0, &Handle::current(), id).ok()
     }
 }
 
@@ -71,7 +73,10 @@ pub(super) fn topic<S: Scenario>(
     let topic = &application.names.reports;
     let offsets = application.open(topic)?.offsets(from_ms)?;
     // The reports topic can have more partitions than the state. The service has forwarded their records.
-    let partitions = application.open(&application.names.states)?.partitions();
+    let partitions = application
+        .open(&application.names.states)?
+        .partitions()
+        .len();
     // The timestamp of a record whose agent's clock was ahead would move the clock of the replay.
     let from_the_future = application.rejected(from_ms, |letter| {
         letter.reason == Reason::FromTheFuture.name()
@@ -101,7 +106,7 @@ pub(super) fn topic<S: Scenario>(
         let (mut is_done, mut heard) = (false, Instant::now());
         while !is_done {
             ensure!(
-                heard.elapsed() < PATIENCE,
+                heard.elapsed() < READ_TIMEOUT,
                 "partition {partition} of {topic} returns no records"
             );
             let batch = fetcher.next(Duration::from_millis(20));

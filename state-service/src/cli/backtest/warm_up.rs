@@ -5,7 +5,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use common::{output, wire};
+use common::{avro::wire, process::output};
 use engine::scenario::general::Scenario;
 
 use super::ReplayFactory;

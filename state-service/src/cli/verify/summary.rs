@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use common::schema::RulesInForce;
-use engine::scenario::verify::{Outcome, Published, Unchecked};
+use engine::voting::audit::verify::{PublishedState, StateCheck, Unchecked};
 
 use crate::cli::offline::time;
 
@@ -59,13 +59,13 @@ impl VerifySummary {
         &mut self,
         partition: i32,
         object_id: &str,
-        published: &Published,
-        outcome: Outcome,
+        published: &PublishedState,
+        outcome: StateCheck,
     ) {
         match outcome {
-            Outcome::Right => self.right += 1,
-            Outcome::Unchecked(why) => *self.unchecked.entry(why).or_default() += 1,
-            Outcome::Differs(what) => {
+            StateCheck::Right => self.right += 1,
+            StateCheck::Unchecked(why) => *self.unchecked.entry(why).or_default() += 1,
+            StateCheck::Differs(what) => {
                 let line = format!(
                     "{object_id}  partition {partition}, offset {}: {what}",
                     published.offset
