@@ -88,7 +88,7 @@ impl Command {
 
     /// The settings of the logs.
     #[must_use]
-    pub fn logging(&self) -> &logging::LogArgs {
+    pub fn telemetry(&self) -> &logging::LogArgs {
         match self {
             Self::Simulate(config) => &config.telemetry,
             Self::Replay(config) => &config.telemetry,

@@ -297,7 +297,7 @@ mod tests {
                 partitions: 1,
                 settings: Some(TopicSettings {
                     cleanup_policy: policy.to_owned(),
-                    ..Settings::default()
+                    ..TopicSettings::default()
                 }),
             };
             let checked = check_policy(&names, topic, &found);

@@ -8,8 +8,8 @@ use std::{
 use tokio::sync::watch;
 
 use super::{
-    outcomes::Outcomes,
-    query::{LocalTask, Query, View},
+    outcomes::RecentOutcomes,
+    query::{ClusterView, LocalTask, Query},
 };
 use crate::runtime::{
     store::{OBJECT_LAYOUT, Store},
@@ -20,14 +20,14 @@ use crate::runtime::{
 pub struct TestInstance {
     /// The queries of this instance.
     pub query: Query,
-    _view: watch::Sender<View>,
+    _view: watch::Sender<ClusterView>,
     applied: watch::Sender<i64>,
 }
 
 impl TestInstance {
     /// Creates an instance that has this view. With a `store`, it owns partition 0.
     #[must_use]
-    pub fn new(view: View, store: Option<Arc<Store>>) -> Self {
+    pub fn new(view: ClusterView, store: Option<Arc<Store>>) -> Self {
         let (view, applied) = (watch::Sender::new(view), watch::Sender::new(0));
         let query = Query {
             view: view.subscribe(),
@@ -41,7 +41,7 @@ impl TestInstance {
             partition: 0,
             store,
             applied: applied.subscribe(),
-            outcomes: Arc::new(Outcomes::new(0)),
+            outcomes: Arc::new(RecentOutcomes::new(0)),
             commits: Default::default(),
         });
         query.tasks.write().extend(task.map(|task| (0, task)));

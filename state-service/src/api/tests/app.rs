@@ -280,7 +280,7 @@ fn view(index: usize, urls: &[String; 2]) -> ClusterView {
         partitions: 1,
         instances: urls.iter().enumerate().map(instance).collect(),
         tasks: vec![task],
-        ..View::default()
+        ..ClusterView::default()
     }
 }
 
