@@ -26,7 +26,7 @@ services:
       test: [CMD, bash, -c, "</dev/tcp/localhost/19092"]
       interval: 2s
       timeout: 2s
-      start_period: 60s
+      start_period: 5m
       retries: 5
     stop_grace_period: 30s
     restart: unless-stopped
@@ -41,7 +41,7 @@ services:
       test: [CMD, /bin/bash, /http-ok, "8080", /apis/ccompat/v7/subjects]
       interval: 2s
       timeout: 3s
-      start_period: 120s
+      start_period: 5m
       retries: 5
     volumes: ["../../scripts/http-ok.sh:/http-ok:ro"]
     restart: unless-stopped

@@ -38,7 +38,7 @@ docker compose run --rm --no-TTY setup "$test_mail" "$names" </dev/null || {
 # Compose does not notice changes in `config` or in the generated files, so the programs are always replaced.
 if ! { docker compose up --wait kafka registry &&
   docker compose up --wait --no-deps --force-recreate state-service notifier api; }; then
-  docker compose logs --tail 10 state-service notifier >&2
+  docker compose logs --tail 10 >&2
   say "a container is not ready; \`docker compose ps\` and \`docker compose logs\` in $PWD say more"
   exit 1
 fi

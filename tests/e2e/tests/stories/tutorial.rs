@@ -80,8 +80,7 @@ async fn the_commands_of_the_tutorial_print_what_it_shows() -> Result<()> {
         while let Some(&(language, text)) = steps.next() {
             if language == "mail" {
                 let subject = text.strip_prefix("Subject: ").context("no subject")?;
-                let subject = subject.replace("[site-down]", "[…]");
-                mail.wait_for(|mail| is_like(&mail.subject(), &subject), PATIENCE)
+                mail.wait_for(|mail| mail.subject() == subject, PATIENCE)
                     .await?;
                 continue;
             }
