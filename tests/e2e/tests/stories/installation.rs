@@ -112,16 +112,14 @@ async fn the_test_mail_is_sent_once_and_the_logins_work() -> Result<()> {
         let service = app.state_service("a", &[("access-file", &access)])?;
         service.ready().await?;
         let (client, url) = (client_builder().build()?, service.url().await?);
-        let me = || client.get(format!("{url}/v1/me"));
-        ensure!(me().send().await?.status() == 401);
-        for (request, name, role) in [
-            (me().basic_auth("ann", Some(PASSWORD)), "ann", "operate"),
-            (me().bearer_auth(TOKEN), "berlin", "report"),
-        ] {
-            let me: Value = request.send().await?.json().await?;
-            let has_role = me["roles"].as_array().is_some_and(|roles| roles.contains(&json!(role)));
-            ensure!(me["name"] == name && has_role, "{me}");
-        }
+        let object = format!("{url}/v1/objects/shop.example.com");
+        ensure!(client.get(&object).send().await?.status() == 401);
+        let report = client.post(format!("{object}/reports?wait=30s"));
+        let report = report.json(&json!({"verdict": "CLEAR"})).bearer_auth(TOKEN);
+        report.send().await?.error_for_status()?;
+        let read = client.get(&object).basic_auth("ann", Some(PASSWORD));
+        let state: Value = read.send().await?.json().await?;
+        ensure!(state["votes"][0]["agent_id"] == "berlin", "{state}");
         Ok(())
     })
     .await
