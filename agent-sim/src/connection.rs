@@ -7,11 +7,12 @@ use std::{
 
 use anyhow::{bail, ensure};
 use common::{
-    avro, kafka,
-    permissions::{Need, Operation},
-    registry::{self, Registry},
+    avro::{
+        self,
+        registry::{self, Registry},
+    },
+    kafka::{self, access::Operation, permissions::Need, topics},
     schema::SITE_ATTACK_REPORT,
-    topics,
 };
 use rdkafka::ClientConfig;
 
@@ -38,10 +39,10 @@ pub struct Args {
     pub application_id: String,
     /// Settings of the Kafka client
     #[command(flatten)]
-    pub kafka: kafka::Args,
+    pub kafka: kafka::KafkaArgs,
     /// Settings of the client of the schema registry
     #[command(flatten)]
-    pub registry: registry::Args,
+    pub registry: registry::RegistryArgs,
 }
 
 /// The schema that reports are written with.
@@ -68,13 +69,13 @@ impl Found {
 }
 
 /// A state service that starts at the same time registers its schema within this time.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Args {
     /// Name of the topic to which the reports are sent.
     #[must_use]
     pub fn topic(&self) -> String {
-        topics::Names::of(&self.application_id).reports
+        topics::TopicNames::of(&self.application_id).reports
     }
 
     /// Settings of the Kafka producer. The queue and the batches are large, for a high rate of reports, unless the user
@@ -125,9 +126,12 @@ impl Args {
         let began = Instant::now();
         loop {
             let passes = |error: &anyhow::Error| {
-                matches!(error.downcast_ref(), Some(registry::Error::Unavailable(_)))
+                matches!(
+                    error.downcast_ref(),
+                    Some(registry::RegistryError::Unavailable(_))
+                )
             };
-            let may_wait = began.elapsed() < REGISTERED_WITHIN;
+            let may_wait = began.elapsed() < REGISTRATION_TIMEOUT;
             match self.schema(&registry, own, may_wait).await {
                 Ok(Some((schema, found))) => {
                     let checks = CheckWriter::new(registry, &topic, &found.text)?;
@@ -135,7 +139,7 @@ impl Args {
                 }
                 Ok(None) => tokio::time::sleep(Duration::from_millis(500)).await,
                 Err(error) if passes(&error) => {
-                    tracing::warn!(%error, "the schema of reports is not known yet, trying again");
+                    tracing::warn!(%error, "the schema of reports is not known yet, retrying");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
                 Err(error) => return Err(error),
@@ -210,13 +214,13 @@ impl Args {
                 "the application {id} reads {names}, and not {name}"
             );
             let (_, text, referenced) = registry.latest(&topic, name).await?;
-            let mistakes = Schema::parse(&text, &referenced)?.unreadable(&fields);
+            let errors = Schema::parse(&text, &referenced)?.unreadable(&fields);
             // The latest version can come from an agent. Then the application may read another version.
             let subject = format!("{topic}-{name}");
             ensure!(
-                mistakes.is_empty() || registry.find(&subject, own).await.is_some(),
+                errors.is_empty() || registry.find(&subject, own).await.is_some(),
                 "the application {id} cannot read reports with this schema:\n  - {}",
-                mistakes.join("\n  - ")
+                errors.join("\n  - ")
             );
         }
         Ok(Found {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use common::{avro::Encoder, kafka, shutdown::Shutdown};
+use common::{avro::Encoder, kafka, process::shutdown::Shutdown};
 use rdkafka::{
     ClientContext,
     config::RDKafkaLogLevel,
@@ -29,12 +29,12 @@ use crate::{
 };
 
 /// After Ctrl-C, queued reports are given up if they are not delivered within this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Counts delivered and failed reports. librdkafka calls it for each report.
 #[derive(Debug)]
 pub struct Outcome {
-    connection: kafka::Context,
+    connection: kafka::KafkaContext,
     delivered: AtomicU64,
     failed: AtomicU64,
     first_error: OnceLock<String>,
@@ -111,7 +111,7 @@ impl Delivery {
         let profile = files.profile(fields)?;
         let settings = args.producer();
         let outcome = Outcome {
-            connection: kafka::Context::of(&settings),
+            connection: kafka::KafkaContext::of(&settings),
             delivered: AtomicU64::default(),
             failed: AtomicU64::default(),
             first_error: OnceLock::new(),
@@ -181,7 +181,7 @@ impl Delivery {
         while self.producer.in_flight_count() > 0 {
             if shutdown.is_cancelled() {
                 let since = *asked_to_stop.get_or_insert_with(Instant::now);
-                if since.elapsed() > PATIENCE {
+                if since.elapsed() > DELIVERY_TIMEOUT {
                     self.producer
                         .purge(PurgeConfig::default().queue().inflight());
                 }

@@ -3,13 +3,13 @@
 use std::{pin::pin, process::ExitCode};
 
 use agent_sim::Command;
-use common::{output, shutdown, telemetry};
+use common::process::{logging, output, shutdown};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
-    common::panics::end_the_process();
+    common::process::panics::end_the_process();
     let command = Command::parse(std::env::args_os().collect());
-    telemetry::init(command.telemetry());
+    logging::init(command.telemetry());
     let hang_up = shutdown::on_hang_up()?;
     let shutdown = shutdown::on_signal()?;
     let mut running = pin!(agent_sim::run(command, shutdown.clone()));

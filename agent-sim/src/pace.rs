@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::shutdown::Shutdown;
+use common::process::shutdown::Shutdown;
 
 /// How many reports are sent per second.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -90,7 +90,7 @@ impl Pacer {
     }
 }
 
-pub use common::now_ms;
+pub use common::process::time::now_ms;
 
 #[cfg(test)]
 mod tests {

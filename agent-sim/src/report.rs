@@ -6,12 +6,9 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Parser;
 use common::{
     avro::Encoder,
-    config::Validate,
-    kafka, output,
+    kafka,
+    process::{config::Validate, logging, output, shutdown::Shutdown, time::moment_from_now},
     schema::{CheckFields, SiteAttackReport, SiteAttackVerdict},
-    shutdown::Shutdown,
-    telemetry,
-    time::moment_from_now,
 };
 use rdkafka::producer::FutureRecord;
 
@@ -87,18 +84,18 @@ pub struct Config {
     pub connection: connection::Args,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: logging::LogArgs,
 }
 
 impl Validate for Config {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = self.connection.mistakes();
+        let mut errors = self.connection.mistakes();
         for (name, value) in [("OBJECT", &self.object), ("--agent", &self.agent)] {
             if value.is_empty() {
-                mistakes.push(format!("{name}: must not be empty"));
+                errors.push(format!("{name}: must not be empty"));
             }
         }
-        mistakes
+        errors
     }
 }
 
@@ -146,9 +143,10 @@ impl From<Observation> for SiteAttackReport {
         Self {
             object_id: seen.object_id,
             agent_id: seen.agent_id,
-            verdict: match seen.sees_trouble {
-                true => SiteAttackVerdict::UnderAttack,
-                false => SiteAttackVerdict::Clear,
+            verdict: if seen.sees_trouble {
+                SiteAttackVerdict::UnderAttack
+            } else {
+                SiteAttackVerdict::Clear
             },
             observed_at_ms: seen.observed_at_ms,
             sequence: seen.sequence,
@@ -174,7 +172,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
                 config.connection.kafka.bootstrap_servers,
                 config.connection.registry.addresses(),
                 config.connection.topic(),
-                kafka::trouble().map(|why| format!(" The last error was: {why}")).unwrap_or_default()
+                kafka::last_connection_error().map(|why| format!(" The last error was: {why}")).unwrap_or_default()
             ),
         },
         () = shutdown.cancelled() => bail!("stopped before the report was acknowledged"),
@@ -190,7 +188,7 @@ async fn send(config: &Config) -> anyhow::Result<()> {
         schema.name
     );
     let encoder = Encoder::new(schema);
-    let writer = kafka::Writer::new(&config.connection.producer())
+    let writer = kafka::RecordWriter::new(&config.connection.producer())
         .context("the Kafka settings make no producer")?;
     let report = report(config, now_ms());
     let mut value = encoder.encode(&report)?;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use common::schema::{SiteAttackReport, SiteAttackVerdict};
+use common::schema::SiteAttackReport;
+use common::schema::SiteAttackVerdict;
 
 const WAVE: &str = include_str!("../samples/wave.ndjson");
 

@@ -1,13 +1,13 @@
 //! The metrics of the engine: one table, which `docs/reference/metrics.md` shows to operators.
 
-use common::metrics::{Kind, Metric};
+use common::process::metrics::{Metric, MetricKind, recorder};
 
 macro_rules! metrics {
     ($($constant:ident = $kind:ident $name:literal, $help:literal $(, $former:ident($($old:literal),+))?;)+) => {
         $(#[doc = $help] pub(crate) const $constant: &str = $name;)+
         /// All metrics of the engine.
         pub const METRICS: &[Metric] = &[
-            $(Metric::new($name, Kind::$kind, $help)$(.$former($($old),+))?),+
+            $(Metric::new($name, MetricKind::$kind, $help)$(.$former($($old),+))?),+
         ];
     };
 }
@@ -81,4 +81,11 @@ metrics! {
     STANDBY_LAG = Gauge "shared_state_standby_lag_records",
         "Changelog records that a standby lacks, by partition",
         formerly("standby_lag_records");
+}
+
+/// Starts the counters that processors update at 0, so that each instance exports them from its start.
+pub(crate) fn start_processor_counters() {
+    metrics::counter!(VOTES_EXPIRED).increment(0);
+    metrics::counter!(TRANSITIONS).increment(0);
+    recorder().start_at_zero(REPORTS_IGNORED, "reason", ["repeated", "outdated", "late"]);
 }

@@ -9,13 +9,17 @@ use std::{
 
 use clap::Parser;
 use common::{
-    config::{Validate, program},
+    avro::registry,
     http::{access, server},
-    kafka, registry, telemetry,
+    kafka,
+    process::{
+        config::{Validate, program},
+        logging,
+    },
 };
-use engine::{kafka::transactional::transactional, scenario::general::Scenario};
+use engine::{runtime::kafka::transactional::transactional, scenario::general::Scenario};
 
-use crate::{mapping::Mappings, rules::parse_lifetime};
+use crate::{incidents::rules::parse_lifetime, objects::mapping::Mappings};
 
 /// Turns the reports of agents into one trusted state per object, and answers a REST API on any instance
 ///
@@ -23,7 +27,7 @@ use crate::{mapping::Mappings, rules::parse_lifetime};
 /// Every flag can also be set by its environment variable, or in a TOML file under its own name (`quorum = 3`). A flag wins
 /// over the environment, the environment over the file.
 #[derive(Debug, Clone, Parser)]
-#[command(name = program(), version, after_help = examples())]
+#[command(name = program(), version)]
 // clap names a group after its struct. Without this, a scenario with a settings struct `Config` would have the same
 // group twice.
 #[group(skip)]
@@ -81,39 +85,22 @@ pub struct Config<S: Scenario> {
     pub mappings: Vec<PathBuf>,
     /// Who may do what
     #[command(flatten)]
-    pub access: access::Args,
+    pub access: access::AccessArgs,
     /// Settings of the application and its engine
     #[command(flatten)]
-    pub application: engine::instance::config::Args,
+    pub application: engine::runtime::instance::config::InstanceArgs,
     /// Settings of the Kafka clients
     #[command(flatten)]
-    pub kafka: kafka::Args,
+    pub kafka: kafka::KafkaArgs,
     /// Settings of the client of the schema registry
     #[command(flatten)]
-    pub registry: registry::Args,
+    pub registry: registry::RegistryArgs,
     /// Settings of the scenario
     #[command(flatten)]
     pub rules: S::Rules,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
-}
-
-fn examples() -> String {
-    let program = program();
-    // Only the shipped program can run files.
-    let files = match program.as_str() {
-        "state-service" if cfg!(feature = "files") => {
-            "\n\nWith --scenario FILE or --scenario site-down, it runs that scenario instead of site-attack. state-service check FILE checks such a file."
-        }
-        _ => "",
-    };
-    format!(
-        "Example: {program} --bootstrap-servers localhost:9092 --schema-registry-url http://localhost:8081\n\n\
-         {program} backtest shows what other rules would have done; see {program} backtest --help.\n\n\
-         {program} verify recomputes the published states; see {program} verify --help.\n\n\
-         {program} reset takes an application back to its beginning; see {program} reset --help.{files}"
-    )
+    pub telemetry: logging::LogArgs,
 }
 
 /// The settings that a service has even if it does not vote. [`Config`] has the same fields itself, because programs use
@@ -143,19 +130,19 @@ pub struct Common {
     pub accept_after_stop: Duration,
     /// Who may do what
     #[command(flatten)]
-    pub access: access::Args,
+    pub access: access::AccessArgs,
     /// Settings of the application and its engine
     #[command(flatten)]
-    pub application: engine::instance::config::Args,
+    pub application: engine::runtime::instance::config::InstanceArgs,
     /// Settings of the Kafka clients
     #[command(flatten)]
-    pub kafka: kafka::Args,
+    pub kafka: kafka::KafkaArgs,
     /// Settings of the client of the schema registry
     #[command(flatten)]
-    pub registry: registry::Args,
+    pub registry: registry::RegistryArgs,
     /// Settings of the logs
     #[command(flatten)]
-    pub telemetry: telemetry::Args,
+    pub telemetry: logging::LogArgs,
 }
 
 impl<S: Scenario> Config<S> {
@@ -197,10 +184,10 @@ impl<S: Scenario> Config<S> {
 
 impl<S: Scenario> Validate for Config<S> {
     fn validate(&self) -> Vec<String> {
-        let mut mistakes = self.common().mistakes();
-        mistakes.extend(S::check(&self.rules));
-        mistakes.extend(self.read_mappings().err().unwrap_or_default());
-        mistakes
+        let mut errors = self.common().mistakes();
+        errors.extend(S::check(&self.rules));
+        errors.extend(self.read_mappings().err().unwrap_or_default());
+        errors
     }
 }
 
@@ -227,15 +214,15 @@ impl Common {
 
     /// One sentence for each mistake in the settings.
     pub(crate) fn mistakes(&self) -> Vec<String> {
-        let mut mistakes = self.application.check();
-        mistakes.extend(self.kafka.mistakes(&transactional(&self.kafka, "check")));
+        let mut errors = self.application.check();
+        errors.extend(self.kafka.mistakes(&transactional(&self.kafka, "check")));
         let advertised = self.advertise.as_deref();
         if advertised.is_some_and(|url| !is_endpoint(&with_scheme(url, "http"))) {
             // Do not show the URL, because it can have a password.
             let why = "advertise: write an HTTP URL without a login, such as http://10.0.0.7:8080";
-            mistakes.push(why.to_owned());
+            errors.push(why.to_owned());
         }
-        mistakes
+        errors
     }
 }
 
@@ -282,9 +269,10 @@ fn reachable_from(brokers: &str, bound: SocketAddr) -> impl Iterator<Item = Sock
     let resolve = |broker: &str| {
         let broker = broker.trim();
         let address = broker.split_once("://").map_or(broker, |(_, rest)| rest);
-        let found = match address.contains(':') {
-            true => address.to_socket_addrs(),
-            false => (address, KAFKA_PORT).to_socket_addrs(),
+        let found = if address.contains(':') {
+            address.to_socket_addrs()
+        } else {
+            (address, KAFKA_PORT).to_socket_addrs()
         };
         found.ok()
     };

@@ -1,6 +1,6 @@
 use common::schema::{CheckCodec, SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackVerdict};
 use proptest::prelude::*;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::{profile::Settings, schema::Schema};

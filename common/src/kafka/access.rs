@@ -64,9 +64,10 @@ impl Access {
     #[must_use]
     pub fn of(allowed: impl Iterator<Item = Operation>) -> Self {
         let allowed: BTreeSet<Operation> = allowed.collect();
-        match allowed.contains(&Operation::Describe) {
-            true => Self::Allowed(allowed),
-            false => Self::Untold,
+        if allowed.contains(&Operation::Describe) {
+            Self::Allowed(allowed)
+        } else {
+            Self::Untold
         }
     }
 }
@@ -220,10 +221,11 @@ pub fn refuses_group(config: &ClientConfig, within: Duration) -> bool {
 /// # Safety
 /// `error` must be null or valid.
 unsafe fn access(error: *const rdsys::rd_kafka_error_t, allowed: &[AclOperation]) -> Access {
-    let code = match error.is_null() {
-        true => Code::RD_KAFKA_RESP_ERR_NO_ERROR,
+    let code = if error.is_null() {
+        Code::RD_KAFKA_RESP_ERR_NO_ERROR
+    } else {
         // SAFETY: the caller guarantees that a pointer that is not null is valid.
-        false => unsafe { rdsys::rd_kafka_error_code(error) },
+        unsafe { rdsys::rd_kafka_error_code(error) }
     };
     match code {
         Code::RD_KAFKA_RESP_ERR_NO_ERROR => {
@@ -247,9 +249,9 @@ fn operation(operation: AclOperation) -> Option<Operation> {
 }
 
 /// The event with librdkafka's answer to a request. Dropping it frees the event with everything in it.
-struct Answer(*mut rdsys::rd_kafka_event_t);
+struct AdminResult(*mut rdsys::rd_kafka_event_t);
 
-impl Drop for Answer {
+impl Drop for AdminResult {
     fn drop(&mut self) {
         // SAFETY: this struct owns the event, and `drop` runs once.
         unsafe { rdsys::rd_kafka_event_destroy(self.0) }
@@ -262,7 +264,7 @@ fn ask<C: ClientContext>(
     operation: AdminOp,
     within: Duration,
     send: impl FnOnce(*mut rdsys::rd_kafka_AdminOptions_t, *mut rdsys::rd_kafka_queue_t),
-) -> KafkaResult<Answer> {
+) -> KafkaResult<AdminResult> {
     let client = client.native_ptr();
     let within_ms = i32::try_from(within.as_millis()).unwrap_or(i32::MAX);
     // SAFETY: the client is alive. Each object created here is destroyed once, after its last use. librdkafka drops an
@@ -284,7 +286,7 @@ fn ask<C: ClientContext>(
             Code::RD_KAFKA_RESP_ERR__TIMED_OUT.into(),
         ));
     }
-    let answer = Answer(answer);
+    let answer = AdminResult(answer);
     // SAFETY: `answer` owns the event.
     match unsafe { rdsys::rd_kafka_event_error(answer.0) } {
         Code::RD_KAFKA_RESP_ERR_NO_ERROR => Ok(answer),
@@ -295,9 +297,10 @@ fn ask<C: ClientContext>(
 /// # Safety
 /// `pointer` is null or points to `len` elements that are valid for `'a`.
 unsafe fn array<'a, T>(pointer: *const T, len: usize) -> &'a [T] {
-    match pointer.is_null() {
-        true => &[],
+    if pointer.is_null() {
+        &[]
+    } else {
         // SAFETY: the caller guarantees that `pointer` is valid for `len` elements.
-        false => unsafe { slice::from_raw_parts(pointer, len) },
+        unsafe { slice::from_raw_parts(pointer, len) }
     }
 }

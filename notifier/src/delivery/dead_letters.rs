@@ -5,28 +5,23 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use common::{
-    avro::Encoder,
-    kafka, now_ms,
-    record::Record,
-    registry::Registry,
+    avro::{Encoder, registry::Registry},
+    kafka::{RecordWriter, record::TopicRecord},
+    now_ms,
     schema::{DEAD_LETTER, DeadLetter},
 };
 use rdkafka::{error::KafkaError, producer::FutureRecord};
 use tokio::{sync::OnceCell, time::timeout};
 
-use crate::Config;
+use crate::config::{Config, Timeouts};
 
 /// The reason of a dead letter that contains a refused message.
 pub(crate) const MAIL_REFUSED: &str = "mail-refused";
 
-/// Timeout for the registry when a refused message must be stored. The recipient gets no other message during this
-/// time.
-const REGISTRY_PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 30 });
-
 /// The writer of the notifier's dead-letter topic.
 pub(crate) struct DeadLetters {
     topic: String,
-    writer: kafka::Writer,
+    writer: RecordWriter,
     registry: Registry,
     /// Created in the background, so that a notifier can start without the registry.
     encoder: OnceCell<Encoder<DeadLetter>>,
@@ -36,7 +31,7 @@ impl DeadLetters {
     /// Creates the writer. The topic must exist.
     pub(crate) fn new(config: &Config, registry: Registry) -> Result<Self> {
         let settings = config.kafka.producer("notifier");
-        let writer = kafka::Writer::new(&settings)
+        let writer = RecordWriter::new(&settings)
             .context("cannot create a producer with these Kafka settings")?;
         Ok(Self {
             topic: config.dead_letters(),
@@ -54,7 +49,12 @@ impl DeadLetters {
 
     /// Writes `record` with its reason. Retries until the brokers have stored the dead letter, or the future is
     /// dropped.
-    pub(crate) async fn write(&self, record: &Record, reason: &str, detail: &str) -> Result<()> {
+    pub(crate) async fn write(
+        &self,
+        record: &TopicRecord,
+        reason: &str,
+        detail: &str,
+    ) -> Result<()> {
         let letter = letter(record.clone(), reason, detail);
         let value = self.encoder().await.encode(&letter)?;
         while let Err(error) = self.store(&letter, &value).await {
@@ -67,8 +67,14 @@ impl DeadLetters {
     /// Writes a message that a server has refused for good. The key is the recipient's address, and the value is the
     /// message. A message has no source record. So the dead letter names its own topic as the source, and partition and
     /// offset are -1.
-    pub(crate) async fn write_message(&self, to: &str, bytes: &[u8], detail: &str) -> Result<()> {
-        let record = Record {
+    pub(crate) async fn write_message(
+        &self,
+        to: &str,
+        bytes: &[u8],
+        detail: &str,
+        timeouts: Timeouts,
+    ) -> Result<()> {
+        let record = TopicRecord {
             topic: self.topic.clone(),
             partition: -1,
             offset: -1,
@@ -77,7 +83,7 @@ impl DeadLetters {
             value: Some(bytes.to_vec()),
         };
         let letter = letter(record, MAIL_REFUSED, detail);
-        let encoder = timeout(REGISTRY_PATIENCE, self.encoder()).await;
+        let encoder = timeout(timeouts.registry, self.encoder()).await;
         let encoder = encoder.context("the schema registry does not answer")?;
         self.store(&letter, &encoder.encode(&letter)?).await?;
         Ok(())
@@ -90,7 +96,7 @@ impl DeadLetters {
     }
 }
 
-fn letter(record: Record, reason: &str, detail: &str) -> DeadLetter {
+fn letter(record: TopicRecord, reason: &str, detail: &str) -> DeadLetter {
     DeadLetter {
         topic: record.topic,
         partition: record.partition,

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use common::kafka;
+use common::kafka::{self, KafkaArgs};
 use e2e::Application;
-use engine::kafka::fetch::{Fetched, Fetcher};
+use engine::runtime::kafka::fetch::{Fetched, Fetcher};
 use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::Consumer as _;
@@ -16,8 +16,8 @@ const READ: Duration = Duration::from_mins(3);
 
 /// Settings of Kafka clients for these brokers.
 #[must_use]
-pub fn clients(bootstrap: &str) -> kafka::Args {
-    kafka::Args {
+pub fn clients(bootstrap: &str) -> KafkaArgs {
+    KafkaArgs {
         bootstrap_servers: bootstrap.to_owned(),
         kafka: Vec::new(),
     }

@@ -1,4 +1,4 @@
-use common::config::{self, Error};
+use common::process::config::{self, ConfigError};
 
 use super::*;
 
@@ -9,8 +9,8 @@ fn config(args: &[&str]) -> Result<Config, Vec<String>> {
         .map(Into::into)
         .collect();
     config::try_parse(args).map_err(|error| match error {
-        Error::Invalid(mistakes) => mistakes,
-        Error::Clap(error) => vec![error.to_string()],
+        ConfigError::Invalid(mistakes) => mistakes,
+        ConfigError::Clap(error) => vec![error.to_string()],
     })
 }
 

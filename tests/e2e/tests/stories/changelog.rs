@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use common::kafka;
+use common::kafka::KafkaArgs;
 use common::schema::{SiteAttackVerdict::UnderAttack, State};
 use e2e::api::{Cluster, Set};
 use e2e::topics::Record;
 use e2e::{Application, PATIENCE, story, story_of, until};
-use engine::worker::commit::{Missing, missing};
+use engine::runtime::worker::commit::{MissingRecord, missing};
 use rdkafka::admin::AdminOptions;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -146,7 +146,7 @@ async fn a_record_that_was_not_committed_is_not_there() -> Result<()> {
         let (_, committed) = topics
             .produce(&changelog, Some(0), Some(b"o"), None)
             .await?;
-        let kafka = kafka::Args {
+        let kafka = KafkaArgs {
             bootstrap_servers: app.bootstrap().to_owned(),
             kafka: Vec::new(),
         };
@@ -154,7 +154,7 @@ async fn a_record_that_was_not_committed_is_not_there() -> Result<()> {
             let config = kafka.consumer("e2e", app.id());
             missing(config, &changelog, &BTreeMap::from([(0, offset)]))
         };
-        let gone = |offset, open| Ok(BTreeMap::from([(0, Missing { offset, open })]));
+        let gone = |offset, open| Ok(BTreeMap::from([(0, MissingRecord { offset, open })]));
         let seen = look(committed);
         ensure!(seen == Ok(BTreeMap::new()), "{seen:?}");
         let transaction = transaction(app, &changelog, 3)?;

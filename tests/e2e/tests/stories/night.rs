@@ -12,7 +12,7 @@ use common::{
         SiteAttackVerdict::{self, Clear, UnderAttack},
     },
 };
-use e2e::{Application, PATIENCE, story, until};
+use e2e::{Application, PATIENCE, require, story, until};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use reqwest::Method;
@@ -125,7 +125,7 @@ async fn archived(app: &Application) -> Result<BTreeMap<(String, String), Vec<St
     let decoder = common::avro::Decoder::<IncidentMessage>::new(INCIDENT_MESSAGE)?;
     let mut told: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for record in topics.read(&topics.names().incidents).await? {
-        let (id, datum) = common::wire::split(record.value.as_deref().context("no value")?)?;
+        let (id, datum) = common::avro::wire::split(record.value.as_deref().context("no value")?)?;
         let schema = topics.registry().resolve(id).await?;
         if schema.name.ends_with("IncidentMessage") {
             let message = decoder.decode(&schema, datum)?;
@@ -265,12 +265,7 @@ async fn night(app: &Application, says: watch::Sender<(SiteAttackVerdict, usize)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_night_is_four_mails_and_one_page_for_each_site() -> Result<()> {
-    if !Path::new(ALERTMANAGER).exists() {
-        eprintln!(
-            "NOT TESTED: Alertmanager is missing; `apt-get install prometheus-alertmanager` as root installs it"
-        );
-        return Ok(());
-    }
+    require(&[ALERTMANAGER, "--version"], "prometheus-alertmanager")?;
     story("night", async |app| {
         let (says, heard) = watch::channel((Clear, 0));
         tokio::select! {

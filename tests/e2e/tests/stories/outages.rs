@@ -31,22 +31,17 @@ async fn without_a_registry_reports_wait_and_none_is_a_dead_letter() -> Result<(
             .registry()
             .encoder(&reports, common::schema::SITE_ATTACK_REPORT)
             .await;
-        let mut value = common::wire::header(schema.id);
+        let mut value = common::avro::wire::header(schema.id);
         value.push(0); // an empty region
         value.extend_from_slice(
-            &same.encode(&report(SITE, "waf-1", Clear, 1))?[common::wire::HEADER_LEN..],
+            &same.encode(&report(SITE, "waf-1", Clear, 1))?[common::avro::wire::HEADER_LEN..],
         );
 
         registry.pause().await?;
         topics
             .produce(&reports, None, Some(SITE.as_bytes()), Some(&value))
             .await?;
-        let look = async || {
-            Ok(service
-                .log()
-                .lines_with("records wait for their schema")
-                .len())
-        };
+        let look = async || Ok(service.log().lines_with("looking up a schema").len());
         until("it has been read and waits", PATIENCE, look, |n| *n > 0).await?;
         let api = service.api().await?;
         ensure!(api.get(SITE).await?.is_none(), "nobody can know it yet");
@@ -111,15 +106,11 @@ async fn without_kafka_it_says_so_and_goes_on_when_it_is_back() -> Result<()> {
             why.contains("Kafka does not confirm")
         })
         .await?;
-        if Browser::is_installed() {
-            let browser = Browser::open(app, (1_200, 600), &[]).await?;
-            browser.go(&service.url().await?).await?;
-            shows(&browser, "#rows", bank).await?;
-            shows(&browser, "#live", "NOT LIVE").await?;
-            browser.close().await?;
-        } else {
-            eprintln!("NOT TESTED: the page during the outage, because Chromium is missing");
-        }
+        let browser = Browser::open(app, (1_200, 600), &[]).await?;
+        browser.go(&service.url().await?).await?;
+        shows(&browser, "#rows", bank).await?;
+        shows(&browser, "#live", "NOT LIVE").await?;
+        browser.close().await?;
 
         kafka.start_broker(0).await?;
         service.ready().await?;

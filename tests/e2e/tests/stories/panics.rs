@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, anyhow, ensure};
-use common::{config::try_parse, shutdown::Shutdown};
+use common::process::{config::try_parse, shutdown::Shutdown};
 use e2e::{Application, PATIENCE, Topics, story, until};
 use engine::{
+    runtime::worker::now_ms,
     scenario::{Decision, Opinion, Scenario, majority},
-    worker::now_ms,
 };
 use my_scenario::{MyScenario, Report, State};
 

@@ -1,0 +1,96 @@
+//! The commands of operators: how the arguments of a request become the record of each command.
+//!
+//! To offer a command in the API, add it to `operator_commands!` here, and add a route in `api/routes.rs`.
+
+use common::schema::{self, Command, Verdict};
+
+use super::{ObjectError, ObjectResult};
+
+/// The latest end that an override, an acknowledgement or a silence can have, in ms from now: a hundred years.
+const MAX_DURATION_MS: i64 = 36_525 * 24 * 3_600_000;
+
+/// What an operator sends with a command. Each command takes the arguments that it needs.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CommandArguments {
+    pub(crate) operator: Option<String>,
+    pub(crate) verdict: Option<String>,
+    pub(crate) note: Option<String>,
+    /// How long the effect lasts, such as `15m`.
+    pub(crate) expires_in: Option<String>,
+}
+
+/// A command that the API accepts.
+pub(crate) trait OperatorCommand: Command + Sized + Send + Sync + 'static {
+    /// Does release 0.1 lack this command? Then it is refused while an instance of that release runs. If that instance
+    /// owned the object, it would write a dead letter, but a waiting client would hear that the command was applied.
+    const NEEDS_UPGRADE: bool;
+
+    /// Checks the arguments, and creates the record. `V` is the scenario's type of verdicts.
+    fn build<V: Verdict>(id: String, arguments: CommandArguments) -> ObjectResult<Self>;
+}
+
+/// Implements [`OperatorCommand`]. Each entry has the fields of the record besides `object_id`, `operator` and
+/// `issued_at_ms`, made from the arguments `given`, the time `now_ms` and the type of verdicts `V`.
+macro_rules! operator_commands {
+    (|$given:ident, $now_ms:ident| $($command:ident($needs_upgrade:expr) { $($fields:tt)* })*) => {$(
+        impl OperatorCommand for schema::$command {
+            const NEEDS_UPGRADE: bool = $needs_upgrade;
+
+            fn build<V: Verdict>(object_id: String, $given: CommandArguments) -> ObjectResult<Self> {
+                let $now_ms = common::process::time::now_ms();
+                Ok(Self { object_id, operator: $given.operator, issued_at_ms: $now_ms, $($fields)* })
+            }
+        }
+    )*};
+}
+
+const IN_FIRST_RELEASE: bool = false;
+const ADDED_LATER: bool = true;
+
+operator_commands! { |given, now_ms|
+    SetState(IN_FIRST_RELEASE) {
+        verdict: known_verdict::<V>(given.verdict.unwrap_or_default())?,
+        note: given.note,
+        expires_at_ms: expiry(given.expires_in, now_ms)?,
+    }
+    ClearOverride(IN_FIRST_RELEASE) {}
+    DeleteObject(IN_FIRST_RELEASE) {}
+    SetAcknowledgement(ADDED_LATER) {
+        note: given.note,
+        expires_at_ms: expiry(given.expires_in, now_ms)?,
+    }
+    ClearAcknowledgement(ADDED_LATER) {}
+    SetSilence(ADDED_LATER) {
+        note: given.note,
+        expires_at_ms: expiry(given.expires_in, now_ms)?.ok_or_else(|| {
+            ObjectError::invalid("expires_in is missing: say how long the silence lasts, for example 2h")
+        })?,
+    }
+    ClearSilence(ADDED_LATER) {}
+}
+
+fn known_verdict<V: Verdict>(verdict: String) -> ObjectResult<String> {
+    if V::named(&verdict).is_some() {
+        return Ok(verdict);
+    }
+    let names: Vec<&str> = V::all().iter().map(|verdict| verdict.name()).collect();
+    let why = format!(
+        "{verdict:?} is not a verdict; choose one of {}",
+        names.join(", ")
+    );
+    Err(ObjectError::Invalid(why))
+}
+
+/// The time at which `expires_in` has passed, in ms since 1970.
+fn expiry(expires_in: Option<String>, now_ms: i64) -> ObjectResult<Option<i64>> {
+    let Some(text) = expires_in else {
+        return Ok(None);
+    };
+    let malformed = |why: &str| ObjectError::Malformed(format!("expires_in={text:?}: {why}"));
+    let lasts = humantime::parse_duration(&text);
+    let lasts = lasts.map_err(|error| malformed(&format!("{error}; write it as 15m or 2h")))?;
+    let lasts = i64::try_from(lasts.as_millis()).ok();
+    let lasts = lasts.filter(|ms| (1..=MAX_DURATION_MS).contains(ms));
+    let lasts = lasts.ok_or_else(|| malformed("at least 1ms, at most 100years"))?;
+    Ok(Some(now_ms.saturating_add(lasts)))
+}
