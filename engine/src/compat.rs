@@ -175,11 +175,3 @@ pub(crate) mod in_scenario {
         };
     }
 }
-
-// Items that only earlier releases use.
-
-impl epoch::Destination {
-    #[doc(hidden)]
-    #[allow(non_upper_case_globals, reason = "it was a variant")]
-    pub const Incidents: Self = Self::Archive;
-}

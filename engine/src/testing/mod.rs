@@ -252,7 +252,7 @@ impl<S: Scenario> TestDriver<S> {
     /// # Panics
     /// Panics if such a record is not an event.
     pub fn incident_events(&mut self) -> Vec<IncidentEvent> {
-        self.take_values(|to| to == Destination::Archive)
+        self.take_values(|to| to == Destination::ARCHIVE)
     }
 
     /// The committed row of an object, decoded. Like a query, it accepts any spelling of the id.

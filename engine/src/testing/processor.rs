@@ -326,7 +326,7 @@ impl<P: Processor> ProcessorDriver<P> {
             (Destination::States, Some(value)) => format!("{key} is {}", self.describe(value)),
             (Destination::States, None) => format!("{key} is deleted"),
             (Destination::DeadLetters(reason), _) => format!("dead letter: {}", reason.name()),
-            (Destination::Archive, value) => self.describe(value.unwrap_or_default()),
+            (Destination::ARCHIVE, value) => self.describe(value.unwrap_or_default()),
             (Destination::Source { partition }, _) => format!("sent to partition {partition}"),
         }
     }

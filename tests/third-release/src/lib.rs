@@ -1,7 +1,7 @@
 //! Programs written against the third release, `c12bd5b`. **Do not adapt them**: where they no longer compile or pass, a
 //! later release has broken the programs of its users.
 //!
-//! `paths` names every public item. The other modules are that release's own examples with their tests: a
+//! `paths` names every public item, and `signatures` calls functions. The other modules are that release's own examples with their tests: a
 //! `Scenario`, a `general::Scenario` and a `Service`.
 //! The functions are what a `main` calls. They need Kafka, so they are only compiled. `#[inline]` saves the time for
 //! generating their code.
@@ -16,6 +16,7 @@ use state_service::processor;
 #[path = "../agent-monitor/src/lib.rs"]
 pub mod agent_monitor;
 mod paths;
+mod signatures;
 #[path = "../template/src/lib.rs"]
 pub mod template;
 #[path = "../threat-level/src/lib.rs"]

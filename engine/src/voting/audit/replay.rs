@@ -124,7 +124,7 @@ impl<S: Scenario> Replay<S> {
         for output in epoch.outputs.iter() {
             match (output.to, output.value) {
                 (Destination::DeadLetters(_), _) => self.found.rejected += 1,
-                (Destination::Archive, Some(value)) => {
+                (Destination::ARCHIVE, Some(value)) => {
                     let IncidentEvent {
                         object_id,
                         event,

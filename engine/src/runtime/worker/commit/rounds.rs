@@ -92,7 +92,7 @@ impl Sent<'_> {
             let (topic, partition) = match to {
                 Destination::States => (topics.states, Some(self.task.partition)),
                 Destination::DeadLetters(_) => (topics.dead_letters, None),
-                Destination::Archive => match topics.archive {
+                Destination::ARCHIVE => match topics.archive {
                     Some(archive) => (archive, None),
                     None => continue,
                 },
