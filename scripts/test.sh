@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Checks a change, with the fastest checks first. Stops at the first one that fails, and then prints how long each took.
 #
-#   scripts/test.sh        format, lints, all unit tests, and the stories that show each promise of docs/explanations/reliability.md
-#   scripts/test.sh all    also every other story, the test servers' own tests, the promises on an older Kafka, counted
+#   scripts/test.sh        format, lints, all unit tests, and the end-to-end tests that show each promise of docs/explanations/reliability.md
+#   scripts/test.sh all    also every other end-to-end test, the test servers' own tests, the promises on an older Kafka, counted
 #                          instructions, and random faults
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -61,15 +61,15 @@ needs_servers=(tests/servers tests/faults tests/e2e)
 mapfile -t other_crates < <(git ls-files '*Cargo.toml' | xargs dirname | grep -vxF "$(printf '%s\n' "${needs_servers[@]}")")
 mapfile -t without_servers < <(test_targets "${other_crates[@]}")
 mapfile -t of_servers < <(test_targets tests/servers tests/faults)
-mapfile -t stories < <(test_targets tests/e2e)
+mapfile -t end_to_end < <(test_targets tests/e2e)
 
-# The manual names a story for each promise.
+# The manual names a test for each promise.
 mapfile -t promises < <(sed -n '/^## What is guaranteed/,/^## How/p' docs/explanations/reliability.md | grep -o '`[a-z_]*::[a-z0-9_:]*`' | tr -d '`' | sort -u)
 test_promises() {
   local known unknown
-  known=$(cargo test --locked --workspace --test=stories -- --list | sed -n 's/: test$//p')
+  known=$(cargo test --locked --workspace --test=end_to_end -- --list | sed -n 's/: test$//p')
   unknown=$(printf '%s\n' "${promises[@]}" | grep -vxF "$known") && { echo "docs/explanations/reliability.md names a test that does not exist: $unknown"; return 1; }
-  "$target/debug/test-servers" exec -- cargo test --locked --workspace --test=stories -- --exact "${promises[@]}"
+  "$target/debug/test-servers" exec -- cargo test --locked --workspace --test=end_to_end -- --exact "${promises[@]}"
 }
 
 test_promises_on_older_kafka() (
@@ -87,35 +87,35 @@ install_postfix() { # for one of the end-to-end tests; needs Debian and root
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
       postfix sasl2-bin libsasl2-modules >/dev/null && return
   fi
-  echo "Postfix cannot be installed here. The story about it will fail."
+  echo "Postfix cannot be installed here. The test about it will fail."
 }
 
-install_monitors() { # for the stories with real monitors; needs Debian and root
+install_monitors() { # for the tests with real monitors; needs Debian and root
   local program missing=()
   for program in prometheus prometheus-alertmanager prometheus-blackbox-exporter; do
     [ -x "/usr/bin/$program" ] || missing+=("$program")
   done
   if [ ${#missing[@]} = 0 ]; then return; fi
   if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    # Debian would start servers that listen on all addresses. The stories start their own.
+    # Debian would start servers that listen on all addresses. The tests start their own.
     mkdir -p /etc/systemd/system
     for program in "${missing[@]}"; do ln -sf /dev/null "/etc/systemd/system/$program.service"; done
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
       "${missing[@]}" >/dev/null && return
   fi
-  echo "${missing[*]} cannot be installed here. The stories with them will fail."
+  echo "${missing[*]} cannot be installed here. The tests with them will fail."
 }
 
-install_chromium() { # for the stories about the page; needs Debian and root
+install_chromium() { # for the tests about the page; needs Debian and root
   if [ -x /usr/bin/chromium ] && [ -x /usr/bin/chromedriver ]; then return; fi
   if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
       chromium chromium-driver >/dev/null && return
   fi
-  echo "Chromium cannot be installed here. The stories about the page will fail."
+  echo "Chromium cannot be installed here. The tests about the page will fail."
 }
 
-install_clients() { # for the story with real clients; needs Debian and root
+install_clients() { # for the test with real clients; needs Debian and root
   local missing=()
   /usr/bin/python3 -c 'import requests' 2>/dev/null || missing+=(python3-requests)
   command -v javac >/dev/null || missing+=(default-jdk-headless)
@@ -124,10 +124,10 @@ install_clients() { # for the story with real clients; needs Debian and root
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
       "${missing[@]}" >/dev/null && return
   fi
-  echo "${missing[*]} cannot be installed here. The story with these clients will fail."
+  echo "${missing[*]} cannot be installed here. The test with these clients will fail."
 }
 
-unpack_proxies() { # for the story with proxies; needs Debian
+unpack_proxies() { # for the test with proxies; needs Debian
   # The packages are only unpacked, because their installation would start servers on port 80.
   local folder=$target/proxies proxy
   PATH=$PATH:$folder/usr/bin:$folder/usr/sbin
@@ -136,7 +136,7 @@ unpack_proxies() { # for the story with proxies; needs Debian
       mkdir -p "$folder" && cd "$folder" &&
         { apt-get download -qq "$proxy" || { apt-get update -qq && apt-get download -qq "$proxy"; }; } &&
         dpkg-deb --extract "$proxy"_*.deb . && rm "$proxy"_*.deb
-    ) || echo "$proxy cannot be downloaded here. The story with it will fail."
+    ) || echo "$proxy cannot be downloaded here. The test with it will fail."
   done
 }
 
@@ -163,9 +163,9 @@ stage "lints of JavaScript, Python and shell" scripts/lint/run.sh
 stage "the modules of the page" node --test state-service/tests/page/*.test.js
 stage "lints and build" cargo build --locked --workspace --all-targets
 stage "unit, property and golden tests" cargo test --locked --workspace --lib --bins "${without_servers[@]}"
-stage "Prometheus and Alertmanager for some stories" install_monitors
+stage "Prometheus and Alertmanager for some tests" install_monitors
 if [ "$all" != all ]; then
-  stage "a story for each promise, on real servers" test_promises
+  stage "a test for each promise, on real servers" test_promises
   exit
 fi
 PROMTOOL=$(scripts/promtool.sh)
@@ -175,12 +175,12 @@ stage "the linters' own tests" scripts/lint/test.sh
 stage "doc tests" cargo test --locked --workspace --doc
 stage "a new scenario" try_new_scenario
 stage "the test servers' own tests" cargo test --locked --workspace "${of_servers[@]}"
-stage "Postfix for a story" install_postfix
-stage "Chromium for some stories" install_chromium
-stage "Python requests and Java for a story" install_clients
-stage "Caddy and nginx for a story" unpack_proxies
-stage "all stories, on real servers" "$target/debug/test-servers" exec -- cargo test --locked --workspace "${stories[@]}"
-stage "a story for each promise, on Kafka 3.7" test_promises_on_older_kafka
+stage "Postfix for a test" install_postfix
+stage "Chromium for some tests" install_chromium
+stage "Python requests and Java for a test" install_clients
+stage "Caddy and nginx for a test" unpack_proxies
+stage "all end-to-end tests, on real servers" "$target/debug/test-servers" exec -- cargo test --locked --workspace "${end_to_end[@]}"
+stage "a test for each promise, on Kafka 3.7" test_promises_on_older_kafka
 if [ "$(uname -sm)" = "Linux x86_64" ]; then
   stage "instructions of a report" env -u RUSTC_WORKSPACE_WRAPPER scripts/instructions.sh
 else

@@ -8,7 +8,7 @@ use crate::cast::{AGENTS, BLOG, Cast, SHOP, SITES};
 use crate::narrator::{Narrator, seconds};
 use crate::takeover;
 use e2e::api::{Api, Set};
-use e2e::{Application, PATIENCE, eventually, until};
+use e2e::{Application, TIMEOUT, eventually, until};
 
 pub(crate) const CLEAR: &str = "CLEAR";
 pub(crate) const UNDER_ATTACK: &str = "UNDER_ATTACK";
@@ -59,7 +59,7 @@ async fn reports_flow(app: &Application, cast: &mut Cast, narrator: &mut Narrato
         "both instances process reports",
         until(
             "both instances process reports",
-            PATIENCE,
+            TIMEOUT,
             async || counts(&apis).await,
             |counts| counts.iter().all(|count| *count > 20.0),
         ),
@@ -77,7 +77,7 @@ async fn reports_flow(app: &Application, cast: &mut Cast, narrator: &mut Narrato
         Ok(())
     };
     let what = "every site is CLEAR";
-    narrator.step(what, eventually(what, PATIENCE, quiet)).await
+    narrator.step(what, eventually(what, TIMEOUT, quiet)).await
 }
 
 async fn counts(apis: &[Api; 2]) -> Result<[f64; 2]> {
@@ -103,7 +103,7 @@ async fn turns(api: &Api, narrator: &Narrator, verdict: &str) -> Result<State> {
     let look = async || api.state(SHOP).await;
     let wanted = |state: &State| state.verdict == verdict && state.basis == Basis::Votes;
     narrator
-        .step(&what, until(&what, PATIENCE, look, wanted))
+        .step(&what, until(&what, TIMEOUT, look, wanted))
         .await
 }
 
@@ -121,7 +121,7 @@ async fn mail(cast: &Cast, narrator: &mut Narrator, title: &str, verdict: &str) 
     let begin = format!("{} {SHOP}", verdict.replace('_', " "));
     let wanted = |mail: &Message| mail.subject().starts_with(&begin);
     let mail = narrator
-        .step(&what, cast.mail.wait_for(wanted, PATIENCE))
+        .step(&what, cast.mail.wait_for(wanted, TIMEOUT))
         .await?;
     narrator.note(&format!("Subject: {}", narrator.strong(mail.subject())));
     narrator.note(&format!("To:      {}", mail.to.join(", ")));
@@ -227,7 +227,7 @@ async fn nothing_else(app: &Application, cast: &Cast, narrator: &mut Narrator) -
         let group = format!("{}.notifier", app.id());
         let look = async || topics.committed(&group, &topics.names().states).await;
         let done = "the notifier has committed every state";
-        until(done, PATIENCE, look, |at| {
+        until(done, TIMEOUT, look, |at| {
             let mut last = last.iter();
             last.all(|(partition, offset)| at.get(partition) > Some(offset))
         })

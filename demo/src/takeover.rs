@@ -9,7 +9,7 @@ use crate::cast::{AGENTS, Cast, SHOP};
 use crate::narrator::{Narrator, seconds};
 use crate::scenes::UNDER_ATTACK;
 use e2e::api::{Api, Cluster};
-use e2e::{Application, PATIENCE, eventually, until};
+use e2e::{Application, TIMEOUT, eventually, until};
 
 /// Kills the instance that owns the attacked shop, and checks that the other instance takes over with the same state.
 /// Returns the name of the killed instance.
@@ -29,7 +29,7 @@ pub(crate) async fn the_owner_dies(cast: &mut Cast, narrator: &mut Narrator) -> 
     let what = format!("{SHOP} is served again, with the very same state");
     let look = async || survivor.state(SHOP).await;
     let served = async {
-        let after = eventually(&what, PATIENCE, look).await?;
+        let after = eventually(&what, TIMEOUT, look).await?;
         let took = killed.elapsed();
         goes_on(&before, &after)?;
         Ok(took)
@@ -45,12 +45,10 @@ pub(crate) async fn the_owner_dies(cast: &mut Cast, narrator: &mut Narrator) -> 
     let what = "the survivor processes every partition";
     let look = async || survivor.cluster().await;
     let all = |seen: &Cluster| seen.running_at(&seen.instance) == seen.partitions as usize;
-    narrator
-        .step(what, until(what, PATIENCE, look, all))
-        .await?;
+    narrator.step(what, until(what, TIMEOUT, look, all)).await?;
     let what = "reports keep being counted";
     let look = async || self::processed(&survivor).await;
-    let more = until(what, PATIENCE, look, |now| *now > processed + 50.0);
+    let more = until(what, TIMEOUT, look, |now| *now > processed + 50.0);
     narrator.step(what, more).await?;
     Ok(owner.to_owned())
 }
@@ -92,7 +90,7 @@ pub(crate) async fn the_dead_come_back(
         Ok(())
     };
     narrator
-        .step(what, eventually(what, PATIENCE, shared))
+        .step(what, eventually(what, TIMEOUT, shared))
         .await?;
     let same = async { goes_on(&apis[0].state(SHOP).await?, &apis[1].state(SHOP).await?) };
     let what = format!("{SHOP} is the same at both");
@@ -124,7 +122,7 @@ async fn agreement(api: &Api) -> Result<()> {
     let all = |verdicts: &Vec<serde_json::Value>| {
         verdicts.len() == AGENTS && verdicts.iter().all(|v| v == UNDER_ATTACK)
     };
-    until("all agents agree", PATIENCE, look, all).await?;
+    until("all agents agree", TIMEOUT, look, all).await?;
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use test_servers::process::{Process, Program};
 
-use crate::story::{PATIENCE, eventually};
+use crate::runner::{TIMEOUT, eventually};
 use crate::{Application, Log, api};
 
 const DRIVER: &str = "/usr/bin/chromedriver";
@@ -46,9 +46,9 @@ impl Browser {
             port.map(|port| port.trim_end_matches('.').to_owned())
                 .context("no port")
         };
-        let port = eventually("chromedriver listens", PATIENCE, look).await?;
+        let port = eventually("chromedriver listens", TIMEOUT, look).await?;
         let mut browser = Self {
-            client: api::client_builder().timeout(PATIENCE).build()?,
+            client: api::client_builder().timeout(TIMEOUT).build()?,
             session: format!("http://127.0.0.1:{port}/session"),
             _driver: driver,
         };

@@ -1,6 +1,6 @@
 //! The harness of the end-to-end tests: real Kafka, a schema registry, and the programs of this workspace.
 //!
-//! - [`story`]: runs a test, and prints the ends of all logs if it fails.
+//! - [`run_test`]: runs a test, and prints the ends of all logs if it fails.
 //! - [`Application`]: a unique application id, the addresses of the servers, and a folder for state and logs.
 //! - [`Service`]: a state service or notifier, which can be killed, stopped, suspended and restarted.
 //! - [`Agents`]: a running `agent-sim`.
@@ -11,16 +11,16 @@
 //!
 //! ```no_run
 //! # async fn example() -> anyhow::Result<()> {
-//! use e2e::{PATIENCE, story, until};
+//! use e2e::{TIMEOUT, run_test, until};
 //!
-//! story("attack", async |app| {
+//! run_test("attack", async |app| {
 //!     let a = app.state_service("a", &[("quorum", "1")])?;
 //!     a.ready().await?;
 //!     let report = ["report", "shop.example.com", "UNDER_ATTACK", "--agent", "me"];
 //!     app.agents("me", &report)?.finished().await?;
 //!     let api = a.api().await?;
 //!     let verdict = async || Ok(api.get("shop.example.com").await?.map(|state| state.verdict));
-//!     until("the site is under attack", PATIENCE, verdict, |v| {
+//!     until("the site is under attack", TIMEOUT, verdict, |v| {
 //!         v.as_deref() == Some("UNDER_ATTACK")
 //!     })
 //!     .await?;
@@ -37,8 +37,8 @@ mod browser;
 mod flags;
 mod log;
 mod metrics;
+mod runner;
 mod service;
-mod story;
 pub mod topics;
 
 pub use api::Api;
@@ -47,6 +47,6 @@ pub use binaries::{binary, require};
 pub use browser::Browser;
 pub use log::Log;
 pub use metrics::Metrics;
+pub use runner::{TIMEOUT, eventually, run_test, run_test_with, shared_servers, until};
 pub use service::{Agents, Service};
-pub use story::{PATIENCE, eventually, shared_servers, story, story_of, until};
 pub use topics::{Topics, published};

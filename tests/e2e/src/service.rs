@@ -8,7 +8,7 @@ use reqwest::{Client, StatusCode};
 use test_servers::process::{Process, Program, Signal, tail};
 
 use crate::api::{self, Api};
-use crate::story::{PATIENCE, eventually};
+use crate::runner::{TIMEOUT, eventually};
 use crate::{Log, Metrics, binary};
 
 /// Everything that is needed to start or restart a program.
@@ -87,7 +87,7 @@ impl Service {
             let address = address.with_context(|| self.end_of_log())?;
             Ok(format!("http://{address}"))
         };
-        eventually(&what, PATIENCE, look).await
+        eventually(&what, TIMEOUT, look).await
     }
 
     /// A client for the REST API of this service.
@@ -112,7 +112,7 @@ impl Service {
             ensure!(status == StatusCode::OK, "{status} {text}");
             Ok(())
         };
-        let ready = eventually(&what, PATIENCE, look).await;
+        let ready = eventually(&what, TIMEOUT, look).await;
         ready.with_context(|| self.end_of_log())
     }
 
@@ -147,7 +147,7 @@ impl Service {
     /// Stops the service with SIGTERM, waits until it has ended, and returns its exit code.
     ///
     /// # Errors
-    /// The service is not running, or does not end within [`PATIENCE`].
+    /// The service is not running, or does not end within [`TIMEOUT`].
     pub async fn terminate(&mut self) -> Result<i32> {
         let process = self.process.take();
         let process = process.with_context(|| self.not_running())?;
@@ -264,7 +264,7 @@ async fn terminate(mut process: Process, name: &str) -> Result<i32> {
     process.signal(Signal::TERM)?;
     // Send the signal twice, like some programs, for example `timeout`. The second call fails if the program has ended.
     drop(process.signal(Signal::TERM));
-    let ended = process.wait(PATIENCE).await?;
-    let status = ended.with_context(|| format!("{name} still runs {PATIENCE:?} after SIGTERM"))?;
+    let ended = process.wait(TIMEOUT).await?;
+    let status = ended.with_context(|| format!("{name} still runs {TIMEOUT:?} after SIGTERM"))?;
     status.code().context("its wrapper was killed")
 }

@@ -27,7 +27,7 @@ use rdkafka::producer::FutureRecord;
 use rdkafka::{Offset, TopicPartitionList};
 use serde::de::DeserializeOwned;
 
-use crate::story::{PATIENCE, eventually, until};
+use crate::runner::{TIMEOUT, eventually, until};
 
 const CALL: Duration = Duration::from_secs(10);
 /// Time limit for reading a whole topic.
@@ -113,7 +113,7 @@ impl Topics {
     /// The brokers do not answer, or the partition has no leader.
     pub fn leader(&self, topic: &str, partition: i32) -> Result<usize> {
         let client = self.writer.client();
-        let metadata = client.fetch_metadata(Some(topic), PATIENCE)?;
+        let metadata = client.fetch_metadata(Some(topic), TIMEOUT)?;
         let topics = metadata.topics().iter();
         let partitions = topics.flat_map(MetadataTopic::partitions);
         let leader = partitions
@@ -142,7 +142,7 @@ impl Topics {
             Ok(admin.alter_configs([&wanted], &options).await?)
         };
         let what = format!("an answer on the settings of {topic}");
-        for result in eventually(&what, PATIENCE, taken).await? {
+        for result in eventually(&what, TIMEOUT, taken).await? {
             result.map_err(|(_, code)| anyhow::anyhow!("settings of {topic}: {code}"))?;
         }
         Ok(())

@@ -16,7 +16,7 @@ use crate::lab::Lab;
 use crate::machine::Usage;
 
 /// Time limit for the start or the end of an instance.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(3);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Name of shared-state in results.
 pub const OURS: &str = "shared-state";
@@ -240,7 +240,7 @@ impl Instance {
         let url = self.ready_url().await?;
         let client = client(Duration::from_secs(5))?;
         let what = format!("{} is ready", self.name());
-        e2e::eventually(&what, PATIENCE, async || {
+        e2e::eventually(&what, TIMEOUT, async || {
             let answer = client.get(&url).send().await?;
             ensure!(answer.status().is_success(), "{}", answer.status());
             Ok(())

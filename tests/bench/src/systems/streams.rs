@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use test_servers::Files;
 use test_servers::process::{Process, Program, Signal, tail};
 
-use super::{PATIENCE, Variant, client};
+use super::{TIMEOUT, Variant, client};
 
 /// Version of Kafka Streams. It must be the same as in the application's `pom.xml`.
 pub const VERSION: &str = "4.3.1";
@@ -177,7 +177,7 @@ impl Running {
 
     async fn told_url(&self) -> Result<String> {
         let what = format!("{} says where it listens", self.name);
-        e2e::eventually(&what, PATIENCE, async || {
+        e2e::eventually(&what, TIMEOUT, async || {
             let log = fs::read(self.log())?;
             let log = String::from_utf8_lossy(log.get(self.latest..).unwrap_or_default());
             let after = log.split("listening address=").nth(1);
@@ -226,7 +226,7 @@ impl Running {
         let mut process = self.taken()?;
         process.signal(Signal::TERM)?;
         // A JVM that is ended by SIGTERM exits with code 143, even if it has ended in an orderly way.
-        match process.wait(PATIENCE).await? {
+        match process.wait(TIMEOUT).await? {
             Some(status) if matches!(status.code(), Some(0 | 143)) => Ok(()),
             Some(status) => bail!("{} ended with {status}:\n{}", self.name, tail(self.log())),
             None => bail!(

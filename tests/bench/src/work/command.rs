@@ -11,7 +11,7 @@ use crate::lab::Lab;
 use crate::machine::Usage;
 use crate::results::{Values, throughput};
 
-const PATIENCE: Duration = Duration::from_mins(5);
+const TIMEOUT: Duration = Duration::from_mins(5);
 /// Pause between two looks at the process. Its CPU time can only be read while it is running.
 const LOOK: Duration = Duration::from_millis(10);
 
@@ -63,7 +63,7 @@ pub(super) async fn measure(
         if let Some(status) = process.ended()? {
             break status;
         }
-        ensure!(began.elapsed() < PATIENCE, "it still runs:\n{}", tail(&log));
+        ensure!(began.elapsed() < TIMEOUT, "it still runs:\n{}", tail(&log));
         tokio::time::sleep(LOOK).await;
     };
     let seconds = began.elapsed().as_secs_f64();

@@ -22,7 +22,7 @@ const MEASURED: Duration = Duration::from_secs(8);
 const READS: usize = 400;
 const WRITES: usize = 32;
 /// Time limit for the start of the cluster, and for the takeover.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Expected duration of a round in seconds.
 pub(crate) const SECONDS: f64 = 150.0;
@@ -89,7 +89,7 @@ async fn measure(lab: &Lab, round_trip: Duration) -> Result<Values> {
     let killed = Instant::now();
     instances[leader].kill().await?;
     let read_all = async || try_join_all(objects.iter().map(|id| apis[1 - leader].state(id))).await;
-    eventually("all objects are readable", PATIENCE, read_all).await?;
+    eventually("all objects are readable", TIMEOUT, read_all).await?;
     let readable = killed.elapsed();
     instances[1 - leader].kill().await?;
     topic::delete_all(&app).await?;
@@ -112,7 +112,7 @@ async fn settled(api: &Api) -> Result<Cluster> {
     let is_followed =
         |task: &Task| task.running && task.standbys.iter().any(|one| one.lag == Some(0));
     let look = async || api.cluster().await;
-    until("the cluster has settled", PATIENCE, look, |cluster| {
+    until("the cluster has settled", TIMEOUT, look, |cluster| {
         let share = cluster.running_at("a");
         share > 0 && share == cluster.running_at("b") && cluster.tasks.iter().all(is_followed)
     })

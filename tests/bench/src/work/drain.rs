@@ -23,7 +23,7 @@ use crate::systems::{Instance, Variant};
 use crate::topic::{self, Content};
 
 /// Time limit for processing the whole backlog.
-const PATIENCE: Duration = Duration::from_mins(15);
+const TIMEOUT: Duration = Duration::from_mins(15);
 /// Pause between two looks at the progress.
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -186,7 +186,7 @@ async fn watch(
     let half = reached(instance, before + reports / 2, &mut rss_mib).await?;
     rss_mib.clear();
     reached(instance, before + reports, &mut rss_mib).await?;
-    all_committed(app, PATIENCE).await?;
+    all_committed(app, TIMEOUT).await?;
     let ended = Moment::now(instance, before + reports)?;
     let broker = broker.zip(lab.broker().await?);
     rss_mib.push(ended.usage.rss_mib as f64);
@@ -263,8 +263,8 @@ async fn reached(instance: &Instance, records: u64, rss_mib: &mut Vec<f64>) -> R
             return Ok(moment);
         }
         ensure!(
-            started.elapsed() < PATIENCE,
-            "{processed} records after {PATIENCE:?}:\n{}",
+            started.elapsed() < TIMEOUT,
+            "{processed} records after {TIMEOUT:?}:\n{}",
             test_servers::process::tail(instance.log())
         );
         tokio::time::sleep(LOOK).await;

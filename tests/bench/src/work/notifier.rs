@@ -28,7 +28,7 @@ const MEMORY: &str = "100,000 open incidents";
 const ATTACKS: usize = 100;
 const RECIPIENTS: usize = 400;
 const INCIDENTS: u64 = 100_000;
-const PATIENCE: Duration = Duration::from_mins(3);
+const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Expected duration of a round in seconds.
 pub(crate) const SECONDS: f64 = 90.0;
@@ -68,7 +68,7 @@ async fn notifier(app: &Application, catcher: &MailCatcher, recipients: usize) -
     let notifier = app.notifier("notifier", &url, &routes, &[("smtp-connections", "4")])?;
     notifier.ready().await?;
     let active = async || Ok(notifier.metrics().await?.sum("notifier_active", &[]));
-    until("the notifier is active", PATIENCE, active, |a| *a > 0.5).await?;
+    until("the notifier is active", TIMEOUT, active, |a| *a > 0.5).await?;
     Ok(notifier)
 }
 
@@ -99,7 +99,7 @@ async fn latency(lab: &Lab) -> Result<Values> {
         let began = Instant::now();
         topics.report(&report(&site)).await?;
         catcher
-            .wait_for(|mail| mail.subject().contains(&site), PATIENCE)
+            .wait_for(|mail| mail.subject().contains(&site), TIMEOUT)
             .await?;
         times.push(began.elapsed().as_secs_f64() * 1e3);
     }
@@ -120,9 +120,9 @@ async fn slow(lab: &Lab) -> Result<Values> {
     catcher.script(std::iter::repeat_n(answer, RECIPIENTS));
     let _notifier = notifier(&app, &catcher, RECIPIENTS).await?;
     app.topics()?.report(&report("shop.example.com")).await?;
-    catcher.wait_for_count(1, PATIENCE).await?;
+    catcher.wait_for_count(1, TIMEOUT).await?;
     let began = Instant::now();
-    let mails = catcher.wait_for_count(RECIPIENTS, PATIENCE).await?;
+    let mails = catcher.wait_for_count(RECIPIENTS, TIMEOUT).await?;
     ensure!(mails.len() == RECIPIENTS, "{} mails", mails.len());
     let rate = (RECIPIENTS - 1) as f64 / began.elapsed().as_secs_f64();
     topic::delete_all(&app).await?;
@@ -160,7 +160,7 @@ async fn memory(lab: &Lab, incidents: u64) -> Result<Values> {
         );
         Ok(())
     };
-    eventually("all incidents are told", PATIENCE, told).await?;
+    eventually("all incidents are told", TIMEOUT, told).await?;
     let usage = Usage::of(notifier.pid().context("the notifier has ended")?)?;
     topic::delete_all(&app).await?;
     let values = [

@@ -22,7 +22,7 @@ use crate::lab::Lab;
 use crate::machine::Usage;
 use crate::results::Values;
 use crate::run::Run;
-use crate::systems::{PATIENCE, System, Variant};
+use crate::systems::{System, TIMEOUT, Variant};
 use crate::topic;
 
 /// Name of a case in results: an object is read at the instance that owns it.
@@ -157,7 +157,7 @@ async fn load(url: &str, login: Option<&str>, pids: &[u32]) -> Result<Values> {
         let answer = request.send().await?.error_for_status()?;
         Ok(answer.bytes().await?.len())
     };
-    let bytes = eventually("the object is there", PATIENCE, ask).await?;
+    let bytes = eventually("the object is there", TIMEOUT, ask).await?;
     let cpu_s = || -> Result<f64> {
         let usages = pids.iter().map(|pid| Ok(Usage::of(*pid)?.cpu_s));
         usages.sum()
@@ -211,7 +211,7 @@ async fn forwarded(lab: &Lab) -> Result<Values> {
         ensure!(cluster.running_at("a") == 4 && cluster.running_at("b") == 4);
         Ok(cluster)
     };
-    let cluster = eventually("both have partitions", PATIENCE, shared).await?;
+    let cluster = eventually("both have partitions", TIMEOUT, shared).await?;
     let mut sites = (0..).map(|number| format!("site-{number}.example.com"));
     let site = sites.find(|site| cluster.owner_of(site) == Some("b"));
     let site = site.context("b owns no site")?;
@@ -248,7 +248,7 @@ async fn sending(lab: &Lab, is_http: bool) -> Result<Values> {
     } else {
         sender.send_all(reports)?;
     }
-    eventually("the last report is processed", PATIENCE, async || {
+    eventually("the last report is processed", TIMEOUT, async || {
         api.state("last.example.com").await
     })
     .await?;

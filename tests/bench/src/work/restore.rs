@@ -18,7 +18,7 @@ use crate::systems::{self, Instance, Variant};
 use crate::topic;
 
 /// Time limit for preparing a store, and for a start.
-const PATIENCE: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(10);
 /// Pause between two checks whether the instance is ready. After a second, the pause is longer: the elapsed time
 /// divided by `LOOK_PART`. Each check takes CPU time from the instance.
 const LOOK: Duration = Duration::from_millis(5);
@@ -138,7 +138,7 @@ impl Prepared {
         drop(sender);
         let mut instance = self.variant.start(lab, &self.app, "a")?;
         instance.ready().await?;
-        all_committed(&self.app, PATIENCE).await?;
+        all_committed(&self.app, TIMEOUT).await?;
         instance.terminate().await
     }
 
@@ -212,8 +212,8 @@ async fn serves(instance: &Instance) -> Result<()> {
             return Ok(());
         }
         ensure!(
-            began.elapsed() < PATIENCE,
-            "not ready after {PATIENCE:?}:\n{}",
+            began.elapsed() < TIMEOUT,
+            "not ready after {TIMEOUT:?}:\n{}",
             test_servers::process::tail(instance.log())
         );
         tokio::time::sleep(LOOK.max(began.elapsed() / LOOK_PART)).await;

@@ -11,7 +11,7 @@ use super::inject::{Scene, Told};
 
 /// Time limit for the instance to send the request whose answer is dropped. An instance that processes partitions sends
 /// several such requests per second.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Drops the next one or two answers to the request that the planned fault names, and closes the connection each time.
 pub(super) async fn lose(scene: &Scene<'_>, service: &mut Service) -> Result<Told> {
@@ -42,7 +42,7 @@ pub(super) async fn lose(scene: &Scene<'_>, service: &mut Service) -> Result<Tol
         ensure!(lost == count, "{lost} of {count}");
         Ok(())
     };
-    let hit = eventually("the answers are lost", PATIENCE, look).await;
+    let hit = eventually("the answers are lost", TIMEOUT, look).await;
     proxy.drop_answer(request, 0);
     let lost = proxy.dropped() - before;
     Ok(match hit {

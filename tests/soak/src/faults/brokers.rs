@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use common::kafka::KafkaArgs;
-use e2e::{PATIENCE, eventually};
+use e2e::{TIMEOUT, eventually};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use test_servers::Kafka;
 use tokio::time::sleep;
@@ -64,7 +64,7 @@ async fn kill_leader(world: &World, kafka: &Kafka, step: &Step) -> Result<Told> 
     let all: Vec<u32> = (0..u32::try_from(partitions)?).collect();
     let since_ms = now_ms();
     let look = async || served(world, &all, since_ms);
-    let without = eventually("it goes on without that broker", PATIENCE * 3, look).await;
+    let without = eventually("it goes on without that broker", TIMEOUT * 3, look).await;
     sleep(step.lasts).await;
     kafka.start_broker(broker).await?;
     without?;
@@ -92,7 +92,7 @@ async fn in_sync(world: &World) -> Result<()> {
         })
         .await
     };
-    eventually("all replicas are in sync", PATIENCE * 3, look).await
+    eventually("all replicas are in sync", TIMEOUT * 3, look).await
 }
 
 /// Requests the metadata of all topics, and returns what `look` finds in it.

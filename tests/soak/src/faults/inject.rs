@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::api::Cluster;
-use e2e::{PATIENCE, Service};
+use e2e::{Service, TIMEOUT};
 use serde::Serialize;
 
 use super::{Kind, agents, answers, brokers, disk, network, process};
@@ -215,7 +215,7 @@ async fn on_newcomer(world: &World, step: &Step, done: &mut Done) -> Result<()> 
 async fn seen(world: &World, victim: &str) -> Result<Cluster> {
     let what = "an instance shows the cluster";
     let look = async || world.cluster(victim).await;
-    world.eventually(what, PATIENCE, look).await
+    world.eventually(what, TIMEOUT, look).await
 }
 
 /// The partitions that this instance processes.
@@ -260,7 +260,7 @@ pub async fn takeover(scene: &Scene<'_>, from: Instant) -> Result<Duration> {
         "the partitions {:?} of {victim} are taken over",
         scene.owned
     );
-    world.eventually(&what, PATIENCE, look).await
+    world.eventually(&what, TIMEOUT, look).await
 }
 
 /// Waits until another instance reports that the instance `name` processes partitions again. With the default options,
@@ -272,7 +272,7 @@ async fn shares(world: &World, name: &str) -> Result<()> {
         Ok(())
     };
     let what = format!("{name} has a share again");
-    world.eventually(&what, PATIENCE, look).await
+    world.eventually(&what, TIMEOUT, look).await
 }
 
 /// Waits until new probes are processed in each of these partitions.
@@ -283,7 +283,7 @@ pub async fn flowing(world: &World, partitions: &[u32]) -> Result<()> {
     let since_ms = now_ms();
     let what = format!("the partitions {partitions:?} are processed again");
     let look = async || served(world, partitions, since_ms);
-    world.eventually(&what, PATIENCE * 2, look).await
+    world.eventually(&what, TIMEOUT * 2, look).await
 }
 
 /// Checks that each of these partitions has processed a probe that was sent after the time `since_ms`.

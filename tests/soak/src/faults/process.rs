@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::{PATIENCE, Service};
+use e2e::{Service, TIMEOUT};
 use tokio::time::sleep;
 
 use super::inject::{Scene, Told, takeover};
@@ -79,7 +79,7 @@ pub(super) async fn join(world: &World, name: &str, step: &Step) -> Result<Told>
         Ok(share)
     };
     let what = "the newcomer gets a share";
-    let share = world.eventually(what, PATIENCE, look).await?;
+    let share = world.eventually(what, TIMEOUT, look).await?;
     let took = at.elapsed();
     sleep(step.lasts).await;
     let how = if step.variant.is_multiple_of(2) {

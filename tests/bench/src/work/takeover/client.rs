@@ -22,7 +22,7 @@ const WRITE_EVERY: Duration = Duration::from_millis(100);
 /// The agent id in the client's own reports. By this id, the client finds its vote in the answers.
 const PROBE: &str = "probe";
 /// Timeout of a single read.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the threads and tasks of the client share.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ async fn write(
 }
 
 async fn read(shared: Arc<Shared>) -> Result<()> {
-    let client = systems::client(PATIENCE)?;
+    let client = systems::client(TIMEOUT)?;
     let mut tick = interval(READ_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut asking = JoinSet::new();

@@ -17,7 +17,7 @@ use crate::work::waiting::all_committed;
 
 /// Time limit for a recovery. It is long, because Kafka Streams needs 45 s only to notice the loss of an instance, with
 /// its default settings.
-const PATIENCE: Duration = Duration::from_mins(4);
+const TIMEOUT: Duration = Duration::from_mins(4);
 /// The client watches the system for this time before the fault.
 const BEFORE: Duration = Duration::from_secs(3);
 /// The client watches the system for this time after the recovery. So later effects count too, such as partitions that
@@ -86,7 +86,7 @@ async fn tell(
         instance.ready().await?;
     }
     fill(app, objects).await?;
-    all_committed(app, PATIENCE).await?;
+    all_committed(app, TIMEOUT).await?;
     settled(&instances, variant.standbys()).await?;
 
     let object = Shape::object(0);
@@ -174,7 +174,7 @@ async fn fill(app: &Application, objects: usize) -> Result<()> {
 /// Waits until both instances process the same number of partitions, and all standbys are up to date.
 async fn settled(instances: &[Instance; 2], standbys: u32) -> Result<()> {
     let share = PARTITIONS / 2;
-    e2e::eventually("both have their share", PATIENCE, async || {
+    e2e::eventually("both have their share", TIMEOUT, async || {
         for instance in instances {
             match instance {
                 Instance::Streams(peer) => {
@@ -245,7 +245,7 @@ async fn owner(instances: &[Instance; 2], object: &str) -> Result<usize> {
 
 /// Waits until the instances answer again, and their answers contain new reports.
 async fn well(client: &mut Client) -> Result<()> {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
         tokio::time::sleep(LOOK).await;
         client.check().await?;
@@ -254,7 +254,7 @@ async fn well(client: &mut Client) -> Result<()> {
         }
         ensure!(
             std::time::Instant::now() < deadline,
-            "not well after {PATIENCE:?}"
+            "not well after {TIMEOUT:?}"
         );
     }
 }

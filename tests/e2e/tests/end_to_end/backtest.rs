@@ -1,0 +1,264 @@
+//! Tests `backtest` and `agent-sim record` on what a running service has processed.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use common::{
+    now_ms,
+    schema::{
+        CheckCodec, CheckFields, SITE_ATTACK_REPORT,
+        SiteAttackVerdict::{Clear, UnderAttack},
+    },
+};
+use e2e::{Application, TIMEOUT, run_test, until};
+use rdkafka::producer::FutureRecord;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::report;
+
+/// Runs the command, and returns what it prints.
+async fn backtest(app: &Application, args: &[&str]) -> Result<String> {
+    let (code, said) = app
+        .command("state-service", &[&["backtest"], args].concat())
+        .await?;
+    ensure!(code == Some(0), "{said}");
+    Ok(said)
+}
+
+/// For each object, its numbers of incidents with today's rules and with the new ones.
+fn counts(printed: &str) -> Result<Value> {
+    let comparison: Value = serde_json::from_str(printed)?;
+    let length = |list: &Value| list.as_array().map_or(0, Vec::len);
+    let troubles = comparison["troubles"].as_array().into_iter().flatten();
+    let count = |one: &Value| {
+        (
+            one["object_id"].as_str().unwrap_or_default().to_owned(),
+            [length(&one["today"]), length(&one["new"])],
+        )
+    };
+    Ok(json!(troubles.map(count).collect::<BTreeMap<_, _>>()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_higher_quorum_would_have_spared_a_false_alarm() -> Result<()> {
+    run_test("backtest", async |app| {
+        let service = app.state_service("a", &[("partitions", "3"), ("freshness", "10m")])?;
+        service.ready().await?;
+        let (api, topics) = (service.api().await?, app.topics()?);
+        let topic = &topics.names().reports;
+
+        // This agent's clock is an hour ahead. That must not move the clock of the replay.
+        let mut ahead = report("real.example.com", "ahead", Clear, 1);
+        ahead.observed_at_ms = now_ms() + 3_600_000;
+        let value = topics
+            .registry()
+            .encoder(topic, SITE_ATTACK_REPORT)
+            .await
+            .encode(&ahead)?;
+        let kafka = common::kafka::KafkaArgs {
+            bootstrap_servers: app.bootstrap().to_owned(),
+            kafka: Vec::new(),
+        };
+        let record = FutureRecord::to(topic)
+            .key("real.example.com")
+            .payload(&value)
+            .timestamp(ahead.observed_at_ms);
+        common::kafka::RecordWriter::new(&kafka.producer("ahead"))?
+            .write(record)
+            .await?;
+
+        let votes = [
+            ("real.example.com", "a", UnderAttack),
+            ("https://Real.example.com/", "b", UnderAttack),
+            ("real.example.com", "c", UnderAttack),
+            ("false.example.com", "a", UnderAttack),
+            ("false.example.com", "b", UnderAttack),
+            ("calm.example.com", "a", Clear),
+            ("calm.example.com", "b", Clear),
+        ];
+        for (site, agent, verdict) in votes {
+            topics.report(&report(site, agent, verdict, 1)).await?;
+        }
+        api.delete("calm.example.com").await?;
+        let look = async || Ok(api.state("real.example.com").await?.votes.len());
+        until("all votes count", TIMEOUT, look, |votes| *votes == 3).await?;
+        let look = async || {
+            Ok(
+                api.request(Method::GET, "/v1/incidents", None).await?.body["incidents"]
+                    .as_array()
+                    .map(Vec::len),
+            )
+        };
+        until("both incidents have begun", TIMEOUT, look, |found| {
+            *found == Some(2)
+        })
+        .await?;
+        let ends = topics.ends(&topics.names().states).await?;
+
+        let same = backtest(app, &["--today", "freshness=10m", "--json"]).await?;
+        ensure!(
+            counts(&same)? == json!({"false.example.com": [1, 1], "real.example.com": [1, 1]}),
+            "{same}"
+        );
+        let text = backtest(
+            app,
+            &["--since", "1h", "--quorum", "3", "--picture", "both.svg"],
+        )
+        .await?;
+        ensure!(
+            text.contains("Incidents: 2 with today's rules, 1 with the new ones"),
+            "{text}"
+        );
+        ensure!(
+            text.contains("false.example.com  UNDER_ATTACK for")
+                && text.contains("seen by 2 agents"),
+            "{text}"
+        );
+        ensure!(
+            std::fs::read_to_string(app.folder().join("both.svg"))?.contains("real.example.com")
+        );
+        ensure!(
+            topics.ends(&topics.names().states).await? == ends,
+            "the backtest has published states"
+        );
+
+        app.agents("record", &["record", "night.ndjson.gz"])?
+            .finished()
+            .await?;
+        let recorded = backtest(
+            app,
+            &["--recording", "night.ndjson.gz", "--quorum", "3", "--json"],
+        )
+        .await?;
+        ensure!(
+            counts(&recorded)? == json!({"false.example.com": [1, 0], "real.example.com": [1, 1]}),
+            "{recorded}"
+        );
+        app.agents(
+            "replay",
+            &["replay", "night.ndjson.gz", "--strict", "--speed", "max"],
+        )?
+        .finished()
+        .await?;
+
+        std::fs::write(app.folder().join("bad.ndjson"), "\n{\"object_id\": 7}")?;
+        for (args, why) in [
+            (["--recording", "bad.ndjson"], "bad.ndjson: line 2"),
+            (["--application-id", "none"], "none.reports"),
+        ] {
+            let said = format!("{:?}", backtest(app, &args).await);
+            ensure!(said.starts_with("Err") && said.contains(why), "{said}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+const HOUR_MS: i64 = 3_600_000;
+
+/// Creates the topics that `backtest` reads, for tests without a service.
+async fn create_topics(app: &Application) -> Result<()> {
+    let (topics, names) = (app.topics()?, app.names());
+    for topic in [&names.reports, &names.states, &names.dead_letters] {
+        topics.create(topic, 1).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_that_hold_for_hours_count_from_before_the_beginning() -> Result<()> {
+    run_test("backtest-checks", async |app| {
+        create_topics(app).await?;
+        let topics = app.topics()?;
+        let (topic, registry) = (&topics.names().reports, topics.registry());
+        let codec = CheckCodec::new(SITE_ATTACK_REPORT)?;
+        let schema = registry
+            .register(&CheckCodec::subject_topic(topic), codec.schema())
+            .await?;
+        let encoder = registry.encoder(topic, SITE_ATTACK_REPORT).await;
+        let kafka = common::kafka::KafkaArgs {
+            bootstrap_servers: app.bootstrap().to_owned(),
+            kafka: Vec::new(),
+        };
+        let writer = common::kafka::RecordWriter::new(&kafka.producer("past"))?;
+        // Five hours ago, two agents banned an address for a day. The end of another check does not end that.
+        let at_ms = now_ms() - 5 * HOUR_MS;
+        let ban = CheckFields::named("ban").valid_until(at_ms + 24 * HOUR_MS);
+        for (agent, verdict, sequence, check) in [
+            ("a", UnderAttack, 1, &ban),
+            ("b", UnderAttack, 1, &ban),
+            ("a", Clear, 2, &CheckFields::named("probe")),
+        ] {
+            let mut report = report("shop.example.com", agent, verdict, sequence);
+            report.observed_at_ms = at_ms;
+            let value = codec.append(&encoder.encode(&report)?, check, schema.id);
+            let record = FutureRecord::to(topic)
+                .key(&report.object_id)
+                .payload(&value);
+            writer.write(record.timestamp(at_ms)).await?;
+        }
+        app.agents("record", &["record", "bans.ndjson"])?
+            .finished()
+            .await?;
+
+        let new_rules = [
+            "--since=1h",
+            "--until=0s",
+            "--max-validity=2h",
+            "--forget-after=1h",
+            "--json",
+        ];
+        for source in ["--max-rate=1000", "--warm-up=6h", "--recording=bans.ndjson"] {
+            let said = backtest(app, &[&new_rules[..], &[source]].concat()).await?;
+            let trouble = &serde_json::from_str::<Value>(&said)?["troubles"][0];
+            let (today, new) = (&trouble["today"][0], &trouble["new"][0]);
+            ensure!(
+                today["began_ms"] == at_ms && today["phase"] == "ALARM",
+                "{source}: {said}"
+            );
+            ensure!(
+                new["phase"] == "AGENTS_SILENT" && new["phase_since_ms"] == at_ms + 2 * HOUR_MS,
+                "{source}: {said}"
+            );
+        }
+        let short = backtest(app, &["--since=1h", "--warm-up=0s", "--json"]).await?;
+        ensure!(counts(&short)? == json!({}), "{short}");
+
+        let recorded = std::fs::read_to_string(app.folder().join("bans.ndjson"))?;
+        let until = (at_ms + 24 * HOUR_MS).to_string();
+        for (wrong, why) in [
+            ("7", "valid_until_ms (7) is before"),
+            ("[]", "valid_until_ms: invalid type"),
+        ] {
+            std::fs::write(
+                app.folder().join("bad.ndjson"),
+                recorded.replace(&until, wrong),
+            )?;
+            let said = format!("{:?}", backtest(app, &["--recording=bad.ndjson"]).await);
+            ensure!(
+                said.contains(&format!("bad.ndjson: line 1: {why}")),
+                "{said}"
+            );
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_reports_without_a_validity_are_only_sampled() -> Result<()> {
+    run_test("backtest-sample", async |app| {
+        create_topics(app).await?;
+        let fleet = ["simulate", "--rate=max", "--count=50001"];
+        app.agents("fleet", &fleet)?.finished().await?;
+        let since = format!("--since={}", now_ms() + HOUR_MS);
+        let said = backtest(app, &[&since]).await?;
+        ensure!(
+            said.contains("UTC, 0 records") && said.contains("the 50000 records before that"),
+            "{said}"
+        );
+        Ok(())
+    })
+    .await
+}

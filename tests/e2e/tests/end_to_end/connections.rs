@@ -1,0 +1,148 @@
+//! Tests broken connections to Kafka during transactions. No report may be lost or counted twice.
+
+use anyhow::{Result, ensure};
+use e2e::{Application, TIMEOUT, run_test, run_test_with, until};
+use faults::{KafkaProxy, proxy::ApiKey};
+use reqwest::{Method, StatusCode};
+use test_servers::{Kafka, KafkaOptions};
+
+use crate::rounds::{applied, exactly, flip};
+
+/// The requests of a transaction, in the order in which a producer sends them. The test loses the answer to each of
+/// them once, after the broker has processed the request.
+const REQUESTS: [ApiKey; 6] = [
+    ApiKey::InitProducerId,
+    ApiKey::AddPartitionsToTxn,
+    ApiKey::Produce,
+    ApiKey::AddOffsetsToTxn,
+    ApiKey::TxnOffsetCommit,
+    ApiKey::EndTxn,
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_answers_and_cut_connections_double_nothing() -> Result<()> {
+    run_test("connections", async |app| {
+        let proxy = KafkaProxy::start(app.bootstrap()).await?;
+        // The service reaches Kafka only through the proxy, which can break connections.
+        let flags = [
+            ("quorum", "1"),
+            ("freshness", "1h"),
+            ("bootstrap-servers", proxy.bootstrap()),
+        ];
+        let mut service = app.state_service("a", &flags)?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        let worker = format!("{}-a-0", app.id());
+        let mut round = 0;
+        for request in REQUESTS {
+            let before = proxy.dropped();
+            proxy.drop_answer_to(&worker, request, 1);
+            if request == ApiKey::InitProducerId {
+                // An instance sends InitProducerId only when it starts. So restart it.
+                service.restart().await?;
+                service.ready().await?;
+            }
+            round += 1;
+            flip(&topics, round).await?;
+            applied(&service.api().await?, round).await?;
+            let dropped = proxy.dropped() - before;
+            ensure!(dropped == 1, "{dropped} answers to {request:?} were lost");
+        }
+        proxy.cut().await;
+        round += 1;
+        flip(&topics, round).await?;
+        proxy.restore().await;
+        applied(&service.api().await?, round).await?;
+        exactly(app, round).await?;
+        ensure!(service.terminate().await? == 0, "{}", service.end_of_log());
+        Ok(())
+    })
+    .await
+}
+
+/// A suspended broker keeps its connections open, but answers no requests.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_stands_still_for_seconds_doubles_nothing() -> Result<()> {
+    let kafka = Kafka::start(KafkaOptions::default()).await?;
+    let servers = e2e::shared_servers().await?;
+    let app = Application::at("broker-paused", kafka.bootstrap(), servers.registry_url())?;
+    run_test_with(app, async |app| {
+        let flags = [("quorum", "1"), ("freshness", "1h"), ("partitions", "4")];
+        let service = app.state_service("a", &flags)?;
+        service.ready().await?;
+        let (topics, api) = (app.topics()?, service.api().await?);
+        let mut round = 0;
+        for _ in 0..2 {
+            // Pause the broker while the service processes reports.
+            round += 1;
+            flip(&topics, round).await?;
+            kafka.pause_broker(0).await?;
+            round += 1;
+            let paused = async {
+                let look = async || api.request(Method::GET, "/readyz", None).await;
+                let what = "it has noticed that nobody answers";
+                until(what, TIMEOUT, look, |answer| {
+                    answer.status == StatusCode::SERVICE_UNAVAILABLE
+                })
+                .await?;
+                kafka.resume_broker(0).await
+            };
+            // Send further reports while the broker is paused. They wait until it resumes.
+            tokio::try_join!(flip(&topics, round), paused)?;
+            applied(&api, round).await?;
+        }
+        round += 1;
+        flip(&topics, round).await?;
+        applied(&api, round).await?;
+        exactly(app, round).await
+    })
+    .await
+}
+
+/// An instance whose connections transfer nothing loses its partitions. When the connections work again, the brokers
+/// must refuse the instance's old requests.
+#[tokio::test(flavor = "multi_thread")]
+async fn frozen_connections_cost_their_owner_its_tasks_and_double_nothing() -> Result<()> {
+    run_test("frozen", async |app| {
+        let proxy = KafkaProxy::start(app.bootstrap()).await?;
+        let flags = [("quorum", "1"), ("freshness", "1h"), ("partitions", "4")];
+        let through = [&flags[..], &[("bootstrap-servers", proxy.bootstrap())]].concat();
+        let a = app.state_service("a", &flags)?;
+        a.ready().await?;
+        let b = app.state_service("b", &through)?;
+        b.ready().await?;
+        let topics = app.topics()?;
+        let api = a.api().await?;
+        let running_at = async |instance: &str| {
+            let cluster = api.cluster().await?;
+            Ok(cluster.running_at(instance))
+        };
+        until(
+            "both have tasks",
+            TIMEOUT,
+            async || running_at("b").await,
+            |n| *n == 2,
+        )
+        .await?;
+        flip(&topics, 1).await?;
+        applied(&api, 1).await?;
+        proxy.freeze();
+        flip(&topics, 2).await?;
+        applied(&api, 2).await?;
+        ensure!(running_at("a").await? == 4, "b still has tasks");
+        proxy.thaw();
+        flip(&topics, 3).await?;
+        applied(&api, 3).await?;
+        until(
+            "b is back",
+            TIMEOUT,
+            async || running_at("b").await,
+            |n| *n == 2,
+        )
+        .await?;
+        flip(&topics, 4).await?;
+        applied(&api, 4).await?;
+        exactly(app, 4).await
+    })
+    .await
+}

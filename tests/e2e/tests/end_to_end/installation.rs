@@ -1,0 +1,126 @@
+//! Runs `deploy/compose/setup.sh` with the real programs, outside of its container, and then uses what it has written.
+
+// The script needs the bash and the crypt() of its image.
+#![cfg(target_os = "linux")]
+
+use std::{env, fs, path::Path};
+
+use anyhow::{Context as _, Result, ensure};
+use e2e::{Application, api::client_builder, binary, run_test};
+use serde_json::{Value, json};
+use test_servers::{MailCatcher, MailOptions, mail::Tls};
+use tokio::process::Command;
+
+const PASSWORD: &str = "pa$s \"wörd\" #1 it's";
+const TOKEN: &str = "0123456789abcdef";
+
+/// Runs the script as if `.env` had valid values and then `changes`. Returns its messages: as `Err` if it refuses.
+async fn setup(app: &Application, changes: &[(&str, &str)]) -> Result<Result<String, String>> {
+    let tokens = format!("berlin:{TOKEN}, paris:x{TOKEN}");
+    let valid = [
+        ("SCENARIO", "site-down"),
+        ("PUBLIC_URL", "https://vote.example.com"),
+        ("NOTIFIER_FROM", "Alerts <alerts@example.com>"),
+        ("NOTIFIER_TO", "ops@example.com"),
+        ("ADMIN_USER", "ann"),
+        ("ADMIN_PASSWORD", PASSWORD),
+        ("AGENT_TOKENS", &tokens),
+    ];
+    let variables = [&valid, changes].concat();
+    let names: Vec<_> = variables.iter().map(|(name, _)| *name).collect();
+    let program = binary("notifier")?;
+    let programs = program.parent().context("no folder")?.display();
+    fs::create_dir_all(app.folder().join("generated"))?;
+    let output = Command::new("bash")
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/compose/setup.sh"))
+        .args(["generated", "test-mail", &names.join(" ")])
+        .current_dir(app.folder())
+        .env("PATH", format!("{programs}:{}", env::var("PATH")?))
+        .envs(variables)
+        .output()
+        .await?;
+    let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(
+        !said.contains(PASSWORD) && !said.contains(TOKEN),
+        "a secret is shown: {said}"
+    );
+    Ok(if output.status.success() {
+        Ok(said)
+    } else {
+        Err(said)
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_setting_is_named_and_nothing_is_written() -> Result<()> {
+    run_test("setup-refuses", async |app| {
+        fs::write(app.folder().join("rules.toml"), "name = 'mine'\nquorom = 1")?;
+        for (change, expected) in [
+            (
+                ("SMTP_PASWORD", "x"),
+                "unknown variables in .env: SMTP_PASWORD",
+            ),
+            (("SCENARIO", "rules.toml"), "rules.toml: line 2"),
+            (("NOTIFIER_TO", "ops"), "NOTIFIER_TO"),
+            (("QUORUM", "two"), "QUORUM"),
+            (("MAPPING", "missing.toml"), "missing.toml"),
+            (("NOTIFIER_TEMPLATES", "missing"), "--templates missing"),
+        ] {
+            let said = setup(app, &[change]).await?.err();
+            let said = said.with_context(|| format!("{change:?} is accepted"))?;
+            ensure!(said.contains(expected), "{change:?}: {said}");
+        }
+        ensure!(fs::read_dir(app.folder().join("generated"))?.count() == 0);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_test_mail_is_sent_once_and_the_logins_work() -> Result<()> {
+    run_test("setup", async |app| {
+        let mail = MailCatcher::start(MailOptions {
+            tls: Tls::Required,
+            credentials: Some(("alerts".to_owned(), PASSWORD.to_owned())),
+            ..MailOptions::default()
+        })
+        .await?;
+        fs::write(app.folder().join("ca.pem"), mail.ca_pem().context("no CA")?)?;
+        let rules = "name = 'mine'\nverdicts = [{name = 'UP', severity = 'normal'}, {name = 'DOWN', severity = 'critical'}]";
+        fs::write(app.folder().join("rules.toml"), rules)?;
+        let smtp = format!("smtp+starttls://localhost:{}", mail.port());
+        let settings = |password| {
+            [
+                ("SCENARIO", "rules.toml"),
+                ("SMTP_URL", smtp.as_str()),
+                ("SMTP_CA_FILE", "ca.pem"),
+                ("SMTP_USER", "alerts"),
+                ("SMTP_PASSWORD", password),
+            ]
+        };
+        let refused = setup(app, &settings("wrong")).await?;
+        ensure!(refused.as_ref().is_err_and(|said| said.contains("535")), "{refused:?}");
+        for _ in 0..2 {
+            setup(app, &settings(PASSWORD)).await?.map_err(anyhow::Error::msg)?;
+            ensure!(mail.messages().len() == 1, "{:?}", mail.attempts());
+        }
+        let generated = app.folder().join("generated");
+        let notifier = fs::read_to_string(generated.join("notifier.toml"))?;
+        ensure!(notifier.contains("application-id = \"mine\""), "{notifier}");
+
+        let access = generated.join("access.toml").display().to_string();
+        let service = app.state_service("a", &[("access-file", &access)])?;
+        service.ready().await?;
+        let (client, url) = (client_builder().build()?, service.url().await?);
+        let object = format!("{url}/v1/objects/shop.example.com");
+        ensure!(client.get(&object).send().await?.status() == 401);
+        let report = client.post(format!("{object}/reports?wait=30s"));
+        let report = report.json(&json!({"verdict": "CLEAR"})).bearer_auth(TOKEN);
+        report.send().await?.error_for_status()?;
+        let read = client.get(&object).basic_auth("ann", Some(PASSWORD));
+        let state: Value = read.send().await?.json().await?;
+        ensure!(state["votes"][0]["agent_id"] == "berlin", "{state}");
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,74 @@
+//! End-to-end tests with real servers. Most of them share one Kafka and one schema registry, and each has its own
+//! application id. Tests that break a broker start their own.
+//!
+//! `make test-all` runs all of them, and `make test` those that `docs/explanations/reliability.md` names. To run only these:
+//! `cargo run -p test-servers -- exec -- cargo test -p e2e`.
+
+mod access;
+mod agent_monitor;
+mod agents;
+mod backtest;
+mod bad_input;
+mod brokers;
+mod changelog;
+mod checks;
+mod clients;
+mod clocks;
+mod cluster;
+mod conditions;
+mod config;
+mod connections;
+mod disk;
+mod fetching;
+mod incidents;
+mod installation;
+mod mail;
+mod mail_faults;
+mod many;
+mod metrics;
+mod million;
+mod misconfiguration;
+mod monitors;
+mod night;
+mod notes;
+mod notifiers;
+mod outages;
+mod page;
+mod panics;
+mod python;
+mod reads;
+mod recipes;
+mod registry;
+mod rest;
+mod restorer;
+mod rounds;
+mod sample;
+mod scenarios;
+mod standbys;
+mod stores;
+mod takeovers;
+mod timers;
+mod tutorial;
+mod verify;
+mod watch;
+
+use common::schema::{SiteAttackReport, SiteAttackVerdict};
+
+/// A report of an agent that makes its observation now.
+fn report(
+    object_id: &str,
+    agent_id: &str,
+    verdict: SiteAttackVerdict,
+    sequence: i64,
+) -> SiteAttackReport {
+    SiteAttackReport {
+        object_id: object_id.to_owned(),
+        agent_id: agent_id.to_owned(),
+        verdict,
+        observed_at_ms: engine::runtime::worker::now_ms(),
+        sequence,
+        attack_kind: Some("http-flood".to_owned()),
+        requests_per_second: Some(900.0),
+        detail: None,
+    }
+}

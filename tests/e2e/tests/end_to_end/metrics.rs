@@ -1,0 +1,147 @@
+//! Checks that metrics have explanations and are documented, and that the names of the first release still exist.
+
+use std::{collections::BTreeSet, env, io::Write as _, path::Path, process::Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use common::schema::SiteAttackVerdict::UnderAttack;
+use e2e::{TIMEOUT, eventually, run_test};
+use test_servers::{MailCatcher, MailOptions};
+
+use crate::report;
+
+/// Names of metrics in the first release. Users may have them in their dashboards.
+const OLD_NAMES: &[&str] = &[
+    "commit_seconds_bucket",
+    "commits_total",
+    "dead_letters_total",
+    "digest_mismatches_total",
+    "followed_records_total",
+    "http_requests_total",
+    "misrouted_records_total",
+    "notifier_mails_sent_total",
+    "notifier_partitions",
+    "notifier_records_total",
+    "records_consumed_total",
+    "records_processed_total",
+    "reports_ignored_total",
+    "restored_records_total",
+    "strangers_in_group",
+    "tasks_running",
+    "timers_fired_total",
+    "transitions_total",
+];
+
+const ROUTES: &str = r#"
+[[routes]]
+name = "all"
+recipients = ["on-call@example.com"]
+"#;
+
+fn project_file(path: &str) -> Result<String> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path);
+    std::fs::read_to_string(&path).with_context(|| path.display().to_string())
+}
+
+/// Lets promtool check the names and explanations of the metrics.
+fn lint(metrics: &str) -> Result<()> {
+    let promtool = env::var("PROMTOOL").unwrap_or_else(|_| "promtool".to_owned());
+    let mut lint = std::process::Command::new(promtool)
+        .args(["check", "metrics"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .context(
+            "promtool does not start: set PROMTOOL to the path that scripts/promtool.sh prints",
+        )?;
+    let mut stdin = lint.stdin.take().context("no standard input")?;
+    stdin.write_all(metrics.as_bytes())?;
+    drop(stdin);
+    let output = lint.wait_with_output()?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "promtool check metrics: {said}");
+    Ok(())
+}
+
+/// Returns all names of this project's metrics in `text`. For a histogram, the ending `_bucket` is removed.
+fn names_in(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let ours =
+        words.filter(|word| word.starts_with("shared_state_") || word.starts_with("notifier_"));
+    ours.map(|word| word.strip_suffix("_bucket").unwrap_or(word))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_are_described_documented_and_complete() -> Result<()> {
+    run_test("metrics", async |app| {
+        let mail = MailCatcher::start(MailOptions::default()).await?;
+        let smtp = format!("smtp://{}", mail.address());
+        let service = app.state_service("a", &[("quorum", "1"), ("partitions", "2")])?;
+        service.ready().await?;
+        let notifier = app.notifier("n", &smtp, ROUTES, &[])?;
+        notifier.ready().await?;
+
+        // Counters must exist before the first event. Otherwise, an alert would miss the first increase.
+        let metrics = service.metrics().await?;
+        let first = "shared_state_dead_letters_total{reason=\"malformed\"} 0";
+        ensure!(metrics.text().contains(first), "{}", metrics.text());
+
+        let topics = app.topics()?;
+        topics
+            .report(&report("shop.example.com", "waf-1", UnderAttack, 1))
+            .await?;
+        let counted = async || {
+            let metrics = service.metrics().await?;
+            let objects = metrics.sum("shared_state_objects", &[("verdict", "UNDER_ATTACK")]);
+            ensure!(objects > 0.5, "{objects} objects");
+            Ok(metrics)
+        };
+        let metrics = eventually("the object is counted", TIMEOUT, counted).await?;
+        let all = format!("{}{}", metrics.text(), notifier.metrics().await?.text());
+        lint(&all)?;
+
+        let manual = project_file("docs/reference/metrics.md")?;
+        let mut exported = BTreeSet::new();
+        for line in all.lines() {
+            let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|l| l.split_once(' '))
+            else {
+                continue;
+            };
+            exported.insert(name);
+            let old = help.strip_prefix("Old name of ");
+            let end = old.map_or(help.to_owned(), |new| {
+                format!("`{}` |", new.trim_end_matches('.'))
+            });
+            let row =
+                |line: &str| line.starts_with(&format!("| `{name}` |")) && line.contains(&end);
+            ensure!(
+                manual.lines().any(row),
+                "docs/reference/metrics.md lacks | `{name}` | … {end}"
+            );
+        }
+        let documented = names_in(&manual);
+        for file in [
+            "examples/monitoring/alerts.yml",
+            "examples/monitoring/dashboard.json",
+        ] {
+            let text = project_file(file)?;
+            for name in names_in(&text) {
+                ensure!(
+                    documented.contains(name),
+                    "{file}: there is no metric {name}"
+                );
+            }
+        }
+        for name in OLD_NAMES {
+            let is = |line: &str| {
+                line.starts_with(&format!("{name}{{")) || line.starts_with(&format!("{name} "))
+            };
+            ensure!(all.lines().any(is), "{name} is not exported any more");
+        }
+        Ok(())
+    })
+    .await
+}

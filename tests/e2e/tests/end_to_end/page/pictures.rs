@@ -1,0 +1,160 @@
+//! Makes the pictures of the manual.
+
+use std::{env, fs, path::Path, time::Duration};
+
+use anyhow::{Context as _, Result};
+use common::schema::SiteAttackVerdict::{Clear, UnderAttack};
+use e2e::{Application, Browser, TIMEOUT, until};
+use reqwest::Method;
+use serde_json::json;
+
+use super::{be_a_phone, emulate, go_to, run_page_test, send, shows};
+use crate::{cluster::shared, report};
+
+/// Writes a picture of the page to the folder in the environment variable `PICTURES`, encoded as Base64.
+async fn picture(browser: &Browser, name: &str) -> Result<()> {
+    let folder = env::var("PICTURES").context("run scripts/page-pictures.sh")?;
+    let picture = browser.ask(Method::GET, "/screenshot", None).await?;
+    let file = Path::new(&folder).join(format!("page-{name}.png.base64"));
+    fs::write(file, picture.as_str().unwrap_or_default())?;
+    Ok(())
+}
+
+/// The sites in the pictures.
+fn site(n: u32) -> String {
+    let names = ["shop", "blog", "api", "www", "login", "cdn", "media", "pay"];
+    format!("{}.town-{:02}.example", names[n as usize % 8], n / 8)
+}
+
+/// The rate of the attack on a site in the pictures, at a step of the storm; `None` if there is no attack. The attacks
+/// come in three waves. Some grow, some fade, and some pause.
+fn rate(n: u32, step: u32) -> Option<f64> {
+    let first = [1, 7, 13].get(n as usize / 40)? + n % 40 / 10;
+    let age = step.checked_sub(first)?;
+    let pauses = n % 11 == 3 && (5..7).contains(&age);
+    let has_ended = age
+        > if n % 6 == 5 {
+            4 + n % 7
+        } else {
+            22 - n / 10 + n % 5
+        };
+    let course = match n % 5 {
+        2 => 60 - 2 * age.min(25),
+        4 => 20,
+        _ => 8 + 3 * age,
+    };
+    let rate = (20 + n * 7_919 % 190) * course + (n + step) * 7_919 % 700;
+    (!pauses && !has_ended).then_some(f64::from(rate))
+}
+
+/// Sends the reports of all agents for one step of the storm in the pictures.
+async fn storm(app: &Application, step: u32) -> Result<()> {
+    let kinds = [
+        "http-flood",
+        "http-flood",
+        "credential-stuffing",
+        "http-flood",
+        "slow-post",
+    ];
+    let one = |(n, agent): (u32, u32)| {
+        let attack = rate(n, step).filter(|_| agent < 4);
+        let verdict = attack.map_or(Clear, |_| UnderAttack);
+        let mut report = report(&site(n), &format!("waf-{agent}"), verdict, step.into());
+        report.attack_kind = attack.map(|_| kinds[n as usize % 5].to_owned());
+        report.requests_per_second = Some(attack.unwrap_or(90.0) * (1.0 - f64::from(agent) / 30.0));
+        report
+    };
+    let all = (0..130).flat_map(|n| (1..=4).map(move |agent| (n, agent)));
+    send(app, all.map(one)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "makes the pictures in docs/guides/page.md: run scripts/page-pictures.sh"]
+async fn pictures() -> Result<()> {
+    let flags = [
+        ("quorum", "2"),
+        ("freshness", "20s"),
+        ("incident-ends-after", "10s"),
+        ("partitions", "6"),
+    ];
+    run_page_test("pictures", &flags, async |app, a, browser| {
+        let b = app.state_service("b", &flags)?;
+        b.ready().await?;
+        let api = a.api().await?;
+        shared(&api, &[("a", 3), ("b", 3)]).await?;
+        let desk = json!({"width": 1440, "height": 860, "deviceScaleFactor": 1, "mobile": false});
+        let be_a_desk = async || emulate(browser, "Emulation.setDeviceMetricsOverride", desk.clone()).await;
+        let scheme = async |value: &str| {
+            let media = json!({"features": [{"name": "prefers-color-scheme", "value": value}]});
+            emulate(browser, "Emulation.setEmulatedMedia", media).await
+        };
+        let take = async |name: &str, address: &str, selector: &str, text: &str| {
+            go_to(browser, address).await?;
+            shows(browser, selector, text).await?;
+            // The headline changes its colour slowly.
+            let script = "return document.getAnimations().every((one) => one.effect.target.matches('.badge'))";
+            let look = async || browser.run(script, json!([])).await;
+            until("nothing moves", TIMEOUT, look, |still| *still == true).await?;
+            browser.run("document.activeElement.blur()", json!([])).await?;
+            picture(browser, name).await
+        };
+        let acknowledge = async |sites: Vec<String>, operator: &str, note: &str| {
+            let order = json!({"objects": sites, "action": "ACKNOWLEDGE", "operator": operator, "note": note});
+            api.request(Method::PATCH, "/v1/objects?wait=10s", Some(&order)).await
+        };
+        be_a_desk().await?;
+        take("nobody", "#/", "#headline", "Nobody reports").await?;
+        storm(app, 0).await?;
+        take("calm", "#/", "#headline", "130 objects are clear").await?;
+
+        // The storm needs real time, because the pictures show its course.
+        let mut steps = tokio::time::interval(Duration::from_secs(3));
+        for step in 1..=33 {
+            steps.tick().await;
+            storm(app, step).await?;
+            match step {
+                8 => drop(acknowledge((0..40).step_by(3).map(site).collect(), "ann", "rate limit is on").await?),
+                15 => drop(acknowledge((42..80).step_by(5).map(site).collect(), "bob", "provider called").await?),
+                19 => take("storm", "#/", ".group", "http-flood").await?,
+                20 => {
+                    take("object", &format!("#/objects/{}", site(6)), "#panel", "No message").await?;
+                    scheme("dark").await?;
+                    take("dark", "#/cluster", ".cluster", "All 6 partitions").await?;
+                    scheme("light").await?;
+                }
+                21 => {
+                    be_a_phone(browser).await?;
+                    take("phone", "#/", ".group", "http-flood").await?;
+                    be_a_desk().await?;
+                }
+                _ => {}
+            }
+        }
+        storm(app, 99).await?;
+        take("night", "#/night", ".report", "all ended").await?;
+
+        // One more attack, whose agents then fall silent.
+        let shop = "shop.example.com";
+        steps.reset();
+        for step in 100..113 {
+            steps.tick().await;
+            storm(app, step).await?;
+            let reports = (1..=3).map(|agent| {
+                let mut report = report(shop, &format!("waf-{agent}"), UnderAttack, step.into());
+                report.requests_per_second = Some(f64::from((step - 98).pow(2) * 58 + 170 - agent));
+                report
+            });
+            send(app, reports).await?;
+        }
+        take("attack", "#/", "#rows", shop).await?;
+        for step in 113..123 {
+            steps.tick().await;
+            storm(app, step).await?;
+        }
+        take("silent", &format!("#/objects/{shop}"), "#panel", "0 votes").await?;
+        a.pause()?;
+        take("not-live", "#/", "#live", "NOT LIVE").await?;
+        a.resume()
+    })
+    .await
+}

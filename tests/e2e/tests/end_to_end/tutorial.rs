@@ -1,0 +1,104 @@
+//! Runs the commands of `docs/learn/tutorial.md` in bash, and compares their output with the page.
+//!
+//! Two things differ from what a reader does. Instead of `docker compose up`, the test starts the same programs on the
+//! test servers. And the port in the commands is replaced by the free port that the service has got.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use e2e::{TIMEOUT, eventually, run_test};
+use test_servers::{MailCatcher, MailOptions};
+use tokio::process::Command;
+
+const TUTORIAL: &str = include_str!("../../../../docs/learn/tutorial.md");
+const COMPOSE: &str = include_str!("../../../../compose.yaml");
+
+const START: &str = "docker compose --profile site-down up --build --wait";
+const STOP: &str = "docker compose --profile site-down down --volumes";
+const URL: &str = "http://127.0.0.1:8183";
+const ROUTES: &str = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
+
+/// The language and the content of each code block.
+fn blocks() -> Vec<(&'static str, &'static str)> {
+    let blocks = TUTORIAL.split("```").skip(1).step_by(2);
+    let blocks = blocks.filter_map(|block| block.split_once('\n'));
+    blocks
+        .map(|(language, text)| (language, text.trim()))
+        .collect()
+}
+
+/// Is `text` like `pattern`, in which `…` stands for any text?
+fn is_like(text: &str, pattern: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('…') else {
+        return text == pattern;
+    };
+    text.strip_prefix(first).is_some_and(|text| {
+        (0..=text.len()).any(|skipped| text.get(skipped..).is_some_and(|text| is_like(text, rest)))
+    })
+}
+
+async fn run(command: &str, expected: &str) -> Result<()> {
+    let mut bash = Command::new("bash");
+    bash.args(["-e", "-o", "pipefail", "-c", command]);
+    let output = bash.env("no_proxy", "127.0.0.1").output().await?;
+    let printed = String::from_utf8(output.stdout)?;
+    ensure!(
+        output.status.success() && is_like(printed.trim(), expected),
+        "{command}\nprinted ({}):\n{printed}\ninstead of:\n{expected}",
+        output.status
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_of_the_tutorial_print_what_it_shows() -> Result<()> {
+    for setting in [
+        "profiles: [scenarios, site-down]",
+        "command: [state-service, --scenario=site-down]",
+        "127.0.0.1:${SITE_DOWN_PORT:-8183}:8080",
+        "NOTIFIER_TO: ops@example.com",
+    ] {
+        ensure!(COMPOSE.contains(setting), "compose.yaml lacks {setting}");
+    }
+    let blocks = blocks();
+    let [("sh", START), steps @ .., ("sh", STOP)] = &blocks[..] else {
+        bail!("the tutorial must begin with `{START}`, and end with `{STOP}`");
+    };
+    run_test("tutorial", async |app| {
+        let mail = MailCatcher::start(MailOptions::default()).await?;
+        let service = app.state_service("a", &[("scenario", "site-down")])?;
+        service.ready().await?;
+        let smtp = format!("smtp://{}", mail.address());
+        let defaults = [
+            ("group-wait", "3s"),
+            ("group-interval", "1m"),
+            ("keep-firing-for", ""),
+        ];
+        let notifier = app.notifier("n", &smtp, ROUTES, &defaults)?;
+        notifier.ready().await?;
+        let url = service.url().await?;
+
+        let mut steps = steps.iter();
+        while let Some(&(language, text)) = steps.next() {
+            if language == "mail" {
+                let subject = text.strip_prefix("Subject: ").context("no subject")?;
+                mail.wait_for(|mail| mail.subject() == subject, TIMEOUT)
+                    .await?;
+                continue;
+            }
+            let ("sh", Some(("text", expected))) = (language, steps.next()) else {
+                bail!("this is not a block `sh` with its output in a block `text`:\n{text}");
+            };
+            let command = text.replace(URL, url.trim_end_matches('/'));
+            if command.contains(" -d ") {
+                run(&command, expected).await?;
+            } else {
+                // A reader needs longer to paste a command than the archive needs to get its records.
+                eventually("the output of a read", TIMEOUT, async || {
+                    run(&command, expected).await
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    })
+    .await
+}
