@@ -33,9 +33,9 @@ pub use rows::{
 
 /// Instance A counts instance B as absent when A has read this number of its own heartbeats from the topic, and no row
 /// of B in between. So no instance becomes absent while the brokers are unavailable.
-/// If B is far from Kafka, it asks for a higher number in [`InstanceRow::suspected_after`].
+/// If B is far from Kafka, it asks for a higher number in `InstanceRow::suspected_after`.
 pub const SUSPECTED_AFTER: u32 = 4;
-/// The highest [`InstanceRow::suspected_after`]. It limits how long a takeover can be delayed.
+/// The highest `InstanceRow::suspected_after`. It limits how long a takeover can be delayed.
 pub const MAX_SUSPECTED_AFTER: u32 = 16;
 /// Missed heartbeats after which another instance takes over leadership, unless the leader is very far from Kafka. A false
 /// alarm costs one extra plan; a higher value delays the failover of the dead leader's partitions.

@@ -1,7 +1,7 @@
 //! Schema lookup for worker threads. Known schemas are returned at once, others are fetched in the background.
 //!
 //! While the registry is unavailable, records wait and are not dead-lettered. They also wait while the registry may
-//! still learn of a new schema ([`registry::PROPAGATION_DELAY`]).
+//! still learn of a new schema ([`common::avro::registry::PROPAGATION_DELAY`]).
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! Access to the membership topics. This module reads them; [`heartbeats`] writes the instance's row; [`leader`]
+//! Access to the membership topics. This module reads them; [`Heartbeats`] writes the instance's row; [`LeaderElection`]
 //! handles leadership and fencing.
 
 use std::{

@@ -3,7 +3,7 @@
 //!
 //! Each store has an index of its timers. The key of an index row is the due time (big-endian, so that rows sort by
 //! time) followed by the timer's key; the row has no value. The index is not in the changelog: a restore rebuilds it
-//! from the values, and a bulk restore writes one row for many objects (see [`ranges`]). Restores do not remove the
+//! from the values, and a bulk restore writes one row for many objects (see `ranges.rs`). Restores do not remove the
 //! index rows of replaced timers, so a stale timer may fire; the processor checks the key's value. Memory holds only
 //! uncommitted changes and the next due time.
 
