@@ -26,7 +26,7 @@ const MAX_LOGGED_WARNINGS: usize = 10;
 pub(crate) enum IngestOutcome {
     /// Kafka has stored the report. The text says why it will not count as its agent expects.
     Accepted(Option<String>),
-    /// The item is no vote, such as a test message.
+    /// The item is not a vote, such as a test message.
     Skipped,
     Refused(ObjectError),
 }

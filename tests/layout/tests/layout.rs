@@ -195,7 +195,7 @@ fn imports(module: &str, code: &str) -> Vec<String> {
     let mut paths = Vec::new();
     for start in ["crate::", "super::"] {
         for (at, _) in code.match_indices(start) {
-            // `pub(in crate::a)` is no import, and `$crate::a` is resolved where the macro is used.
+            // `pub(in crate::a)` is not an import, and `$crate::a` is resolved where the macro is used.
             if !["(in ", "$", "::"]
                 .iter()
                 .any(|before| code[..at].ends_with(before))

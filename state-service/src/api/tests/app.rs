@@ -181,7 +181,7 @@ impl TestApp {
     /// Lets two agents report this verdict, which is enough to decide.
     pub(super) async fn vote(&self, id: &str, verdict: &str) {
         for agent in ["waf-1", "waf-2"] {
-            // The position in the topic orders the reports of a test, because several can have the same millisecond.
+            // Reports of the same millisecond need growing sequence numbers, or the later one counts as a repetition.
             static SEQUENCE: std::sync::atomic::AtomicI64 = std::sync::atomic::AtomicI64::new(1);
             let sequence = SEQUENCE.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             let report = json!({"agent_id": agent, "verdict": verdict, "sequence": sequence});

@@ -19,7 +19,7 @@ impl Events {
         }
     }
 
-    /// The next event that is no heartbeat, as its name, object id and verdict; `None` at the end of the answer.
+    /// Skips heartbeats, and returns the name, object id and verdict of the next event; `None` at the end of the answer.
     async fn next(&mut self) -> Option<String> {
         loop {
             let Some(end) = self.unread.find("\n\n") else {
