@@ -505,7 +505,8 @@ impl TopicSpec {
     }
 }
 
-/// Waits until the brokers know a new topic.
+/// Waits until the brokers know a new topic. Fails with [`MissingAcls`] if this program may not see it, so that the caller
+/// can wait for the permission.
 async fn shape(admin: &Arc<Admin>, name: &str, timeout: Duration) -> anyhow::Result<Shape> {
     let deadline = tokio::time::Instant::now() + timeout;
     loop {
@@ -519,7 +520,7 @@ async fn shape(admin: &Arc<Admin>, name: &str, timeout: Duration) -> anyhow::Res
         match found.await {
             Ok((Some(shape), _)) => return Ok(shape),
             Ok((_, Some(RDKafkaErrorCode::TopicAuthorizationFailed))) => {
-                bail!("topic {name} exists, but this program may not use it")
+                return Err(MissingAcls(vec![Need::topic(name, &[Operation::Describe])]).into());
             }
             _ => {}
         }

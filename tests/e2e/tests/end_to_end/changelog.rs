@@ -287,20 +287,21 @@ async fn a_compacted_changelog_restores_the_same() -> Result<()> {
         expected.remove(deleted);
         // Kafka compacts only closed segments. So write one segment in each round.
         let mut sequence = 1;
-        let rows = async || {
+        let mut oldest_row = async || {
             sequence += 1;
             for id in expected.keys() {
                 let again = report(id, "waf-1", UnderAttack, sequence);
                 topics.report(&again).await?;
             }
             let records = topics.read(&changelog).await?;
-            let first = records
-                .iter()
-                .filter(|r| r.key_text() == "osite-0000.example.com");
-            Ok((sequence, first.count()))
+            let mut rows = records.iter();
+            let oldest = rows.find(|r| r.key_text() == "osite-0000.example.com");
+            Ok(oldest.map(|row| row.offset))
         };
-        let fewer = |(written, left): &(i64, usize)| *written > 8 && *left < 5;
-        until("rows are compacted away", TIMEOUT, rows, fewer).await?;
+        let before = oldest_row().await?;
+        ensure!(before.is_some(), "the object has no row");
+        let replaced = |oldest: &Option<i64>| *oldest > before;
+        until("rows are compacted away", TIMEOUT, oldest_row, replaced).await?;
         let known = async || states(&api, expected.keys()).await;
         let attacked = |states: &BTreeMap<String, State>| {
             states.len() == 39 && states.values().all(|s| s.verdict == "UNDER_ATTACK")
