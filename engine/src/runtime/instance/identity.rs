@@ -12,6 +12,7 @@ use std::{
 
 use anyhow::{Context as _, bail};
 
+const LOCK: &str = "lock";
 const STORES: &str = "stores";
 
 /// The locked folder of a running instance. Dropping it releases the lock.
@@ -68,7 +69,8 @@ pub fn slots(state_dir: &Path, application_id: &str) -> anyhow::Result<Vec<Insta
     let mut slots = Vec::new();
     for entry in entries {
         let folder = entry?.path();
-        if folder.is_dir() {
+        // Others may have folders here, such as `lost+found` on a disk of its own.
+        if folder.join(LOCK).is_file() || folder.join(STORES).is_dir() {
             let in_use = try_lock(&folder)?.is_none();
             slots.push(InstanceFolder { folder, in_use });
         }
@@ -108,7 +110,7 @@ pub fn claim(
 fn try_lock(slot: &Path) -> anyhow::Result<Option<File>> {
     fs::create_dir_all(slot)
         .with_context(|| format!("cannot create {}: choose a --state-dir", slot.display()))?;
-    let path = slot.join("lock");
+    let path = slot.join(LOCK);
     let lock = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     match lock.try_lock() {
         Ok(()) => Ok(Some(lock)),
@@ -151,6 +153,17 @@ mod tests {
         let id = first.instance_id.clone();
         drop(first);
         assert_eq!(claim(dir.path(), "app", None).unwrap().instance_id, id);
+    }
+
+    #[test]
+    fn folders_of_others_are_no_slots() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(claim(dir.path(), "app", Some("one")).unwrap());
+        let other = dir.path().join("app/lost+found");
+        fs::create_dir(&other).unwrap();
+        let found = slots(dir.path(), "app").unwrap();
+        assert!(found.len() == 1 && found[0].folder.ends_with("one"));
+        assert_eq!(fs::read_dir(other).unwrap().count(), 0);
     }
 
     #[test]
