@@ -42,7 +42,8 @@ const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// Settings that a new topic does without if the brokers refuse them, the least important first.
-const OPTIONAL: [&str; 5] = [
+const OPTIONAL: [&str; 6] = [
+    "message.timestamp.type",
     SMALL_SEGMENTS.0,
     RETENTION_MS,
     DELETE_RETENTION_MS,
@@ -122,8 +123,8 @@ pub struct TopicSpec {
     /// Required `cleanup.policy`: `compact` if true, `delete` if false.
     pub compact: bool,
     /// Other settings that a missing topic is created with. If an existing topic has a smaller `max.message.bytes`, a
-    /// warning is logged. If the brokers refuse this setting, `segment.bytes`, `retention.ms`, `delete.retention.ms` or
-    /// `min.insync.replicas`, the topic is created without it, with a warning.
+    /// warning is logged. If the brokers refuse this setting, `segment.bytes`, `retention.ms`, `delete.retention.ms`,
+    /// `message.timestamp.type` or `min.insync.replicas`, the topic is created without it, with a warning.
     pub config: Vec<(&'static str, &'static str)>,
 }
 

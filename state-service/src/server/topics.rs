@@ -23,6 +23,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// default of the cluster would apply, which can be shorter.
 const TOMBSTONE_RETENTION: (&str, &str) = ("delete.retention.ms", "86400000");
 
+/// A new reports topic has the times of the brokers, not those of the agents' clocks. Retention and replays depend on them.
+const BROKER_TIMESTAMPS: (&str, &str) = ("message.timestamp.type", "LogAppendTime");
+
 /// How long a new incidents topic keeps its records: 90 days.
 const INCIDENT_RETENTION: (&str, &str) = ("retention.ms", "7776000000");
 
@@ -83,7 +86,7 @@ impl RequiredTopics<'_> {
         let state = topics.partitions(&names.changelog);
         let existing = topics.partitions(&names.reports);
         let wanted = state.unwrap_or(self.partitions);
-        let source = [spec(&names.reports, wanted, Vec::new())];
+        let source = [spec(&names.reports, wanted, vec![BROKER_TIMESTAMPS])];
         let found = topics.ensure(&source, self.replication).await?;
         let reports = found.first().copied().unwrap_or(wanted);
         let partitions = partitions(names, reports, state)?;
