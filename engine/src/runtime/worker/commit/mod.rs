@@ -149,6 +149,8 @@ pub struct Committer {
     settings: CommitterSettings,
     store_access: StoreAccess,
     refusals: RefusedEpochs,
+    /// The shortest time that sending offsets has taken.
+    round_trip: Duration,
 }
 
 impl Committer {
@@ -170,6 +172,7 @@ impl Committer {
             settings,
             store_access: StoreAccess::default(),
             refusals: RefusedEpochs::default(),
+            round_trip: Duration::MAX,
         })
     }
 
@@ -344,11 +347,13 @@ impl Committer {
         // Send the offsets before the records. Brokers refuse both until the markers of the previous transaction are
         // written, but librdkafka retries offsets after 2 ms, and records only after 20 ms.
         if offsets.count() > 0 {
+            let started = Instant::now();
             self.call("send offsets", false, |producer, group| {
                 producer.send_offsets_to_transaction(&offsets, group, CALL_TIMEOUT)
             })?;
+            self.round_trip = self.round_trip.min(started.elapsed());
         }
-        let mut rounds = Rounds::of(epoch);
+        let mut rounds = Rounds::of(epoch, rounds::round_bytes(self.round_trip));
         while rounds.send(&mut self.producer, self.topics, &self.settings)? {
             self.deliver()?;
         }

@@ -5,7 +5,7 @@
 //! polls in a busy loop until the response arrives (`rd_kafka_toppar_producer_serve` of 2.16 compares the number of
 //! records in flight with the maximum number of requests).
 
-use std::sync::atomic::Ordering;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use rdkafka::error::KafkaError;
 
@@ -18,6 +18,19 @@ use crate::runtime::{
 /// Maximum size of the keys and values of one partition in one round, in bytes. A request has at most 1,000,000 bytes
 /// (`batch.size`), including some overhead for each record.
 const ROUND_BYTES: usize = 800_000;
+/// The least that [`round_bytes`] returns.
+const SMALL_ROUND_BYTES: usize = 100_000;
+/// The size of a round for each millisecond of a round trip.
+const BYTES_PER_MS: usize = 20_000;
+
+/// The size of a round for each partition, if a call to the brokers takes `round_trip`. Near brokers get small requests. If a
+/// request exceeds a user's quota, the brokers delay all of the user's connections until it is paid for. That includes the
+/// heartbeats, which reads depend on.
+pub(super) fn round_bytes(round_trip: Duration) -> usize {
+    let ms = usize::try_from(round_trip.as_millis()).unwrap_or(usize::MAX);
+    ms.saturating_mul(BYTES_PER_MS)
+        .clamp(SMALL_ROUND_BYTES, ROUND_BYTES)
+}
 
 /// How much of an epoch was passed to librdkafka.
 pub(super) struct Rounds<'e> {
@@ -26,14 +39,16 @@ pub(super) struct Rounds<'e> {
 
 struct Sent<'e> {
     task: &'e TaskEpoch,
+    round_bytes: usize,
     rows: usize,
     outputs: usize,
 }
 
 impl<'e> Rounds<'e> {
-    pub(super) fn of(epoch: &'e Epoch) -> Self {
+    pub(super) fn of(epoch: &'e Epoch, round_bytes: usize) -> Self {
         let tasks = epoch.tasks.iter().map(|task| Sent {
             task,
+            round_bytes,
             rows: 0,
             outputs: 0,
         });
@@ -71,7 +86,7 @@ impl Sent<'_> {
         settings: &CommitterSettings,
     ) -> Result<(), KafkaError> {
         let rows = &self.task.rows;
-        let until = rows.up_to(self.rows, ROUND_BYTES);
+        let until = rows.up_to(self.rows, self.round_bytes);
         let range = std::mem::replace(&mut self.rows, until)..until;
         let partition = Some(kafka_partition(self.task.partition));
         let goes_on = || goes_on(settings);
@@ -85,7 +100,7 @@ impl Sent<'_> {
         settings: &CommitterSettings,
     ) -> Result<(), KafkaError> {
         let outputs = &self.task.outputs;
-        let until = outputs.up_to(self.outputs, ROUND_BYTES);
+        let until = outputs.up_to(self.outputs, self.round_bytes);
         let range = std::mem::replace(&mut self.outputs, until)..until;
         // Consecutive outputs with the same destination are sent together, which keeps their order.
         for (to, range) in outputs.runs(range) {
@@ -120,6 +135,12 @@ fn refused(error: KafkaError) -> (ErrorAction, String) {
 mod tests {
     use super::*;
     use crate::runtime::{store::rows::Rows, task::epoch::Outputs};
+
+    #[test]
+    fn rounds_grow_with_the_distance() {
+        let bytes = [1, 10, 100].map(|ms| round_bytes(Duration::from_millis(ms)));
+        assert_eq!(bytes, [SMALL_ROUND_BYTES, 200_000, ROUND_BYTES]);
+    }
 
     #[test]
     fn a_round_has_as_many_records_as_fit_but_at_least_one() {
