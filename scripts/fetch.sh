@@ -3,6 +3,7 @@
 # cache.
 #
 #   scripts/fetch.sh servers     what the demo and the tests start: Kafka, a schema registry and Java. Prints where they are.
+#                                With the further argument mirror-maker, also the jars of MirrorMaker 2.
 #   scripts/fetch.sh libraries   RocksDB and librdkafka, ready to be linked. Prints their folder. Fails if there are none for
 #                                this machine, or none of the versions that Cargo.lock names.
 #
@@ -57,7 +58,7 @@ fi
 checksums=() sizes=() paths=()
 while read -r for machines checksum size path; do
   if [[ -n $older && $for = servers && $path = maven/org/apache/kafka/* ]]; then continue; fi
-  if [[ ($for = "$what" || $for = "$older") && ($machines = any || $machines = "$machine") ]]; then
+  if [[ ($for = "$what" || $for = "$older" || $for = "${2:-$what}") && ($machines = any || $machines = "$machine") ]]; then
     checksums+=("$checksum") sizes+=("$size") paths+=("$path")
   fi
 done <downloads.txt

@@ -98,7 +98,7 @@ fn record(config: &Config, shutdown: &Shutdown) -> anyhow::Result<()> {
         .filter(|(_, offsets)| !offsets.is_empty())
     {
         let mut partition = Partition {
-            topic: TopicReader::connect(&settings, &topic)?,
+            topic: TopicReader::connect(&settings, &topic)?.with_registry(&registry),
             next: None,
         };
         partition.topic.start([(number, offsets)])?;

@@ -23,6 +23,8 @@ metrics! {
         "Records of a source partition that its task has not processed yet, by partition";
     DELETED_RECORDS = Counter "shared_state_deleted_records_total",
         "Records that the retention of the source topic deleted before they were read";
+    TRUNCATED_RECORDS = Counter "shared_state_truncated_records_total",
+        "Processed records that the source topic has lost, for example by an unclean leader election";
     MISROUTED_RECORDS = Counter "shared_state_misrouted_records_total",
         "Records that were sent on because their key belongs to another partition",
         formerly("misrouted_records_total");

@@ -52,6 +52,15 @@ groups:
           summary: Reports were deleted before {{ $labels.instance }} read them
           description: Give the reports topic a longer retention.ms than the longest outage.
 
+      - alert: SharedStateReportsTruncated
+        expr: |
+          sum by (instance) (increase(shared_state_truncated_records_total[10m])) > 0
+            or sum by (instance) (shared_state_truncated_records_total unless last_over_time(shared_state_truncated_records_total[5m] offset 10m)) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: Kafka has lost reports that {{ $labels.instance }} had processed
+          description: Reports that were not processed yet may be lost, too. Look for an unclean leader election.
+
       - alert: SharedStateDeadLetters
         expr: sum by (reason) (increase(shared_state_dead_letters_total[10m])) > 0
         labels: { severity: ticket }

@@ -31,6 +31,41 @@ pub fn split(value: &[u8]) -> Result<(u32, &[u8]), WireError> {
     }
 }
 
+/// The header in which Confluent's serializers can name the schema. The value is then only the Avro datum.
+#[doc(hidden)]
+pub const SCHEMA_HEADER: &str = "__value_schema_id";
+
+/// How a record names its schema.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum SchemaRef {
+    /// By its id in the registry.
+    Id(u32),
+    /// By its GUID, which Confluent's registry has since version 8.
+    Guid(u128),
+}
+
+impl std::fmt::Display for SchemaRef {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Id(id) => id.fmt(f),
+            Self::Guid(guid) => uuid::Uuid::from_u128(*guid).fmt(f),
+        }
+    }
+}
+
+impl SchemaRef {
+    /// Reads the value of [`SCHEMA_HEADER`]: a zero byte and an id, or the byte 1 and a GUID.
+    #[must_use]
+    pub fn of_header(value: &[u8]) -> Option<Self> {
+        match value.split_first()? {
+            (&MAGIC, id) => Some(Self::Id(u32::from_be_bytes(*id.first_chunk()?))),
+            (1, guid) => Some(Self::Guid(u128::from_be_bytes(*guid.first_chunk()?))),
+            _ => None,
+        }
+    }
+}
+
 /// Initial capacity of a buffer for a value. Most values fit, for example a state with the votes of three agents.
 const USUAL_BYTES: usize = 192;
 

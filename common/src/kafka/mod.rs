@@ -1,6 +1,8 @@
 //! Creates Kafka clients with the settings of this project. Users can add any other setting of librdkafka.
 
 pub mod access;
+#[doc(hidden)]
+pub mod bookmark;
 pub mod certificates;
 mod connection_errors;
 pub mod errors;

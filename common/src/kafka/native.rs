@@ -15,6 +15,7 @@ use rdkafka::{
     config::RDKafkaLogLevel,
     consumer::{BaseConsumer, Consumer as _, ConsumerContext, StreamConsumer},
     error::{KafkaError, KafkaResult},
+    message::BorrowedMessage,
     producer::{BaseProducer, FutureProducer, Producer as _, ProducerContext, ThreadedProducer},
 };
 
@@ -47,6 +48,26 @@ any_client!(BaseProducer, ProducerContext, client);
 any_client!(ThreadedProducer, ProducerContext, client);
 any_client!(FutureProducer, ClientContext, client);
 any_client!(AdminClient, ClientContext, inner);
+
+/// The epoch of the leader that has appended a record; -1 if the broker does not tell it.
+pub(super) fn leader_epoch(message: &BorrowedMessage<'_>) -> i32 {
+    // SAFETY: the message is alive.
+    unsafe { rdsys::rd_kafka_message_leader_epoch(message.ptr()) }
+}
+
+/// The value of the last header with this name. rdkafka's own functions panic if the name of any header is not UTF-8.
+pub(super) fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
+    let name = CString::new(name).ok()?;
+    let (mut list, mut value, mut len) = (ptr::null_mut(), ptr::null(), 0);
+    // SAFETY: the message owns the list, and the list owns the value.
+    unsafe {
+        let is_found = rdsys::rd_kafka_message_headers(message.ptr(), &raw mut list)
+            == RD_KAFKA_RESP_ERR_NO_ERROR
+            && rdsys::rd_kafka_header_get_last(list, name.as_ptr(), &raw mut value, &raw mut len)
+                == RD_KAFKA_RESP_ERR_NO_ERROR;
+        (is_found && !value.is_null()).then(|| std::slice::from_raw_parts(value.cast(), len))
+    }
+}
 
 /// Passes the waiting logs and errors of a client to its context. Discards all other events, so the client must neither
 /// read nor write records.

@@ -15,7 +15,10 @@ use rdkafka::{
     metadata::{MetadataPartition, MetadataTopic},
 };
 
-use crate::kafka::{self, KafkaArgs, record::TopicRecord};
+use crate::{
+    avro::registry::Registry,
+    kafka::{self, KafkaArgs, record::TopicRecord},
+};
 
 /// The offset of the next record, by partition.
 pub type Positions = BTreeMap<i32, i64>;
@@ -58,6 +61,8 @@ pub struct TopicReader {
     /// In a bounded read, the end offset of each partition that still has records.
     ends: BTreeMap<i32, i64>,
     last_error: Option<KafkaError>,
+    /// See [`Self::with_registry`].
+    registry: Option<Registry>,
 }
 
 /// The result of [`TopicReader::next`].
@@ -90,7 +95,17 @@ impl TopicReader {
             partitions,
             ends: BTreeMap::new(),
             last_error: None,
+            registry: None,
         })
+    }
+
+    /// Lets [`Self::next_record`] give a frame to each value whose schema is named in a header. The reader must then be used
+    /// in a tokio runtime.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_registry(mut self, registry: &Registry) -> Self {
+        self.registry = Some(registry.clone());
+        self
     }
 
     /// Reads all partitions of `topic`, each from its position, or from the beginning. `settings` are those of a
@@ -335,7 +350,10 @@ impl TopicReader {
             match self.consumer.poll(Duration::from_millis(100)) {
                 Some(Ok(message)) => match self.ends.get(&message.partition()) {
                     Some(end) if message.offset() < *end => {
-                        return Ok(Some(TopicRecord::of(&message)));
+                        return Ok(Some(match &self.registry {
+                            Some(registry) => TopicRecord::framed(&message, registry)?,
+                            None => TopicRecord::of(&message),
+                        }));
                     }
                     _ => _ = self.ends.remove(&message.partition()),
                 },

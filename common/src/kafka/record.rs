@@ -5,13 +5,15 @@ use std::sync::Once;
 use crate::{
     avro::{
         AvroError, Decoder, Schema,
-        registry::{Registry, RegistryError},
-        wire::{self, WireError},
+        registry::{Registry, RegistryError, block_on_lookup},
+        wire::{self, SchemaRef, WireError},
     },
+    kafka::native,
     schema::{STATE, State},
 };
-use rdkafka::Message;
+use rdkafka::{Message, message::BorrowedMessage};
 use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
 
 /// A record of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +44,27 @@ impl TopicRecord {
             key: message.key().map(<[u8]>::to_vec),
             value: message.payload().map(<[u8]>::to_vec),
         }
+    }
+
+    /// Like [`Self::of`]. If a header names a known schema, the value gets its frame. Blocks, and needs a tokio runtime.
+    ///
+    /// # Errors
+    /// The registry does not answer for ten seconds.
+    #[doc(hidden)]
+    pub fn framed(message: &BorrowedMessage<'_>, registry: &Registry) -> anyhow::Result<Self> {
+        let mut record = Self::of(message);
+        let header = native::last_header(message, wire::SCHEMA_HEADER);
+        let id = match header.and_then(SchemaRef::of_header) {
+            None => None,
+            Some(SchemaRef::Id(id)) => Some(id),
+            Some(SchemaRef::Guid(guid)) => {
+                block_on_lookup(&Handle::current(), || registry.resolve_guid(guid))?.ok()
+            }
+        };
+        if let (Some(id), Some(datum)) = (id, &mut record.value) {
+            datum.splice(..0, wire::header(id));
+        }
+        Ok(record)
     }
 }
 

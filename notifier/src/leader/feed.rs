@@ -1,6 +1,7 @@
 //! Reads the states topic into the [`NotificationPolicy`], and says when that is up to date.
 
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -9,6 +10,7 @@ use ::metrics::counter;
 use anyhow::Result;
 use common::{
     kafka::{
+        bookmark::{self, Bookmark, CopySearch, PartitionLog as _, PartitionReader},
         reader::{Positions, ReadEvent, TopicReader},
         record::{DecodeError, TopicRecord},
     },
@@ -18,7 +20,10 @@ use common::{
 use itertools::Itertools as _;
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
-use super::{LeaderContext, POLL_TIMEOUT, election::LeaderElection, stalls::StallTracker};
+use super::{
+    LeaderContext, POLL_TIMEOUT, election::LeaderElection, journal::JournalContent,
+    stalls::StallTracker,
+};
 use crate::{config::Timeouts, health::Component, metrics, policy::NotificationPolicy};
 
 /// Maximum number of records between two transactions.
@@ -26,11 +31,34 @@ const MAX_BATCH: usize = 1_000;
 /// How long one pass of the loop waits until a dead letter is written.
 const DEAD_LETTER_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Replaces the stored positions by those of the same records in a copy of the states topic.
+pub(super) fn find_in_copy(parts: &LeaderContext, stored: &mut JournalContent) -> Result<()> {
+    let mut reader = PartitionReader::new(&parts.config.states_consumer(), &parts.topic)?;
+    for (partition, next) in stored.positions.iter_mut().flatten() {
+        let log = reader.partition(*partition);
+        let Some(last) = stored.bookmarks.get(partition) else {
+            // Release 0.3 has read the partition last. The mirror may have translated the group's offset.
+            *next = log.group_offset()?.unwrap_or(0);
+            continue;
+        };
+        *next = match bookmark::in_copy(log, last, 0)? {
+            CopySearch::Found(resume) => resume.next,
+            // Compaction has removed the record, or the mirror has not reached it.
+            CopySearch::Missing { searched_to } => {
+                log.first_since(last.timestamp_ms)?.unwrap_or(searched_to)
+            }
+        };
+    }
+    Ok(())
+}
+
 /// The reader of the states topic.
 pub(super) struct StatesFeed<'a> {
     parts: &'a LeaderContext,
     pub(super) states: TopicReader,
     pub(super) positions: Positions,
+    /// The last processed record of each partition.
+    pub(super) bookmarks: BTreeMap<i32, Bookmark>,
     /// Have the positions changed since the last transaction?
     pub(super) has_moved: bool,
     /// The offsets that notifiers of the first release have committed. `Some` only at the first start, until all
@@ -73,6 +101,7 @@ impl<'a> StatesFeed<'a> {
             timeouts,
             states,
             positions,
+            bookmarks: BTreeMap::new(),
             has_moved: false,
             past,
             held: None,
@@ -94,6 +123,14 @@ impl<'a> StatesFeed<'a> {
                         self.read_at = Instant::now();
                     }
                     self.positions.insert(record.partition, record.offset + 1);
+                    let bookmark = Bookmark {
+                        offset: record.offset,
+                        leader_epoch: -1,
+                        timestamp_ms: record.timestamp_ms.unwrap_or(0),
+                        read_at_ms: now_ms(),
+                        hash: Bookmark::hash(record.key.as_deref(), record.value.as_deref()),
+                    };
+                    self.bookmarks.insert(record.partition, bookmark);
                     (self.has_moved, wait) = (true, Duration::ZERO);
                 }
                 ReadEvent::Record(record) => {

@@ -5,13 +5,15 @@
 //! can write.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
 use common::kafka::{
-    self, KafkaArgs, errors,
+    self, KafkaArgs,
+    bookmark::Bookmark,
+    errors,
     permissions::{MissingAcls, Need},
     reader::{Positions, ReadEvent, TopicReader},
     record::TopicRecord,
@@ -43,6 +45,8 @@ pub(super) struct JournalContent {
     pub rows: Vec<JournalRow>,
     /// Where to continue in the states topic; `None` before the first start.
     pub positions: Option<Positions>,
+    /// The last processed record of each partition, if it is known.
+    pub bookmarks: BTreeMap<i32, Bookmark>,
 }
 
 /// The value of a record: a row, with the version of its format.
@@ -50,17 +54,39 @@ pub(super) struct JournalContent {
 struct Versioned<T> {
     version: u32,
     row: T,
-    /// Only beside the positions: the id of the states topic that they refer to. Earlier releases ignore it.
+    /// Only beside the positions.
+    #[serde(flatten)]
+    origin: PositionsOrigin,
+}
+
+/// What the positions refer to. Releases that do not know a field ignore it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PositionsOrigin {
+    /// The id of the states topic, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     topic_id: Option<String>,
+    /// The id of the journal, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    journal_id: Option<String>,
+    /// The last processed record of each partition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    bookmarks: Vec<(i32, Bookmark)>,
+}
+
+/// What has happened to the states topic since the positions were stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TopicChange {
+    /// It was deleted and created again.
+    Recreated,
+    /// It was copied to another cluster, together with the journal.
+    Copied,
 }
 
 /// The writer of the journal. Only one notifier can write at a time.
 pub(super) struct Journal {
     topic: String,
     pub(super) producer: kafka::Producer,
-    /// The id of the states topic that the positions refer to, if it is known.
-    states_id: Option<String>,
+    origin: PositionsOrigin,
 }
 
 /// Creates the journal and the dead letters if they do not exist, and checks all permissions of the notifier.
@@ -130,22 +156,35 @@ impl Journal {
                 None => rows.remove(&key),
             };
         })?;
-        let (stored, states_id) = decode_all(rows)?;
+        let (stored, origin) = decode_all(rows)?;
         let journal = Self {
             topic: topic.to_owned(),
             producer,
-            states_id,
+            origin,
         };
         Ok((journal, stored))
     }
 
-    /// Was the topic `states` deleted and created again since the positions were stored? If so, the caller must discard
-    /// its positions, because the next write stores the id of the new topic. Waits for the brokers up to `within`.
-    pub(super) fn is_another_topic(&mut self, states: &str, within: Duration) -> bool {
-        let found = kafka::access::topics(self.producer.client(), &[states], within);
-        let id = found.ok().and_then(|topics| topics.first()?.id);
-        let earlier = id.and_then(|id| self.states_id.replace(format!("{id:032x}")));
-        earlier.is_some() && earlier != self.states_id
+    /// Is `states` another topic than the one that the positions refer to? If so, the caller must replace its positions,
+    /// because the next write stores the new ids. Waits for the brokers up to `within`.
+    pub(super) fn topic_change(&mut self, states: &str, within: Duration) -> Option<TopicChange> {
+        let found =
+            kafka::access::topics(self.producer.client(), &[states, &self.topic], within).ok()?;
+        let is_other = |name: &str, stored: &mut Option<String>| {
+            let id = found
+                .iter()
+                .find(|topic| topic.name == name)
+                .and_then(|topic| topic.id);
+            let earlier = id.and_then(|id| stored.replace(format!("{id:032x}")));
+            earlier.is_some() && earlier != *stored
+        };
+        let is_copy = is_other(&self.topic, &mut self.origin.journal_id);
+        let change = if is_copy {
+            TopicChange::Copied
+        } else {
+            TopicChange::Recreated
+        };
+        is_other(states, &mut self.origin.topic_id).then_some(change)
     }
 
     /// Writes `rows` and `positions` in one transaction. Blocks. After an error, the journal must be opened again, because
@@ -154,20 +193,27 @@ impl Journal {
         &self,
         rows: impl IntoIterator<Item = JournalRow>,
         positions: &Positions,
+        bookmarks: &BTreeMap<i32, Bookmark>,
     ) -> Result<()> {
         self.producer.begin_transaction()?;
         for row in rows {
             let (key, value) = match row {
-                JournalRow::Object(id, row) => {
-                    (INCIDENT.to_owned() + &id, row.map(|r| encode(&r, None)))
-                }
-                JournalRow::Recipient(to, row) => {
-                    (RECIPIENT.to_owned() + &to, Some(encode(&row, None)))
-                }
+                JournalRow::Object(id, row) => (
+                    INCIDENT.to_owned() + &id,
+                    row.map(|r| encode(&r, PositionsOrigin::default())),
+                ),
+                JournalRow::Recipient(to, row) => (
+                    RECIPIENT.to_owned() + &to,
+                    Some(encode(&row, PositionsOrigin::default())),
+                ),
             };
             self.send(&key, value.transpose()?)?;
         }
-        self.send(POSITIONS, Some(encode(positions, self.states_id.clone())?))?;
+        let origin = PositionsOrigin {
+            bookmarks: bookmarks.clone().into_iter().collect(),
+            ..self.origin.clone()
+        };
+        self.send(POSITIONS, Some(encode(positions, origin)?))?;
         let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;
         loop {
             match self.producer.commit_transaction(REQUEST_TIMEOUT) {
@@ -208,11 +254,11 @@ fn explain(id: &str, error: KafkaError) -> anyhow::Error {
     anyhow::Error::new(error).context("cannot take over the journal")
 }
 
-fn encode<T: Serialize>(row: &T, topic_id: Option<String>) -> serde_json::Result<Vec<u8>> {
+fn encode<T: Serialize>(row: &T, origin: PositionsOrigin) -> serde_json::Result<Vec<u8>> {
     serde_json::to_vec(&Versioned {
         version: VERSION,
         row,
-        topic_id,
+        origin,
     })
 }
 
@@ -248,13 +294,14 @@ pub(crate) fn read_to_end(
     Ok(())
 }
 
-/// The content of the journal, and the id of the states topic.
-fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, Option<String>)> {
-    let (mut stored, mut states_id) = (JournalContent::default(), None);
+/// The content of the journal, and what its positions refer to.
+fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, PositionsOrigin)> {
+    let (mut stored, mut origin) = (JournalContent::default(), PositionsOrigin::default());
     for (key, value) in rows {
         if key == POSITIONS {
             let positions = decode(&key, &value)?;
-            (stored.positions, states_id) = (Some(positions.row), positions.topic_id);
+            (stored.positions, origin) = (Some(positions.row), positions.origin);
+            stored.bookmarks = std::mem::take(&mut origin.bookmarks).into_iter().collect();
         } else if let Some(id) = key.strip_prefix(INCIDENT) {
             let row = decode(&key, &value)?.row;
             stored
@@ -267,7 +314,7 @@ fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, Option<
             bail!("the journal has the unknown key {key}");
         }
     }
-    Ok((stored, states_id))
+    Ok((stored, origin))
 }
 
 #[cfg(test)]

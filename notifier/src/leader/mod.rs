@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use anyhow::Context as _;
 use common::{
     http::access::Access,
     kafka::{self, errors, record::ValueDecoder},
@@ -22,7 +23,7 @@ mod stalls;
 
 use election::LeaderElection;
 use feed::StatesFeed;
-use journal::Journal;
+use journal::{Journal, TopicChange};
 use rates::LiveRates;
 
 use crate::{
@@ -110,14 +111,26 @@ fn work(
     let (config, health, topic) = (&parts.config, &parts.shared.health, &parts.topic);
     let timeouts = parts.shared.timeouts;
     let (mut journal, mut stored) = Journal::open(&config.kafka, &config.journal())?;
-    if journal.is_another_topic(topic, timeouts.topic_check) {
-        tracing::warn!(
-            topic,
-            "the topic was deleted and created again, reading it from its beginning"
-        );
-        stored.positions = Some(Default::default());
+    match journal.topic_change(topic, timeouts.topic_check) {
+        Some(TopicChange::Recreated) => {
+            tracing::warn!(
+                topic,
+                "the topic was deleted and created again, reading it from its beginning"
+            );
+            (stored.positions, stored.bookmarks) = (Some(Default::default()), Default::default());
+        }
+        Some(TopicChange::Copied) => {
+            feed::find_in_copy(parts, &mut stored)
+                .context("cannot find the positions in the copied topic")?;
+            tracing::warn!(
+                topic,
+                "the topic was copied from another cluster; continuing after the last processed states"
+            );
+        }
+        None => {}
     }
     let mut feed = StatesFeed::open(parts, election, stored.positions)?;
+    feed.bookmarks = stored.bookmarks;
     let mut routes = parts.routes.clone();
     let latest = routes.borrow_and_update().clone();
     let mut policy = NotificationPolicy::new(config.timing(), latest, stored.rows);
@@ -155,7 +168,7 @@ fn work(
         let is_time = has_passed(&mut checkpointed, CHECKPOINT_INTERVAL) || is_last;
         if feed.past.is_none() {
             if policy.has_changed() || is_time && feed.has_moved {
-                journal.write(policy.changes(), &feed.positions)?;
+                journal.write(policy.changes(), &feed.positions, &feed.bookmarks)?;
                 (feed.has_moved, *is_renewed) = (false, false);
             }
             senders.unstored.clear();
@@ -174,7 +187,7 @@ fn work(
         if stopping.is_none() && has_passed(&mut checked, timeouts.topic_check_interval) {
             // Return, so that the journal is opened again. Its positions have the id of the old topic, so they are
             // discarded then.
-            if journal.is_another_topic(topic, timeouts.topic_check) {
+            if journal.topic_change(topic, timeouts.topic_check).is_some() {
                 return Ok(());
             }
             feed.states.check_partitions(journal.producer.client())?;

@@ -69,7 +69,7 @@ impl Fixture {
         let (kafka, journal) = (self.config.kafka.clone(), self.config.journal());
         let store = move || {
             let (journal, _) = Journal::open(&kafka, &journal)?;
-            journal.write(rows, &[(0, 0), (1, 0)].into())
+            journal.write(rows, &[(0, 0), (1, 0)].into(), &Default::default())
         };
         tokio::task::spawn_blocking(store).await.unwrap().unwrap();
     }

@@ -85,7 +85,13 @@ pub(crate) struct OfflineApp {
 
 impl OfflineApp {
     pub(crate) fn open(&self, topic: &str) -> anyhow::Result<TopicReader> {
-        TopicReader::connect(&self.consumer, topic)
+        let reader = TopicReader::connect(&self.consumer, topic)?;
+        // A dead letter has the headers of another record.
+        Ok(if topic == self.names.reports {
+            reader.with_registry(&self.registry)
+        } else {
+            reader
+        })
     }
 
     /// The schema of a value. The inner error says why it has none.

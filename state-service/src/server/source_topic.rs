@@ -17,7 +17,7 @@ use common::{
         registry::{self, Registry},
         wire,
     },
-    kafka::{self, partitioner::partition_of},
+    kafka::{self, partitioner::partition_of, record::TopicRecord},
     process::shutdown::Shutdown,
 };
 use engine::runtime::{
@@ -27,7 +27,7 @@ use engine::runtime::{
 use rdkafka::{
     Message as _, Offset, TopicPartitionList,
     consumer::Consumer as _,
-    message::BorrowedMessage,
+    message::{BorrowedHeaders, BorrowedMessage},
     producer::{BaseRecord, Producer as _},
 };
 use tokio::runtime::Handle;
@@ -138,7 +138,8 @@ impl TopicCopier {
 
     /// Copies a record, unless it is the command of an operator. A bad record becomes a dead letter later.
     fn copy(&self, record: &BorrowedMessage<'_>, producer: &kafka::Producer) -> anyhow::Result<()> {
-        if let Ok((id, _)) = wire::split(record.payload().unwrap_or_default()) {
+        let framed = TopicRecord::framed(record, &self.registry)?;
+        if let Ok((id, _)) = wire::split(framed.value.as_deref().unwrap_or_default()) {
             let known = self.registry.known(id).map(Ok);
             match known.unwrap_or_else(|| Handle::current().block_on(self.registry.resolve(id))) {
                 Ok(schema) if schema.name.starts_with("sharedstate.command.") => return Ok(()),
@@ -149,6 +150,7 @@ impl TopicCopier {
         let partition = partition_of(record.key().unwrap_or_default(), self.partitions);
         let mut copy = BaseRecord::<[u8], [u8]>::to(&self.to).partition(i32::try_from(partition)?);
         (copy.key, copy.payload) = (record.key(), record.payload());
+        copy.headers = record.headers().map(BorrowedHeaders::detach);
         producer.send(copy).map_err(|(error, _)| error.into())
     }
 }

@@ -57,6 +57,16 @@ impl Application {
         Ok(application)
     }
 
+    /// The same application on other brokers, with a folder of its own.
+    ///
+    /// # Errors
+    /// The folder cannot be created.
+    pub fn moved_to(&self, bootstrap: &str) -> Result<Self> {
+        let mut moved = Self::at(&self.id, bootstrap, &self.registry_url)?;
+        moved.id.clone_from(&self.id);
+        Ok(moved)
+    }
+
     /// Id of the application.
     pub fn id(&self) -> &str {
         &self.id

@@ -26,9 +26,14 @@ impl Files {
     /// # Errors
     /// A file cannot be downloaded. The script has printed the reason, and what the user can do.
     pub async fn fetch() -> Result<Self> {
+        Self::fetch_groups(&["servers"]).await
+    }
+
+    /// Like [`Self::fetch`], with these arguments for the script.
+    pub(crate) async fn fetch_groups(groups: &[&str]) -> Result<Self> {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/fetch.sh");
         let output = Command::new(&script)
-            .arg("servers")
+            .args(groups)
             .stdin(Stdio::null())
             .stderr(Stdio::inherit())
             .output()

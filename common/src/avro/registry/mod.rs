@@ -3,6 +3,8 @@
 //! It works with any registry that has Confluent's REST API. A topic has records of several types, so subjects
 //! are named `<topic>-<full record name>` (TopicRecordNameStrategy).
 
+mod plain;
+
 use std::{
     collections::{HashMap, HashSet},
     net::IpAddr,
@@ -13,7 +15,7 @@ use std::{
 
 use anyhow::Context as _;
 use parking_lot::{Mutex, RwLock};
-use reqwest::{Certificate, Response, Url, redirect::Policy};
+use reqwest::{Certificate, Url, redirect::Policy};
 use schema_registry_converter::{
     async_impl::schema_registry::{SrSettings, perform_sr_call},
     error::SRCError,
@@ -26,6 +28,9 @@ use crate::{
     avro::{Encoder, Schema},
     process::config::secret::{self, Secret, without_login},
 };
+
+use plain::PlainClient;
+pub use plain::records_in;
 
 /// How to reach the schema registry.
 #[derive(Debug, Clone, clap::Args)]
@@ -124,6 +129,10 @@ pub struct Registry {
     nodes: Arc<[SrSettings]>,
     url: Arc<str>,
     known: Arc<RwLock<HashMap<u32, Arc<Schema>>>>,
+    /// The id that belongs to each GUID that was looked up.
+    guids: Arc<RwLock<HashMap<u128, u32>>>,
+    /// `None` without a registry.
+    plain: Option<Arc<PlainClient>>,
     missing: Arc<Mutex<UnknownIds>>,
     /// The last error when a schema could not be registered; empty if there was none.
     trouble: watch::Sender<String>,
@@ -135,9 +144,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The registry can have several nodes. Each of them learns of a new schema within this time.
 pub const PROPAGATION_DELAY: Duration = Duration::from_secs(5);
 
-/// Schema ids that the registry does not know, with the times when it first and last said so.
+/// Schema ids and GUIDs that the registry does not know, with the times when it first and last said so.
 #[derive(Debug, Default)]
-struct UnknownIds(HashMap<u32, (Instant, Instant)>);
+struct UnknownIds(HashMap<u128, (Instant, Instant)>);
 
 impl UnknownIds {
     /// When this number of ids is stored, those older than [`PROPAGATION_DELAY`] are removed. Without a limit, records that
@@ -150,7 +159,7 @@ impl UnknownIds {
 
     /// Notes that the registry does not know `id`. Returns `true` if it first said so at least [`PROPAGATION_DELAY`] ago:
     /// then no node will learn of the schema any more.
-    fn is_final(&mut self, id: u32, now: Instant) -> bool {
+    fn is_final(&mut self, id: u128, now: Instant) -> bool {
         let waited = |since: Instant| now.duration_since(since);
         if self.0.len() >= Self::MANY {
             self.0
@@ -206,6 +215,8 @@ impl Registry {
         Ok(Self {
             nodes: nodes.into(),
             url: url.into(),
+            guids: Arc::default(),
+            plain: Some(Arc::new(PlainClient::new(args, password)?)),
             known: Arc::default(),
             missing: Arc::default(),
             trouble: watch::Sender::default(),
@@ -219,6 +230,8 @@ impl Registry {
         Self {
             nodes: Arc::new([]),
             url: "".into(),
+            guids: Arc::default(),
+            plain: None,
             known: Arc::default(),
             missing: Arc::default(),
             trouble: watch::Sender::default(),
@@ -330,9 +343,10 @@ impl Registry {
         };
         let reason = self.explain(&format!("look up schema {id}"), &error);
         let is_final = match status(&error) {
-            Some(404) if self.is_by_registry(&error).await => {
-                self.missing.lock().is_final(id, Instant::now())
+            Some(404) if has_error_code(&error) => {
+                self.missing.lock().is_final(id.into(), Instant::now())
             }
+            Some(status) => self.is_refused_for_good(id.into(), status).await,
             _ => error.error == NOT_AVRO,
         };
         if is_final {
@@ -342,18 +356,56 @@ impl Registry {
         }
     }
 
-    /// Does the registry itself say that a schema does not exist? A proxy that does not find the registry can answer
-    /// with 404, too. If the answer has no error code, check that the registry still returns a schema that it has.
-    async fn is_by_registry(&self, error: &SRCError) -> bool {
-        let source = std::error::Error::source(error).and_then(|source| source.downcast_ref());
-        if source.is_some_and(|RawError { error_code, .. }| *error_code != 0) {
-            return true;
+    /// Is `status` the final answer about one schema, and not about this client or the whole registry? A proxy that does
+    /// not find the registry can answer 404, and a registry with access rules answers 403 for an unknown id as it does for a
+    /// wrong password. So check that it still returns a schema that it has.
+    async fn is_refused_for_good(&self, id: u128, status: u16) -> bool {
+        let known = self.known.read().keys().min().copied();
+        let is_refusal = matches!(status, 400..500) && !matches!(status, 408 | 429);
+        match known.filter(|_| is_refusal) {
+            Some(known) if self.ask(SrCall::GetById(known)).await.is_ok() => {
+                self.missing.lock().is_final(id, Instant::now())
+            }
+            _ => false,
         }
-        let known = self.known.read().keys().next().copied();
-        match known {
-            Some(id) => self.ask(SrCall::GetById(id)).await.is_ok(),
-            None => false,
+    }
+
+    /// The id of the schema with this GUID, if it is in the cache. Sends no request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_guid(&self, guid: u128) -> Option<u32> {
+        self.guids.read().get(&guid).copied()
+    }
+
+    /// The id of the schema with this GUID, from the cache or from the registry.
+    ///
+    /// # Errors
+    /// Fails like [`Self::resolve`]. The id in the error is 0.
+    #[doc(hidden)]
+    pub async fn resolve_guid(&self, guid: u128) -> Result<u32, RegistryError> {
+        if let Some(id) = self.known_guid(guid) {
+            return Ok(id);
         }
+        let name = uuid::Uuid::from_u128(guid);
+        let plain = self.plain.as_ref().context("there is no registry");
+        let answer = async { plain?.id_of_guid(name).await }.await;
+        let unavailable = |why| RegistryError::Unavailable(format!("look up GUID {name}: {why:#}"));
+        let status = match answer.map_err(unavailable)? {
+            Ok(id) => {
+                self.guids.write().insert(guid, id);
+                return Ok(id);
+            }
+            Err(status) => status.as_u16(),
+        };
+        let reason = format!(
+            "{} has no schema with GUID {name} (status {status})",
+            self.url
+        );
+        Err(if self.is_refused_for_good(guid, status).await {
+            RegistryError::Unknown { id: 0, reason }
+        } else {
+            RegistryError::Unavailable(reason)
+        })
     }
 
     /// Reads a schema from the registry. Returns its text, and the texts of all schemas whose types it uses.
@@ -440,6 +492,12 @@ impl Registry {
     }
 }
 
+/// Has the registry itself sent this error, and not a proxy?
+fn has_error_code(error: &SRCError) -> bool {
+    let source = std::error::Error::source(error).and_then(|source| source.downcast_ref());
+    source.is_some_and(|RawError { error_code, .. }| *error_code != 0)
+}
+
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let address = host.parse::<IpAddr>();
@@ -464,60 +522,6 @@ fn http(args: &RegistryArgs, urls: &[Url]) -> anyhow::Result<reqwest::ClientBuil
         }
     }
     Ok(client)
-}
-
-/// Returns the full names of all records that have a schema in `topic`. The names are taken from the subjects. The list
-/// is empty if the registry refuses to list its subjects.
-///
-/// # Errors
-/// The settings are invalid. Or [`RegistryError::Unavailable`], if the registry does not answer.
-pub async fn records_in(args: &RegistryArgs, topic: &str) -> anyhow::Result<Vec<String>> {
-    let urls = urls(&args.schema_registry_url).map_err(anyhow::Error::msg)?;
-    let client = http(args, &urls)?.timeout(TIMEOUT).build()?;
-    let password = secret::read(
-        args.schema_registry_password.as_ref(),
-        args.schema_registry_password_file.as_deref(),
-    )?;
-    let prefix = format!("{topic}-");
-    // Apicurio Registry ignores the prefix, and returns only 1000 subjects unless a limit is given.
-    let query = [("subjectPrefix", prefix.as_str()), ("limit", "1000000")];
-    let mut unavailable = String::new();
-    let mut is_refused = false;
-    for url in urls {
-        let request = match &args.schema_registry_user {
-            Some(user) => {
-                let password = password.as_ref().map(Secret::expose);
-                let url = format!("{}/subjects", base(&without_login(url)));
-                client.get(url).basic_auth(user, password)
-            }
-            None => client.get(format!("{}/subjects", base(&url))),
-        };
-        let answer = request.query(&query).send().await;
-        let subjects: Vec<String> = match answer.and_then(Response::error_for_status) {
-            Ok(answer) => answer.json().await?,
-            Err(refused) if refused.status().is_some_and(|code| code.is_client_error()) => {
-                tracing::warn!(%refused, "the schema registry does not list its subjects");
-                is_refused = true;
-                continue;
-            }
-            Err(error) => {
-                unavailable = format!("list subjects: {:#}", anyhow::Error::new(error));
-                continue;
-            }
-        };
-        let names = subjects
-            .iter()
-            .filter_map(|name| name.strip_prefix(&prefix));
-        // Names of records have no hyphen. So a name with one belongs to another topic, whose name begins with
-        // `prefix`.
-        let names = names.filter(|name| !name.contains('-'));
-        return Ok(names.map(str::to_owned).collect());
-    }
-    if is_refused {
-        Ok(Vec::new())
-    } else {
-        Err(RegistryError::Unavailable(unavailable).into())
-    }
 }
 
 /// Saves 2 MiB of memory by not loading the system's certificates, if no URL is https. The client then cannot follow a
@@ -572,10 +576,18 @@ pub fn resolve_blocking(
     if let Some(known) = registry.known(id) {
         return Ok(Ok(known));
     }
+    block_on_lookup(runtime, || registry.resolve(id))
+}
+
+/// Repeats a lookup until its answer is final, like [`resolve_blocking`].
+pub(crate) fn block_on_lookup<T, F: Future<Output = Result<T, RegistryError>>>(
+    runtime: &tokio::runtime::Handle,
+    lookup: impl Fn() -> F,
+) -> anyhow::Result<Result<T, String>> {
     let began = Instant::now();
     loop {
-        match runtime.block_on(registry.resolve(id)) {
-            Ok(schema) => return Ok(Ok(schema)),
+        match runtime.block_on(lookup()) {
+            Ok(found) => return Ok(Ok(found)),
             Err(error @ RegistryError::Unknown { .. }) => return Ok(Err(error.to_string())),
             Err(error) => anyhow::ensure!(began.elapsed() < Duration::from_secs(10), "{error}"),
         }

@@ -130,7 +130,7 @@ fn an_unknown_id_is_final_after_some_seconds() {
         assert_eq!(missing.is_final(id, after(ms)), expected, "{id} at {ms}");
     }
     for id in 0..30_000 {
-        missing.is_final(id, after(u64::from(id)));
+        missing.is_final(id, after(u64::try_from(id).unwrap()));
     }
     assert!(missing.0.len() <= UnknownIds::MANY, "{}", missing.0.len());
 }
@@ -158,10 +158,23 @@ async fn a_missing_schema_is_final_only_if_the_registry_says_so() {
         _ => error_page(),
     });
     let proxy_alone = serve(move |_| error_page());
+    let forbidden = || {
+        (
+            "403 Forbidden",
+            json!({"error_code": 403, "message": "Forbidden"}),
+        )
+    };
+    let with_access_rules = serve(move |request| match request.line.as_str() {
+        "GET /schemas/ids/1?deleted=true" => ("200 OK", json!({"schema": STATE})),
+        _ => forbidden(),
+    });
+    let wrong_password = serve(move |_| forbidden());
     // Nothing listens on this port after this line.
     let down = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
     let down = down.unwrap();
     let cases = [
+        (format!("http://{with_access_rules}"), true),
+        (format!("http://{wrong_password}"), false),
         (format!("http://{registry_itself},http://{down}"), true),
         (format!("http://{down},http://{registry_itself}"), true),
         (format!("http://{behind_a_proxy}"), true),
@@ -176,6 +189,28 @@ async fn a_missing_schema_is_final_only_if_the_registry_says_so() {
         let is_final = matches!(error, RegistryError::Unknown { .. });
         assert_eq!(is_final, expected, "{urls}: {error}");
     }
+}
+
+#[tokio::test]
+async fn a_guid_leads_to_the_id_in_the_default_context() {
+    let address = serve(|request| match request.line.as_str() {
+        "GET /schemas/guids/00000000-0000-0000-0000-0000000000ab/ids" => {
+            let ids = json!([{"context": ".staging", "id": 9}, {"context": ".", "id": 4}]);
+            ("200 OK", ids)
+        }
+        "GET /schemas/ids/1?deleted=true" => ("200 OK", json!({"schema": STATE})),
+        _ => ("200 OK", json!([])),
+    });
+    let registry = registry(&format!("http://{address}"));
+    registry.remember(1, STATE).unwrap();
+    assert_eq!(registry.resolve_guid(0xab).await, Ok(4));
+    assert_eq!(registry.known_guid(0xab), Some(4));
+    let error = registry.resolve_guid(0xcd).await.unwrap_err();
+    assert!(matches!(error, RegistryError::Unavailable(_)), "{error}");
+    let long_ago = Instant::now() - PROPAGATION_DELAY;
+    registry.missing.lock().0.insert(0xcd, (long_ago, long_ago));
+    let error = registry.resolve_guid(0xcd).await.unwrap_err();
+    assert!(matches!(error, RegistryError::Unknown { .. }), "{error}");
 }
 
 #[test]

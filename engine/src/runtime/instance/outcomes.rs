@@ -42,6 +42,11 @@ impl RecentOutcomes {
         }))
     }
 
+    /// Forgets all outcomes, because the log was cut, and has other records from offset `from` on.
+    pub(crate) fn restart(&self, from: i64) {
+        *self.0.lock() = Self::new(from).0.into_inner();
+    }
+
     /// Adds the dead letters of a committed epoch.
     pub(crate) fn add(&self, rejected: &[(i64, Rejected)]) {
         if rejected.is_empty() {

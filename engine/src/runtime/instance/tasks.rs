@@ -160,6 +160,9 @@ impl LocalStores {
             if let Some(offset) = epoch.next_offset
                 && let Some((sender, outcomes)) = applied.read().get(&epoch.partition)
             {
+                if offset < *sender.borrow() {
+                    outcomes.restart(offset);
+                }
                 outcomes.add(epoch.outputs.rejected());
                 sender.send_replace(offset);
             }

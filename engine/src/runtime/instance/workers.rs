@@ -17,7 +17,11 @@ use super::{
 };
 use crate::runtime::{
     membership::local::worker_of,
-    store::{Store, memory::MemoryPool, origin::Origin},
+    store::{
+        Store,
+        memory::MemoryPool,
+        origin::{Origin, SourceChange},
+    },
     task::processor::Processor,
     worker::{
         self, WorkerCommand, WorkerSettings,
@@ -166,8 +170,10 @@ impl<P: Processor> Workers<P> {
             return;
         };
         // If the store cannot be read, the worker gets the same error and handles it.
-        let is_new = store.is_source_new(partition, worker.origin);
-        let first = if is_new.unwrap_or(false) { 0 } else { offset };
+        let first = match store.source_change(partition, worker.origin) {
+            Ok(SourceChange::Recreated | SourceChange::Copied) => 0,
+            _ => offset,
+        };
         tasks.show(partition, Arc::clone(&store), first, worker.commits.clone());
         self.order(
             partition,

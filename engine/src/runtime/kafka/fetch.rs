@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use common::kafka;
+use common::kafka::{self, bookmark::Bookmark};
 use rdkafka::{
     ClientConfig, Offset, TopicPartitionList,
     consumer::Consumer as _,
@@ -26,6 +26,7 @@ use smallvec::SmallVec;
 use crate::runtime::kafka::{
     LOOK_AHEAD,
     events::{EventQueue, NativeQueue},
+    headers::Headers,
     offsets::kafka_partition,
 };
 
@@ -103,6 +104,12 @@ impl Fetcher {
     pub fn assign(&self, topic: &str, partition: u32, offset: i64) -> KafkaResult<()> {
         let list = list(topic, partition, Offset::Offset(offset))?;
         self.consumer.incremental_assign(&list)
+    }
+
+    /// Adds a partition, and reads only the records that are written from now on.
+    pub(crate) fn assign_at_end(&self, topic: &str, partition: u32) -> KafkaResult<()> {
+        self.consumer
+            .incremental_assign(&list(topic, partition, Offset::End)?)
     }
 
     /// Removes a partition.
@@ -273,11 +280,13 @@ pub struct Messages<'b>(&'b [*mut rdsys::rd_kafka_message_t]);
 impl<'b> Messages<'b> {
     /// The messages. Those of the same partition are in the order of their offsets.
     pub fn iter(self) -> impl Iterator<Item = Fetched<'b>> {
-        self.0.iter().map(|message| {
-            // SAFETY: librdkafka filled this pointer, and only dropping the batch destroys the message. Key and
-            // payload live as long as the message.
-            unsafe { fetched(&**message) }
-        })
+        self.each().map(Message::content)
+    }
+
+    /// Like [`Self::iter`], with access to the parts of a message that are rarely needed.
+    pub(crate) fn each(self) -> impl Iterator<Item = Message<'b>> {
+        // SAFETY: librdkafka filled this pointer, and only dropping the batch destroys the message.
+        self.0.iter().map(|message| Message(unsafe { &**message }))
     }
 
     /// Calls `on` for each run of records from the same partition, with the partition and the keys.
@@ -304,6 +313,55 @@ impl<'b> Messages<'b> {
             };
             Some((u32::try_from(partition).ok()?, key?))
         })
+    }
+}
+
+/// A message of a [`Batch`].
+#[derive(Clone, Copy)]
+pub(crate) struct Message<'b>(&'b rdsys::rd_kafka_message_t);
+
+impl<'b> Message<'b> {
+    #[inline]
+    pub(crate) fn content(self) -> Fetched<'b> {
+        // SAFETY: key and payload live as long as the message.
+        unsafe { fetched(self.0) }
+    }
+
+    /// What identifies `record`, which is the content of this message.
+    pub(crate) fn bookmark(self, record: &SourceRecord<'_>, now_ms: i64) -> Bookmark {
+        Bookmark {
+            offset: record.offset,
+            // SAFETY: reads a field of a valid message.
+            leader_epoch: unsafe { rdsys::rd_kafka_message_leader_epoch(self.0) },
+            timestamp_ms: record.timestamp_ms.unwrap_or(0),
+            read_at_ms: now_ms,
+            hash: Bookmark::hash(record.key, record.value),
+        }
+    }
+
+    /// A copy of the record's headers. librdkafka parses them only for this call.
+    pub(crate) fn headers(self) -> Headers {
+        const OK: rdsys::rd_kafka_resp_err_t =
+            rdsys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
+        let (mut list, mut all) = (ptr::null_mut(), Vec::new());
+        let (mut name, mut value, mut len) = (ptr::null(), ptr::null(), 0);
+        // SAFETY: the message owns the list, and the list owns the names and values. They are copied here.
+        unsafe {
+            let has_any = rdsys::rd_kafka_message_headers(self.0, &raw mut list) == OK;
+            while has_any
+                && rdsys::rd_kafka_header_get_all(
+                    list,
+                    all.len(),
+                    &raw mut name,
+                    &raw mut value,
+                    &raw mut len,
+                ) == OK
+            {
+                let value = bytes(value.cast_mut(), len).map(<[u8]>::to_vec);
+                all.push((CStr::from_ptr(name).to_owned(), value));
+            }
+        }
+        Headers(all)
     }
 }
 

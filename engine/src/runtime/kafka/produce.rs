@@ -17,7 +17,7 @@ use rdkafka::{
 };
 use rdkafka_sys as rdsys;
 
-use crate::runtime::kafka::events::EventQueue;
+use crate::runtime::kafka::{events::EventQueue, headers::Headers};
 
 /// Maximum number of messages per call of librdkafka.
 const BATCH: usize = 1_000;
@@ -163,6 +163,67 @@ impl BatchProducer {
         let to = (topic, partition.unwrap_or(BY_KEY));
         // SAFETY: records do not change while an `Arc` exists, and `held` keeps one until nothing is in flight.
         unsafe { self.enqueue(to, 0, records.messages(indexes), keep_waiting) }
+    }
+
+    /// Like [`Self::produce`] for one record with headers, which librdkafka does not take in batches.
+    pub(crate) fn produce_with_headers(
+        &mut self,
+        (topic, partition): (TopicIndex, Option<i32>),
+        (key, value): KeyValue<'_>,
+        headers: &Headers,
+        mut keep_waiting: impl FnMut() -> bool,
+    ) -> KafkaResult<()> {
+        use rdsys::{
+            rd_kafka_vtype_t as Kind, rd_kafka_vu_s__bindgen_ty_1 as Value,
+            rd_kafka_vu_s__bindgen_ty_1__bindgen_ty_1 as Memory,
+            rd_kafka_vu_s__bindgen_ty_1__bindgen_ty_2 as Header,
+        };
+        let memory = |bytes| {
+            let (ptr, size) = raw_parts(bytes);
+            Value {
+                mem: Memory { ptr, size },
+            }
+        };
+        let (rkt, i32_) = (self.topics[topic.0].0, partition.unwrap_or(BY_KEY));
+        let (i, ptr) = (rdsys::RD_KAFKA_MSG_F_COPY, topic.opaque());
+        let fields = [
+            (Kind::RD_KAFKA_VTYPE_RKT, Value { rkt }),
+            (Kind::RD_KAFKA_VTYPE_PARTITION, Value { i32_ }),
+            (Kind::RD_KAFKA_VTYPE_MSGFLAGS, Value { i }),
+            (Kind::RD_KAFKA_VTYPE_OPAQUE, Value { ptr }),
+            (Kind::RD_KAFKA_VTYPE_KEY, memory(key)),
+            (Kind::RD_KAFKA_VTYPE_VALUE, memory(value)),
+        ];
+        let headers = headers.0.iter().map(|(name, value)| {
+            let (val, size) = raw_parts(value.as_deref());
+            let (name, size) = (name.as_ptr(), size.cast_signed());
+            let header = Header { name, val, size };
+            (Kind::RD_KAFKA_VTYPE_HEADER, Value { header })
+        });
+        let fields = fields.into_iter().chain(headers);
+        let fields: Vec<_> = fields
+            .map(|(vtype, u)| rdsys::rd_kafka_vu_t { vtype, u })
+            .collect();
+        loop {
+            // SAFETY: the client and the handle are alive, and each field has the member that its kind names. librdkafka
+            // copies all bytes. We own the error, and destroy it once.
+            let code = unsafe {
+                let client = self.client.client().native_ptr();
+                let error = rdsys::rd_kafka_produceva(client, fields.as_ptr(), fields.len());
+                if error.is_null() {
+                    return Ok(());
+                }
+                let code = rdsys::rd_kafka_error_code(error);
+                rdsys::rd_kafka_error_destroy(error);
+                RDKafkaErrorCode::from(code)
+            };
+            if code != RDKafkaErrorCode::QueueFull {
+                return Err(KafkaError::MessageProduction(code));
+            } else if !keep_waiting() {
+                return Err(KafkaError::Canceled);
+            }
+            self.serve_events(Duration::from_millis(100));
+        }
     }
 
     /// # Safety

@@ -185,6 +185,15 @@ impl ChangelogClient {
         self.clients()?.ends(partitions)
     }
 
+    /// The id of the changelog; `None` if the brokers do not tell it in time.
+    pub(super) fn topic_id(&mut self) -> Option<u128> {
+        let Clients {
+            topic, uncommitted, ..
+        } = self.clients().ok()?;
+        let found = kafka::access::topics(uncommitted.client(), &[topic], REQUEST_TIMEOUT);
+        found.ok()?.first()?.id
+    }
+
     /// The end of a partition as of the last fetch response. Sends no request.
     pub(super) fn last_known_end(&self, partition: u32) -> Option<i64> {
         let clients = self.clients.as_ref()?;

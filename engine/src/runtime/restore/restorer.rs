@@ -122,7 +122,10 @@ impl Restorer {
 
     fn start_job(&mut self, job: RestoreJob) {
         match job {
-            RestoreJob::Generation(generation) => self.folder.generation = Some(generation),
+            RestoreJob::Generation(generation) => {
+                self.folder.generation = Some(generation);
+                self.folder.changelog_id = self.changelog.topic_id();
+            }
             RestoreJob::Follow(partition) => self.set_mode(partition, RestoreMode::Follow),
             RestoreJob::Restore(partition) => self.set_mode(partition, RestoreMode::RESTORE),
             RestoreJob::Cancel(partition) => self.cancel(partition),

@@ -45,7 +45,7 @@ pub enum DiscardReason {
     BeyondEnd,
     /// The store's position is before the start of the changelog, so the store lacks rows.
     BeforeStart,
-    /// The application was reset after the store was written.
+    /// The application was reset, or has moved to another cluster, after the store was written.
     OtherGeneration,
     /// The store's rows differ from those of the active store.
     Different,
@@ -88,6 +88,8 @@ pub struct StoreFolder {
     application_id: String,
     /// Id of the application's generation, which changes with each reset; `None` until it is known.
     pub(crate) generation: Option<String>,
+    /// Id of the changelog, if it is known.
+    pub(crate) changelog_id: Option<u128>,
 }
 
 impl StoreFolder {
@@ -99,6 +101,7 @@ impl StoreFolder {
             shared,
             application_id,
             generation: None,
+            changelog_id: None,
         }
     }
 
@@ -165,8 +168,8 @@ impl StoreFolder {
         })
     }
 
-    /// Replaces a store by an empty one if its rows belong to another generation than the folder's. Any other store is
-    /// returned, and gets the folder's generation if that is already known.
+    /// Replaces a store by an empty one if its rows belong to another generation or changelog than the folder's. Any other
+    /// store is returned, and gets the folder's generation if that is already known.
     ///
     /// # Errors
     /// Any error except damage: see [`StoreError::trouble`].
@@ -179,15 +182,24 @@ impl StoreFolder {
             return Ok(store);
         };
         let found = store.generation()?;
-        if found.as_ref() == Some(generation) {
-            return Ok(store);
-        }
-        if found.is_some() && !store.is_empty()? {
+        let is_known = found.as_ref() == Some(generation);
+        let adopts =
+            |store: &Store| (self.changelog_id).map_or(Ok(true), |id| store.adopt_changelog(id));
+        let why = if !is_known && found.is_some() && !store.is_empty()? {
+            Some("the application was reset after it was written")
+        } else if !adopts(&store)? {
+            Some("its position belongs to the changelog of another cluster")
+        } else {
+            None
+        };
+        if let Some(why) = why {
             drop(store);
-            let why = "the application was reset after it was written";
             store = self.replace(partition, DiscardReason::OtherGeneration, why)?;
+            adopts(&store)?;
         }
-        store.set_generation(generation)?;
+        if !is_known || why.is_some() {
+            store.set_generation(generation)?;
+        }
         Ok(store)
     }
 

@@ -31,6 +31,12 @@ pub(crate) fn added_source_key(added: u32) -> Vec<u8> {
     row_key(SOURCE, &added.to_be_bytes())
 }
 
+/// Key of the row with the bookmark of a source partition. Sorts after the keys of all source offsets.
+pub(crate) fn bookmark_key(partition: u32) -> [u8; 6] {
+    let [a, b, c, d] = partition.to_be_bytes();
+    [SOURCE, 0xfe, a, b, c, d]
+}
+
 /// Whether this is the key of an object's row.
 pub(crate) fn is_object(key: &[u8]) -> bool {
     key.first() == Some(&OBJECT)

@@ -11,6 +11,7 @@ use super::{
     rows::RowRef,
 };
 
+const CHANGELOG_ID: &[u8] = b"\0changelog";
 pub(super) const COMPLETE: &[u8] = b"\0complete";
 const ROWS_DIGEST: &[u8] = b"\0digest";
 const GENERATION: &[u8] = b"\0generation";
@@ -193,6 +194,17 @@ impl Store {
 
     pub(super) fn set_generation(&self, generation: &str) -> Result<(), StoreError> {
         self.write_meta(GENERATION, generation.as_bytes())
+    }
+
+    /// Notes the id of the changelog that the store's position belongs to. Returns `false`, and changes nothing, if the
+    /// store has rows from a changelog with another id.
+    pub(super) fn adopt_changelog(&self, id: u128) -> Result<bool, StoreError> {
+        let id = id.to_be_bytes();
+        match self.meta_row(CHANGELOG_ID)? {
+            Some(stored) if stored == id => Ok(true),
+            Some(_) if !self.is_empty()? => Ok(false),
+            _ => self.write_meta(CHANGELOG_ID, &id).map(|()| true),
+        }
     }
 
     /// Whether the store has neither rows nor a position.

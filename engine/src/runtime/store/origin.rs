@@ -13,7 +13,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Key of the row for a source partition. Sorts after the keys of all source offsets.
+    /// Key of the row for a source partition. Sorts after the keys of all source offsets and bookmarks.
     pub(crate) fn key(partition: u32) -> Vec<u8> {
         [&[SOURCE, 0xff][..], &partition.to_be_bytes()].concat()
     }
@@ -25,40 +25,56 @@ impl Origin {
             .concat()
     }
 
-    /// Has the source topic replaced the one that the row `stored` names? If the changelog has another id as well, both
-    /// topics were copied from another cluster, and the offsets stay valid.
-    fn replaces(self, stored: &[u8]) -> bool {
-        !stored.starts_with(&self.source.to_be_bytes())
-            && stored.ends_with(&self.changelog.to_be_bytes())
+    /// Compares the ids with those in the row `stored`.
+    fn change_since(self, stored: &[u8]) -> SourceChange {
+        if stored.starts_with(&self.source.to_be_bytes()) {
+            SourceChange::None
+        } else if stored.ends_with(&self.changelog.to_be_bytes()) {
+            SourceChange::Recreated
+        } else {
+            SourceChange::Copied
+        }
     }
 }
 
+/// What has happened to the source topic since an offset was stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SourceChange {
+    /// Nothing, or the ids are unknown: some brokers do not tell them, and releases before 0.3 did not store them.
+    None,
+    /// It was deleted and created again.
+    Recreated,
+    /// It was copied to another cluster, together with the changelog. The copy has other offsets.
+    Copied,
+}
+
 impl Store {
-    /// Does the stored offset of a source partition belong to an earlier topic than `origin` names? `false` if the ids are
-    /// unknown: some brokers do not tell them, and older releases did not store them.
-    pub(crate) fn is_source_new(
+    /// What has happened to the source topic since the offset of `partition` was stored. `origin` has the present ids.
+    pub(crate) fn source_change(
         &self,
         partition: u32,
         origin: Option<Origin>,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<SourceChange, StoreError> {
         let both = origin.zip(self.get(&Origin::key(partition))?);
-        Ok(both.is_some_and(|(origin, stored)| origin.replaces(&stored)))
+        Ok(both.map_or(SourceChange::None, |(origin, stored)| {
+            origin.change_since(&stored)
+        }))
     }
 }
 
 #[test]
-fn only_another_source_beside_the_same_changelog_is_new() {
+fn the_ids_tell_a_new_topic_from_a_copy() {
+    use SourceChange::{Copied, None as Same, Recreated};
     let shared = super::StoreResources::in_memory().unwrap();
     let store = Store::open(&shared, "/origin".as_ref(), "app", 0).unwrap();
-    let is_new = |source, changelog| {
-        store
-            .is_source_new(0, Some(Origin { source, changelog }))
-            .unwrap()
+    let change = |source, changelog| {
+        let origin = Origin { source, changelog };
+        store.source_change(0, Some(origin)).unwrap()
     };
     store
         .apply([(&[SOURCE][..], Some(&7_i64.to_be_bytes()[..]))], 1, None)
         .unwrap();
-    assert!(!is_new(1, 2), "an older release has stored only the offset");
+    assert_eq!(change(1, 2), Same, "release 0.2 has stored only the offset");
     let value = Origin {
         source: 1,
         changelog: 2,
@@ -67,10 +83,8 @@ fn only_another_source_beside_the_same_changelog_is_new() {
     store
         .apply([(&Origin::key(0)[..], Some(&value[..]))], 2, None)
         .unwrap();
-    assert_eq!(
-        [is_new(1, 2), is_new(3, 2), is_new(3, 4)],
-        [false, true, false]
-    );
-    assert!(!store.is_source_new(0, None).unwrap());
+    let changes = [change(1, 2), change(3, 2), change(3, 4)];
+    assert_eq!(changes, [Same, Recreated, Copied]);
+    assert_eq!(store.source_change(0, None).unwrap(), Same);
     assert_eq!(store.source_offset().unwrap(), Some(7));
 }

@@ -1,13 +1,17 @@
 //! An epoch: all changes that one transaction commits. It is held in memory until the commit.
 
 use std::{
+    collections::BTreeMap,
     ops::Range,
     sync::{Arc, Weak},
 };
 
 pub use crate::runtime::store::rows::{ROW_BYTES, Row, Rows};
 use crate::runtime::{
-    kafka::produce::{KeyValue, PinnedRecords},
+    kafka::{
+        headers::Headers,
+        produce::{KeyValue, PinnedRecords},
+    },
     store::{ClassChange, Store, StoreError, rows::trim},
     task::processor::{Reason, Rejected},
 };
@@ -110,6 +114,9 @@ pub struct Outputs {
     to: Vec<To>,
     /// Source offsets of the records that became dead letters, with the reasons.
     rejected: Vec<(i64, Rejected)>,
+    /// The headers of the records that have any, by index.
+    headers: BTreeMap<usize, Headers>,
+    header_bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -153,6 +160,22 @@ impl Outputs {
             destination: output.to,
             has_key: output.key.is_some(),
         });
+    }
+
+    /// Gives the last record headers.
+    pub(crate) fn set_last_headers(&mut self, headers: Headers) {
+        let headers = headers.within_limit();
+        if headers.bytes() > 0 {
+            self.header_bytes += headers.bytes();
+            self.headers.insert(self.len() - 1, headers);
+        }
+    }
+
+    /// The headers of the records in this range that have any, with their indexes.
+    pub(crate) fn headers(&self, range: Range<usize>) -> impl Iterator<Item = (usize, &Headers)> {
+        self.headers
+            .range(range)
+            .map(|(index, headers)| (*index, headers))
     }
 
     /// Notes that the source record at `offset` became a dead letter.
@@ -217,7 +240,7 @@ impl Outputs {
 
     /// Estimated memory of the records, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.records.bytes() + self.len() * OUTPUT_BYTES
+        self.records.bytes() + self.len() * OUTPUT_BYTES + self.header_bytes
     }
 
     /// Estimated memory during a commit. The outputs of up to three epochs exist at the same time: the last committed
@@ -239,7 +262,7 @@ impl Outputs {
         Self {
             records: self.records.emptied(),
             to: self.to,
-            rejected: Vec::new(),
+            ..Self::default()
         }
     }
 }

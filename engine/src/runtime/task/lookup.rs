@@ -12,7 +12,7 @@ use std::{
 use common::avro::{
     Schema,
     registry::{Registry, RegistryError},
-    wire,
+    wire::{self, SchemaRef},
 };
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -42,7 +42,7 @@ pub struct SchemaLookup {
     registry: Registry,
     runtime: Handle,
     recent: HashMap<u32, Arc<Schema>>,
-    answers: Arc<Mutex<HashMap<u32, LookupState>>>,
+    answers: Arc<Mutex<HashMap<SchemaRef, LookupState>>>,
     requests: Arc<Semaphore>,
 }
 
@@ -66,8 +66,32 @@ impl SchemaLookup {
         }
     }
 
-    fn ask(&self, id: u32) {
-        tracing::info!(id, "looking up a schema; its records wait");
+    /// The id of a schema that a header names, or why the registry does not have it. `None` while the lookup is under way.
+    pub(crate) fn id_of(&self, schema: SchemaRef) -> Option<Result<u32, String>> {
+        let known = match schema {
+            SchemaRef::Id(id) => Some(id),
+            SchemaRef::Guid(guid) => self.registry.known_guid(guid),
+        };
+        known.map(Ok).or_else(|| self.refusal(schema).map(Err))
+    }
+
+    /// Why the registry does not have a schema. If that is not known, starts a lookup and returns `None`.
+    fn refusal(&self, schema: SchemaRef) -> Option<String> {
+        let mut answers = self.answers.lock();
+        match answers.get(&schema) {
+            Some(LookupState::Pending) => return None,
+            Some(answer) if answer.is_outdated() => {}
+            Some(LookupState::Unknown(why, _)) => return Some(why.clone()),
+            None => {}
+        }
+        answers.insert(schema, LookupState::Pending);
+        drop(answers);
+        self.ask(schema);
+        None
+    }
+
+    fn ask(&self, id: SchemaRef) {
+        tracing::info!(%id, "looking up a schema; its records wait");
         let registry = self.registry.clone();
         let answers = Arc::clone(&self.answers);
         let requests = Arc::clone(&self.requests);
@@ -75,10 +99,13 @@ impl SchemaLookup {
             let mut pause = Duration::from_millis(100);
             loop {
                 let permit = requests.acquire().await;
-                let found = registry.resolve(id).await;
+                let found = match id {
+                    SchemaRef::Id(id) => registry.resolve(id).await.map(drop),
+                    SchemaRef::Guid(guid) => registry.resolve_guid(guid).await.map(drop),
+                };
                 drop(permit);
                 match found {
-                    Ok(_) => {
+                    Ok(()) => {
                         answers.lock().remove(&id);
                         return;
                     }
@@ -88,7 +115,7 @@ impl SchemaLookup {
                         answers.insert(id, LookupState::Unknown(reason, Instant::now()));
                         return;
                     }
-                    Err(error) => tracing::warn!(%error, id, "schema lookup failed, retrying"),
+                    Err(error) => tracing::warn!(%error, %id, "schema lookup failed, retrying"),
                 }
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(2));
@@ -106,17 +133,7 @@ impl Schemas for SchemaLookup {
             self.recent.insert(id, Arc::clone(&schema));
             return Some(Ok(schema));
         }
-        let mut answers = self.answers.lock();
-        match answers.get(&id) {
-            Some(LookupState::Pending) => return None,
-            Some(answer) if answer.is_outdated() => {}
-            Some(LookupState::Unknown(why, _)) => return Some(Err(why.clone())),
-            None => {}
-        }
-        answers.insert(id, LookupState::Pending);
-        drop(answers);
-        self.ask(id);
-        None
+        self.refusal(SchemaRef::Id(id)).map(Err)
     }
 }
 

@@ -13,26 +13,29 @@ use std::{
 
 use common::{
     avro::{Encoder, Schema},
-    kafka::partitioner::partition_of,
+    kafka::{
+        bookmark::{Bookmark, Resume},
+        partitioner::partition_of,
+    },
     schema::DeadLetter,
 };
-use smallvec::SmallVec;
 
 use crate::{
     metrics::{DEAD_LETTERS, MISROUTED_RECORDS, TIMERS_FIRED},
     runtime::{
+        kafka::headers::Headers,
         store::{
-            self, OBJECT, SOURCE, Store, StoreError,
+            self, OBJECT, Store, StoreError,
             digest::{self, Digest},
-            keys::added_source_key,
             memory::MemoryPool,
-            origin::Origin,
+            origin::{Origin, SourceChange},
             rows::Rows,
         },
         task::{
             epoch::{Destination, Output, Outputs, TaskEpoch},
             intake::{Intake, RecordLimits, SourceRecord},
             objects::Objects,
+            positions::SourcePositions,
             processor::{Context, Event, Failure, Processor, Reason, Record, Rejected, Value as _},
             timers::Timers,
         },
@@ -44,6 +47,7 @@ pub mod epoch;
 pub mod intake;
 pub mod lookup;
 pub mod objects;
+pub(crate) mod positions;
 pub mod processor;
 pub mod timers;
 
@@ -133,10 +137,9 @@ pub struct Task<P: Processor> {
     processing: Option<i64>,
     /// Records whose processing has panicked, since the last commit: their offsets, and the messages of the panics.
     panicked: BTreeMap<i64, String>,
-    /// The next offset of each added source partition that was read, and whether the current epoch has changed it.
-    added: BTreeMap<u32, (i64, bool)>,
-    /// The topics that the source offsets belong to, if known.
-    origin: Option<Origin>,
+    positions: SourcePositions,
+    /// Is the last output a copy of a source record that still lacks its headers?
+    has_copy: bool,
     /// Source records in the epoch that is being filled.
     records: u64,
     committed_offset: i64,
@@ -205,6 +208,7 @@ impl<P: Processor> Task<P> {
             objects: Objects::new(Arc::clone(&store), &settings.objects),
             settings,
             timers: Timers::new(Arc::clone(&store), P::Value::timer_ms),
+            positions: SourcePositions::new(partition, Arc::clone(&store)),
             store,
             outputs: Outputs::default(),
             last_schema: None,
@@ -216,8 +220,7 @@ impl<P: Processor> Task<P> {
             next_offset: None,
             processing: None,
             panicked: BTreeMap::new(),
-            added: BTreeMap::new(),
-            origin: None,
+            has_copy: false,
             records: 0,
             committed_offset,
             staged: None,
@@ -239,9 +242,13 @@ impl<P: Processor> Task<P> {
 
     /// Sets the topics that the task works with. If the stored offset belongs to an earlier source topic, the task begins
     /// at offset 0.
-    pub(crate) fn with_origin(mut self, origin: Option<Origin>) -> Result<Self, StoreError> {
-        self.origin = origin;
-        if self.store.is_source_new(self.partition, origin)? {
+    pub(crate) fn with_origin(
+        mut self,
+        origin: Option<Origin>,
+        now_ms: i64,
+    ) -> Result<Self, StoreError> {
+        self.positions.connect(origin, now_ms)?;
+        if self.positions.change(self.partition)? == SourceChange::Recreated {
             tracing::warn!(
                 topic = &*self.settings.source_topic,
                 partition = self.partition,
@@ -357,21 +364,13 @@ impl<P: Processor> Task<P> {
             // `inspect` never returns this here, because no key belongs to an added partition.
             Intake::Process { .. } => {}
         }
-        self.added.insert(added, (record.offset + 1, true));
+        self.positions.set_added_offset(added, record.offset + 1);
         self.records += 1;
         Ok(())
     }
 
-    /// The next offset to read from an added partition.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
-    pub(crate) fn added_offset(&self, added: u32) -> Result<i64, StoreError> {
-        match self.added.get(&added) {
-            Some((next, _)) => Ok(*next),
-            None if self.store.is_source_new(added, self.origin)? => Ok(0),
-            None => Ok(self.store.added_source_offset(added)?.unwrap_or(0)),
-        }
+    pub(crate) fn positions(&self) -> &SourcePositions {
+        &self.positions
     }
 
     /// Has this task ever stored an offset of this source partition, which is its own or an added one?
@@ -379,12 +378,8 @@ impl<P: Processor> Task<P> {
     /// # Errors
     /// Fails if the store cannot be read.
     pub(crate) fn has_read(&self, partition: u32) -> Result<bool, StoreError> {
-        Ok(if partition == self.partition {
-            self.next_offset.is_some() || self.store.source_offset()?.is_some()
-        } else {
-            self.added.contains_key(&partition)
-                || self.store.added_source_offset(partition)?.is_some()
-        })
+        let in_this_epoch = partition == self.partition && self.next_offset.is_some();
+        Ok(in_this_epoch || self.positions.has_offset(partition)?)
     }
 
     /// Goes on at `offset`, because the source partition has no records before it. The next commit stores the offset, so
@@ -393,8 +388,49 @@ impl<P: Processor> Task<P> {
         if partition == self.partition {
             self.next_offset = Some(offset);
         } else {
-            self.added.insert(partition, (offset, true));
+            self.positions.set_added_offset(partition, offset);
         }
+    }
+
+    /// Goes on where a search has found the position in a source partition. If its log `has_changed`, some records may be
+    /// read a second time.
+    pub(crate) fn resume(&mut self, partition: u32, resume: Resume, has_changed: bool) {
+        self.skip_to(partition, resume.next);
+        self.positions.set_bookmark(partition, resume.last);
+        if has_changed && partition == self.partition {
+            self.positions.commands.expect_replay();
+        }
+    }
+
+    /// Remembers a record that was processed in this epoch, unless a later record of its partition was processed since.
+    pub(crate) fn set_bookmark(&mut self, partition: u32, record: Bookmark) {
+        if partition != self.partition || self.next_offset == Some(record.offset + 1) {
+            self.positions.set_bookmark(partition, Some(record));
+        }
+    }
+
+    /// Call this after each record. If the record was forwarded or dead-lettered, its copy gets the headers.
+    #[inline]
+    pub(crate) fn keep_headers(&mut self, headers: impl FnOnce() -> Headers) {
+        if std::mem::take(&mut self.has_copy) {
+            self.outputs.set_last_headers(headers());
+        }
+    }
+
+    /// Makes a record of the task's own partition a dead letter without processing it.
+    ///
+    /// # Errors
+    /// Fails if the dead letter cannot be encoded; the task must then be closed.
+    pub(crate) fn refuse(
+        &mut self,
+        record: &SourceRecord<'_>,
+        rejected: Rejected,
+        now_ms: i64,
+    ) -> Result<(), Failure> {
+        self.reject(record, self.partition, rejected, now_ms)?;
+        self.next_offset = Some(record.offset + 1);
+        self.records += 1;
+        Ok(())
     }
 
     /// Sets `last_schema` to the schema with this id. Returns `None` while the schema is being looked up.
@@ -433,6 +469,7 @@ impl<P: Processor> Task<P> {
             timers: &mut self.timers,
             outputs: &mut self.outputs,
             other_key: &mut other_key,
+            commands: &mut self.positions.commands,
         };
         self.processor.process(event, &mut context)?;
         let Some(key) = other_key else {
@@ -445,6 +482,7 @@ impl<P: Processor> Task<P> {
         if partition == self.partition {
             return self.process_record(record, &key, datum, now_ms);
         }
+        self.has_copy = true;
         self.outputs.push(Output {
             to: Destination::Source { partition },
             key: Some(&key),
@@ -456,6 +494,7 @@ impl<P: Processor> Task<P> {
     /// Forwards a record that was written to the wrong partition to its own partition, unchanged.
     fn forward(&mut self, record: &SourceRecord<'_>, partition: u32) {
         metrics::counter!(MISROUTED_RECORDS).increment(1);
+        self.has_copy = true;
         self.outputs.push(Output {
             to: Destination::Source { partition },
             key: record.key,
@@ -484,6 +523,7 @@ impl<P: Processor> Task<P> {
             .dead_letters
             .encode(&letter)
             .map_err(|e| Failure::Broken(e.to_string()))?;
+        self.has_copy = true;
         self.outputs.push(Output {
             to: Destination::DeadLetters(reason),
             key: letter.key.as_deref(),
@@ -540,6 +580,7 @@ impl<P: Processor> Task<P> {
             outputs: &mut self.outputs,
             // Only a record can be moved to another key.
             other_key: &mut None,
+            commands: &mut self.positions.commands,
         };
         self.processor.process(event, &mut context)
     }
@@ -562,7 +603,7 @@ impl<P: Processor> Task<P> {
         // Rows must be sorted by key: first objects, then source offsets, then the digest.
         let class_changes = self.objects.close_epoch(&mut digests.rows, &mut rows);
         digests.count(rows.len());
-        self.add_offsets(&mut rows);
+        self.positions.close_epoch(self.next_offset, &mut rows);
         self.digests.add_to(&mut rows, self.now_ms);
         rows.trim();
         self.outputs.trim();
@@ -589,28 +630,6 @@ impl<P: Processor> Task<P> {
         Some(epoch)
     }
 
-    /// Adds the source offsets that have changed to the rows of an epoch, and their origin unless the store has it.
-    fn add_offsets(&mut self, rows: &mut Rows) {
-        let mut moved = SmallVec::<[u32; 4]>::new();
-        if let Some(offset) = self.next_offset {
-            rows.push(&[SOURCE], Some(&offset.to_be_bytes()));
-            moved.push(self.partition);
-        }
-        for (added, (next, changed)) in &mut self.added {
-            if std::mem::take(changed) {
-                rows.push(&added_source_key(*added), Some(&next.to_be_bytes()));
-                moved.push(*added);
-            }
-        }
-        let Some(origin) = self.origin else { return };
-        for partition in moved {
-            let (key, value) = (Origin::key(partition), origin.value());
-            if !matches!(self.store.get(&key), Ok(Some(stored)) if stored == value) {
-                rows.push(&key, Some(&value));
-            }
-        }
-    }
-
     /// The name of [`Self::close_epoch`] in the first release.
     #[doc(hidden)]
     pub fn cut(&mut self) -> Option<Arc<TaskEpoch>> {
@@ -626,6 +645,7 @@ impl<P: Processor> Task<P> {
         if !self.panicked.is_empty() {
             self.panicked = self.panicked.split_off(&self.committed_offset);
         }
+        self.positions.committed();
         self.digests.committed = epoch.digest;
         let before = std::mem::replace(&mut self.last_outputs, Arc::clone(&epoch.outputs));
         // If the committer still holds the outputs, their memory cannot be reused, and the next epoch allocates its
@@ -643,7 +663,7 @@ impl<P: Processor> Task<P> {
         self.timers.abandon();
         self.outputs = Outputs::default();
         self.next_offset = None;
-        self.added.clear();
+        self.positions.abandon();
         self.records = 0;
         self.staged = None;
         self.digests.rows = self.digests.committed;

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::runtime::{
     store::StoreError,
-    task::{epoch::Outputs, objects::Objects, timers::Timers},
+    task::{epoch::Outputs, objects::Objects, positions::CommandTimes, timers::Timers},
 };
 
 /// A value in a task's store. It is cached in decoded form and encoded once per commit.
@@ -133,6 +133,7 @@ pub struct Context<'a, V> {
     /// Records for the output topic.
     pub outputs: &'a mut Outputs,
     pub(crate) other_key: &'a mut Option<Vec<u8>>,
+    pub(crate) commands: &'a mut CommandTimes,
 }
 
 impl<V> Context<'_, V> {
@@ -178,7 +179,7 @@ pub enum Reason {
     VersionChanged,
     /// An instance of an earlier release is still running, and could not read the changed object.
     EarlierRelease,
-    /// The scenario says that the report cannot be right.
+    /// The scenario says that the report cannot be right, or the command may have been applied before.
     Refused,
     /// The code of the scenario or of another processor has panicked.
     Panicked,

@@ -49,10 +49,12 @@ use crate::{
 
 mod catch_up;
 pub mod commit;
+mod position;
 mod readiness;
 mod reading;
 mod source;
 mod stall;
+mod waiting;
 pub mod watchdog;
 
 /// Maximum number of records in an epoch.
@@ -168,9 +170,12 @@ pub struct WorkerSettings<P> {
 
 /// A task, and how far its partition has been read.
 struct RunningTask<P: Processor> {
+    partition: u32,
     task: Task<P>,
+    /// The first bytes of the last value, if they were a frame and no header named a schema.
+    last_frame: Option<[u8; common::avro::wire::HEADER_LEN]>,
     /// Records that wait for a schema, and all records read after them.
-    waiting: VecDeque<reading::WaitingRecord>,
+    waiting: VecDeque<waiting::WaitingRecord>,
     /// When the first record of `waiting` began to wait.
     waiting_since: Option<Instant>,
     /// Whether fetching is paused because too many records wait for a schema. It continues when all of them are
@@ -226,7 +231,7 @@ struct Worker<P: Processor> {
     /// Is the worker far behind the end of its partitions?
     behind: bool,
     catch_up: catch_up::CatchUpScheduler,
-    /// Has the source topic deleted the next record of a partition before it was read?
+    /// Does the source topic lack the next record of a partition, because of its retention or a cut?
     offset_is_missing: bool,
     /// While the worker catches up, partitions take turns. Has the turn of a partition ended in this epoch?
     turn_ended: bool,
@@ -417,7 +422,7 @@ impl<P: Processor> Worker<P> {
                 self.source.note_unread(&mut self.tasks)?;
                 self.commit_all()?;
                 if let Some(running) = self.tasks.remove(&partition) {
-                    self.source.unassign(partition)?;
+                    self.source.remove(partition)?;
                     running.task.store().flush()?;
                 }
                 self.settings.last_outputs.forget(partition);
@@ -450,10 +455,12 @@ impl<P: Processor> Worker<P> {
             offset,
         )?
         .with_layout(Arc::clone(&self.settings.layout))
-        .with_origin(self.source.origin())?;
+        .with_origin(self.source.origin(), now_ms())?;
         self.source.assign(partition, &task)?;
         let running = RunningTask {
+            partition,
             task,
+            last_frame: None,
             waiting: VecDeque::new(),
             waiting_since: None,
             waits_for_schema: false,
@@ -523,8 +530,8 @@ impl<P: Processor> Worker<P> {
         let mut has_more = false;
         for running in self.tasks.values_mut() {
             has_more |= running.task.fire_timers(now_ms)?;
+            running.process_waiting(&mut self.settings.lookup, now_ms)?;
         }
-        self.process_waiting(now_ms)?;
         let patience = if has_more {
             Duration::ZERO
         } else {
@@ -558,10 +565,11 @@ impl<P: Processor> Worker<P> {
         let waiting = self.tasks.iter().filter_map(|(partition, running)| {
             Some((running.waiting_since?.elapsed(), *partition))
         });
+        let lost = self.source.check.obstacle();
         let progress = readiness::WorkerProgress {
             committing: self.committing.then(|| self.requested.elapsed()),
             waiting: waiting.max(),
-            stall: self.stalls.look(positions, is_busy),
+            stall: lost.as_deref().or(self.stalls.look(positions, is_busy)),
         };
         if let Some(report) = self.told.update(progress) {
             (self.report)(report);

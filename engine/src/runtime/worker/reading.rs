@@ -7,15 +7,16 @@ use std::{
 
 use rdkafka::error::RDKafkaErrorCode;
 
-use super::{INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, source::reader_of};
+use super::{
+    INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, source::reader_of,
+    waiting::WaitingRecord,
+};
 use crate::runtime::{
-    kafka::{LOOK_AHEAD, fetch::Fetched},
-    task::{
-        EpochSize, ProcessOutcome,
-        intake::SourceRecord,
-        lookup::SchemaLookup,
-        processor::{Failure, Processor},
+    kafka::{
+        LOOK_AHEAD,
+        fetch::{Fetched, Message},
     },
+    task::{EpochSize, processor::Processor},
 };
 
 /// Maximum number of messages taken from librdkafka at once.
@@ -27,57 +28,11 @@ const FAR_BEHIND: i64 = 10_000;
 /// Minimum number of records in a batch, however large the objects are.
 const MIN_BATCH: usize = 20;
 
-/// A record that waits for its schema, or for the schema of an earlier record.
-pub(super) struct WaitingRecord {
-    offset: i64,
-    timestamp_ms: Option<i64>,
-    key: Option<Vec<u8>>,
-    value: Option<Vec<u8>>,
-}
-
-impl From<&SourceRecord<'_>> for WaitingRecord {
-    fn from(record: &SourceRecord<'_>) -> Self {
-        Self {
-            offset: record.offset,
-            timestamp_ms: record.timestamp_ms,
-            key: record.key.map(<[u8]>::to_vec),
-            value: record.value.map(<[u8]>::to_vec),
-        }
-    }
-}
-
-impl WaitingRecord {
-    fn bytes(&self) -> usize {
-        let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-        len(&self.key) + len(&self.value)
-    }
-}
-
 impl<P: Processor> RunningTask<P> {
     /// The offset of the next record to read.
     pub(super) fn next_offset(&self) -> i64 {
         let read = self.read.map(|(next, _)| next);
         read.unwrap_or_else(|| self.task.committed_offset())
-    }
-
-    /// Processes a record. If a schema is missing, the record waits, and so do all later records of the partition.
-    fn take(
-        &mut self,
-        record: &SourceRecord<'_>,
-        lookup: &mut SchemaLookup,
-        now_ms: i64,
-    ) -> Result<(), Failure> {
-        if !self.waiting.is_empty() {
-            // Look up the schema of this record now, so that the partition waits for all unknown schemas at the same
-            // time.
-            lookup.prepare(record.value.unwrap_or_default());
-            self.waiting.push_back(WaitingRecord::from(record));
-        } else if let ProcessOutcome::NeedsSchema(id) = self.task.process(record, lookup, now_ms)? {
-            tracing::debug!(id, "records wait for a schema");
-            self.waiting_since = Some(Instant::now());
-            self.waiting.push_back(WaitingRecord::from(record));
-        }
-        Ok(())
     }
 }
 
@@ -86,15 +41,17 @@ impl<P: Processor> Worker<P> {
     pub(super) fn read(&mut self, now_ms: i64, patience: Duration) -> Result<(), WorkerError> {
         let before = self.pending();
         let batch = self.source.fetcher.next_few(patience, self.batch);
-        let now = Instant::now();
+        let (now, state) = (Instant::now(), self.settings.task.partitions);
+        // The last processed record. Only the last one of a run from the same partition needs a bookmark.
+        let mut last = None;
         for messages in batch.chunks(LOOK_AHEAD) {
             messages.for_each_run(|partition, keys| {
                 if let Some(running) = self.tasks.get(&partition) {
                     running.task.prefetch(keys);
                 }
             });
-            for fetched in messages.iter() {
-                let (partition, record) = match fetched {
+            for message in messages.each() {
+                let (partition, record) = match message.content() {
                     Fetched::Record(partition, record) => (partition, record),
                     Fetched::End(_) => continue,
                     Fetched::Trouble(RDKafkaErrorCode::AutoOffsetReset, _) => {
@@ -107,22 +64,42 @@ impl<P: Processor> Worker<P> {
                         continue;
                     }
                 };
+                let check = &mut self.source.check;
+                if check.has_doubts()
+                    && !check.admits(partition, || message.bookmark(&record, now_ms))
+                {
+                    continue;
+                }
+                if let Some((_, before)) = last.take_if(|(before, _)| *before != partition) {
+                    set_bookmark(&mut self.tasks, state, before, now_ms);
+                }
                 if let Some(running) = self.tasks.get_mut(&partition) {
                     running.read = Some((record.offset + 1, now));
-                    let lookup = &mut self.settings.lookup;
-                    running.take(&record, lookup, now_ms)?;
-                } else if partition >= self.settings.task.partitions
-                    && let Some(reader) =
-                        (self.tasks).get_mut(&reader_of(partition, self.settings.task.partitions))
+                    if !running.take(message, &record, &mut self.settings.lookup, now_ms)? {
+                        continue;
+                    }
+                } else if partition >= state
+                    && let Some(reader) = self.tasks.get_mut(&reader_of(partition, state))
                 {
                     reader.task.forward_added(&record, partition, now_ms)?;
+                    reader.task.keep_headers(|| message.headers());
+                } else {
+                    continue;
                 }
+                last = Some((partition, message));
             }
+        }
+        if let Some((_, message)) = last {
+            set_bookmark(&mut self.tasks, state, message, now_ms);
         }
         self.is_busy &= batch.len() == self.batch;
         drop(batch);
+        if self.source.check.has_doubts() {
+            self.offset_is_missing |= self.source.is_record_overdue();
+            self.resume_found()?;
+        }
         if self.offset_is_missing {
-            self.offset_is_missing = !self.source.skip_deleted(&mut self.tasks)?;
+            self.offset_is_missing = !self.source.check_offsets(&mut self.tasks)?;
         }
         let lags = self.lags(now);
         self.behind = lags.values().sum::<i64>() >= FAR_BEHIND;
@@ -130,6 +107,23 @@ impl<P: Processor> Worker<P> {
         let after = self.pending();
         self.choose_batch(before, after);
         self.pause_or_resume(now)
+    }
+
+    /// Continues the partitions whose position a search has found.
+    fn resume_found(&mut self) -> Result<(), WorkerError> {
+        let found = self.source.check.poll();
+        if found.is_empty() {
+            return Ok(());
+        }
+        for (partition, resume, has_changed) in found {
+            self.source.check.forget(partition);
+            let reader = reader_of(partition, self.settings.task.partitions);
+            if let Some(running) = self.tasks.get_mut(&reader) {
+                running.task.resume(partition, resume, has_changed);
+            }
+        }
+        self.commit_all()?;
+        self.rewind()
     }
 
     /// The number of unread records of each partition.
@@ -187,30 +181,20 @@ impl<P: Processor> Worker<P> {
         }
         Ok(())
     }
+}
 
-    /// Processes records that waited for a schema, as far as their schemas are known now.
-    pub(super) fn process_waiting(&mut self, now_ms: i64) -> Result<(), WorkerError> {
-        for running in self.tasks.values_mut() {
-            while let Some(record) = running.waiting.front() {
-                let record = SourceRecord {
-                    offset: record.offset,
-                    timestamp_ms: record.timestamp_ms,
-                    key: record.key.as_deref(),
-                    value: record.value.as_deref(),
-                };
-                let lookup = &mut self.settings.lookup;
-                let progress = running.task.process(&record, lookup, now_ms)?;
-                if progress != ProcessOutcome::Done {
-                    break;
-                }
-                running.waiting.pop_front();
-                running.waiting_since = Some(Instant::now());
-            }
-            if running.waiting.is_empty() {
-                running.waiting_since = None;
-            }
-        }
-        Ok(())
+/// Lets the task that has processed `message` remember it. `state` is the number of partitions of the state.
+fn set_bookmark<P: Processor>(
+    tasks: &mut BTreeMap<u32, RunningTask<P>>,
+    state: u32,
+    message: Message<'_>,
+    now_ms: i64,
+) {
+    if let Fetched::Record(partition, record) = message.content()
+        && let Some(running) = tasks.get_mut(&reader_of(partition, state))
+    {
+        let bookmark = message.bookmark(&record, now_ms);
+        running.task.set_bookmark(partition, bookmark);
     }
 }
 

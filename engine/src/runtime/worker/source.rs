@@ -13,7 +13,12 @@ use std::{
 use common::kafka::{access, topics::TopicNames};
 use rdkafka::{Offset, consumer::Consumer as _, error::KafkaError};
 
-use super::{RunningTask, WorkerError, WorkerSettings, stall::ConsumerPosition};
+use super::{
+    RunningTask, WorkerError, WorkerSettings,
+    position::{PositionCheck, Search},
+    stall::ConsumerPosition,
+    waiting::WaitingRecord,
+};
 use crate::{
     metrics::DELETED_RECORDS,
     runtime::{
@@ -21,7 +26,7 @@ use crate::{
             fetch::{Fetcher, find_leaders},
             offsets::{self, kafka_partition},
         },
-        store::origin::Origin,
+        store::origin::{Origin, SourceChange},
         task::{Task, processor::Processor},
     },
 };
@@ -45,14 +50,12 @@ pub(super) fn reader_of(added: u32, state: u32) -> u32 {
 }
 
 /// Returns the offset from which to continue, and the number of records that were deleted before they were read. `next`
-/// is the next offset to read; the partition has the offsets from `low` to `high`. A new application (`is_new`) has not
+/// is the next offset to read, and `low` the first offset of the partition. A new application (`is_new`) has not
 /// missed anything: it begins with the first record in the topic.
-fn resume(next: i64, is_new: bool, low: i64, high: i64) -> (i64, i64) {
+fn resume(next: i64, is_new: bool, low: i64) -> (i64, i64) {
     match next {
         _ if is_new => (low, 0),
         next if next < low => (low, low - next),
-        // The topic has lost its last records, or was created again on brokers that tell no ids.
-        next if next > high => (low, 0),
         next => (next, 0),
     }
 }
@@ -60,6 +63,7 @@ fn resume(next: i64, is_new: bool, low: i64, high: i64) -> (i64, i64) {
 /// The consumer of the source topic.
 pub(super) struct SourceConsumer {
     pub(super) fetcher: Fetcher,
+    pub(super) check: PositionCheck,
     names: Arc<TopicNames>,
     /// Number of partitions of the state.
     state: u32,
@@ -77,7 +81,9 @@ impl SourceConsumer {
     ) -> Result<Self, KafkaError> {
         let origin = ask_origin(&fetcher, &settings.names)?;
         find_leaders(fetcher.consumer(), &settings.names.reports);
+        let (id, group) = (&settings.transactional_id, &settings.application_id);
         Ok(Self {
+            check: PositionCheck::new(settings.kafka.consumer(id, group), &settings.names.reports),
             origin,
             fetcher,
             names: Arc::clone(&settings.names),
@@ -102,11 +108,11 @@ impl SourceConsumer {
 
     /// Starts to read the partition of a task and its added partitions, each after its last committed record.
     pub(super) fn assign<P: Processor>(
-        &self,
+        &mut self,
         partition: u32,
         task: &Task<P>,
     ) -> Result<(), WorkerError> {
-        self.assign_one(partition, task.committed_offset())?;
+        self.start(partition, task, task.committed_offset(), 0)?;
         // The partition may still be paused from an earlier assignment.
         self.set_paused(partition, false)?;
         self.assign_added(partition, task, self.state)
@@ -114,22 +120,52 @@ impl SourceConsumer {
 
     /// Starts to read the added partitions that belong to the task of `partition`, from partition number `from` on.
     fn assign_added<P: Processor>(
-        &self,
+        &mut self,
         partition: u32,
         task: &Task<P>,
         from: u32,
     ) -> Result<(), WorkerError> {
         for added in self.added_to(partition).filter(|added| *added >= from) {
-            self.assign_one(added, task.added_offset(added)?)?;
+            self.start(added, task, task.positions().added_offset(added)?, 0)?;
         }
         Ok(())
     }
 
-    fn assign_one(&self, partition: u32, offset: i64) -> Result<(), WorkerError> {
-        let topic = &self.names.reports;
-        self.fetcher
-            .assign(topic, partition, offset)
-            .map_err(|e| failed("assign", partition, &e))
+    /// Starts to read a source partition of `task`, whose next offset is `next`. The partition has no records before `low`.
+    fn start<P: Processor>(
+        &mut self,
+        partition: u32,
+        task: &Task<P>,
+        next: i64,
+        low: i64,
+    ) -> Result<(), WorkerError> {
+        let (topic, check) = (&self.names.reports, &mut self.check);
+        let last = task.positions().bookmark(partition)?;
+        if !check.is_searching(partition)
+            && task.positions().change(partition)? == SourceChange::Copied
+        {
+            let is_copy = true;
+            check.search(
+                partition,
+                Search {
+                    next,
+                    last,
+                    is_copy,
+                },
+            );
+        }
+        let assigned = match last.filter(|last| last.offset + 1 == next && last.offset >= low) {
+            _ if check.is_searching(partition) => self.fetcher.assign_at_end(topic, partition),
+            Some(last) => {
+                check.expect(partition, last);
+                self.fetcher.assign(topic, partition, last.offset)
+            }
+            None => {
+                check.forget(partition);
+                self.fetcher.assign(topic, partition, next)
+            }
+        };
+        assigned.map_err(|e| failed("assign", partition, &e))
     }
 
     /// Stops reading the partition of a task and its added partitions.
@@ -140,6 +176,20 @@ impl SourceConsumer {
                 .map_err(|e| failed("unassign", partition, &e))?;
         }
         Ok(())
+    }
+
+    /// Like [`Self::unassign`], for a task that is closed.
+    pub(super) fn remove(&mut self, partition: u32) -> Result<(), WorkerError> {
+        for partition in std::iter::once(partition).chain(self.added_to(partition)) {
+            self.check.forget(partition);
+        }
+        self.unassign(partition)
+    }
+
+    /// Does a partition seem to end before its last processed record?
+    pub(super) fn is_record_overdue(&self) -> bool {
+        let known_end = |partition| self.fetcher.last_known_end(&self.names.reports, partition);
+        self.check.is_overdue(known_end)
     }
 
     pub(super) fn set_paused(&self, partition: u32, paused: bool) -> Result<(), WorkerError> {
@@ -203,13 +253,13 @@ impl SourceConsumer {
         for (partition, running) in tasks {
             positions.push((*partition, running.next_offset()));
             for added in self.added_to(*partition) {
-                positions.push((added, running.task.added_offset(added)?));
+                positions.push((added, running.task.positions().added_offset(added)?));
             }
         }
         Ok(positions)
     }
 
-    /// How far the consumer has read each partition, except those that wait for their turn or for a schema.
+    /// How far the consumer has read each partition, except those that wait for their turn, a schema or a search.
     pub(super) fn unpaused<P: Processor>(
         &self,
         tasks: &Tasks<P>,
@@ -217,6 +267,7 @@ impl SourceConsumer {
         let after_markers = self.fetcher.positions();
         let mut positions = self.positions(tasks)?;
         positions.retain(|(partition, _)| !tasks.get(partition).is_some_and(|r| r.paused));
+        positions.retain(|(partition, _)| !self.check.is_searching(*partition));
         let positions = positions.into_iter().map(|(partition, next)| {
             let next = after_markers
                 .get(&partition)
@@ -227,10 +278,11 @@ impl SourceConsumer {
         Ok(positions.collect())
     }
 
-    /// Skips records that the retention of the source topic has deleted before they were read. Checks all partitions,
-    /// because librdkafka does not say which one lacks its next record. Returns `false` if the brokers do not answer.
-    pub(super) fn skip_deleted<P: Processor>(
-        &self,
+    /// Skips records that the retention of the source topic has deleted before they were read, and finds logs that were
+    /// cut. Checks all partitions, because librdkafka does not say which one lacks its next record. Returns `false` if the
+    /// brokers do not answer.
+    pub(super) fn check_offsets<P: Processor>(
+        &mut self,
         tasks: &mut Tasks<P>,
     ) -> Result<bool, WorkerError> {
         let Ok(origin) = ask_origin(&self.fetcher, &self.names) else {
@@ -239,7 +291,7 @@ impl SourceConsumer {
         self.check_id(origin.map(|origin| origin.source))?;
         let positions = self.positions(tasks)?;
         let partitions: Vec<i32> = positions.iter().map(|(p, _)| kafka_partition(*p)).collect();
-        let topic = &self.names.reports;
+        let topic = &Arc::clone(&self.names).reports;
         let ask = |which| {
             let client = self.fetcher.consumer();
             offsets::ask(client, topic, &partitions, which, REQUEST_TIMEOUT)
@@ -258,8 +310,19 @@ impl SourceConsumer {
             let Some(running) = tasks.get_mut(&reader) else {
                 continue;
             };
+            if self.check.is_searching(partition) {
+                continue;
+            }
             let is_new = next == 0 && !running.task.has_read(partition)?;
-            let (from, deleted) = resume(next, is_new, low, high);
+            let (mut from, deleted) = resume(next, is_new, low);
+            // The log may have been cut before records that wait, so read them again.
+            if reader == partition
+                && let Some(first) = running.waiting.front().map(WaitingRecord::offset)
+                && first >= low
+            {
+                running.waiting.clear();
+                from = first;
+            }
             if deleted > 0 {
                 tracing::error!(
                     partition,
@@ -274,13 +337,22 @@ impl SourceConsumer {
                 running.read = Some((from, Instant::now()));
             }
             // Do not skip records that wait for their schema: they are before `from`, and must still be processed.
-            if from != next && (reader != partition || running.waiting.is_empty()) {
+            if from > next && (reader != partition || running.waiting.is_empty()) {
                 running.task.skip_to(partition, from);
             }
             self.fetcher
                 .unassign(topic, partition)
                 .map_err(|e| failed("unassign", partition, &e))?;
-            self.assign_one(partition, from)?;
+            if from > high {
+                let last = running.task.positions().bookmark(partition)?;
+                let search = Search {
+                    next: from,
+                    last,
+                    is_copy: false,
+                };
+                self.check.search(partition, search);
+            }
+            self.start(partition, &running.task, from, low)?;
         }
         Ok(true)
     }
@@ -317,19 +389,15 @@ mod tests {
 
     #[test]
     fn counts_what_was_deleted_before_it_was_read() {
-        for (next, low, high, expected) in [
-            (7, 0, 9, (7, 0)),
-            (7, 7, 9, (7, 0)),
-            (9, 0, 9, (9, 0)),
-            (7, 9, 12, (9, 2)),
+        for (next, low, expected) in [
+            (7, 0, (7, 0)),
+            (7, 7, (7, 0)),
+            (7, 9, (9, 2)),
             // The partition was empty when the application last read it.
-            (0, 9, 12, (9, 9)),
-            // The topic was created again.
-            (7, 0, 3, (0, 0)),
+            (0, 9, (9, 9)),
         ] {
-            let resumed = resume(next, false, low, high);
-            assert_eq!(resumed, expected, "{next} in {low}..{high}");
+            assert_eq!(resume(next, false, low), expected, "{next} from {low} on");
         }
-        assert_eq!(resume(0, true, 9, 12), (9, 0));
+        assert_eq!(resume(0, true, 9), (9, 0));
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn process<S: Scenario>(
     if is_for_another_key(record.key, command.object_id(), context)? {
         return Ok(());
     }
-    check_version(record, context)?;
+    check_conditions(record, context)?;
     let (update, objects) = ObjectUpdate::begin(processor, record.key, context);
     let target = Target {
         update,
@@ -60,16 +60,24 @@ pub(crate) fn process<S: Scenario>(
     }
 }
 
-/// Rejects a command that expects another version of the state (see [`common::schema::IfVersion`]).
-fn check_version<S: Scenario>(
+/// Rejects a command that may have been applied before, or that expects another version of the state (see
+/// [`common::schema::IfVersion`]).
+fn check_conditions<S: Scenario>(
     record: &Record<'_>,
     context: &mut Context<'_, Object<S>>,
 ) -> Result<(), Failure> {
     #[derive(serde::Deserialize)]
-    struct Condition {
+    struct Conditions {
+        issued_at_ms: i64,
         if_version: Option<i64>,
     }
-    let Some(expected) = record.read::<Condition>()?.if_version else {
+    let conditions = record.read::<Conditions>()?;
+    if !(context.commands).admit(conditions.issued_at_ms, context.now_ms) {
+        let why = "the reports topic was cut or replaced after this command was issued, so it may have been applied \
+                   before; if not, issue it again";
+        return Err(Rejected::new(Reason::Refused, why).into());
+    }
+    let Some(expected) = conditions.if_version else {
         return Ok(());
     };
     let entry = context.objects.entry(record.key)?;

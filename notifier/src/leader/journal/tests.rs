@@ -10,7 +10,7 @@ fn decoded(key: &str, value: &[u8]) -> Result<JournalContent> {
 #[test]
 fn rows_are_read_as_written_and_later_ones_refused() {
     let incident = attack(0);
-    let value = encode(&incident, None).unwrap();
+    let value = encode(&incident, PositionsOrigin::default()).unwrap();
     let row = JournalRow::Object("shop".to_owned(), Some(Box::new(incident)));
     assert_eq!(decoded("incident/shop", &value).unwrap().rows, [row]);
     // Rows of earlier versions do not have these fields.
@@ -26,7 +26,11 @@ fn rows_are_read_as_written_and_later_ones_refused() {
     }
     assert!(decoded("incident/shop", earlier.to_string().as_bytes()).is_ok());
     let positions = Positions::from([(0, 7), (3, 1)]);
-    let stored = decoded("positions", &encode(&positions, None).unwrap()).unwrap();
+    let stored = decoded(
+        "positions",
+        &encode(&positions, PositionsOrigin::default()).unwrap(),
+    )
+    .unwrap();
     assert_eq!(stored.positions, Some(positions));
 
     let later = br#"{"version": 2, "content": []}"#;
@@ -45,6 +49,10 @@ fn positions_keep_their_format_with_and_without_the_id_of_the_topic() {
             Some("ab".to_owned()),
         ),
     ] {
+        let id = PositionsOrigin {
+            topic_id: id,
+            ..PositionsOrigin::default()
+        };
         assert_eq!(encode(&positions, id.clone()).unwrap(), text.as_bytes());
         let (stored, found) = decode_all([(POSITIONS.into(), text.into())].into()).unwrap();
         assert_eq!((stored.positions.as_ref(), found), (Some(&positions), id));

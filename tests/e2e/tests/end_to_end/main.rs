@@ -20,6 +20,7 @@ mod config;
 mod connections;
 mod disk;
 mod fetching;
+mod headers;
 mod incidents;
 mod installation;
 mod mail;

@@ -1,6 +1,7 @@
 //! Starts Apache Kafka in KRaft mode. Each broker is also a controller, so a cluster of three brokers still works when
 //! one of them is down.
 
+mod mirror;
 mod probe;
 mod settings;
 

@@ -165,6 +165,24 @@ fn a_store_of_another_generation_is_set_aside() {
 }
 
 #[test]
+fn a_store_of_another_changelog_is_set_aside() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut folder = StoreFolder::new(shared(), dir.path().to_owned(), "app".into());
+    folder.generation = Some("a".into());
+    // Stores of release 0.3 have no id, and the brokers do not always tell it.
+    let ids = [None, Some(1), None, Some(2), Some(2)];
+    let kept = ids.map(|id| {
+        folder.changelog_id = id;
+        let store = folder.open(0, 7).unwrap();
+        let kept = store.get(b"oa").unwrap().is_some();
+        store.apply_rows(&[row("a", Some("1"))], 1).unwrap();
+        store.flush().unwrap();
+        kept
+    });
+    assert_eq!(kept, [false, true, true, false, true]);
+}
+
+#[test]
 fn an_unchanged_store_records_that_it_is_complete() {
     const HOUR: i64 = 60 * 60 * 1000;
     let dir = tempfile::tempdir().unwrap();

@@ -11,7 +11,10 @@ use rdkafka::error::KafkaError;
 
 use super::{CommitterSettings, ErrorAction, OutputTopics, classify};
 use crate::runtime::{
-    kafka::{offsets::kafka_partition, produce::BatchProducer},
+    kafka::{
+        offsets::kafka_partition,
+        produce::{BatchProducer, PinnedRecords as _},
+    },
     task::epoch::{Destination, Epoch, TaskEpoch},
 };
 
@@ -115,7 +118,15 @@ impl Sent<'_> {
             };
             let partition = partition.map(kafka_partition);
             let goes_on = || goes_on(settings);
-            producer.produce_held(topic, partition, outputs, range, goes_on)?;
+            let mut from = range.start;
+            for (index, headers) in outputs.headers(range.clone()) {
+                producer.produce_held(topic, partition, outputs, from..index, goes_on)?;
+                from = index + 1;
+                for record in outputs.messages(index..from) {
+                    producer.produce_with_headers((topic, partition), record, headers, goes_on)?;
+                }
+            }
+            producer.produce_held(topic, partition, outputs, from..range.end, goes_on)?;
         }
         Ok(())
     }

@@ -318,6 +318,7 @@ impl<S: Scenario> Simulator<S> {
             timers: &mut self.timers,
             outputs: &mut outputs,
             other_key: &mut None,
+            commands: &mut Default::default(),
         };
         let rules = self
             .later

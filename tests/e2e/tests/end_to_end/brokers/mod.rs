@@ -22,6 +22,7 @@ use test_servers::{Kafka, KafkaOptions};
 use crate::{changelog::transaction, misconfiguration::reset, report, stores::CALL};
 
 mod distance;
+mod position;
 mod quiet;
 mod source;
 

@@ -1,0 +1,56 @@
+//! The headers of a source record. They stay with it when it is forwarded or becomes a dead letter.
+
+use std::ffi::CString;
+
+use common::avro::wire::{SCHEMA_HEADER, SchemaRef};
+
+/// Maximum size of the headers that a copy of a record keeps, so that the copy fits into its topic.
+const MAX_BYTES: usize = 32 << 10;
+/// Estimated size of a header without its name and value.
+const HEADER_BYTES: usize = 64;
+
+/// Names and values, in the order of the record. A name may be repeated.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Headers(pub(super) Vec<(CString, Option<Vec<u8>>)>);
+
+impl Headers {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.iter().map(bytes).sum()
+    }
+
+    /// Drops each header that no longer fits into [`MAX_BYTES`].
+    pub(crate) fn within_limit(mut self) -> Self {
+        let mut left = MAX_BYTES;
+        self.0.retain(|header| {
+            let rest = left.checked_sub(bytes(header));
+            left = rest.unwrap_or(left);
+            rest.is_some()
+        });
+        self
+    }
+
+    /// The schema of the value, if a header names it. The value then has no frame.
+    pub(crate) fn schema(&self) -> Option<SchemaRef> {
+        let (_, value) = self.0.iter().rfind(|(name, _)| is_schema(name))?;
+        SchemaRef::of_header(value.as_deref()?)
+    }
+
+    pub(crate) fn remove_schema(&mut self) {
+        self.0.retain(|(name, _)| !is_schema(name));
+    }
+}
+
+fn is_schema(name: &CString) -> bool {
+    name.as_bytes() == SCHEMA_HEADER.as_bytes()
+}
+
+fn bytes((name, value): &(CString, Option<Vec<u8>>)) -> usize {
+    HEADER_BYTES + name.count_bytes() + value.as_ref().map_or(0, Vec::len)
+}
+
+#[test]
+fn a_large_header_does_not_displace_the_others() {
+    let header = |bytes| (c"name".to_owned(), Some(vec![0; bytes]));
+    let headers = Headers(vec![header(1), header(MAX_BYTES), header(2)]);
+    assert_eq!(headers.within_limit().0, [header(1), header(2)]);
+}

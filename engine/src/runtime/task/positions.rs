@@ -1,0 +1,316 @@
+//! What a task stores about its source partitions, apart from the offset in its own one: the offsets in added partitions,
+//! and what shows whether a log is still the one that was read.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use common::kafka::bookmark::Bookmark;
+use smallvec::SmallVec;
+
+use crate::runtime::store::{
+    SOURCE, Store, StoreError,
+    keys::{added_source_key, bookmark_key},
+    origin::{Origin, SourceChange},
+    rows::Rows,
+};
+
+/// A command counts as issued at most this long after it is processed, in ms. Otherwise, one wrong clock would make all
+/// later commands look old.
+const MAX_AHEAD_MS: i64 = 60_000;
+
+/// Keeps commands from being applied twice when records are read again.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct CommandTimes {
+    /// When the newest processed command was issued, in ms since 1970.
+    newest_ms: i64,
+    /// The value of `newest_ms` when the log was last cut or replaced; 0 if it never was.
+    replayed_until_ms: i64,
+}
+
+impl CommandTimes {
+    /// Notes a command. Returns `false` if it may have been processed before the log was cut or replaced.
+    pub(crate) fn admit(&mut self, issued_at_ms: i64, now_ms: i64) -> bool {
+        let latest_ms = now_ms.saturating_add(MAX_AHEAD_MS);
+        self.newest_ms = self.newest_ms.max(issued_at_ms.min(latest_ms));
+        self.replayed_until_ms == 0 || issued_at_ms > self.replayed_until_ms
+    }
+
+    /// Call this when records may be read again.
+    pub(super) fn expect_replay(&mut self) {
+        self.replayed_until_ms = self.newest_ms;
+    }
+}
+
+/// The row beside the offset of a source partition. Its value is a list of big-endian numbers of 8 bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct BookmarkRow {
+    /// The offset that was stored with this row. Release 0.3 and earlier ones update only the offset.
+    next: i64,
+    commands: CommandTimes,
+    last: Option<Bookmark>,
+}
+
+impl BookmarkRow {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let times = self.commands;
+        let last = self.last.map(|last| {
+            let (epoch, hash) = (last.leader_epoch.into(), last.hash.cast_signed());
+            [last.offset, epoch, last.timestamp_ms, last.read_at_ms, hash]
+        });
+        let numbers = [self.next, times.newest_ms, times.replayed_until_ms];
+        let numbers = numbers.into_iter().chain(last.into_iter().flatten());
+        out.extend(numbers.flat_map(i64::to_be_bytes));
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        let mut numbers = value.as_chunks().0.iter();
+        let mut number = || numbers.next().copied().map(i64::from_be_bytes);
+        let next = number()?;
+        let commands = CommandTimes {
+            newest_ms: number()?,
+            replayed_until_ms: number()?,
+        };
+        let mut last = || {
+            Some(Bookmark {
+                offset: number()?,
+                leader_epoch: number()?.try_into().ok()?,
+                timestamp_ms: number()?,
+                read_at_ms: number()?,
+                hash: number()?.cast_unsigned(),
+            })
+        };
+        Some(Self {
+            next,
+            commands,
+            last: last(),
+        })
+    }
+}
+
+/// The positions of a task, including those of the epoch that is being filled.
+pub(crate) struct SourcePositions {
+    /// The task's own partition.
+    own: u32,
+    store: Arc<Store>,
+    /// The topics that the offsets belong to, if known.
+    origin: Option<Origin>,
+    /// Do the records come from Kafka? Test drivers and replays need no bookmarks.
+    has_bookmarks: bool,
+    /// The next offset of each added partition that was read, and whether the current epoch has changed it.
+    added: BTreeMap<u32, (i64, bool)>,
+    /// The last processed record of each partition, if it has changed since the task was opened.
+    bookmarks: BTreeMap<u32, Option<Bookmark>>,
+    pub(super) commands: CommandTimes,
+    /// `commands` as of the last closed epoch, and as of the last committed one.
+    saved_commands: [CommandTimes; 2],
+}
+
+impl SourcePositions {
+    pub(super) fn new(own: u32, store: Arc<Store>) -> Self {
+        Self {
+            own,
+            store,
+            origin: None,
+            has_bookmarks: false,
+            added: BTreeMap::new(),
+            bookmarks: BTreeMap::new(),
+            commands: CommandTimes::default(),
+            saved_commands: Default::default(),
+        }
+    }
+
+    /// Call this once if the records come from Kafka. `origin` has the ids of the topics, if they are known.
+    pub(super) fn connect(
+        &mut self,
+        origin: Option<Origin>,
+        now_ms: i64,
+    ) -> Result<(), StoreError> {
+        (self.origin, self.has_bookmarks) = (origin, true);
+        match self.stored(self.own)? {
+            Some(row) => self.commands = row.commands,
+            // An earlier release has processed the records, and has not noted its commands.
+            None if self.store.source_offset()? > Some(0) => self.commands.newest_ms = now_ms,
+            None => {}
+        }
+        if self.change(self.own)? == SourceChange::Recreated {
+            self.commands.expect_replay();
+        }
+        self.saved_commands = [self.commands; 2];
+        Ok(())
+    }
+
+    /// What has happened to the source topic since the offset of `partition` was stored.
+    pub(crate) fn change(&self, partition: u32) -> Result<SourceChange, StoreError> {
+        self.store.source_change(partition, self.origin)
+    }
+
+    fn stored_offset(&self, partition: u32) -> Result<Option<i64>, StoreError> {
+        if partition == self.own {
+            self.store.source_offset()
+        } else {
+            self.store.added_source_offset(partition)
+        }
+    }
+
+    /// The committed row of a partition, unless the offset was changed without it.
+    fn stored(&self, partition: u32) -> Result<Option<BookmarkRow>, StoreError> {
+        let row = self.store.get(&bookmark_key(partition))?;
+        let next = self.stored_offset(partition)?;
+        let row = row.as_deref().and_then(BookmarkRow::decode);
+        Ok(row.filter(|row| Some(row.next) == next))
+    }
+
+    /// The last processed record of a partition, if it is known.
+    pub(crate) fn bookmark(&self, partition: u32) -> Result<Option<Bookmark>, StoreError> {
+        Ok(match self.bookmarks.get(&partition) {
+            Some(last) => *last,
+            None if self.change(partition)? == SourceChange::Recreated => None,
+            None => self.stored(partition)?.and_then(|row| row.last),
+        })
+    }
+
+    pub(crate) fn set_bookmark(&mut self, partition: u32, last: Option<Bookmark>) {
+        self.bookmarks.insert(partition, last);
+    }
+
+    /// The next offset to read from an added partition.
+    pub(crate) fn added_offset(&self, added: u32) -> Result<i64, StoreError> {
+        match self.added.get(&added) {
+            Some((next, _)) => Ok(*next),
+            None if self.change(added)? == SourceChange::Recreated => Ok(0),
+            None => Ok(self.stored_offset(added)?.unwrap_or(0)),
+        }
+    }
+
+    pub(super) fn set_added_offset(&mut self, added: u32, next: i64) {
+        self.added.insert(added, (next, true));
+    }
+
+    /// Does a partition have an offset here or in the store?
+    pub(super) fn has_offset(&self, partition: u32) -> Result<bool, StoreError> {
+        Ok(self.added.contains_key(&partition) || self.stored_offset(partition)?.is_some())
+    }
+
+    /// Adds the rows of all offsets that have changed to an epoch, sorted by key. `own_next` is the offset in the task's own
+    /// partition, if it has changed.
+    pub(super) fn close_epoch(&mut self, own_next: Option<i64>, rows: &mut Rows) {
+        let mut moved = SmallVec::<[(u32, i64); 4]>::new();
+        if let Some(next) = own_next {
+            rows.push(&[SOURCE], Some(&next.to_be_bytes()));
+            moved.push((self.own, next));
+        }
+        for (added, (next, changed)) in &mut self.added {
+            if std::mem::take(changed) {
+                rows.push(&added_source_key(*added), Some(&next.to_be_bytes()));
+                moved.push((*added, *next));
+            }
+        }
+        self.saved_commands[0] = self.commands;
+        if !self.has_bookmarks {
+            return;
+        }
+        for &(partition, next) in &moved {
+            let row = BookmarkRow {
+                next,
+                commands: self.commands,
+                // If the store cannot be read, the worker finds the damage.
+                last: self.bookmark(partition).unwrap_or(None),
+            };
+            rows.push_with(&bookmark_key(partition), |out| row.encode(out));
+        }
+        let Some(origin) = self.origin else { return };
+        for (partition, _) in moved {
+            let (key, value) = (Origin::key(partition), origin.value());
+            if !matches!(self.store.get(&key), Ok(Some(stored)) if stored == value) {
+                rows.push(&key, Some(&value));
+            }
+        }
+    }
+
+    /// Call this when the closed epoch is committed.
+    pub(super) fn committed(&mut self) {
+        self.saved_commands[1] = self.saved_commands[0];
+    }
+
+    /// Discards everything that is not committed.
+    pub(super) fn abandon(&mut self) {
+        self.added.clear();
+        self.bookmarks.clear();
+        self.commands = self.saved_commands[1];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::store::StoreResources;
+
+    const NOW_MS: i64 = 1_000_000;
+    const LAST: Bookmark = Bookmark {
+        offset: 6,
+        leader_epoch: -1,
+        timestamp_ms: 2,
+        read_at_ms: 3,
+        hash: u64::MAX,
+    };
+
+    fn opened(store: &Arc<Store>, source: u128) -> SourcePositions {
+        let mut positions = SourcePositions::new(0, Arc::clone(store));
+        let changelog = 1;
+        let origin = Some(Origin { source, changelog });
+        positions.connect(origin, NOW_MS).unwrap();
+        positions
+    }
+
+    /// A store whose task has processed a command that was issued at 500 ms.
+    fn store() -> Arc<Store> {
+        let shared = StoreResources::in_memory().unwrap();
+        let store = Arc::new(Store::open(&shared, "/positions".as_ref(), "app", 0).unwrap());
+        let mut positions = opened(&store, 1);
+        assert!(positions.commands.admit(500, NOW_MS));
+        positions.set_bookmark(0, Some(LAST));
+        positions.set_added_offset(4, 9);
+        let mut rows = Rows::default();
+        positions.close_epoch(Some(7), &mut rows);
+        assert!(rows.iter().is_sorted());
+        store.apply(rows.iter(), 1, None).unwrap();
+        store
+    }
+
+    #[test]
+    fn old_commands_are_refused_only_after_the_log_has_changed() {
+        let store = store();
+        let mut positions = opened(&store, 1);
+        assert_eq!(positions.bookmark(0).unwrap(), Some(LAST));
+        assert!(positions.commands.admit(400, NOW_MS), "clocks differ");
+        assert!(positions.commands.admit(900, NOW_MS));
+        positions.abandon();
+        positions.commands.expect_replay();
+        let admitted = [500, 501].map(|at_ms| positions.commands.admit(at_ms, NOW_MS));
+        assert_eq!(admitted, [false, true]);
+
+        let mut recreated = opened(&store, 2);
+        assert_eq!(recreated.bookmark(0).unwrap(), None);
+        assert_eq!(recreated.added_offset(4).unwrap(), 0);
+        assert!(!recreated.commands.admit(500, NOW_MS));
+    }
+
+    #[test]
+    fn a_bookmark_is_ignored_if_an_earlier_release_has_moved_the_offset() {
+        let store = store();
+        let offset = 8_i64.to_be_bytes();
+        let row = (&[SOURCE][..], Some(&offset[..]));
+        store.apply([row], 2, None).unwrap();
+        let mut positions = opened(&store, 1);
+        assert_eq!(positions.bookmark(0).unwrap(), None);
+        positions.commands.expect_replay();
+        assert!(!positions.commands.admit(NOW_MS, NOW_MS));
+    }
+
+    #[test]
+    fn a_clock_far_ahead_does_not_block_later_commands() {
+        let mut times = CommandTimes::default();
+        times.admit(i64::MAX, NOW_MS);
+        times.expect_replay();
+        assert!(times.admit(NOW_MS + MAX_AHEAD_MS + 1, NOW_MS));
+    }
+}
