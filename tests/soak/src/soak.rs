@@ -9,6 +9,7 @@ use tokio::task::{JoinSet, LocalSet};
 
 use crate::checker::{Checker, Class, Finding, api};
 use crate::dump;
+use crate::faults::Kind;
 use crate::faults::disk::is_unread_damage;
 use crate::faults::inject::{Done, inject};
 use crate::now_ms;
@@ -99,9 +100,16 @@ impl Run {
             let Some(step) = plan.next() else { break };
             // This pause is part of the plan. It does not wait for a condition.
             tokio::time::sleep(step.pause).await;
-            while under_way.len() >= overlap {
+            // This fault pauses the writer, which the others need to see that the cluster has recovered.
+            let is_alone = step.kind == Kind::LogCut;
+            while under_way.len() >= if is_alone { 1 } else { overlap } {
                 let done = under_way.join_next().await;
                 self.told(done.context("faults are under way")??);
+            }
+            if is_alone {
+                let done = inject(&self.world, &step).await;
+                self.told(done);
+                continue;
             }
             let world = Arc::clone(&self.world);
             under_way.spawn_local(async move { inject(&world, &step).await });

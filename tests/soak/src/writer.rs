@@ -125,6 +125,15 @@ impl Writer {
     /// # Errors
     /// The thread does not pause, or records are neither acknowledged nor given up in time.
     pub fn rest(&self) -> Result<Vec<Written>> {
+        self.pause()?;
+        Ok(std::mem::take(&mut *self.account.written.lock()))
+    }
+
+    /// Like [`Self::rest`], but leaves the written records for its next call.
+    ///
+    /// # Errors
+    /// Fails like [`Self::rest`].
+    pub fn pause(&self) -> Result<()> {
         self.shared.wanted.store(false, Ordering::Release);
         let deadline = Instant::now() + PATIENCE;
         while !self.shared.idle.load(Ordering::Acquire) {
@@ -133,10 +142,17 @@ impl Writer {
             }
             thread::sleep(Duration::from_millis(5));
         }
-        self.producer
-            .flush(PATIENCE)
-            .context("flushing the writer")?;
-        Ok(std::mem::take(&mut *self.account.written.lock()))
+        self.producer.flush(PATIENCE).context("flushing the writer")
+    }
+
+    /// Generates a record for this partition that changes nothing.
+    pub fn idle_command(&self, partition: i32) -> Option<Write> {
+        self.shared.history.lock().idle_command(partition, now_ms())
+    }
+
+    /// Writes a record, also while the writer is paused.
+    pub fn send(&self, write: Option<Write>) {
+        self.shared.send(&self.producer, write);
     }
 
     /// Sets how far the clock of an agent is ahead, in ms. Returns the id of the agent.

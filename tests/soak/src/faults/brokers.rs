@@ -39,6 +39,7 @@ pub(super) async fn act(world: &World, kafka: &Kafka, step: &Step) -> Result<Tol
             kafka.resume_broker(broker).await?;
             Told::note(name)
         }
+        Kind::LogCut => super::log_cut::act(world, kafka, step).await?,
         _ => kill_leader(world, kafka, step).await?,
     };
     in_sync(world).await?;

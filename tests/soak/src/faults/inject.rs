@@ -102,9 +102,11 @@ pub async fn inject(world: &World, step: &Step) -> Done {
         unhealed: None,
     };
     let result = match step.kind {
-        Kind::BrokerRestart | Kind::BrokerKill | Kind::BrokerPause | Kind::LeaderKill => {
-            on_brokers(world, step, &mut done).await
-        }
+        Kind::BrokerRestart
+        | Kind::BrokerKill
+        | Kind::BrokerPause
+        | Kind::LeaderKill
+        | Kind::LogCut => on_brokers(world, step, &mut done).await,
         Kind::Join => on_newcomer(world, step, &mut done).await,
         Kind::AgentClock => {
             done.note = agents::clock(world, step).await;

@@ -5,6 +5,7 @@ mod answers;
 mod brokers;
 pub mod disk;
 pub mod inject;
+mod log_cut;
 mod network;
 mod process;
 
@@ -53,6 +54,8 @@ pub enum Kind {
     BrokerPause,
     /// The broker that leads a partition of the reports topic is killed and restarted.
     LeaderKill,
+    /// The only broker is killed, and loses the last records of a partition of the reports topic.
+    LogCut,
     /// The disk of an instance is slow for a while.
     SlowDisk,
     /// The disk of an instance is full. The instance must end. It is restarted when there is space again.
@@ -99,7 +102,7 @@ const fn fault(
 
 impl Fault {
     /// All faults that the soak can inject.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         fault(Kind::Kill, "kill", "process", 12, (0, 2_500)),
         fault(Kind::Zombie, "zombie", "process", 8, (2_500, 5_000)),
         fault(Kind::Leave, "leave", "process", 6, (0, 2_000)),
@@ -158,6 +161,7 @@ impl Fault {
             brokers: 3,
             ..fault(Kind::LeaderKill, "leader-kill", "brokers", 3, (0, 3_000))
         },
+        fault(Kind::LogCut, "log-cut", "brokers", 2, (0, 1_000)),
         fault(Kind::SlowDisk, "slow-disk", "disk", 5, (500, 3_000)),
         // This fault is rare, because it takes long: a service notices a full disk only when it writes, which can take
         // 30 s.

@@ -158,6 +158,21 @@ impl History {
         self.framed(id, &self.schemas.set_state, &command)
     }
 
+    /// Generates a command for this partition that changes nothing, because its object does not exist.
+    pub fn idle_command(&mut self, partition: i32, now_ms: i64) -> Option<Write> {
+        loop {
+            let command = ClearOverride {
+                object_id: format!("{}.example.org", self.note()),
+                operator: None,
+                issued_at_ms: now_ms,
+            };
+            let write = self.framed(&command.object_id, &self.schemas.clear_override, &command)?;
+            if write.partition == partition {
+                return Some(write);
+            }
+        }
+    }
+
     /// Generates an ordinary report about an object on which agents currently report.
     fn report(&mut self, now_ms: i64) -> Option<SiteAttackReport> {
         let site = self.site(now_ms)?;
