@@ -168,6 +168,11 @@ fn report(registry: &Registry, record: &TopicRecord) -> anyhow::Result<Option<Va
         return Ok(None);
     };
     let schema = registry::resolve_blocking(registry, &Handle::current(), id)?.ok();
-    let schema = schema.filter(|schema| !schema.name.starts_with("sharedstate.command."));
-    Ok(schema.and_then(|schema| schema.read(datum).ok()))
+    let record = schema.as_ref().map(|schema| schema.branch(datum));
+    let record = record.filter(|(schema, _)| !schema.name.starts_with("sharedstate.command."));
+    Ok(record.and_then(|(schema, datum)| {
+        // A field that JSON cannot hold, such as bytes, must not keep a report out of the recording.
+        let flat = |_| schema.flat_fields(datum).map(Value::from);
+        schema.read(datum).or_else(flat).ok()
+    }))
 }

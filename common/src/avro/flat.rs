@@ -1,20 +1,30 @@
 //! A fast Avro decoder for flat records. Each field of a flat record is a string, a number, a boolean or an enum, and
-//! may also be null. Reports of agents are flat records. `serde_avro_fast` decodes all other records.
+//! may also be null. Reports of agents are flat records. It also reads the flat fields of other records,
+//! and skips the rest.
 //!
 //! Functions for the field types of reports are marked `inline(always)`, and rarely used code is in separate functions.
 //! Otherwise, the compiler generates a function for each field type, which returns its result through memory and is
 //! slower.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    borrow::Cow,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
-use apache_avro::Schema as Avro;
 use ascii::{AsAsciiStr as _, AsciiStr};
 use serde::{
     Deserialize,
     de::{self, IntoDeserializer as _, value::Error},
 };
+use serde_avro_fast::schema::{RegularType as Type, SchemaKey, SchemaMut};
+use serde_json::{Map, Value as Json};
 
-/// A schema whose record is flat.
+use super::{AvroError, cursor::Cursor};
+
+/// The fields of a record.
 #[derive(Debug)]
 pub(super) struct FlatSchema {
     names: Names,
@@ -38,42 +48,86 @@ enum Kind {
     Long,
     Float,
     Double,
-    Text,
+    Text {
+        is_id: bool,
+    },
     Enum(Names),
     /// A union of null and another type. `null` is the index of null.
     Optional {
         null: i64,
         kind: Box<Kind>,
     },
+    Nested(Nested),
+}
+
+/// A type that is not flat, and can only be skipped.
+#[derive(Debug)]
+struct Nested {
+    types: Arc<SchemaMut>,
+    key: SchemaKey,
+}
+
+/// Such types are not compared, so they count as different.
+impl PartialEq for Nested {
+    fn eq(&self, _: &Self) -> bool {
+        false
+    }
 }
 
 impl FlatSchema {
-    /// Prepares a schema for decoding. Returns `None` if it is not a flat record.
-    pub(super) fn of(schema: &Avro) -> Option<Self> {
-        let Avro::Record(record) = schema else {
+    /// Prepares a schema for decoding. Returns `None` if it is not a record.
+    pub(super) fn of(types: &Arc<SchemaMut>) -> Option<Self> {
+        let Type::Record(record) = &types.root().type_ else {
             return None;
         };
         let fields = &record.fields;
-        let kinds = fields.iter().map(|field| Kind::of(&field.schema));
+        let kinds = fields.iter().map(|field| {
+            let (types, key) = (Arc::clone(types), field.type_);
+            Kind::of(&types, key, is_id(&field.name)).unwrap_or(Kind::Nested(Nested { types, key }))
+        });
         Some(Self {
-            kinds: kinds.collect::<Option<_>>()?,
+            kinds: kinds.collect(),
             names: Names::new(fields.iter().map(|field| field.name.clone()).collect()),
         })
     }
 
-    /// Decodes a datum. Fails if bytes are left over.
-    pub(super) fn read<'de, T: Deserialize<'de>>(
+    /// Are all fields flat?
+    pub(super) fn is_flat(&self) -> bool {
+        !(self.kinds.iter()).any(|kind| matches!(kind, Kind::Nested(_)))
+    }
+
+    /// Decodes a datum. Fails if bytes are left over. If a field cannot be decoded, returns the result of `otherwise`.
+    /// That is a parameter because a caller that looked at the result itself would have to copy it.
+    pub(super) fn read_or<'de, T: Deserialize<'de>>(
         &self,
         datum: &'de [u8],
-    ) -> Result<T, super::AvroError> {
+        otherwise: impl FnOnce(AvroError) -> Result<T, AvroError>,
+    ) -> Result<T, AvroError> {
         let mut rest = datum;
         let record = Record {
             flat: self,
             rest: &mut rest,
         };
-        let value = T::deserialize(record).map_err(malformed)?;
+        let value = match T::deserialize(record) {
+            Ok(value) => value,
+            Err(error) => return otherwise(malformed(error)),
+        };
         super::whole(rest.len() as u64)?;
         Ok(value)
+    }
+
+    /// Decodes the fields that are flat.
+    pub(super) fn as_json(&self, mut datum: &[u8]) -> Result<Map<String, Json>, AvroError> {
+        let mut fields = Map::new();
+        for (name, kind) in self.names.names.iter().zip(&self.kinds) {
+            let rest = &mut datum;
+            let value = Value { kind, rest };
+            match kind {
+                Kind::Nested(_) => value.skip().map_err(malformed)?,
+                _ => _ = fields.insert(name.clone(), Json::deserialize(value).map_err(malformed)?),
+            }
+        }
+        super::whole(datum.len() as u64).map(|()| fields)
     }
 
     /// The part of `datum` that has the fields of `shorter`. `None` if this record does not begin with exactly these
@@ -86,7 +140,7 @@ impl FlatSchema {
         let skip = |kinds: &[Kind], mut rest: &'de [u8]| {
             for kind in kinds {
                 let rest = &mut rest;
-                de::IgnoredAny::deserialize(Value { kind, rest }).ok()?;
+                Value { kind, rest }.skip().ok()?;
             }
             Some(rest)
         };
@@ -128,22 +182,24 @@ impl Names {
 }
 
 impl Kind {
-    fn of(schema: &Avro) -> Option<Self> {
-        Some(match schema {
-            Avro::Boolean => Self::Boolean,
-            Avro::Int => Self::Int,
-            Avro::Long => Self::Long,
-            Avro::Float => Self::Float,
-            Avro::Double => Self::Double,
-            Avro::String => Self::Text,
-            Avro::Enum(symbols) => Self::Enum(Names::new(symbols.symbols.clone())),
-            Avro::Union(union) => {
-                let (null, other) = match union.variants() {
-                    [Avro::Null, other] => (0, other),
-                    [other, Avro::Null] => (1, other),
+    /// Returns `None` if the type is not flat.
+    fn of(types: &SchemaMut, key: SchemaKey, is_id: bool) -> Option<Self> {
+        let is_null = |key: SchemaKey| matches!(types[key].type_, Type::Null);
+        Some(match &types[key].type_ {
+            Type::Boolean => Self::Boolean,
+            Type::Int => Self::Int,
+            Type::Long => Self::Long,
+            Type::Float => Self::Float,
+            Type::Double => Self::Double,
+            Type::String => Self::Text { is_id },
+            Type::Enum(symbols) => Self::Enum(Names::new(symbols.symbols.clone())),
+            Type::Union(union) => {
+                let (null, other) = match union.variants[..] {
+                    [first, other] if is_null(first) => (0, other),
+                    [other, second] if is_null(second) => (1, other),
                     _ => return None,
                 };
-                let kind = Box::new(Self::of(other)?);
+                let kind = Box::new(Self::of(types, other, is_id)?);
                 Self::Optional { null, kind }
             }
             _ => return None,
@@ -264,6 +320,19 @@ impl Value<'_, '_> {
             branch => Err(wrong(format_args!("there is no branch {branch}"))),
         }
     }
+
+    /// Moves past the value, without checking its content.
+    fn skip(self) -> Result<(), Error> {
+        match self.kind {
+            Kind::Boolean => take(self.rest, 1).map(drop),
+            Kind::Float => take(self.rest, 4).map(drop),
+            Kind::Double => take(self.rest, 8).map(drop),
+            Kind::Int | Kind::Long | Kind::Enum(_) => long(self.rest).map(drop),
+            Kind::Text { .. } => bytes(self.rest).map(drop),
+            Kind::Optional { .. } => self.present()?.map_or(Ok(()), Self::skip),
+            Kind::Nested(Nested { types, key }) => Cursor::new(types, self.rest).skip(*key, 1),
+        }
+    }
 }
 
 impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
@@ -272,11 +341,7 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
     #[inline(never)]
     fn deserialize_any<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.kind {
-            Kind::Boolean => match take(self.rest, 1)? {
-                [0] => visitor.visit_bool(false),
-                [1] => visitor.visit_bool(true),
-                _ => Err(wrong("a boolean is neither 0 nor 1")),
-            },
+            Kind::Boolean => visitor.visit_bool(boolean(self.rest)?),
             Kind::Int => match i32::try_from(long(self.rest)?) {
                 Ok(int) => visitor.visit_i32(int),
                 Err(error) => Err(wrong(error)),
@@ -284,19 +349,31 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
             Kind::Long => visitor.visit_i64(long(self.rest)?),
             Kind::Float => visitor.visit_f32(f32::from_le_bytes(array(self.rest)?)),
             Kind::Double => visitor.visit_f64(f64::from_le_bytes(array(self.rest)?)),
-            Kind::Text => visitor.visit_borrowed_str(text(self.rest)?),
+            Kind::Text { is_id } => {
+                let text = bytes(self.rest)?;
+                match str::from_utf8(text) {
+                    Ok(text) => visitor.visit_borrowed_str(text),
+                    Err(_) => visitor.visit_string(lossy(text, *is_id)?),
+                }
+            }
             Kind::Enum(symbols) => visitor.visit_str(symbol(self.rest, symbols)?.1),
             Kind::Optional { .. } => match self.present()? {
                 Some(value) => value.deserialize_any(visitor),
                 None => visitor.visit_unit(),
             },
+            Kind::Nested(_) => Err(wrong("a field is not flat")),
         }
+    }
+
+    fn deserialize_ignored_any<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.skip()?;
+        visitor.visit_unit()
     }
 
     #[inline(always)]
     fn deserialize_str<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.kind {
-            Kind::Text => visitor.visit_borrowed_str(text(self.rest)?),
+            Kind::Text { .. } => visitor.visit_borrowed_str(text(self.rest)?),
             _ => self.deserialize_any(visitor),
         }
     }
@@ -356,18 +433,18 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
 
     serde::forward_to_deserialize_any! {
         bool i8 i16 i32 i128 u8 u16 u32 u64 u128 f32 char string bytes byte_buf unit
-        unit_struct seq tuple tuple_struct map struct identifier ignored_any
+        unit_struct seq tuple tuple_struct map struct identifier
     }
 }
 
 #[inline(always)]
-fn take<'de>(rest: &mut &'de [u8], len: usize) -> Result<&'de [u8], Error> {
+pub(super) fn take<'de>(rest: &mut &'de [u8], len: usize) -> Result<&'de [u8], Error> {
     let (taken, left) = rest.split_at_checked(len).ok_or_else(cut_off)?;
     *rest = left;
     Ok(taken)
 }
 
-fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Error> {
+pub(super) fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Error> {
     let (taken, left) = rest.split_first_chunk().ok_or_else(cut_off)?;
     *rest = left;
     Ok(*taken)
@@ -375,7 +452,7 @@ fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Error> {
 
 /// Reads an integer in Avro's variable-length zigzag encoding: seven bits in each byte, lowest bits first.
 #[inline(always)]
-fn long(rest: &mut &[u8]) -> Result<i64, Error> {
+pub(super) fn long(rest: &mut &[u8]) -> Result<i64, Error> {
     match rest.split_first() {
         // Nearly all lengths, enum symbols and union branches take one byte.
         Some((&byte, left)) if byte < 0x80 => {
@@ -419,11 +496,38 @@ fn longer(rest: &mut &[u8]) -> Option<i64> {
     None
 }
 
+pub(super) fn boolean(rest: &mut &[u8]) -> Result<bool, Error> {
+    match take(rest, 1)? {
+        [0] => Ok(false),
+        [1] => Ok(true),
+        _ => Err(wrong("a boolean is neither 0 nor 1")),
+    }
+}
+
+/// Reads a length, and that many bytes.
+#[inline(always)]
+pub(super) fn bytes<'de>(rest: &mut &'de [u8]) -> Result<&'de [u8], Error> {
+    let len = usize::try_from(long(rest)?).map_err(wrong)?;
+    take(rest, len)
+}
+
+/// Does a field with this name hold an id?
+pub(super) fn is_id(field: &str) -> bool {
+    matches!(field, "object_id" | "agent_id" | "check_id")
+}
+
+/// Replaces bytes that are not UTF-8 by U+FFFD. An id is refused instead, because two ids could become the same.
+pub(super) fn lossy(text: &[u8], is_id: bool) -> Result<String, Error> {
+    match String::from_utf8_lossy(text) {
+        Cow::Owned(text) if is_id => Err(wrong(format_args!("the id {text:?} is not UTF-8"))),
+        text => Ok(text.into_owned()),
+    }
+}
+
 /// Reads a string. Nearly all strings are ASCII, which takes less time to check than UTF-8.
 #[inline(always)]
 fn text<'de>(rest: &mut &'de [u8]) -> Result<&'de str, Error> {
-    let len = usize::try_from(long(rest)?).map_err(wrong)?;
-    let text = take(rest, len)?;
+    let text = bytes(rest)?;
     match ascii(text) {
         Some(ascii) => Ok(ascii),
         None => std::str::from_utf8(text).map_err(wrong),
@@ -444,7 +548,7 @@ fn symbol<'s>(rest: &mut &[u8], symbols: &'s Names) -> Result<(u32, &'s str), Er
 }
 
 #[cold]
-fn wrong(what: impl std::fmt::Display) -> Error {
+pub(super) fn wrong(what: impl std::fmt::Display) -> Error {
     de::Error::custom(what)
 }
 
@@ -454,8 +558,8 @@ fn cut_off() -> Error {
 }
 
 #[cold]
-fn malformed(error: Error) -> super::AvroError {
-    super::AvroError::Malformed(error.to_string())
+pub(super) fn malformed(error: Error) -> AvroError {
+    AvroError::Malformed(error.to_string())
 }
 
 #[cfg(test)]

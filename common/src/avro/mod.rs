@@ -1,7 +1,7 @@
 //! Encodes Rust values as Avro, and decodes Avro into Rust values, with schemas known at run time.
 //!
-//! `apache-avro` parses schemas, and converts data from the writer's schema to the reader's. If both schemas are the
-//! same, data are decoded directly into the Rust type, which is much faster: flat records by `flat`, all others by
+//! `cursor` reads what the reader's schema needs of a datum, and `apache-avro` converts that to this schema. If the writer's
+//! schema is the same, data are decoded directly into the Rust type, which is much faster: flat records by `flat`, all others by
 //! `serde_avro_fast`.
 
 use std::{marker::PhantomData, sync::Arc};
@@ -11,31 +11,41 @@ use serde::{
     Deserialize, Serialize,
     de::{DeserializeOwned, IgnoredAny},
 };
-use serde_avro_fast::schema::SchemaMut;
+use serde_avro_fast::schema::{SchemaKey, SchemaMut};
+use serde_json::{Map, Value};
 
 #[doc(hidden)]
 pub use crate::compat::in_avro::*;
-use flat::FlatSchema;
+use cursor::{Cursor, ReaderType};
+use flat::{FlatSchema, malformed};
 
-mod aliases;
+mod cursor;
 mod flat;
 mod plain;
 pub mod put;
 #[doc(hidden)]
 pub mod recording;
 pub mod registry;
+mod union;
 pub mod wire;
 
-/// A parsed record schema with its id in the schema registry.
+/// A parsed record schema with its id in the schema registry. The schema of a writer can also be a union of records.
 #[derive(Debug)]
 pub struct Schema {
     /// Id of the schema in the registry.
     pub id: u32,
-    /// Full name of the record, such as `namespace.Name`.
+    /// Full name of the record, such as `namespace.Name`. For a union, this is `union`.
     pub name: String,
     avro: apache_avro::Schema,
     fast: serde_avro_fast::Schema,
+    /// The types, without logical types.
+    types: Arc<SchemaMut>,
+    /// `None` unless this is a record, and all its fields are flat.
     flat: Option<FlatSchema>,
+    /// Like `flat`, for any record.
+    fields: Option<FlatSchema>,
+    /// For each branch of a union: its schema, if it is a record.
+    branches: Vec<Option<Self>>,
     form: Form,
 }
 
@@ -81,11 +91,16 @@ impl Schema {
     /// # Errors
     /// [`AvroError::Schema`] if the text is not a valid schema, or its type has no name.
     pub fn parse(id: u32, text: &str) -> Result<Self, AvroError> {
-        Self::simplified(id, text, &[], plain::OF_READERS)
+        let schema = Self::simplified(id, text, &[], plain::OF_READERS)?;
+        match schema.branches[..] {
+            [] => Ok(schema),
+            _ => Err(unusable("it is not a named record")),
+        }
     }
 
     /// Parses a schema with which another program has written data. The schema can use types that are defined in the
-    /// schemas `referenced`. Its aliases and default values are ignored, because only readers need them.
+    /// schemas `referenced`. Its aliases and default values are ignored, because only readers need them. It can
+    /// also be a union with at least one record; see [`Self::branch`].
     ///
     /// # Errors
     /// Fails like [`Self::parse`]. Also fails if a type is defined in none of the schemas.
@@ -99,9 +114,8 @@ impl Schema {
         referenced: &[String],
         kept: &[&str],
     ) -> Result<Self, AvroError> {
-        let unusable = |error: &dyn std::fmt::Display| AvroError::Schema(error.to_string());
         let simplified = |text: &str| {
-            let mut schema = serde_json::from_str(text).map_err(|e| unusable(&e))?;
+            let mut schema = serde_json::from_str(text).map_err(unusable)?;
             plain::simplify(&mut schema, kept);
             Ok(schema.to_string())
         };
@@ -110,27 +124,43 @@ impl Schema {
             let others = referenced.iter().map(|text| simplified(text));
             let others = others.collect::<Result<Vec<String>, AvroError>>()?;
             let whole = SchemaMut::from_schemata(&avro, others).and_then(SchemaMut::freeze);
-            avro = whole.map_err(|e| unusable(&e))?.json().to_owned();
+            avro = whole.map_err(unusable)?.json().to_owned();
         }
         // Try the complete text first, because the schemas of this project may use logical types. That fails for some
         // schemas of other programs: they have invalid logical types, which must be ignored, or refer to types of other
         // schemas. Then parse the simplified text.
-        let fast = text.parse().or_else(|_| avro.parse());
-        let fast = fast.map_err(|e: serde_avro_fast::schema::SchemaError| unusable(&e))?;
-        let avro = apache_avro::Schema::parse_str(&avro).map_err(|e| unusable(&e))?;
-        let name = avro
-            .name()
-            .ok_or_else(|| unusable(&"it is not a named record"))?
-            .to_string();
-        let form = Form::of(&avro);
+        let fast = text.parse().or_else(|_| avro.parse()).map_err(unusable)?;
+        let types: Arc<SchemaMut> = Arc::new(avro.parse().map_err(unusable)?);
+        let avro = apache_avro::Schema::parse_str(&avro).map_err(unusable)?;
+        let branches = union::branches(id, &types)?;
+        let name = match avro.name() {
+            Some(name) => name.to_string(),
+            None if branches.iter().any(Option::is_some) => "union".to_owned(),
+            None => return Err(unusable("it is not a named record")),
+        };
         Ok(Self {
             id,
             name,
-            flat: FlatSchema::of(&avro),
+            form: Form::of(&avro),
+            flat: FlatSchema::of(&types).filter(FlatSchema::is_flat),
+            fields: FlatSchema::of(&types),
             avro,
             fast,
-            form,
+            types,
+            branches,
         })
+    }
+
+    /// If this schema is a union and the datum is one of its records, returns the schema of that record, and its datum.
+    /// Otherwise, returns both unchanged.
+    #[must_use]
+    pub fn branch<'d>(&self, datum: &'d [u8]) -> (&Self, &'d [u8]) {
+        let mut rest = datum;
+        let index = flat::long(&mut rest).ok().map(usize::try_from);
+        match index.and_then(|index| self.branches.get(index.ok()?)) {
+            Some(Some(record)) => (record, rest),
+            _ => (self, datum),
+        }
     }
 
     /// Does the record have a field with this name?
@@ -139,18 +169,40 @@ impl Schema {
     }
 
     /// Decodes a datum of this schema into `T`, which may have only some of the schema's fields. Other fields are
-    /// ignored.
+    /// skipped. If `T` has only strings, numbers, booleans and enums, the other fields are not checked, and a `String` is
+    /// repaired as in [`Decoder::decode`].
     ///
     /// # Errors
     /// [`AvroError::Malformed`] if the bytes are not a datum of this schema. [`AvroError::Unresolvable`] if the schema lacks a
     /// field of `T`, or the field has another type.
     pub fn read<'d, T: Deserialize<'d>>(&self, datum: &'d [u8]) -> Result<T, AvroError> {
-        match exact(self, datum) {
-            Err(AvroError::Malformed(why)) if exact::<IgnoredAny>(self, datum).is_ok() => {
-                Err(AvroError::Unresolvable(why))
-            }
-            read => read,
+        let (schema, datum) = self.branch(datum);
+        let any = || {
+            let mut rest = datum;
+            let counted = Cursor::counting(&schema.types, &mut rest).skip(SchemaKey::root(), 0);
+            counted.map_err(malformed)?;
+            whole(rest.len() as u64)?;
+            nested(&schema.fast, datum).map_err(as_unresolvable)
+        };
+        match &schema.fields {
+            Some(fields) if schema.flat.is_some() => fields.read_or(datum, |error| {
+                fields.read_or::<IgnoredAny>(datum, Err)?;
+                Err(as_unresolvable(error))
+            }),
+            Some(fields) => fields.read_or(datum, |_| any()),
+            None => any(),
         }
+    }
+
+    /// The fields of a record that are strings, numbers, booleans, enums or null, as JSON. Other fields are left out.
+    ///
+    /// # Errors
+    /// The bytes are not a record of this schema, or an id is not UTF-8.
+    pub fn flat_fields(&self, datum: &[u8]) -> Result<Map<String, Value>, AvroError> {
+        let (schema, datum) = self.branch(datum);
+        let fields = schema.fields.as_ref();
+        let fields = fields.ok_or_else(|| unresolvable("it is not a record"))?;
+        fields.as_json(datum)
     }
 }
 
@@ -188,6 +240,9 @@ impl<T: DeserializeOwned> Decoder<T> {
 
     /// Decodes a datum that was written with the schema `writer`. The datum has no Confluent header.
     ///
+    /// Fields that the schema of `T` lacks are skipped unchecked. Bytes of a string that are not UTF-8 become U+FFFD, but the
+    /// fields `object_id`, `agent_id` and `check_id` must be UTF-8.
+    ///
     /// # Errors
     /// [`AvroError::Malformed`] if the bytes cannot have been written with `writer`. [`AvroError::Unresolvable`] if the datum
     /// cannot be converted to the schema of `T`.
@@ -196,7 +251,8 @@ impl<T: DeserializeOwned> Decoder<T> {
     }
 
     /// Decodes a datum into `R`, which has the fields of `T` but can borrow their strings. If `writer` differs from the
-    /// schema of `T`, the datum is first converted into `scratch`. The strings are then borrowed from `scratch`.
+    /// schema of `T`, or a string is not UTF-8, the datum is first converted into `scratch`. The strings are then borrowed
+    /// from `scratch`.
     ///
     /// # Errors
     /// Fails like [`Self::decode`].
@@ -208,61 +264,77 @@ impl<T: DeserializeOwned> Decoder<T> {
         datum: &'d [u8],
         scratch: &'d mut Vec<u8>,
     ) -> Result<R, AvroError> {
-        if self.is_same(writer) {
-            return exact(&self.reader, datum);
+        match &self.reader.flat {
+            Some(flat) if self.is_same(writer) => flat.read_or(datum, move |error| {
+                converted(&self.reader, &self.reader, datum, scratch).map_err(|_| error)
+            }),
+            _ => self.read_any(writer, datum, scratch),
         }
-        if let Some(first_fields) = without_appended_fields(writer, &self.reader, datum) {
-            return exact(&self.reader, first_fields)
-                .map_err(|e| AvroError::Unresolvable(e.to_string()));
+    }
+
+    /// Like [`Self::read`], for all data but flat records in the schema of `T`.
+    #[inline(never)]
+    fn read_any<'d, R: Deserialize<'d>>(
+        &self,
+        writer: &Schema,
+        datum: &'d [u8],
+        scratch: &'d mut Vec<u8>,
+    ) -> Result<R, AvroError> {
+        let (writer, datum) = writer.branch(datum);
+        let unconverted = match self.is_same(writer) {
+            true => Some(datum),
+            false => without_appended_fields(writer, &self.reader, datum),
+        };
+        match unconverted.map(|datum| exact(&self.reader, datum)) {
+            Some(Ok(value)) => Ok(value),
+            _ => converted(writer, &self.reader, datum, scratch),
         }
-        let value = resolved(writer, &self.reader, datum)?;
-        *scratch = apache_avro::writer::datum::GenericDatumWriter::builder(&self.reader.avro)
-            .build()
-            .and_then(|writer| writer.write_value_to_vec(value))
-            .map_err(|e| AvroError::Unresolvable(e.to_string()))?;
-        exact(&self.reader, scratch).map_err(|e| AvroError::Unresolvable(e.to_string()))
     }
 }
 
 /// The part of a valid datum that has the reader's fields, if the writer has only appended further ones. That is how most
 /// schemas evolve, and it needs no conversion.
-#[inline(never)]
 fn without_appended_fields<'d>(
     writer: &Schema,
     reader: &Schema,
     datum: &'d [u8],
 ) -> Option<&'d [u8]> {
     writer
-        .flat
+        .fields
         .as_ref()?
         .first_fields(reader.flat.as_ref()?, datum)
 }
 
-/// Decodes a datum with the writer's schema, and converts it to the reader's schema.
-fn resolved(
+/// Converts a datum from the writer's schema to the reader's, into `scratch`, and decodes it from there.
+#[inline(never)]
+fn converted<'d, T: Deserialize<'d>>(
     writer: &Schema,
     reader: &Schema,
-    datum: &[u8],
-) -> Result<apache_avro::types::Value, AvroError> {
-    let mut rest = datum;
-    let mut value = apache_avro::reader::datum::GenericDatumReader::builder(&writer.avro)
+    mut datum: &[u8],
+    scratch: &'d mut Vec<u8>,
+) -> Result<T, AvroError> {
+    let resolved = apache_avro::schema::ResolvedSchema::new(&reader.avro).map_err(unusable)?;
+    let wanted = ReaderType {
+        schema: &reader.avro,
+        named: resolved.get_names(),
+        is_id: false,
+    };
+    let value = Cursor::new(&writer.types, &mut datum).read(SchemaKey::root(), wanted, 0);
+    let value = value.map_err(malformed)?;
+    whole(datum.len() as u64)?;
+    let value = value.resolve(&reader.avro).map_err(unresolvable)?;
+    *scratch = apache_avro::writer::datum::GenericDatumWriter::builder(&reader.avro)
         .build()
-        .and_then(|reader| reader.read_value(&mut rest))
-        .map_err(|e| AvroError::Malformed(e.to_string()))?;
-    whole(rest.len() as u64)?;
-    // apache-avro 0.22 reads null without an error where the data end too early.
-    nested::<IgnoredAny>(&writer.fast, datum)?;
-    aliases::rename(&mut value, &reader.avro);
-    value
-        .resolve(&reader.avro)
-        .map_err(|e| AvroError::Unresolvable(e.to_string()))
+        .and_then(|writer| writer.write_value_to_vec(value))
+        .map_err(unresolvable)?;
+    exact(reader, scratch).map_err(unresolvable)
 }
 
 /// Decodes a datum that was written with `schema`, the schema of `T`.
 #[inline(always)]
 fn exact<'d, T: Deserialize<'d>>(schema: &Schema, datum: &'d [u8]) -> Result<T, AvroError> {
     match &schema.flat {
-        Some(flat) => flat.read(datum),
+        Some(flat) => flat.read_or(datum, Err),
         None => nested(&schema.fast, datum),
     }
 }
@@ -273,12 +345,31 @@ fn nested<'d, T: Deserialize<'d>>(
     datum: &'d [u8],
 ) -> Result<T, AvroError> {
     let reader = serde_avro_fast::de::read::SliceRead::new(datum);
-    let mut state = serde_avro_fast::de::DeserializerState::new(reader, schema);
+    let mut config = serde_avro_fast::de::DeserializerConfig::new(schema);
+    // Only items without any bytes can be more.
+    config.max_seq_size = datum.len() + cursor::FREE_VALUES;
+    let mut state = serde_avro_fast::de::DeserializerState::with_config(reader, config);
     let value =
         T::deserialize(state.deserializer()).map_err(|e| AvroError::Malformed(e.to_string()))?;
     let left = std::io::copy(&mut state.into_reader(), &mut std::io::sink()).unwrap_or(u64::MAX);
     whole(left)?;
     Ok(value)
+}
+
+fn unusable(why: impl ToString) -> AvroError {
+    AvroError::Schema(why.to_string())
+}
+
+/// The error of a datum that has turned out to be valid.
+fn as_unresolvable(error: AvroError) -> AvroError {
+    match error {
+        AvroError::Malformed(why) => AvroError::Unresolvable(why),
+        other => other,
+    }
+}
+
+fn unresolvable(why: impl ToString) -> AvroError {
+    AvroError::Unresolvable(why.to_string())
 }
 
 /// Checks that no bytes are left over. Leftover bytes mean that the datum was written with another schema.
@@ -342,5 +433,7 @@ impl<T: Serialize> Encoder<T> {
     }
 }
 
+#[cfg(test)]
+mod fuzz;
 #[cfg(test)]
 mod tests;

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::schema::{
-    DEAD_LETTER, DeadLetter, SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead,
-    SiteAttackVerdict,
+    CheckCodec, CheckFields, DEAD_LETTER, DeadLetter, SITE_ATTACK_REPORT, SiteAttackReport,
+    SiteAttackReportRead, SiteAttackVerdict,
 };
 
-fn report() -> SiteAttackReport {
+pub(super) fn report() -> SiteAttackReport {
     SiteAttackReport {
         object_id: "shop.example.com".into(),
         agent_id: "waf-1".into(),
@@ -23,7 +23,7 @@ fn report() -> SiteAttackReport {
 }
 
 /// Returns the report schema with its fields changed by `change`. Its id is 2.
-fn other_version(change: impl FnOnce(&mut Vec<Value>)) -> Schema {
+pub(super) fn other_version(change: impl FnOnce(&mut Vec<Value>)) -> Schema {
     let mut schema: Value = serde_json::from_str(SITE_ATTACK_REPORT).unwrap();
     change(schema["fields"].as_array_mut().unwrap());
     Schema::parse(2, &schema.to_string()).unwrap()
@@ -58,7 +58,7 @@ fn written(schema: &Schema, value: &Value) -> Vec<u8> {
         .unwrap()
 }
 
-fn decoder() -> Decoder<SiteAttackReport> {
+pub(super) fn decoder() -> Decoder<SiteAttackReport> {
     Decoder::new(SITE_ATTACK_REPORT).unwrap()
 }
 
@@ -402,6 +402,210 @@ fn a_report_can_be_read_without_copying_its_texts() {
     }
 }
 
+/// The datum of [`report`] in the project's schema.
+pub(super) fn plain_datum() -> Vec<u8> {
+    written(&other_version(|_| ()), &json!(report()))
+}
+
+/// The report with a further field of the type `kind`, once before and once behind its own. Both have a `check_id`.
+fn with_extra(kind: &Value, bytes: &[u8]) -> [(Schema, Vec<u8>); 2] {
+    let extra = json!({"name": "extra", "type": kind});
+    let check = json!({"name": "check_id", "type": "string"});
+    let before = other_version(|fields| drop(fields.splice(..0, [extra.clone(), check.clone()])));
+    let behind = other_version(|fields| fields.extend([extra, check]));
+    let (own, check) = (&plain_datum()[..], &b"\x08ping"[..]);
+    [
+        (before, [bytes, check, own].concat()),
+        (behind, [own, bytes, check].concat()),
+    ]
+}
+
+fn longs(numbers: &[i64]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    numbers.iter().for_each(|n| put::long(&mut bytes, *n));
+    bytes
+}
+
+fn linked_list() -> Value {
+    json!({"type": "record", "name": "Node", "fields": [{"name": "next", "type": ["null", "Node"]}]})
+}
+
+#[test]
+fn fields_that_the_reader_lacks_are_skipped_unchecked() {
+    let decimal = |scale: u32| json!({"type": "bytes", "logicalType": "decimal", "precision": 65, "scale": scale});
+    let array = |items: Value| json!({"type": "array", "items": items});
+    let cases = [
+        (decimal(30), b"\x02\x00".to_vec()),
+        (
+            json!(["null", decimal(2)]),
+            [&[2, 40][..], &[0x7f; 20]].concat(),
+        ),
+        (
+            json!({"type": "string", "logicalType": "uuid"}),
+            b"\x02?".to_vec(),
+        ),
+        (json!("string"), b"\x02\xff".to_vec()),
+        (json!("boolean"), vec![7]),
+        (
+            json!({"type": "enum", "name": "E", "symbols": ["A"]}),
+            longs(&[9]),
+        ),
+        (
+            json!({"type": "map", "values": "string"}),
+            b"\x02\x02\xff\x02\xff\x00".to_vec(),
+        ),
+        // A block that has its size.
+        (array("long".into()), longs(&[-2, 2, 5, 6, 0])),
+        (array("null".into()), longs(&[i64::MAX, i64::MAX, 0])),
+        (
+            array(array("null".into())),
+            longs(&[2, i64::MAX, 0, i64::MAX, 0, 0]),
+        ),
+        (linked_list(), [vec![2; 50], vec![0]].concat()),
+    ];
+    let checks = CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
+    for (kind, bytes) in cases {
+        for (writer, datum) in with_extra(&kind, &bytes) {
+            assert_eq!(decoder().decode(&writer, &datum), Ok(report()), "{kind}");
+            assert_eq!(writer.read(&datum), Ok(report()), "{kind}");
+            let check = checks.read(&writer, &datum);
+            assert_eq!(check, Ok(CheckFields::named("ping")), "{kind}");
+            let cut = decoder().decode(&writer, &datum[..datum.len() - 1]);
+            assert!(matches!(cut, Err(AvroError::Malformed(_))), "{kind}");
+        }
+    }
+}
+
+#[test]
+fn a_datum_costs_no_more_than_its_size() {
+    // Each level has twice the values of the one below, and none of them takes a byte.
+    let doubled = (1..16).fold(
+        json!({"type": "record", "name": "R0", "fields": []}),
+        |inner, n| {
+            json!({"type": "record", "name": format!("R{n}"), "fields": [
+                {"name": "a", "type": inner}, {"name": "b", "type": format!("R{}", n - 1)},
+            ]})
+        },
+    );
+    let longs_of = json!({"type": "array", "items": "long"});
+    for (kind, bytes, why) in [
+        (doubled, Vec::new(), "too many values"),
+        (
+            linked_list(),
+            [vec![2; 100_000], vec![0]].concat(),
+            "levels",
+        ),
+        (longs_of, longs(&[i64::MAX]), "cut off"),
+    ] {
+        for (writer, datum) in with_extra(&kind, &bytes) {
+            let errors = [decoder().decode(&writer, &datum), writer.read(&datum)];
+            for error in errors.map(Result::unwrap_err) {
+                assert!(error.to_string().contains(why), "{error}");
+            }
+        }
+    }
+
+    // Here, the reader wants the items.
+    let list = |items: Value| {
+        let field = json!({"name": "list", "type": {"type": "array", "items": items}});
+        json!({"type": "record", "name": "L", "fields": [field]}).to_string()
+    };
+    let writer = Schema::parse(1, &list("null".into())).unwrap();
+    assert_eq!(
+        writer.read(&longs(&[2, 0])),
+        Ok(json!({"list": [null, null]}))
+    );
+    let many = longs(&[900_000_000, 0]);
+    assert!(writer.read::<Value>(&many).is_err());
+    for items in [json!("null"), json!(["null", "long"])] {
+        let decoder = Decoder::<Value>::new(&list(items)).unwrap();
+        assert!(decoder.decode(&writer, &many).is_err());
+    }
+}
+
+#[test]
+fn bad_bytes_are_replaced_in_texts_and_refused_in_ids() {
+    let mut value = json!(report());
+    value["extra"] = json!([]);
+    let extra = json!({"name": "extra", "type": {"type": "array", "items": "long"}});
+    let mut repaired = report();
+    repaired.attack_kind = Some("\u{fffd}ttp-flood".into());
+    for writer in [
+        other_version(|_| ()),
+        other_version(|fields| fields.push(extra.clone())),
+        other_version(|fields| fields.insert(0, extra.clone())),
+    ] {
+        let damaged = |word: &[u8]| {
+            let mut datum = written(&writer, &value);
+            let at = datum.windows(word.len()).position(|found| found == word);
+            datum[at.unwrap()] = 0xff;
+            datum
+        };
+        let (datum, mut scratch) = (damaged(b"http"), Vec::new());
+        let borrowed = decoder().read(&writer, &datum, &mut scratch);
+        assert_eq!(borrowed.map(owned).as_ref(), Ok(&repaired));
+        assert_eq!(decoder().decode(&writer, &datum).as_ref(), Ok(&repaired));
+        assert_eq!(writer.read(&datum).as_ref(), Ok(&repaired));
+        assert_eq!(
+            writer.flat_fields(&datum).map(Value::from),
+            Ok(json!(repaired))
+        );
+        for id in [damaged(b"shop"), damaged(b"waf")] {
+            let error = decoder().decode(&writer, &id).unwrap_err();
+            assert!(matches!(error, AvroError::Malformed(_)), "{error}");
+            assert!(writer.read::<SiteAttackReport>(&id).is_err());
+        }
+    }
+    let checks = CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
+    let [_, (writer, mut datum)] = with_extra(&"null".into(), &[]);
+    *datum.last_mut().unwrap() = 0xff;
+    let error = checks.read(&writer, &datum).unwrap_err();
+    assert!(error.to_string().contains("utf-8"), "{error}");
+}
+
+#[test]
+fn types_are_promoted_into_optional_fields() {
+    for (kind, bytes) in [("long", longs(&[9])), ("float", 9_f32.to_le_bytes().into())] {
+        let writer = other_version(|fields| {
+            fields[6] = json!({"name": "requests_per_second", "type": kind});
+            fields[7] = json!({"name": "detail", "type": "bytes"});
+        });
+        let own = plain_datum();
+        // The rate and the detail take the last ten bytes.
+        let datum = [&own[..own.len() - 10], &bytes, b"\x02\xff"].concat();
+        let read = decoder().decode(&writer, &datum).unwrap();
+        assert_eq!(read.requests_per_second, Some(9.0));
+        assert_eq!(read.detail.as_deref(), Some("\u{fffd}"));
+    }
+}
+
+#[test]
+fn the_schema_of_a_writer_may_be_a_union() {
+    let own: Value = serde_json::from_str(SITE_ATTACK_REPORT).unwrap();
+    let name = decoder().name().to_owned();
+    // This record is recursive, and uses a type that the other branch defines.
+    let other = json!({"type": "record", "name": "Other", "fields": [
+        {"name": "verdict", "type": "sharedstate.siteattack.SiteAttackVerdict"},
+        {"name": "next", "type": ["null", "Other"]},
+    ]});
+    let (inline, referring) = (json!(["null", own, other]), json!(["null", name, other]));
+    for (union, referenced) in [(&inline, vec![]), (&referring, vec![own.to_string()])] {
+        let writer = Schema::parse_with(2, &union.to_string(), &referenced).unwrap();
+        let datum = [&[2][..], &plain_datum()].concat();
+        assert_eq!(writer.branch(&datum).0.name, name);
+        assert_eq!(decoder().decode(&writer, &datum), Ok(report()));
+        assert_eq!(writer.read(&datum), Ok(report()));
+        let expected =
+            json!({"verdict": "CLEAR", "next": {"verdict": "UNDER_ATTACK", "next": null}});
+        assert_eq!(writer.read(&[4, 0, 2, 2, 0]), Ok(expected));
+        for no_report in [&[0][..], &[4, 0, 0], &[6], &[1], &[]] {
+            assert!(decoder().decode(&writer, no_report).is_err());
+        }
+    }
+    assert!(Schema::parse(2, &inline.to_string()).is_err());
+    assert!(Schema::parse_with(2, r#"["null", "string"]"#, &[]).is_err());
+}
+
 #[test]
 fn reports_are_plain_and_states_are_not() {
     assert!(Schema::parse(1, SITE_ATTACK_REPORT).unwrap().flat.is_some());
@@ -427,7 +631,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     /// For any bytes, the decoder for flat records and `serde_avro_fast` return the same report, or both return an
-    /// error.
+    /// error, if strings are borrowed and therefore cannot be repaired.
     #[test]
     fn plain_records_are_read_alike(
         texts in proptest::collection::vec(proptest::option::of("\\PC{0,70}"), 4),
@@ -459,11 +663,11 @@ proptest! {
         // Compare the results as text, because NaN is not equal to itself.
         let show = |read: Result<SiteAttackReport, AvroError>| read.map(|r| format!("{r:?}")).ok();
         let expected = show(nested(&schema.fast, &datum));
-        prop_assert_eq!(show(exact(&schema, &datum)), expected.clone());
-        prop_assert_eq!(show(exact(&schema, &datum).map(owned)), expected);
+        prop_assert_eq!(show(exact(&schema, &datum).map(owned)), expected.clone());
         // `Shuffled` lacks some strings of the report, and `serde_avro_fast` does not check strings that it skips. So
         // compare only if the datum is valid.
-        if show(exact(&schema, &datum)).is_some() {
+        if expected.is_some() {
+            prop_assert_eq!(show(exact(&schema, &datum)), expected);
             let shuffled = |read: Result<Shuffled, AvroError>| read.map(|r| format!("{r:?}")).ok();
             prop_assert_eq!(shuffled(exact(&schema, &datum)), shuffled(nested(&schema.fast, &datum)));
         }

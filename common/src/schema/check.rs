@@ -174,6 +174,7 @@ impl CheckCodec {
     /// # Errors
     /// The datum is malformed, or a field has the wrong type.
     pub fn read(&self, writer: &Schema, datum: &[u8]) -> Result<CheckFields, AvroError> {
+        let (writer, datum) = writer.branch(datum);
         let mut names = FIELDS.into_iter().zip(self.is_free);
         if !names.any(|((name, _), is_free)| is_free && writer.has_field(name)) {
             return Ok(CheckFields::default());
@@ -181,7 +182,7 @@ impl CheckCodec {
         if self.is_free == [true; 3] {
             return writer.read(datum);
         }
-        let fields = self.take(&mut writer.read(datum)?);
+        let fields = self.take(&mut writer.flat_fields(datum)?);
         fields.map_err(|error| AvroError::Unresolvable(error.0))
     }
 

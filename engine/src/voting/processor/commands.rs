@@ -30,7 +30,12 @@ pub(crate) fn process<S: Scenario>(
     let command = codecs.commands.decode(record.schema, record.datum);
     let Some(command) = command.map_err(Rejected::from)? else {
         let (name, expected) = (&record.schema.name, codecs.report.name());
-        let why = format!("record type {name} is neither {expected} nor a command");
+        let why = match &record.schema.branch(record.datum).0.name {
+            branch if branch != name => {
+                format!("record type {branch} in a union is not {expected}")
+            }
+            _ => format!("record type {name} is neither {expected} nor a command"),
+        };
         return Err(Rejected::new(Reason::UnexpectedType, why).into());
     };
     if is_for_another_key(record.key, command.object_id(), context)? {

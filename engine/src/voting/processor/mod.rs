@@ -307,16 +307,19 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
         event: Event<'_>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
-        let record = match event {
+        let mut record = match event {
             Event::Timer { key, due_ms } => return self.timer(key, due_ms, context),
             Event::Revisit { key } => return self.revisit(key, context),
             Event::Record(record) => record,
         };
-        if record.schema.name == self.codecs.report.name() {
-            self.report(&record, context)
-        } else {
-            commands::process(self, &record, context)
+        if record.schema.name != self.codecs.report.name() {
+            let (schema, datum) = record.schema.branch(record.datum);
+            if schema.name != self.codecs.report.name() {
+                return commands::process(self, &record, context);
+            }
+            (record.schema, record.datum) = (schema, datum);
         }
+        self.report(&record, context)
     }
 
     fn revisits(&self) -> bool {

@@ -1,6 +1,7 @@
 //! Tests the rules of the scenario.
 
 mod evidence;
+mod foreign;
 mod forgetting;
 mod incidents;
 mod model;
