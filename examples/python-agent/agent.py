@@ -35,6 +35,8 @@ def schema_of(registry, topic):
     # Without a limit, Apicurio Registry lists only 1,000 subjects.
     known = registry.get_subjects(limit=1_000_000)
     subjects = [name for name in known if name.startswith(f"{topic}-") and ".command." not in name]
+    # Other agents can have added subjects: `<topic>-value` and `<topic>-key` are the defaults of Confluent's serializers.
+    subjects = [name for name in subjects if name not in (f"{topic}-value", f"{topic}-key")]
     if len(subjects) != 1:
         sys.exit(f"{topic} must have one schema of reports, but has these: {subjects}")
     return registry.get_latest_version(subjects[0]).schema.schema_str

@@ -66,6 +66,7 @@ impl<S: Scenario> RegisteredSchemas<S> {
         let reports = registry.encoder(&names.reports, S::report_schema()).await;
         let checks_schema_id =
             register_checks(&registry, codecs.checks(), names, RETRY_INTERVAL).await;
+        add_default_subjects(&registry, names, schema::STATE);
         tracing::debug!("the schemas are registered");
         Ok(Self {
             registry,
@@ -76,6 +77,23 @@ impl<S: Scenario> RegisteredSchemas<S> {
             checks_schema_id,
         })
     }
+}
+
+/// Registers the schemas of states and dead letters under `<topic>-value` too, where tools such as ksqlDB look for them.
+/// This runs in the background, and a failure is only logged, because the service does not need these subjects.
+pub(super) fn add_default_subjects(registry: &Registry, names: &TopicNames, states: &'static str) {
+    let subjects = [
+        (format!("{}-value", names.states), states),
+        (format!("{}-value", names.dead_letters), schema::DEAD_LETTER),
+    ];
+    let registry = registry.clone();
+    tokio::spawn(async move {
+        for (subject, schema) in subjects {
+            if let Err(error) = registry.register_as(subject, schema).await {
+                tracing::info!(%error, "tools that look for the subject <topic>-value will not find this schema");
+            }
+        }
+    });
 }
 
 /// Registers the schema of reports with checks. If that fails, the service starts anyway and goes on trying, because a

@@ -51,6 +51,7 @@ async fn prepare<S: Service>(
         let published = registry::records_in(settings, &names.states).await;
         check_kind::<S>(&host.application_id, &published.unwrap_or_default())?;
         let values = registry.encoder(&names.states, S::VALUE_SCHEMA).await;
+        super::schemas::add_default_subjects(&registry, names, S::VALUE_SCHEMA);
         anyhow::Ok((registry, values, dead_letters))
     };
     let ((registry, values, dead_letters), layout) =

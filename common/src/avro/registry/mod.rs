@@ -249,7 +249,18 @@ impl Registry {
         let name = Schema::parse(0, text)
             .map_err(|e| RegistryError::Unavailable(e.to_string()))?
             .name;
-        let subject = format!("{topic}-{name}");
+        self.register_as(format!("{topic}-{name}"), text).await
+    }
+
+    /// Like [`Self::register`], under any subject.
+    ///
+    /// # Errors
+    /// Fails like [`Self::register`].
+    pub async fn register_as(
+        &self,
+        subject: String,
+        text: &str,
+    ) -> Result<Arc<Schema>, RegistryError> {
         let registered = self.ask(SrCall::PostNew(&subject, &body(text))).await;
         let id = match registered.and_then(|found| id_of(&found)) {
             Ok(id) => id,

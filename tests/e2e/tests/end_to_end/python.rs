@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
+use common::schema::{SITE_ATTACK_REPORT, STATE};
 use e2e::{Application, TIMEOUT, run_test, until};
 use test_servers::Files;
 
@@ -83,6 +84,21 @@ async fn a_python_agent_reports_and_reads_states() -> Result<()> {
         crowd(app).await?;
         let service = app.state_service("a", &[])?;
         service.ready().await?;
+        let topics = app.topics()?;
+        let (names, registry) = (topics.names(), topics.registry());
+        let subject = format!("{}-value", names.states);
+        let look = async || Ok(registry.find(&subject, STATE).await);
+        until(
+            "states have the default subject",
+            TIMEOUT,
+            look,
+            Option::is_some,
+        )
+        .await?;
+        // Another agent uses the default subject of Confluent's serializers.
+        registry
+            .register_as(format!("{}-value", names.reports), SITE_ATTACK_REPORT)
+            .await?;
         for name in ["python-1", "python-2"] {
             let at = agent(
                 app,
