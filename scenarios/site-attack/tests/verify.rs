@@ -89,14 +89,18 @@ struct Run<S: Scenario> {
 }
 
 impl<S: Scenario> Run<S> {
-    /// Runs a random history, with late and repeated reports, all commands, and outages.
-    /// With `has_checks`, reports are about checks, and idle objects are forgotten.
-    fn random(seed: u64, has_checks: bool) -> Self {
-        let mut run = Self {
+    fn new() -> Self {
+        Self {
             driver: TestDriver::new(S::new(rules::<S>()), START_MS),
             inputs: Vec::new(),
             states: Vec::new(),
-        };
+        }
+    }
+
+    /// Runs a random history, with late and repeated reports, all commands, and outages.
+    /// With `has_checks`, reports are about checks, and idle objects are forgotten.
+    fn random(seed: u64, has_checks: bool) -> Self {
+        let mut run = Self::new();
         let (mut random, mut written_ms, mut verdict) = (Random::new(seed), START_MS, Clear);
         if has_checks {
             run.driver.restart_with_forget_after(FORGET_AFTER_MS);
@@ -262,9 +266,9 @@ impl<S: Scenario> Run<S> {
         } else {
             states[first].written_ms
         };
-        let unread = self
-            .inputs
-            .partition_point(|input| input.written_ms < since_ms - self.earlier_ms(verifier));
+        let from_ms = since_ms - self.earlier_ms(verifier);
+        let is_earlier = |input: &&InputRecord| input.written_ms < from_ms;
+        let unread = self.inputs.iter().take_while(is_earlier).count();
         let end_ms = self.driver.now_ms();
         let at_work = self
             .states
@@ -359,6 +363,47 @@ fn what_a_majority_publishes_is_right() {
 #[test]
 fn what_checks_and_forgetting_publish_is_right() {
     everything_is_right::<SiteAttack>(30, true);
+}
+
+#[test]
+fn the_timestamps_that_agents_set_do_not_matter() {
+    let mut verifier = verifier::<SiteAttack>(None);
+    for shift_ms in [-7_200_000, 1_800_000] {
+        let mut run = Run::<SiteAttack>::new();
+        for sequence in 0..20 {
+            let observed_at_ms = START_MS + sequence * 20_000;
+            run.driver.advance_to(observed_at_ms + 5);
+            let report = SiteAttackReport {
+                object_id: SITE.to_owned(),
+                agent_id: (sequence % 2).to_string(),
+                verdict: if sequence % 10 < 5 {
+                    UnderAttack
+                } else {
+                    Clear
+                },
+                observed_at_ms,
+                sequence,
+                attack_kind: None,
+                requests_per_second: None,
+                detail: None,
+            };
+            run.write(
+                (100, SITE_ATTACK_REPORT),
+                &report,
+                observed_at_ms + shift_ms,
+            );
+        }
+        run.driver.advance_to(START_MS + 3_600_000);
+        run.collect();
+        // The reading begins at this record.
+        run.inputs[0].written_ms = START_MS;
+        assert_eq!(run.check(&mut verifier, &run.states, 0), [], "{shift_ms}");
+
+        let mut states = run.states.clone();
+        states[3].state.as_mut().unwrap().as_mut().unwrap().basis = Basis::Override;
+        let found = run.check(&mut verifier, &states, 0);
+        assert!(matches!(found[..], [(3, _)]), "{shift_ms}: {found:#?}");
+    }
 }
 
 #[test]

@@ -134,7 +134,14 @@ impl<S: Scenario> PartitionCheck<'_, S> {
         kept: Range<i64>,
     ) -> anyhow::Result<i64> {
         reports.start([(number, kept)])?;
-        let first_ms = reports.next_record()?.and_then(|first| first.timestamp_ms);
+        let first = reports.next_record()?;
+        let (written_ms, value) =
+            first.map_or((None, None), |first| (first.timestamp_ms, first.value));
+        let value = value.unwrap_or_default();
+        // A producer can set a timestamp that is earlier than the observation.
+        let schema = self.application.schema_of(&value)?.ok();
+        let first_ms =
+            written_ms.max(schema.and_then(|schema| self.verifier.observed_at_ms(&schema, &value)));
         let since_ms = first_ms
             .unwrap_or_else(common::process::time::now_ms)
             .saturating_add(self.verifier.earlier_ms());

@@ -245,6 +245,13 @@ impl<S: Scenario> Simulator<S> {
         fields.is_ok_and(|fields| !fields.is_empty())
     }
 
+    /// See [`Verifier::observed_at_ms`](super::Verifier::observed_at_ms).
+    pub(super) fn observed_at_ms(&self, schema: &Schema, value: &[u8]) -> Option<i64> {
+        let (rules, datum) = (&self.first, value.get(wire::HEADER_LEN..)?);
+        let (_, _, at_ms) = rules.codecs.check(&rules.scenario, schema, datum).ok()?;
+        Some(at_ms)
+    }
+
     /// Says which state the next events lead to; `None` if there is none.
     pub(super) fn head_for(&mut self, state: Option<&State>) {
         self.next = Next {

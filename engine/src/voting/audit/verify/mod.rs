@@ -122,6 +122,13 @@ pub struct Checked {
     ends: Vec<SearchNode>,
 }
 
+impl Checked {
+    fn differences(&self) -> usize {
+        let differs = |outcome: &&StateCheck| matches!(outcome, StateCheck::Differs(_));
+        self.outcomes.iter().filter(differs).count()
+    }
+}
+
 /// The limits within which times count as right, in ms.
 #[derive(Debug, Clone, Copy)]
 pub struct Tolerance {
@@ -180,11 +187,48 @@ impl<S: Scenario> Verifier<S> {
             .saturating_add(self.machine.longest_validity_ms())
     }
 
+    /// When the report in `value` was observed, in ms since 1970; `None` if the value is not a report.
+    #[must_use]
+    pub fn observed_at_ms(&self, schema: &Schema, value: &[u8]) -> Option<i64> {
+        self.machine.observed_at_ms(schema, value)
+    }
+
+    /// The inputs, with the time of observation in place of each timestamp that is far from it; `None` if there is no such
+    /// timestamp. Producers can set any timestamp, but a report can also really be late. So both are tried.
+    fn redated(&self, inputs: &[InputRecord]) -> Option<Vec<InputRecord>> {
+        let (mut inputs, mut has_changed) = (inputs.to_vec(), false);
+        for input in &mut inputs {
+            let observed_ms = self.observed_at_ms(&input.schema, &input.value);
+            let skew_ms = self.tolerance.skew_ms.unsigned_abs();
+            if let Some(at_ms) = observed_ms.filter(|at| at.abs_diff(input.written_ms) > skew_ms) {
+                (input.written_ms, has_changed) = (at_ms, true);
+            }
+        }
+        has_changed.then_some(inputs)
+    }
+
     /// Checks the states of an object.
     ///
     /// # Errors
     /// The scenario fails.
     pub fn check(
+        &mut self,
+        past: &ObjectTimeline<'_>,
+        partition: &PartitionFacts,
+    ) -> Result<Checked, Failure> {
+        let checked = self.check_as_dated(past, partition)?;
+        if checked.differences() > 0
+            && let Some(inputs) = &self.redated(past.inputs)
+        {
+            let again = self.check_as_dated(&ObjectTimeline { inputs, ..*past }, partition)?;
+            if again.differences() < checked.differences() {
+                return Ok(again);
+            }
+        }
+        Ok(checked)
+    }
+
+    fn check_as_dated(
         &mut self,
         past: &ObjectTimeline<'_>,
         partition: &PartitionFacts,
@@ -247,7 +291,16 @@ impl<S: Scenario> Verifier<S> {
             before: None,
             states: &[],
         };
-        let stuck = Search::new(self, &past, partition).follow_to_the_end(checked.ends)?;
+        let mut stuck =
+            Search::new(self, &past, partition).follow_to_the_end(checked.ends.clone())?;
+        if stuck.is_some()
+            && let Some(inputs) = &self.redated(inputs)
+        {
+            let past = ObjectTimeline { inputs, ..past };
+            stuck = Search::new(self, &past, partition)
+                .follow_to_the_end(checked.ends)?
+                .and(stuck);
+        }
         Ok(stuck.filter(|(at_ms, _)| !self.is_changing(*at_ms)))
     }
 
