@@ -5,7 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use common::{avro::recording, process::time::other_unit, schema::CheckFields};
+use common::{
+    avro::recording,
+    process::{text::printable, time::other_unit},
+    schema::CheckFields,
+};
 use serde::Serialize;
 
 use crate::{checks, pace::Speed, profile::Profile, record::Record};
@@ -43,7 +47,7 @@ pub(crate) fn parse_bytes(
     fields.retain(|name, _| {
         profile.schema.position(name).is_some() || checks::is_field(name) || is_mistake(name)
     });
-    let report = Record::from_json(profile, fields)?;
+    let report = Record::from_json(profile, fields).map_err(|why| printable(&why))?;
     let time = report.observed_at_ms();
     if let Some(unit) = other_unit(time) {
         let field = &profile.schema.fields[profile.time].name;

@@ -1,5 +1,5 @@
 //! Reads text files in the encodings that editors use: UTF-8 with or without a byte-order mark, and UTF-16, which some
-//! Windows programs write.
+//! Windows programs write. Also makes texts from outside safe to print.
 
 use std::{io, path::Path};
 
@@ -10,6 +10,16 @@ use std::{io, path::Path};
 /// UTF-8.
 pub fn read(path: &Path) -> io::Result<String> {
     decode(std::fs::read(path)?).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+}
+
+/// Replaces the characters of a text from outside that control a terminal, break a line, or change its direction.
+#[must_use]
+pub fn printable(text: &str) -> String {
+    let is_harmful = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    text.replace(is_harmful, "\u{fffd}")
 }
 
 /// Do these first bytes of a file belong to a text in UTF-16?
@@ -72,6 +82,16 @@ mod tests {
         }
         assert_eq!(decode(Vec::new()).as_deref(), Ok(""));
         assert_eq!(decode(b"a".to_vec()).as_deref(), Ok("a"));
+    }
+
+    #[test]
+    fn only_harmful_characters_are_replaced() {
+        let shown = printable("\u{1b}[31m\u{9b}\n\u{202e}\u{2066}\u{200f}");
+        assert_eq!(shown.replace('\u{fffd}', "?"), "?[31m?????");
+        assert_eq!(
+            printable("Zürich שלום 👩\u{200d}💻"),
+            "Zürich שלום 👩\u{200d}💻"
+        );
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub use check::{CheckCodec, CheckFields, InvalidCheck};
 pub use commands::*;
 pub use incident::records::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,
-    Pause, Peak, Phase, RULES_IN_FORCE, RulesInForce, Taken,
+    Pause, Peak, Phase, RULE_FILE, RULES_IN_FORCE, RuleFile, RulesInForce, Taken,
 };
 pub use site_attack::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,

@@ -6,11 +6,12 @@ use serde_json::Value;
 
 use super::*;
 
-const ALL: [(&str, &str); 13] = [
+const ALL: [(&str, &str); 14] = [
     ("state", STATE),
     ("incident-event", INCIDENT_EVENT),
     ("incident-message", INCIDENT_MESSAGE),
     ("rules-in-force", RULES_IN_FORCE),
+    ("rule-file", RULE_FILE),
     ("set-state", SET_STATE),
     ("clear-override", CLEAR_OVERRIDE),
     ("set-acknowledgement", SET_ACKNOWLEDGEMENT),
@@ -58,6 +59,29 @@ fn every_record_enum_and_field_has_a_doc() {
     }
     for (name, text) in ALL {
         check(name, &serde_json::from_str(text).unwrap());
+    }
+}
+
+/// In Java, a class with such a name hides the class of `java.lang` in its whole package, and generated code does not compile.
+#[test]
+fn the_recipe_for_java_renames_all_types_that_hide_its_own() {
+    let guide = include_str!("../../../docs/guides/agents.md");
+    for name in [
+        "Override",
+        "Deprecated",
+        "SuppressWarnings",
+        "Object",
+        "String",
+        "Class",
+        "Exception",
+    ] {
+        let definition = format!(r#""name": "{name}""#);
+        let is_used = ALL.iter().any(|(_, text)| text.contains(&definition));
+        assert_eq!(
+            is_used,
+            guide.contains(&format!("s/{definition}/")),
+            "{name}"
+        );
     }
 }
 

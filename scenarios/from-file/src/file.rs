@@ -104,6 +104,7 @@ impl Mistakes {
 /// A scenario's file that has no mistakes.
 #[derive(Debug, Clone)]
 pub struct File {
+    pub(crate) text: String,
     pub(crate) shape: Shape,
     pub(crate) votes: KOfN,
     pub(crate) thresholds: Option<Thresholds>,
@@ -112,11 +113,15 @@ pub struct File {
 }
 
 impl File {
-    /// Reads the file `name`, or the shipped scenario with this name.
+    /// Reads the file `name`, or the shipped scenario with this name. A `name` with a line break is the content
+    /// itself, which is how `backtest` and `verify` pass an archived file.
     ///
     /// # Errors
     /// One sentence for each mistake, with the file and the line.
     pub fn open(name: &str) -> Result<Self, Vec<String>> {
+        if name.contains('\n') {
+            return Self::parse(name);
+        }
         let text = match SHIPPED.iter().find(|(shipped, _)| *shipped == name) {
             Some((_, text)) => (*text).to_owned(),
             None => common::process::text::read(Path::new(name))
@@ -143,6 +148,7 @@ impl File {
                 if mistakes.0.is_empty() {
                     let shape = written.shape(thresholds.as_ref());
                     return Ok(Self {
+                        text: text.to_owned(),
                         shape,
                         votes,
                         thresholds,
@@ -646,6 +652,11 @@ mod tests {
         }
         let two = DOWN.replace("\"UP\"", "\"up\"").replace("\"24h\"", "\"\"");
         assert_eq!(File::parse(&two).unwrap_err().len(), 2);
+    }
+
+    #[test]
+    fn a_content_stands_for_its_file() {
+        assert_eq!(File::open(SLOW).unwrap().text, SLOW);
     }
 
     #[test]

@@ -68,6 +68,7 @@ impl Rules {
 
 /// The scenario.
 pub struct FromFile {
+    text: String,
     votes: KOfN,
     /// `None` if agents vote for verdicts.
     thresholds: Option<Thresholds>,
@@ -143,6 +144,7 @@ impl Scenario for FromFile {
         // `check` names a file that does not fit.
         drop(rules.scenario.adopt());
         Self {
+            text: rules.scenario.text.clone(),
             votes: rules.votes(),
             thresholds: rules.scenario.thresholds.clone(),
             is_normal_without_votes: rules.scenario.is_normal_without_votes,
@@ -160,6 +162,10 @@ impl Scenario for FromFile {
                 .push("votes-for: the agents of this scenario report numbers, not verdicts".into());
         }
         mistakes
+    }
+
+    fn rule_file(&self) -> Option<&str> {
+        Some(&self.text)
     }
 
     fn canonical(object_id: &str) -> Cow<'_, str> {

@@ -17,6 +17,7 @@ use engine::scenario::general::Scenario;
 
 use crate::{config::Config, incidents::rules::RuleFlags, server};
 
+mod archived_rules;
 mod backtest;
 #[cfg(feature = "files")]
 pub(crate) mod files;

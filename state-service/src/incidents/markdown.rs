@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use common::schema::{Phase, with_unit};
+use common::{
+    process::text::printable,
+    schema::{Phase, with_unit},
+};
 use jiff::Timestamp;
 
 use super::timeline::{Timeline, TimelineEvent};
@@ -109,7 +112,7 @@ fn measured(kind: Option<&str>, rate: Option<i64>, unit: &str) -> String {
 
 /// Writes a text from an agent or an operator as code. Within code, Markdown has no links, tags or mentions.
 fn code(text: &str) -> String {
-    let text = text.replace(char::is_control, " ");
+    let text = printable(&text.replace(char::is_control, " "));
     let longest = text.split(|c| c != '`').map(str::len).max();
     match longest.unwrap_or(0) {
         0 if !text.is_empty() => format!("`{text}`"),
@@ -129,4 +132,12 @@ fn time(at_ms: i64) -> String {
 fn span(from_ms: i64, until_ms: i64) -> String {
     let ms = u64::try_from(until_ms.saturating_sub(from_ms)).unwrap_or(0);
     humantime::format_duration(Duration::from_secs((ms + 500) / 1_000)).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_text_cannot_turn_its_line_around() {
+        assert_eq!(super::code("\u{202e}a\nb"), "`\u{fffd}a b`");
+    }
 }

@@ -1,5 +1,5 @@
-//! The settings that decide about states. Each instance writes them to the incidents topic, so that `verify` knows which
-//! rules were in force.
+//! The settings that decide about states. Each instance writes them to the incidents topic, so that `backtest` and `verify`
+//! know which rules were in force.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use common::{
     avro::{Encoder, registry::Registry},
     kafka,
-    schema::{RULES_IN_FORCE, RulesInForce},
+    schema::{RULE_FILE, RULES_IN_FORCE, RuleFile, RulesInForce},
 };
 use engine::{
     scenario::general::Scenario,
@@ -15,8 +15,12 @@ use engine::{
 };
 use rdkafka::producer::FutureRecord;
 
-/// The key of [`RulesInForce`].
+/// The key of [`RulesInForce`] and [`RuleFile`].
 pub(crate) const KEY: &str = "rules";
+/// A running instance writes its rules again after this time, so that the retention of the topic never removes them.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_hours(1);
+/// Time until the next attempt if the rules could not be written.
+const RETRY_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The flags that decide about states.
 #[derive(Debug, clap::Args)]
@@ -121,31 +125,67 @@ pub(crate) fn parse_lifetime(text: &str) -> anyhow::Result<Duration> {
     Ok(duration)
 }
 
-/// Writes the rules to `topic`. A failure is only logged, because the service works without that record.
+/// Writes the rules to `topic`, with the content of their `file`, and keeps them there. Never returns.
 pub(crate) async fn publish(
     kafka: kafka::KafkaArgs,
     registry: Registry,
     topic: String,
     rules: RulesInForce,
+    file: Option<String>,
 ) {
-    let write = async {
-        let value =
-            Encoder::new(registry.register(&topic, RULES_IN_FORCE).await?).encode(&rules)?;
-        let writer = kafka::RecordWriter::new(&kafka.producer("rules"))?;
-        let written = writer
-            .write(FutureRecord::to(&topic).key(KEY).payload(&value))
-            .await;
-        // Closing a producer blocks.
-        tokio::task::spawn_blocking(move || drop(writer));
-        anyhow::Ok(written?)
-    };
-    if let Err(error) = write.await {
-        tracing::warn!(
-            topic,
-            error = format!("{error:#}"),
-            "the rules were not archived; verify will need them as flags"
-        );
+    let file = file.map(|text| RuleFile {
+        instance: rules.instance.clone(),
+        started_ms: rules.started_ms,
+        text,
+    });
+    repeat([REFRESH_INTERVAL, RETRY_INTERVAL], || async {
+        // The file comes first, so that a reader who sees the flags has it. The flags are useful without it, too.
+        let of_file = match &file {
+            Some(file) => write(&kafka, &registry, &topic, RULE_FILE, file).await,
+            None => Ok(()),
+        };
+        write(&kafka, &registry, &topic, RULES_IN_FORCE, &rules)
+            .await
+            .and(of_file)
+    })
+    .await;
+}
+
+/// Calls `write` for ever, and pauses for `refresh` after a success and for `retry` after a failure. A failure is only logged,
+/// because the service works without these records.
+async fn repeat<F: Future<Output = anyhow::Result<()>>>(
+    [refresh, retry]: [Duration; 2],
+    write: impl Fn() -> F,
+) {
+    let mut has_failed = false;
+    loop {
+        let written = write().await;
+        if let (Err(error), false) = (&written, has_failed) {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "the rules were not archived, retrying; until then, backtest and verify need them as flags"
+            );
+        }
+        has_failed = written.is_err();
+        tokio::time::sleep(if has_failed { retry } else { refresh }).await;
     }
+}
+
+async fn write(
+    kafka: &kafka::KafkaArgs,
+    registry: &Registry,
+    topic: &str,
+    schema: &str,
+    record: &impl serde::Serialize,
+) -> anyhow::Result<()> {
+    let value = Encoder::new(registry.register(topic, schema).await?).encode(record)?;
+    let writer = kafka::RecordWriter::new(&kafka.producer("rules"))?;
+    let written = writer
+        .write(FutureRecord::to(topic).key(KEY).payload(&value))
+        .await;
+    // Closing a producer blocks.
+    tokio::task::spawn_blocking(move || drop(writer));
+    Ok(written.map(drop)?)
 }
 
 #[cfg(test)]
@@ -155,6 +195,26 @@ mod tests {
     use super::*;
 
     type Tested = RuleFlags<site_attack::SiteAttackBy<KOfN>>;
+
+    #[tokio::test]
+    async fn the_rules_are_written_again_after_a_success_and_after_a_failure() {
+        for (succeeds, pauses) in [
+            (true, [Duration::ZERO, REFRESH_INTERVAL]),
+            (false, [REFRESH_INTERVAL, Duration::ZERO]),
+        ] {
+            let (count, mut counted) = tokio::sync::watch::channel(0);
+            let write = || async {
+                count.send_modify(|count| *count += 1);
+                anyhow::ensure!(succeeds, "no broker");
+                Ok(())
+            };
+            let thrice = counted.wait_for(|count| *count >= 3);
+            tokio::select! {
+                () = repeat(pauses, write) => panic!("it has given up"),
+                thrice = tokio::time::timeout(RETRY_INTERVAL, thrice) => assert!(thrice.is_ok()),
+            }
+        }
+    }
 
     #[test]
     fn flags_are_written_with_their_defaults_and_read_again() {

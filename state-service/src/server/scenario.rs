@@ -12,6 +12,7 @@ use engine::{
     scenario::general::Scenario,
     voting::processor::{ScenarioProcessor, late::LateReports},
 };
+use tokio::task::JoinSet;
 
 use super::{host::Host, object_gauges, schemas::RegisteredSchemas, topics::TopicLayout};
 use crate::{
@@ -51,7 +52,9 @@ pub(crate) async fn run_with<S: Scenario>(
     .await?;
     let scenario = Arc::new(S::new(config.rules.clone()));
     let forgets = config.forget_after.is_some() || scenario.forget_after_ms().is_some();
-    let starting = prepare(&config, scenario, flags, &host);
+    // Dropping the set ends its tasks.
+    let mut tasks = JoinSet::new();
+    let starting = prepare(&config, scenario, flags, &host, &mut tasks);
     let count = |query| object_gauges::update::<S>(query, forgets);
     let result = host.run(starting, count).await;
     host.close().await;
@@ -64,6 +67,7 @@ async fn prepare<S: Scenario>(
     scenario: Arc<S>,
     flags: Option<Vec<String>>,
     host: &Host<ScenarioApp<S>>,
+    tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
     let mappings = config.read_mappings();
     let mappings = mappings.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
@@ -81,11 +85,12 @@ async fn prepare<S: Scenario>(
                 started_ms: common::process::time::now_ms(),
                 flags,
             };
-            tokio::spawn(rules::publish(
+            tasks.spawn(rules::publish(
                 config.kafka.clone(),
                 registry.clone(),
                 names.incidents.clone(),
                 started,
+                scenario.rule_file().map(str::to_owned),
             ));
         }
         (Ok(()), None) => {}

@@ -113,6 +113,12 @@ pub fn texts<T: Parser>() -> Option<ArgMatches> {
     matches::<T>(std::env::args_os().collect(), None).ok()
 }
 
+/// Like [`texts`], for the arguments of [`parse_part`].
+#[must_use]
+pub fn texts_of_part<T: Parser>(args: Vec<OsString>, whole: &Command) -> Option<ArgMatches> {
+    matches::<T>(args, Some(whole)).ok()
+}
+
 fn matches<T: Parser>(
     args: Vec<OsString>,
     whole: Option<&Command>,

@@ -12,6 +12,8 @@ pub const INCIDENT_EVENT: &str = include_str!("../../../schemas/incident-event.a
 pub const INCIDENT_MESSAGE: &str = include_str!("../../../schemas/incident-message.avsc");
 /// Avro schema of [`RulesInForce`].
 pub const RULES_IN_FORCE: &str = include_str!("../../../schemas/rules-in-force.avsc");
+/// Avro schema of [`RuleFile`].
+pub const RULE_FILE: &str = include_str!("../../../schemas/rule-file.avsc");
 
 /// An alarm with its pauses. It is over when the object has been normal for some time, by default a minute.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,6 +162,18 @@ pub struct RulesInForce {
     pub started_ms: i64,
     /// The flags of the scenario and `incident-ends-after`, with their values: `quorum=2`.
     pub flags: Vec<String>,
+}
+
+/// A record of the incidents topic: the rule file of the [`RulesInForce`] with the same instance and time. It is a record of
+/// its own, so that earlier releases and read-only registries still have the schema of the flags.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleFile {
+    /// Id of the instance.
+    pub instance: String,
+    /// When it started, in ms since 1970.
+    pub started_ms: i64,
+    /// The content of the file.
+    pub text: String,
 }
 
 put::enums!(Phase, Event);

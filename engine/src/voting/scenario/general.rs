@@ -56,6 +56,12 @@ pub trait Scenario: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The content of the file that the flag `--scenario` names, if the rules come from one. It is archived with the flags.
+    /// That flag must then also accept such a content instead of a name; a content has a line break.
+    fn rule_file(&self) -> Option<&str> {
+        None
+    }
+
     /// The canonical spelling of an object id. By default, ids have only one spelling.
     #[must_use]
     fn canonical(object_id: &str) -> Cow<'_, str> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, ops::Range, time::Duration};
 use common::schema::Incident;
 use serde::Serialize;
 
-use super::sources::ReplayResult;
+use super::{rules::UsedRules, sources::ReplayResult};
 use crate::cli::offline::time;
 
 /// The text lists at most this number of incidents of each kind.
@@ -16,9 +16,12 @@ const MAX_LISTED: usize = 20;
 pub(super) struct Comparison {
     pub(super) since_ms: i64,
     pub(super) until_ms: i64,
-    records: u64,
+    pub(super) records: u64,
     /// Number of records that today's rules and the new ones have refused.
-    rejected: [u64; 2],
+    pub(super) rejected: [u64; 2],
+    /// See [`ReplayResult::misdated`].
+    pub(super) misdated: u64,
+    pub(super) rules: UsedRules,
     /// In the order of their beginning.
     pub(super) troubles: Vec<AlarmTotals>,
 }
@@ -93,6 +96,8 @@ impl Comparison {
             until_ms,
             records: read.records,
             rejected,
+            misdated: read.misdated,
+            rules: UsedRules::default(),
             troubles,
         }
     }
@@ -179,6 +184,15 @@ impl fmt::Display for Comparison {
                 "\nRefused records: {today} with today's rules, {new} with the new ones"
             )?;
         }
+        if self.misdated > 0 {
+            write!(
+                f,
+                "\nWarning: {} records have timestamps out of order or in the future, so incidents can be missing; a \
+                 recording does not depend on timestamps",
+                self.misdated
+            )?;
+        }
+        write!(f, "\n\n{}", self.rules)?;
         self.list(f, "Vanish", |trouble| &trouble.today)?;
         self.list(f, "New", |trouble| &trouble.new)?;
         let mut both: Vec<_> = self
@@ -237,11 +251,18 @@ pub(super) mod tests {
             ("<b>", 150, Some(205)),
             ("c", 940, None),
         ];
-        Comparison::of(ReplayResult {
+        let mut comparison = Comparison::of(ReplayResult {
             time: 60_000..1_000_000,
             records: 7,
+            misdated: 0,
             found: [found(&today), found(&new)],
-        })
+        });
+        comparison.rules = UsedRules {
+            source: "the settings".to_owned(),
+            today: vec!["quorum=2".to_owned()],
+            new: vec!["quorum=3".to_owned()],
+        };
+        comparison
     }
 
     #[test]
@@ -260,6 +281,7 @@ pub(super) mod tests {
         let read = ReplayResult {
             time: 0..100,
             records: 0,
+            misdated: 0,
             found: [found(), found()],
         };
         assert!(Comparison::of(read).to_string().contains("Stay: 3"));
@@ -270,6 +292,10 @@ pub(super) mod tests {
         expect![[r#"
             1970-01-01 00:01:00 to 1970-01-01 00:16:40 UTC, 7 records
             Incidents: 3 with today's rules, 4 with the new ones
+
+            Today's rules: --quorum=2
+              from the settings
+            New rules: --quorum=3
 
             Vanish: 1
               1970-01-01 00:15:00  a  DOWN for 14s, seen by 1 agent

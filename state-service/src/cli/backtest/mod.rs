@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser};
 use common::{
     process::{
-        config::{Validate, parse_part, program},
+        config::{Validate, parse_part, program, texts_of_part},
         output,
         time::moment_from_now,
     },
@@ -31,17 +31,21 @@ use crate::{
 
 mod comparison;
 mod picture;
+mod rules;
+mod sorter;
 mod sources;
 mod warm_up;
 
 use comparison::Comparison;
+use rules::UsedRules;
 
 /// Memory for the objects of one replay, in bytes.
 const OBJECTS_BYTES: usize = 32 << 20;
 
 /// What would other rules have done? Runs today's rules and new ones over past reports, and compares their incidents
 ///
-/// Today's rules come from the settings file, the environment and --today. Flags such as --quorum change them into the new
+/// Today's rules come from the incidents topic, to which each instance writes them. Without those, and for a recording, they
+/// come from the settings file and the environment. --today corrects them. Flags such as --quorum change them into the new
 /// ones. Nothing is written to Kafka.
 #[derive(Debug, Parser)]
 #[command(
@@ -60,7 +64,7 @@ struct BacktestConfig<S: Scenario> {
     /// --max-validity if earlier reports have valid_until_ms
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     warm_up: Option<Duration>,
-    /// Read this recording instead of the reports topic: one report on each line, as JSON
+    /// Read this recording instead of the reports topic: reports as JSON, in any order; - for standard input
     #[arg(long, value_name = "FILE")]
     recording: Option<PathBuf>,
     /// A flag with which the service runs today, such as quorum=3; repeatable
@@ -93,7 +97,8 @@ impl<S: Scenario> Validate for BacktestConfig<S> {
 }
 
 /// Splits the arguments into those for today's rules and those for the new ones. `rules` has the flags of [`RuleFlags`].
-fn split_args(args: &[OsString], rules: &clap::Command) -> [Vec<OsString>; 2] {
+/// The flags in `archived` count as today's, unless `--today` names them.
+fn split_args(args: &[OsString], rules: &clap::Command, archived: &[String]) -> [Vec<OsString>; 2] {
     let words: Vec<String> = args
         .iter()
         .map(|word| word.to_string_lossy().into_owned())
@@ -121,6 +126,9 @@ fn split_args(args: &[OsString], rules: &clap::Command) -> [Vec<OsString>; 2] {
         }
     }
     let is_same = |one: &str, other: &str| one.split('=').next() == other.split('=').next();
+    let mut archived: Vec<String> = archived.iter().map(|flag| format!("--{flag}")).collect();
+    archived.retain(|flag| !today.iter().any(|other| is_same(flag, other)));
+    today.extend(archived);
     // What only one side names counts for both, except for the flags that are being tried.
     let kept = today
         .iter()
@@ -145,17 +153,29 @@ fn split_args(args: &[OsString], rules: &clap::Command) -> [Vec<OsString>; 2] {
 /// Runs the command. `args` are without the word `backtest`.
 pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
     let service = crate::config::Config::<S>::command();
-    let configs: [BacktestConfig<S>; 2] =
-        split_args(args, &RuleFlags::<S>::command()).map(|args| parse_part(args, &service));
-    configs[0]
+    let split = |archived: &[String]| split_args(args, &RuleFlags::<S>::command(), archived);
+    let parse = |args| parse_part::<BacktestConfig<S>>(args, &service);
+    // The first reading finds mistakes, and says where the archived rules are.
+    let [given, _] = split(&[]).map(parse);
+    given
         .application
         .run(("backtest", S::name()), ExitCode::FAILURE, |application| {
-            run(&configs, application).map(|()| ExitCode::SUCCESS)
+            let (archived, source) = rules::of_today::<S>(application, given.recording.is_some());
+            let [today, new] = split(&archived).map(|args| {
+                let texts = texts_of_part::<BacktestConfig<S>>(args, &service);
+                texts
+                    .as_ref()
+                    .map(RuleFlags::<S>::flags)
+                    .unwrap_or_default()
+            });
+            let rules = UsedRules { source, today, new };
+            run(&split(&archived).map(parse), rules, application).map(|()| ExitCode::SUCCESS)
         })
 }
 
 fn run<S: Scenario>(
     configs: &[BacktestConfig<S>; 2],
+    rules: UsedRules,
     application: &OfflineApp,
 ) -> anyhow::Result<()> {
     let config = &configs[0];
@@ -179,7 +199,10 @@ fn run<S: Scenario>(
             sources::topic(&factory, from_ms, since_ms..until_ms)?
         }
     };
-    let comparison = Comparison::of(read);
+    let comparison = Comparison {
+        rules,
+        ..Comparison::of(read)
+    };
     if let Some(path) = &config.picture {
         let written = std::fs::write(path, picture::draw(&comparison));
         written.with_context(|| format!("cannot write {}", path.display()))?;
@@ -270,8 +293,17 @@ mod tests {
         ];
         for (given, today, new) in cases {
             let args: Vec<OsString> = given.split(' ').map(Into::into).collect();
-            let found = split_args(&args, &rules).map(|words| words.join(" ".as_ref()));
+            let found = split_args(&args, &rules, &[]).map(|words| words.join(" ".as_ref()));
             assert_eq!(found, [today, new], "{given}");
         }
+        let args = ["p", "--today=freshness=5m", "--scenario=b"].map(Into::into);
+        let archived = ["freshness=1m", "quorum=3", "scenario=a"].map(String::from);
+        assert_eq!(
+            split_args(&args, &rules, &archived).map(|words| words.join(" ".as_ref())),
+            [
+                "p --freshness=5m --quorum=3 --scenario=a",
+                "p --freshness=5m --quorum=3 --scenario=b"
+            ]
+        );
     }
 }

@@ -2,6 +2,8 @@
 
 use std::{collections::HashMap, fmt::Write as _};
 
+use common::process::text::printable;
+
 use super::comparison::{AlarmTotals, Comparison, shown, span};
 use crate::cli::offline::time;
 
@@ -17,11 +19,10 @@ const LANE: usize = 24;
 const LINES: [(&str, &str); 2] = [("today's rules", "#c2410c"), ("new rules", "#1d4ed8")];
 
 fn escaped(text: &str) -> String {
-    let text: String = text
-        .chars()
-        .filter(|c| !c.is_control() && !('\u{fffe}'..='\u{ffff}').contains(c))
-        .collect();
-    text.replace('&', "&amp;")
+    // XML does not allow these two characters.
+    printable(text)
+        .replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}")
+        .replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")
 }
@@ -112,5 +113,6 @@ mod tests {
             svg.contains(">&lt;b&gt;</text>") && !svg.contains("<b>"),
             "{svg}"
         );
+        assert_eq!(super::escaped("\u{202e}a\u{ffff}"), "\u{fffd}a\u{fffd}");
     }
 }

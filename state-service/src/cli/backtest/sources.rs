@@ -2,20 +2,24 @@
 
 use std::{
     fs::File,
-    io::BufReader,
+    io::{self, BufReader},
     ops::Range,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::{anyhow, bail, ensure};
 use common::{
     avro::{
         Encoder, Schema, recording,
         registry::{self, Registry},
     },
     kafka::reader::READ_TIMEOUT,
+    process::{
+        text::printable,
+        time::{now_ms, other_unit},
+    },
 };
 use engine::{
     runtime::{
@@ -27,11 +31,18 @@ use engine::{
 };
 use tokio::runtime::Handle;
 
-use super::ReplayFactory;
+use super::{
+    ReplayFactory,
+    sorter::{RecordedReport, ReportSorter},
+};
 use crate::objects::report::ReportEncoder;
 
 /// Number of records that are taken from librdkafka at once.
 const BATCH: usize = 1_000;
+/// Timestamps that are out of order by more than this time, in ms, are not explained by clocks and retries.
+const MAX_DISORDER_MS: i64 = 60_000;
+/// Memory for sorting a recording, in bytes. It holds about four million reports.
+const SORT_BYTES: usize = 512 << 20;
 
 /// What was read, and what today's rules and the new ones have made of it.
 #[derive(Debug, Default)]
@@ -39,6 +50,8 @@ pub(super) struct ReplayResult {
     /// From `--since` to `--until`, in ms since 1970. If the first record is newer, the range begins there.
     pub(super) time: Range<i64>,
     pub(super) records: u64,
+    /// Number of records of the topic whose timestamp is in the future, or far behind that of an earlier record.
+    pub(super) misdated: u64,
     pub(super) found: [ReplayEvent; 2],
 }
 
@@ -95,7 +108,7 @@ pub(super) fn topic<S: Scenario>(
         .take(partitions)
         .map(|offsets| offsets.end - offsets.start)
         .sum();
-    let mut pace = application.pace(all);
+    let (mut pace, future_ms) = (application.pace(all), now_ms() + MAX_DISORDER_MS);
     for (partition, offsets) in (0..)
         .zip(offsets)
         .take(partitions)
@@ -103,7 +116,7 @@ pub(super) fn topic<S: Scenario>(
     {
         let mut replays = factory.replays(partition, u32::try_from(partitions)?)?;
         fetcher.assign(topic, partition, offsets.start)?;
-        let (mut is_done, mut heard) = (false, Instant::now());
+        let (mut is_done, mut heard, mut clock_ms) = (false, Instant::now(), from_ms);
         while !is_done {
             ensure!(
                 heard.elapsed() < READ_TIMEOUT,
@@ -118,7 +131,12 @@ pub(super) fn topic<S: Scenario>(
                         {
                             continue;
                         }
-                        let at_ms = record.timestamp_ms.unwrap_or_default();
+                        let mut at_ms = record.timestamp_ms.unwrap_or_default();
+                        if !(clock_ms.saturating_sub(MAX_DISORDER_MS)..future_ms).contains(&at_ms) {
+                            read.misdated += u64::from(record.offset < offsets.end);
+                            at_ms = clock_ms;
+                        }
+                        clock_ms = clock_ms.max(at_ms);
                         is_done = record.offset >= offsets.end || at_ms > time.end;
                         for replay in replays.iter_mut().filter(|_| !is_done) {
                             replay.feed(
@@ -152,14 +170,17 @@ pub(super) fn topic<S: Scenario>(
     Ok(read)
 }
 
-/// Replays a recording. A report is processed at the time of its observation.
+/// Replays a recording. A report is processed at the time of its observation, wherever its line is.
 pub(super) fn recording<S: Scenario>(
     factory: &ReplayFactory<'_, S>,
     path: &Path,
     since_ms: Option<i64>,
     until_ms: Option<i64>,
 ) -> anyhow::Result<ReplayResult> {
-    let lines = recording::open(Box::new(BufReader::new(File::open(path)?)))?;
+    let lines = recording::open(match path.to_str() {
+        Some("-") => Box::new(BufReader::new(io::stdin())),
+        _ => Box::new(BufReader::new(File::open(path)?)),
+    })?;
     let registry = &factory.application.registry;
     let encoder = ReportEncoder {
         scenario: Arc::new(S::new(factory.rules[0].scenario.clone())),
@@ -169,34 +190,51 @@ pub(super) fn recording<S: Scenario>(
     let with_checks = registry.remember(2, factory.codecs.checks().schema())?;
     let mut replays = factory.replays(0, 1)?;
     let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
-    for (line, number) in lines.zip(1..) {
-        let encode = || {
-            let fields = recording::parse_line(&line?).map_err(anyhow::Error::msg)?;
-            let report = fields.map(|fields| encoder.encode(fields, &[], Some(with_checks.id)));
-            anyhow::Ok(report.transpose()?)
-        };
-        let Some(report) = encode().with_context(|| format!("line {number}"))? else {
-            continue;
-        };
-        let at_ms = report.observed_at_ms;
-        if until_ms.is_some_and(|until_ms| at_ms > until_ms) {
-            continue;
+    let mut replay = |sorter: &mut ReportSorter, is_at_end| {
+        while let Some(report) = sorter.pop(is_at_end) {
+            let at_ms = report.observed_at_ms;
+            let record = SourceRecord {
+                offset: i64::try_from(records)?,
+                timestamp_ms: Some(at_ms),
+                key: Some(report.object.as_bytes()),
+                value: Some(&report.value),
+            };
+            for replay in &mut replays {
+                replay.feed(&record, at_ms, &mut BlockingLookup(registry))?;
+            }
+            (records, first_ms, last_ms) = (records + 1, first_ms.min(at_ms), at_ms);
         }
-        let record = SourceRecord {
-            offset: number,
-            timestamp_ms: Some(at_ms),
-            key: Some(report.object.as_bytes()),
-            value: Some(&report.value),
+        anyhow::Ok(())
+    };
+    let mut sorter = ReportSorter::new(SORT_BYTES);
+    for (line, number) in lines.zip(1_u64..) {
+        let add = || {
+            let Some(fields) = recording::parse_line(&line?).map_err(anyhow::Error::msg)? else {
+                return Ok(());
+            };
+            let sequence = fields.get("sequence").and_then(serde_json::Value::as_i64);
+            let report = encoder.encode(fields, &[], Some(with_checks.id))?;
+            let observed_at_ms = report.observed_at_ms;
+            if let Some(unit) = other_unit(observed_at_ms) {
+                bail!(
+                    "the time {observed_at_ms} seems to be in {unit}: it must be in milliseconds"
+                );
+            }
+            if until_ms.is_some_and(|until_ms| observed_at_ms > until_ms) {
+                return Ok(());
+            }
+            sorter.push(RecordedReport {
+                observed_at_ms,
+                sequence: sequence.unwrap_or_default(),
+                value: report.value.as_slice().into(),
+                object: report.object.into(),
+            })
         };
-        for replay in &mut replays {
-            replay.feed(
-                &record,
-                at_ms,
-                &mut BlockingLookup(&factory.application.registry),
-            )?;
-        }
-        (records, first_ms, last_ms) = (records + 1, first_ms.min(at_ms), last_ms.max(at_ms));
+        // The error can quote the line.
+        add().map_err(|why| anyhow!("line {number}: {}", printable(&format!("{why:#}"))))?;
+        replay(&mut sorter, false)?;
     }
+    replay(&mut sorter, true)?;
     ensure!(records > 0, "the recording has no reports of this time");
     let time = since_ms.unwrap_or(first_ms).max(first_ms)..until_ms.unwrap_or(last_ms);
     let mut read = ReplayResult {

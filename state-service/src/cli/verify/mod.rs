@@ -4,12 +4,11 @@ use std::{ffi::OsString, process::ExitCode, sync::Arc, time::Duration};
 
 use clap::{CommandFactory as _, Parser};
 use common::{
-    avro::Decoder,
     process::{
-        config::{Validate, parse_part, program},
+        config::{Validate, parse_part, program, texts_of_part},
         output,
     },
-    schema::{self, RULES_IN_FORCE, RulesInForce},
+    schema,
 };
 use engine::{
     scenario::general::Scenario,
@@ -20,8 +19,11 @@ use engine::{
 };
 
 use crate::{
-    cli::offline::{OfflineApp, OfflineArgs, encoder, time},
-    incidents::rules::{self, RuleFlags},
+    cli::{
+        archived_rules::{self, describe},
+        offline::{OfflineApp, OfflineArgs, encoder, time},
+    },
+    incidents::rules::RuleFlags,
 };
 
 mod partition;
@@ -31,7 +33,7 @@ use summary::VerifySummary;
 
 /// Was every verdict right? Recomputes the published states from the reports, and names each difference
 ///
-/// The rules come from the incidents topic, to which each instance writes them when it starts. Flags such as --quorum count
+/// The rules come from the incidents topic, to which each instance writes them while it runs. Flags such as --quorum count
 /// only for the time before that. Nothing is written to Kafka. The exit code is 0 without differences, 1 with differences,
 /// and 2 if the check has failed.
 #[derive(Debug, Parser)]
@@ -74,13 +76,19 @@ impl<S: Scenario> Validate for VerifyConfig<S> {
 
 /// Runs the command. `args` are without the word `verify`.
 pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
-    let config: VerifyConfig<S> = parse_part(args, &crate::config::Config::<S>::command());
+    let service = crate::config::Config::<S>::command();
+    let config: VerifyConfig<S> = parse_part(args.clone(), &service);
+    let flags = texts_of_part::<VerifyConfig<S>>(args, &service);
+    let flags = flags
+        .as_ref()
+        .map(RuleFlags::<S>::flags)
+        .unwrap_or_default();
     config
         .application
         .run(("verify", S::name()), ExitCode::from(2), |application| {
             let mut summary = VerifySummary::new(config.since);
             let mut check = partition::PartitionCheck {
-                verifier: verifier(&config, application, &mut summary)?,
+                verifier: verifier(&config, &flags, application, &mut summary)?,
                 application,
                 since_ms: config.since,
                 reports_bytes: usize::try_from(config.reports_mb)? << 20,
@@ -98,9 +106,10 @@ pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
         })
 }
 
-/// Creates the verifier with the rules that were in force, and notes their changes in `summary`.
+/// Creates the verifier with the rules that were in force, and notes them in `summary`. `flags` are those of `config`.
 fn verifier<S: Scenario>(
     config: &VerifyConfig<S>,
+    flags: &[String],
     application: &OfflineApp,
     summary: &mut VerifySummary,
 ) -> anyhow::Result<Verifier<S>> {
@@ -110,7 +119,7 @@ fn verifier<S: Scenario>(
         skew_ms: ms(config.max_skew),
         late_ms: ms(config.tolerance),
     };
-    let mut starts = archived(application).unwrap_or_else(|error| {
+    let mut starts = archived_rules::read(application, 0).unwrap_or_else(|error| {
         summary.note(format!(
             "The rules come from the flags, because the archive cannot be read: {error:#}"
         ));
@@ -122,12 +131,27 @@ fn verifier<S: Scenario>(
     let old = starts.partition_point(|start| start.started_ms < config.since - 86_400_000);
     starts.drain(..old.saturating_sub(1));
     let codecs = Arc::new(Codecs::new(encoder(schema::STATE)?)?);
+    let flags = describe(flags);
+    // These are the first rules that matter.
+    let first = starts.partition_point(|start| start.started_ms < config.since);
+    summary.note(match starts.get(first.saturating_sub(1)) {
+        None => format!("Rules: {flags}, from the flags, because no archived rules were found"),
+        Some(start) => format!(
+            "Rules: {}, archived by instance {}, which started {}",
+            describe(&start.flags),
+            start.instance,
+            time(start.started_ms)
+        ),
+    });
+    if first == 0 && !starts.is_empty() {
+        summary.note(format!("Rules before that: {flags}, from the flags"));
+    }
     let mut known = Vec::new();
     for start in &starts {
-        // A file with rules can be on another machine, and a flag can be gone.
+        // A rule file that an earlier release has not archived can be on another machine, and a flag can be gone.
         let rules = RuleFlags::<S>::of(&start.flags).inspect_err(|why| {
             let since = time(start.started_ms);
-            summary.note(format!("The rules of {since} come from the flags, because the archived ones cannot be used: {why}"));
+            summary.note(format!("The rules of {since} come from the flags ({flags}), because the archived ones cannot be used: {why}"));
         });
         known.push((
             start.started_ms,
@@ -149,22 +173,4 @@ fn verifier<S: Scenario>(
         known,
         tolerance,
     )?)
-}
-
-/// The rules with which instances have started.
-fn archived(application: &OfflineApp) -> anyhow::Result<Vec<RulesInForce>> {
-    let (decoder, mut starts) = (Decoder::new(RULES_IN_FORCE)?, Vec::new());
-    application
-        .open(&application.names.incidents)?
-        .read(0, |record| {
-            if record.key.as_deref() == Some(rules::KEY.as_bytes()) {
-                starts.extend(
-                    application
-                        .decode(&decoder, &record.value.unwrap_or_default())?
-                        .ok(),
-                );
-            }
-            Ok(())
-        })?;
-    Ok(starts)
 }

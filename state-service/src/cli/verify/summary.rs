@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use common::schema::RulesInForce;
+use common::{process::text::printable, schema::RulesInForce};
 use engine::voting::audit::verify::{PublishedState, StateCheck, Unchecked};
 
-use crate::cli::offline::time;
+use crate::cli::{archived_rules::only_in, offline::time};
 
 /// The results of all objects.
 #[derive(Clone)]
@@ -37,12 +37,10 @@ impl VerifySummary {
     }
 
     pub(super) fn rules_changed(&mut self, old: &RulesInForce, new: &RulesInForce) {
-        let only = |one: &RulesInForce, other: &RulesInForce| {
-            let flags = one.flags.iter().filter(|flag| !other.flags.contains(flag));
-            let flags: Vec<String> = flags.map(|flag| format!("--{flag}")).collect();
-            Some(flags.join(" ")).filter(|flags| !flags.is_empty())
-        };
-        let what = match (only(new, old), only(old, new)) {
+        let what = match (
+            only_in(&new.flags, &old.flags),
+            only_in(&old.flags, &new.flags),
+        ) {
             (Some(new), Some(old)) => format!("with {new} instead of {old}"),
             (Some(new), None) => format!("with {new}"),
             (None, Some(old)) => format!("without {old}"),
@@ -91,7 +89,7 @@ impl VerifySummary {
             self.reports
         );
         for note in &self.notes {
-            _ = writeln!(text, "{note}");
+            _ = writeln!(text, "{}", printable(note));
         }
         _ = writeln!(text, "\nRight: {} transitions", self.right);
         for (why, count) in &self.unchecked {
@@ -105,14 +103,22 @@ impl VerifySummary {
         _ = write!(text, "Differences: {}", self.differences.len());
         self.differences.sort();
         for (at_ms, line) in &self.differences {
-            // The id of an object must not control the terminal.
-            _ = write!(
-                text,
-                "\n  {}  {}",
-                time(*at_ms),
-                line.replace(char::is_control, "\u{fffd}")
-            );
+            _ = write!(text, "\n  {}  {}", time(*at_ms), printable(line));
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_from_outside_cannot_control_the_terminal() {
+        let mut summary = VerifySummary::new(0);
+        summary.note("\u{1b}[31m".to_owned());
+        summary.missing("\u{202e}moc.elpmaxe", 0, "a deletion");
+        let text = summary.finish();
+        assert!(!text.contains(['\u{1b}', '\u{202e}']), "{text}");
     }
 }

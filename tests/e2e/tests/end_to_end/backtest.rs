@@ -116,6 +116,10 @@ async fn a_higher_quorum_would_have_spared_a_false_alarm() -> Result<()> {
             "{text}"
         );
         ensure!(
+            text.matches("--freshness=10m").count() == 2,
+            "both rules come from the archive: {text}"
+        );
+        ensure!(
             std::fs::read_to_string(app.folder().join("both.svg"))?.contains("real.example.com")
         );
         ensure!(
@@ -156,6 +160,85 @@ async fn a_higher_quorum_would_have_spared_a_false_alarm() -> Result<()> {
 }
 
 const HOUR_MS: i64 = 3_600_000;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_order_and_the_form_of_a_recording_do_not_matter() -> Result<()> {
+    run_test("backtest-order", async |app| {
+        let run = async |content: String| {
+            std::fs::write(app.folder().join("r.json"), content)?;
+            backtest(app, &["--recording=r.json", "--quorum=3", "--json"]).await
+        };
+        let line = |agent: &str, second: i64| {
+            let verdict = if second % 600 < 120 {
+                UnderAttack
+            } else {
+                Clear
+            };
+            let mut report = report("shop.example.com", agent, verdict, second);
+            report.observed_at_ms = 1_769_860_800_000 + second * 1_000;
+            json!(report).to_string()
+        };
+        let seconds = || (0..1_800).step_by(30);
+        let sorted: Vec<_> = seconds()
+            .flat_map(|s| [line("a", s), line("b", s)])
+            .collect();
+        let expected = run(sorted.join("\n")).await?;
+        ensure!(expected.matches("began_ms").count() == 3, "{expected}");
+        let by_agent = ["b", "a"].map(|agent| Vec::from_iter(seconds().map(|s| line(agent, s))));
+        let reversed = Vec::from_iter(sorted.iter().rev().cloned());
+        for content in [
+            by_agent.concat().join("\n"),
+            format!("[{}]", reversed.join(",\n")),
+        ] {
+            let found = run(content).await?;
+            ensure!(found == expected, "{found}");
+        }
+        for (right, wrong, why) in [
+            ("UNDER_ATTACK", "\\u001b[31m", "`\u{fffd}[31m`"),
+            ("1769860800000", "1769860800", "seems to be in seconds"),
+        ] {
+            let said = run(sorted[0].replace(right, wrong)).await.err();
+            let said = said.map(|error| error.to_string()).unwrap_or_default();
+            ensure!(said.contains("line 1: ") && said.contains(why), "{said}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timestamp_in_the_future_does_not_end_the_replay() -> Result<()> {
+    run_test("backtest-future", async |app| {
+        create_topics(app).await?;
+        let topics = app.topics()?;
+        let topic = &topics.names().reports;
+        let encoder = topics.registry().encoder(topic, SITE_ATTACK_REPORT).await;
+        let kafka = common::kafka::KafkaArgs {
+            bootstrap_servers: app.bootstrap().to_owned(),
+            kafka: Vec::new(),
+        };
+        let writer = common::kafka::RecordWriter::new(&kafka.producer("ahead"))?;
+        for (agent, ahead_ms) in [("a", HOUR_MS / 2), ("b", 0)] {
+            let report = report("shop.example.com", agent, UnderAttack, 1);
+            let value = encoder.encode(&report)?;
+            let record = FutureRecord::to(topic)
+                .key(&report.object_id)
+                .payload(&value);
+            writer
+                .write(record.timestamp(report.observed_at_ms + ahead_ms))
+                .await?;
+        }
+        let said = backtest(app, &[]).await?;
+        let expected = [
+            "Incidents: 1 with",
+            "Warning: 1 records",
+            "the archive cannot be read",
+        ];
+        ensure!(expected.iter().all(|part| said.contains(part)), "{said}");
+        Ok(())
+    })
+    .await
+}
 
 /// Creates the topics that `backtest` reads, for tests without a service.
 async fn create_topics(app: &Application) -> Result<()> {

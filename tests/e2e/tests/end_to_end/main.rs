@@ -43,6 +43,7 @@ mod registry;
 mod rest;
 mod restorer;
 mod rounds;
+mod rules_in_force;
 mod sample;
 mod scenarios;
 mod standbys;

@@ -1,0 +1,73 @@
+//! Finds today's rules, and says which rules are compared.
+
+use std::fmt;
+
+use common::process::{text::printable, time::now_ms};
+use engine::scenario::general::Scenario;
+use serde::Serialize;
+
+use crate::{
+    cli::{
+        archived_rules::{self, describe},
+        offline::{OfflineApp, time},
+    },
+    incidents::rules::{REFRESH_INTERVAL, RuleFlags, as_ms},
+};
+
+/// The rules that a backtest has compared, as flags such as `quorum=2`.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct UsedRules {
+    /// Where today's rules come from, apart from `--today`.
+    pub(super) source: String,
+    pub(super) today: Vec<String>,
+    pub(super) new: Vec<String>,
+}
+
+impl fmt::Display for UsedRules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [today, new] = [&self.today, &self.new].map(|flags| printable(&describe(flags)));
+        let source = printable(&self.source);
+        write!(
+            f,
+            "Today's rules: {today}\n  from {source}\nNew rules: {new}"
+        )
+    }
+}
+
+/// The flags that an instance has archived last, and a phrase for [`UsedRules::source`]. A recording is replayed without
+/// Kafka, so it has no such flags.
+pub(super) fn of_today<S: Scenario>(
+    application: &OfflineApp,
+    is_recording: bool,
+) -> (Vec<String>, String) {
+    let settings = |why: &str| {
+        (
+            Vec::new(),
+            format!("the settings and --today, because {why}"),
+        )
+    };
+    if is_recording {
+        return settings("a recording has no rules");
+    }
+    let last = || {
+        // The topic can be long, and a running instance has written its rules recently.
+        let recent_ms = now_ms() - 2 * as_ms(REFRESH_INTERVAL);
+        let last = match archived_rules::read(application, recent_ms)?.pop() {
+            None => archived_rules::read(application, 0)?.pop(),
+            recent => recent,
+        };
+        anyhow::Ok(last)
+    };
+    match last() {
+        Err(error) => settings(&format!("the archive cannot be read: {error:#}")),
+        Ok(None) => settings("no archived rules were found"),
+        Ok(Some(rules)) => match RuleFlags::<S>::of(&rules.flags) {
+            Err(why) => settings(&format!("the archived rules cannot be used: {why}")),
+            Ok(_) => {
+                let (instance, started) = (rules.instance, time(rules.started_ms));
+                let source = format!("the archive of instance {instance}, which started {started}");
+                (rules.flags, source)
+            }
+        },
+    }
+}
