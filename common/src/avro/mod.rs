@@ -434,6 +434,4 @@ impl<T: Serialize> Encoder<T> {
 }
 
 #[cfg(test)]
-mod fuzz;
-#[cfg(test)]
 mod tests;

@@ -277,3 +277,39 @@ fn an_alarm_from_before_the_upgrade_gets_its_incident() {
     assert!(incident.taken.is_some() && state.acknowledgement.is_some());
     assert_eq!(driver.incident_events().len(), 1);
 }
+
+mod fuzz {
+    use proptest::{
+        collection::vec,
+        prelude::*,
+        sample::{Index, select},
+    };
+
+    use super::*;
+
+    const ROWS: &[&[u8]] = &[
+        ATTACKED,
+        OVERRIDDEN,
+        WITH_EXTRAS,
+        WITH_HISTORY,
+        WITH_INCIDENT,
+        WITH_CHECKS,
+    ];
+
+    proptest! {
+        /// A damaged row is refused, or can be shown and stored again, without a panic.
+        #[test]
+        fn rows(seed in select(ROWS), edits in vec((any::<Index>(), 0..3_usize, vec(any::<u8>(), 0..3)), 1..4)) {
+            let mut bytes = seed.to_vec();
+            for (at, removed, added) in edits {
+                let at = at.index(bytes.len() + 1);
+                bytes.splice(at..(at + removed).min(bytes.len()), added);
+            }
+            _ = (Object::<SiteAttack>::timer_ms(&bytes), view::is_unusual::<SiteAttack>(&bytes));
+            drop((StoredObject::decode(&bytes), view::state::<SiteAttack>("o", &bytes)));
+            if let Ok(object) = Object::<SiteAttack>::decode(&bytes) {
+                prop_assert!(Object::<SiteAttack>::decode(&row(&object)).is_ok());
+            }
+        }
+    }
+}

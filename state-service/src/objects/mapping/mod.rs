@@ -208,4 +208,6 @@ impl Mappings {
 }
 
 #[cfg(test)]
+mod fuzz;
+#[cfg(test)]
 mod tests;

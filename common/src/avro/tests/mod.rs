@@ -1,5 +1,7 @@
 //! Tests decoding of data that were written with other versions of a schema, and of invalid data.
 
+mod fuzz;
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -9,7 +11,7 @@ use crate::schema::{
     SiteAttackReportRead, SiteAttackVerdict,
 };
 
-pub(super) fn report() -> SiteAttackReport {
+fn report() -> SiteAttackReport {
     SiteAttackReport {
         object_id: "shop.example.com".into(),
         agent_id: "waf-1".into(),
@@ -23,7 +25,7 @@ pub(super) fn report() -> SiteAttackReport {
 }
 
 /// Returns the report schema with its fields changed by `change`. Its id is 2.
-pub(super) fn other_version(change: impl FnOnce(&mut Vec<Value>)) -> Schema {
+fn other_version(change: impl FnOnce(&mut Vec<Value>)) -> Schema {
     let mut schema: Value = serde_json::from_str(SITE_ATTACK_REPORT).unwrap();
     change(schema["fields"].as_array_mut().unwrap());
     Schema::parse(2, &schema.to_string()).unwrap()
@@ -58,7 +60,7 @@ fn written(schema: &Schema, value: &Value) -> Vec<u8> {
         .unwrap()
 }
 
-pub(super) fn decoder() -> Decoder<SiteAttackReport> {
+fn decoder() -> Decoder<SiteAttackReport> {
     Decoder::new(SITE_ATTACK_REPORT).unwrap()
 }
 
@@ -403,7 +405,7 @@ fn a_report_can_be_read_without_copying_its_texts() {
 }
 
 /// The datum of [`report`] in the project's schema.
-pub(super) fn plain_datum() -> Vec<u8> {
+fn plain_datum() -> Vec<u8> {
     written(&other_version(|_| ()), &json!(report()))
 }
 

@@ -3,13 +3,8 @@
 use std::{io::Read as _, sync::LazyLock};
 
 use proptest::{collection::vec, prelude::*, sample::Index};
-use serde_json::json;
 
-use super::{
-    tests::{decoder, other_version, plain_datum, report},
-    *,
-};
-use crate::schema::{SiteAttackReport, SiteAttackReportRead};
+use super::*;
 
 /// One of `seeds`, in which some ranges are replaced by random bytes.
 fn damaged(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = (usize, Vec<u8>)> {

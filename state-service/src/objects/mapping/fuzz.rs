@@ -1,0 +1,104 @@
+//! Fuzz tests: any body and any damaged mapping give reports or errors, without a panic.
+
+use std::sync::LazyLock;
+
+use common::schema::{SITE_ATTACK_REPORT, SiteAttackVerdict};
+use proptest::{
+    collection::vec,
+    prelude::*,
+    sample::{Index, select},
+};
+use serde_json::json;
+
+use super::*;
+
+static MAPPINGS: LazyLock<Mappings> =
+    LazyLock::new(|| Mappings::read::<SiteAttackVerdict>(&[], SITE_ATTACK_REPORT).unwrap());
+
+/// A body with the fields that the shipped mappings look at.
+fn body() -> Value {
+    let mut item = json!({
+        "status": "firing", "labels": {"agent": "a", "alertname": "Failed", "instance": "shop"},
+        "annotations": {"summary": "down", "requests_per_second": "5"},
+        "startsAt": "2026-01-31T11:50:00Z", "endsAt": "2026-01-31T12:04:00Z",
+        "heartbeat": {"status": 0, "important": true, "time": "2026-01-31 11:59:58.000", "msg": "timeout"},
+        "monitor": {"id": 4, "type": "port", "hostname": "db", "port": 5432},
+        "machine_id": "m", "scenario": "scan", "source": {"value": "192.0.2.1"}, "decisions": [{"duration": "4h"}],
+    });
+    item["alerts"] = json!([item]);
+    item["truncatedAlerts"] = json!(0);
+    item
+}
+
+/// The JSON pointer of `value`, which is at `path`, and those of all values in it.
+fn pointers(path: String, value: &Value) -> Vec<String> {
+    let fields = value.as_object().into_iter().flatten();
+    let fields = fields.map(|(name, value)| (name.clone(), value));
+    let items = value.as_array().into_iter().flatten().enumerate();
+    let inner = fields.chain(items.map(|(index, value)| (index.to_string(), value)));
+    let inner = inner.flat_map(|(name, value)| pointers(format!("{path}/{name}"), value));
+    inner.chain([path.clone()]).collect()
+}
+
+fn values() -> impl Strategy<Value = Value> {
+    let leaf = prop_oneof![
+        select(vec![
+            json!(null),
+            json!(true),
+            json!({}),
+            json!(i64::MIN),
+            json!(i64::MAX),
+            json!(u64::MAX)
+        ]),
+        select(
+            &[
+                "0001-01-01T00:00:00Z",
+                "9999-12-30T00:00:00Z",
+                "9999999999999h",
+                "-4h",
+                "https://a:b@"
+            ][..]
+        )
+        .prop_map(Value::from),
+        any::<f64>().prop_map(Value::from),
+        (any::<i64>(), 0..64_u32).prop_map(|(number, shift)| Value::from(number >> shift)),
+        (vec(any::<char>(), 0..8), select(&[1, 400][..]))
+            .prop_map(|(text, times)| String::from_iter(text).repeat(times).into()),
+    ];
+    leaf.prop_recursive(1, 3, 3, |inner| vec(inner, 0..3).prop_map(Value::from))
+}
+
+fn apply(mapping: &Mapping, body: &Value) {
+    let request = HookRequest {
+        given: &HookOptions::default(),
+        login: Some("agent"),
+        scenario: "site-attack",
+        arrived_ms: 1_769_860_800_000,
+    };
+    drop(MAPPINGS.reports(mapping, body, &request, 100));
+}
+
+proptest! {
+    #[test]
+    fn bodies(edits in vec((select(pointers(String::new(), &body())), values()), 1..4)) {
+        let mut body = body();
+        for (pointer, value) in edits {
+            if let Some(place) = body.pointer_mut(&pointer) {
+                *place = value;
+            }
+        }
+        MAPPINGS.by_name.values().for_each(|mapping| apply(mapping, &body));
+    }
+
+    #[test]
+    fn files((_, text) in select(&SHIPPED[..]), edits in vec((any::<Index>(), 0..3_usize, vec(0..128_u8, 0..3)), 1..3)) {
+        let mut bytes = text.as_bytes().to_vec();
+        for (at, removed, added) in edits {
+            let at = at.index(bytes.len() + 1);
+            bytes.splice(at..(at + removed).min(bytes.len()), added);
+        }
+        if let Ok(mapping) = MAPPINGS.parse(&String::from_utf8_lossy(&bytes)) {
+            apply(&mapping, &body());
+        }
+    }
+}
