@@ -7,15 +7,11 @@
 # Built in steps that change at different speeds, so that an edited source file rebuilds our crates only:
 # RocksDB and librdkafka, all other dependencies, our crates.
 
-# The workspace without its code: every manifest, and an empty program or library where cargo expects one. Later steps
-# are cached by what comes out of this one, which is the same until a manifest changes.
+# The workspace without its code. Later steps are cached by what comes out of this one, which is the same until a manifest
+# changes.
 FROM rust:1.95-bookworm AS skeleton
-WORKDIR /src
 COPY . /whole
-RUN cd /whole \
- && cp --parents Cargo.lock $(find . -name Cargo.toml) /src \
- && find . \( -path '*/src/lib.rs' -o -path '*/src/main.rs' -o -path '*/src/bin/*.rs' -o -path '*/benches/*.rs' \) \
-  | while read -r file; do mkdir -p "/src/${file%/*}" && echo 'fn main() {}' > "/src/$file"; done
+RUN /whole/scripts/skeleton.sh /src
 
 FROM rust:1.95-bookworm AS libraries
 ARG PROFILE=first-look

@@ -153,6 +153,15 @@ try_new_scenario() { # a scenario from the template must work unchanged, in this
     remove_tried_scenario
 }
 
+try_skeleton() { # the Dockerfile begins with it
+  local folder status=0
+  folder=$(mktemp -d)
+  scripts/skeleton.sh "$folder" &&
+    cargo metadata --no-deps --locked --format-version 1 --manifest-path "$folder/Cargo.toml" >/dev/null || status=$?
+  rm -rf "$folder"
+  return "$status"
+}
+
 # Compile our crates as quickly as possible: a panic still says its place.
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 # Clippy compiles here, instead of rustc. With `cargo clippy`, all dependencies would be compiled a second time.
@@ -161,6 +170,7 @@ export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
 stage "format" cargo fmt --all --check
 stage "lints of JavaScript, Python and shell" scripts/lint/run.sh
 stage "the modules of the page" node --test state-service/tests/page/*.test.js
+stage "the workspace without its code" try_skeleton
 stage "lints and build" cargo build --locked --workspace --all-targets
 stage "unit, property and golden tests" cargo test --locked --workspace --lib --bins "${without_servers[@]}"
 stage "Prometheus and Alertmanager for some tests" install_monitors
