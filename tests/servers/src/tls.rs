@@ -53,7 +53,10 @@ type Key = PKey<Private>;
 /// Creates the server's certificate chain, its private key and the certificate of the authority, each as PEM.
 fn signed() -> Result<(Vec<u8>, Vec<u8>, String)> {
     let ca_key = key()?;
-    let ca_name = name("test-servers: authority of one run")?;
+    // Of two trusted authorities with the same name, OpenSSL tries only one.
+    let mut number = BigNum::new()?;
+    number.rand(64, MsbOption::MAYBE_ZERO, false)?;
+    let ca_name = name(&format!("test-servers: authority {number}"))?;
     let mut ca = builder(&ca_name, &ca_name, &ca_key)?;
     ca.append_extension(BasicConstraints::new().critical().ca().build()?)?;
     ca.append_extension(
