@@ -77,7 +77,7 @@ fn scenario_operations<S: Scenario>() -> Vec<Operation<ScenarioApp<S>>> {
         Operation::new(M::POST, "/v1/hooks/{tool}", reports::hook::<S>, "Turn the webhook of a tool into reports")
             .receives().query::<HookOptions>().body::<serde_json::Value>(),
         Operation::new(M::POST, "/api/v2/alerts", reports::alerts::<S>, "Turn the alerts of Prometheus into reports")
-            .answers::<reports::Received>().query::<HookOptions>().body::<Vec<serde_json::Value>>(),
+            .lists_refused().query::<HookOptions>().body::<Vec<serde_json::Value>>(),
         Operation::new(M::GET, "/v1/objects/{id}/history", objects::history::<S>, "Read the last transitions")
             .query::<ReadOptions>().answers::<History>(),
         Operation::new(M::GET, "/v1/objects/{id}/votes-needed", objects::votes_needed::<S>, "Count the further votes that each verdict needs")

@@ -87,6 +87,8 @@ pub(super) struct OperationDoc {
     /// Does the operation answer 202 unless it waits?
     is_write: bool,
     has_if_match: bool,
+    /// Can an error have the list `refused` instead of problem details?
+    lists_refused: bool,
 }
 
 impl<A: Send + Sync + 'static> Operation<A> {
@@ -109,6 +111,7 @@ impl<A: Send + Sync + 'static> Operation<A> {
             formats: &[JSON],
             is_write: false,
             has_if_match: false,
+            lists_refused: false,
         };
         Self {
             handler: on(filter, handler),
@@ -165,9 +168,15 @@ impl<A: Send + Sync + 'static> Operation<A> {
         self.query::<WriteOptions>().answers::<Written>()
     }
 
-    /// The operation writes reports, and says which ones it has refused.
+    /// The operation writes reports, and answers 202 with those that it has refused.
     pub(crate) fn receives(mut self) -> Self {
         self.doc.is_write = true;
+        self.lists_refused()
+    }
+
+    /// The answer says which reports were refused, also if its status is an error.
+    pub(crate) fn lists_refused(mut self) -> Self {
+        self.doc.lists_refused = true;
         self.answers::<Received>()
     }
 
@@ -276,6 +285,15 @@ impl OperationDoc {
                 "The `ETag` or the version that the state must still have.",
             );
             responses["412"] = problem.clone();
+        }
+        if self.lists_refused {
+            let mut content = content;
+            content["application/problem+json"] =
+                json!({"schema": {"$ref": "#/components/schemas/Problem"}});
+            let text = "An error. If it is about single reports, the list `refused` has them.";
+            for status in ["403", "413", "422", "503"] {
+                responses[status] = json!({"description": text, "content": content});
+            }
         }
         responses["default"] = problem;
         let words = self
