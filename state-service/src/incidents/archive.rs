@@ -1,27 +1,40 @@
-//! Reads the incidents topic. Kafka is the archive: each request reads the topic from the time that it asks for.
+//! Reads the incidents topic. Kafka is the archive: each request reads the parts of the topic that the [`ArchiveIndex`]
+//! names. One thread follows the topic and keeps the index current.
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::RangeInclusive,
+    sync::{Arc, Once},
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, bail, ensure};
 use common::{
     avro::registry::Registry,
     kafka::{
-        reader::{ReadEvent, TopicReader},
+        reader::{Positions, ReadEvent, TopicReader},
         record::{self, TopicRecord, ValueDecoder},
     },
-    schema::{INCIDENT_EVENT, INCIDENT_MESSAGE, IncidentEvent, IncidentMessage},
+    schema::{
+        INCIDENT_EVENT, INCIDENT_MESSAGE, IncidentEvent, IncidentMessage, incident::began_ms,
+    },
 };
+use parking_lot::RwLock;
 use rdkafka::ClientConfig;
 use tokio::{runtime::Handle, sync::Semaphore};
 
+use super::index::ArchiveIndex;
+
 /// Maximum number of requests that read the topic at the same time. Each has a consumer of its own.
 const MAX_READERS: usize = 4;
-/// A request must have read the topic to its end within this time.
+/// A request must have read its records within this time.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// The reading begins this much earlier than asked, in ms. The times of records come from the clocks of several machines.
 const CLOCK_MARGIN_MS: i64 = 60_000;
 /// Maximum size of a consumer's queue, in bytes.
-const QUEUE_BYTES: usize = 2 << 20;
+const QUEUE_BYTES: usize = 1 << 20;
+/// How long the index's thread waits for a record, and before it connects again.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A record of the incidents topic.
 #[derive(Debug)]
@@ -39,6 +52,9 @@ pub(crate) struct IncidentArchive {
     events: ValueDecoder<IncidentEvent>,
     messages: ValueDecoder<IncidentMessage>,
     readers: Semaphore,
+    index: Arc<RwLock<ArchiveIndex>>,
+    /// The first request starts the thread that builds the index.
+    indexing: Once,
 }
 
 impl IncidentArchive {
@@ -49,59 +65,81 @@ impl IncidentArchive {
         registry: &Registry,
     ) -> anyhow::Result<Self> {
         engine::runtime::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
-        // At the end of a topic, the broker waits this long before it answers a fetch. Only that answer reports the end.
-        settings.set("fetch.wait.max.ms", "10");
         Ok(Self {
             settings,
             topic,
             events: ValueDecoder::new(INCIDENT_EVENT, registry.clone())?,
             messages: ValueDecoder::new(INCIDENT_MESSAGE, registry.clone())?,
             readers: Semaphore::new(MAX_READERS),
+            index: Arc::default(),
+            indexing: Once::new(),
         })
     }
 
-    /// Passes all records from `since_ms` on to `found`, and some earlier ones. With an `id`, passes only the records of
-    /// that incident.
+    /// Lets `read` read the records from `since_ms` on, and some earlier ones. It runs where it may block.
     ///
     /// # Errors
-    /// Kafka or the schema registry does not answer, or the topic cannot be read in time.
-    pub(crate) async fn read(
+    /// Kafka does not answer, or `read` fails.
+    pub(super) async fn open<T>(
         &self,
         since_ms: i64,
-        id: Option<&str>,
-        mut found: impl FnMut(ArchiveEntry),
-    ) -> anyhow::Result<()> {
+        read: impl FnOnce(&mut ArchiveReader<'_>) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        self.indexing.call_once(|| self.start_indexing());
         let turn = tokio::time::timeout(READ_TIMEOUT, self.readers.acquire()).await;
         let _turn = turn.context("too many requests read the archive")?;
         let deadline = Instant::now() + READ_TIMEOUT;
         // Kafka gives negative times other meanings.
         let since_ms = since_ms.saturating_sub(CLOCK_MARGIN_MS).max(0);
+        let mut settings = self.settings.clone();
+        // At the end of a topic, the broker waits this long before it answers a fetch. Only that answer reports the end.
+        settings.set("fetch.wait.max.ms", "10");
         tokio::task::block_in_place(|| {
-            let (mut topic, _) = TopicReader::open_since(&self.settings, &self.topic, since_ms)?;
-            while !topic.has_caught_up() {
-                ensure!(
-                    Instant::now() < deadline,
-                    "topic {} was not read to its end within {READ_TIMEOUT:?}; ask for a shorter time",
-                    self.topic
-                );
-                if let ReadEvent::Record(record) = topic.next(Duration::from_millis(100))
-                    && id.is_none_or(|id| record.key.as_deref() == Some(id.as_bytes()))
-                    && let Some(entry) = Handle::current().block_on(self.decode(&record))?
+            let (topic, from) = TopicReader::open_since(&settings, &self.topic, since_ms)?;
+            let mut reader = ArchiveReader {
+                archive: self,
+                topic,
+                from,
+                deadline,
+            };
+            let result = read(&mut reader);
+            // Closing a consumer takes up to 0.1 s.
+            let topic = reader.topic;
+            tokio::task::spawn_blocking(move || drop(topic));
+            result
+        })
+    }
+
+    /// Starts a thread that adds the key of each record to the index, until the archive is dropped.
+    fn start_indexing(&self) {
+        let (settings, topic) = (self.settings.clone(), self.topic.clone());
+        let index = Arc::downgrade(&self.index);
+        let follow = move || {
+            let mut reader = None;
+            while let Some(index) = index.upgrade() {
+                let Some(reader) = &mut reader else {
+                    // Requests get the same error, and report it.
+                    reader = TopicReader::open(&settings, &topic, &Positions::new()).ok();
+                    if reader.is_none() {
+                        thread::sleep(FOLLOW_INTERVAL);
+                    }
+                    continue;
+                };
+                if let ReadEvent::Record(record) = reader.next(FOLLOW_INTERVAL)
+                    && let Some(began_ms) = incident_id(&record).and_then(began_ms)
                 {
-                    found(entry);
+                    index.write().add(record.partition, record.offset, began_ms);
                 }
             }
-            // Closing a consumer takes up to 0.1 s.
-            tokio::task::spawn_blocking(move || drop(topic));
-            Ok(())
-        })
+        };
+        let thread = thread::Builder::new().name("archive-index".into());
+        if let Err(error) = thread.spawn(follow) {
+            tracing::error!(%error, "cannot start the thread that indexes incidents");
+        }
     }
 
     /// Returns `None` for a record that is neither an event nor a message. Later releases may write other records.
     async fn decode(&self, record: &TopicRecord) -> anyhow::Result<Option<ArchiveEntry>> {
-        if record.key.as_deref() == Some(super::rules::KEY.as_bytes()) {
-            return Ok(None);
-        }
         let value = record.value.as_deref().unwrap_or_default();
         let read = match self.events.read(value).await {
             Err(record::DecodeError::Undecodable("unexpected-type", _)) => {
@@ -126,4 +164,65 @@ impl IncidentArchive {
             }
         }
     }
+}
+
+/// The consumer of one request.
+pub(super) struct ArchiveReader<'a> {
+    archive: &'a IncidentArchive,
+    topic: TopicReader,
+    /// Earlier records are too old for the request.
+    from: Positions,
+    deadline: Instant,
+}
+
+impl ArchiveReader<'_> {
+    /// Divides the time up to `until_ms` into growing spans, the newest first.
+    pub(super) fn spans(&self, until_ms: i64) -> Vec<RangeInclusive<i64>> {
+        self.archive.index.read().spans(&self.from, until_ms)
+    }
+
+    /// Passes the records of the incidents that began in `span` to `found`, if their id `is_wanted`.
+    ///
+    /// # Errors
+    /// The schema registry does not answer, or the records cannot be read in time.
+    pub(super) fn read(
+        &mut self,
+        span: &RangeInclusive<i64>,
+        is_wanted: impl Fn(&str) -> bool,
+        mut found: impl FnMut(ArchiveEntry),
+    ) -> anyhow::Result<()> {
+        let is_wanted =
+            |id: &str| began_ms(id).is_some_and(|ms| span.contains(&ms)) && is_wanted(id);
+        for (&partition, &from) in &self.from {
+            let ranges = self.archive.index.read().offsets(partition, from, span);
+            for offsets in ranges {
+                self.topic.start([(partition, offsets.clone())])?;
+                loop {
+                    ensure!(
+                        Instant::now() < self.deadline,
+                        "topic {} was not read within {READ_TIMEOUT:?}; ask for a shorter time",
+                        self.archive.topic
+                    );
+                    let record = match self.topic.next(Duration::from_millis(100)) {
+                        ReadEvent::Record(record) if record.offset < offsets.end => record,
+                        ReadEvent::Record(_) | ReadEvent::End(_) => break,
+                        ReadEvent::Nothing => continue,
+                    };
+                    if record.offset >= offsets.start
+                        && incident_id(&record).is_some_and(is_wanted)
+                        && let Some(entry) =
+                            Handle::current().block_on(self.archive.decode(&record))?
+                    {
+                        found(entry);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The key of a record. It is the id of an incident, unless the record has the rules in force.
+fn incident_id(record: &TopicRecord) -> Option<&str> {
+    str::from_utf8(record.key.as_deref()?).ok()
 }

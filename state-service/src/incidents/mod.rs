@@ -9,12 +9,13 @@ use engine::scenario::general::Scenario;
 use crate::objects::{ObjectError, ObjectService, list::ListQuery};
 
 pub(crate) mod archive;
+mod index;
 mod markdown;
 pub(crate) mod rules;
 pub(crate) mod selection;
 mod timeline;
 
-use archive::{ArchiveEntry, IncidentArchive};
+use archive::{ArchiveEntry, ArchiveReader, IncidentArchive};
 use selection::{IncidentPage, IncidentQuery, IncidentStatus, ListedIncident};
 use timeline::Timeline;
 
@@ -45,19 +46,29 @@ impl<S: Scenario> IncidentService<S> {
         selection: IncidentQuery,
         now_ms: i64,
     ) -> Result<IncidentPage, IncidentError> {
-        let open = match &selection.object_id {
-            Some(id) => Vec::from_iter(self.open_of(id).await?),
-            None => self.all_open().await?,
-        };
         let (since_ms, status) = (selection.since_ms, selection.status);
-        let mut collector = selection.begin(open, now_ms);
+        let after_ms = selection.after.as_ref().map(|(began_ms, _)| *began_ms);
+        let until_ms = after_ms.into_iter().chain(selection.until_ms).min();
+        let object_id = selection.object_id.clone();
+        let mut collector = selection.begin(now_ms);
+        self.visit_open(object_id.as_deref(), |open| collector.add_open(open))
+            .await?;
         if status != Some(IncidentStatus::Open) {
-            let read = |entry| {
-                if let ArchiveEntry::Event(event) = entry {
-                    collector.read(*event);
+            let read = |archive: &mut ArchiveReader<'_>| {
+                for span in archive.spans(until_ms.unwrap_or(i64::MAX)) {
+                    let collect = |entry| {
+                        if let ArchiveEntry::Event(event) = entry {
+                            collector.read(*event);
+                        }
+                    };
+                    archive.read(&span, |_| true, collect)?;
+                    if collector.has_read_since(*span.start()) {
+                        break;
+                    }
                 }
+                Ok(())
             };
-            self.archive()?.read(since_ms, None, read).await?;
+            self.archive()?.open(since_ms, read).await?;
         }
         Ok(collector.finish())
     }
@@ -66,26 +77,34 @@ impl<S: Scenario> IncidentService<S> {
     pub(crate) async fn timeline(&self, id: &str) -> Result<Timeline, IncidentError> {
         let unknown = || IncidentError::Unknown(id.to_owned());
         let began_ms = began_ms(id).ok_or_else(unknown)?;
-        let archive = self.archive()?;
         let read = async || {
             let mut entries = Vec::new();
-            let read = archive.read(began_ms, Some(id), |entry| entries.push(entry));
-            read.await.map(|()| entries)
+            if let Ok(archive) = &self.archive {
+                let (span, found) = (began_ms..=began_ms, |entry| entries.push(entry));
+                let read = archive.open(began_ms, |it| it.read(&span, |key| key == id, found));
+                read.await?;
+            }
+            anyhow::Ok(entries)
         };
         let (mut entries, mut open) = (read().await?, None);
         if !Timeline::has_end(&entries) {
-            let found = self
-                .open_of(Timeline::object_id(&entries).ok_or_else(unknown)?)
-                .await?;
-            open = found
-                .map(|found| found.incident)
-                .filter(|found| found.id == id);
-            if open.is_none() {
+            // Without a record, the object is unknown: the id has only its hash.
+            let object_id = Timeline::object_id(&entries);
+            self.visit_open(object_id, |found| {
+                if found.incident.id == id {
+                    open = Some(found);
+                }
+            })
+            .await?;
+            match &open {
+                Some(open) if object_id.is_none() => entries.extend(Timeline::records_of(open)),
+                Some(_) => {}
                 // The incident may have ended just now.
-                entries = read().await?;
+                None => entries = read().await?,
             }
         }
-        Timeline::of(entries, open).ok_or_else(unknown)
+        let timeline = Timeline::of(entries, open.map(|open| open.incident));
+        timeline.ok_or_else(|| self.archive().err().unwrap_or_else(unknown))
     }
 
     fn archive(&self) -> Result<&IncidentArchive, IncidentError> {
@@ -94,28 +113,28 @@ impl<S: Scenario> IncidentService<S> {
             .map_err(|why| IncidentError::NoArchive(why.clone()))
     }
 
-    /// The open incident of an object.
-    async fn open_of(&self, object_id: &str) -> Result<Option<ListedIncident>, ObjectError> {
-        Ok(self
-            .objects
-            .current_state(object_id)
-            .await?
-            .and_then(listed))
-    }
-
-    /// The open incidents of all objects.
-    async fn all_open(&self) -> Result<Vec<ListedIncident>, ObjectError> {
+    /// Passes the open incident of an object to `visit`; without an object, those of all objects.
+    async fn visit_open(
+        &self,
+        object_id: Option<&str>,
+        mut visit: impl FnMut(ListedIncident),
+    ) -> Result<(), ObjectError> {
+        if let Some(id) = object_id {
+            let state = self.objects.current_state(id).await?;
+            state.and_then(listed).into_iter().for_each(visit);
+            return Ok(());
+        }
         let mut query = ListQuery {
             with_incident: true,
             ..ListQuery::default()
         };
-        let mut open = Vec::new();
         loop {
             let page = self.objects.list(&query).await?;
-            open.extend(page.objects.into_iter().filter_map(listed));
+            let open = page.objects.into_iter().filter_map(listed);
+            open.for_each(&mut visit);
             query.after = page.next;
             if query.after.is_none() {
-                return Ok(open);
+                return Ok(());
             }
         }
     }

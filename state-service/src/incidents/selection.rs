@@ -1,9 +1,10 @@
 //! Makes a page of incidents from the open ones and the records of the archive. This code is pure.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use common::schema::{Event, Incident, IncidentEvent, Phase};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::objects::list::VerdictFilter;
 
@@ -85,27 +86,26 @@ impl IncidentQuery {
                 .is_none_or(|status| (status == IncidentStatus::Over) == is_over)
     }
 
-    /// Begins a page. `open` are all incidents that were open at `listed_ms`.
-    pub(crate) fn begin(self, open: Vec<ListedIncident>, listed_ms: i64) -> PageCollector {
-        let open = open.into_iter().map(|one| (one.incident.id.clone(), one));
+    /// Begins a page. `listed_ms` is the time at which the open incidents are listed.
+    pub(crate) fn begin(self, listed_ms: i64) -> PageCollector {
         PageCollector {
             selection: self,
             listed_ms,
-            open: open.collect(),
+            open: HashSet::new(),
             without_end: HashMap::new(),
             found: BTreeMap::new(),
         }
     }
 }
 
-/// Collects a page while the archive is read. It holds one page, and the incidents that were open at the same time.
+/// Collects a page: first from the open incidents, then from the archive.
 pub(crate) struct PageCollector {
     selection: IncidentQuery,
     listed_ms: i64,
-    /// By the id of the incident.
-    open: HashMap<String, ListedIncident>,
-    /// The last record of each incident whose end has not been read yet, by its id.
-    without_end: HashMap<String, IncidentEvent>,
+    /// The hashes of the ids of all open incidents.
+    open: HashSet<u64>,
+    /// The selected incidents whose end has not been read yet, as their last record has them, by their id.
+    without_end: HashMap<String, ListedIncident>,
     /// The newest incidents so far: one more than fits on the page.
     found: BTreeMap<SortKey, ListedIncident>,
 }
@@ -120,16 +120,42 @@ pub(crate) struct IncidentPage {
 }
 
 impl PageCollector {
+    /// Takes an open incident.
+    pub(crate) fn add_open(&mut self, listed: ListedIncident) {
+        self.open.insert(xxh3_64(listed.incident.id.as_bytes()));
+        self.add(listed);
+    }
+
     /// Takes the next record of the archive.
     pub(crate) fn read(&mut self, event: IncidentEvent) {
-        let id = &event.incident.id;
+        let id = event.incident.id.clone();
+        self.without_end.remove(&id);
         if matches!(event.event, Event::Over | Event::Deleted) {
-            self.without_end.remove(id);
-            self.open.remove(id);
+            self.found.remove(&(event.incident.began_ms, id));
             self.add(ListedIncident::over(event));
-        } else if !self.open.contains_key(id) {
-            self.without_end.insert(id.clone(), event);
+        } else if !self.open.contains(&xxh3_64(id.as_bytes())) {
+            let listed = if event.at_ms >= self.listed_ms - JUST_BEGUN_MS {
+                ListedIncident {
+                    object_id: event.object_id,
+                    incident: event.incident,
+                }
+            } else {
+                ListedIncident::over(event)
+            };
+            if self.selection.has(&listed) {
+                self.without_end.insert(id, listed);
+            }
         }
+    }
+
+    /// Call this after all records of the incidents that began at `began_ms` or later. Returns `true` if the page is
+    /// complete, so that earlier incidents need not be read.
+    pub(crate) fn has_read_since(&mut self, began_ms: i64) -> bool {
+        for listed in std::mem::take(&mut self.without_end).into_values() {
+            self.add(listed);
+        }
+        let oldest = self.found.keys().next();
+        self.found.len() > self.selection.limit && oldest.is_some_and(|(ms, _)| *ms >= began_ms)
     }
 
     fn add(&mut self, listed: ListedIncident) {
@@ -144,19 +170,7 @@ impl PageCollector {
 
     /// Ends the page after the last record.
     pub(crate) fn finish(mut self) -> IncidentPage {
-        for event in std::mem::take(&mut self.without_end).into_values() {
-            self.add(if event.at_ms >= self.listed_ms - JUST_BEGUN_MS {
-                ListedIncident {
-                    object_id: event.object_id,
-                    incident: event.incident,
-                }
-            } else {
-                ListedIncident::over(event)
-            });
-        }
-        for listed in std::mem::take(&mut self.open).into_values() {
-            self.add(listed);
-        }
+        self.has_read_since(i64::MIN);
         let mut incidents: Vec<ListedIncident> = self.found.into_values().rev().collect();
         let has_more = incidents.len() > self.selection.limit;
         incidents.truncate(self.selection.limit);

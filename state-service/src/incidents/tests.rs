@@ -50,7 +50,8 @@ fn page(selection: IncidentQuery) -> (String, Option<String>) {
         }
     }
     records.sort_by_key(|record| record.at_ms);
-    let mut collector = selection.begin(open, listed_ms);
+    let mut collector = selection.begin(listed_ms);
+    open.into_iter().for_each(|open| collector.add_open(open));
     records
         .into_iter()
         .for_each(|record| collector.read(record));

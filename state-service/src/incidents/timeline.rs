@@ -1,6 +1,6 @@
 //! The timeline of one incident: all that happened, in the order of time. This code is pure.
 
-use common::schema::{Event, Incident, Phase};
+use common::schema::{Event, Incident, IncidentEvent, Phase};
 use serde::Serialize;
 
 use super::{archive::ArchiveEntry, selection::ListedIncident};
@@ -10,7 +10,7 @@ use super::{archive::ArchiveEntry, selection::ListedIncident};
 pub(crate) struct Timeline {
     #[serde(flatten)]
     pub(super) listed: ListedIncident,
-    /// TimelineEvent happened, the oldest first.
+    /// What happened, the oldest first.
     #[serde(rename = "story")]
     pub(super) steps: Vec<TimelineEntry>,
 }
@@ -72,6 +72,23 @@ impl Timeline {
         entries.iter().any(is_end)
     }
 
+    /// The records of an open incident, as far as its object knows them. They replace those that the archive has lost.
+    pub(crate) fn records_of(open: &ListedIncident) -> impl Iterator<Item = ArchiveEntry> {
+        let began = (Event::Began, open.incident.began_ms, None);
+        let taken = open.incident.taken.as_ref();
+        let taken = taken.map(|by| (Event::Taken, by.at_ms, by.operator.clone()));
+        let events = [began].into_iter().chain(taken);
+        events.map(|(event, at_ms, operator)| {
+            ArchiveEntry::Event(Box::new(IncidentEvent {
+                object_id: open.object_id.clone(),
+                event,
+                at_ms,
+                operator,
+                incident: open.incident.clone(),
+            }))
+        })
+    }
+
     /// Builds the timeline from the records of an incident. `open` is the incident as its object has it now, if it is still
     /// open. Returns `None` if the state service has written none of the records.
     pub(crate) fn of(entries: Vec<ArchiveEntry>, open: Option<Incident>) -> Option<Self> {
@@ -111,7 +128,7 @@ impl Timeline {
     }
 }
 
-/// TimelineEvent the incident itself knows, with the times.
+/// What the incident itself knows, with the times.
 fn steps_in(incident: &Incident) -> Vec<(i64, TimelineEvent)> {
     let mut steps = Vec::new();
     if let Some(first) = &incident.first_report {

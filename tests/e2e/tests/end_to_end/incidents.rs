@@ -253,6 +253,15 @@ async fn any_instance_tells_an_incident_that_has_outlived_its_owner() -> Result<
         let now = incidents(&api, "since=0s").await?;
         ensure!(now.len() == 1 && now[0].object_id == OTHER, "{now:?}");
         ensure!(api.list("?incident=open").await?.objects.len() == 1);
+        // It has its timeline even when the archive no longer has its records.
+        let path = format!("/v1/objects/{OTHER}/acknowledgement?wait=10s");
+        api.request(Method::PUT, &path, Some(&json!({"operator": "bob"})))
+            .await?;
+        let path = format!("/v1/incidents/{}", now[0].incident.id);
+        let story = get(&api, &path).await?;
+        topics.empty(&topics.names().incidents).await?;
+        let later = get(&api, &path).await?;
+        ensure!(later == story, "{later}, {story}");
         for (path, expected) in [
             ("?since=soon", 400),
             ("?until=2d", 400),
