@@ -95,9 +95,9 @@ impl<C: Sync> FromRequestParts<C> for GatherScope {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &C) -> ApiResult<Self> {
-        if !parts.headers.contains_key(HOP) {
+        let Some(version) = parts.headers.get(HOP) else {
             return Ok(Self::Cluster);
-        }
+        };
         let partitions = parts.headers.get(PARTITIONS).map(|listed| {
             let listed = listed.to_str().unwrap_or_default();
             let partitions: Result<_, _> = listed.split(',').map(str::parse).collect();
@@ -105,7 +105,10 @@ impl<C: Sync> FromRequestParts<C> for GatherScope {
                 Problem::bad_request(format!("{PARTITIONS}: {listed:?} are no partitions"))
             })
         });
-        partitions.transpose().map(Self::Forwarded)
+        Ok(Self::Forwarded {
+            partitions: partitions.transpose()?,
+            takes_short_pages: version != "1",
+        })
     }
 }
 

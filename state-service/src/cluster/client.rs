@@ -10,6 +10,8 @@ use tokio::sync::Mutex;
 /// Header of a request that another instance has forwarded. The receiver answers it itself or refuses it, but never
 /// forwards it.
 pub(crate) const HOP: HeaderName = HeaderName::from_static("x-shared-state-hop");
+/// The value of [`HOP`]. Earlier releases send 1, and would take a short page for the last one, although it has `next`.
+const HOP_VERSION: HeaderValue = HeaderValue::from_static("2");
 /// Header of a request that a stopping instance has passed on. If the receiver is stopping too, its answer also has this
 /// header.
 pub(crate) const HANDED_OVER: HeaderName = HeaderName::from_static("x-shared-state-handed-over");
@@ -64,7 +66,7 @@ impl PeerClient {
         url: String,
     ) -> reqwest::Result<reqwest::RequestBuilder> {
         let request = self.request(method, url).await?;
-        Ok(request.header(HOP, HeaderValue::from_static("1")))
+        Ok(request.header(HOP, HOP_VERSION))
     }
 
     /// The current client. Creates a new one if the access file names another authority.

@@ -20,9 +20,13 @@ pub(crate) enum GatherScope {
     /// The request is from a client, and reads all partitions.
     #[default]
     Cluster,
-    /// Another instance has forwarded the request, and expects these partitions here. Instances of release 0.1 name none,
-    /// and get all partitions of this instance.
-    Forwarded(Option<BTreeSet<u32>>),
+    /// Another instance has forwarded the request.
+    Forwarded {
+        /// The partitions that it expects here. Instances of release 0.1 name none, and get all of this instance.
+        partitions: Option<BTreeSet<u32>>,
+        /// Does it understand a page that ends before its limit, although more objects follow?
+        takes_short_pages: bool,
+    },
 }
 
 /// What a client accepts rather than no answer.
@@ -61,7 +65,7 @@ pub(crate) async fn gather<T: DeserializeOwned>(
     };
     let deadline = Instant::now() + timeout;
     let stale = tolerance.stale;
-    if let GatherScope::Forwarded(partitions) = scope {
+    if let GatherScope::Forwarded { partitions, .. } = scope {
         let tasks = settled(cluster, partitions.as_ref(), stale, deadline).await;
         let part = read_current(cluster, tasks, stale, &read)?;
         let part =

@@ -7,10 +7,7 @@ use common::{
     schema::{Severity, State, UNDETERMINED, Verdict as _},
 };
 use engine::{
-    runtime::{
-        instance::query::LocalTask,
-        store::{IsMarked, OBJECT, row_key},
-    },
+    runtime::{instance::query::LocalTask, store::IsMarked},
     scenario::general::Scenario,
     voting::{
         object::INCIDENT_LAYOUT,
@@ -19,14 +16,16 @@ use engine::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{ObjectError, ObjectResult, ObjectService, idn};
+use super::{ObjectError, ObjectResult, ObjectService, idn, scan::PageScan};
 use crate::cluster::{
-    Cluster, ClusterError,
+    Cluster,
     gather::{GatherScope, ReadTolerance, gather},
 };
 
 /// Maximum number of objects on a page.
 pub(crate) const MAX_PAGE_SIZE: usize = 1_000;
+/// An instance adds no further object to a page when their rows have this many bytes.
+const MAX_PAGE_ROW_BYTES: usize = 1 << 20;
 
 /// Selects a page of objects. The default is the first page of all objects.
 #[derive(Debug, Clone, Default)]
@@ -76,7 +75,9 @@ impl VerdictFilter {
         let verdicts = verdicts
             .into_iter()
             .flat_map(|verdicts| verdicts.split(','));
-        let verdicts: Vec<_> = verdicts.map(str::to_owned).collect();
+        let mut verdicts: Vec<_> = verdicts.map(str::to_owned).collect();
+        verdicts.sort_unstable();
+        verdicts.dedup();
         let known: Vec<&str> = view::verdicts::<S>().collect();
         match verdicts
             .iter()
@@ -216,16 +217,15 @@ impl<S: Scenario> ObjectService<S> {
     }
 }
 
-/// Merges pages with different objects. Each has the first `limit` of them.
+/// Merges pages with different objects. A page can be shorter than `limit`, so the result ends at the lowest `next`.
 fn merge<T: ListItem>(pages: Vec<Page<T>>, limit: usize) -> Page<T> {
-    let has_more = pages.iter().any(|page| page.next.is_some());
+    let end = pages.iter().filter_map(|page| page.next.clone()).min();
     let partial = pages.iter().any(|page| page.partial);
     let reduced = pages.first().and_then(|page| page.limit);
-    let objects = pages.into_iter().flat_map(|page| page.objects).collect();
-    let mut page = first(objects, limit);
-    if has_more {
-        page.next = page.objects.last().map(|o| o.object_id().to_owned());
-    }
+    let objects = pages.into_iter().flat_map(|page| page.objects);
+    let is_in = |object: &T| end.as_deref().is_none_or(|end| object.object_id() <= end);
+    let mut page = first(objects.filter(is_in).collect(), limit);
+    page.next = page.next.or(end);
     (page.partial, page.limit) = (partial, reduced);
     page
 }
@@ -243,21 +243,33 @@ pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
         1,
         MAX_PAGE_SIZE + usize::from(query.scope != GatherScope::Cluster),
     );
-    let after = query.after.as_deref().unwrap_or_default();
+    let scan = PageScan {
+        after: query.after.as_deref().unwrap_or_default(),
+        limit,
+        max_bytes: match query.scope {
+            GatherScope::Forwarded {
+                takes_short_pages: false,
+                ..
+            } => usize::MAX,
+            _ => MAX_PAGE_ROW_BYTES,
+        },
+        index,
+        read,
+    };
     let read = |tasks: &[LocalTask]| {
+        let (objects, has_more) = scan.run(tasks.iter().map(|task| &*task.store))?;
+        let last = objects.last().filter(|_| has_more);
         Ok(Page {
-            objects: scan(tasks, after, limit, index, &read)?,
+            next: last.map(|last| last.object_id().to_owned()),
+            objects,
             names: BTreeMap::new(),
-            next: None,
             limit: None,
             partial: false,
         })
     };
     let path = format!("{}?{}", T::PATH, query.forwarded(limit));
     let found = gather(cluster, &query.scope, &path, query.tolerance, read).await?;
-    let parts = found.parts.into_iter();
-    let objects = parts.flat_map(|part: Page<T>| part.objects).collect();
-    let mut page = first(objects, limit);
+    let mut page = merge(found.parts, limit);
     page.partial = found.is_partial;
     page.limit = Some(limit).filter(|limit| *limit != asked);
     Ok(page)
@@ -281,46 +293,6 @@ fn first<T: ListItem>(mut objects: Vec<T>, limit: usize) -> Page<T> {
         limit: None,
         partial: false,
     }
-}
-
-/// Reads up to `limit` + 1 objects after the id `after` from the store of each task.
-fn scan<T>(
-    tasks: &[LocalTask],
-    after: &str,
-    limit: usize,
-    index: Option<IsMarked>,
-    read: impl Fn(&str, &[u8]) -> Result<Option<T>, String>,
-) -> Result<Vec<T>, ClusterError> {
-    let mut objects = Vec::new();
-    for task in tasks {
-        let mut found = 0;
-        let mut bad = None;
-        let visit = |key: &[u8], row: &[u8]| {
-            let id = String::from_utf8_lossy(key.get(1..).unwrap_or_default());
-            if id == after {
-                return true;
-            }
-            match read(&id, row) {
-                Ok(Some(object)) => {
-                    objects.push(object);
-                    found += 1;
-                }
-                Ok(None) => {}
-                Err(what) => bad = Some(what),
-            }
-            found <= limit && bad.is_none()
-        };
-        let from = row_key(OBJECT, after.as_bytes());
-        let scanned = match index {
-            Some(is_marked) => task.store.scan_marked(is_marked, &from, visit),
-            None => task.store.scan(&from, visit),
-        };
-        scanned.map_err(ClusterError::internal)?;
-        if let Some(what) = bad {
-            return Err(ClusterError::Internal(what));
-        }
-    }
-    Ok(objects)
 }
 
 #[cfg(test)]
@@ -350,5 +322,13 @@ mod tests {
         for (pages, next) in cases {
             assert_eq!(merged(pages), (vec!["a", "b", "c"], next), "{pages:?}");
         }
+    }
+
+    #[test]
+    fn a_short_page_ends_the_merged_one() {
+        let pages = vec![first(vec!["b", "c"], 1), first(vec!["a", "d"], 3)];
+        let page = merge(pages, 3);
+        assert_eq!(page.objects, ["a", "b"]);
+        assert_eq!(page.next.as_deref(), Some("b"));
     }
 }

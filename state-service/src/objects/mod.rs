@@ -23,6 +23,7 @@ pub(crate) mod list;
 pub(crate) mod mapping;
 pub(crate) mod read;
 pub(crate) mod report;
+mod scan;
 pub(crate) mod summary;
 pub(crate) mod writer;
 
