@@ -1,7 +1,7 @@
 //! Turns a report in JSON into a record of the reports topic. All routes check reports here, in
 //! [`ObjectService::check_report`].
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use common::{
     avro::{Encoder, wire},
@@ -125,6 +125,9 @@ impl<S: Scenario> ObjectService<S> {
                 agent: report.agent,
             });
         }
+        // Check the length first, because the canonical spelling of a long international name is expensive.
+        check_key(Some(object.as_bytes()), self.max_object_id_bytes)
+            .map_err(ObjectError::Invalid)?;
         if let Some(id) = origin
             .object
             .filter(|id| S::canonical(id) != S::canonical(object))
@@ -133,8 +136,6 @@ impl<S: Scenario> ObjectService<S> {
                 "the report is about {object:?}, not {id:?}"
             )));
         }
-        check_key(Some(object.as_bytes()), self.max_object_id_bytes)
-            .map_err(ObjectError::Invalid)?;
         check_time(agent, observed_at_ms, origin.arrived_ms, self.max_skew_ms)
             .map_err(|rejected| ObjectError::Invalid(rejected.detail))?;
         self.writer.check_size(&report.value)?;
@@ -207,11 +208,8 @@ fn read<R: DeserializeOwned>(mut fields: Value, given: &[String]) -> Result<R, S
     let report =
         serde_path_to_error::deserialize(serde_ignored::Deserializer::new(fields, &mut note));
     let report = report.map_err(|error| error.to_string())?;
-    let is_given = |path: &String| {
-        given
-            .iter()
-            .any(|name| path.split('.').next() == Some(name))
-    };
+    let given: HashSet<&str> = given.iter().map(String::as_str).collect();
+    let is_given = |path: &str| given.contains(path.split('.').next().unwrap_or(path));
     match unknown.iter().find(|path| is_given(path)) {
         Some(name) => Err(format!("unknown field `{name}`")),
         None => Ok(report),
@@ -222,7 +220,9 @@ fn read<R: DeserializeOwned>(mut fields: Value, given: &[String]) -> Result<R, S
 fn without_point_zero(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {
-            let whole = number.as_f64().filter(|n| n.fract() == 0.0);
+            let whole = number
+                .as_f64()
+                .filter(|n| n.fract() == 0.0 && n.abs() < 1e19);
             if let Some(whole) = whole.and_then(|n| format!("{n:.0}").parse::<i64>().ok()) {
                 *value = whole.into();
             }
