@@ -44,7 +44,7 @@ spec:
             - name: NOTIFIER_URL
               value: notifier-0.notifier-pods:8090,notifier-1.notifier-pods:8090
             - name: MEMORY_MB
-              value: "432"
+              value: "576"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -40,6 +40,8 @@ const MAX_CONNECTIONS: u64 = 10_000;
 /// Number of connections that are accepted beyond the limit. They can be used for health checks, and half of them also
 /// for requests of other instances. All other requests on them are refused.
 const FOR_HEALTH: usize = 32;
+/// Maximum size of a request's line and headers in bytes; a larger head gets 431. It also limits a connection's buffers.
+const MAX_HEAD_BYTES: usize = 16 << 10;
 /// Maximum size of a request's body in bytes.
 pub const LARGEST_BODY: usize = 2 << 20;
 /// A client must send the whole body of its request within this time.
@@ -184,6 +186,10 @@ pub async fn serve(
             },
         };
         close_if_unread(&stream, limits.unread);
+        // With TLS, head and body are two writes. The second one must not wait for the acknowledgement of the first.
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "a connection may delay small writes");
+        }
         let (service, access, open) = (service.clone(), access.clone(), open.watcher());
         tokio::spawn(async move {
             connection(stream, client, service, &access, open).await;
@@ -277,6 +283,9 @@ async fn requests(
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(client.idle)
+        .max_buf_size(MAX_HEAD_BYTES)
+        // Otherwise, hyper copies each answer for TLS into a buffer that never shrinks.
+        .writev(true)
         .serve_connection(TokioIo::new(stream), answer);
     if let Err(error) = open.watch(connection).await {
         tracing::debug!(%error, "a connection has ended");
@@ -295,32 +304,21 @@ fn too_many_connections() -> Response {
 /// # Errors
 /// The body is too large, or arrives too slowly.
 pub async fn read_body(request: Request) -> Result<Request, Problem> {
-    read_body_up_to(LARGEST_BODY, request).await
-}
-
-/// Like [`read_body`], for a body of at most `largest` bytes.
-///
-/// # Errors
-/// The body is too large, or arrives too slowly.
-pub async fn read_body_up_to(largest: usize, request: Request) -> Result<Request, Problem> {
     if request.body().is_end_stream() {
         return Ok(request);
     }
     // Boxed, because the future is large, and most requests have no body.
-    Box::pin(read_body_within(BODY_TIMEOUT, largest, request)).await
+    Box::pin(read_body_within(BODY_TIMEOUT, request)).await
 }
 
-async fn read_body_within(
-    within: Duration,
-    largest: usize,
-    request: Request,
-) -> Result<Request, Problem> {
+async fn read_body_within(within: Duration, request: Request) -> Result<Request, Problem> {
     let (head, body) = request.into_parts();
-    let body = axum::body::to_bytes(body, largest);
+    let body = axum::body::to_bytes(body, LARGEST_BODY);
     match tokio::time::timeout(within, body).await {
         Ok(Ok(body)) => Ok(Request::from_parts(head, Body::from(body))),
         Ok(Err(error)) => {
-            let why = format!("the body cannot be read, or has more than {largest} bytes: {error}");
+            let why =
+                format!("the body cannot be read, or has more than {LARGEST_BODY} bytes: {error}");
             Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why))
         }
         Err(_) => {
@@ -482,6 +480,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_large_head_is_refused_before_its_end() {
+        let (address, _shutdown) = start(Limits::of_process()).await;
+        let long = format!("/ HTTP/1.1\r\nx: {}\r\nx-rest:", "a".repeat(16_000));
+        assert!(ask(address, &long).await.unwrap().ends_with("fine"));
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let head = format!("{:a<MAX_HEAD_BYTES$}", "GET / HTTP/1.1\r\nx: ");
+        client.write_all(head.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        client.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
+    }
+
+    #[tokio::test]
     async fn slow_and_large_bodies_are_refused() {
         let never = stream::pending::<Result<Bytes, io::Error>>();
         let cases = [
@@ -493,8 +504,7 @@ mod tests {
             ),
         ];
         for (body, expected) in cases {
-            let read =
-                read_body_within(Duration::from_millis(50), LARGEST_BODY, Request::new(body)).await;
+            let read = read_body_within(Duration::from_millis(50), Request::new(body)).await;
             let refused = read.err().map(|why| why.into_response().status());
             assert_eq!(refused, expected);
         }

@@ -1,33 +1,14 @@
-//! Reads the body of a request: a JSON object, in any encoding in which programs save text, also with gzip.
-
-use std::io::Read as _;
+//! Decodes the body of a request: a JSON object, in any encoding in which programs save text. [`upload`](super::upload)
+//! has received and unpacked it.
 
 use axum::{
     Json,
-    body::{Bytes, HttpBody as _},
+    body::Body,
     extract::{FromRequest, Request},
     http::{HeaderMap, StatusCode, header},
 };
-use common::{
-    http::{
-        Problem,
-        server::{self, LARGEST_BODY},
-    },
-    process::text,
-};
-use flate2::read::MultiGzDecoder;
+use common::{http::Problem, process::text};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
-use tokio::sync::{Semaphore, SemaphorePermit};
-
-/// Maximum size of a webhook's body in bytes. Monitors send all alerts of a storm in one body, and cannot split it.
-const MAX_HOOK_BODY_BYTES: usize = 16 << 20;
-/// Maximum number of JSON values in a webhook's body. A parsed value takes about 100 bytes, however short its text is.
-/// This many also fit into an ordinary body.
-const MAX_VALUES: usize = LARGEST_BODY / 2;
-/// Limits how many bodies that may exceed [`LARGEST_BODY`] are in memory at a time.
-static LARGE_BODIES: Semaphore = Semaphore::const_new(2);
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The JSON object in the body of a request.
 #[derive(Debug)]
@@ -38,9 +19,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
         let (head, body) = request.into_parts();
-        let bytes = Bytes::from_request(Request::from_parts(head.clone(), body), state).await;
-        let bytes = bytes.map_err(|e| Problem::new(e.status(), e.body_text()))?;
-        let text = decode(&head.headers, unpack(&head.headers, bytes, LARGEST_BODY)?)?;
+        let text = read_text(&head.headers, body).await?;
         // serde would take the items of an array for the fields, in their order.
         if text.trim_start().starts_with('[') {
             let why = "the body is an array, but must be an object: {\"name\": \"value\"}";
@@ -61,66 +40,10 @@ pub(crate) struct TextBody(pub(crate) String);
 impl<S: Send + Sync> FromRequest<S> for TextBody {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
-        let headers = request.headers().clone();
-        refuse_forms(&headers)?;
-        let bytes = Bytes::from_request(request, state).await;
-        let bytes = bytes.map_err(|e| Problem::new(e.status(), e.body_text()))?;
-        decode(&headers, unpack(&headers, bytes, LARGEST_BODY)?).map(Self)
-    }
-}
-
-/// Whether requests to this path have a [`HookBody`], which must not be read in advance.
-pub(super) fn is_for_hook(path: &str) -> bool {
-    path.starts_with("/v1/hooks/") || path == "/api/v2/alerts"
-}
-
-/// The body of a webhook. It is like [`TextBody`], but may be larger. Keep it for as long as its parsed content.
-#[derive(Debug)]
-pub(crate) struct HookBody {
-    text: String,
-    _permit: Option<SemaphorePermit<'static>>,
-}
-
-impl<S: Send + Sync> FromRequest<S> for HookBody {
-    type Rejection = Problem;
-
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        refuse_forms(request.headers())?;
-        let size = request.body().size_hint().upper();
-        let mut permit = None;
-        if size.is_none_or(|size| size > LARGEST_BODY as u64) {
-            permit = LARGE_BODIES.acquire().await.ok();
-        }
-        let request = server::read_body_up_to(MAX_HOOK_BODY_BYTES, request).await?;
         let (head, body) = request.into_parts();
-        let bytes = axum::body::to_bytes(body, MAX_HOOK_BODY_BYTES).await;
-        let bytes = bytes.map_err(|error| Problem::internal(&error))?;
-        if permit.is_none() && bytes.starts_with(&GZIP_MAGIC) {
-            permit = LARGE_BODIES.acquire().await.ok();
-        }
-        let plain = unpack(&head.headers, bytes, MAX_HOOK_BODY_BYTES)?;
-        Ok(Self {
-            text: decode(&head.headers, plain)?,
-            _permit: permit,
-        })
-    }
-}
-
-impl HookBody {
-    pub(crate) fn parse(&self) -> Result<Value, Problem> {
-        // Each value in a list or an object follows one of these. Those within strings only make the estimate higher.
-        let marks = || {
-            self.text
-                .bytes()
-                .filter(|b| matches!(b, b',' | b'[' | b'{'))
-        };
-        if self.text.len() > LARGEST_BODY && marks().count() > MAX_VALUES {
-            let why =
-                format!("the body has more than {MAX_VALUES} values: send fewer alerts at a time");
-            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
-        }
-        serde_json::from_str(&self.text).map_err(not_json)
+        refuse_forms(&head.headers)?;
+        read_text(&head.headers, body).await.map(Self)
     }
 }
 
@@ -145,30 +68,19 @@ fn value(headers: &HeaderMap, name: header::HeaderName) -> String {
     value.unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// Undoes the compression of a body. Clients that forget `Content-Encoding: gzip` are understood, too.
-fn unpack(headers: &HeaderMap, body: Bytes, max_bytes: usize) -> Result<Vec<u8>, Problem> {
-    if !body.starts_with(&GZIP_MAGIC) {
-        let encoding = value(headers, header::CONTENT_ENCODING);
-        if ["br", "compress", "deflate", "snappy", "zstd"].contains(&encoding.as_str())
-            && str::from_utf8(&body).is_err()
-        {
-            let why = format!(
-                "Content-Encoding {encoding} is not supported: send gzip, or do not compress the body"
-            );
-            return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
-        }
-        return Ok(body.into());
+async fn read_text(headers: &HeaderMap, body: Body) -> Result<String, Problem> {
+    let body = axum::body::to_bytes(body, usize::MAX).await;
+    let body = body.map_err(|error| Problem::internal(&error))?;
+    let encoding = value(headers, header::CONTENT_ENCODING);
+    if ["br", "compress", "deflate", "snappy", "zstd"].contains(&encoding.as_str())
+        && str::from_utf8(&body).is_err()
+    {
+        let why = format!(
+            "Content-Encoding {encoding} is not supported: send gzip, or do not compress the body"
+        );
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
-    let mut plain = Vec::new();
-    let read = MultiGzDecoder::new(&body[..])
-        .take(max_bytes as u64 + 1)
-        .read_to_end(&mut plain);
-    read.map_err(|error| Problem::bad_request(format!("the body is damaged gzip: {error}")))?;
-    if plain.len() > max_bytes {
-        let why = format!("the unpacked body has more than {max_bytes} bytes");
-        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
-    }
-    Ok(plain)
+    decode(headers, body.into())
 }
 
 /// Decodes UTF-8 or UTF-16. Only a body that is neither is read in the charset that `Content-Type` names, because many
@@ -247,50 +159,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_hook_takes_a_large_body_with_few_values() {
-        let text = |bytes: usize| format!("\"{}\"", "x".repeat(bytes - 2));
-        for (body, expected) in [
-            (text(LARGEST_BODY), Ok(false)),
-            (text(MAX_HOOK_BODY_BYTES), Ok(true)),
-            (text(MAX_HOOK_BODY_BYTES + 1), Err(413)),
-            (format!("[{}0]", "0,".repeat(MAX_VALUES)), Err(413)),
-            ("{".to_owned(), Err(400)),
-        ] {
-            let body = HookBody::from_request(Request::new(body.into()), &()).await;
-            let has_permit = body.and_then(|body| {
-                body.parse()?;
-                Ok(LARGE_BODIES.available_permits() < 2)
-            });
-            assert_eq!(
-                has_permit.map_err(|problem| problem.status().as_u16()),
-                expected
-            );
-        }
-    }
-
-    #[test]
-    fn a_body_is_unpacked_within_the_limit() {
-        let gzip = |plain: &[u8]| {
-            let mut packed = Vec::new();
-            flate2::read::GzEncoder::new(plain, flate2::Compression::fast())
-                .read_to_end(&mut packed)
-                .unwrap();
-            packed
-        };
+    async fn other_compressions_than_gzip_are_refused() {
         let cases = [
-            ("gzip", gzip(b"{}"), Ok(b"{}".to_vec())),
-            ("identity", gzip(b"{}"), Ok(b"{}".to_vec())),
             // Some clients put the charset into this header.
-            ("utf-8", b"{}".to_vec(), Ok(b"{}".to_vec())),
-            ("gzip", gzip(b"{}")[..12].to_vec(), Err(400)),
-            ("gzip", gzip(&vec![b' '; LARGEST_BODY + 1]), Err(413)),
+            ("utf-8", b"{}".to_vec(), Ok("{}".to_owned())),
             ("zstd", vec![0x28, 0xb5, 0x2f, 0xfd], Err(415)),
         ];
         for (encoding, body, expected) in cases {
             let headers =
                 HeaderMap::from_iter([(header::CONTENT_ENCODING, encoding.parse().unwrap())]);
-            let found = unpack(&headers, body.into(), LARGEST_BODY)
-                .map_err(|problem| problem.into_response().status().as_u16());
+            let found = read_text(&headers, body.into()).await;
+            let found = found.map_err(|problem| problem.status().as_u16());
             assert_eq!(found, expected, "{encoding}");
         }
     }

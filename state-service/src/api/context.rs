@@ -10,7 +10,7 @@ use engine::scenario::general::Scenario;
 use tokio::sync::watch::Receiver;
 
 use crate::{
-    cluster::Cluster, incidents::IncidentService, objects::ObjectService,
+    budget::HttpBudget, cluster::Cluster, incidents::IncidentService, objects::ObjectService,
     watch::feed::TransitionFeed,
 };
 
@@ -39,6 +39,7 @@ pub(crate) struct ContextParts<A> {
     pub(crate) stage: Receiver<ServiceStage<A>>,
     pub(crate) metrics: Metrics,
     pub(crate) access: Access,
+    pub(crate) budget: Arc<HttpBudget>,
     pub(crate) max_object_id_bytes: usize,
     /// Cancelled when this instance begins to stop.
     pub(crate) stopping: Shutdown,

@@ -66,6 +66,11 @@ impl From<WatchError> for Problem {
     }
 }
 
+/// The answer if other requests use all the memory that this one needs.
+pub(super) fn overloaded() -> Problem {
+    Problem::unavailable("other requests use all memory for HTTP: try again, or raise --memory-mb")
+}
+
 /// The answer if no route has the path of the request.
 pub(super) fn no_such_route() -> Problem {
     let why = "there is nothing under this path; write %2F for a slash in an object id";

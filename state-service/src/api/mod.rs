@@ -1,7 +1,8 @@
 //! The REST API. [`routes`] lists the routes, [`extract`] parses requests, and [`error`] gives errors their status. The
 //! handlers only translate between HTTP and the folders `objects`, `incidents` and `watch`.
 //!
-//! This file has what happens to every request: access control, the handover while the instance stops, and entity tags.
+//! This file has what happens to every request: access control, the memory budget, the handover while the instance
+//! stops, and entity tags.
 
 use std::convert::Infallible;
 
@@ -21,7 +22,7 @@ use common::{
     process::shutdown::Shutdown,
 };
 use tokio::net::TcpListener;
-use tower::{ServiceExt as _, service_fn};
+use tower::service_fn;
 
 use crate::{
     cluster::{
@@ -31,6 +32,7 @@ use crate::{
     metrics::count_request,
 };
 
+mod admission;
 mod body;
 mod commands;
 pub(crate) mod context;
@@ -47,6 +49,7 @@ mod openapi;
 mod page;
 mod reports;
 pub(crate) mod routes;
+mod upload;
 pub(crate) mod values;
 mod watch;
 
@@ -61,16 +64,16 @@ pub(crate) async fn serve<A: Send + Sync + 'static>(
     shutdown: Shutdown,
 ) {
     let access = context.access.clone();
+    let connections = context.budget.connections(access.has_tls());
     let fast_path = routes.fast_path;
     let router = routes.into_router(context.clone());
     // Boxed, because the future is large, and would be copied several times.
     let answer = service_fn(move |request| {
         Box::pin(answer(context.clone(), request, fast_path, router.clone()))
     });
-    let limits = Limits {
-        internal: Internal(&INTERNAL_HEADERS),
-        ..Limits::of_process()
-    };
+    let mut limits = Limits::of_process();
+    limits.connections = limits.connections.min(connections);
+    limits.internal = Internal(&INTERNAL_HEADERS);
     server::serve(listener, answer, limits, access, shutdown).await;
 }
 
@@ -94,14 +97,14 @@ async fn answer<A: Send + Sync + 'static>(
         }
     };
     let response = common::process::panics::catch_async(std::pin::pin!(response)).await;
-    let response = response.unwrap_or_else(panicked);
+    let response = admission::hold_answer(&context.budget, response.unwrap_or_else(panicked)).await;
     count_request(method, response.status());
     Ok(response)
 }
 
 /// Answers a request. When this instance begins to stop, it passes requests that read objects on to another instance,
 /// if there is one. It also passes on those that it is already working on.
-async fn answer_or_hand_over<A>(
+async fn answer_or_hand_over<A: Send + Sync>(
     context: &ApiContext<A>,
     mut request: Request,
     fast_path: FastPath<A>,
@@ -122,17 +125,13 @@ async fn answer_or_hand_over<A>(
     let is_passed_on = is_read && is_about_objects && !headers.contains_key(HOP);
     let is_handed_over = headers.contains_key(HANDED_OVER);
     // Boxed, because the future is large, and would be copied several times.
-    let answered = fast_path(context, &request).unwrap_or_else(|| {
-        Box::pin(async {
-            if body::is_for_hook(request.uri().path()) {
-                return router.oneshot(request).await.into_response();
-            }
-            match server::read_body(request).await {
-                Ok(request) => router.oneshot(request).await.into_response(),
-                Err(refused) => refused.into_response(),
-            }
-        })
-    });
+    let answered = match fast_path(context, &request) {
+        Some(answered) => answered,
+        None => Box::pin(async {
+            let answered = admission::route(&context.budget, request, router);
+            answered.await.into_response()
+        }),
+    };
     let others = || context.cluster().is_ok_and(|cluster| !cluster.is_alone());
     let answered = if is_passed_on && context.stopping.is_cancelled() && others() {
         None

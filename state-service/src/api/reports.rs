@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    body::{HookBody, JsonBody, TextBody, not_json},
+    body::{JsonBody, TextBody, not_json},
     context::ScenarioApp,
     error::ApiResult,
     extract::{App, ObjectId, Params, PathParam, WriteRequest},
@@ -74,9 +74,10 @@ pub(super) async fn many<S: Scenario>(
     Extension(caller): Extension<Caller>,
     TextBody(body): TextBody,
 ) -> ApiResult<Received> {
+    let body_bytes = body.len();
     let parse = move |_: &ObjectService<S>| items(&body).map(Into::into);
     app.objects
-        .ingest_all(caller.name, true, parse)
+        .ingest_all(caller.name, true, body_bytes, parse)
         .await
         .map(Received::from)
 }
@@ -87,7 +88,7 @@ pub(super) async fn hook<S: Scenario>(
     Extension(caller): Extension<Caller>,
     PathParam(tool): PathParam,
     Params(given): Params<HookOptions>,
-    body: HookBody,
+    body: TextBody,
 ) -> ApiResult<Received> {
     receive_hook(&app, tool, caller.name, given, body).await
 }
@@ -97,7 +98,7 @@ pub(super) async fn alerts<S: Scenario>(
     app: App<S>,
     Extension(caller): Extension<Caller>,
     Params(given): Params<HookOptions>,
-    body: HookBody,
+    body: TextBody,
 ) -> ApiResult<Response> {
     let received = receive_hook(&app, "prometheus".to_owned(), caller.name, given, body).await?;
     let mut answer = received.into_response();
@@ -113,16 +114,18 @@ async fn receive_hook<S: Scenario>(
     tool: String,
     login: Option<String>,
     mut given: HookOptions,
-    body: HookBody,
+    TextBody(body): TextBody,
 ) -> ApiResult<Received> {
     given.agent = given.agent.or_else(|| login.clone());
-    let sender = login.clone();
+    let (sender, body_bytes) = (login.clone(), body.len());
     let parse = move |objects: &ObjectService<S>| {
         let mapping = objects.mappings.get(&tool)?;
-        Ok(objects.map(mapping, &body.parse()?, &given, sender.as_deref()))
+        let json = serde_json::from_str(&body).map_err(not_json)?;
+        drop(body);
+        Ok(objects.map(mapping, &json, &given, sender.as_deref()))
     };
     app.objects
-        .ingest_all(login, false, parse)
+        .ingest_all(login, false, body_bytes, parse)
         .await
         .map(Received::from)
 }

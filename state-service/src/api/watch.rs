@@ -57,6 +57,7 @@ pub(super) async fn watch<S: Scenario>(
     let mut watcher = Watcher::start(
         Arc::clone(&app.objects),
         Arc::clone(&app.feed),
+        Arc::clone(&context.budget),
         filter,
         last,
     )

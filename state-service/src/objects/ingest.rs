@@ -1,7 +1,9 @@
 //! Accepts the reports of agents that have no Kafka client, and writes them to the reports topic.
 
 use std::{
+    panic::resume_unwind,
     sync::Arc,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -19,6 +21,8 @@ use super::{
 
 /// Maximum number of reports in one request.
 pub(crate) const MAX_REPORTS: usize = 10_000;
+/// Bodies with more bytes than this are parsed on a thread of their own.
+const LARGE_BODY_BYTES: usize = 32 << 10;
 /// Maximum number of warnings about monitors in the log of one minute.
 const MAX_LOGGED_WARNINGS: usize = 10;
 
@@ -81,10 +85,12 @@ impl<S: Scenario> ObjectService<S> {
     }
 
     /// Checks the reports that `parse` returns, and writes the good ones in their order. `is_strict` refuses unknown fields.
+    /// `body_bytes` is the size of the text that `parse` reads.
     pub(crate) async fn ingest_all<E: From<ObjectError> + Send + 'static>(
         self: &Arc<Self>,
         login: Option<String>,
         is_strict: bool,
+        body_bytes: usize,
         parse: impl FnOnce(&Self) -> Result<MappedBody, E> + Send + 'static,
     ) -> Result<Ingested, E> {
         let objects = Arc::clone(self);
@@ -116,8 +122,15 @@ impl<S: Scenario> ObjectService<S> {
             Ok((Vec::from_iter(checked), warnings))
         };
         // Thousands of reports would delay the other requests of this thread.
-        let checked = tokio::task::spawn_blocking(check_all).await;
-        let (checked, warnings) = checked.map_err(ObjectError::internal)??;
+        let checked = tokio::task::spawn_blocking(move || {
+            if body_bytes <= LARGE_BODY_BYTES {
+                return check_all();
+            }
+            // The allocator keeps freed memory for each thread that lives on. A thread that ends gives it back.
+            let checked = thread::scope(|scope| scope.spawn(check_all).join());
+            checked.unwrap_or_else(|panic| resume_unwind(panic))
+        });
+        let (checked, warnings) = checked.await.map_err(ObjectError::internal)??;
         let good = checked.iter().flatten().flatten();
         let records: Vec<_> = good
             .map(|report| (&*report.object, &*report.value))

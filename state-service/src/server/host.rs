@@ -37,6 +37,7 @@ use crate::{
         context::{ApiContext, ContextParts, ServiceStage},
         routes::Routes,
     },
+    budget::HttpBudget,
     cluster::Cluster,
     config::Common,
     metrics,
@@ -92,6 +93,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             stage: context,
             metrics,
             access: access.clone(),
+            budget: Arc::new(HttpBudget::of(settings.application.memory_mb)),
             max_object_id_bytes: settings.application.max_object_id_bytes,
             stopping: stopping.clone(),
         });
@@ -200,7 +202,8 @@ impl<A: Send + Sync + 'static> Host<A> {
         });
         tracing::info!(endpoint, "other instances reach this one here");
         memory_limit::check(settings.memory_mb);
-        let shares = MemoryShares::of(settings.memory_mb, settings.workers);
+        let engine_mb = settings.memory_mb - HttpBudget::share_mb(settings.memory_mb);
+        let shares = MemoryShares::of(engine_mb, settings.workers);
         let instance = instance::InstanceSettings {
             kafka: self.settings.kafka.clone(),
             application_id: self.application_id.clone(),

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use axum::body::Bytes;
 use common::process::time::now_ms;
 use engine::scenario::general::Scenario;
 use serde_json::json;
@@ -13,6 +14,7 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use super::{feed::TransitionFeed, position::FeedPosition, transitions::event};
 use crate::{
+    budget::{HttpBudget, PAGE_BYTES, Reserved},
     cluster::{ClusterError, OWNER_TIMEOUT},
     metrics::WATCHERS,
     objects::{
@@ -24,10 +26,16 @@ use crate::{
 /// After this time without another event, the client gets an event `alive`, which says that it has missed nothing.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of transitions that are read at once.
-const BATCH: usize = 500;
+const BATCH: usize = 64;
 /// Transitions are sent as soon as they have this size. Each watcher has its own copy of them until its client has read
 /// them, so large ones would take much memory during a storm.
-const MAX_CHUNK_BYTES: usize = 64 << 10;
+const MAX_CHUNK_BYTES: usize = 8 << 10;
+/// Number of objects on a page of the snapshot. A client that stops reading keeps one page in memory.
+const SNAPSHOT_PAGE_SIZE: usize = 250;
+/// Memory in bytes that is reserved for the events of such a page, until their size is known.
+const SNAPSHOT_PAGE_BYTES: usize = 2 << 20;
+/// Memory for a remembered version in bytes, without its object id.
+const VERSION_BYTES: usize = 80;
 /// For up to this time after the snapshot, the states topic can still deliver transitions that the snapshot already
 /// includes.
 const REPEATED_FOR: Duration = Duration::from_secs(60);
@@ -45,6 +53,7 @@ pub(crate) enum WatchError {
 pub(crate) struct Watcher<S: Scenario> {
     objects: Arc<ObjectService<S>>,
     feed: Arc<TransitionFeed>,
+    budget: Arc<HttpBudget>,
     filter: VerdictFilter,
     latest: watch::Receiver<Option<u64>>,
     phase: WatchPhase,
@@ -57,6 +66,8 @@ pub(crate) struct Watcher<S: Scenario> {
     resumed_until: u64,
     /// The versions of recently changed objects in the snapshot. The same transitions may come again afterwards.
     listed: HashMap<String, i64>,
+    /// The memory of `listed`, and its size in bytes.
+    listed_memory: (Reserved, usize),
     /// When the snapshot was complete: the number of the next transition, and the time.
     listed_until: (u64, Instant),
     /// When the client connected, in ms since 1970.
@@ -76,7 +87,7 @@ enum WatchPhase {
 
 /// The task that reads a page of the snapshot. Dropping this aborts the task, for example when the client has
 /// disconnected.
-struct PageTask(JoinHandle<Result<Page, ObjectError>>);
+struct PageTask(JoinHandle<Result<(Page, Reserved), ObjectError>>);
 
 impl Drop for PageTask {
     fn drop(&mut self) {
@@ -89,6 +100,7 @@ impl<S: Scenario> Watcher<S> {
     pub(crate) async fn start(
         objects: Arc<ObjectService<S>>,
         feed: Arc<TransitionFeed>,
+        budget: Arc<HttpBudget>,
         filter: VerdictFilter,
         last: Option<FeedPosition>,
     ) -> Result<Self, WatchError> {
@@ -129,6 +141,7 @@ impl<S: Scenario> Watcher<S> {
             None => {
                 let query = ListQuery {
                     verdicts: filter.clone(),
+                    limit: Some(SNAPSHOT_PAGE_SIZE),
                     ..ListQuery::default()
                 };
                 (WatchPhase::Snapshot(query, None), transitions.end(), 0)
@@ -144,6 +157,8 @@ impl<S: Scenario> Watcher<S> {
             next,
             resumed_until,
             listed: HashMap::new(),
+            listed_memory: (budget.versions.empty(), 0),
+            budget,
             listed_until: (0, Instant::now()),
             begun_ms: now_ms(),
             sent: Instant::now(),
@@ -151,9 +166,9 @@ impl<S: Scenario> Watcher<S> {
         })
     }
 
-    /// The first page of the snapshot; `None` if there is no snapshot, or the page is slow. PageTask it before the answer
+    /// The first page of the snapshot; `None` if there is no snapshot, or the page is slow. Reading it before the answer
     /// begins lets the client get an error as the status.
-    pub(crate) async fn first_page(&mut self) -> Result<Option<String>, ObjectError> {
+    pub(crate) async fn first_page(&mut self) -> Result<Option<Bytes>, ObjectError> {
         // While Kafka does not answer, the read fails after `OWNER_TIMEOUT`. Wait a little longer to get that error.
         self.page(OWNER_TIMEOUT + Duration::from_secs(1))
             .await
@@ -162,17 +177,17 @@ impl<S: Scenario> Watcher<S> {
 
     /// Waits for the next events. Returns `None` if the snapshot cannot be read, or if the client reads so slowly that its
     /// next transition is no longer in memory.
-    pub(crate) async fn next_events(&mut self) -> Option<String> {
+    pub(crate) async fn next_events(&mut self) -> Option<Bytes> {
         let events = match self.phase {
             WatchPhase::Snapshot(..) => self.snapshot().await,
-            WatchPhase::Live => self.transitions().await,
+            WatchPhase::Live => self.transitions().await.map(Bytes::from),
         };
         self.sent = Instant::now();
         events
     }
 
     /// The next page of the snapshot, or a heartbeat while it is being read.
-    async fn snapshot(&mut self) -> Option<String> {
+    async fn snapshot(&mut self) -> Option<Bytes> {
         match self.page(HEARTBEAT_INTERVAL).await {
             Some(Ok(events)) => Some(events),
             Some(Err(error)) => {
@@ -181,28 +196,32 @@ impl<S: Scenario> Watcher<S> {
                 None
             }
             // Without heartbeats, the client notices that it may miss transitions.
-            None => is_up_to_date(&self.objects, &self.feed).then(|| alive(None)),
+            None => is_up_to_date(&self.objects, &self.feed).then(|| alive(None).into()),
         }
     }
 
     /// The next page of the snapshot; `None` if reading it takes longer than `timeout`.
-    async fn page(&mut self, timeout: Duration) -> Option<Result<String, ObjectError>> {
+    async fn page(&mut self, timeout: Duration) -> Option<Result<Bytes, ObjectError>> {
         let WatchPhase::Snapshot(query, reading) = &mut self.phase else {
             return None;
         };
         let unreadable = || ClusterError::unavailable("the states cannot be read").into();
         let PageTask(task) = reading.get_or_insert_with(|| {
             let (objects, query) = (Arc::clone(&self.objects), query.clone());
+            let budget = Arc::clone(&self.budget);
             let page = async move {
+                // Wait here first, so that only a few watchers at a time are in the queue of other requests.
+                let for_events = budget.snapshots.reserve(SNAPSHOT_PAGE_BYTES).await;
+                let _for_states = budget.requests(PAGE_BYTES).reserve(PAGE_BYTES).await;
                 // Like in a request handler, a panic fails only this request.
                 let page = common::process::panics::catch_async(objects.list(&query)).await;
-                page.unwrap_or_else(|_| Err(unreadable()))
+                Ok((page.unwrap_or_else(|_| Err(unreadable()))?, for_events))
             };
             PageTask(tokio::spawn(page))
         });
         let read = tokio::time::timeout(timeout, task).await.ok()?;
         *reading = None;
-        let page = match read {
+        let (page, memory) = match read {
             Ok(Ok(page)) => page,
             Ok(Err(error)) => return Some(Err(error)),
             Err(_) => return Some(Err(unreadable())),
@@ -211,7 +230,11 @@ impl<S: Scenario> Watcher<S> {
         let recent_ms = self.begun_ms - i64::try_from(REPEATED_FOR.as_millis()).unwrap_or_default();
         for state in &page.objects {
             events.push_str(&event("state", None, state));
-            if state.since_ms >= recent_ms {
+            // Without memory for the version, the client may get a transition that its snapshot already includes.
+            let (reserved, bytes) = &mut self.listed_memory;
+            let needed = *bytes + VERSION_BYTES + state.object_id.len();
+            if state.since_ms >= recent_ms && reserved.resize(needed) {
+                *bytes = needed;
                 self.listed.insert(state.object_id.clone(), state.version);
             }
         }
@@ -225,7 +248,8 @@ impl<S: Scenario> Watcher<S> {
                 self.phase = WatchPhase::Live;
             }
         }
-        Some(Ok(events))
+        events.shrink_to_fit();
+        Some(Ok(memory.hold(events.into())))
     }
 
     /// The next transitions, or a heartbeat.
@@ -271,8 +295,9 @@ impl<S: Scenario> Watcher<S> {
                 }
             }
             let (end, at) = self.listed_until;
-            if !self.listed.is_empty() && self.next >= end && at.elapsed() > REPEATED_FOR {
+            if self.listed_memory.1 > 0 && self.next >= end && at.elapsed() > REPEATED_FOR {
                 self.listed = HashMap::new();
+                self.listed_memory = (self.budget.versions.empty(), 0);
             }
             if !events.is_empty() {
                 return Some(events);

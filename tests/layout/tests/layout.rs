@@ -52,6 +52,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "state-service",
         &[
             "metrics",
+            "budget",
             "cluster",
             "objects",
             "incidents",

@@ -76,8 +76,8 @@ pub struct InstanceArgs {
     /// Time between commits; a change can be read after its commit. Ten times longer while the instance catches up
     #[arg(long, env = "COMMIT_INTERVAL", value_name = "DURATION", default_value = "100ms", value_parser = humantime::parse_duration)]
     pub commit_interval: Duration,
-    /// Memory of the process, in MiB; it is divided among stores, caches, epochs and queues
-    #[arg(long, env = "MEMORY_MB", value_name = "MIB", default_value_t = 432)]
+    /// Memory of the process, in MiB; it is divided among stores, caches, epochs, queues and HTTP
+    #[arg(long, env = "MEMORY_MB", value_name = "MIB", default_value_t = 576)]
     pub memory_mb: usize,
     /// Maximum length of an object id, in bytes
     #[arg(

@@ -48,6 +48,7 @@ use crate::{
         context::{ApiContext, ContextParts, ServiceStage},
         routes::{self, Routes},
     },
+    budget::HttpBudget,
     cluster::Cluster,
     config::Config,
     server::{scenario::ScenarioParts, schemas::RegisteredSchemas, topics::TopicLayout},
@@ -62,6 +63,7 @@ pub(super) struct TestApp {
     urls: [String; 2],
     pub(super) instances: [Arc<TestInstance>; 2],
     pub(super) stopping: [Shutdown; 2],
+    pub(super) budgets: [Arc<HttpBudget>; 2],
     pub(super) brokers: MockCluster<'static, DefaultProducerContext>,
     /// Cancelled to end the worker.
     ended: Shutdown,
@@ -108,6 +110,7 @@ impl TestApp {
         let instances = [(OWNER, Some(Arc::clone(&store))), (OTHER, None)]
             .map(|(index, store)| Arc::new(TestInstance::new(view(index, &urls), store)));
         let stopping = [Shutdown::new(), Shutdown::new()];
+        let budgets = [(); 2].map(|()| Arc::new(HttpBudget::of(config.application.memory_mb)));
         let access = Access::read(&config.access).unwrap();
         for (index, listener) in listeners.into_iter().enumerate() {
             let (query, stopping) = (instances[index].query.clone(), stopping[index].clone());
@@ -126,6 +129,7 @@ impl TestApp {
                 routes::of_scenario(),
                 stage,
                 access.clone(),
+                Arc::clone(&budgets[index]),
                 stopping,
             );
         }
@@ -136,6 +140,7 @@ impl TestApp {
             urls,
             instances,
             stopping,
+            budgets,
             brokers,
             ended,
             worker,
@@ -231,7 +236,15 @@ pub(crate) async fn starting<A: Send + Sync + 'static>(routes: Routes<A>) -> Str
         url(&listener),
         ServiceStage::Starting("waiting for Kafka".into()),
     );
-    serve(listener, routes, stage, Access::open(), Shutdown::new());
+    let budget = Arc::new(HttpBudget::of(576));
+    serve(
+        listener,
+        routes,
+        stage,
+        Access::open(),
+        budget,
+        Shutdown::new(),
+    );
     url
 }
 
@@ -248,12 +261,14 @@ fn serve<A: Send + Sync + 'static>(
     routes: Routes<A>,
     stage: ServiceStage<A>,
     access: Access,
+    budget: Arc<HttpBudget>,
     stopping: Shutdown,
 ) {
     let context = ApiContext::new(ContextParts {
         stage: watch::channel(stage).1,
         metrics: common::process::metrics::recorder(),
         access,
+        budget,
         max_object_id_bytes: 512,
         stopping,
     });

@@ -8,6 +8,7 @@ use super::routes;
 
 mod app;
 mod commands;
+mod limits;
 mod reads;
 mod reports;
 mod roles;

@@ -89,6 +89,20 @@ async fn a_watcher_continues_at_another_instance_when_its_own_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_waits_for_memory() {
+    let app = TestApp::start(&[]).await;
+    app.vote("a", "CLEAR").await;
+    let budget = &app.budgets[OTHER];
+    let _no_versions = budget.versions.reserve(usize::MAX).await;
+    let all = budget.snapshots.reserve(usize::MAX).await;
+    let mut events = Events::open(app.request(OTHER, "GET /v1/watch")).await;
+    let first = events.answer.chunk().await.unwrap().unwrap();
+    assert!(first.starts_with(b"event: alive"), "{first:?}");
+    drop(all);
+    events.expect(&["state a CLEAR", "live"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_cannot_continue_after_an_unknown_event() {
     let app = TestApp::start(&[]).await;
     let of_two_partitions = app.call("GET /v1/watch?last_event_id=0.0", NO_BODY).await;

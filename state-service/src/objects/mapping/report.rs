@@ -16,6 +16,9 @@ const MAX_TEXT_BYTES: usize = 1_000;
 /// Maximum length of a report's `check_id`, in bytes.
 const MAX_CHECK_ID_BYTES: usize = 200;
 
+/// Maximum number of JSON values in one item. Expressions work on a copy of their item.
+const MAX_ITEM_VALUES: usize = 50_000;
+
 /// The circumstances of a request.
 #[derive(Debug)]
 pub(crate) struct HookRequest<'r> {
@@ -115,6 +118,11 @@ impl Mappings {
         let items = as_list(items.as_deref().unwrap_or(body)).iter().take(most);
         let (mut votes, mut warnings) = (Vec::new(), HashMap::new());
         for (index, item) in items.enumerate() {
+            if count_values(item) > MAX_ITEM_VALUES {
+                let why = format!("the item has more than {MAX_ITEM_VALUES} values");
+                votes.push(Err(why));
+                continue;
+            }
             let item = BodyItem::new(item, request.scenario);
             let mut warn = |agent: &str, cause| {
                 let agent = agent.to_owned();
@@ -270,6 +278,14 @@ impl Mapping {
             agent,
             check: self.check.text(item)?.as_deref().map(check_id),
         })
+    }
+}
+
+fn count_values(value: &Value) -> usize {
+    1 + match value {
+        Value::Array(items) => items.iter().map(count_values).sum(),
+        Value::Object(fields) => fields.values().map(count_values).sum(),
+        _ => 0,
     }
 }
 

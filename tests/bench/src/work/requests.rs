@@ -286,7 +286,8 @@ async fn beside(bytes: Option<f64>) -> Result<Values> {
 async fn watched(lab: &Lab, count: usize) -> Result<Values> {
     common::http::server::raise_file_limit();
     let app = lab.application("requests")?;
-    let service = start(&app, "a", &[]).await?;
+    // The default budget has no room for this many connections.
+    let service = start(&app, "a", &[("memory-mb", "1024")]).await?;
     let url = service.url().await?;
     let address = url.trim_start_matches("http://").to_owned();
     let transitions = Arc::new(AtomicU64::new(0));

@@ -34,6 +34,7 @@ mod night;
 mod notes;
 mod notifiers;
 mod outages;
+mod overload;
 mod page;
 mod panics;
 mod python;

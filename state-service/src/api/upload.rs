@@ -1,0 +1,225 @@
+//! Receives the body of a request into reserved memory, unpacks gzip, and estimates the memory that parsing it needs.
+
+use std::{io::Read as _, time::Duration};
+
+use axum::{
+    body::{Body, HttpBody as _},
+    http::{StatusCode, request::Parts},
+};
+use common::{
+    http::{Problem, server::LARGEST_BODY},
+    process::text,
+};
+use flate2::read::MultiGzDecoder;
+use futures_util::StreamExt as _;
+
+use super::error::{ApiResult, overloaded};
+use crate::{
+    budget::{BytePool, FREE_BYTES, Reserved},
+    objects::ingest::MAX_REPORTS,
+};
+
+/// Maximum size of a webhook's body in bytes. Monitors send all alerts of a storm in one body, and cannot split it.
+const MAX_HOOK_BODY_BYTES: usize = 16 << 20;
+/// A client must send the whole body within this time.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// The unpacked body of a request.
+pub(super) struct Upload {
+    data: Vec<u8>,
+    max_bytes: usize,
+    memory: Reserved,
+    /// The part of `memory` that the packed body takes, in bytes.
+    packed_bytes: usize,
+    /// Estimated memory for the body, its JSON values, and the reports made from them.
+    pub(super) parsed_bytes: usize,
+}
+
+impl Upload {
+    /// Reads a body. It takes memory from `pool` only for bytes that have arrived, whatever length the client announces.
+    pub(super) async fn read(pool: &BytePool, head: &Parts, body: Body) -> ApiResult<Self> {
+        let path = head.uri.path();
+        let is_hook = path.starts_with("/v1/hooks/") || path == "/api/v2/alerts";
+        // A mapping makes new fields for each report, and copies the object and the agent from the query.
+        let (max_bytes, report_bytes) = if is_hook {
+            let query = head.uri.query().unwrap_or_default();
+            (MAX_HOOK_BODY_BYTES, 2_000 + 3 * query.len())
+        } else {
+            (LARGEST_BODY, 700)
+        };
+        let mut upload = Self {
+            data: Vec::new(),
+            max_bytes,
+            memory: pool.empty(),
+            packed_bytes: 0,
+            parsed_bytes: 0,
+        };
+        let received = tokio::time::timeout(BODY_TIMEOUT, upload.receive(body)).await;
+        received.map_err(|_| {
+            let why = format!("the body did not arrive within {BODY_TIMEOUT:?}");
+            Problem::new(StatusCode::REQUEST_TIMEOUT, why)
+        })??;
+        let is_quick = upload.data.len() <= FREE_BYTES && !upload.data.starts_with(&GZIP_MAGIC);
+        let finish = move || {
+            upload.unpack()?;
+            upload.parsed_bytes = parsed_bytes(&upload.data, report_bytes);
+            Ok(upload)
+        };
+        if is_quick {
+            return finish();
+        }
+        let finished = tokio::task::spawn_blocking(finish).await;
+        finished.map_err(|error| Problem::internal(&error))?
+    }
+
+    pub(super) fn into_body(self) -> Body {
+        self.data.into()
+    }
+
+    async fn receive(&mut self, body: Body) -> ApiResult<()> {
+        let announced = body.size_hint().exact();
+        let announced = announced.and_then(|bytes| usize::try_from(bytes).ok());
+        let mut chunks = body.into_data_stream();
+        while let Some(chunk) = chunks.next().await {
+            let unreadable = |e| Problem::bad_request(format!("the body cannot be read: {e}"));
+            if let Err(refused) = self.push(&chunk.map_err(unreadable)?, announced) {
+                self.data = Vec::new();
+                self.memory.resize(0);
+                // Many clients read no answer before they have sent the whole body.
+                while refused.status().is_server_error()
+                    && let Some(Ok(_)) = chunks.next().await
+                {}
+                return Err(refused);
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends to the body. `total` is the length of the whole body, if it is known.
+    fn push(&mut self, chunk: &[u8], total: Option<usize>) -> ApiResult<()> {
+        let length = self.data.len() + chunk.len();
+        if length > self.max_bytes {
+            let why = format!("the body has more than {} bytes", self.max_bytes);
+            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+        }
+        if length > self.data.capacity() {
+            let most = total.unwrap_or(usize::MAX).clamp(length, self.max_bytes);
+            let capacity = length.next_power_of_two().min(most);
+            if capacity > FREE_BYTES && !self.memory.resize(self.packed_bytes + capacity) {
+                return Err(overloaded());
+            }
+            self.data.reserve_exact(capacity - self.data.len());
+        }
+        self.data.extend_from_slice(chunk);
+        Ok(())
+    }
+
+    /// Undoes gzip. Clients that forget `Content-Encoding: gzip` are understood, too.
+    fn unpack(&mut self) -> ApiResult<()> {
+        if !self.data.starts_with(&GZIP_MAGIC) {
+            return Ok(());
+        }
+        let packed = std::mem::take(&mut self.data);
+        self.packed_bytes = packed.capacity();
+        let (mut decoder, mut chunk) = (MultiGzDecoder::new(&packed[..]), [0; 16 << 10]);
+        loop {
+            let damaged = |e| Problem::bad_request(format!("the body is damaged gzip: {e}"));
+            match decoder.read(&mut chunk).map_err(damaged)? {
+                0 => return Ok(()),
+                length => self.push(&chunk[..length], None)?,
+            }
+        }
+    }
+}
+
+/// Estimates the memory for parsing JSON, without parsing it. A value takes far more memory than its text: `{"a":0}` has
+/// 7 bytes, and takes about 500. Each item that can become a report adds `report_bytes`.
+fn parsed_bytes(json: &[u8], report_bytes: usize) -> usize {
+    // Other encodings grow when they are decoded, and their quotes cannot be told from parts of other characters.
+    let is_utf8 = !text::is_utf16(json) && str::from_utf8(json).is_ok();
+    let (mut objects, mut arrays, mut commas, mut colons) = (0, 0, 0, 0);
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    for byte in json {
+        match byte {
+            // Each line may be parsed by itself, so an open quote must not hide the next line.
+            b'\n' => (is_in_string, is_escaped) = (false, false),
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = is_in_string,
+            b'"' => is_in_string = is_utf8 && !is_in_string,
+            _ if is_in_string => {}
+            b'{' => objects += 1,
+            b'[' => arrays += 1,
+            b',' => commas += 1,
+            b':' => colons += usize::from(is_utf8),
+            _ => {}
+        }
+    }
+    let in_arrays = usize::saturating_sub(objects + arrays + commas, colons);
+    let reports = in_arrays.max(objects).min(MAX_REPORTS + 1);
+    let copies = if is_utf8 { 2 } else { 8 };
+    json.len() * copies + objects * 400 + arrays * 300 + commas * 150 + reports * report_bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::extract::Request;
+
+    use super::*;
+    use crate::budget::HttpBudget;
+
+    fn gzip(plain: &[u8]) -> Vec<u8> {
+        let mut packed = Vec::new();
+        flate2::read::GzEncoder::new(plain, flate2::Compression::fast())
+            .read_to_end(&mut packed)
+            .unwrap();
+        packed
+    }
+
+    /// The length of the unpacked body, or the status of the refusal.
+    async fn read(pool: &BytePool, path: &str, body: impl Into<Body>) -> Result<usize, u16> {
+        let (head, ()) = Request::post(path).body(()).unwrap().into_parts();
+        let upload = Upload::read(pool, &head, body.into()).await;
+        let length = upload.map(|upload| upload.data.len());
+        length.map_err(|problem| problem.status().as_u16())
+    }
+
+    #[tokio::test]
+    async fn a_body_is_unpacked_within_its_limit() {
+        let spaces = |length| vec![b' '; length];
+        let hook = MAX_HOOK_BODY_BYTES;
+        let cases = [
+            ("/v1/reports", gzip(b"{}"), Ok(2)),
+            ("/v1/reports", gzip(b"{}")[..12].to_vec(), Err(400)),
+            ("/v1/reports", spaces(LARGEST_BODY), Ok(LARGEST_BODY)),
+            ("/v1/reports", spaces(LARGEST_BODY + 1), Err(413)),
+            ("/v1/reports", gzip(&spaces(LARGEST_BODY + 1)), Err(413)),
+            ("/v1/hooks/grafana", spaces(hook), Ok(hook)),
+            ("/api/v2/alerts", gzip(&spaces(hook)), Ok(hook)),
+            ("/v1/hooks/grafana", spaces(hook + 1), Err(413)),
+        ];
+        // The largest body is larger than the pool of the smallest budget.
+        let pool = HttpBudget::of(160).transfers;
+        for (path, body, expected) in cases {
+            assert_eq!(read(&pool, path, body).await, expected, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn without_free_memory_only_small_bodies_are_read() {
+        let pool = HttpBudget::of(160).transfers;
+        let _all = pool.reserve(usize::MAX).await;
+        let large = vec![b' '; FREE_BYTES + 1];
+        assert_eq!(read(&pool, "/v1/reports", "{}").await, Ok(2));
+        assert_eq!(read(&pool, "/v1/reports", gzip(&large)).await, Err(503));
+        assert_eq!(read(&pool, "/v1/reports", large).await, Err(503));
+    }
+
+    #[test]
+    fn the_estimate_counts_values_outside_of_strings() {
+        let extra = |json: &str| parsed_bytes(json.as_bytes(), 10_000) - 2 * json.len();
+        assert_eq!(extra(r#"{"a":"[{,\"[{,","b":1}"#), 400 + 150 + 10_000);
+        assert_eq!(extra("[0,0,0]"), 300 + 2 * 150 + 3 * 10_000);
+        assert_eq!(extra("\"\\\n{\"a\":1}"), 400 + 10_000);
+    }
+}
