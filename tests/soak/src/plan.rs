@@ -119,7 +119,7 @@ mod tests {
         }
 
         #[test]
-        fn only_the_chosen_kinds_come(seed: u64, first in 0usize..22, second in 0usize..22) {
+        fn only_the_chosen_kinds_come(seed: u64, first in 0..Fault::ALL.len(), second in 0..Fault::ALL.len()) {
             let kinds = [all()[first], all()[second]];
             let mut plan = Plan::new(seed, &kinds).take(50);
             prop_assert!(plan.all(|step| kinds.contains(&step.kind)));
