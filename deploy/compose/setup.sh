@@ -93,7 +93,7 @@ send_test_mail() {
   if [ -f "$generated/tested" ] && [ "$(<"$draft/tested")" = "$(<"$generated/tested")" ]; then return; fi
   say "sending a test to each recipient"
   notifier test --config "$draft/notifier.toml" ||
-    die "the test was not accepted: correct the settings, or start without a test by ./up.sh --no-test-mail"
+    die "the test was not accepted: correct the settings (docs/operate/install.md has the usual causes), or start without a test by ./up.sh --no-test-mail"
 }
 
 check_names

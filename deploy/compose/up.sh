@@ -26,8 +26,10 @@ if [ ! -e .env ]; then
 fi
 
 names=$(./check-env.sh .env)
+# Compose would prefer variables of this shell to those in .env.
+unset PUBLISH_AT BUILD_PROFILE
 
-say "building the programs; the first time, this takes up to half an hour"
+say "building the programs; the first time, this can take half an hour or more"
 docker compose --profile setup build
 
 docker compose run --rm --no-TTY setup "$test_mail" "$names" </dev/null || {
