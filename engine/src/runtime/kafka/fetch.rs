@@ -106,12 +106,6 @@ impl Fetcher {
         self.consumer.incremental_assign(&list)
     }
 
-    /// Adds a partition, and reads only the records that are written from now on.
-    pub(crate) fn assign_at_end(&self, topic: &str, partition: u32) -> KafkaResult<()> {
-        self.consumer
-            .incremental_assign(&list(topic, partition, Offset::End)?)
-    }
-
     /// Removes a partition.
     ///
     /// # Errors

@@ -5,7 +5,7 @@
 //! partitions of their keys.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -64,6 +64,8 @@ fn resume(next: i64, is_new: bool, low: i64) -> (i64, i64) {
 pub(super) struct SourceConsumer {
     pub(super) fetcher: Fetcher,
     pub(super) check: PositionCheck,
+    /// The partitions that the fetcher reads.
+    assigned: BTreeSet<u32>,
     names: Arc<TopicNames>,
     /// Number of partitions of the state.
     state: u32,
@@ -84,6 +86,7 @@ impl SourceConsumer {
         let (id, group) = (&settings.transactional_id, &settings.application_id);
         Ok(Self {
             check: PositionCheck::new(settings.kafka.consumer(id, group), &settings.names.reports),
+            assigned: BTreeSet::new(),
             origin,
             fetcher,
             names: Arc::clone(&settings.names),
@@ -155,7 +158,9 @@ impl SourceConsumer {
             );
         }
         let assigned = match last.filter(|last| last.offset + 1 == next && last.offset >= low) {
-            _ if check.is_searching(partition) => self.fetcher.assign_at_end(topic, partition),
+            // Do not park the partition at its end meanwhile. librdkafka may look up that offset again after the next
+            // assignment, and then skips to it.
+            _ if check.is_searching(partition) => return Ok(()),
             Some(last) => {
                 check.expect(partition, last);
                 self.fetcher.assign(topic, partition, last.offset)
@@ -165,15 +170,23 @@ impl SourceConsumer {
                 self.fetcher.assign(topic, partition, next)
             }
         };
+        self.assigned.insert(partition);
         assigned.map_err(|e| failed("assign", partition, &e))
     }
 
+    fn stop(&mut self, partition: u32) -> Result<(), WorkerError> {
+        if !self.assigned.remove(&partition) {
+            return Ok(());
+        }
+        self.fetcher
+            .unassign(&self.names.reports, partition)
+            .map_err(|e| failed("unassign", partition, &e))
+    }
+
     /// Stops reading the partition of a task and its added partitions.
-    pub(super) fn unassign(&self, partition: u32) -> Result<(), WorkerError> {
+    pub(super) fn unassign(&mut self, partition: u32) -> Result<(), WorkerError> {
         for partition in std::iter::once(partition).chain(self.added_to(partition)) {
-            self.fetcher
-                .unassign(&self.names.reports, partition)
-                .map_err(|e| failed("unassign", partition, &e))?;
+            self.stop(partition)?;
         }
         Ok(())
     }
@@ -340,9 +353,7 @@ impl SourceConsumer {
             if from > next && (reader != partition || running.waiting.is_empty()) {
                 running.task.skip_to(partition, from);
             }
-            self.fetcher
-                .unassign(topic, partition)
-                .map_err(|e| failed("unassign", partition, &e))?;
+            self.stop(partition)?;
             if from > high {
                 let last = running.task.positions().bookmark(partition)?;
                 let search = Search {
