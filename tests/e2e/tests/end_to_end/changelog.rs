@@ -79,6 +79,11 @@ async fn what_kafka_says_is_committed_and_is_not_there_is_done_again() -> Result
         let records = topics.read(&changelog).await?;
         topics.recreate(&changelog).await?;
         forget(app, &changelog, &records, believed[&0]).await?;
+        // The copy has another id, which a changelog that has lost a transaction does not have.
+        let store = rocksdb::DB::open_default(stores(app, "a", app.id()).join("0"))?;
+        store.delete(b"\0changelog")?;
+        store.flush()?;
+        drop(store);
 
         a.restart().await?;
         a.ready().await?;
