@@ -128,7 +128,7 @@ impl PositionCheck {
     }
 
     /// Starts the searches that are due. Returns where partitions continue, and whether their log has changed. The caller
-    /// must read these partitions anew.
+    /// must assign these partitions again.
     pub(super) fn poll(&mut self) -> Vec<(u32, Resume, bool)> {
         let mut found = Vec::new();
         while let Some(outcomes) = &self.outcomes {

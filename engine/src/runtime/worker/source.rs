@@ -158,8 +158,8 @@ impl SourceConsumer {
             );
         }
         let assigned = match last.filter(|last| last.offset + 1 == next && last.offset >= low) {
-            // Do not park the partition at its end meanwhile. librdkafka may look up that offset again after the next
-            // assignment, and then skips to it.
+            // Leave the partition unassigned. If it were assigned at its end, librdkafka could look that offset up after the next
+            // assignment, and skip to it.
             _ if check.is_searching(partition) => return Ok(()),
             Some(last) => {
                 check.expect(partition, last);
