@@ -12,6 +12,7 @@ pub mod permissions;
 pub mod reader;
 mod reconnect;
 pub mod record;
+pub mod signature;
 pub mod token;
 pub mod topics;
 mod writer;
