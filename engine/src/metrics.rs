@@ -34,6 +34,8 @@ metrics! {
     REPORTS_IGNORED = Counter "shared_state_reports_ignored_total",
         "Reports without effect, by reason: repeated, outdated (the agent's latest report is newer) or late (older than --freshness)",
         formerly_with("reports_ignored_total", "reason", "why");
+    SIGNATURE_FAILURES = Counter "shared_state_signature_failures_total",
+        "Records that went to the dead letters because their signature was missing or wrong, or had been used before";
     VOTES_EXPIRED = Counter "shared_state_votes_expired_total",
         "Votes that stopped counting because their agent fell silent";
     OBJECTS_FORGOTTEN = Counter "shared_state_objects_forgotten_total",
@@ -88,6 +90,7 @@ metrics! {
 /// Starts the counters that processors update at 0, so that each instance exports them from its start.
 pub(crate) fn start_processor_counters() {
     metrics::counter!(VOTES_EXPIRED).increment(0);
+    metrics::counter!(SIGNATURE_FAILURES).increment(0);
     metrics::counter!(TRANSITIONS).increment(0);
     recorder().start_at_zero(REPORTS_IGNORED, "reason", ["repeated", "outdated", "late"]);
 }

@@ -90,6 +90,8 @@ impl IntoResponse for Problem {
             let seconds = HeaderValue::from(self.retry_after_seconds);
             headers.insert(header::RETRY_AFTER, seconds);
         }
+        // The server can then log why it has refused the request.
+        response.extensions_mut().insert(self);
         response
     }
 }

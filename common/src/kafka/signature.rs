@@ -16,7 +16,7 @@ pub const HEADER: &str = "signature";
 #[doc(hidden)]
 pub const C_HEADER: &CStr = c"signature";
 /// Minimum length of a key, in bytes.
-const MIN_KEY_BYTES: usize = 16;
+pub const MIN_KEY_BYTES: usize = 16;
 
 /// The value of [`HEADER`].
 pub type Signature = [u8; 32];

@@ -7,6 +7,8 @@ pub mod metrics;
 pub mod output;
 pub mod panics;
 pub mod pem;
+#[doc(hidden)]
+pub mod recent;
 pub mod shutdown;
 pub mod text;
 pub mod time;

@@ -9,12 +9,12 @@ pub trait Command: Serialize {
     /// Position of the command's schema in [`COMMAND_SCHEMAS`].
     const INDEX: usize;
 
-    /// The object that the command changes, which is also the key of its record.
+    /// The key of the record: the object that the command changes, unless it is about an agent.
     fn object_id(&self) -> &str;
 }
 
-/// A command that is applied only if the state of its object has a certain version. The schemas of all commands have the
-/// field `if_version`. Their structs do not, because programs of earlier releases list all fields of these.
+/// A command that is applied only if the state of its object has a certain version. The schemas of all commands about
+/// objects have the field `if_version`. Their structs do not, because programs of earlier releases list all fields of these.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct IfVersion<C> {
     /// The command to apply.
@@ -32,9 +32,10 @@ impl<C: Command> Command for IfVersion<C> {
     }
 }
 
-/// Declares all commands. The API, the processor and the test driver take their encoders and decoders from this list.
+/// Declares all commands, each with the field that is the key of its record. The API, the processor and the test driver take
+/// their encoders and decoders from this list.
 macro_rules! commands {
-    ($($command:ident: $schema:ident = $file:literal,)*) => {
+    ($($command:ident.$key:ident: $schema:ident = $file:literal,)*) => {
         $(
             #[doc = concat!("Avro schema of [`", stringify!($command), "`].")]
             pub const $schema: &str = include_str!(concat!("../../schemas/", $file));
@@ -43,7 +44,7 @@ macro_rules! commands {
                 const INDEX: usize = Index::$command as usize;
 
                 fn object_id(&self) -> &str {
-                    &self.object_id
+                    &self.$key
                 }
             }
         )*
@@ -65,11 +66,11 @@ macro_rules! commands {
         }
 
         impl AnyCommand {
-            /// The object that the command changes.
+            /// See [`Command::object_id`].
             #[must_use]
             pub fn object_id(&self) -> &str {
                 match self {
-                    $(Self::$command(command) => &command.object_id,)*
+                    $(Self::$command(command) => &command.$key,)*
                 }
             }
         }
@@ -105,13 +106,16 @@ macro_rules! commands {
 }
 
 commands! {
-    SetState: SET_STATE = "set-state.avsc",
-    ClearOverride: CLEAR_OVERRIDE = "clear-override.avsc",
-    SetAcknowledgement: SET_ACKNOWLEDGEMENT = "set-acknowledgement.avsc",
-    ClearAcknowledgement: CLEAR_ACKNOWLEDGEMENT = "clear-acknowledgement.avsc",
-    SetSilence: SET_SILENCE = "set-silence.avsc",
-    ClearSilence: CLEAR_SILENCE = "clear-silence.avsc",
-    DeleteObject: DELETE_OBJECT = "delete-object.avsc",
+    SetState.object_id: SET_STATE = "set-state.avsc",
+    ClearOverride.object_id: CLEAR_OVERRIDE = "clear-override.avsc",
+    SetAcknowledgement.object_id: SET_ACKNOWLEDGEMENT = "set-acknowledgement.avsc",
+    ClearAcknowledgement.object_id: CLEAR_ACKNOWLEDGEMENT = "clear-acknowledgement.avsc",
+    SetSilence.object_id: SET_SILENCE = "set-silence.avsc",
+    ClearSilence.object_id: CLEAR_SILENCE = "clear-silence.avsc",
+    DeleteObject.object_id: DELETE_OBJECT = "delete-object.avsc",
+    WithdrawVote.object_id: WITHDRAW_VOTE = "withdraw-vote.avsc",
+    MuteAgent.key: MUTE_AGENT = "mute-agent.avsc",
+    UnmuteAgent.key: UNMUTE_AGENT = "unmute-agent.avsc",
 }
 
 /// Command of an operator: set the state of an object. It wins over the votes.
@@ -242,6 +246,54 @@ pub struct ClearSilence {
 pub struct DeleteObject {
     /// Id of the object; also the record's key.
     pub object_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+/// Command of an operator: discard the present vote of an agent about one object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithdrawVote {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// Id of the agent.
+    pub agent_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// The operator's reason.
+    pub note: Option<String>,
+    /// Until this time, later reports of the agent about the object do not count either; in ms since 1970. `None`: its next
+    /// report counts.
+    pub expires_at_ms: Option<i64>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+/// Command of an operator: stop counting the votes of an agent, on one partition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MuteAgent {
+    /// The record's key, which only chooses the partition.
+    pub key: String,
+    /// Id of the agent.
+    pub agent_id: String,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// The operator's reason.
+    pub note: Option<String>,
+    /// When the mute ends by itself, in ms since 1970. `None`: it lasts until an operator ends it.
+    pub expires_at_ms: Option<i64>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+/// Command of an operator: end the mute of an agent, on one partition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnmuteAgent {
+    /// The record's key, which only chooses the partition.
+    pub key: String,
+    /// Id of the agent.
+    pub agent_id: String,
     /// Name of the operator who sent the command.
     pub operator: Option<String>,
     /// When the operator sent the command, in ms since 1970.

@@ -11,6 +11,7 @@ use crate::avro::put;
 mod check;
 mod commands;
 pub mod incident;
+mod mutes;
 mod site_attack;
 
 pub use check::{CheckCodec, CheckFields, InvalidCheck};
@@ -19,6 +20,7 @@ pub use incident::records::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,
     Pause, Peak, Phase, RULE_FILE, RULES_IN_FORCE, RuleFile, RulesInForce, Taken,
 };
+pub use mutes::{MUTES_IN_FORCE, Mute, MutesInForce};
 pub use site_attack::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,
 };
@@ -27,6 +29,9 @@ pub use site_attack::{
 pub const STATE: &str = include_str!("../../schemas/state.avsc");
 /// Avro schema of [`DeadLetter`].
 pub const DEAD_LETTER: &str = include_str!("../../schemas/dead-letter.avsc");
+
+/// The key of the records in the incidents topic that say which rules and mutes are in force.
+pub const RULES_KEY: &str = "rules";
 
 /// The verdict of an object without a decision, because the votes are tied or there are too few fresh ones.
 pub const UNDETERMINED: &str = "UNDETERMINED";
@@ -149,7 +154,7 @@ pub enum Basis {
 pub enum Cause {
     /// An agent's report.
     Vote,
-    /// An operator's command.
+    /// An operator's command, or the end of a mute.
     Override,
     /// A vote or an override expired.
     Expiry,

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 
-const ALL: [(&str, &str); 14] = [
+const ALL: [(&str, &str); 18] = [
     ("state", STATE),
     ("incident-event", INCIDENT_EVENT),
     ("incident-message", INCIDENT_MESSAGE),
@@ -19,6 +19,10 @@ const ALL: [(&str, &str); 14] = [
     ("set-silence", SET_SILENCE),
     ("clear-silence", CLEAR_SILENCE),
     ("delete-object", DELETE_OBJECT),
+    ("withdraw-vote", WITHDRAW_VOTE),
+    ("mute-agent", MUTE_AGENT),
+    ("unmute-agent", UNMUTE_AGENT),
+    ("mutes-in-force", MUTES_IN_FORCE),
     ("dead-letter", DEAD_LETTER),
     ("site-attack-report", SITE_ATTACK_REPORT),
 ];

@@ -178,10 +178,21 @@ impl<S: Scenario> TestDriver<S> {
         self.restart_with(move |processor| processor.with_forget_after(Some(forget_after_ms)));
     }
 
-    /// Processes any command of an operator.
+    /// Processes any command of an operator. A command about an agent is also committed, because only then does it reach
+    /// the stored objects.
     pub fn command<C: Command>(&mut self, command: &C) {
-        let value = self.encode(command_id(C::INDEX), command);
+        let value = self.encode_command(command);
         self.raw(Some(command.object_id().as_bytes()), Some(&value));
+        if [schema::MuteAgent::INDEX, schema::UnmuteAgent::INDEX].contains(&C::INDEX) {
+            self.commit();
+            self.fire();
+        }
+    }
+
+    /// The value of the record with this command.
+    #[doc(hidden)]
+    pub fn encode_command<C: Command>(&self, command: &C) -> Vec<u8> {
+        self.encode(command_id(C::INDEX), command)
     }
 
     /// Processes an operator's command to override the state.

@@ -164,8 +164,16 @@ impl<P: Processor> ProcessorDriver<P> {
         (self.create)()
     }
 
+    /// The store with the committed rows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn store(&self) -> &Store {
+        self.task.store()
+    }
+
     /// Commits, and restarts the task with a processor that `change` has changed.
-    pub(super) fn restart_with(&mut self, change: impl Fn(P) -> P + Send + Sync + 'static) {
+    #[doc(hidden)]
+    pub fn restart_with(&mut self, change: impl Fn(P) -> P + Send + Sync + 'static) {
         self.commit();
         let before = Arc::clone(&self.create);
         self.create = Arc::new(move || change(before()));
@@ -214,7 +222,7 @@ impl<P: Processor> ProcessorDriver<P> {
         self.fire();
     }
 
-    fn fire(&mut self) {
+    pub(super) fn fire(&mut self) {
         while !self.holds_timers && self.task.fire_timers(self.now_ms).expect("timers fire") {}
         self.note_outputs();
     }
@@ -262,6 +270,18 @@ impl<P: Processor> ProcessorDriver<P> {
     /// # Panics
     /// Panics if the task fails.
     pub fn raw(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
+        self.raw_signed(key, value, None);
+    }
+
+    /// Like [`Self::raw`], with this value in the header `signature`.
+    #[doc(hidden)]
+    pub fn raw_signed(
+        &mut self,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        signature: Option<&[u8]>,
+    ) {
+        self.task.set_signature(|| signature);
         // Like a worker, fire due timers before a record is processed.
         self.fire();
         let line = LogEntry::Record(value.unwrap_or_default().to_vec());

@@ -8,10 +8,13 @@
 //! | `votes` | What a vote is, and how the votes and checks of one object are stored. |
 //! | `rules` | Ready-made decisions: majority, k of n, histogram. |
 //! | [`scenario`] | The traits that a scenario implements. |
+//! | [`agents`] | What is known about agents, apart from their votes: activity, mutes and signatures. |
 //! | [`object`] | The state of one object, and its stored row. |
 //! | [`processor`] | Applies reports, commands and timers to objects, and publishes their states. |
 //! | [`audit`] | Replays past records, and verifies published states. |
 
+#[doc(hidden)]
+pub mod agents;
 pub mod audit;
 pub mod object;
 pub mod processor;

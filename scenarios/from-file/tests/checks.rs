@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::{
     scenario::general::Scenario as _,
-    schema::{Basis, CheckFields, Event, Incident, Phase, SetAcknowledgement, State},
+    schema::{
+        Basis, CheckFields, Event, Incident, MuteAgent, Phase, SetAcknowledgement, State,
+        UnmuteAgent, WithdrawVote,
+    },
     testing::{Random, TestDriver},
 };
 use from_file::{File, FromFile};
@@ -374,4 +377,105 @@ fn checks_ends_and_expiry_follow_the_model() {
         }
         assert_eq!(site.dead_letters(), [""; 0]);
     }
+}
+
+/// Two partitions get the same reports, and one of them also gets mutes.
+#[test]
+fn a_mute_hides_the_votes_of_its_agent_and_changes_nothing_else() {
+    for seed in 0..20 {
+        let (mut sites, mut random) = ([Site::new(), Site::new()], Random::new(seed));
+        let mut muted_until = BTreeMap::new();
+        for site in &mut sites {
+            site.send("a", "UP", &CheckFields::default());
+        }
+        for step in 0..100 {
+            let ms = random.pick(&[1, 1_000, 1_000, 3 * MINUTE, 13 * HOUR]);
+            sites.iter_mut().for_each(|site| site.wait(ms));
+            let (agent, issued_at_ms) = (random.pick(&["a", "b", "c"]), sites[0].now());
+            let end_ms = random
+                .pick(&[None, Some(2 * MINUTE), Some(2 * DAY)])
+                .map(|ms| issued_at_ms + ms);
+            let (key, agent_id, operator) = ("agents-0".to_owned(), agent.to_owned(), None);
+            match random.below(8) {
+                0 => {
+                    muted_until.insert(agent, end_ms.unwrap_or(i64::MAX));
+                    sites[1].0.command(&MuteAgent {
+                        key,
+                        agent_id,
+                        operator,
+                        note: None,
+                        expires_at_ms: end_ms,
+                        issued_at_ms,
+                    });
+                }
+                1 => {
+                    muted_until.remove(agent);
+                    sites[1].0.command(&UnmuteAgent {
+                        key,
+                        agent_id,
+                        operator,
+                        issued_at_ms,
+                    });
+                }
+                _ => {
+                    let mut fields = random
+                        .pick(&[None, Some("x"), Some("y")])
+                        .map(check)
+                        .unwrap_or_default();
+                    fields.valid_until_ms = end_ms;
+                    let verdict = random.pick(&["UP", "DOWN"]);
+                    sites
+                        .iter_mut()
+                        .for_each(|site| site.send_at(agent, verdict, &fields, issued_at_ms));
+                }
+            }
+            let [mut expected, found] = sites.each_mut().map(|site| {
+                site.0
+                    .state(SITE)
+                    .map_or_else(Vec::new, |state| state.votes)
+            });
+            expected.retain(|vote| muted_until.get(&*vote.agent_id) <= Some(&issued_at_ms));
+            assert_eq!(found, expected, "seed {seed}, step {step}");
+            if random.below(5) == 0 {
+                sites[1].0.crash();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_withdrawal_ends_all_checks_of_the_agent() {
+    let mut site = Site::new();
+    site.send("ab", "DOWN", &check("stuck"));
+    site.send("ba", "DOWN", &check("also stuck"));
+    site.0.command(&WithdrawVote {
+        object_id: SITE.into(),
+        agent_id: "a".into(),
+        operator: None,
+        note: None,
+        expires_at_ms: None,
+        issued_at_ms: site.now(),
+    });
+    site.send_at("a", "DOWN", &check("also stuck"), site.now());
+    assert_eq!(site.state().votes.len(), 1);
+    site.send("a", "UP", &check("other"));
+    assert_eq!(site.state().votes[0].verdict, "UP");
+    site.send("a", "DOWN", &check("stuck"));
+    assert_eq!(site.state().verdict, "DOWN");
+}
+
+#[test]
+fn one_agent_cannot_fill_an_object() {
+    let mut site = Site::new();
+    let report = json!({"object_id": SITE, "agent_id": "a", "verdict": "DOWN", "observed_at_ms": T0, "detail": "x".repeat(100_000)});
+    let report = serde_json::from_value(report).unwrap();
+    for number in 0..30 {
+        site.0
+            .report_check(SITE, &report, &check(&number.to_string()));
+    }
+    let letters = site.dead_letters();
+    assert!(
+        letters.len() == 25 && letters[0].contains("that one agent may have"),
+        "{letters:?}"
+    );
 }

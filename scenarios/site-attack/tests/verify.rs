@@ -8,16 +8,17 @@ use common::{
     avro::{Encoder, Schema},
     schema::{
         Basis, COMMAND_SCHEMAS, Cause, CheckCodec, CheckFields, ClearAcknowledgement,
-        ClearOverride, ClearSilence, Command, DeleteObject, SITE_ATTACK_REPORT, STATE,
+        ClearOverride, ClearSilence, Command, DeleteObject, MuteAgent, SITE_ATTACK_REPORT, STATE,
         SetAcknowledgement, SetSilence, SetState, SiteAttackReport,
         SiteAttackVerdict::{self, Clear, UnderAttack},
-        State,
+        State, UnmuteAgent, WithdrawVote,
     },
 };
 use engine::{
     scenario::general::{Case, Decision, Opinion, Scenario, majority},
     testing::{Random, TestDriver},
     voting::{
+        agents::mutes::Mutes,
         audit::verify::{
             Anchor, InputRecord, ObjectTimeline, PartitionFacts, PublishedState, StateCheck, Times,
             Tolerance, Verifier,
@@ -100,6 +101,11 @@ impl<S: Scenario> Run<S> {
     /// Runs a random history, with late and repeated reports, all commands, and outages.
     /// With `has_checks`, reports are about checks, and idle objects are forgotten.
     fn random(seed: u64, has_checks: bool) -> Self {
+        Self::random_with(seed, has_checks, false)
+    }
+
+    /// With `has_mutes`, operators also mute agents and withdraw votes.
+    fn random_with(seed: u64, has_checks: bool, has_mutes: bool) -> Self {
         let mut run = Self::new();
         let (mut random, mut written_ms, mut verdict) = (Random::new(seed), START_MS, Clear);
         if has_checks {
@@ -129,7 +135,9 @@ impl<S: Scenario> Run<S> {
             if random.below(6) == 0 {
                 verdict = random.pick(&[Clear, UnderAttack]);
             }
-            if random.below(6) == 0 {
+            if has_mutes && random.below(6) == 0 {
+                run.exclude(&mut random, written_ms);
+            } else if random.below(6) == 0 {
                 run.command(&mut random, written_ms);
             } else {
                 let report = SiteAttackReport {
@@ -210,6 +218,59 @@ impl<S: Scenario> Run<S> {
         }
     }
 
+    fn exclude(&mut self, random: &mut Random, issued_at_ms: i64) {
+        let (key, agent_id) = (SITE.to_owned(), random.pick(&["a", "b", "c"]).to_owned());
+        let (operator, note) = (None, None);
+        let expires_at_ms = random
+            .pick(&[None, Some(10_000), Some(100_000)])
+            .map(|ms| issued_at_ms + ms);
+        match random.below(4) {
+            0 => {
+                let command = MuteAgent {
+                    key,
+                    agent_id,
+                    operator,
+                    note,
+                    expires_at_ms,
+                    issued_at_ms,
+                };
+                self.write(
+                    (109, COMMAND_SCHEMAS[MuteAgent::INDEX]),
+                    &command,
+                    issued_at_ms,
+                );
+            }
+            1 => {
+                let command = WithdrawVote {
+                    object_id: key,
+                    agent_id,
+                    operator,
+                    note,
+                    expires_at_ms,
+                    issued_at_ms,
+                };
+                self.write(
+                    (110, COMMAND_SCHEMAS[WithdrawVote::INDEX]),
+                    &command,
+                    issued_at_ms,
+                );
+            }
+            _ => {
+                let command = UnmuteAgent {
+                    key,
+                    agent_id,
+                    operator,
+                    issued_at_ms,
+                };
+                self.write(
+                    (111, COMMAND_SCHEMAS[UnmuteAgent::INDEX]),
+                    &command,
+                    issued_at_ms,
+                );
+            }
+        }
+    }
+
     fn write<T: serde::Serialize>(
         &mut self,
         (id, schema): (u32, &str),
@@ -281,9 +342,15 @@ impl<S: Scenario> Run<S> {
             whole_from: 0,
             times: Times::new(at_work.collect()),
         };
+        verifier.begin_partition(Mutes::default());
+        // The mutes before the first record that is read come from the unread commands here, not from the archive.
+        let inputs = self.inputs.iter().enumerate();
+        let inputs =
+            inputs.filter(|(at, input)| !verifier.take_agent_command(input) && *at >= unread);
+        let inputs = Vec::from_iter(inputs.map(|(_, input)| input.clone()));
         let past = ObjectTimeline {
             object_id: SITE,
-            inputs: &self.inputs[unread..],
+            inputs: &inputs,
             before: states[..first].last(),
             states: &states[first..],
         };
@@ -331,12 +398,16 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 }
 
 fn everything_is_right<S: Scenario>(usual: u64, has_checks: bool) {
+    everything_is_right_with::<S>(usual, has_checks, false);
+}
+
+fn everything_is_right_with<S: Scenario>(usual: u64, has_checks: bool, has_mutes: bool) {
     let (mut verifier, mut wrong) = (
         verifier::<S>(has_checks.then_some(FORGET_AFTER_MS)),
         Vec::new(),
     );
     for seed in seeds(usual) {
-        let run = Run::<S>::random(seed, has_checks);
+        let run = Run::<S>::random_with(seed, has_checks, has_mutes);
         assert!(run.states.len() > 5, "seed {seed}");
         let first = run.states.len() / 2;
         let whole = run.check(&mut verifier, &run.states, 0);
@@ -363,6 +434,11 @@ fn what_a_majority_publishes_is_right() {
 #[test]
 fn what_checks_and_forgetting_publish_is_right() {
     everything_is_right::<SiteAttack>(30, true);
+}
+
+#[test]
+fn what_mutes_and_withdrawals_publish_is_right() {
+    everything_is_right_with::<SiteAttack>(20, false, true);
 }
 
 #[test]

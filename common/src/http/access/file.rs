@@ -16,12 +16,12 @@ use serde::Deserialize;
 use tokio_native_tls::{TlsAcceptor, native_tls};
 
 use super::{Roles, composed};
-use crate::process::{
-    config::{
-        parse_toml,
-        secret::{self, Secret},
+use crate::{
+    kafka::signature::read_secret,
+    process::{
+        config::{parse_toml, secret::Secret},
+        pem, text,
     },
-    pem, text,
 };
 
 /// The access file as people write it.
@@ -51,6 +51,8 @@ struct RawUser {
     name: String,
     bcrypt: String,
     roles: Vec<Role>,
+    #[serde(default)]
+    agents: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -59,6 +61,8 @@ struct RawToken {
     name: String,
     sha256: String,
     roles: Vec<Role>,
+    #[serde(default)]
+    agents: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -73,6 +77,7 @@ struct RawProxy {
 #[serde(deny_unknown_fields)]
 struct RawInstances {
     token_file: PathBuf,
+    second_token_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -92,8 +97,10 @@ pub(super) struct AccessFile {
     /// By the SHA-256 of the token.
     pub(super) tokens: HashMap<[u8; 32], AccessToken>,
     pub(super) proxy: Option<Proxy>,
-    /// The token by which instances recognise each other.
-    pub(super) instances: Option<Secret>,
+    /// The tokens by which instances recognise each other. An instance sends the first one.
+    pub(super) instances: Vec<Secret>,
+    /// The further agents for which a user or token may report, by its name.
+    pub(super) agents: HashMap<String, Vec<String>>,
     /// All files from which this content was read, each with its [`FileStamp`] from just before. If a stamp has changed,
     /// the files must be read again.
     files: Vec<(PathBuf, Option<FileStamp>)>,
@@ -234,7 +241,7 @@ impl AccessFile {
             })
         });
         let tls = tls.transpose()?;
-        let mut users = HashMap::new();
+        let (mut users, mut agents) = (HashMap::new(), HashMap::<_, Vec<_>>::new());
         for user in written.users {
             let is_hash = user.bcrypt.parse::<bcrypt::HashParts>().is_ok();
             ensure!(
@@ -248,6 +255,8 @@ impl AccessFile {
                 "user {}: a name cannot have a colon",
                 user.name
             );
+            let of_user = agents.entry(composed(&user.name)).or_default();
+            of_user.extend(user.agents);
             let checked = User {
                 bcrypt: user.bcrypt,
                 roles: roles(&user.roles),
@@ -266,6 +275,7 @@ impl AccessFile {
             })?;
             let roles = roles(&token.roles);
             let name = token.name;
+            agents.entry(name.clone()).or_default().extend(token.agents);
             tokens.insert(hash, AccessToken { name, roles });
         }
         let proxy = written.proxy.map(|proxy| {
@@ -279,20 +289,14 @@ impl AccessFile {
                 roles: roles(&proxy.roles),
             })
         });
-        let instances = written.instances.map(|instances| {
-            let file = found(&instances.token_file);
-            let token = secret::read(None, Some(&file))?;
-            let token = token.filter(|token| token.expose().len() >= 16);
-            token.with_context(|| {
-                format!(
-                    "{} must have a token of at least 16 characters",
-                    file.display()
-                )
-            })
-        });
+        let instances = (written.instances.iter())
+            .flat_map(|raw| std::iter::once(&raw.token_file).chain(&raw.second_token_file))
+            .map(|file| read_secret(&found(file)))
+            .collect::<anyhow::Result<_>>()?;
         Ok(Self {
             proxy: proxy.transpose()?,
-            instances: instances.transpose()?,
+            instances,
+            agents,
             tls,
             users,
             tokens,

@@ -236,7 +236,21 @@ impl Access {
     /// The token that this instance must send to others.
     #[must_use]
     pub fn instance_token(&self) -> Option<Secret> {
-        self.file()?.instances.clone()
+        self.file()?.instances.first().cloned()
+    }
+
+    /// The tokens that this instance accepts from others. There are two while the token is being changed.
+    #[must_use]
+    pub fn instance_tokens(&self) -> Vec<Secret> {
+        self.file()
+            .map_or_else(Vec::new, |file| file.instances.clone())
+    }
+
+    /// The agents for which a user or token may report besides itself. A name that ends with `*` is a prefix.
+    #[must_use]
+    pub fn agents_of(&self, login: &str) -> Vec<String> {
+        let agents = self.file().and_then(|file| file.agents.get(login).cloned());
+        agents.unwrap_or_default()
     }
 
     /// Returns another number after each change of the access file. A response that lasts for a long time must then
@@ -361,7 +375,7 @@ fn tell(file: &AccessFile, path: &Path) {
         proxy = file.proxy.is_some(),
         "access is restricted"
     );
-    if file.instances.is_none() {
+    if file.instances.is_empty() {
         tracing::warn!(
             "the access file has no [instances]: instances cannot forward requests to each other"
         );
@@ -369,7 +383,7 @@ fn tell(file: &AccessFile, path: &Path) {
 }
 
 fn by_token(file: &AccessFile, token: &str) -> Option<Caller> {
-    if file.instances.as_ref().is_some_and(|known| {
+    if file.instances.iter().any(|known| {
         // Compare hashes instead of the tokens. So the time of the comparison does not show how much of a token is
         // right.
         Sha256::digest(known.expose()) == Sha256::digest(token)
@@ -462,8 +476,8 @@ pub async fn check(
     }
 }
 
-/// Returns an error response if the sender of the request is unknown or may not send it. Otherwise returns `None`, and
-/// adds the [`Caller`] to the request. Health checks are always allowed, and get no [`Caller`].
+/// Returns an error response if the sender of the request is unknown or may not send it. Otherwise returns `None`. A known
+/// [`Caller`] is added to the request. Health checks are always allowed, and get no [`Caller`].
 pub async fn refuse(
     access: &Access,
     internal: Internal,
@@ -489,11 +503,9 @@ pub async fn refuse(
             return Some(response);
         }
     };
-    if let Some(why) = refusal(&caller, request, internal) {
-        return Some(Problem::new(StatusCode::FORBIDDEN, why).into_response());
-    }
+    let why = refusal(&caller, request, internal);
     request.extensions_mut().insert(caller);
-    None
+    why.map(|why| Problem::new(StatusCode::FORBIDDEN, why).into_response())
 }
 
 /// Why `caller` may not send this request; `None` if it may.

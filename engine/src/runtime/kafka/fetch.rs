@@ -43,6 +43,7 @@ pub struct SourceRecord<'a> {
     pub value: Option<&'a [u8]>,
 }
 
+const OK: rdsys::rd_kafka_resp_err_t = rdsys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
 /// Smallest value that [`bound_queue`] sets for `fetch.max.bytes`.
 const MIN_FETCH_BYTES: usize = 1 << 20;
 /// When a consumer is dropped, its queue counts as empty if no message arrives for this time.
@@ -143,7 +144,7 @@ impl Fetcher {
                 &raw mut high,
             )
         };
-        let known = answer == rdsys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR && high >= 0;
+        let known = answer == OK && high >= 0;
         known.then_some(high)
     }
 
@@ -333,10 +334,24 @@ impl<'b> Message<'b> {
         }
     }
 
+    /// The value of the last header with this name.
+    pub(crate) fn header(self, name: &CStr) -> Option<&'b [u8]> {
+        let (mut list, mut value, mut len) = (ptr::null_mut(), ptr::null(), 0);
+        // SAFETY: the message owns the list, and the list owns the values.
+        unsafe {
+            let is_found = rdsys::rd_kafka_message_headers(self.0, &raw mut list) == OK
+                && rdsys::rd_kafka_header_get_last(
+                    list,
+                    name.as_ptr(),
+                    &raw mut value,
+                    &raw mut len,
+                ) == OK;
+            is_found.then(|| bytes(value.cast_mut(), len))?
+        }
+    }
+
     /// A copy of the record's headers. librdkafka parses them only for this call.
     pub(crate) fn headers(self) -> Headers {
-        const OK: rdsys::rd_kafka_resp_err_t =
-            rdsys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
         let (mut list, mut all) = (ptr::null_mut(), Vec::new());
         let (mut name, mut value, mut len) = (ptr::null(), ptr::null(), 0);
         // SAFETY: the message owns the list, and the list owns the names and values. They are copied here.

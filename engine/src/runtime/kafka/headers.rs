@@ -1,6 +1,6 @@
 //! The headers of a source record. They stay with it when it is forwarded or becomes a dead letter.
 
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
 
 use common::avro::wire::{SCHEMA_HEADER, SchemaRef};
 
@@ -33,6 +33,12 @@ impl Headers {
     pub(crate) fn schema(&self) -> Option<SchemaRef> {
         let (_, value) = self.0.iter().rfind(|(name, _)| is_schema(name))?;
         SchemaRef::of_header(value.as_deref()?)
+    }
+
+    /// The value of the last header with this name.
+    pub(crate) fn last(&self, wanted: &CStr) -> Option<&[u8]> {
+        let (_, value) = self.0.iter().rfind(|(name, _)| **name == *wanted)?;
+        value.as_deref()
     }
 
     pub(crate) fn remove_schema(&mut self) {

@@ -4,11 +4,13 @@
 pub const OBJECT: u8 = b'o';
 /// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
 /// instances can read it (see [`Context::layout`](crate::runtime::task::processor::Context::layout)).
-pub const OBJECT_LAYOUT: u8 = 7;
+pub const OBJECT_LAYOUT: u8 = 8;
 /// The layout of objects from which on they can have an acknowledgement, a silence, evidence and a history.
 pub const UPGRADED_OBJECT_LAYOUT: u8 = 5;
 /// The layout of objects that all releases read.
 pub const FIRST_OBJECT_LAYOUT: u8 = 3;
+/// Key of the row in which a processor keeps what belongs to the whole partition. Sorts between objects and source offsets.
+pub(crate) const PROCESSOR: u8 = b'p';
 /// Prefix of the rows that hold timers. They are not in the changelog, but derived from the values (see
 /// [`crate::runtime::task::timers`]).
 pub const TIMER: u8 = b't';

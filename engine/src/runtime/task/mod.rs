@@ -16,6 +16,7 @@ use common::{
     kafka::{
         bookmark::{Bookmark, Resume},
         partitioner::partition_of,
+        signature::Signature,
     },
     schema::DeadLetter,
 };
@@ -27,6 +28,7 @@ use crate::{
         store::{
             self, OBJECT, Store, StoreError,
             digest::{self, Digest},
+            keys::PROCESSOR,
             memory::MemoryPool,
             origin::{Origin, SourceChange},
             rows::Rows,
@@ -147,6 +149,11 @@ pub struct Task<P: Processor> {
     digests: Digests,
     /// The next row to offer to [`Processor::needs_revisit`]; `None` if all were offered.
     next_revisit: Option<Vec<u8>>,
+    /// Does the revisit begin again when the closed epoch is committed? Only then does the store have all earlier values.
+    revisits_after_commit: bool,
+    signature: Option<Signature>,
+    /// Why the processor's row could not be loaded again; [`Self::fire_timers`] then fails.
+    load_error: Option<StoreError>,
     now_ms: i64,
 }
 
@@ -196,14 +203,18 @@ impl<P: Processor> Task<P> {
     pub fn new(
         partition: u32,
         settings: TaskSettings,
-        processor: P,
+        mut processor: P,
         store: Arc<Store>,
         committed_offset: i64,
     ) -> Result<Self, StoreError> {
         let rows = store.digest()?;
+        load_row(&mut processor, &store)?;
         Ok(Self {
             partition,
             next_revisit: processor.revisits().then(|| vec![OBJECT]),
+            revisits_after_commit: false,
+            signature: None,
+            load_error: None,
             processor,
             objects: Objects::new(Arc::clone(&store), &settings.objects),
             settings,
@@ -284,6 +295,19 @@ impl<P: Processor> Task<P> {
     /// Loads the cached objects of these keys into the CPU cache, for records that are processed next.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.objects.prefetch(keys);
+    }
+
+    /// Call this before [`Self::process`]. `header` finds the record's signature.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_signature<'h>(&mut self, header: impl FnOnce() -> Option<&'h [u8]>) {
+        if self.processor.needs_signatures() {
+            self.signature = header().and_then(|bytes| bytes.try_into().ok());
+        }
+    }
+
+    pub(crate) fn processor_mut(&mut self) -> &mut P {
+        &mut self.processor
     }
 
     /// Processes one record.
@@ -470,6 +494,7 @@ impl<P: Processor> Task<P> {
             outputs: &mut self.outputs,
             other_key: &mut other_key,
             commands: &mut self.positions.commands,
+            signature: &self.signature,
         };
         self.processor.process(event, &mut context)?;
         let Some(key) = other_key else {
@@ -537,6 +562,9 @@ impl<P: Processor> Task<P> {
     /// # Errors
     /// Fails if the store or the processor fails; the task must then be closed.
     pub fn fire_timers(&mut self, now_ms: i64) -> Result<bool, Failure> {
+        if let Some(error) = self.load_error.take() {
+            return Err(error.into());
+        }
         self.now_ms = now_ms;
         let due = self.timers.take_due(now_ms, TIMERS_AT_ONCE)?;
         for (due_ms, key) in &due {
@@ -581,6 +609,7 @@ impl<P: Processor> Task<P> {
             // Only a record can be moved to another key.
             other_key: &mut None,
             commands: &mut self.positions.commands,
+            signature: &None,
         };
         self.processor.process(event, &mut context)
     }
@@ -600,9 +629,13 @@ impl<P: Processor> Task<P> {
     pub fn close_epoch(&mut self) -> Option<Arc<TaskEpoch>> {
         let digests = &mut self.digests;
         let mut rows = std::mem::take(&mut self.spare_rows);
-        // Rows must be sorted by key: first objects, then source offsets, then the digest.
+        // Rows must be sorted by key: first objects, then the row of the processor, then source offsets, then the digest.
         let class_changes = self.objects.close_epoch(&mut digests.rows, &mut rows);
         digests.count(rows.len());
+        if let Some(row) = self.processor.save_row(&mut self.outputs, self.now_ms) {
+            rows.push(&[PROCESSOR], Some(&row.bytes));
+            self.revisits_after_commit = row.affects_values;
+        }
         self.positions.close_epoch(self.next_offset, &mut rows);
         self.digests.add_to(&mut rows, self.now_ms);
         rows.trim();
@@ -646,6 +679,9 @@ impl<P: Processor> Task<P> {
             self.panicked = self.panicked.split_off(&self.committed_offset);
         }
         self.positions.committed();
+        if std::mem::take(&mut self.revisits_after_commit) {
+            self.next_revisit = Some(vec![OBJECT]);
+        }
         self.digests.committed = epoch.digest;
         let before = std::mem::replace(&mut self.last_outputs, Arc::clone(&epoch.outputs));
         // If the committer still holds the outputs, their memory cannot be reused, and the next epoch allocates its
@@ -668,6 +704,8 @@ impl<P: Processor> Task<P> {
         self.staged = None;
         self.digests.rows = self.digests.committed;
         self.digests.since_last = None;
+        self.revisits_after_commit = false;
+        self.load_error = load_row(&mut self.processor, &self.store).err();
         self.next_revisit = self.processor.revisits().then(|| vec![OBJECT]);
     }
 
@@ -676,4 +714,9 @@ impl<P: Processor> Task<P> {
         self.timers.stage(epoch.clone());
         self.staged = epoch;
     }
+}
+
+fn load_row(processor: &mut impl Processor, store: &Store) -> Result<(), StoreError> {
+    let loaded = processor.load_row(store.get(&[PROCESSOR])?.as_deref());
+    loaded.map_err(|what| store.corrupt(&[PROCESSOR], what))
 }

@@ -34,6 +34,11 @@ impl CommandTimes {
         self.replayed_until_ms == 0 || issued_at_ms > self.replayed_until_ms
     }
 
+    /// When the newest processed command was issued, in ms since 1970.
+    pub(crate) fn newest_ms(&self) -> i64 {
+        self.newest_ms
+    }
+
     /// Call this when records may be read again.
     pub(super) fn expect_replay(&mut self) {
         self.replayed_until_ms = self.newest_ms;

@@ -3,7 +3,10 @@
 //! A [`Processor`] handles one event at a time. It may change its task's store and timers and emit outputs. It is pure:
 //! no clock, no I/O, no async; the time is an argument. All effects of one event are committed in the same transaction.
 
-use common::avro::{AvroError, Schema};
+use common::{
+    avro::{AvroError, Schema},
+    kafka::signature::Signature,
+};
 use serde::Deserialize;
 
 use crate::runtime::{
@@ -58,7 +61,8 @@ pub trait Processor: Send + 'static {
         context: &mut Context<'_, Self::Value>,
     ) -> Result<(), Failure>;
 
-    /// Must the task read all rows once after its start, to find values that were stored under other settings?
+    /// Must the task read all rows, to find values that were stored under other settings? It asks after its start, and after
+    /// the commit of a [`ProcessorRow`] that says so.
     #[doc(hidden)]
     fn revisits(&self) -> bool {
         false
@@ -69,6 +73,35 @@ pub trait Processor: Send + 'static {
     fn needs_revisit(&self, _row: &[u8], _now_ms: i64) -> bool {
         false
     }
+
+    /// Does the processor look at the signatures of records? Reading a header takes time.
+    #[doc(hidden)]
+    fn needs_signatures(&self) -> bool {
+        false
+    }
+
+    /// Continues with the committed [`ProcessorRow`], at the start and after uncommitted changes were discarded. An error
+    /// says what is wrong with the row.
+    #[doc(hidden)]
+    fn load_row(&mut self, _row: Option<&[u8]>) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Returns the processor's row if it has changed since the last call. Called at the end of each epoch, also of an empty
+    /// one. `outputs` are committed with the row.
+    #[doc(hidden)]
+    fn save_row(&mut self, _outputs: &mut Outputs, _now_ms: i64) -> Option<ProcessorRow> {
+        None
+    }
+}
+
+/// What a processor stores about the whole partition.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ProcessorRow {
+    pub(crate) bytes: Vec<u8>,
+    /// Must all values be [revisited](Processor::revisits) once this row is committed?
+    pub(crate) affects_values: bool,
 }
 
 /// An event for a processor.
@@ -134,6 +167,8 @@ pub struct Context<'a, V> {
     pub outputs: &'a mut Outputs,
     pub(crate) other_key: &'a mut Option<Vec<u8>>,
     pub(crate) commands: &'a mut CommandTimes,
+    /// The signature of the current record, if it has one and the processor needs it.
+    pub(crate) signature: &'a Option<Signature>,
 }
 
 impl<V> Context<'_, V> {
@@ -179,7 +214,8 @@ pub enum Reason {
     VersionChanged,
     /// An instance of an earlier release is still running, and could not read the changed object.
     EarlierRelease,
-    /// The scenario says that the report cannot be right, or the command may have been applied before.
+    /// The scenario says that the report cannot be right, the command cannot be applied or may have been applied before, or
+    /// the signature is missing or wrong.
     Refused,
     /// The code of the scenario or of another processor has panicked.
     Panicked,

@@ -2,7 +2,10 @@
 
 use std::time::Instant;
 
-use common::{avro::wire, kafka::bookmark::Bookmark};
+use common::{
+    avro::wire,
+    kafka::{bookmark::Bookmark, signature::C_HEADER},
+};
 
 use super::RunningTask;
 use crate::runtime::{
@@ -64,6 +67,7 @@ impl<P: Processor> RunningTask<P> {
             && (frame.is_some() && frame == self.last_frame || message.headers().schema().is_none())
         {
             self.last_frame = frame.filter(|frame| frame[0] == wire::MAGIC);
+            self.task.set_signature(|| message.header(C_HEADER));
             if self.task.process(record, lookup, now_ms)? == ProcessOutcome::Done {
                 self.task.keep_headers(|| message.headers());
                 return Ok(true);
@@ -116,6 +120,7 @@ impl<P: Processor> RunningTask<P> {
                 key: waiting.key.as_deref(),
                 value: waiting.value.as_deref(),
             };
+            self.task.set_signature(|| waiting.headers.last(C_HEADER));
             if let Err(why) = framed {
                 let rejected = Rejected::new(Reason::UnknownSchema, why);
                 self.task.refuse(&record, rejected, now_ms)?;

@@ -16,6 +16,7 @@ use crate::{
         },
     },
     voting::{
+        agents::mutes::Mutes,
         processor::{ScenarioProcessor, view},
         scenario::general::Scenario,
     },
@@ -78,6 +79,12 @@ impl<S: Scenario> Replay<S> {
         })
     }
 
+    /// Begins with these mutes, whose commands are older than the first record.
+    #[doc(hidden)]
+    pub fn set_mutes(&mut self, mutes: &Mutes) {
+        self.task.processor_mut().partition.set_mutes(mutes);
+    }
+
     /// Processes a record at `at_ms`, or at the time of the previous record if that is later.
     ///
     /// # Errors
@@ -93,6 +100,11 @@ impl<S: Scenario> Replay<S> {
             return Err(broken(format!(
                 "the schema registry does not answer for schema {id}"
             )));
+        }
+        if self.task.processor_mut().partition.has_new_mutes {
+            // A mute reaches the stored objects after its commit.
+            self.commit()?;
+            while self.task.fire_timers(self.now_ms)? {}
         }
         self.unchecked += 1;
         if self.unchecked >= RECORDS_PER_CHECK {

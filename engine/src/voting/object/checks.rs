@@ -8,10 +8,13 @@ use super::{Object, VotePosition, is_trouble};
 use crate::voting::{
     scenario::general::{Scenario, VoteValue},
     votes::{
-        Decision, Opinion,
+        Decision, MAX_VOTES_BYTES, Opinion,
         checks::{AgentChecks, Check, Checks, ChecksExpired, Validity},
     },
 };
+
+/// Maximum size of the checks of one agent, in bytes. Otherwise, one agent could fill an object and shut the others out.
+pub(crate) const MAX_AGENT_BYTES: usize = MAX_VOTES_BYTES / 8;
 
 /// Why a report about a check is not stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +22,7 @@ pub(crate) enum CheckRefusal {
     Repeated,
     Outdated,
     TooManyChecks,
+    ShareUsed,
     ObjectFull,
 }
 
@@ -71,7 +75,9 @@ impl<S: Scenario> Object<S> {
         }
         let freed = agent.get(&new.id).map_or(0, Check::bytes);
         let more = new.bytes().saturating_sub(freed);
-        if more == 0 || self.has_room_for_checks(more, freshness_ms, now_ms) {
+        if more > 0 && agent.bytes(agent_id) + more > MAX_AGENT_BYTES {
+            Err(CheckRefusal::ShareUsed)
+        } else if more == 0 || self.has_room_for_checks(more, freshness_ms, now_ms) {
             Ok(())
         } else {
             Err(CheckRefusal::ObjectFull)
@@ -85,7 +91,7 @@ impl<S: Scenario> Object<S> {
             return agent;
         };
         let vote = self.votes.get(at);
-        if !vote.counted {
+        if !vote.counted && !self.is_held(vote.agent) {
             return AgentChecks::after_expired_vote((vote.observed_at_ms, vote.sequence));
         }
         agent.insert(Check {
@@ -184,6 +190,29 @@ impl<S: Scenario> Object<S> {
             leading.is_some(),
             &check.report,
         );
+        if leading.is_none() {
+            self.release(agent_id);
+        }
+    }
+
+    /// Removes the checks of an agent whose vote does not count.
+    pub(super) fn remove_checks_of(&mut self, agent_id: &str) {
+        let agent = self.checks.as_mut().and_then(|all| all.take(agent_id));
+        self.checks.take_if(|checks| checks.is_empty());
+        let (Some(agent), at) = (agent, self.position_of(agent_id)) else {
+            return;
+        };
+        let orders = agent
+            .checks()
+            .iter()
+            .map(Check::order)
+            .chain(agent.removed());
+        let (at_ms, sequence) = orders.max().unwrap_or_default();
+        let old = self.votes.get(at.index());
+        // The stored vote must be newer than all these checks, so that a repeated report does not open one again.
+        let vote = Opinion::new("", agent_id, old.verdict, at_ms).with_weight(old.weight);
+        let vote = vote.with_sequence(sequence.saturating_add(1));
+        self.put_vote(at, &vote, false, &old.report.concat());
     }
 
     /// Would the votes decide for an alarm if all trouble were over, except that which has come back?

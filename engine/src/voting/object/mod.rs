@@ -22,15 +22,22 @@ use super::{
 };
 
 mod checks;
+mod exclusions;
 pub mod history;
 mod pruning;
 mod row;
 mod stored;
 
-pub(crate) use checks::CheckRefusal;
-pub(crate) use row::{class_of_row, has_incident, is_overridden, split_class, verdict_of_row};
-pub use stored::{AgentVote, StoredCheck, StoredObject};
+pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES};
+pub use exclusions::Withdrawal;
+pub(crate) use exclusions::without_exclusions;
+pub(crate) use row::{
+    class_of_row, has_exclusions, has_incident, is_overridden, split_class, verdict_of_row,
+};
+pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
 
+/// The layout of objects with muted or withdrawn votes.
+pub const EXCLUSIONS_LAYOUT: u8 = 8;
 /// The layout of objects whose agents have checks.
 pub(crate) const CHECKS_LAYOUT: u8 = 7;
 /// The first layout in which an object can have an incident.
@@ -97,6 +104,8 @@ pub struct Object<S: Scenario> {
     pub(crate) votes: Votes,
     /// `None` unless an agent has checks.
     pub(crate) checks: Option<Box<Checks>>,
+    /// `None` unless a vote is muted or withdrawn.
+    pub(crate) exclusions: Option<Box<exclusions::Exclusions>>,
     tally: S::Tally,
 }
 
@@ -167,6 +176,7 @@ impl<S: Scenario> Default for Object<S> {
             history: None,
             votes: Votes::default(),
             checks: None,
+            exclusions: None,
             tally: S::Tally::default(),
         }
     }
@@ -366,7 +376,8 @@ impl<S: Scenario> Object<S> {
         Decision::normal()
     }
 
-    /// Why the votes have their result, if the scenario says so and no operator has set the verdict.
+    /// Why the votes have their result, if the scenario says so, and which votes do not count. `None` if an operator has set
+    /// the verdict.
     #[inline]
     pub(crate) fn why(&self, scenario: &S, now_ms: i64) -> Option<String> {
         let current = self.current.as_ref()?;
@@ -374,9 +385,14 @@ impl<S: Scenario> Object<S> {
             return None;
         }
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
-        let mut why = scenario.why(&self.case(scenario, now_ms), verdict)?;
-        why.truncate(why.floor_char_boundary(MAX_WHY_BYTES));
-        Some(why)
+        let mut why = scenario.why(&self.case(scenario, now_ms), verdict);
+        if let Some(why) = &mut why {
+            why.truncate(why.floor_char_boundary(MAX_WHY_BYTES));
+        }
+        match &self.exclusions {
+            Some(exclusions) => Some(exclusions.explain(why)),
+            None => why,
+        }
     }
 
     #[inline(always)]

@@ -54,7 +54,7 @@ impl<S: Scenario> Object<S> {
 
     /// Does a vote still count when the object has handled its timer, if that is due?
     fn is_fresh(&self, vote: &StoredVote<'_>, freshness_ms: i64, now_ms: i64) -> bool {
-        vote.counted
+        (vote.counted || self.is_held(vote.agent))
             && (self.timer_ms.is_some_and(|due_ms| due_ms > now_ms)
                 || expiry(vote.observed_at_ms, freshness_ms) > now_ms
                 || self.has_checks_of(vote.agent))
@@ -88,6 +88,8 @@ impl<S: Scenario> Object<S> {
         // The next incident names the agent that saw the trouble first.
         let first = self.trouble.first().map(|first| first.vote as usize);
         let expired = heads.filter(|(at, head)| !head.counted && Some(*at) != first);
+        let is_held = |at| self.exclusions.is_some() && self.is_held(self.votes.get(at).agent);
+        let expired = expired.filter(|(at, _)| !is_held(*at));
         let mut expired: Vec<_> = expired
             .map(|(at, head)| (head.observed_at_ms, at))
             .collect();

@@ -2,7 +2,7 @@
 //!
 //! A row has the oldest layout that can hold the object, so that earlier releases can read as many rows as possible. The
 //! tally is not stored, but computed when a row is read. A row with [`CHECKS_LAYOUT`] has the checks, and then a whole
-//! row of another layout.
+//! row of an older layout. A row with [`EXCLUSIONS_LAYOUT`] has the exclusions in the same way.
 
 use common::{
     avro::put,
@@ -10,7 +10,10 @@ use common::{
 };
 use serde::de::DeserializeOwned;
 
-use super::{CHECKS_LAYOUT, CurrentState, INCIDENT_LAYOUT, Object, OverrideRow};
+use super::{
+    CHECKS_LAYOUT, CurrentState, EXCLUSIONS_LAYOUT, INCIDENT_LAYOUT, Object, OverrideRow,
+    exclusions::Exclusions,
+};
 use crate::{
     runtime::{
         store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT},
@@ -60,6 +63,13 @@ impl<S: Scenario> Value for Object<S> {
         /// Serialising plain data cannot fail.
         fn cannot<T>(error: postcard::Error) -> T {
             unreachable!("a row serialises: {error}")
+        }
+        if let Some(exclusions) = &self.exclusions {
+            out.push(EXCLUSIONS_LAYOUT);
+            packed::put_bytes(
+                out,
+                &postcard::to_allocvec(exclusions).unwrap_or_else(cannot),
+            );
         }
         if let Some(checks) = &self.checks {
             out.push(CHECKS_LAYOUT);
@@ -118,6 +128,7 @@ impl<S: Scenario> Value for Object<S> {
             history,
             votes,
             checks,
+            exclusions,
         } = read(bytes)?;
         let (mut tally, mut trouble) = (S::Tally::default(), AlarmVotes::default());
         for vote in votes.iter().filter(|vote| vote.counted) {
@@ -143,6 +154,7 @@ impl<S: Scenario> Value for Object<S> {
             history: history.map(Box::new),
             votes,
             checks,
+            exclusions,
             tally,
         })
     }
@@ -160,6 +172,7 @@ impl<S: Scenario> Value for Object<S> {
             + history
             + self.incident_bytes()
             + self.checks_bytes()
+            + self.exclusions.as_ref().map_or(0, |all| all.bytes())
     }
 
     fn stored_bytes(&self) -> usize {
@@ -281,20 +294,31 @@ pub(super) struct ObjectRow {
     pub(super) history: Option<TransitionHistory>,
     pub(super) votes: Votes,
     pub(super) checks: Option<Box<Checks>>,
+    pub(super) exclusions: Option<Box<Exclusions>>,
 }
 
-/// Splits a row into its encoded checks, if it has any, and the rest.
+/// Does the object in this row have muted or withdrawn votes?
+pub(crate) fn has_exclusions(row: &[u8]) -> bool {
+    row.first() == Some(&EXCLUSIONS_LAYOUT)
+}
+
+/// If `row` has this layout, returns the part that the layout puts in front, and advances `row`.
 #[inline]
-fn split_checks(row: &[u8]) -> Result<(Option<&[u8]>, &[u8]), String> {
-    let Some((&CHECKS_LAYOUT, mut rest)) = row.split_first() else {
-        return Ok((None, row));
-    };
-    Ok((Some(packed::bytes(&mut rest)?), rest))
+fn take_prefix<'r>(row: &mut &'r [u8], layout: u8) -> Result<Option<&'r [u8]>, String> {
+    match row.strip_prefix(&[layout]) {
+        Some(rest) => {
+            *row = rest;
+            packed::bytes(row).map(Some)
+        }
+        None => Ok(None),
+    }
 }
 
-/// Skips the checks of a row, and splits what follows into its layout and the rest.
-fn split_layout(row: &[u8]) -> Result<(u8, &[u8]), String> {
-    match split_checks(row)?.1.split_first() {
+/// Skips the exclusions and the checks of a row, and splits what follows into its layout and the rest.
+fn split_layout(mut row: &[u8]) -> Result<(u8, &[u8]), String> {
+    take_prefix(&mut row, EXCLUSIONS_LAYOUT)?;
+    take_prefix(&mut row, CHECKS_LAYOUT)?;
+    match row.split_first() {
         Some((layout @ &(LAYOUT..=LAYOUT_WITH_INCIDENT), rest)) => Ok((*layout, rest)),
         Some((layout, _)) => Err(format!(
             "layout {layout} was written by another version of this service; this one reads {LAYOUT} to \
@@ -334,7 +358,12 @@ fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
 }
 
 pub(super) fn read(row: &[u8]) -> Result<ObjectRow, String> {
-    let checks = split_checks(row)?.0.map(Checks::decode).transpose();
+    let mut front = row;
+    let exclusions = take_prefix(&mut front, EXCLUSIONS_LAYOUT)?;
+    let exclusions = exclusions.map(|mut bytes| take(&mut bytes)).transpose()?;
+    let checks = take_prefix(&mut front, CHECKS_LAYOUT)?
+        .map(Checks::decode)
+        .transpose();
     let checks = checks.map_err(|e| e.to_string())?.map(Box::new);
     let (layout, mut rest) = split_layout(row)?;
     let (head, override_, extras, parts) = read_front(layout, &mut rest)?;
@@ -358,5 +387,6 @@ pub(super) fn read(row: &[u8]) -> Result<ObjectRow, String> {
             .transpose()?,
         votes: Votes::decode(rest)?,
         checks,
+        exclusions,
     })
 }

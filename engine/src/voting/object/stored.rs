@@ -1,10 +1,12 @@
 //! A row for code that does not know the scenario, such as tests and tools. It has the reports and the history, which a
 //! state lacks. New fields of the state are not added here.
 
+use std::collections::BTreeMap;
+
 use common::schema::{Acknowledgement, Evidence, Silence};
 
 use super::{
-    CurrentState, OverrideRow,
+    CurrentState, OverrideRow, Withdrawal,
     row::{ObjectRow, read},
     verdict_since_ms,
 };
@@ -55,6 +57,35 @@ impl StoredCheck {
             report: check.report.clone(),
         });
         Ok(stored.collect())
+    }
+}
+
+/// Why an operator's command keeps the vote of an agent from counting.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ExcludedVote {
+    /// Is the vote fresh, but its agent muted?
+    pub is_muted: bool,
+    /// The command that has discarded the vote.
+    pub withdrawal: Option<Withdrawal>,
+}
+
+impl ExcludedVote {
+    /// Decodes the excluded votes in a row, by agent.
+    ///
+    /// # Errors
+    /// The row is damaged.
+    pub fn decode_all(row: &[u8]) -> anyhow::Result<BTreeMap<String, Self>> {
+        let all = read(row).map_err(anyhow::Error::msg)?.exclusions;
+        let (all, mut found) = (all.unwrap_or_default(), BTreeMap::<_, Self>::new());
+        for agent_id in all.held {
+            let is_muted = !all.withdrawals.contains_key(&agent_id);
+            found.entry(agent_id).or_default().is_muted = is_muted;
+        }
+        for (agent_id, (withdrawal, _)) in all.withdrawals {
+            found.entry(agent_id).or_default().withdrawal = Some(withdrawal);
+        }
+        Ok(found)
     }
 }
 

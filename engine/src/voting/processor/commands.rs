@@ -4,25 +4,28 @@ use common::{
     process::time::other_unit,
     schema::{
         Acknowledgement, Action, AnyCommand, Cause, Event, SetAcknowledgement, SetSilence,
-        SetState, Silence, Verdict as _,
+        SetState, Silence, Verdict as _, WithdrawVote, incident::shortened,
     },
 };
 
-use super::{ScenarioProcessor, is_for_another_key, update::ObjectUpdate, view};
+use super::{ScenarioProcessor, is_for_another_key, same_key, update::ObjectUpdate, view};
 use crate::{
     runtime::task::{
         objects::Objects,
         processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected},
     },
     voting::{
-        object::{MAX_COMMAND_BYTES, Object, OverrideRow, history::StoredCommand, verdict_index},
+        object::{
+            EXCLUSIONS_LAYOUT, MAX_COMMAND_BYTES, Object, OverrideRow, Withdrawal,
+            history::StoredCommand, verdict_index,
+        },
         scenario::general::Scenario,
     },
 };
 
 /// Processes a record that is not a report.
 pub(crate) fn process<S: Scenario>(
-    processor: &ScenarioProcessor<S>,
+    processor: &mut ScenarioProcessor<S>,
     record: &Record<'_>,
     context: &mut Context<'_, Object<S>>,
 ) -> Result<(), Failure> {
@@ -38,10 +41,48 @@ pub(crate) fn process<S: Scenario>(
         };
         return Err(Rejected::new(Reason::UnexpectedType, why).into());
     };
-    if is_for_another_key(record.key, command.object_id(), context)? {
+    let keys = processor.keys.as_ref();
+    let signature = keys.map(|keys| keys.read().check_command(record.value, *context.signature));
+    let signature = signature.transpose()?;
+    if let AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) = command {
+        same_key::<S>(record.key, command.object_id())?;
+    } else if is_for_another_key(record.key, command.object_id(), context)? {
         return Ok(());
     }
-    check_conditions(record, context)?;
+    let conditions = record.read::<Conditions>()?;
+    if let Some(signature) = &signature {
+        // A command is noted even if it is then rejected, because its copy could succeed later.
+        let (replays, newest_ms) = (
+            processor.partition.replays_mut(),
+            context.commands.newest_ms(),
+        );
+        replays.admit_command(
+            signature,
+            conditions.issued_at_ms,
+            newest_ms,
+            context.now_ms,
+        )?;
+    }
+    check_conditions(&conditions, record, context)?;
+    match &command {
+        AnyCommand::MuteAgent(mute) => check_exclusion(record, mute.expires_at_ms, context.layout)?,
+        // `verify` uses the layout only to say whether incidents begin.
+        AnyCommand::WithdrawVote(vote) if processor.audit.is_none() => {
+            check_exclusion(record, vote.expires_at_ms, context.layout)?;
+        }
+        AnyCommand::DeleteObject(_) if signature.is_some() => {
+            let longest_ms = processor
+                .max_validity_ms
+                .max(processor.scenario.freshness_ms());
+            (processor.partition.replays_mut()).note_deletion(
+                record.key,
+                conditions.issued_at_ms,
+                longest_ms,
+            );
+        }
+        _ => {}
+    }
+    processor.partition.apply(&command)?;
     let (update, objects) = ObjectUpdate::begin(processor, record.key, context);
     let target = Target {
         update,
@@ -62,21 +103,25 @@ pub(crate) fn process<S: Scenario>(
         AnyCommand::SetSilence(command) => target.set_silence(command),
         AnyCommand::ClearSilence(c) => target.silence(None, by(Action::ClearSilence, c.operator)),
         AnyCommand::DeleteObject(command) => target.delete(command.operator.as_deref()),
+        AnyCommand::WithdrawVote(command) => target.withdraw(&command),
+        AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) => Ok(()),
     }
+}
+
+/// The fields of any command that say whether it may be applied.
+#[derive(serde::Deserialize)]
+struct Conditions {
+    issued_at_ms: i64,
+    if_version: Option<i64>,
 }
 
 /// Rejects a command that may have been applied before, or that expects another version of the state (see
 /// [`common::schema::IfVersion`]).
 fn check_conditions<S: Scenario>(
+    conditions: &Conditions,
     record: &Record<'_>,
     context: &mut Context<'_, Object<S>>,
 ) -> Result<(), Failure> {
-    #[derive(serde::Deserialize)]
-    struct Conditions {
-        issued_at_ms: i64,
-        if_version: Option<i64>,
-    }
-    let conditions = record.read::<Conditions>()?;
     if !(context.commands).admit(conditions.issued_at_ms, context.now_ms) {
         let why = "the reports topic was cut or replaced after this command was issued, so it may have been applied \
                    before; if not, issue it again";
@@ -232,6 +277,29 @@ impl<S: Scenario> Target<'_, S> {
         Ok(())
     }
 
+    fn withdraw(mut self, command: &WithdrawVote) -> Result<(), Failure> {
+        let (entry, agent_id) = (self.objects.entry(self.record.key)?, &command.agent_id);
+        let unknown = || Err(format!("object {:?} is not known", command.object_id));
+        let admitted = entry
+            .get()
+            .map_or_else(unknown, |one| one.admit_withdrawal(agent_id));
+        // `verify` gets only accepted commands, but may not have read the report of an old vote.
+        if self.update.processor.audit.is_none() {
+            admitted.map_err(|why| Rejected::new(Reason::Refused, why))?;
+        }
+        let cut = |text: &Option<String>| text.as_deref().map(|text| shortened(text).to_owned());
+        let withdrawal = Withdrawal {
+            operator: cut(&command.operator),
+            note: cut(&command.note),
+            set_at_ms: command.issued_at_ms,
+            expires_at_ms: command.expires_at_ms,
+        };
+        let object = entry.get_mut_or(Object::default);
+        self.update.extra_calm_ms = object.withdraw(agent_id, withdrawal).then_some(0);
+        self.update.finish(object, Cause::Override, None);
+        Ok(())
+    }
+
     fn delete(mut self, operator: Option<&str>) -> Result<(), Failure> {
         let Some(mut object) = self.objects.entry(self.record.key)?.remove() else {
             return Ok(());
@@ -257,6 +325,16 @@ fn check_storable(record: &Record<'_>, upgraded: bool) -> Result<(), Rejected> {
         return Err(Rejected::new(Reason::EarlierRelease, EARLIER_RELEASE));
     }
     check_size(record)
+}
+
+/// Checks a mute or a withdrawal. Both lead to rows that earlier releases cannot read.
+fn check_exclusion(
+    record: &Record<'_>,
+    expires_at_ms: Option<i64>,
+    layout: u8,
+) -> Result<(), Rejected> {
+    check_storable(record, layout >= EXCLUSIONS_LAYOUT)?;
+    check_end(expires_at_ms)
 }
 
 /// Rejects an expiry that seems to be in another unit than milliseconds. The command would expire at once, or much too

@@ -22,6 +22,9 @@ impl<S: Scenario> Object<S> {
         if self.override_.is_some() || self.silence.is_some() || self.incident.is_some() {
             return None;
         }
+        if self.exclusions.as_ref().is_some_and(|all| all.is_pending()) {
+            return None;
+        }
         let mut since_ms = self.current.as_ref()?.since_ms;
         for vote in self.votes.iter() {
             if vote.counted {
@@ -42,6 +45,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Some(since_ms.max(active_ms).saturating_add(after_ms))
     }
 
+    /// Do today's settings give idle objects a timer or a decision?
+    pub(crate) fn watches_idle_objects(&self) -> bool {
+        self.forget_after_ms.is_some() || self.scenario.is_normal_without_votes()
+    }
+
     /// Does the object in this row lack a timer or a decision that today's settings give to idle objects?
     pub(crate) fn is_neglected(&self, row: &[u8], now_ms: i64) -> bool {
         let lacks_something = match (Object::<S>::timer_ms(row), self.forget_after_ms) {
@@ -56,15 +64,18 @@ impl<S: Scenario> ScenarioProcessor<S> {
         lacks_something && !has_incident(row) && !is_overridden(row)
     }
 
-    /// Decides about an idle object again, as if its timer had fired.
+    /// Decides about an object again, as if its timer had fired, if it is idle or the mutes have not reached it.
     pub(crate) fn revisit(
         &self,
         key: &[u8],
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         let freshness_ms = self.scenario.freshness_ms();
-        let object = context.objects.entry(key)?.get();
-        let Some(object) = object.filter(|o| o.idle_since_ms(freshness_ms).is_some()) else {
+        let (mutes, now_ms) = (self.partition.mutes(), context.now_ms);
+        let is_due = |o: &&Object<S>| {
+            o.idle_since_ms(freshness_ms).is_some() || o.lags_behind(mutes, now_ms)
+        };
+        let Some(object) = context.objects.entry(key)?.get().filter(is_due) else {
             return Ok(());
         };
         if let Some(timer_ms) = object.timer_ms {

@@ -4,20 +4,33 @@ use std::{cell::Cell, sync::Arc};
 
 use common::{
     avro::{AvroError, Decoder, Encoder, registry::Registry},
-    schema::{self, CheckCodec, CommandDecoder, IncidentEvent, State, incident::CALM_FOR_MS},
+    schema::{
+        self, CheckCodec, CommandDecoder, IncidentEvent, MutesInForce, State, incident::CALM_FOR_MS,
+    },
 };
 
-use super::{object::Object, processor::late::LateReports, scenario::general::Scenario};
+use super::{
+    agents::{activity::AgentActivity, signatures::Keyring},
+    object::Object,
+    processor::late::LateReports,
+    scenario::general::Scenario,
+};
 use crate::{
     metrics::{OBJECTS_FORGOTTEN, REPORTS_IGNORED, TRANSITIONS, VOTES_EXPIRED},
-    runtime::task::processor::{Context, Event, Failure, Processor, Reason, Rejected},
+    runtime::task::{
+        epoch::Outputs,
+        processor::{Context, Event, Failure, Processor, ProcessorRow, Reason, Rejected},
+    },
 };
 
+#[doc(hidden)]
+pub mod census;
 mod commands;
 mod evidence;
 mod forgetting;
 mod incidents;
 pub mod late;
+mod partition;
 mod reports;
 mod update;
 pub mod view;
@@ -36,6 +49,8 @@ pub struct Codecs<S: Scenario> {
     pub(crate) state: Encoder<State>,
     /// `None` if the application has no archive of incidents.
     pub(crate) events: Option<Encoder<IncidentEvent>>,
+    /// `None` if mutes are not archived.
+    pub(crate) mutes: Option<Encoder<MutesInForce>>,
     /// Finds the schemas of stored reports.
     pub(crate) registry: Option<Registry>,
 }
@@ -52,6 +67,7 @@ impl<S: Scenario> Codecs<S> {
             commands: CommandDecoder::new()?,
             state,
             events: None,
+            mutes: None,
             registry: None,
         })
     }
@@ -68,6 +84,13 @@ impl<S: Scenario> Codecs<S> {
     #[must_use]
     pub fn with_archive(mut self, events: Encoder<IncidentEvent>) -> Self {
         self.events = Some(events);
+        self
+    }
+
+    /// Adds the encoder with which mutes are written to the incidents topic.
+    #[must_use]
+    pub fn with_mute_archive(mut self, mutes: Encoder<MutesInForce>) -> Self {
+        self.mutes = Some(mutes);
         self
     }
 
@@ -156,6 +179,10 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) late: Arc<LateReports>,
     /// When a report was last added to `late`, in ms since 1970.
     pub(crate) late_added_ms: Cell<i64>,
+    pub(crate) partition: partition::PartitionState,
+    pub(crate) activity: Option<Arc<AgentActivity>>,
+    /// `None` if records need no signatures.
+    pub(crate) keys: Option<Arc<Keyring>>,
 }
 
 /// What `verify` takes from the next published state, because it depends on the exact times of earlier records.
@@ -189,6 +216,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
             warns_again_ms: Cell::new(i64::MIN),
             late: Arc::default(),
             late_added_ms: Cell::new(i64::MIN),
+            partition: partition::PartitionState::default(),
+            activity: None,
+            keys: None,
             counters: Counters {
                 transitions: metrics::counter!(TRANSITIONS),
                 repeated: metrics::counter!(REPORTS_IGNORED, "reason" => "repeated"),
@@ -226,6 +256,22 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[must_use]
     pub fn with_late_reports(mut self, late: Arc<LateReports>) -> Self {
         self.late = late;
+        self
+    }
+
+    /// Sets where the processor notes which agents it hears.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_activity(mut self, activity: Arc<AgentActivity>) -> Self {
+        self.activity = Some(activity);
+        self
+    }
+
+    /// With `keys`, records count only if they are signed with one of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_signatures(mut self, keys: Option<Arc<Keyring>>) -> Self {
+        self.keys = keys;
         self
     }
 
@@ -323,10 +369,25 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     }
 
     fn revisits(&self) -> bool {
-        self.forget_after_ms.is_some() || self.scenario.is_normal_without_votes()
+        self.watches_idle_objects() || self.partition.has_had_mutes()
     }
 
     fn needs_revisit(&self, row: &[u8], now_ms: i64) -> bool {
-        self.is_neglected(row, now_ms)
+        self.watches_idle_objects() && self.is_neglected(row, now_ms)
+            || self.partition.is_ahead_of::<S>(row, now_ms)
+    }
+
+    fn needs_signatures(&self) -> bool {
+        self.keys.is_some()
+    }
+
+    fn load_row(&mut self, row: Option<&[u8]>) -> Result<(), String> {
+        self.partition = partition::PartitionState::load(row)?;
+        Ok(())
+    }
+
+    fn save_row(&mut self, outputs: &mut Outputs, now_ms: i64) -> Option<ProcessorRow> {
+        self.partition
+            .save(self.codecs.mutes.as_ref(), outputs, now_ms)
     }
 }

@@ -14,7 +14,7 @@ use crate::{
         processor::{Context, Failure, Reason, Record, Rejected},
     },
     voting::{
-        object::{CHECKS_LAYOUT, CheckRefusal, Object, VoteOutcome, VotePosition},
+        object::{CHECKS_LAYOUT, CheckRefusal, MAX_AGENT_BYTES, Object, VoteOutcome, VotePosition},
         scenario::general::{Scenario, VoteValue as _},
         votes::{
             MAX_VOTES_BYTES, Opinion,
@@ -37,6 +37,26 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let report = report.as_ref().map_err(|e| Rejected::from(e.clone()))?;
         let opinion = self.scenario.opinion(report);
         let opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
+        let result = self.vote(record, report, &opinion, context);
+        if let (Err(Failure::Rejected(why)), Some(activity)) = (&result, &self.activity) {
+            activity.rejected(opinion.agent_id, why, context.now_ms);
+        }
+        result
+    }
+
+    #[inline(always)]
+    fn vote(
+        &self,
+        record: &Record<'_>,
+        report: &S::Read<'_>,
+        opinion: &Opinion<'_, S::Vote>,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        if let Some(keys) = &self.keys {
+            let signature = context.signature.as_ref();
+            (keys.read()).check_report(opinion.agent_id, record.value, signature)?;
+            (self.partition.replays()).admit_report(record.key, opinion.observed_at_ms)?;
+        }
         same_key::<S>(record.key, opinion.object_id)?;
         check_time(
             opinion.agent_id,
@@ -60,13 +80,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 &new
             }
         };
-        if (!decoder.is_same(record.schema) || object.checks.is_some())
-            && let Some(fields) = self.check_fields(record, object, &opinion, layout)?
+        if (!self.codecs.report.is_same(record.schema) || object.checks.is_some())
+            && let Some(fields) = self.check_fields(record, object, opinion, layout)?
         {
-            let check = self.check_of(&opinion, fields, record.value, update.now_ms);
-            return self.report_about_check(&mut update, entry, report, &opinion, check);
+            let check = self.check_of(opinion, fields, record.value, update.now_ms);
+            return self.report_about_check(&mut update, entry, report, opinion, check);
         }
-        let position = match object.check(&opinion) {
+        let position = match object.check(opinion) {
             VoteOutcome::Newer(position) => position,
             VoteOutcome::Repeated => {
                 self.counters.repeated.increment(1);
@@ -85,20 +105,36 @@ impl<S: Scenario> ScenarioProcessor<S> {
             return Err(full(agent_id).into());
         }
         let object = entry.get_mut_or(Object::default);
-        object.apply(position, &opinion, freshness_ms, now_ms, record.value);
+        object.apply(position, opinion, freshness_ms, now_ms, record.value);
+        let is_excluded = self.note_stored(object, opinion, now_ms);
         let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
         if expires_at_ms.is_none() {
-            self.count_late(&opinion, now_ms);
+            self.count_late(opinion, now_ms);
             object.prune();
-        } else if !opinion.verdict.is_normal() {
-            self.note_trouble(&update, object, position, report, &opinion);
+        } else if !opinion.verdict.is_normal() && !is_excluded {
+            self.note_trouble(&update, object, position, report, opinion);
         }
         if !has_room {
             object.prune();
         }
         update.finish(object, Cause::Vote, expires_at_ms);
         Ok(())
+    }
+
+    /// Call this when a report was stored. Returns `true` if the votes of its agent do not count.
+    #[inline(always)]
+    fn note_stored(
+        &self,
+        object: &mut Object<S>,
+        opinion: &Opinion<'_, S::Vote>,
+        now_ms: i64,
+    ) -> bool {
+        if let Some(activity) = &self.activity {
+            activity.heard(opinion.agent_id, opinion.observed_at_ms, now_ms);
+        }
+        let mutes = self.partition.mutes();
+        object.may_exclude(mutes) && object.hold_if_excluded(opinion.agent_id, mutes, now_ms)
     }
 
     /// What a report says about its check; `None` if it replaces the vote of its agent instead.
@@ -178,10 +214,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 return Ok(());
             }
             Err(CheckRefusal::TooManyChecks) => return Err(too_many_checks(agent_id).into()),
+            Err(CheckRefusal::ShareUsed) => return Err(share_used(agent_id).into()),
             Err(CheckRefusal::ObjectFull) => return Err(full(agent_id).into()),
         }
         let object = entry.get_mut_or(Object::default);
         let applied = object.apply_check(&self.scenario, agent_id, check, now_ms);
+        let is_excluded = self.note_stored(object, opinion, now_ms);
         update.extra_calm_ms = applied.extra_calm_ms;
         let is_new_outage = self.audit.as_ref().map_or(applied.is_new_outage, |audit| {
             let is_open = object
@@ -192,6 +230,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         });
         match applied.is_trouble {
             None => self.count_late(opinion, now_ms),
+            Some(_) if is_excluded => {}
             Some(true) if is_new_outage => update.begin_new_outage(object),
             Some(true) => self.note_trouble(update, object, applied.position, report, opinion),
             Some(false) => {}
@@ -284,6 +323,16 @@ fn full(agent_id: &str) -> Rejected {
         format!(
             "with this report of agent {agent_id}, the reports of all agents would exceed the \
              {MAX_VOTES_BYTES} bytes that an object may hold: send smaller reports, or delete the object"
+        ),
+    )
+}
+
+fn share_used(agent_id: &str) -> Rejected {
+    Rejected::new(
+        Reason::ObjectTooLarge,
+        format!(
+            "with this report, the checks of agent {agent_id} would exceed the {MAX_AGENT_BYTES} bytes that one agent may \
+             have in an object: send smaller reports"
         ),
     )
 }

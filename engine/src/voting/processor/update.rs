@@ -24,8 +24,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) begins_incidents: bool,
     /// The operator's command that changes the object, if any. It becomes part of the object's history.
     pub(crate) command: Option<StoredCommand>,
-    /// Set if trouble has reached the end that its agent announced: how much longer than usual the incident waits for it to
-    /// come back, in ms.
+    /// Set if trouble has reached the end that its agent announced, or an operator has excluded it: how much longer than usual
+    /// the incident waits for it to come back, in ms.
     pub(crate) extra_calm_ms: Option<i64>,
     /// Has a new outage begun, although the verdict may be the same?
     pub(crate) is_new_outage: bool,
@@ -101,6 +101,15 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 decides_again_ms = Some(again_ms);
             }
         }
+        let (mutes, mut is_by_mute) = (self.processor.partition.mutes(), false);
+        if object.may_exclude(mutes) {
+            let applied = object.apply_exclusions(mutes, scenario.freshness_ms(), now_ms);
+            first_expiry_ms = first_expiry_ms.into_iter().chain(applied.next_ms).min();
+            self.extra_calm_ms = self
+                .extra_calm_ms
+                .max(applied.has_removed_trouble.then_some(0));
+            is_by_mute = applied.has_changed && cause == Cause::Expiry;
+        }
         if self.has_last_trouble_ended(object) {
             // The verdict may stay undetermined, but notifiers must learn that the incident ends.
             must_publish |= object
@@ -111,6 +120,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let replaced = has_state.then(|| object.decide(scenario, cause, now_ms, must_publish));
         let replaced = replaced.flatten();
         if let Some(replaced) = &replaced {
+            if let Some(current) = object.current.as_mut().filter(|_| is_by_mute) {
+                current.cause = Cause::Override;
+            }
             object.remember(replaced, self.command.take(), self.upgraded);
             if self.is_new_outage {
                 object.restart_verdict(now_ms);

@@ -187,6 +187,12 @@ impl Votes {
         self.bytes[at] &= !COUNTED;
     }
 
+    /// Marks a vote as being in the tally again.
+    pub(crate) fn recount(&mut self, position: usize) {
+        let at = self.index_bytes() + at(self.index()[position]);
+        self.bytes[at] |= COUNTED;
+    }
+
     /// The position of an agent's vote: `Ok` if it exists, otherwise `Err` with the position for a new one.
     #[inline(always)]
     pub(crate) fn find(&self, agent_id: &str) -> Result<usize, usize> {

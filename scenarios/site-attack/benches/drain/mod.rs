@@ -20,7 +20,10 @@ use engine::{
         },
     },
     scenario::general::Scenario,
-    voting::processor::{Codecs, ScenarioProcessor},
+    voting::{
+        agents::activity::AgentActivity,
+        processor::{Codecs, ScenarioProcessor},
+    },
 };
 
 /// Number of reports per millisecond of simulated time.
@@ -78,6 +81,7 @@ impl<S: Scenario> Drain<S> {
         let shared = StoreResources::in_memory().expect("an in-memory environment");
         let store = Store::open(&shared, Path::new("/bench"), "bench", 0).expect("a store");
         let processor = ScenarioProcessor::new(scenario, Arc::new(codecs), 5_000);
+        let processor = processor.with_activity(Arc::new(AgentActivity::new([].into())));
         let task = Task::new(0, settings, processor, Arc::new(store), 0).expect("a task");
         let mut drain = Self {
             task,

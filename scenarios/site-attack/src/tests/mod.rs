@@ -5,8 +5,10 @@ mod foreign;
 mod forgetting;
 mod incidents;
 mod model;
+mod mutes;
 mod operators;
 mod rows;
+mod signatures;
 
 use common::schema::{
     Basis, Cause, SetState, SiteAttackReport, SiteAttackVerdict, UNDETERMINED, Verdict as _,

@@ -149,9 +149,9 @@ fn acknowledgement_silence_and_evidence_are_stored() {
         );
     }
     assert!(
-        StoredObject::decode(&[8, 0, 0, 0, 0, 0])
+        StoredObject::decode(&[9, 0, 0, 0, 0, 0])
             .unwrap_err()
-            .starts_with("layout 8")
+            .starts_with("layout 9")
     );
 }
 

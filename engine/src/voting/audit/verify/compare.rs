@@ -3,6 +3,8 @@
 use common::schema::State;
 use serde::Serialize;
 
+use crate::voting::object::without_exclusions;
+
 /// Returns one sentence for each field that differs. The evidence and the incident are left out, because they depend on the
 /// exact times at which reports were processed. `since_ms` is the beginning of the check.
 pub(super) fn differences(published: &State, computed: &State, since_ms: i64) -> Vec<String> {
@@ -25,6 +27,8 @@ pub(super) fn differences(published: &State, computed: &State, since_ms: i64) ->
     let keeps_time = a.verdict_since_ms.is_some_and(|at_ms| {
         at_ms != a.since_ms || a.previous_verdict.as_ref() != Some(&a.verdict)
     });
+    // A withdrawal can be older than all records that were read.
+    let [why, computed_why] = [a, b].map(|state| without_exclusions(state.why.as_deref()));
     let all = [
         differs("object_id", &a.object_id, &b.object_id),
         differs("scenario", &a.scenario, &b.scenario),
@@ -39,7 +43,7 @@ pub(super) fn differences(published: &State, computed: &State, since_ms: i64) ->
         differs("severity", &a.severity, &b.severity).filter(|_| is_new),
         differs("verdict_since_ms", &a.verdict_since_ms, &b.verdict_since_ms)
             .filter(|_| keeps_time),
-        differs("why", &a.why, &b.why).filter(|_| a.why.is_some()),
+        differs("why", &why, &computed_why).filter(|_| why.is_some()),
     ];
     let mut found: Vec<String> = all.into_iter().flatten().collect();
     if a.votes != b.votes {

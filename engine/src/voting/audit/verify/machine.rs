@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use common::{
     avro::{Schema, wire},
-    schema::{Phase, STATE, State, Verdict as _},
+    schema::{CommandDecoder, Phase, STATE, State, Verdict as _},
 };
 
 use super::InputRecord;
@@ -19,6 +19,7 @@ use crate::{
         },
     },
     voting::{
+        agents::mutes::Mutes,
         object::{CurrentState, Object, OverrideRow, verdict_index},
         processor::{Audit, ScenarioProcessor},
         scenario::general::Scenario,
@@ -228,6 +229,10 @@ impl<S: Scenario> Simulator<S> {
         later.fold(self.first.max_validity_ms, i64::max)
     }
 
+    pub(super) fn commands(&self) -> &CommandDecoder {
+        &self.first.codecs.commands
+    }
+
     /// Do any of the rules remove idle objects?
     pub(super) fn forgets(&self) -> bool {
         let mut all = self
@@ -282,6 +287,7 @@ impl<S: Scenario> Simulator<S> {
         object_id: &str,
         node: &SearchNode,
         input: Option<&InputRecord>,
+        mutes: &Mutes,
         now_ms: i64,
     ) -> Result<(SearchNode, EventOutput), Failure> {
         let key = object_id.as_bytes();
@@ -326,12 +332,14 @@ impl<S: Scenario> Simulator<S> {
             outputs: &mut outputs,
             other_key: &mut None,
             commands: &mut Default::default(),
+            signature: &None,
         };
         let rules = self
             .later
             .iter_mut()
             .rfind(|(from_ms, _)| *from_ms <= now_ms);
         let processor = rules.map_or(&mut self.first, |(_, rules)| rules);
+        processor.partition.set_mutes(mutes);
         processor.audit = Some(Audit {
             incident_began_ms: self.next.incident_began_ms,
         });
@@ -390,6 +398,8 @@ impl<S: Scenario> Simulator<S> {
                 .and_then(|one| one.expires_at_ms),
             object.silence.as_ref().map(|one| one.expires_at_ms),
             object.incident.as_ref().and_then(|open| open.over_ms),
+            // The end of a mute or a withdrawal.
+            object.exclusions.as_ref().and(object.timer_ms),
         ];
         let all = votes.chain(others.into_iter().flatten());
         Ok(all.filter(|at_ms| *at_ms > after_ms).min())

@@ -10,15 +10,17 @@ use common::{avro::Schema, schema::State};
 
 use self::{
     machine::{SearchNode, Simulator},
+    mutes::MuteTimeline,
     search::{Search, SearchResult},
 };
 use crate::{
     runtime::task::processor::Failure,
-    voting::{processor::ScenarioProcessor, scenario::general::Scenario},
+    voting::{agents::mutes::Mutes, processor::ScenarioProcessor, scenario::general::Scenario},
 };
 
 mod compare;
 mod machine;
+mod mutes;
 mod search;
 mod times;
 
@@ -144,6 +146,7 @@ pub struct Verifier<S: Scenario> {
     tolerance: Tolerance,
     /// The times in which the rules were being changed.
     changes: Vec<Range<i64>>,
+    mutes: MuteTimeline,
 }
 
 impl<S: Scenario> Verifier<S> {
@@ -167,7 +170,21 @@ impl<S: Scenario> Verifier<S> {
             changes: times.into_iter().map(change).collect(),
             machine,
             tolerance,
+            mutes: MuteTimeline::default(),
         })
+    }
+
+    /// Call this before the records of a partition are read, with the mutes that were in force before them.
+    #[doc(hidden)]
+    pub fn begin_partition(&mut self, mutes: Mutes) {
+        self.mutes = MuteTimeline::new(mutes);
+    }
+
+    /// Call this for each record of the partition. Returns `true` if it is a command about an agent. Such a record must not
+    /// be among the inputs of an object.
+    #[doc(hidden)]
+    pub fn take_agent_command(&mut self, input: &InputRecord) -> bool {
+        self.mutes.add(input, self.machine.commands())
     }
 
     /// The records from this long before [`PartitionFacts::since_ms`] on are needed, in ms.
@@ -216,6 +233,8 @@ impl<S: Scenario> Verifier<S> {
         past: &ObjectTimeline<'_>,
         partition: &PartitionFacts,
     ) -> Result<Checked, Failure> {
+        let inputs = &self.mutes.merged(past.inputs);
+        let past = &ObjectTimeline { inputs, ..*past };
         let checked = self.check_as_dated(past, partition)?;
         if checked.differences() > 0
             && let Some(inputs) = &self.redated(past.inputs)
@@ -285,6 +304,7 @@ impl<S: Scenario> Verifier<S> {
         partition: &PartitionFacts,
         checked: Checked,
     ) -> Result<Option<(i64, String)>, Failure> {
+        let inputs = &*self.mutes.merged(inputs);
         let past = ObjectTimeline {
             object_id,
             inputs,

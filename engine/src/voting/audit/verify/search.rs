@@ -9,6 +9,7 @@ use common::schema::{Cause, State};
 use super::{
     InputRecord, ObjectTimeline, PartitionFacts, PublishedState, Tolerance, Verifier, compare,
     machine::{EventOutput, SearchNode, Simulator},
+    mutes::MuteTimeline,
 };
 use crate::{runtime::task::processor::Failure, voting::scenario::general::Scenario};
 
@@ -76,6 +77,7 @@ impl Sweep {
 pub(super) struct Search<'a, S: Scenario> {
     machine: &'a mut Simulator<S>,
     tolerance: &'a Tolerance,
+    mutes: &'a MuteTimeline,
     /// See [`Verifier::earlier_ms`].
     earlier_ms: i64,
     past: &'a ObjectTimeline<'a>,
@@ -92,6 +94,7 @@ impl<'a, S: Scenario> Search<'a, S> {
             earlier_ms: verifier.earlier_ms(),
             machine: &mut verifier.machine,
             tolerance: &verifier.tolerance,
+            mutes: &verifier.mutes,
             past,
             partition,
         }
@@ -104,7 +107,20 @@ impl<'a, S: Scenario> Search<'a, S> {
         input: Option<&InputRecord>,
         now_ms: i64,
     ) -> Result<(SearchNode, EventOutput), Failure> {
-        self.machine.step(self.past.object_id, node, input, now_ms)
+        if input.is_some_and(|input| self.mutes.has(input)) {
+            // A mute reaches an object a little later, or with its next record. So does a timer that is due.
+            let due_ms = node.timer_ms.map(|timer_ms| timer_ms.min(now_ms));
+            let after = SearchNode {
+                position: node.position + 1,
+                now_ms,
+                timer_ms: due_ms,
+                ..node.clone()
+            };
+            return Ok((after, EventOutput::Nothing));
+        }
+        let mutes = self.mutes.after(self.past.inputs[..node.position].last());
+        self.machine
+            .step(self.past.object_id, node, input, mutes, now_ms)
     }
 
     /// The nodes at which the object can have been when the check begins.
@@ -299,7 +315,7 @@ impl<'a, S: Scenario> Search<'a, S> {
                         if is_quick && state.votes.iter().filter(is_unknown).count() > 1 => {}
                     (Some(state), _) => match self.wait(&node, at_ms)? {
                         Ok(ready) => {
-                            let timer = (!is_quick || state.cause == Cause::Expiry).then_some(None);
+                            let timer = (!is_quick || state.cause != Cause::Vote).then_some(None);
                             for event in timer.into_iter().chain(input.map(Some)) {
                                 let (after, effect) = self.step(&ready, event, at_ms)?;
                                 if let EventOutput::State(computed) = effect {

@@ -250,7 +250,7 @@ impl AgentChecks {
         }
     }
 
-    fn bytes(&self, agent_id: &str) -> usize {
+    pub(crate) fn bytes(&self, agent_id: &str) -> usize {
         let checks: usize = self.checks.iter().map(Check::bytes).sum();
         size_of::<(String, Self)>() + agent_id.len() + checks
     }

@@ -1,0 +1,79 @@
+//! When each agent was last heard, and why its last record was rejected. This is only in memory.
+
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use common::process::recent::RecentNames;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::runtime::{store::hash_index::hash, task::processor::Rejected};
+
+/// Size of [`AgentActivity::noted`]. Agents that share a slot only cost more time.
+const SLOTS: usize = 1 << 14;
+/// Only the first report of an agent in each interval of this length is noted, in ms.
+const INTERVAL_MS: u64 = 256;
+/// Maximum length of the reason for a rejection, in bytes.
+const MAX_REASON_BYTES: usize = 300;
+
+/// What the processors have seen of one agent. Times are in ms since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Activity {
+    /// When a report was last accepted, and by how much its time of observation was later than that.
+    pub heard: Option<(i64, i64)>,
+    /// When a report last became a dead letter, and why.
+    pub rejected: Option<(i64, String)>,
+}
+
+/// The activity of recent agents. All tasks of an instance share this.
+#[derive(Debug)]
+pub struct AgentActivity {
+    /// Hashes of an agent and an interval in which it was noted. They spare most reports the lock.
+    noted: Box<[AtomicU64; SLOTS]>,
+    agents: Mutex<RecentNames<Activity>>,
+}
+
+impl AgentActivity {
+    /// The `expected` agents are never forgotten.
+    #[must_use]
+    pub fn new(expected: BTreeSet<String>) -> Self {
+        let mut agents = RecentNames::default();
+        agents.pin(expected);
+        Self {
+            noted: Box::new([const { AtomicU64::new(0) }; SLOTS]),
+            agents: Mutex::new(agents),
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn heard(&self, agent_id: &str, observed_at_ms: i64, now_ms: i64) {
+        let hash = hash(agent_id.as_bytes());
+        let slot = &self.noted[hash.bucket(SLOTS) % SLOTS];
+        let tag = hash.spread() ^ (now_ms.cast_unsigned() / INTERVAL_MS);
+        if slot.load(Ordering::Relaxed) != tag {
+            slot.store(tag, Ordering::Relaxed);
+            self.note(agent_id, observed_at_ms, now_ms);
+        }
+    }
+
+    #[inline(never)]
+    fn note(&self, agent_id: &str, observed_at_ms: i64, now_ms: i64) {
+        if let Some(agent) = self.agents().entry(agent_id, now_ms) {
+            agent.heard = Some((now_ms, observed_at_ms.saturating_sub(now_ms)));
+        }
+    }
+
+    #[cold]
+    pub(crate) fn rejected(&self, agent_id: &str, rejected: &Rejected, now_ms: i64) {
+        let detail = &rejected.detail[..rejected.detail.floor_char_boundary(MAX_REASON_BYTES)];
+        if let Some(agent) = self.agents().entry(agent_id, now_ms) {
+            agent.rejected = Some((now_ms, detail.to_owned()));
+        }
+    }
+
+    /// The activity of each agent. Processors wait while the caller holds the guard.
+    pub fn agents(&self) -> MutexGuard<'_, RecentNames<Activity>> {
+        self.agents.lock()
+    }
+}

@@ -1,0 +1,44 @@
+//! What a partition knows about agents, apart from their votes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::store::{Store, keys::PROCESSOR};
+
+pub mod activity;
+pub mod mutes;
+pub mod signatures;
+
+/// First byte of a [`PartitionRow`].
+const ROW_LAYOUT: u8 = 1;
+
+/// What the processor stores about its whole partition. A partition that has never had a mute or a signed command has no
+/// such row.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct PartitionRow {
+    pub(crate) mutes: mutes::Mutes,
+    pub(crate) replays: signatures::ReplayGuard,
+}
+
+impl PartitionRow {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, vec![ROW_LAYOUT])
+            .unwrap_or_else(|error| unreachable!("a row serialises: {error}"))
+    }
+
+    pub(crate) fn decode(row: Option<&[u8]>) -> Result<Self, String> {
+        match row {
+            None => Ok(Self::default()),
+            Some([ROW_LAYOUT, rest @ ..]) => postcard::from_bytes(rest).map_err(|e| e.to_string()),
+            Some(_) => Err("the row was written by another version of this service".to_owned()),
+        }
+    }
+}
+
+/// The committed mutes of a partition.
+///
+/// # Errors
+/// The store fails, or the row is damaged.
+pub fn mutes_in(store: &Store) -> anyhow::Result<mutes::Mutes> {
+    let row = PartitionRow::decode(store.get(&[PROCESSOR])?.as_deref());
+    Ok(row.map_err(anyhow::Error::msg)?.mutes)
+}

@@ -1,0 +1,144 @@
+//! Checks the [signatures](common::kafka::signature) of records, and refuses copies that would have another effect than
+//! the original.
+//!
+//! A copy of a report is harmless while the object has that report or a newer one. So only commands, and reports about deleted
+//! objects, need a guard.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use common::kafka::signature::{Signature, SigningKey};
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    metrics::SIGNATURE_FAILURES,
+    runtime::task::processor::{Reason, Rejected},
+};
+
+/// The detail of each dead letter of this module begins with this text.
+pub const DETAIL_PREFIX: &str = "signature: ";
+/// Commands can arrive out of order by this time, in ms, because the clocks of instances differ.
+const MAX_DISORDER_MS: i64 = 60_000;
+/// Maximum number of commands, and of deleted objects, that a partition remembers.
+const MAX_REMEMBERED: usize = 4_096;
+
+/// The keys that are valid at the moment.
+#[derive(Debug, Default)]
+pub struct SigningKeys {
+    /// They sign commands, and the reports that come by HTTP. An instance signs with the first one.
+    pub instances: Vec<SigningKey>,
+    /// The keys of each agent that writes to Kafka.
+    pub agents: HashMap<String, Vec<SigningKey>>,
+}
+
+/// The keys of a running instance, which are replaced when their files change.
+pub type Keyring = RwLock<SigningKeys>;
+
+#[cold]
+fn refuse(why: impl std::fmt::Display) -> Rejected {
+    metrics::counter!(SIGNATURE_FAILURES).increment(1);
+    Rejected::new(Reason::Refused, format!("{DETAIL_PREFIX}{why}"))
+}
+
+impl SigningKeys {
+    /// A report needs the signature of its agent, or of an instance.
+    pub(crate) fn check_report(
+        &self,
+        agent_id: &str,
+        value: &[u8],
+        signature: Option<&Signature>,
+    ) -> Result<(), Rejected> {
+        let own = self.agents.get(agent_id).map_or(&[][..], Vec::as_slice);
+        let mut keys = own.iter().chain(&self.instances);
+        Err(refuse(match signature {
+            Some(signature) if keys.any(|key| key.has_signed(value, signature)) => return Ok(()),
+            None => {
+                format!("the report of agent {agent_id:?} has no header `signature` of 32 bytes")
+            }
+            Some(_) if own.is_empty() => {
+                format!("--signing-keys has no key for agent {agent_id:?}")
+            }
+            Some(_) => format!("the report was not signed with a key of agent {agent_id:?}"),
+        }))
+    }
+
+    /// A command needs the signature of an instance, which is returned.
+    pub(crate) fn check_command(
+        &self,
+        value: &[u8],
+        signature: Option<Signature>,
+    ) -> Result<Signature, Rejected> {
+        let is_valid = |found: &_| {
+            self.instances
+                .iter()
+                .any(|key| key.has_signed(value, found))
+        };
+        let why = "the command was not signed by an instance: send it to the API";
+        signature.filter(is_valid).ok_or_else(|| refuse(why))
+    }
+}
+
+/// Recognises signed records that another writer has copied. Times are in ms since 1970.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ReplayGuard {
+    /// The latest commands: when each was issued, and the beginning of its signature.
+    commands: BTreeSet<(i64, [u8; 8])>,
+    /// Commands until this time are no longer in `commands`, so all of them are refused.
+    floor_ms: i64,
+    /// When the newest command was issued that this guard knows of.
+    newest_ms: i64,
+    /// When each recently deleted object was deleted, by the hash of its key.
+    deleted: BTreeMap<u64, i64>,
+}
+
+impl ReplayGuard {
+    /// Notes a command, or refuses it if it may have been seen before. `processed_ms` is when the newest command so far was
+    /// issued, including those that were processed while signatures were off.
+    pub(crate) fn admit_command(
+        &mut self,
+        signature: &Signature,
+        issued_at_ms: i64,
+        processed_ms: i64,
+        now_ms: i64,
+    ) -> Result<(), Rejected> {
+        if processed_ms > self.newest_ms {
+            self.floor_ms = self.floor_ms.max(processed_ms);
+        }
+        let command = (issued_at_ms, std::array::from_fn(|at| signature[at]));
+        if issued_at_ms <= self.floor_ms || !self.commands.insert(command) {
+            return Err(refuse(
+                "the command is a copy of an earlier one, or older than the commands before it; issue it again if it is needed",
+            ));
+        }
+        self.newest_ms = self.newest_ms.max(processed_ms).max(issued_at_ms);
+        let oldest_kept_ms = issued_at_ms.min(now_ms).saturating_sub(MAX_DISORDER_MS);
+        while let Some(&(at_ms, _)) = self.commands.first()
+            && (at_ms < oldest_kept_ms || self.commands.len() > MAX_REMEMBERED)
+        {
+            self.commands.pop_first();
+            self.floor_ms = self.floor_ms.max(at_ms);
+        }
+        Ok(())
+    }
+
+    /// Notes the deletion of an object. No report counts for longer than `longest_ms`.
+    pub(crate) fn note_deletion(&mut self, key: &[u8], at_ms: i64, longest_ms: i64) {
+        let mut oldest_ms = at_ms.saturating_sub(longest_ms);
+        if self.deleted.len() >= MAX_REMEMBERED {
+            oldest_ms = oldest_ms.max(self.deleted.values().copied().min().unwrap_or(at_ms));
+        }
+        self.deleted.retain(|_, deleted_ms| *deleted_ms > oldest_ms);
+        self.deleted.insert(xxh3_64(key), at_ms);
+    }
+
+    /// Refuses a report that was observed before its object was deleted.
+    pub(crate) fn admit_report(&self, key: &[u8], observed_at_ms: i64) -> Result<(), Rejected> {
+        if !self.deleted.is_empty() && self.deleted.get(&xxh3_64(key)) >= Some(&observed_at_ms) {
+            return Err(refuse(
+                "the report is older than the deletion of its object, so it may be a copy",
+            ));
+        }
+        Ok(())
+    }
+}

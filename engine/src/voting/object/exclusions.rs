@@ -1,0 +1,261 @@
+//! Votes that are stored but do not count, because an operator has muted their agent or withdrawn them.
+//!
+//! Such a vote is marked like an expired one, so tallies, rules and states need not know about it. The object lists the agents
+//! whose votes would count otherwise. Each change of an object ends with [`Object::apply_exclusions`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use itertools::{Either, Itertools as _};
+use serde::{Deserialize, Serialize};
+
+use super::{MAX_WHY_BYTES, Object, is_trouble};
+use crate::voting::{
+    agents::mutes::Mutes,
+    scenario::general::{Scenario, VoteValue as _},
+    votes::{Tally as _, expiry},
+};
+
+/// Maximum number of withdrawals in one object.
+const MAX_WITHDRAWALS: usize = 100;
+/// In the `why` of a state, the list of excluded votes begins with this text.
+const NOT_COUNTED: &str = "not counted: ";
+
+/// An operator has discarded a vote.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Withdrawal {
+    /// Name of the operator.
+    pub operator: Option<String>,
+    /// The operator's reason.
+    pub note: Option<String>,
+    /// When the operator sent the command, in ms since 1970.
+    pub set_at_ms: i64,
+    /// Until this time, later reports of the agent do not count either; in ms since 1970.
+    pub expires_at_ms: Option<i64>,
+}
+
+/// The excluded votes of an object. Stored rows contain this type, so a change needs a new layout.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Exclusions {
+    /// The agents whose vote is fresh, and counts again when their mute or withdrawal ends.
+    pub(crate) held: BTreeSet<String>,
+    /// Each withdrawal has the time and the sequence number of the discarded vote.
+    pub(super) withdrawals: BTreeMap<String, (Withdrawal, (i64, i64))>,
+}
+
+/// What [`Object::apply_exclusions`] has done.
+#[derive(Debug, Default)]
+pub(crate) struct ExclusionsApplied {
+    /// Has a vote stopped or begun to count?
+    pub(crate) has_changed: bool,
+    /// Has a vote for trouble stopped to count?
+    pub(crate) has_removed_trouble: bool,
+    /// When the function must be called again, in ms since 1970.
+    pub(crate) next_ms: Option<i64>,
+}
+
+impl Exclusions {
+    /// Will time alone change something?
+    pub(crate) fn is_pending(&self) -> bool {
+        let mut withdrawals = self.withdrawals.values();
+        !self.held.is_empty() || withdrawals.any(|(one, _)| one.expires_at_ms.is_some())
+    }
+
+    /// Estimated size in memory, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let agents = self.held.iter().chain(self.withdrawals.keys());
+        300 + agents.map(|id| 32 + id.len()).sum::<usize>() + 500 * self.withdrawals.len()
+    }
+
+    /// Appends the excluded votes to the scenario's explanation.
+    #[cold]
+    pub(super) fn explain(&self, why: Option<String>) -> String {
+        let muted = (self.held.iter()).filter(|id| !self.withdrawals.contains_key(*id));
+        let muted = muted.map(|id| format!("{id} (muted)"));
+        let withdrawn = self
+            .withdrawals
+            .keys()
+            .map(|id| format!("{id} (withdrawn)"));
+        let list = muted.chain(withdrawn).join(", ");
+        let list = &list[..list.floor_char_boundary(MAX_WHY_BYTES)];
+        let why = why.map_or_else(String::new, |why| why + "; ");
+        format!("{why}{NOT_COUNTED}{list}")
+    }
+}
+
+/// The part of a state's `why` that comes from the scenario.
+pub(crate) fn without_exclusions(why: Option<&str>) -> Option<&str> {
+    match why?.split_once(NOT_COUNTED) {
+        Some((before, _)) => before.strip_suffix("; "),
+        None => why,
+    }
+}
+
+impl<S: Scenario> Object<S> {
+    /// Can an exclusion concern this object? If not, no other function of this file needs to be called.
+    #[inline(always)]
+    pub(crate) fn may_exclude(&self, mutes: &Mutes) -> bool {
+        mutes.len() > 0 || self.exclusions.is_some()
+    }
+
+    /// Is the vote of this agent fresh, but excluded?
+    pub(super) fn is_held(&self, agent: &[u8]) -> bool {
+        let agent_id = str::from_utf8(agent).unwrap_or_default();
+        (self.exclusions.as_ref()).is_some_and(|all| all.held.contains(agent_id))
+    }
+
+    /// Call this when a vote has stopped being fresh before its usual time.
+    pub(super) fn release(&mut self, agent_id: &str) {
+        if let Some(all) = &mut self.exclusions {
+            all.held.remove(agent_id);
+        }
+    }
+
+    /// Until when the votes of an agent do not count, in ms since 1970; `None` if they count at `now_ms`.
+    fn excluded_until_ms(&self, agent_id: &str, mutes: &Mutes, now_ms: i64) -> Option<i64> {
+        let all = self.exclusions.as_ref();
+        let withdrawn = all.and_then(|all| all.withdrawals.get(agent_id)?.0.expires_at_ms);
+        let withdrawn = withdrawn.filter(|until_ms| *until_ms > now_ms);
+        withdrawn.max(mutes.until_ms(agent_id.as_bytes(), now_ms))
+    }
+
+    /// Call this after a report was stored. Returns `true` if the votes of its agent do not count.
+    #[cold]
+    pub(crate) fn hold_if_excluded(&mut self, agent_id: &str, mutes: &Mutes, now_ms: i64) -> bool {
+        let is_excluded = self.excluded_until_ms(agent_id, mutes, now_ms).is_some();
+        if is_excluded && self.position_of(agent_id).ballot.is_some() {
+            let all = self.exclusions.get_or_insert_default();
+            all.held.insert(agent_id.to_owned());
+        }
+        is_excluded
+    }
+
+    /// The positions of the votes that count although their agents are muted. Searches from the shorter list.
+    fn muted_positions(&self, mutes: &Mutes, now_ms: i64) -> impl Iterator<Item = usize> {
+        let positions = if mutes.len() < self.votes.len() {
+            let found = mutes.active(now_ms).map(|m| self.votes.find(&m.agent_id));
+            Either::Left(found.flatten())
+        } else {
+            let is_muted =
+                move |at: &usize| mutes.until_ms(self.votes.get(*at).agent, now_ms).is_some();
+            Either::Right((0..self.votes.len()).filter(is_muted))
+        };
+        positions.filter(|at| self.votes.head(*at).counted)
+    }
+
+    /// Was the object last changed under other mutes, so that its votes or its timer are wrong?
+    pub(crate) fn lags_behind(&self, mutes: &Mutes, now_ms: i64) -> bool {
+        let mut held = self.exclusions.iter().flat_map(|all| &all.held);
+        held.any(|agent_id| self.excluded_until_ms(agent_id, mutes, now_ms) < self.timer_ms)
+            || self.muted_positions(mutes, now_ms).next().is_some()
+    }
+
+    /// Removes excluded votes from the tally, and adds those whose exclusion has ended.
+    #[inline(never)]
+    pub(crate) fn apply_exclusions(
+        &mut self,
+        mutes: &Mutes,
+        freshness_ms: i64,
+        now_ms: i64,
+    ) -> ExclusionsApplied {
+        let (mut applied, mut held) = (ExclusionsApplied::default(), BTreeSet::new());
+        let was_held = self.exclusions.iter().flat_map(|all| &all.held);
+        let positions = was_held.filter_map(|agent_id| self.votes.find(agent_id).ok());
+        let positions: BTreeSet<usize> = positions
+            .chain(self.muted_positions(mutes, now_ms))
+            .collect();
+        if positions.is_empty() && self.exclusions.is_none() {
+            return applied;
+        }
+        let mut times = Vec::new();
+        for at in positions {
+            let vote = self.votes.get(at);
+            let agent_id = String::from_utf8_lossy(vote.agent).into_owned();
+            // Checks have their own times.
+            let expires_ms = Some(expiry(vote.observed_at_ms, freshness_ms));
+            let expires_ms = expires_ms.filter(|_| !self.has_checks_of(vote.agent));
+            let is_fresh = expires_ms.is_none_or(|at_ms| at_ms > now_ms);
+            let until_ms = self.excluded_until_ms(&agent_id, mutes, now_ms);
+            let was_held = self.is_held(vote.agent);
+            applied.has_changed |= is_fresh && was_held != until_ms.is_some();
+            applied.has_removed_trouble |= !was_held && is_trouble::<S::Vote>(vote.verdict);
+            self.set_counted(at, is_fresh && until_ms.is_none());
+            if is_fresh {
+                times.extend([expires_ms, until_ms]);
+                held.extend(until_ms.map(|_| agent_id));
+            }
+        }
+        let mut all = self.exclusions.take().unwrap_or_default();
+        all.held = held;
+        all.withdrawals.retain(|agent_id, (withdrawal, order)| {
+            let vote = self.votes.find(agent_id).map(|at| self.votes.head(at));
+            let is_stored = vote.is_ok_and(|vote| (vote.observed_at_ms, vote.sequence) == *order);
+            withdrawal
+                .expires_at_ms
+                .map_or(is_stored, |at_ms| at_ms > now_ms)
+        });
+        times.extend(all.withdrawals.values().map(|(one, _)| one.expires_at_ms));
+        applied.next_ms = times
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|ms| *ms < i64::MAX);
+        self.exclusions =
+            Some(all).filter(|all| !all.held.is_empty() || !all.withdrawals.is_empty());
+        applied
+    }
+
+    fn set_counted(&mut self, at: usize, counts: bool) {
+        let head = self.votes.head(at);
+        let value = S::Vote::from_index(head.verdict);
+        if counts && !head.counted {
+            self.votes.recount(at);
+            if let Some(value) = value {
+                self.tally.add(value, head.weight);
+                self.trouble.add(value);
+            }
+        } else if head.counted && !counts {
+            self.votes.uncount(at);
+            if let Some(value) = value {
+                self.tally.subtract(value, head.weight);
+                self.trouble.subtract(value);
+            }
+            // The next incident must not say that this agent saw the trouble first.
+            if self
+                .trouble
+                .first()
+                .is_some_and(|first| first.vote as usize == at)
+            {
+                self.trouble.forget();
+            }
+        }
+    }
+
+    /// Says why the vote of an agent cannot be withdrawn.
+    pub(crate) fn admit_withdrawal(&self, agent_id: &str) -> Result<(), String> {
+        let others = self
+            .exclusions
+            .iter()
+            .flat_map(|all| all.withdrawals.keys());
+        if others.filter(|id| *id != agent_id).count() >= MAX_WITHDRAWALS {
+            return Err(format!("an object can have {MAX_WITHDRAWALS} withdrawals"));
+        }
+        let found = self.votes.find(agent_id).map(drop);
+        found.map_err(|_| format!("the object has no vote of agent {agent_id:?}"))
+    }
+
+    /// Discards the vote of an agent, with all its checks. Returns `true` if it was a vote for trouble.
+    pub(crate) fn withdraw(&mut self, agent_id: &str, withdrawal: Withdrawal) -> bool {
+        let at = self.votes.find(agent_id).ok();
+        if let Some(at) = at {
+            self.set_counted(at, false);
+            self.remove_checks_of(agent_id);
+            self.release(agent_id);
+        }
+        let vote = at.map(|at| self.votes.head(at));
+        let order = vote.map_or((0, 0), |vote| (vote.observed_at_ms, vote.sequence));
+        let all = self.exclusions.get_or_insert_default();
+        all.withdrawals
+            .insert(agent_id.to_owned(), (withdrawal, order));
+        vote.is_some_and(|vote| is_trouble::<S::Vote>(vote.verdict))
+    }
+}

@@ -1,0 +1,153 @@
+//! Counts the votes of each agent in the rows of a store. Reports cost nothing extra for that.
+
+use std::collections::BTreeMap;
+
+use common::{
+    process::recent::{MAX_NAME_BYTES, MAX_NAMES},
+    schema::Phase,
+};
+
+use crate::{
+    runtime::{
+        store::{OBJECT, Store},
+        task::processor::Value as _,
+    },
+    voting::{
+        object::{Object, is_trouble},
+        scenario::general::Scenario,
+    },
+};
+
+/// An agent is alone for long after one freshness, but at the latest after this time, in ms. Until then, the other agents may
+/// just not have reported yet.
+const MAX_LEAD_MS: i64 = 5 * 60_000;
+
+/// The numbers of objects for one agent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AgentCounts {
+    /// Its vote counts.
+    pub fresh: u64,
+    /// Its vote is fresh, but an operator keeps it from counting.
+    pub muted: u64,
+    /// It has the only vote for trouble.
+    pub alone: u64,
+    /// It is alone, and the other agents have had the time to agree.
+    pub alone_for_long: u64,
+    /// It has the only vote that counts.
+    pub only_voter: u64,
+    /// Its newest observation, in ms since 1970.
+    pub newest_ms: i64,
+}
+
+/// A count of one store, in several steps.
+#[derive(Debug, Clone)]
+pub struct Census {
+    /// The agents with a fresh vote, and the expected ones with any vote.
+    pub agents: BTreeMap<String, AgentCounts>,
+    /// Were agents left out, because there are too many?
+    pub is_truncated: bool,
+    /// When the count began, in ms since 1970.
+    pub at_ms: i64,
+    /// The key of the next row; `None` if all are counted.
+    next: Option<Vec<u8>>,
+    max_agents: usize,
+}
+
+impl Census {
+    /// Begins a count at `at_ms`. The `expected` agents are never left out.
+    pub fn new<'n>(expected: impl Iterator<Item = &'n String>, at_ms: i64) -> Self {
+        let agents: BTreeMap<_, _> = expected
+            .map(|id| (id.clone(), AgentCounts::default()))
+            .collect();
+        Self {
+            max_agents: agents.len() + MAX_NAMES,
+            agents,
+            is_truncated: false,
+            at_ms,
+            next: Some(vec![OBJECT]),
+        }
+    }
+
+    /// Counts up to `rows` further rows. Returns `true` if all are counted.
+    ///
+    /// # Errors
+    /// The store fails, or a row is damaged.
+    pub fn count_some<S: Scenario>(
+        &mut self,
+        store: &Store,
+        freshness_ms: i64,
+        mut rows: usize,
+    ) -> anyhow::Result<bool> {
+        let Some(from) = self.next.take() else {
+            return Ok(true);
+        };
+        let mut result = Ok(());
+        store.scan(&from, |key, row| {
+            if rows == 0 {
+                self.next = Some(key.to_vec());
+                return false;
+            }
+            rows -= 1;
+            result = Object::<S>::decode(row).map(|object| self.add(&object, freshness_ms));
+            result.is_ok()
+        })?;
+        result.map_err(anyhow::Error::msg)?;
+        Ok(self.next.is_none())
+    }
+
+    fn add<S: Scenario>(&mut self, object: &Object<S>, freshness_ms: i64) {
+        let counted = || object.votes.iter().filter(|vote| vote.counted);
+        let is_only_voter = counted().count() == 1;
+        let has_one_alarm = counted()
+            .filter(|v| is_trouble::<S::Vote>(v.verdict))
+            .count()
+            == 1;
+        let long_ago_ms = self.at_ms.saturating_sub(freshness_ms.min(MAX_LEAD_MS));
+        for (position, vote) in object.votes.iter().enumerate() {
+            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+            let is_muted =
+                (object.exclusions.as_ref()).is_some_and(|all| all.held.contains(agent_id));
+            let Some(counts) = self.counts_of(agent_id, vote.counted || is_muted) else {
+                continue;
+            };
+            let is_alone = has_one_alarm && vote.counted && is_trouble::<S::Vote>(vote.verdict);
+            let is_long = || alone_since_ms(object, position).is_some_and(|ms| ms <= long_ago_ms);
+            counts.fresh += u64::from(vote.counted);
+            counts.muted += u64::from(is_muted);
+            counts.alone += u64::from(is_alone);
+            counts.alone_for_long += u64::from(is_alone && is_long());
+            counts.only_voter += u64::from(is_only_voter && vote.counted);
+            counts.newest_ms = counts.newest_ms.max(vote.observed_at_ms);
+        }
+    }
+
+    fn counts_of(&mut self, agent_id: &str, may_add: bool) -> Option<&mut AgentCounts> {
+        if may_add && !self.agents.contains_key(agent_id) {
+            if self.agents.len() < self.max_agents && agent_id.len() <= MAX_NAME_BYTES {
+                self.agents
+                    .insert(agent_id.to_owned(), AgentCounts::default());
+            } else {
+                self.is_truncated = true;
+            }
+        }
+        self.agents.get_mut(agent_id)
+    }
+}
+
+/// Since when the vote at `position` has been the only one for trouble, in ms since 1970. `None` if being alone says nothing
+/// against the agent: the verdict is an alarm, or the agents that agreed have fallen silent.
+fn alone_since_ms<S: Scenario>(object: &Object<S>, position: usize) -> Option<i64> {
+    if let Some(incident) = &object.incident {
+        let is_contested = !matches!(incident.phase, Phase::Alarm | Phase::AgentsSilent);
+        return is_contested.then_some(incident.phase_since_ms);
+    }
+    let first = object
+        .trouble
+        .first()
+        .filter(|first| first.vote as usize == position);
+    Some(
+        first.map_or(object.votes.head(position).observed_at_ms, |first| {
+            first.at_ms
+        }),
+    )
+}

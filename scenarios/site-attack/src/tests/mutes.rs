@@ -1,0 +1,170 @@
+//! Muted agents and withdrawn votes.
+
+use common::schema::{MuteAgent, Phase, UnmuteAgent, WithdrawVote};
+
+use super::*;
+
+pub(super) fn mute(agent: &str, expires_at_ms: Option<i64>, issued_at_ms: i64) -> MuteAgent {
+    MuteAgent {
+        key: "agents-0".into(),
+        agent_id: agent.into(),
+        operator: Some("ann".into()),
+        note: None,
+        expires_at_ms,
+        issued_at_ms,
+    }
+}
+
+pub(super) fn unmute(agent: &str, issued_at_ms: i64) -> UnmuteAgent {
+    UnmuteAgent {
+        key: "agents-0".into(),
+        agent_id: agent.into(),
+        operator: None,
+        issued_at_ms,
+    }
+}
+
+pub(super) fn withdraw(agent: &str, expires_at_ms: Option<i64>, issued_at_ms: i64) -> WithdrawVote {
+    WithdrawVote {
+        object_id: SITE.into(),
+        agent_id: agent.into(),
+        operator: Some("ann".into()),
+        note: None,
+        expires_at_ms,
+        issued_at_ms,
+    }
+}
+
+/// The agent `noisy` has a weight with which it outvotes two others. Its votes are not committed yet.
+fn false_alarm() -> TestDriver<SiteAttack> {
+    let weight = vec![("noisy".to_owned(), 3)];
+    let mut driver = driver(majority::Rules {
+        weight,
+        ..Default::default()
+    });
+    for (agent, verdict) in [("a", Clear), ("b", Clear), ("noisy", UnderAttack)] {
+        driver.report(SITE, &report(agent, verdict, T0, 1));
+    }
+    driver
+}
+
+fn verdict(driver: &mut TestDriver<SiteAttack>) -> String {
+    driver.state(SITE).unwrap().verdict
+}
+
+#[test]
+fn stored_votes_stop_counting_at_once_and_count_again_afterwards() {
+    for expires_at_ms in [None, Some(T0 + 10_000)] {
+        let mut driver = false_alarm();
+        driver.command(&mute("noisy", expires_at_ms, T0));
+        let state = driver.state(SITE).unwrap();
+        assert_eq!((&*state.verdict, state.cause), ("CLEAR", Cause::Override));
+        assert_eq!(state.why.unwrap(), "not counted: noisy (muted)");
+        assert_eq!(state.incident.unwrap().phase, Phase::Calm);
+
+        driver.crash();
+        driver.advance_to(T0 + 9_999);
+        driver.transitions();
+        let mut louder = report("noisy", UnderAttack, T0 + 9_000, 2);
+        louder.requests_per_second = Some(1e6);
+        driver.report(SITE, &louder);
+        assert_eq!(driver.transitions(), []);
+        assert_eq!(driver.state(SITE).unwrap().incident.unwrap().peak, None);
+
+        driver.advance_to(T0 + 10_000);
+        if expires_at_ms.is_none() {
+            driver.command(&unmute("noisy", T0 + 10_000));
+        }
+        let state = driver.state(SITE).unwrap();
+        assert_eq!((&*state.verdict, state.why), ("UNDER_ATTACK", None));
+        driver.assert_derived();
+    }
+}
+
+#[test]
+fn the_next_owner_completes_a_mute() {
+    let mut driver = false_alarm();
+    driver.hold_timers(true);
+    driver.command(&mute("noisy", None, T0));
+    assert_eq!(verdict(&mut driver), "UNDER_ATTACK");
+    driver.crash();
+    driver.hold_timers(false);
+    assert_eq!(verdict(&mut driver), "CLEAR");
+}
+
+#[test]
+fn a_mute_that_was_not_committed_is_gone() {
+    let mut driver = false_alarm();
+    driver.commit();
+    let value = driver.encode_command(&mute("noisy", None, T0));
+    driver.raw(Some(b"agents-0"), Some(&value));
+    driver.crash();
+    driver.report(SITE, &report("noisy", UnderAttack, T0, 2));
+    assert_eq!(verdict(&mut driver), "UNDER_ATTACK");
+}
+
+#[test]
+fn an_incident_ends_with_its_last_vote_even_without_a_quorum() {
+    let mut driver = driver(majority::Rules::default());
+    for agent in ["a", "b"] {
+        driver.report(SITE, &report(agent, UnderAttack, T0, 1));
+    }
+    let mut phase_after = |agent| {
+        driver.command(&mute(agent, None, T0));
+        driver.state(SITE).unwrap().incident.unwrap().phase
+    };
+    assert_eq!(
+        ["a", "b"].map(&mut phase_after),
+        [Phase::AgentsSilent, Phase::Calm]
+    );
+}
+
+#[test]
+fn a_withdrawn_vote_is_gone_until_the_next_report_or_the_expiry() {
+    for (expires_at_ms, after_report) in [(None, "UNDER_ATTACK"), (Some(T0 + 5_000), "CLEAR")] {
+        let mut driver = false_alarm();
+        driver.command(&withdraw("noisy", expires_at_ms, T0));
+        driver.commit();
+        driver.crash();
+        // Neither a repetition of the report nor the end of a mute brings it back.
+        driver.report(SITE, &report("noisy", UnderAttack, T0, 1));
+        driver.command(&mute("noisy", None, T0));
+        driver.command(&unmute("noisy", T0));
+        let state = driver.state(SITE).unwrap();
+        assert_eq!(state.verdict, "CLEAR");
+        assert_eq!(state.why.unwrap(), "not counted: noisy (withdrawn)");
+
+        driver.report(SITE, &report("noisy", UnderAttack, T0, 2));
+        assert_eq!(verdict(&mut driver), after_report);
+        driver.advance_to(T0 + 5_000);
+        let state = driver.state(SITE).unwrap();
+        assert_eq!((&*state.verdict, state.why), ("UNDER_ATTACK", None));
+    }
+}
+
+#[test]
+fn a_command_that_cannot_be_applied_says_why() {
+    let mut driver = false_alarm();
+    driver.command(&withdraw("nobody", None, T0));
+    driver.command(&mute("noisy", Some(T0 / 1_000), T0));
+    for number in 0..=500 {
+        let value = driver.encode_command(&mute(&number.to_string(), None, T0));
+        driver.raw(Some(b"agents-0"), Some(&value));
+    }
+    driver.run_release_with(7);
+    driver.command(&mute("0", None, T0));
+    driver.command(&withdraw("noisy", None, T0));
+    let expected = [
+        "no vote of agent",
+        "in seconds",
+        "at most 500",
+        "earlier release",
+        "earlier release",
+    ];
+    let letters = driver.dead_letters();
+    assert_eq!(letters.len(), expected.len(), "{letters:?}");
+    for (letter, why) in letters.iter().zip(expected) {
+        assert!(letter.detail.contains(why), "{letter:?}");
+    }
+    assert_eq!(verdict(&mut driver), "UNDER_ATTACK");
+}

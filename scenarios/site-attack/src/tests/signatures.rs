@@ -1,0 +1,209 @@
+//! With signatures, a writer with the key of one agent is one vote, whatever it writes or copies.
+
+use std::sync::Arc;
+
+use common::{
+    kafka::signature::SigningKey,
+    schema::{ClearOverride, Command, DeleteObject, SetSilence},
+};
+use engine::{
+    testing::Random,
+    voting::agents::signatures::{Keyring, SigningKeys},
+};
+
+use super::{
+    mutes::{mute, unmute, withdraw},
+    *,
+};
+
+const HONEST: [&str; 3] = ["a", "b", "c"];
+const REPORT: u32 = 1;
+
+/// The key, the value and the signature of a record.
+type Record = (String, Vec<u8>, Option<Vec<u8>>);
+
+fn key(owner: &str) -> SigningKey {
+    SigningKey::new(
+        &format!("the key of {owner}").parse().unwrap(),
+        "site-attack",
+    )
+}
+
+fn require_signatures(driver: &mut TestDriver<SiteAttack>) {
+    let agents = HONEST.into_iter().chain(["stolen"]);
+    let keys = Arc::new(Keyring::new(SigningKeys {
+        instances: vec![key("instances")],
+        agents: agents.map(|id| (id.to_owned(), vec![key(id)])).collect(),
+    }));
+    driver.restart_with(move |processor| processor.with_signatures(Some(Arc::clone(&keys))));
+}
+
+/// A partition, and the records that its rightful writers have written.
+struct Topic {
+    driver: TestDriver<SiteAttack>,
+    records: Vec<Record>,
+}
+
+impl Topic {
+    fn new() -> Self {
+        let (driver, records) = (driver(majority::Rules::default()), Vec::new());
+        Self { driver, records }
+    }
+
+    fn write(&mut self, (id, value, signature): &Record) {
+        self.driver
+            .raw_signed(Some(id.as_bytes()), Some(value), signature.as_deref());
+    }
+
+    fn sign(&mut self, owner: &str, id: &str, value: Vec<u8>) {
+        let signature = key(owner).sign(&value).to_vec();
+        let record = (id.to_owned(), value, Some(signature));
+        self.write(&record);
+        self.records.push(record);
+    }
+
+    fn vote(&mut self, verdict: SiteAttackVerdict) {
+        self.driver.advance_to(self.driver.now_ms() + 1);
+        for (agent, signer) in HONEST.into_iter().zip(["a", "b", "instances"]) {
+            let value = self
+                .driver
+                .encode(REPORT, &report(agent, verdict, self.driver.now_ms(), 1));
+            self.sign(signer, SITE, value);
+        }
+    }
+
+    /// The key and the value of a random command. Each one would change the published state or its votes.
+    fn any_command(&self, random: &mut Random) -> (String, Vec<u8>) {
+        let (issued_at_ms, object_id) = (self.driver.now_ms(), SITE.to_owned());
+        fn encoded(topic: &Topic, command: &impl Command) -> (String, Vec<u8>) {
+            (
+                command.object_id().to_owned(),
+                topic.driver.encode_command(command),
+            )
+        }
+        let verdict = random.pick(&["CLEAR", "UNDER_ATTACK"]);
+        match random.below(5) {
+            0 => encoded(self, &SetState::new(SITE, verdict, issued_at_ms)),
+            1 => encoded(
+                self,
+                &SetSilence::new(SITE, issued_at_ms + 50, issued_at_ms),
+            ),
+            2 => encoded(self, &mute("a", None, issued_at_ms)),
+            3 => encoded(self, &withdraw("b", None, issued_at_ms)),
+            _ => encoded(
+                self,
+                &DeleteObject {
+                    object_id,
+                    operator: None,
+                    issued_at_ms,
+                },
+            ),
+        }
+    }
+
+    /// An operator sends a command, and then takes it back.
+    fn operate(&mut self, random: &mut Random) {
+        self.driver.advance_to(self.driver.now_ms() + 1);
+        let ((id, value), issued_at_ms) = (self.any_command(random), self.driver.now_ms());
+        self.sign("instances", &id, value);
+        let clear = ClearOverride {
+            object_id: SITE.into(),
+            operator: None,
+            issued_at_ms,
+        };
+        self.sign("instances", SITE, self.driver.encode_command(&clear));
+        self.sign(
+            "instances",
+            "agents-0",
+            self.driver.encode_command(&unmute("a", issued_at_ms)),
+        );
+        self.driver.advance_to(issued_at_ms + 100);
+    }
+
+    /// A record that the thief of one key can write.
+    fn attempt(&self, random: &mut Random) -> Record {
+        let old =
+            self.records[usize::try_from(random.below(self.records.len() as u64)).unwrap()].clone();
+        let agent = random.pick(&["a", "c", "stolen", "stolen ", "STOLEN", "new", ""]);
+        let at_ms = self.driver.now_ms() + random.pick(&[0, 5_000, -5_000]);
+        let forged = report(agent, random.pick(&[Clear, UnderAttack]), at_ms, i64::MAX);
+        let (id, mut value) = match random.below(4) {
+            0 => return old,
+            1 => self.any_command(random),
+            2 => (old.0.clone(), old.1.clone()),
+            _ => (SITE.to_owned(), self.driver.encode(REPORT, &forged)),
+        };
+        if random.below(3) == 0 {
+            let at = usize::try_from(random.below(value.len() as u64)).unwrap();
+            value[at] ^= 1 << random.below(8);
+        }
+        let own = key("stolen").sign(&value);
+        let signature = match random.below(6) {
+            0 => None,
+            1 => Some(own[..random.pick(&[0, 1, 31])].to_vec()),
+            2 | 3 => old.2,
+            _ => Some(own.to_vec()),
+        };
+        let spelling = random.pick(&[&id, &id, &id, &id.to_uppercase()]).clone();
+        (spelling, value, signature)
+    }
+
+    /// The version of the state, its verdict, and the honest votes.
+    fn outcome(&mut self) -> Option<impl PartialEq + std::fmt::Debug + use<>> {
+        self.driver.commit();
+        self.driver.advance_to(self.driver.now_ms());
+        let mut state = self.driver.state(SITE)?;
+        state.votes.retain(|vote| vote.agent_id != "stolen");
+        Some((state.version, state.verdict, state.votes))
+    }
+}
+
+#[test]
+fn a_stolen_key_changes_no_verdict_and_applies_no_command() {
+    let (mut topic, mut random) = (Topic::new(), Random::new(7));
+    // Instances sign even while signatures are not required, and these records can be copied later.
+    topic.vote(UnderAttack);
+    (0..10).for_each(|_| topic.operate(&mut random));
+    require_signatures(&mut topic.driver);
+    for round in 0..200 {
+        topic.operate(&mut random);
+        let verdict = random.pick(&[Clear, UnderAttack]);
+        topic.vote(verdict);
+        assert_eq!(topic.driver.dead_letters(), [], "round {round}");
+        assert_eq!(topic.driver.state(SITE).unwrap().verdict, verdict.name());
+        if round % 10 == 0 {
+            topic.driver.crash();
+        }
+        let before = topic.outcome();
+        for _ in 0..50 {
+            let attempt = topic.attempt(&mut random);
+            topic.write(&attempt);
+            assert_eq!(topic.outcome(), before, "round {round}: {attempt:?}");
+        }
+        topic.driver.dead_letters();
+        topic
+            .driver
+            .advance_to(topic.driver.now_ms() + random.pick(&[10, 1_000, 20_000]));
+    }
+}
+
+#[test]
+fn copies_of_reports_do_not_bring_a_deleted_object_back() {
+    let mut topic = Topic::new();
+    require_signatures(&mut topic.driver);
+    topic.vote(UnderAttack);
+    let (copies, issued_at_ms) = (topic.records.clone(), topic.driver.now_ms());
+    let delete = DeleteObject {
+        object_id: SITE.into(),
+        operator: None,
+        issued_at_ms,
+    };
+    topic.sign("instances", SITE, topic.driver.encode_command(&delete));
+    topic.driver.commit();
+    topic.driver.crash();
+    copies.iter().for_each(|copy| topic.write(copy));
+    assert_eq!(topic.driver.state(SITE), None);
+    assert_eq!(topic.driver.dead_letters().len(), copies.len());
+    topic.vote(UnderAttack);
+    assert_eq!(topic.driver.state(SITE).unwrap().verdict, "UNDER_ATTACK");
+}
