@@ -182,6 +182,7 @@ PROMTOOL=$(scripts/promtool.sh)
 export PROMTOOL
 stage "alert rules" "$PROMTOOL" test rules examples/monitoring/alerts.test.yml
 stage "the linters' own tests" scripts/lint/test.sh
+stage "agents that fail, with 100 seeds" env FLEET_SEEDS=100 cargo test --locked --workspace --lib agents::tests::faulty
 stage "doc tests" cargo test --locked --workspace --doc
 stage "a new scenario" try_new_scenario
 stage "the test servers' own tests" cargo test --locked --workspace "${of_servers[@]}"

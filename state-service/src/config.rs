@@ -15,11 +15,16 @@ use common::{
     process::{
         config::{Validate, program},
         logging,
+        recent::MAX_NAME_BYTES,
     },
 };
 use engine::{runtime::kafka::transactional::transactional, scenario::general::Scenario};
 
-use crate::{incidents::rules::parse_lifetime, objects::mapping::Mappings};
+use crate::{
+    agents::{keys, list::AgentRules},
+    incidents::rules::{as_ms, parse_lifetime},
+    objects::mapping::Mappings,
+};
 
 /// Turns the reports of agents into one trusted state per object, and answers a REST API on any instance
 ///
@@ -83,6 +88,16 @@ pub struct Config<S: Scenario> {
         value_delimiter = ','
     )]
     pub mappings: Vec<PathBuf>,
+    /// An agent that must be heard at least this often, such as waf-1=5m; page, metrics and notifier tell if it is silent or
+    /// disagrees; repeatable
+    #[arg(long = "expect-agent", env = "EXPECT_AGENT", value_name = "AGENT=DURATION", value_delimiter = ',', value_parser = parse_expected)]
+    pub expected_agents: Vec<(String, Duration)>,
+    /// An agent disagrees if it has been alone in this many alarms for one freshness, or for 5 minutes
+    #[arg(long, env = "DISAGREES_AT", value_name = "ALARMS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
+    pub disagrees_at: u64,
+    /// TOML file with the key of each agent that writes to Kafka; with it, records count only if they are signed
+    #[arg(long, env = "SIGNING_KEYS", value_name = "FILE")]
+    pub signing_keys: Option<PathBuf>,
     /// Who may do what
     #[command(flatten)]
     pub access: access::AccessArgs,
@@ -166,6 +181,16 @@ impl<S: Scenario> Config<S> {
         Mappings::read::<S::Verdict>(&self.mappings, S::report_schema())
     }
 
+    pub(crate) fn agent_rules(&self) -> AgentRules {
+        let expected = self.expected_agents.iter();
+        AgentRules {
+            max_silence_ms: expected
+                .map(|(id, limit)| (id.clone(), as_ms(*limit)))
+                .collect(),
+            disagrees_at: self.disagrees_at,
+        }
+    }
+
     /// The application id. Defaults to the name of the scenario.
     #[must_use]
     pub fn application_id(&self) -> &str {
@@ -187,6 +212,13 @@ impl<S: Scenario> Validate for Config<S> {
         let mut errors = self.common().mistakes();
         errors.extend(S::check(&self.rules));
         errors.extend(self.read_mappings().err().unwrap_or_default());
+        errors.extend(self.signing_keys.as_deref().and_then(keys::check));
+        if self.signing_keys.is_some() && self.access.access_file.is_none() {
+            errors.push(
+                "signing-keys: needs an --access-file, or the API would sign for everybody"
+                    .to_owned(),
+            );
+        }
         errors
     }
 }
@@ -223,6 +255,19 @@ impl Common {
             errors.push(why.to_owned());
         }
         errors
+    }
+}
+
+/// Parses a value of `--expect-agent`.
+fn parse_expected(text: &str) -> anyhow::Result<(String, Duration)> {
+    let parts = text
+        .rsplit_once('=')
+        .map(|(agent, limit)| (agent.trim(), limit.trim()));
+    match parts {
+        Some((agent, limit)) if (1..=MAX_NAME_BYTES).contains(&agent.len()) => {
+            Ok((agent.to_owned(), parse_lifetime(limit)?))
+        }
+        _ => anyhow::bail!("write the agent and its longest silence, for example waf-1=5m"),
     }
 }
 

@@ -12,6 +12,8 @@ pub(crate) const HTTP_REQUESTS: &str = "shared_state_http_requests_total";
 pub(crate) const WATCHERS: &str = "shared_state_watchers";
 pub(crate) const OBJECTS: &str = "shared_state_objects";
 pub(crate) const IDLE_OBJECTS: &str = "shared_state_idle_objects";
+pub(crate) const AGENT_SILENT: &str = "shared_state_agent_silent";
+pub(crate) const AGENT_DISAGREES: &str = "shared_state_agent_disagrees";
 const BUILD_INFO: &str = "shared_state_build_info";
 
 /// All metrics that the service defines. The engine defines further ones.
@@ -25,6 +27,16 @@ pub const METRICS: &[Metric] = &[
         IDLE_OBJECTS,
         MetricKind::Gauge,
         "Objects on the partitions of this instance that have no fresh vote and stay, because --forget-after is not set",
+    ),
+    Metric::new(
+        AGENT_SILENT,
+        MetricKind::Gauge,
+        "1 if an agent of --expect-agent has been silent for too long, by agent; the same on all instances",
+    ),
+    Metric::new(
+        AGENT_DISAGREES,
+        MetricKind::Gauge,
+        "1 if an agent of --expect-agent is alone in many alarms, by agent; the same on all instances",
     ),
     Metric::new(
         HTTP_REQUESTS,

@@ -46,13 +46,14 @@ impl From<OverrideBody> for CommandArguments {
         Self {
             operator: body.operator,
             verdict: Some(body.verdict),
+            agent: None,
             note: body.note,
             expires_in: body.expires_in,
         }
     }
 }
 
-/// Body of a request that acknowledges or silences an object.
+/// Body of a request that acknowledges or silences an object, or mutes an agent.
 #[derive(Debug, Deserialize)]
 #[serde(rename = "Note", deny_unknown_fields)]
 pub(super) struct NoteBody {
@@ -60,7 +61,7 @@ pub(super) struct NoteBody {
     operator: Option<String>,
     /// The operator's note for others who read the state.
     note: Option<String>,
-    /// How long the acknowledgement or the silence lasts, such as `15m`.
+    /// How long the acknowledgement, the silence or the mute lasts, such as `15m`.
     expires_in: Option<String>,
 }
 
@@ -68,7 +69,33 @@ impl From<NoteBody> for CommandArguments {
     fn from(body: NoteBody) -> Self {
         Self {
             operator: body.operator,
+            note: body.note,
+            expires_in: body.expires_in,
+            ..Self::default()
+        }
+    }
+}
+
+/// Body of a request that withdraws a vote.
+#[derive(Debug, Deserialize)]
+#[serde(rename = "Withdraw", deny_unknown_fields)]
+pub(super) struct WithdrawalBody {
+    /// Id of the agent whose vote is discarded.
+    agent: String,
+    /// Name of the operator.
+    operator: Option<String>,
+    /// The operator's reason.
+    note: Option<String>,
+    /// For how long later reports of the agent about the object do not count either, such as `15m`.
+    expires_in: Option<String>,
+}
+
+impl From<WithdrawalBody> for CommandArguments {
+    fn from(body: WithdrawalBody) -> Self {
+        Self {
+            operator: body.operator,
             verdict: None,
+            agent: Some(body.agent),
             note: body.note,
             expires_in: body.expires_in,
         }
@@ -180,6 +207,7 @@ pub(super) async fn bulk<S: Scenario>(
         arguments: CommandArguments {
             operator: request.operator(body.operator),
             verdict: body.verdict,
+            agent: None,
             note: body.note,
             expires_in: body.expires_in,
         },

@@ -10,7 +10,11 @@ use engine::scenario::general::Scenario;
 use tokio::sync::watch::Receiver;
 
 use crate::{
-    budget::HttpBudget, cluster::Cluster, incidents::IncidentService, objects::ObjectService,
+    agents::{AgentService, senders::SenderLog},
+    budget::HttpBudget,
+    cluster::Cluster,
+    incidents::IncidentService,
+    objects::ObjectService,
     watch::feed::TransitionFeed,
 };
 
@@ -25,6 +29,7 @@ pub(crate) enum ServiceStage<A> {
 /// The parts of a running scenario that request handlers use.
 pub(crate) struct ScenarioApp<S: Scenario> {
     pub(crate) objects: Arc<ObjectService<S>>,
+    pub(crate) agents: Arc<AgentService<S>>,
     pub(crate) incidents: IncidentService<S>,
     pub(crate) feed: Arc<TransitionFeed>,
     pub(crate) notifier_urls: Vec<String>,
@@ -40,6 +45,7 @@ pub(crate) struct ContextParts<A> {
     pub(crate) metrics: Metrics,
     pub(crate) access: Access,
     pub(crate) budget: Arc<HttpBudget>,
+    pub(crate) senders: Arc<SenderLog>,
     pub(crate) max_object_id_bytes: usize,
     /// Cancelled when this instance begins to stop.
     pub(crate) stopping: Shutdown,

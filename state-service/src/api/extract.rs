@@ -158,7 +158,7 @@ pub(super) struct WriteOptions {
 /// What all requests have in common that write a record.
 pub(super) struct WriteRequest {
     /// The name under which the client has logged in.
-    pub(super) login: Option<String>,
+    login: Option<String>,
     /// Until when the client waits for the record to be applied.
     pub(super) deadline: Option<Instant>,
     operator_in_query: Option<String>,

@@ -1,5 +1,5 @@
 //! The REST API. [`routes`] lists the routes, [`extract`] parses requests, and [`error`] gives errors their status. The
-//! handlers only translate between HTTP and the folders `objects`, `incidents` and `watch`.
+//! handlers only translate between HTTP and the folders `objects`, `agents`, `incidents` and `watch`.
 //!
 //! This file has what happens to every request: access control, the memory budget, the handover while the instance
 //! stops, and entity tags.
@@ -33,6 +33,7 @@ use crate::{
 };
 
 mod admission;
+mod agents;
 mod body;
 mod commands;
 pub(crate) mod context;
@@ -91,10 +92,20 @@ async fn answer<A: Send + Sync + 'static>(
     }
     let internal = Internal(&INTERNAL_HEADERS);
     let response = async {
-        match access::refuse(&context.access, internal, &mut request).await {
+        let refused = access::refuse(&context.access, internal, &mut request).await;
+        let from_agent = agents::is_from_agent(request.method(), request.uri()).then(|| {
+            let sender = agents::sender(&context.access, request.uri(), request.extensions());
+            request.extensions_mut().insert(sender.clone());
+            Box::new((sender, request.uri().clone()))
+        });
+        let response = match refused {
             Some(refused) => refused,
             None => answer_or_hand_over(&context, request, fast_path, router).await,
+        };
+        if let Some((sender, uri)) = from_agent.as_deref() {
+            agents::note_refusal(&context, sender, uri, &response);
         }
+        response
     };
     let response = common::process::panics::catch_async(std::pin::pin!(response)).await;
     let response = admission::hold_answer(&context.budget, response.unwrap_or_else(panicked)).await;

@@ -1,17 +1,11 @@
 //! Handlers that accept reports: one, many, or as the webhook of a monitor sends them.
 
-use std::sync::atomic::{AtomicI64, Ordering};
-
 use axum::{
     Extension, Json,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use common::{
-    avro::recording,
-    http::{Problem, access::Caller},
-    process::time::now_ms,
-};
+use common::{avro::recording, http::Problem, process::time::now_ms};
 use engine::scenario::general::Scenario;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,11 +16,14 @@ use super::{
     error::ApiResult,
     extract::{App, ObjectId, Params, PathParam, WriteRequest},
 };
-use crate::objects::{
-    ObjectService,
-    execute::WriteReceipt,
-    ingest::{IngestOutcome, Ingested, MAX_REPORTS},
-    mapping::{HookOptions, ReportFields},
+use crate::{
+    agents::senders::Sender,
+    objects::{
+        ObjectService,
+        execute::WriteReceipt,
+        ingest::{IngestOutcome, Ingested, MAX_REPORTS},
+        mapping::{HookOptions, ReportFields, Speakers},
+    },
 };
 
 /// A report of a request; `None` if a mapping skips it.
@@ -60,47 +57,59 @@ pub(super) async fn one<S: Scenario>(
     app: App<S>,
     ObjectId(id): ObjectId,
     request: WriteRequest,
+    sender: Sender,
     JsonBody(fields): JsonBody<ReportFields>,
 ) -> ApiResult<WriteReceipt> {
-    Ok(app
+    let ingested = app
         .objects
-        .ingest(id, fields, request.login.as_deref(), request.deadline)
-        .await?)
+        .ingest(id, fields, sender.login.as_ref(), request.deadline);
+    let ((receipt, agent), mut speakers) = (ingested.await?, Speakers::default());
+    speakers.add(&agent, None);
+    app.agents.senders.heard(&sender, speakers, now_ms());
+    Ok(receipt)
+}
+
+/// Query parameters of a batch of reports, for the OpenAPI document. [`Sender`] has the value.
+#[derive(Deserialize)]
+pub(super) struct BatchOptions {
+    /// The agent that is alive, even if the batch is empty.
+    #[serde(rename = "agent")]
+    _agent: Option<String>,
 }
 
 /// POST /v1/reports: one report, an array of reports, or one report on each line.
 pub(super) async fn many<S: Scenario>(
     app: App<S>,
-    Extension(caller): Extension<Caller>,
+    sender: Sender,
     TextBody(body): TextBody,
 ) -> ApiResult<Received> {
     let body_bytes = body.len();
     let parse = move |_: &ObjectService<S>| items(&body).map(Into::into);
-    app.objects
-        .ingest_all(caller.name, true, body_bytes, parse)
-        .await
-        .map(Received::from)
+    let ingested = app
+        .objects
+        .ingest_all(sender.login.clone(), true, body_bytes, parse);
+    Ok(answer(&app, &sender, ingested.await?))
 }
 
 /// POST /v1/hooks/{tool}: turns the body of a tool's webhook into reports.
 pub(super) async fn hook<S: Scenario>(
     app: App<S>,
-    Extension(caller): Extension<Caller>,
+    sender: Sender,
     PathParam(tool): PathParam,
     Params(given): Params<HookOptions>,
     body: TextBody,
 ) -> ApiResult<Received> {
-    receive_hook(&app, tool, caller.name, given, body).await
+    receive_hook(&app, tool, &sender, given, body).await
 }
 
 /// POST /api/v2/alerts: accepts what Prometheus sends to an Alertmanager.
 pub(super) async fn alerts<S: Scenario>(
     app: App<S>,
-    Extension(caller): Extension<Caller>,
+    sender: Sender,
     Params(given): Params<HookOptions>,
     body: TextBody,
 ) -> ApiResult<Response> {
-    let received = receive_hook(&app, "prometheus".to_owned(), caller.name, given, body).await?;
+    let received = receive_hook(&app, "prometheus".to_owned(), &sender, given, body).await?;
     let mut answer = received.into_response();
     // Clients that are generated from Alertmanager's API take only this status for success.
     if answer.status().is_success() {
@@ -112,22 +121,40 @@ pub(super) async fn alerts<S: Scenario>(
 async fn receive_hook<S: Scenario>(
     app: &ScenarioApp<S>,
     tool: String,
-    login: Option<String>,
-    mut given: HookOptions,
+    sender: &Sender,
+    given: HookOptions,
     TextBody(body): TextBody,
 ) -> ApiResult<Received> {
-    given.agent = given.agent.or_else(|| login.clone());
-    let (sender, body_bytes) = (login.clone(), body.len());
+    let (login, body_bytes) = (sender.login.clone(), body.len());
     let parse = move |objects: &ObjectService<S>| {
         let mapping = objects.mappings.get(&tool)?;
         let json = serde_json::from_str(&body).map_err(not_json)?;
         drop(body);
-        Ok(objects.map(mapping, &json, &given, sender.as_deref()))
+        ApiResult::Ok(objects.map(mapping, &json, &given, login.as_ref()))
     };
-    app.objects
-        .ingest_all(login, false, body_bytes, parse)
-        .await
-        .map(Received::from)
+    let ingested = app
+        .objects
+        .ingest_all(sender.login.clone(), false, body_bytes, parse);
+    Ok(answer(app, sender, ingested.await?))
+}
+
+/// The answer to a batch. A batch that is not refused is a sign of life, even if it has no vote.
+fn answer<S: Scenario>(app: &ScenarioApp<S>, sender: &Sender, mut ingested: Ingested) -> Received {
+    let (senders, now_ms) = (&app.agents.senders, now_ms());
+    for (_, warning) in &ingested.warnings {
+        senders.warned(sender, &warning.agent, &warning.to_string(), now_ms);
+    }
+    let speakers = std::mem::take(&mut ingested.speakers);
+    let mut received = Received::from(ingested);
+    if received.status().is_success() {
+        let shared = senders.heard(sender, speakers, now_ms).into_iter();
+        received.warnings.extend(shared.map(|detail| Remark {
+            index: 0,
+            status: StatusCode::ACCEPTED.as_u16(),
+            detail,
+        }));
+    }
+    received
 }
 
 /// The reports in a body: a JSON object, an array of them, or one on each line that is not empty.
@@ -190,8 +217,17 @@ impl From<Ingested> for Received {
 
 impl IntoResponse for Received {
     fn into_response(self) -> Response {
-        self.log();
-        (self.status(), Json(self)).into_response()
+        // The server notes and logs the problem in an answer to an agent.
+        let problem = self.refused.first().map(|first| {
+            let status = StatusCode::from_u16(first.status).unwrap_or_default();
+            let detail = format!(
+                "{} refused, the first because {}",
+                self.refused.len(),
+                first.detail
+            );
+            Extension(Problem::new(status, detail))
+        });
+        (self.status(), problem, Json(self)).into_response()
     }
 }
 
@@ -202,21 +238,6 @@ impl Received {
         let refused = unavailable.or(self.refused.first().filter(|_| self.accepted == 0));
         let status = refused.and_then(|remark| StatusCode::from_u16(remark.status).ok());
         status.unwrap_or(StatusCode::ACCEPTED)
-    }
-
-    /// Logs one refusal a minute, because most monitors do not show the answer.
-    fn log(&self) {
-        static LOGGED_MINUTE: AtomicI64 = AtomicI64::new(0);
-        let minute = now_ms() / 60_000;
-        if let Some(first) = self.refused.first()
-            && LOGGED_MINUTE.swap(minute, Ordering::Relaxed) != minute
-        {
-            tracing::warn!(
-                refused = self.refused.len(),
-                first = first.detail,
-                "reports by HTTP were refused"
-            );
-        }
     }
 }
 

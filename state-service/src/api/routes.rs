@@ -7,20 +7,21 @@ use axum::{
     extract::Request,
     http::{Method, StatusCode},
     response::{IntoResponse as _, Response},
-    routing::post,
+    routing::{get, post},
 };
 use common::{
     http::Problem,
     schema::{
         self, ClearAcknowledgement, ClearOverride, ClearSilence, DeleteObject, SetAcknowledgement,
-        SetSilence, SetState,
+        SetSilence, SetState, WithdrawVote,
     },
 };
 use engine::{scenario::general::Scenario, voting::processor::view::Alarm};
 use futures_util::future::BoxFuture;
 
 use super::{
-    commands::{self, NoteBody, OverrideBody, with_body, without_body},
+    agents::{self, AgentOptions, AgentWritten},
+    commands::{self, NoteBody, OverrideBody, WithdrawalBody, with_body, without_body},
     context::{ApiContext, ScenarioApp},
     error::no_such_route,
     extract::{ReadOptions, WriteOptions},
@@ -31,6 +32,7 @@ use super::{
     page, reports, watch,
 };
 use crate::{
+    agents::{INTERNAL_PATH, list::AgentList},
     cluster::{batches, client::HOP, read::ObjectRead},
     objects::{
         list::{ListItem as _, Page},
@@ -73,7 +75,7 @@ fn scenario_operations<S: Scenario>() -> Vec<Operation<ScenarioApp<S>>> {
         Operation::new(M::POST, "/v1/objects/{id}/reports", reports::one::<S>, "Send a report")
             .writes().part_of::<S::Report>(),
         Operation::new(M::POST, "/v1/reports", reports::many::<S>, "Send one report, an array of reports, or one on each line")
-            .receives().parts_of::<S::Report>(),
+            .receives().query::<reports::BatchOptions>().parts_of::<S::Report>(),
         Operation::new(M::POST, "/v1/hooks/{tool}", reports::hook::<S>, "Turn the webhook of a tool into reports")
             .receives().query::<HookOptions>().body::<serde_json::Value>(),
         Operation::new(M::POST, "/api/v2/alerts", reports::alerts::<S>, "Turn the alerts of Prometheus into reports")
@@ -94,6 +96,14 @@ fn scenario_operations<S: Scenario>() -> Vec<Operation<ScenarioApp<S>>> {
             .commands().body::<NoteBody>(),
         Operation::new(M::DELETE, "/v1/objects/{id}/silence", without_body::<S, ClearSilence>, "End the silence")
             .commands(),
+        Operation::new(M::PUT, "/v1/objects/{id}/withdrawal", with_body::<S, WithdrawVote, WithdrawalBody>, "Withdraw the vote of an agent")
+            .commands().body::<WithdrawalBody>(),
+        Operation::new(M::GET, "/v1/agents", agents::list::<S>, "List the agents")
+            .query::<AgentOptions>().answers::<AgentList>(),
+        Operation::new(M::PUT, "/v1/agents/{id}/mute", agents::mute::<S>, "Stop counting the votes of an agent")
+            .writes().body::<NoteBody>().answers::<AgentWritten>(),
+        Operation::new(M::DELETE, "/v1/agents/{id}/mute", agents::unmute::<S>, "End the mute")
+            .writes().answers::<AgentWritten>(),
     ]
 }
 
@@ -145,7 +155,9 @@ pub(crate) fn of_scenario<S: Scenario>() -> Routes<ScenarioApp<S>> {
     Routes {
         operations: scenario_operations::<S>(),
         schemas: vec![schema::STATE, S::report_schema()],
-        others: page::routes().route(batches::PATH, post(objects::states::<S>)),
+        others: page::routes()
+            .route(batches::PATH, post(objects::states::<S>))
+            .route(INTERNAL_PATH, get(agents::of_instance::<S>)),
         fast_path: read_object::<S>,
     }
 }

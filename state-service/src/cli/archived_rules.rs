@@ -1,14 +1,18 @@
-//! Reads the rules that instances have written to the incidents topic, and describes rules for people.
+//! Reads the rules and mutes that instances have written to the incidents topic, and describes rules for people.
 
 use std::collections::HashMap;
 
 use common::{
     avro::Decoder,
-    schema::{RULE_FILE, RULES_IN_FORCE, RuleFile, RulesInForce},
+    kafka::partitioner::partition_of,
+    schema::{
+        MUTES_IN_FORCE, MutesInForce, RULE_FILE, RULES_IN_FORCE, RULES_KEY, RuleFile, RulesInForce,
+    },
 };
 
+use engine::voting::agents::mutes::Mutes;
+
 use super::offline::OfflineApp;
-use crate::incidents::rules::KEY;
 
 /// The rules that were written since `since_ms`, the last written at the end. If a rule file is archived, the flag `scenario`
 /// has its content, with the name of the file as a comment in the first line.
@@ -19,7 +23,7 @@ pub(super) fn read(application: &OfflineApp, since_ms: i64) -> anyhow::Result<Ve
     let (mut starts, mut files) = (HashMap::new(), HashMap::new());
     let mut topic = application.open(&application.names.incidents)?;
     topic.read(since_ms, |record| {
-        let is_wanted = record.key.as_deref() == Some(KEY.as_bytes());
+        let is_wanted = record.key.as_deref() == Some(RULES_KEY.as_bytes());
         let Some(value) = record.value.filter(|_| is_wanted) else {
             return Ok(());
         };
@@ -41,6 +45,35 @@ pub(super) fn read(application: &OfflineApp, since_ms: i64) -> anyhow::Result<Ve
     let mut starts: Vec<_> = starts.into_values().collect();
     starts.sort_by_key(|(written, _)| *written);
     Ok(starts.into_iter().map(|(_, rules)| rules).collect())
+}
+
+/// The mutes of each of these `partitions` just after `at_ms`. A command of that moment may also be among the records from
+/// `at_ms` on, and then does no harm.
+pub(super) fn mutes_at(
+    application: &OfflineApp,
+    at_ms: i64,
+    partitions: u32,
+) -> anyhow::Result<Vec<Mutes>> {
+    /// The clocks of the instances and the brokers can differ by this time, in ms.
+    const SKEW_MS: i64 = 10_000;
+    let decoder = Decoder::<MutesInForce>::new(MUTES_IN_FORCE)?;
+    let mut latest = vec![MutesInForce::default(); partitions as usize];
+    let mut topic = application.open(&application.names.incidents)?;
+    topic.read(0, |record| {
+        let is_wanted = record.key.as_deref() == Some(RULES_KEY.as_bytes());
+        if let Some(value) = record.value.filter(|_| is_wanted)
+            && let Ok(found) = application.decode(&decoder, &value)?
+            && found.changed_ms < at_ms.saturating_add(SKEW_MS)
+        {
+            let known = &mut latest[partition_of(found.key.as_bytes(), partitions) as usize];
+            // A repetition lacks the mutes that have expired since.
+            if found.changed_ms != known.changed_ms {
+                *known = found;
+            }
+        }
+        Ok(())
+    })?;
+    Ok(latest.into_iter().map(Mutes::from).collect())
 }
 
 /// The name and the content of the archived file in a flag.

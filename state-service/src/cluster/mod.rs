@@ -14,6 +14,8 @@ use axum::{
 };
 use common::{http::access::Access, process::shutdown::Shutdown};
 use engine::runtime::instance::query::{LocalTask, Query, ReadRoute};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 
 pub(crate) mod batches;
 pub(crate) mod client;
@@ -30,6 +32,8 @@ use position::RecordPosition;
 /// How long a request waits for an instance that owns the object, if the client sets no other time. A takeover takes
 /// about 2 s.
 pub(crate) const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long [`Cluster::ask_others`] waits for the answers.
+const ASK_ALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two attempts to find the owner of an object.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -238,6 +242,17 @@ impl Cluster {
         let others = view.instances.iter();
         let others = others.filter(|other| other.present && other.id != view.instance);
         others.map(|other| other.endpoint.clone()).collect()
+    }
+
+    /// Asks all other instances, also those without partitions. An instance that does not answer in time gives `None`.
+    pub(crate) async fn ask_others<T: DeserializeOwned>(&self, path: &str) -> Vec<Option<T>> {
+        let ask = async |endpoint: String| {
+            let request = self.client.forward(Method::GET, endpoint + path).await?;
+            let answer = request.timeout(ASK_ALL_TIMEOUT).send().await?;
+            answer.error_for_status()?.json().await
+        };
+        let answers = join_all(self.others().into_iter().map(ask)).await;
+        answers.into_iter().map(Result::ok).collect()
     }
 
     /// Is there no other instance that could answer clients?

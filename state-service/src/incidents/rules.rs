@@ -7,7 +7,7 @@ use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use common::{
     avro::{Encoder, registry::Registry},
     kafka,
-    schema::{RULE_FILE, RULES_IN_FORCE, RuleFile, RulesInForce},
+    schema::{RULE_FILE, RULES_IN_FORCE, RULES_KEY, RuleFile, RulesInForce},
 };
 use engine::{
     scenario::general::Scenario,
@@ -15,8 +15,6 @@ use engine::{
 };
 use rdkafka::producer::FutureRecord;
 
-/// The key of [`RulesInForce`] and [`RuleFile`].
-pub(crate) const KEY: &str = "rules";
 /// A running instance writes its rules again after this time, so that the retention of the topic never removes them.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_hours(1);
 /// Time until the next attempt if the rules could not be written.
@@ -181,7 +179,7 @@ async fn write(
     let value = Encoder::new(registry.register(topic, schema).await?).encode(record)?;
     let writer = kafka::RecordWriter::new(&kafka.producer("rules"))?;
     let written = writer
-        .write(FutureRecord::to(topic).key(KEY).payload(&value))
+        .write(FutureRecord::to(topic).key(RULES_KEY).payload(&value))
         .await;
     // Closing a producer blocks.
     tokio::task::spawn_blocking(move || drop(writer));

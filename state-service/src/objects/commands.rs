@@ -3,6 +3,10 @@
 //! To offer a command in the API, add it to `operator_commands!` here, and add a route in `api/routes.rs`.
 
 use common::schema::{self, Command, Verdict};
+use engine::{
+    runtime::store::{FIRST_OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT},
+    voting::object::EXCLUSIONS_LAYOUT,
+};
 
 use super::{ObjectError, ObjectResult};
 
@@ -14,6 +18,7 @@ const MAX_DURATION_MS: i64 = 36_525 * 24 * 3_600_000;
 pub(crate) struct CommandArguments {
     pub(crate) operator: Option<String>,
     pub(crate) verdict: Option<String>,
+    pub(crate) agent: Option<String>,
     pub(crate) note: Option<String>,
     /// How long the effect lasts, such as `15m`.
     pub(crate) expires_in: Option<String>,
@@ -21,9 +26,9 @@ pub(crate) struct CommandArguments {
 
 /// A command that the API accepts.
 pub(crate) trait OperatorCommand: Command + Sized + Send + Sync + 'static {
-    /// Does release 0.1 lack this command? Then it is refused while an instance of that release runs. If that instance
-    /// owned the object, it would write a dead letter, but a waiting client would hear that the command was applied.
-    const NEEDS_UPGRADE: bool;
+    /// The [layout](engine::runtime::store::OBJECT_LAYOUT) of the first release that has this command. It is refused while
+    /// an earlier release runs, which would write it to the dead letters.
+    const SINCE_LAYOUT: u8;
 
     /// Checks the arguments, and creates the record. `V` is the scenario's type of verdicts.
     fn build<V: Verdict>(id: String, arguments: CommandArguments) -> ObjectResult<Self>;
@@ -32,9 +37,9 @@ pub(crate) trait OperatorCommand: Command + Sized + Send + Sync + 'static {
 /// Implements [`OperatorCommand`]. Each entry has the fields of the record besides `object_id`, `operator` and
 /// `issued_at_ms`, made from the arguments `given`, the time `now_ms` and the type of verdicts `V`.
 macro_rules! operator_commands {
-    (|$given:ident, $now_ms:ident| $($command:ident($needs_upgrade:expr) { $($fields:tt)* })*) => {$(
+    (|$given:ident, $now_ms:ident| $($command:ident($since_layout:expr) { $($fields:tt)* })*) => {$(
         impl OperatorCommand for schema::$command {
-            const NEEDS_UPGRADE: bool = $needs_upgrade;
+            const SINCE_LAYOUT: u8 = $since_layout;
 
             fn build<V: Verdict>(object_id: String, $given: CommandArguments) -> ObjectResult<Self> {
                 let $now_ms = common::process::time::now_ms();
@@ -44,29 +49,31 @@ macro_rules! operator_commands {
     )*};
 }
 
-const IN_FIRST_RELEASE: bool = false;
-const ADDED_LATER: bool = true;
-
 operator_commands! { |given, now_ms|
-    SetState(IN_FIRST_RELEASE) {
+    SetState(FIRST_OBJECT_LAYOUT) {
         verdict: known_verdict::<V>(given.verdict.unwrap_or_default())?,
         note: given.note,
         expires_at_ms: expiry(given.expires_in, now_ms)?,
     }
-    ClearOverride(IN_FIRST_RELEASE) {}
-    DeleteObject(IN_FIRST_RELEASE) {}
-    SetAcknowledgement(ADDED_LATER) {
+    ClearOverride(FIRST_OBJECT_LAYOUT) {}
+    DeleteObject(FIRST_OBJECT_LAYOUT) {}
+    SetAcknowledgement(UPGRADED_OBJECT_LAYOUT) {
         note: given.note,
         expires_at_ms: expiry(given.expires_in, now_ms)?,
     }
-    ClearAcknowledgement(ADDED_LATER) {}
-    SetSilence(ADDED_LATER) {
+    ClearAcknowledgement(UPGRADED_OBJECT_LAYOUT) {}
+    SetSilence(UPGRADED_OBJECT_LAYOUT) {
         note: given.note,
         expires_at_ms: expiry(given.expires_in, now_ms)?.ok_or_else(|| {
             ObjectError::invalid("expires_in is missing: say how long the silence lasts, for example 2h")
         })?,
     }
-    ClearSilence(ADDED_LATER) {}
+    ClearSilence(UPGRADED_OBJECT_LAYOUT) {}
+    WithdrawVote(EXCLUSIONS_LAYOUT) {
+        agent_id: given.agent.unwrap_or_default(),
+        note: given.note,
+        expires_at_ms: expiry(given.expires_in, now_ms)?,
+    }
 }
 
 fn known_verdict<V: Verdict>(verdict: String) -> ObjectResult<String> {
@@ -82,7 +89,7 @@ fn known_verdict<V: Verdict>(verdict: String) -> ObjectResult<String> {
 }
 
 /// The time at which `expires_in` has passed, in ms since 1970.
-fn expiry(expires_in: Option<String>, now_ms: i64) -> ObjectResult<Option<i64>> {
+pub(crate) fn expiry(expires_in: Option<String>, now_ms: i64) -> ObjectResult<Option<i64>> {
     let Some(text) = expires_in else {
         return Ok(None);
     };

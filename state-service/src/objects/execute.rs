@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use common::schema::IfVersion;
-use engine::{runtime::task::processor::Reason, scenario::general::Scenario};
+use engine::{
+    runtime::{store::FIRST_OBJECT_LAYOUT, task::processor::Reason},
+    scenario::general::Scenario,
+};
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
@@ -60,7 +63,7 @@ impl<S: Scenario> ObjectService<S> {
         mut deadline: Option<Instant>,
     ) -> ObjectResult<WriteReceipt> {
         let command = C::build::<S::Verdict>(id.to_owned(), arguments)?;
-        if C::NEEDS_UPGRADE && !self.cluster.query.is_upgraded() {
+        if C::SINCE_LAYOUT > self.cluster.query.object_layout().max(FIRST_OBJECT_LAYOUT) {
             return Err(ObjectError::EarlierRelease);
         }
         let mut if_version = None;
@@ -79,7 +82,7 @@ impl<S: Scenario> ObjectService<S> {
     }
 
     /// Writes a record about the object `id`. With a `deadline`, waits until then for its outcome.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &self,
         id: &str,
         value: &[u8],

@@ -15,7 +15,10 @@ use serde_json::Value;
 use super::{
     ObjectError, ObjectResult, ObjectService,
     execute::WriteReceipt,
-    mapping::{HookOptions, HookRequest, MappedBody, Mapping, MonitorWarning, ReportFields},
+    login::Login,
+    mapping::{
+        HookOptions, HookRequest, MappedBody, Mapping, MonitorWarning, ReportFields, Speakers,
+    },
     report::ReportOrigin,
 };
 
@@ -40,17 +43,19 @@ pub(crate) struct Ingested {
     pub(crate) items: Vec<IngestOutcome>,
     /// Faults of the sender, such as a wrong clock, each with the index of an item.
     pub(crate) warnings: Vec<(usize, MonitorWarning)>,
+    pub(crate) speakers: Speakers,
 }
 
 impl<S: Scenario> ObjectService<S> {
-    /// Writes one report about the object `id`. With a `deadline`, waits until then for the owner to apply it.
+    /// Writes one report about the object `id`. With a `deadline`, waits until then for the owner to apply it. Also returns
+    /// the id of the agent.
     pub(crate) async fn ingest(
         &self,
         id: String,
         fields: ReportFields,
-        login: Option<&str>,
+        login: Option<&Login>,
         deadline: Option<Instant>,
-    ) -> ObjectResult<WriteReceipt> {
+    ) -> ObjectResult<(WriteReceipt, String)> {
         let id = self.stored_id(id, Duration::ZERO).await?;
         let arrived_ms = now_ms();
         let origin = ReportOrigin {
@@ -63,7 +68,7 @@ impl<S: Scenario> ObjectService<S> {
         let report = self.check_report(fields, &origin)?;
         let mut receipt = self.write(&id, &report.value, deadline).await?;
         receipt.warning = report.warning;
-        Ok(receipt)
+        Ok((receipt, report.agent))
     }
 
     /// Turns the body of a webhook into reports.
@@ -72,7 +77,7 @@ impl<S: Scenario> ObjectService<S> {
         mapping: &Mapping,
         body: &Value,
         given: &HookOptions,
-        login: Option<&str>,
+        login: Option<&Login>,
     ) -> MappedBody {
         let request = HookRequest {
             given,
@@ -88,7 +93,7 @@ impl<S: Scenario> ObjectService<S> {
     /// `body_bytes` is the size of the text that `parse` reads.
     pub(crate) async fn ingest_all<E: From<ObjectError> + Send + 'static>(
         self: &Arc<Self>,
-        login: Option<String>,
+        login: Option<Login>,
         is_strict: bool,
         body_bytes: usize,
         parse: impl FnOnce(&Self) -> Result<MappedBody, E> + Send + 'static,
@@ -96,8 +101,12 @@ impl<S: Scenario> ObjectService<S> {
         let objects = Arc::clone(self);
         let check_all = move || {
             // Read the clock before `parse` does. Otherwise, a mapped validity could end before its report was observed.
-            let (login, arrived_ms) = (login.as_deref(), now_ms());
-            let MappedBody { reports, warnings } = parse(&objects)?;
+            let (login, arrived_ms) = (login.as_ref(), now_ms());
+            let MappedBody {
+                reports,
+                warnings,
+                speakers,
+            } = parse(&objects)?;
             if reports.len() > MAX_REPORTS {
                 let why = format!("at most {MAX_REPORTS} reports in one request");
                 return Err(E::from(ObjectError::TooLarge(why)));
@@ -119,7 +128,7 @@ impl<S: Scenario> ObjectService<S> {
                         .map(|fields| objects.check_report(fields, &origin))
                         .transpose()
                 });
-            Ok((Vec::from_iter(checked), warnings))
+            Ok((Vec::from_iter(checked), warnings, speakers))
         };
         // Thousands of reports would delay the other requests of this thread.
         let checked = tokio::task::spawn_blocking(move || {
@@ -130,7 +139,7 @@ impl<S: Scenario> ObjectService<S> {
             let checked = thread::scope(|scope| scope.spawn(check_all).join());
             checked.unwrap_or_else(|panic| resume_unwind(panic))
         });
-        let (checked, warnings) = checked.await.map_err(ObjectError::internal)??;
+        let (checked, warnings, mut speakers) = checked.await.map_err(ObjectError::internal)??;
         let good = checked.iter().flatten().flatten();
         let records: Vec<_> = good
             .map(|report| (&*report.object, &*report.value))
@@ -138,7 +147,10 @@ impl<S: Scenario> ObjectService<S> {
         let mut written = self.writer.send_all(&records).await.into_iter();
         let items = checked.into_iter().map(|report| match report {
             Ok(Some(report)) => match written.next() {
-                Some(Ok(_)) => IngestOutcome::Accepted(report.warning),
+                Some(Ok(_)) => {
+                    speakers.add(&report.agent, None);
+                    IngestOutcome::Accepted(report.warning)
+                }
                 _ => IngestOutcome::Refused(ObjectError::NotConfirmed),
             },
             Ok(None) => IngestOutcome::Skipped,
@@ -148,7 +160,11 @@ impl<S: Scenario> ObjectService<S> {
         warnings
             .iter()
             .for_each(|(_, warning)| log_warning(warning));
-        Ok(Ingested { items, warnings })
+        Ok(Ingested {
+            items,
+            warnings,
+            speakers,
+        })
     }
 }
 

@@ -20,6 +20,7 @@ pub(crate) mod execute;
 pub(crate) mod idn;
 pub(crate) mod ingest;
 pub(crate) mod list;
+pub(crate) mod login;
 pub(crate) mod mapping;
 pub(crate) mod read;
 pub(crate) mod report;
@@ -57,7 +58,9 @@ pub(crate) enum ObjectError {
     Invalid(String),
     #[error("{0}")]
     TooLarge(String),
-    #[error("{login:?} cannot report as {agent:?}")]
+    #[error(
+        "{login:?} cannot report as {agent:?}, unless its `agents` in the access file allow that"
+    )]
     OtherAgent { login: String, agent: String },
     #[error("object {0:?} is not known; no report about it has been processed")]
     UnknownObject(String),

@@ -12,7 +12,7 @@ use engine::{
     runtime::task::intake::check_key,
     scenario::general::Scenario,
     voting::{
-        object::{StoredCheck, StoredObject},
+        object::{ExcludedVote, StoredCheck, StoredObject, Withdrawal},
         processor::view,
     },
 };
@@ -29,8 +29,13 @@ use crate::cluster::{
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReportView {
     agent_id: String,
-    /// Does the report count in the current vote? It does not if it is too old.
+    /// Does the report count in the current vote? It does not if it is too old, muted or withdrawn.
     counted: bool,
+    /// Would the report count if its agent were not muted?
+    #[serde(default)]
+    muted: bool,
+    /// The command with which an operator has discarded the vote.
+    withdrawal: Option<Withdrawal>,
     weight: u32,
     /// The fields of the report, as the agent sent them. For an agent with checks, it is that of the most serious one.
     report: Value,
@@ -162,12 +167,16 @@ impl<S: Scenario> ObjectService<S> {
     pub(crate) async fn reports(&self, object: KnownObject) -> ObjectResult<Vec<ReportView>> {
         let checks = StoredCheck::decode_all(&object.row).map_err(ObjectError::internal)?;
         let mut checks = checks.into_iter().peekable();
+        let mut excluded = ExcludedVote::decode_all(&object.row).map_err(ObjectError::internal)?;
         let mut reports = Vec::new();
         for slot in object.stored.slots {
+            let excluded = excluded.remove(&slot.agent_id).unwrap_or_default();
             let mut view = ReportView {
                 report: self.decode_report(&slot.report).await?.0,
                 agent_id: slot.agent_id,
                 counted: slot.counted,
+                muted: excluded.is_muted,
+                withdrawal: excluded.withdrawal,
                 weight: slot.weight,
                 checks: Vec::new(),
             };

@@ -16,7 +16,7 @@ use engine::{
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::{ObjectError, ObjectResult, ObjectService};
+use super::{ObjectError, ObjectResult, ObjectService, login::Login};
 
 const CHECKS_NOT_REGISTERED: &str = "the report counts without check_id, began_at_ms and valid_until_ms, because the \
     schema registry has not accepted the schema with these fields: see the log of the service";
@@ -31,7 +31,7 @@ pub(crate) struct ReportEncoder<S: Scenario> {
 /// A report that the scenario accepts.
 pub(crate) struct EncodedReport {
     pub(crate) object: String,
-    agent: String,
+    pub(super) agent: String,
     pub(crate) observed_at_ms: i64,
     check: CheckFields,
     /// The value of the record.
@@ -87,8 +87,7 @@ impl<S: Scenario> ReportEncoder<S> {
 pub(super) struct ReportOrigin<'r> {
     /// The object that the request names.
     pub(super) object: Option<&'r str>,
-    /// The name under which the sender has logged in.
-    pub(super) login: Option<&'r str>,
+    pub(super) login: Option<&'r Login>,
     /// Are unknown fields refused?
     pub(super) is_strict: bool,
     /// When the request arrived, in ms since 1970.
@@ -119,9 +118,9 @@ impl<S: Scenario> ObjectService<S> {
         if agent.trim().is_empty() {
             return Err(ObjectError::invalid("agent_id must not be empty"));
         }
-        if let Some(login) = origin.login.filter(|login| login != agent) {
+        if let Some(login) = origin.login.filter(|login| !login.may_report_as(agent)) {
             return Err(ObjectError::OtherAgent {
-                login: login.to_owned(),
+                login: login.name.clone(),
                 agent: report.agent,
             });
         }
@@ -193,7 +192,7 @@ fn complete(fields: &mut Map<String, Value>, origin: &ReportOrigin<'_>) {
         add("object_id", object.into());
     }
     if let Some(login) = origin.login {
-        add("agent_id", login.into());
+        add("agent_id", login.name.as_str().into());
     }
     add("observed_at_ms", origin.arrived_ms.into());
     add("sequence", origin.sequence.into());

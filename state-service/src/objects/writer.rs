@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use common::{
     avro::{Encoder, Schema},
-    kafka::{self, partitioner::partition_of},
+    kafka::{self, partitioner::partition_of, signature},
     schema::Command,
 };
+use engine::voting::agents::signatures::Keyring;
 use rdkafka::{
     ClientConfig,
     error::KafkaError,
+    message::{Header, OwnedHeaders},
     producer::{FutureRecord, future_producer::Delivery},
 };
 use tokio::sync::OnceCell;
@@ -28,6 +30,7 @@ pub(crate) struct ReportsWriter {
     partitions: u32,
     /// The registered form of each schema in [`COMMAND_SCHEMAS`](common::schema::COMMAND_SCHEMAS).
     command_schemas: Vec<Arc<Schema>>,
+    keys: Arc<Keyring>,
 }
 
 impl ReportsWriter {
@@ -37,6 +40,7 @@ impl ReportsWriter {
         partitions: u32,
         command_schemas: Vec<Arc<Schema>>,
         max_record_bytes: usize,
+        keys: Arc<Keyring>,
     ) -> Self {
         let mut config = kafka.producer(&format!("{topic}-commands"));
         // Send each record at once, because an HTTP client waits for the answer. The user's settings take precedence.
@@ -52,16 +56,17 @@ impl ReportsWriter {
             max_record_bytes,
             partitions,
             command_schemas,
+            keys,
         }
     }
 
-    pub(super) fn encode<T: Command>(&self, command: &T) -> ObjectResult<Vec<u8>> {
+    pub(crate) fn encode<T: Command>(&self, command: &T) -> ObjectResult<Vec<u8>> {
         let encoder = Encoder::new(Arc::clone(&self.command_schemas[T::INDEX]));
         encoder.encode(command).map_err(ObjectError::internal)
     }
 
     /// Refuses a record that the service would write to the dead letters because of its size.
-    pub(super) fn check_size(&self, value: &[u8]) -> ObjectResult<()> {
+    pub(crate) fn check_size(&self, value: &[u8]) -> ObjectResult<()> {
         if value.len() > self.max_record_bytes {
             return Err(ObjectError::TooLarge(format!(
                 "this makes a record of {} bytes, more than the {} allowed: write a shorter text",
@@ -110,6 +115,13 @@ impl ReportsWriter {
         let mut record = FutureRecord::to(&self.topic).key(object_id).payload(value);
         // Choose the partition here. The producer would also use partitions that were added to the topic later.
         record.partition = i32::try_from(partition_of(object_id.as_bytes(), self.partitions)).ok();
+        // Sign even if this instance requires no signatures, because another one may already do so.
+        if let Some(key) = self.keys.read().instances.first() {
+            record = record.headers(OwnedHeaders::new().insert(Header {
+                key: signature::HEADER,
+                value: Some(&key.sign(value)[..]),
+            }));
+        }
         record
     }
 }

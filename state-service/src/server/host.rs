@@ -32,6 +32,7 @@ use super::{
     topics::{RequiredTopics, TopicLayout},
 };
 use crate::{
+    agents::senders::SenderLog,
     api::{
         self,
         context::{ApiContext, ContextParts, ServiceStage},
@@ -52,7 +53,8 @@ pub(crate) struct Host<A> {
     pub(crate) settings: Common,
     pub(crate) application_id: String,
     pub(crate) names: TopicNames,
-    access: Access,
+    pub(crate) access: Access,
+    pub(crate) senders: Arc<SenderLog>,
     bound: SocketAddr,
     stage: watch::Sender<ServiceStage<A>>,
     stopping: Shutdown,
@@ -89,11 +91,13 @@ impl<A: Send + Sync + 'static> Host<A> {
         let access = Access::read(&settings.access)?;
         let (stage, context) =
             watch::channel(ServiceStage::Starting("waiting for Kafka".to_owned()));
+        let senders = Arc::<SenderLog>::default();
         let context = ApiContext::new(ContextParts {
             stage: context,
             metrics,
             access: access.clone(),
             budget: Arc::new(HttpBudget::of(settings.application.memory_mb)),
+            senders: Arc::clone(&senders),
             max_object_id_bytes: settings.application.max_object_id_bytes,
             stopping: stopping.clone(),
         });
@@ -111,6 +115,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             application_id,
             settings,
             access,
+            senders,
             bound,
             stage,
             stopping,

@@ -10,12 +10,16 @@ use common::{
 use engine::{
     runtime::{instance::Instance, worker::ProcessorFactory},
     scenario::general::Scenario,
-    voting::processor::{ScenarioProcessor, late::LateReports},
+    voting::{
+        agents::{activity::AgentActivity, signatures::Keyring},
+        processor::{ScenarioProcessor, late::LateReports},
+    },
 };
 use tokio::task::JoinSet;
 
 use super::{host::Host, object_gauges, schemas::RegisteredSchemas, topics::TopicLayout};
 use crate::{
+    agents::{AgentService, keys::KeyFiles, monitor, senders::SenderLog},
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
     config::Config,
@@ -71,6 +75,7 @@ async fn prepare<S: Scenario>(
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
     let mappings = config.read_mappings();
     let mappings = mappings.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
+    let keys = read_keys(config, host, tasks)?;
     let identity = host.claim()?;
     let names = &host.names;
     let registered = async { RegisteredSchemas::register(names, host.registry().await?).await };
@@ -101,14 +106,42 @@ async fn prepare<S: Scenario>(
         schemas,
         mappings,
         late: Arc::default(),
+        activity: Arc::new(AgentActivity::new(
+            config.agent_rules().max_silence_ms.into_keys().collect(),
+        )),
+        keys,
     };
     let started = host.start(identity, &layout, &registry, dead_letters, parts.factory());
     let (instance, cluster) = started.await?;
-    host.started(
-        &cluster,
-        Arc::new(parts.into_app(Arc::clone(&cluster), layout)?),
-    );
+    let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
+    tasks.spawn(monitor::run(Arc::clone(&app.agents)));
+    host.started(&cluster, Arc::new(app));
     Ok((instance, cluster))
+}
+
+/// Reads the keys for signatures, and adds the task that keeps them up to date.
+fn read_keys<S: Scenario>(
+    config: &Config<S>,
+    host: &Host<ScenarioApp<S>>,
+    tasks: &mut JoinSet<()>,
+) -> anyhow::Result<Arc<Keyring>> {
+    let files = KeyFiles {
+        access: host.access.clone(),
+        path: config.signing_keys.clone(),
+        application_id: host.application_id.clone(),
+    };
+    let (keys, watch) = files.read()?;
+    if config.access.access_file.is_some() {
+        tasks.spawn(watch);
+        if config.signing_keys.is_none() {
+            tracing::warn!(
+                topic = host.names.reports,
+                "the access file does not apply to Kafka: every writer of this topic is trusted like all agents and \
+                 operators; set --signing-keys to change that"
+            );
+        }
+    }
+    Ok(keys)
 }
 
 /// What the processors and the API of a scenario are made from.
@@ -118,6 +151,8 @@ pub(crate) struct ScenarioParts<'c, S: Scenario> {
     pub(crate) schemas: RegisteredSchemas<S>,
     pub(crate) mappings: Mappings,
     pub(crate) late: Arc<LateReports>,
+    pub(crate) activity: Arc<AgentActivity>,
+    pub(crate) keys: Arc<Keyring>,
 }
 
 impl<S: Scenario> ScenarioParts<'_, S> {
@@ -128,6 +163,12 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             Arc::clone(&self.schemas.codecs),
             Arc::clone(&self.late),
         );
+        let activity = Arc::clone(&self.activity);
+        let keys = self
+            .config
+            .signing_keys
+            .as_ref()
+            .map(|_| Arc::clone(&self.keys));
         let Config {
             max_skew,
             incident_ends_after,
@@ -141,6 +182,8 @@ impl<S: Scenario> ScenarioParts<'_, S> {
                 .with_max_validity(as_ms(max_validity))
                 .with_forget_after(forget_after.map(as_ms))
                 .with_late_reports(Arc::clone(&late))
+                .with_activity(Arc::clone(&activity))
+                .with_signatures(keys.clone())
         })
     }
 
@@ -149,6 +192,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
         self,
         cluster: Arc<Cluster>,
         layout: TopicLayout,
+        senders: Arc<SenderLog>,
     ) -> anyhow::Result<ScenarioApp<S>> {
         let (config, schemas) = (self.config, self.schemas);
         let names = TopicNames::of(config.application_id());
@@ -177,6 +221,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
                 layout.partitions,
                 schemas.commands,
                 max_record_bytes,
+                self.keys,
             ),
             encoder: ReportEncoder {
                 scenario: self.scenario,
@@ -191,7 +236,14 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             max_validity_ms: as_ms(config.max_validity),
             max_object_id_bytes: config.application.max_object_id_bytes,
         });
+        let agents = AgentService::new(
+            Arc::clone(&objects),
+            self.activity,
+            senders,
+            config.agent_rules(),
+        );
         Ok(ScenarioApp {
+            agents: Arc::new(agents),
             objects: Arc::clone(&objects),
             incidents: IncidentService { objects, archive },
             feed: Arc::new(feed),

@@ -60,9 +60,14 @@ impl<S: Scenario> RegisteredSchemas<S> {
                 .encoder(&names.incidents, schema::INCIDENT_EVENT)
                 .await)
         };
+        let mutes = async {
+            Ok(registry
+                .encoder(&names.incidents, schema::MUTES_IN_FORCE)
+                .await)
+        };
         let codecs = Codecs::register(&registry, names);
-        let (codecs, events, dead_letters, commands) =
-            tokio::try_join!(codecs, events, dead_letters, commands)?;
+        let (codecs, events, mutes, dead_letters, commands) =
+            tokio::try_join!(codecs, events, mutes, dead_letters, commands)?;
         let reports = registry.encoder(&names.reports, S::report_schema()).await;
         let checks_schema_id =
             register_checks(&registry, codecs.checks(), names, RETRY_INTERVAL).await;
@@ -70,7 +75,7 @@ impl<S: Scenario> RegisteredSchemas<S> {
         tracing::debug!("the schemas are registered");
         Ok(Self {
             registry,
-            codecs: Arc::new(codecs.with_archive(events)),
+            codecs: Arc::new(codecs.with_archive(events).with_mute_archive(mutes)),
             dead_letters,
             commands,
             reports,

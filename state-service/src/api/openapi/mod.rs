@@ -21,12 +21,13 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("after", "The value of `next` on the previous page."),
     (
         "agent",
-        "The id of the agent. With access control, it must be the login.",
+        "The id of the agent. With access control, it must be the login or one of its `agents`.",
     ),
     (
         "at_least",
         "The position of a write, such as `3:1042`. The read waits until that write is applied.",
     ),
+    ("expected", "Only agents that are expected or muted."),
     ("format", "The format of the answer."),
     ("id", "The id, percent-encoded."),
     ("incident", "Only objects with an open incident."),

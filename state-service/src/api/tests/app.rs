@@ -1,7 +1,7 @@
 //! Two instances of site-attack in this process, with one partition. The first instance owns it.
 //!
 //! The API, the processor and the store are the real ones. The topics are in librdkafka's mock broker, and one thread takes
-//! the place of the engine's workers. The processor's clock stands still between records, so no vote expires.
+//! the place of the engine's workers. Timers fire only after a record.
 
 use std::{
     path::Path,
@@ -29,7 +29,10 @@ use engine::{
         task::{self, Task, epoch::Destination, intake::RecordLimits},
     },
     scenario::general::Scenario as _,
-    voting::processor::{Codecs, ScenarioProcessor},
+    voting::{
+        agents::activity::AgentActivity,
+        processor::{Codecs, ScenarioProcessor},
+    },
 };
 use rdkafka::{
     Message as _, Offset, TopicPartitionList,
@@ -43,6 +46,7 @@ use site_attack::SiteAttack;
 use tokio::{net::TcpListener, sync::watch};
 
 use crate::{
+    agents::senders::SenderLog,
     api::{
         self,
         context::{ApiContext, ContextParts, ServiceStage},
@@ -112,6 +116,7 @@ impl TestApp {
         let stopping = [Shutdown::new(), Shutdown::new()];
         let budgets = [(); 2].map(|()| Arc::new(HttpBudget::of(config.application.memory_mb)));
         let access = Access::read(&config.access).unwrap();
+        let activities = [(); 2].map(|()| Arc::new(AgentActivity::new([].into())));
         for (index, listener) in listeners.into_iter().enumerate() {
             let (query, stopping) = (instances[index].query.clone(), stopping[index].clone());
             let cluster = Arc::new(Cluster::new(query, access.clone(), stopping.clone()));
@@ -120,8 +125,9 @@ impl TestApp {
                 tombstone_retention: None,
                 archive: Ok(()),
             };
-            let app = parts(&config)
-                .into_app(Arc::clone(&cluster), layout)
+            let senders = Arc::<SenderLog>::default();
+            let app = parts(&config, &activities[index])
+                .into_app(Arc::clone(&cluster), layout, Arc::clone(&senders))
                 .unwrap();
             let stage = ServiceStage::Running(cluster, Arc::new(app));
             serve(
@@ -130,12 +136,15 @@ impl TestApp {
                 stage,
                 access.clone(),
                 Arc::clone(&budgets[index]),
+                senders,
                 stopping,
             );
         }
         let (ended, owner) = (Shutdown::new(), Arc::clone(&instances[OWNER]));
         let end = ended.clone();
-        let worker = Some(thread::spawn(move || work(&config, &store, &owner, &end)));
+        let worker = Some(thread::spawn(move || {
+            work(&parts(&config, &activities[OWNER]), &store, &owner, &end)
+        }));
         Self {
             urls,
             instances,
@@ -243,6 +252,7 @@ pub(crate) async fn starting<A: Send + Sync + 'static>(routes: Routes<A>) -> Str
         stage,
         Access::open(),
         budget,
+        Arc::default(),
         Shutdown::new(),
     );
     url
@@ -262,6 +272,7 @@ fn serve<A: Send + Sync + 'static>(
     stage: ServiceStage<A>,
     access: Access,
     budget: Arc<HttpBudget>,
+    senders: Arc<SenderLog>,
     stopping: Shutdown,
 ) {
     let context = ApiContext::new(ContextParts {
@@ -269,6 +280,7 @@ fn serve<A: Send + Sync + 'static>(
         metrics: common::process::metrics::recorder(),
         access,
         budget,
+        senders,
         max_object_id_bytes: 512,
         stopping,
     });
@@ -300,7 +312,10 @@ fn view(index: usize, urls: &[String; 2]) -> ClusterView {
 }
 
 /// The parts of an instance. The schemas get the same ids in each call.
-fn parts(config: &Config<SiteAttack>) -> ScenarioParts<'_, SiteAttack> {
+fn parts<'c>(
+    config: &'c Config<SiteAttack>,
+    activity: &Arc<AgentActivity>,
+) -> ScenarioParts<'c, SiteAttack> {
     let (registry, mut ids) = (Registry::offline(), 1..);
     let mut register = |text: &str| registry.remember(ids.next().unwrap(), text).unwrap();
     let codecs = Codecs::new(Encoder::new(register(schema::STATE))).unwrap();
@@ -322,6 +337,8 @@ fn parts(config: &Config<SiteAttack>) -> ScenarioParts<'_, SiteAttack> {
         schemas,
         mappings: config.read_mappings().unwrap(),
         late: Arc::default(),
+        activity: Arc::clone(activity),
+        keys: Arc::default(),
     }
 }
 
@@ -334,8 +351,13 @@ impl task::Schemas for KnownSchemas {
 }
 
 /// Processes and commits one record after the other, until `ended`.
-fn work(config: &Config<SiteAttack>, store: &Arc<Store>, owner: &TestInstance, ended: &Shutdown) {
-    let (parts, names) = (parts(config), TopicNames::of(SiteAttack::name()));
+fn work(
+    parts: &ScenarioParts<'_, SiteAttack>,
+    store: &Arc<Store>,
+    owner: &TestInstance,
+    ended: &Shutdown,
+) {
+    let (config, names) = (parts.config, TopicNames::of(SiteAttack::name()));
     let settings = task::TaskSettings {
         source_topic: names.reports.as_str().into(),
         partitions: 1,
@@ -357,19 +379,11 @@ fn work(config: &Config<SiteAttack>, store: &Arc<Store>, owner: &TestInstance, e
         .add_partition_offset(&names.reports, 0, Offset::Offset(0))
         .unwrap();
     consumer.assign(&reports).unwrap();
-    while !ended.is_cancelled() {
-        let Some(Ok(message)) = consumer.poll(Duration::from_millis(20)) else {
-            continue;
+    let mut position = 0;
+    let mut commit = |task: &mut Task<_>| {
+        let Some(epoch) = task.close_epoch() else {
+            return;
         };
-        let (offset, key, value) = (message.offset(), message.key(), message.payload());
-        let record = SourceRecord {
-            offset,
-            timestamp_ms: message.timestamp().to_millis(),
-            key,
-            value,
-        };
-        task.process(&record, &mut schemas, now_ms()).unwrap();
-        let epoch = task.close_epoch().unwrap();
         for output in epoch.outputs.iter() {
             let topic = match output.to {
                 Destination::States => &names.states,
@@ -381,8 +395,25 @@ fn work(config: &Config<SiteAttack>, store: &Arc<Store>, owner: &TestInstance, e
             producer.send(record).unwrap();
         }
         producer.flush(Duration::from_secs(30)).unwrap();
-        epoch.apply_to(store, offset + 1).unwrap();
+        position += 1;
+        epoch.apply_to(store, position).unwrap();
         task.committed();
         owner.committed(&epoch);
+    };
+    while !ended.is_cancelled() {
+        let Some(Ok(message)) = consumer.poll(Duration::from_millis(20)) else {
+            continue;
+        };
+        let record = SourceRecord {
+            offset: message.offset(),
+            timestamp_ms: message.timestamp().to_millis(),
+            key: message.key(),
+            value: message.payload(),
+        };
+        task.process(&record, &mut schemas, now_ms()).unwrap();
+        commit(&mut task);
+        // This lets a mute reach the stored objects.
+        while task.fire_timers(now_ms()).unwrap() {}
+        commit(&mut task);
     }
 }

@@ -6,6 +6,7 @@ use site_attack::SiteAttack;
 
 use super::routes;
 
+mod agents;
 mod app;
 mod commands;
 mod limits;
@@ -74,6 +75,9 @@ async fn a_wrong_request_is_refused_with_its_cause() {
     let cases = [
         ("GET /v1/nothing", NO_BODY, 404, "nothing under this path"),
         ("POST /v1/summary", NO_BODY, 405, "no such method"),
+        ("GET /v1/internal/agents", NO_BODY, 404, "nothing under this path"),
+        ("PUT /v1/agents/a/mute", json!({"expires_in": "soon"}), 400, "write it as 15m"),
+        ("PUT /v1/objects/a/withdrawal?wait=30s", json!({"agent": "x"}), 422, "is not known"),
         ("POST /v1/internal/states", json!(["a"]), 404, "nothing under this path"),
         (&long_id, NO_BODY, 400, "512"),
         ("GET /v1/objects/a?colour=red", NO_BODY, 400, "unknown field `colour`"),

@@ -6,14 +6,16 @@ use super::*;
 use crate::cluster::client::HOP;
 
 /// Starts with one token for each role. The name of the role is the token, and also its login.
-async fn restricted(folder: &std::path::Path) -> TestApp {
+pub(super) async fn restricted(folder: &std::path::Path) -> TestApp {
     let mut text = "[instances]\ntoken_file = 'instances.token'\n".to_owned();
     for role in ["read", "report", "operate"] {
         let hash: String = Sha256::digest(role)
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        text += &format!("[[tokens]]\nname = '{role}'\nsha256 = '{hash}'\nroles = ['{role}']\n");
+        text += &format!(
+            "[[tokens]]\nname = '{role}'\nsha256 = '{hash}'\nroles = ['{role}']\nagents = ['probe-*']\n"
+        );
     }
     let path = folder.join("access.toml");
     fs::write(folder.join("instances.token"), "0123456789abcdef").unwrap();
@@ -38,6 +40,8 @@ async fn each_route_needs_its_role() {
         ("POST /v1/hooks/alertmanager", &json!({"alerts": []}), [401, 403, 202, 403]),
         ("PUT /v1/objects/a", &json!({"verdict": "CLEAR"}), [401, 403, 403, 202]),
         ("DELETE /v1/objects/a", &NO_BODY, [401, 403, 403, 202]),
+        ("GET /v1/agents", &NO_BODY, [401, 200, 403, 200]),
+        ("PUT /v1/agents/a/mute", &json!({}), [401, 403, 403, 202]),
         ("PATCH /v1/objects", &bulk, [401, 403, 403, 200]),
     ];
     for (line, body, expected) in cases {

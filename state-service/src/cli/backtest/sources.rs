@@ -27,7 +27,10 @@ use engine::{
         task::{Schemas, processor::Reason},
     },
     scenario::general::Scenario,
-    voting::audit::replay::{Replay, ReplayEvent},
+    voting::{
+        agents::signatures::DETAIL_PREFIX,
+        audit::replay::{Replay, ReplayEvent},
+    },
 };
 use tokio::runtime::Handle;
 
@@ -35,7 +38,7 @@ use super::{
     ReplayFactory,
     sorter::{RecordedReport, ReportSorter},
 };
-use crate::objects::report::ReportEncoder;
+use crate::{cli::archived_rules, objects::report::ReportEncoder};
 
 /// Number of records that are taken from librdkafka at once.
 const BATCH: usize = 1_000;
@@ -90,10 +93,14 @@ pub(super) fn topic<S: Scenario>(
         .open(&application.names.states)?
         .partitions()
         .len();
-    // The timestamp of a record whose agent's clock was ahead would move the clock of the replay.
-    let from_the_future = application.rejected(from_ms, |letter| {
-        letter.reason == Reason::FromTheFuture.name()
+    // The timestamp of a record whose agent's clock was ahead would move the clock of the replay. And the replay has no keys
+    // to check signatures.
+    let skipped = application.rejected(from_ms, |letter| {
+        letter.reason == Reason::FromTheFuture.name() || letter.detail.starts_with(DETAIL_PREFIX)
     })?;
+    // The line about today's rules says if the archive cannot be read.
+    let mutes = archived_rules::mutes_at(application, from_ms, u32::try_from(partitions)?)
+        .unwrap_or_default();
     // Batches take much less time than single records.
     let mut fetcher = Fetcher::new(&application.consumer, BATCH)?;
     let (mut read, mut first_ms) = (
@@ -115,6 +122,11 @@ pub(super) fn topic<S: Scenario>(
         .filter(|(_, offsets)| !offsets.is_empty())
     {
         let mut replays = factory.replays(partition, u32::try_from(partitions)?)?;
+        if let Some(mutes) = mutes.get(partition as usize) {
+            replays
+                .iter_mut()
+                .for_each(|replay| replay.set_mutes(mutes));
+        }
         fetcher.assign(topic, partition, offsets.start)?;
         let (mut is_done, mut heard, mut clock_ms) = (false, Instant::now(), from_ms);
         while !is_done {
@@ -126,9 +138,7 @@ pub(super) fn topic<S: Scenario>(
             for fetched in batch.iter() {
                 match fetched {
                     Fetched::Record(of, record) if of == partition && !is_done => {
-                        if !from_the_future.is_empty()
-                            && from_the_future.contains(&(partition, record.offset))
-                        {
+                        if !skipped.is_empty() && skipped.contains(&(partition, record.offset)) {
                             continue;
                         }
                         let mut at_ms = record.timestamp_ms.unwrap_or_default();

@@ -20,7 +20,10 @@ use engine::{
 };
 
 use super::summary::VerifySummary;
-use crate::cli::offline::{OfflineApp, RateLimiter, time};
+use crate::cli::{
+    archived_rules,
+    offline::{OfflineApp, RateLimiter, time},
+};
 
 /// Estimated memory of an [`Input`] without its value, in bytes.
 const INPUT_BYTES: usize = 80;
@@ -107,9 +110,14 @@ impl<S: Scenario> PartitionCheck<'_, S> {
             ),
             read: 0,
         };
+        // The note about the rules says if the archive cannot be read.
+        let mutes = archived_rules::mutes_at(self.application, from_ms, reports.partitions);
+        let mut mutes = mutes.unwrap_or_default().into_iter();
         for (number, ((published, wanted), kept)) in
             (0..).zip(published.into_iter().zip(wanted).zip(kept))
         {
+            self.verifier
+                .begin_partition(mutes.next().unwrap_or_default());
             let mut partition = PartitionFacts {
                 since_ms: self.since_ms,
                 has_earlier_records: wanted.start > 0,
@@ -232,9 +240,10 @@ impl<S: Scenario> PartitionCheck<'_, S> {
         Ok(())
     }
 
-    /// A record with the id of its object; `None` if the service has rejected it, or moved it to another partition.
+    /// A record with the id of its object; `None` if the service has rejected it or moved it to another partition, or if it is
+    /// about an agent.
     fn input(
-        &self,
+        &mut self,
         reports: &mut Reports,
         states: &States,
         record: TopicRecord,
@@ -269,6 +278,7 @@ impl<S: Scenario> PartitionCheck<'_, S> {
                 schema,
                 value: value.into(),
             });
+        let input = input.filter(|input| !self.verifier.take_agent_command(input));
         Ok(id.zip(input))
     }
 

@@ -71,7 +71,10 @@ fn values() -> impl Strategy<Value = Value> {
 fn apply(mapping: &Mapping, body: &Value) {
     let request = HookRequest {
         given: &HookOptions::default(),
-        login: Some("agent"),
+        login: Some(&crate::objects::login::Login {
+            name: "agent".to_owned(),
+            agents: vec!["a*".to_owned()],
+        }),
         scenario: "site-attack",
         arrived_ms: 1_769_860_800_000,
     };

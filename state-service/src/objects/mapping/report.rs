@@ -1,6 +1,11 @@
 //! Applies a mapping to the body of a request.
 
-use std::{cmp::Reverse, collections::HashMap, fmt, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashMap},
+    fmt,
+    time::Duration,
+};
 
 use common::schema::Severity;
 use serde_json::Value;
@@ -10,6 +15,7 @@ use super::{
     expiry::{AlertMessage, AlertStatus, END_MARGIN_MS},
     selectors::{BodyItem, as_list, as_text, fingerprint},
 };
+use crate::objects::login::Login;
 
 /// Longer texts are cut off, in bytes. Tools put whole answers of servers into their messages.
 const MAX_TEXT_BYTES: usize = 1_000;
@@ -23,8 +29,7 @@ const MAX_ITEM_VALUES: usize = 50_000;
 #[derive(Debug)]
 pub(crate) struct HookRequest<'r> {
     pub(crate) given: &'r HookOptions,
-    /// The name of the sender, if it has logged in.
-    pub(crate) login: Option<&'r str>,
+    pub(crate) login: Option<&'r Login>,
     /// The name of the service's scenario.
     pub(crate) scenario: &'r str,
     pub(crate) arrived_ms: i64,
@@ -37,12 +42,30 @@ pub(crate) struct MappedBody {
     pub(crate) reports: Vec<Result<Option<ReportFields>, String>>,
     /// The first warning of each kind for each agent, with the index of its item.
     pub(crate) warnings: Vec<(usize, MonitorWarning)>,
+    pub(crate) speakers: Speakers,
+}
+
+/// The agents for which a request speaks, even without a vote. Each has the senders that the body names for its votes.
+#[derive(Debug, Default)]
+pub(crate) struct Speakers(pub(crate) BTreeMap<String, BTreeSet<String>>);
+
+impl Speakers {
+    pub(crate) fn add(&mut self, agent: &str, sender: Option<String>) {
+        /// Maximum number of agents, and of senders for each.
+        const MAX_NAMES: usize = 100;
+        if self.0.len() < MAX_NAMES && !self.0.contains_key(agent) {
+            self.0.insert(agent.to_owned(), BTreeSet::new());
+        }
+        if let Some(senders) = self.0.get_mut(agent).filter(|all| all.len() < MAX_NAMES) {
+            senders.extend(sender);
+        }
+    }
 }
 
 /// Something that the operator of a monitor should mend, although no report was refused.
 #[derive(Debug, Clone)]
 pub(crate) struct MonitorWarning {
-    agent: String,
+    pub(crate) agent: String,
     cause: WarningCause,
 }
 
@@ -117,6 +140,7 @@ impl Mappings {
         };
         let items = as_list(items.as_deref().unwrap_or(body)).iter().take(most);
         let (mut votes, mut warnings) = (Vec::new(), HashMap::new());
+        let mut speakers = Speakers::default();
         for (index, item) in items.enumerate() {
             if count_values(item) > MAX_ITEM_VALUES {
                 let why = format!("the item has more than {MAX_ITEM_VALUES} values");
@@ -129,7 +153,15 @@ impl Mappings {
                 let warning = MonitorWarning { agent, cause };
                 warnings.entry(warning.topic()).or_insert((index, warning));
             };
-            votes.push(self.vote(mapping, &item, request, &mut warn));
+            let sender = mapping.agent.text(&item);
+            let agent = mapping.agent_of(&sender, request);
+            let vote = self.vote(mapping, &item, &agent, request, &mut warn);
+            match (&vote, &agent) {
+                (Ok(Some(_)), Ok(agent)) => speakers.add(agent, sender.ok().flatten()),
+                (Ok(None), Ok(agent)) => speakers.add(agent, None),
+                _ => {}
+            }
+            votes.push(vote);
         }
         let mut warnings: Vec<_> = warnings.into_values().collect();
         warnings.sort_by_key(|(index, _)| *index);
@@ -137,7 +169,7 @@ impl Mappings {
         if let Some(count @ 1..) = truncated.and_then(|count| count.as_u64()) {
             let first = votes.iter().flatten().flatten().next();
             let agent = first.map(|vote| &vote.slot.agent);
-            let agent = agent.or(request.given.agent.as_ref()).cloned();
+            let agent = agent.cloned().or(mapping.agent_of(&Ok(None), request).ok());
             let (agent, cause) = (agent.unwrap_or_default(), WarningCause::Truncated(count));
             warnings.push((votes.len(), MonitorWarning { agent, cause }));
         }
@@ -146,13 +178,18 @@ impl Mappings {
         }
         let fields = |vote: Result<Option<Vote>, _>| Ok(vote?.map(|vote| vote.fields));
         let reports = votes.into_iter().map(fields).collect();
-        MappedBody { reports, warnings }
+        MappedBody {
+            reports,
+            warnings,
+            speakers,
+        }
     }
 
     fn vote(
         &self,
         mapping: &Mapping,
         item: &BodyItem<'_>,
+        agent: &Result<String, String>,
         request: &HookRequest<'_>,
         warn: &mut impl FnMut(&str, WarningCause),
     ) -> Result<Option<Vote>, String> {
@@ -165,7 +202,7 @@ impl Mappings {
         if self.verdict(word).is_none() {
             return Ok(None);
         }
-        let slot = mapping.slot(item, request.given)?;
+        let slot = mapping.slot(item, agent, request.given)?;
         let time = mapping.time.as_ref().map(|places| {
             let time = places.time(item)?;
             time.ok_or_else(|| format!("no time at {places}"))
@@ -181,7 +218,8 @@ impl Mappings {
                 arrived_ms,
             };
             // The login is part of the identity, because reports under a false name are refused only later.
-            let (status, skew_ms) = self.read_alert((request.login, &slot), message);
+            let login = request.login.map(|login| &login.name);
+            let (status, skew_ms) = self.read_alert((login, &slot), message);
             if let Some(ms) = skew_ms {
                 warn(&slot.agent, WarningCause::Clock(ms));
             }
@@ -233,8 +271,10 @@ impl Mappings {
 
 impl From<Vec<Result<Option<ReportFields>, String>>> for MappedBody {
     fn from(reports: Vec<Result<Option<ReportFields>, String>>) -> Self {
-        let warnings = Vec::new();
-        Self { reports, warnings }
+        Self {
+            reports,
+            ..Self::default()
+        }
     }
 }
 
@@ -253,29 +293,41 @@ impl Mapping {
         word.ok_or_else(|| format!("the mapping has no verdict for {value:?}"))
     }
 
-    fn slot(&self, item: &BodyItem<'_>, given: &HookOptions) -> Result<Slot, String> {
+    /// The agent of an item whose body names `sender`. A login that may not report as that sender votes under its own name.
+    fn agent_of(
+        &self,
+        sender: &Result<Option<String>, String>,
+        request: &HookRequest<'_>,
+    ) -> Result<String, String> {
+        match (&request.given.agent, sender, request.login) {
+            (Some(agent), ..) | (_, Ok(Some(agent)), None) => Ok(agent.clone()),
+            (_, Ok(Some(agent)), Some(login)) if login.may_report_as(agent) => Ok(agent.clone()),
+            (.., Some(login)) => Ok(login.name.clone()),
+            (_, Err(why), _) => Err(why.clone()),
+            _ if self.agent.is_empty() => {
+                Err("no agent: log in, or add ?agent=NAME to the URL".to_owned())
+            }
+            _ => Err(format!(
+                "no agent: log in, add ?agent=NAME to the URL, or send it at {}",
+                self.agent
+            )),
+        }
+    }
+
+    fn slot(
+        &self,
+        item: &BodyItem<'_>,
+        agent: &Result<String, String>,
+        given: &HookOptions,
+    ) -> Result<Slot, String> {
         let object = match &given.object {
             Some(object) => Some(object.clone()),
             None => self.object.text(item)?,
         };
         let object = object.ok_or_else(|| format!("no object at {}", self.object))?;
-        let agent = match &given.agent {
-            Some(agent) => Some(agent.clone()),
-            None => self.agent.text(item)?,
-        };
-        let agent = agent.ok_or_else(|| {
-            if self.agent.is_empty() {
-                "no agent: log in, or add ?agent=NAME to the URL".to_owned()
-            } else {
-                format!(
-                    "no agent: log in, add ?agent=NAME to the URL, or send it at {}",
-                    self.agent
-                )
-            }
-        })?;
         Ok(Slot {
             object: without_logins(&object),
-            agent,
+            agent: agent.clone()?,
             check: self.check.text(item)?.as_deref().map(check_id),
         })
     }

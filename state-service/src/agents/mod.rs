@@ -1,0 +1,176 @@
+//! The agents of an application: what is known about each, which ones need attention, and their mutes.
+//!
+//! Each instance knows the votes on its partitions ([`counting`]), and the requests that it has received ([`senders`]).
+//! [`list`] adds up what the instances know.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use common::{
+    kafka::partitioner::partition_of,
+    process::{recent::MAX_NAME_BYTES, time::now_ms},
+    schema::Command,
+};
+use engine::{
+    scenario::general::Scenario,
+    voting::{
+        agents::{activity::AgentActivity, mutes_in},
+        object::EXCLUSIONS_LAYOUT,
+    },
+};
+use futures_util::{StreamExt as _, stream};
+
+use crate::{
+    cluster::ClusterError,
+    objects::{ObjectError, ObjectResult, ObjectService},
+};
+
+pub(crate) mod counting;
+pub(crate) mod keys;
+pub(crate) mod list;
+pub(crate) mod monitor;
+pub(crate) mod senders;
+
+use list::{AgentList, AgentRules, InstanceAgents};
+
+/// Path at which an instance answers with its [`InstanceAgents`].
+pub(crate) const INTERNAL_PATH: &str = "/v1/internal/agents";
+/// Number of partitions to which a command is written at the same time.
+const CONCURRENCY: usize = 64;
+
+/// The agents of a running scenario.
+pub(crate) struct AgentService<S: Scenario> {
+    objects: Arc<ObjectService<S>>,
+    activity: Arc<AgentActivity>,
+    pub(crate) senders: Arc<senders::SenderLog>,
+    counter: Arc<counting::VoteCounter>,
+    rules: AgentRules,
+    started_ms: i64,
+    /// When this instance was last unable to process reports, in ms since 1970.
+    interrupted_ms: AtomicI64,
+}
+
+impl<S: Scenario> AgentService<S> {
+    pub(crate) fn new(
+        objects: Arc<ObjectService<S>>,
+        activity: Arc<AgentActivity>,
+        senders: Arc<senders::SenderLog>,
+        rules: AgentRules,
+    ) -> Self {
+        let expected = rules.max_silence_ms.keys().cloned();
+        senders.expect(expected.clone().collect());
+        let (query, freshness_ms) = (
+            objects.cluster.query.clone(),
+            objects.encoder.scenario.freshness_ms(),
+        );
+        Self {
+            counter: counting::VoteCounter::new(query, expected.collect(), freshness_ms),
+            objects,
+            activity,
+            senders,
+            rules,
+            started_ms: now_ms(),
+            interrupted_ms: AtomicI64::new(0),
+        }
+    }
+
+    /// All agents. With `only_expected`, only those that are expected or muted.
+    pub(crate) async fn list(&self, only_expected: bool) -> ObjectResult<AgentList> {
+        self.check_upgraded()?;
+        let cluster = &self.objects.cluster;
+        let path = format!("{INTERNAL_PATH}?expected={only_expected}");
+        let (own, mut parts) =
+            tokio::join!(self.of_instance(only_expected), cluster.ask_others(&path));
+        parts.push(Some(own?));
+        let partitions = cluster.query.view().borrow().partitions;
+        Ok(AgentList::of(parts, partitions, &self.rules, now_ms()))
+    }
+
+    /// What this instance knows.
+    pub(crate) async fn of_instance(&self, only_expected: bool) -> ObjectResult<InstanceAgents> {
+        let (query, expected) = (&self.objects.cluster.query, &self.rules.max_silence_ms);
+        if !only_expected || !expected.is_empty() {
+            self.counter.refresh::<S>().await;
+        }
+        let now_ms = now_ms();
+        let mut known = InstanceAgents::new(
+            self.started_ms,
+            self.interrupted_ms.load(Ordering::Relaxed),
+            now_ms,
+        );
+        for task in query.local_tasks() {
+            let mutes = mutes_in(&task.store).map_err(ClusterError::internal)?;
+            if query.is_current(&task, Duration::ZERO) {
+                let census = self.counter.latest(task.partition);
+                known.add_partition(task.partition, census.as_deref(), mutes.active(now_ms));
+            }
+        }
+        known.add_activity(&self.activity.agents(), now_ms);
+        self.senders.add_to(&mut known, now_ms);
+        if only_expected {
+            known.keep_only(expected);
+        }
+        Ok(known)
+    }
+
+    /// Writes a command about an agent to each partition. `command` creates it from the key of its record. With a
+    /// `deadline`, waits until then. Returns `true` if all partitions are known to have applied it.
+    pub(crate) async fn execute<C: Command>(
+        &self,
+        agent_id: &str,
+        deadline: Option<Instant>,
+        command: impl Fn(String) -> C,
+    ) -> ObjectResult<bool> {
+        if agent_id.len() > MAX_NAME_BYTES {
+            let why = format!("the id of an agent may have {MAX_NAME_BYTES} bytes");
+            return Err(ObjectError::Malformed(why));
+        }
+        self.check_upgraded()?;
+        let partitions = self.objects.cluster.query.view().borrow().partitions;
+        let write = |key: String| {
+            let value = self.objects.writer.encode(&command(key.clone()));
+            async move {
+                let value = value?;
+                self.objects.writer.check_size(&value)?;
+                self.objects.write(&key, &value, deadline).await
+            }
+        };
+        let writes = stream::iter(keys_of(partitions)).map(write);
+        // One failure must not cancel the other writes.
+        let mut receipts = writes
+            .buffer_unordered(CONCURRENCY)
+            .collect::<Vec<_>>()
+            .await
+            .into_iter();
+        receipts.try_fold(true, |all, receipt| Ok(receipt?.is_applied && all))
+    }
+
+    fn check_upgraded(&self) -> ObjectResult<()> {
+        if self.objects.cluster.query.object_layout() < EXCLUSIONS_LAYOUT {
+            return Err(ObjectError::EarlierRelease);
+        }
+        Ok(())
+    }
+}
+
+/// One key for each partition. A record with such a key stays on its partition, whichever tool copies it.
+fn keys_of(partitions: u32) -> Vec<String> {
+    let mut keys = BTreeMap::new();
+    for key in (0_u64..).map(|number| format!("agents-{number}")) {
+        if keys.len() == partitions as usize {
+            break;
+        }
+        keys.entry(partition_of(key.as_bytes(), partitions))
+            .or_insert(key);
+    }
+    keys.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,218 @@
+//! What this instance has seen of the agents that report by HTTP: when they were heard, and what was refused.
+//!
+//! Most monitors do not show the answer to a webhook. So refusals are also logged, with a limit for each sender.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use common::process::recent::RecentNames;
+use parking_lot::Mutex;
+
+use super::list::{Fault, InstanceAgents};
+use crate::objects::{login::Login, mapping::Speakers};
+
+/// Maximum number of addresses, and of senders, that are kept for one agent.
+const MAX_SEEN: usize = 10;
+/// An address or a sender is forgotten after this time, in ms.
+const SEEN_FOR_MS: i64 = 24 * 3_600_000;
+/// Maximum length of a sender's name and of a reason, in bytes.
+const MAX_NAME_BYTES: usize = 100;
+const MAX_REASON_BYTES: usize = 400;
+/// Maximum number of log lines in a minute about agents, and about unknown senders.
+const MAX_LINES: usize = 50;
+
+/// Who has sent a request.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sender {
+    pub(crate) login: Option<Login>,
+    /// The value of `?agent=`, if the sender may report under that name. Otherwise, the name of its login.
+    pub(crate) agent: Option<String>,
+    pub(crate) address: Option<IpAddr>,
+}
+
+/// A few recent texts, each with the time at which it was last seen.
+#[derive(Debug, Default)]
+struct Seen(BTreeMap<String, i64>);
+
+impl Seen {
+    fn add(&mut self, text: &str, now_ms: i64) {
+        self.0.insert(cut(text, MAX_NAME_BYTES), now_ms);
+        if self.0.len() > MAX_SEEN {
+            let oldest = self.0.iter().min_by_key(|(_, at_ms)| **at_ms);
+            let oldest = oldest.map(|(text, _)| text.clone()).unwrap_or_default();
+            self.0.remove(&oldest);
+        }
+    }
+
+    fn recent(&self, now_ms: i64) -> impl Iterator<Item = String> {
+        let recent = (self.0.iter()).filter(move |(_, at_ms)| now_ms - **at_ms < SEEN_FOR_MS);
+        recent.map(|(text, _)| text.clone())
+    }
+}
+
+#[derive(Debug, Default)]
+struct Requests {
+    heard_ms: Option<i64>,
+    addresses: Seen,
+    senders: Seen,
+    warning: Option<Fault>,
+    refusal: Option<Fault>,
+}
+
+/// Allows one log line in a minute for each sender and status.
+#[derive(Debug, Default)]
+struct LogLimit {
+    minute: i64,
+    logged: BTreeSet<(String, Option<u16>)>,
+}
+
+impl LogLimit {
+    fn allows(&mut self, sender: &str, fault: &Fault) -> bool {
+        if std::mem::replace(&mut self.minute, fault.at_ms / 60_000) != self.minute {
+            self.logged.clear();
+        }
+        self.logged.len() < MAX_LINES
+            && self
+                .logged
+                .insert((cut(sender, MAX_NAME_BYTES), fault.status))
+    }
+}
+
+/// The requests of each agent. Unknown senders are kept apart, so that a flood of them cannot displace the agents.
+#[derive(Debug, Default)]
+pub(crate) struct SenderLog {
+    agents: Mutex<(RecentNames<Requests>, LogLimit)>,
+    by_address: Mutex<(RecentNames<Option<Fault>>, LogLimit)>,
+}
+
+fn cut(text: &str, bytes: usize) -> String {
+    text[..text.floor_char_boundary(bytes)].to_owned()
+}
+
+impl Sender {
+    fn address(&self) -> Option<String> {
+        self.address
+            .map(|address| address.to_canonical().to_string())
+    }
+
+    fn fault(&self, status: u16, reason: &str, at_ms: i64) -> Fault {
+        Fault {
+            at_ms,
+            status: Some(status),
+            reason: cut(reason, MAX_REASON_BYTES),
+            address: self.address(),
+        }
+    }
+}
+
+impl SenderLog {
+    /// These agents are never forgotten. Call this once, at the start.
+    pub(super) fn expect(&self, agents: BTreeSet<String>) {
+        self.agents.lock().0.pin(agents);
+    }
+
+    /// Notes a successful request. Returns a warning for each agent under whose name several senders arrive.
+    pub(crate) fn heard(
+        &self,
+        sender: &Sender,
+        mut speakers: Speakers,
+        now_ms: i64,
+    ) -> Vec<String> {
+        if let Some(agent) = &sender.agent {
+            speakers.add(agent, None);
+        }
+        let (login, address) = (sender.login.as_ref(), sender.address());
+        (speakers.0).retain(|agent, _| login.is_none_or(|login| login.may_report_as(agent)));
+        let (mut warnings, (agents, log)) = (Vec::new(), &mut *self.agents.lock());
+        for (agent, senders) in &speakers.0 {
+            let Some(known) = agents.entry(agent, now_ms) else {
+                continue;
+            };
+            known.heard_ms = Some(now_ms);
+            address
+                .iter()
+                .for_each(|one| known.addresses.add(one, now_ms));
+            senders
+                .iter()
+                .for_each(|one| known.senders.add(one, now_ms));
+            // A sender that has become an agent of its own no longer shares this vote.
+            (known.senders.0).retain(|one, _| {
+                one == agent || senders.contains(one) || !speakers.0.contains_key(one)
+            });
+            let all: Vec<String> = known.senders.recent(now_ms).collect();
+            if all.len() > 1 && !senders.is_empty() {
+                let warning = format!(
+                    "the senders {all:?} arrive as agent {agent:?}, so they are one vote: to count each, leave out ?agent=, \
+                     and list them under `agents` of the login in the access file"
+                );
+                if log.allows(agent, &sender.fault(202, "", now_ms)) {
+                    tracing::warn!(%warning, "a monitor needs attention");
+                }
+                warnings.push(warning);
+            }
+        }
+        warnings
+    }
+
+    /// Notes that a request was accepted with a warning about this agent.
+    pub(crate) fn warned(&self, sender: &Sender, agent: &str, warning: &str, now_ms: i64) {
+        let may_report = sender.login.iter().all(|login| login.may_report_as(agent));
+        if may_report && let Some(known) = self.agents.lock().0.entry(agent, now_ms) {
+            known.warning = Some(sender.fault(202, warning, now_ms));
+        }
+    }
+
+    /// Notes and logs that a request, or a report in it, was refused.
+    pub(crate) fn refused(&self, sender: &Sender, status: u16, reason: &str, now_ms: i64) {
+        let fault = sender.fault(status, reason, now_ms);
+        let address = sender.address().unwrap_or_default();
+        let is_logged = if let Some(agent) = &sender.agent {
+            let (agents, log) = &mut *self.agents.lock();
+            if let Some(known) = agents.entry(agent, now_ms) {
+                known.refusal = Some(fault.clone());
+            }
+            log.allows(agent, &fault)
+        } else {
+            let (addresses, log) = &mut *self.by_address.lock();
+            if let Some(last) = addresses.entry(&address, now_ms) {
+                *last = Some(fault.clone());
+            }
+            log.allows(&address, &fault)
+        };
+        if is_logged {
+            let agent = sender.agent.as_deref().map(|one| cut(one, MAX_NAME_BYTES));
+            tracing::warn!(
+                agent,
+                address,
+                status,
+                reason = fault.reason,
+                "reports by HTTP were refused"
+            );
+        }
+    }
+
+    /// Notes when another instance has heard an agent, so that this is not lost when that instance ends.
+    pub(super) fn remember(&self, agent: &str, heard_ms: Option<i64>, now_ms: i64) {
+        if let Some(known) = self.agents.lock().0.entry(agent, now_ms) {
+            known.heard_ms = known.heard_ms.max(heard_ms);
+        }
+    }
+
+    pub(super) fn add_to(&self, all: &mut InstanceAgents, now_ms: i64) {
+        let (addresses, _) = &*self.by_address.lock();
+        let refusals = addresses.iter(now_ms).filter_map(|(_, last)| last.clone());
+        all.unknown_senders.extend(refusals);
+        let (agents, _) = &*self.agents.lock();
+        all.is_truncated |= agents.is_truncated(now_ms);
+        for (agent_id, known) in agents.iter(now_ms) {
+            let agent = all.agent(agent_id);
+            agent.last_heard_ms = agent.last_heard_ms.max(known.heard_ms);
+            agent.addresses = known.addresses.recent(now_ms).collect();
+            agent.senders = known.senders.recent(now_ms).collect();
+            agent.last_warning.clone_from(&known.warning);
+            agent.last_refusal = agent.last_refusal.take().max(known.refusal.clone());
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Which agents are named as silent or as disagreeing.
+
+use common::schema::{Mute, SiteAttackReport, SiteAttackVerdict};
+use engine::{
+    scenario::majority::{self, KOfN},
+    testing::{Random, TestDriver},
+    voting::processor::census::Census,
+};
+use site_attack::SiteAttackBy;
+
+use super::*;
+
+const T0: i64 = 1_700_000_000_000;
+const FRESHNESS_MS: i64 = 60_000;
+const AGENTS: [&str; 5] = ["a", "b", "c", "d", "e"];
+
+fn rules(agents: &[&str], max_silence_ms: i64) -> AgentRules {
+    AgentRules {
+        max_silence_ms: agents
+            .iter()
+            .map(|id| ((*id).to_owned(), max_silence_ms))
+            .collect(),
+        disagrees_at: 5,
+    }
+}
+
+/// Five agents report on 200 sites every 20 s, one agent after the other. All of them err at times, and attacks hit up to
+/// half of the sites at once. From some time on, one agent is silent and another one always alarms.
+fn a_fleet_with_two_faults(seed: u64) {
+    type Sites = SiteAttackBy<KOfN>;
+    let mut random = Random::new(seed);
+    let mut vote = KOfN::from(majority::Rules::default());
+    vote.votes_for.extend(
+        random
+            .pick(&[None, Some(2), Some(3)])
+            .map(|k| ("UNDER_ATTACK".to_owned(), k)),
+    );
+    let rules = rules(&AGENTS, FRESHNESS_MS);
+    let activity = Arc::new(AgentActivity::new([].into()));
+    let (mut driver, noted) = (TestDriver::new(Sites::new(vote), T0), Arc::clone(&activity));
+    driver.restart_with(move |processor| processor.with_activity(Arc::clone(&noted)));
+    let silent = random.pick(&[0, 1, 2, 3, 4]);
+    let (silent, noisy) = (
+        AGENTS[silent],
+        AGENTS[(silent + random.pick(&[1, 2, 3, 4])) % 5],
+    );
+    let faults_ms = T0 + random.pick(&[20_000, 70_000, 130_000]);
+    let (mut attacked, mut named) = (0..0, Vec::new());
+    for (now_ms, agent) in (T0..=faults_ms + 2 * FRESHNESS_MS)
+        .step_by(4_000)
+        .zip(AGENTS.into_iter().cycle())
+    {
+        driver.advance_to(now_ms);
+        if random.below(15) == 0 {
+            let first = random.below(100);
+            attacked = first..first + random.pick(&[0, 1, 20, 100]);
+        }
+        let is_broken = now_ms >= faults_ms;
+        for site in (0..200).filter(|_| !is_broken || agent != silent) {
+            let sees_attack = attacked.contains(&site) != (random.below(20) == 0);
+            let report = SiteAttackReport {
+                object_id: format!("site-{site}.example"),
+                agent_id: agent.to_owned(),
+                verdict: match sees_attack || is_broken && agent == noisy {
+                    true => SiteAttackVerdict::UnderAttack,
+                    false => SiteAttackVerdict::Clear,
+                },
+                observed_at_ms: now_ms,
+                sequence: 1,
+                attack_kind: None,
+                requests_per_second: None,
+                detail: None,
+            };
+            driver.report(&report.object_id, &report);
+        }
+        driver.commit();
+        let mut census = Census::new(rules.max_silence_ms.keys(), now_ms);
+        while !census
+            .count_some::<Sites>(driver.store(), FRESHNESS_MS, 150)
+            .unwrap()
+        {}
+        let mut known = InstanceAgents::new(T0, 0, now_ms);
+        known.add_partition(0, Some(&census), [].into_iter());
+        known.add_activity(&activity.agents(), now_ms);
+        named.clear();
+        for agent in AgentList::of(vec![Some(known)], 1, &rules, now_ms).agents {
+            for (is, expected) in [(agent.silent, silent), (agent.disagrees, noisy)] {
+                assert!(
+                    is != Some(true) || is_broken && agent.agent_id == expected,
+                    "seed {seed}: {agent:?}"
+                );
+                named.extend((is == Some(true)).then_some(expected));
+            }
+        }
+    }
+    assert_eq!(named.len(), 2, "seed {seed}: {named:?}");
+}
+
+/// `make test-all` sets `FLEET_SEEDS` to 100.
+#[test]
+fn faulty_agents_are_named_within_two_freshness_and_honest_ones_never() {
+    let seeds = std::env::var("FLEET_SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
+    (0..seeds).for_each(a_fleet_with_two_faults);
+}
+
+#[test]
+fn silence_is_claimed_only_if_the_instances_could_have_heard_the_agent() {
+    const MINUTE: i64 = 60_000;
+    // How many minutes ago the agent was heard, the instances started, and processing was interrupted. The limit is 5.
+    let cases = [
+        (Some(5), 60, 60, true, Some(false)),
+        (Some(6), 60, 60, true, Some(true)),
+        (None, 6, 6, true, Some(true)),
+        (Some(6), 4, 4, true, None),
+        (Some(6), 60, 0, true, None),
+        (Some(6), 60, 2, true, Some(true)),
+        (Some(6), 60, 60, false, None),
+        (Some(1), 0, 0, false, Some(false)),
+    ];
+    for case @ (heard, started, interrupted, has_all, expected) in cases {
+        let mut known = InstanceAgents::new(T0 - started * MINUTE, T0 - interrupted * MINUTE, T0);
+        known.agent("a").last_heard_ms = heard.map(|minutes| T0 - minutes * MINUTE);
+        known.add_partition(0, None, [].into_iter());
+        // A new instance does not delay the answer.
+        let other = has_all.then(|| InstanceAgents::new(T0, 0, T0));
+        let list = AgentList::of(vec![Some(known), other], 1, &rules(&["a"], 5 * MINUTE), T0);
+        assert_eq!(
+            (list.agents[0].silent, list.agents[0].disagrees),
+            (expected, None),
+            "{case:?}"
+        );
+    }
+}
+
+#[test]
+fn a_muted_agent_needs_no_attention_and_an_incomplete_mute_is_shown() {
+    let mute = Mute {
+        agent_id: "a".into(),
+        operator: None,
+        note: None,
+        set_at_ms: 0,
+        expires_at_ms: None,
+    };
+    let mut known = InstanceAgents::new(0, 0, T0);
+    known.add_partition(0, None, [&mute].into_iter());
+    known.add_partition(1, None, [].into_iter());
+    let list = AgentList::of(vec![Some(known)], 2, &rules(&["a"], 1_000), T0);
+    let agent = serde_json::to_value(&list.agents[0]).unwrap();
+    assert_eq!([&agent["silent"], &agent["mute"]["partial"]], [false, true]);
+}
+
+#[test]
+fn each_partition_has_a_key() {
+    for partitions in [1, 8, 1_000] {
+        let found = keys_of(partitions)
+            .into_iter()
+            .map(|key| partition_of(key.as_bytes(), partitions));
+        assert!(found.eq(0..partitions));
+    }
+}

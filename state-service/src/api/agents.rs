@@ -1,0 +1,194 @@
+//! Handlers that list and mute agents, and the record of who has sent a refused report.
+
+use axum::{
+    Json,
+    extract::FromRequestParts,
+    http::{Method, StatusCode, Uri, request::Parts},
+    response::{IntoResponse, Response},
+};
+use common::{
+    http::{
+        Problem,
+        access::{Access, Caller, Peer},
+    },
+    process::time::now_ms,
+    schema::{MuteAgent, UnmuteAgent},
+};
+use engine::scenario::general::Scenario;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    body::JsonBody,
+    commands::NoteBody,
+    context::ApiContext,
+    error::{ApiResult, no_such_route},
+    extract::{App, Params, PathParam, WriteRequest},
+};
+use crate::{
+    agents::{
+        list::{AgentList, InstanceAgents},
+        senders::Sender,
+    },
+    cluster::gather::GatherScope,
+    objects::{
+        commands::{CommandArguments, expiry},
+        login::Login,
+    },
+};
+
+/// Query parameters of a request for the agents.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AgentOptions {
+    /// Return only the agents that are expected or muted.
+    #[serde(default)]
+    expected: bool,
+}
+
+/// GET /v1/agents: what is known about each agent.
+pub(super) async fn list<S: Scenario>(
+    app: App<S>,
+    Params(options): Params<AgentOptions>,
+) -> ApiResult<Json<AgentList>> {
+    Ok(Json(app.agents.list(options.expected).await?))
+}
+
+/// Answers another instance with what this one knows.
+pub(super) async fn of_instance<S: Scenario>(
+    app: App<S>,
+    scope: GatherScope,
+    Params(options): Params<AgentOptions>,
+) -> ApiResult<Json<InstanceAgents>> {
+    if scope == GatherScope::Cluster {
+        return Err(no_such_route());
+    }
+    Ok(Json(app.agents.of_instance(options.expected).await?))
+}
+
+/// Body of the answer to a command about an agent.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct AgentWritten {
+    /// Have all partitions applied the command before the answer was sent?
+    applied: bool,
+    /// Why the command may not have the effect that the client expects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+impl IntoResponse for AgentWritten {
+    fn into_response(self) -> Response {
+        let status = if self.applied {
+            StatusCode::OK
+        } else {
+            StatusCode::ACCEPTED
+        };
+        (status, Json(self)).into_response()
+    }
+}
+
+/// PUT /v1/agents/{id}/mute
+pub(super) async fn mute<S: Scenario>(
+    app: App<S>,
+    PathParam(agent_id): PathParam,
+    request: WriteRequest,
+    JsonBody(body): JsonBody<NoteBody>,
+) -> ApiResult<AgentWritten> {
+    let (given, issued_at_ms) = (CommandArguments::from(body), now_ms());
+    let command = MuteAgent {
+        key: String::new(),
+        agent_id: agent_id.clone(),
+        operator: request.operator(given.operator),
+        note: given.note,
+        expires_at_ms: expiry(given.expires_in, issued_at_ms)?,
+        issued_at_ms,
+    };
+    let with_key = |key| MuteAgent {
+        key,
+        ..command.clone()
+    };
+    let written = app.agents.execute(&agent_id, request.deadline, with_key);
+    let (applied, known) = tokio::join!(written, app.agents.list(false));
+    let is_unknown = known.is_ok_and(|known| known.lacks(&agent_id));
+    Ok(AgentWritten {
+        applied: applied?,
+        warning: is_unknown.then(|| format!("no agent {agent_id:?} is known: check the spelling")),
+    })
+}
+
+/// DELETE /v1/agents/{id}/mute
+pub(super) async fn unmute<S: Scenario>(
+    app: App<S>,
+    PathParam(agent_id): PathParam,
+    request: WriteRequest,
+) -> ApiResult<AgentWritten> {
+    let issued_at_ms = now_ms();
+    let with_key = |key| UnmuteAgent {
+        key,
+        agent_id: agent_id.clone(),
+        operator: request.operator(None),
+        issued_at_ms,
+    };
+    Ok(AgentWritten {
+        applied: app
+            .agents
+            .execute(&agent_id, request.deadline, with_key)
+            .await?,
+        warning: None,
+    })
+}
+
+/// Is this a request with reports, or a monitor's attempt at one?
+pub(super) fn is_from_agent(method: &Method, uri: &Uri) -> bool {
+    let path = uri.path();
+    method == Method::POST && !path.starts_with("/v1/internal/") || path.starts_with("/v1/hooks")
+}
+
+/// The sender of a request. Its `extensions` have a [`Caller`] unless the login was refused.
+pub(super) fn sender(access: &Access, uri: &Uri, extensions: &axum::http::Extensions) -> Sender {
+    let caller = extensions.get::<Caller>();
+    let login = caller
+        .and_then(|caller| caller.name.clone())
+        .map(|name| Login {
+            agents: access.agents_of(&name),
+            name,
+        });
+    let mut query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let named = query.find_map(|(name, value)| (name == "agent").then(|| value.into_owned()));
+    let is_allowed = |agent: &String| {
+        caller.is_some()
+            && !agent.trim().is_empty()
+            && login.iter().all(|one| one.may_report_as(agent))
+    };
+    Sender {
+        agent: (named.filter(is_allowed)).or_else(|| Some(login.as_ref()?.name.clone())),
+        address: extensions.get::<Peer>().map(|peer| peer.0),
+        login,
+    }
+}
+
+impl<C: Sync> FromRequestParts<C> for Sender {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &C) -> ApiResult<Self> {
+        Ok(parts.extensions.remove().unwrap_or_default())
+    }
+}
+
+/// Notes an answer to an agent, if it refuses the request or a report in it. The query is left out, because it can have a
+/// secret.
+pub(super) fn note_refusal<A>(
+    context: &ApiContext<A>,
+    sender: &Sender,
+    uri: &Uri,
+    answer: &Response,
+) {
+    if let Some(problem) = answer.extensions().get::<Problem>() {
+        let path = uri.path();
+        let reason = format!(
+            "{}: {}",
+            &path[..path.floor_char_boundary(100)],
+            problem.detail()
+        );
+        (context.senders).refused(sender, problem.status().as_u16(), &reason, now_ms());
+    }
+}

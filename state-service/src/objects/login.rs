@@ -1,0 +1,19 @@
+//! The names under which a client may report.
+
+/// A user or token of the access file.
+#[derive(Debug, Clone)]
+pub(crate) struct Login {
+    pub(crate) name: String,
+    /// The further agents for which it may report. A name that ends with `*` is a prefix.
+    pub(crate) agents: Vec<String>,
+}
+
+impl Login {
+    pub(crate) fn may_report_as(&self, agent: &str) -> bool {
+        let allows = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(prefix) => agent.starts_with(prefix),
+            None => agent == pattern,
+        };
+        agent == self.name || self.agents.iter().any(allows)
+    }
+}
