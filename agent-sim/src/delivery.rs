@@ -26,6 +26,7 @@ use crate::{
     connection,
     profile::{Files, Profile},
     record::Record,
+    signing::Signer,
 };
 
 /// After Ctrl-C, queued reports are given up if they are not delivered within this time.
@@ -95,6 +96,7 @@ pub struct Delivery {
     producer: ThreadedProducer<Outcome>,
     encoder: Encoder<Record>,
     checks: CheckWriter,
+    signer: Option<Signer>,
     runtime: Handle,
     topic: String,
     /// What the reports contain.
@@ -122,10 +124,15 @@ impl Delivery {
             producer,
             encoder: Encoder::new(schema),
             checks,
+            signer: None,
             runtime: Handle::current(),
             topic: args.topic(),
             profile,
         })
+    }
+
+    pub(crate) fn signed_by(self, signer: Option<Signer>) -> Self {
+        Self { signer, ..self }
     }
 
     /// The numbers of delivered and of failed reports so far.
@@ -138,8 +145,9 @@ impl Delivery {
     /// the report was queued.
     ///
     /// # Errors
-    /// The report cannot be encoded, the schema for its check fields cannot be registered, or the producer can no longer
-    /// send anything. If librdkafka refuses only this report, that is not an error here: the report counts as failed.
+    /// The report cannot be encoded or signed, the schema for its check fields cannot be registered, or the producer can
+    /// no longer send anything. If librdkafka refuses only this report, that is not an error here: the report counts as
+    /// failed.
     pub fn send(&self, report: &Record, shutdown: &Shutdown) -> anyhow::Result<bool> {
         let mut value = self.encoder.encode(report)?;
         if !report.check.is_empty() {
@@ -150,6 +158,9 @@ impl Delivery {
         let mut record = BaseRecord::to(&self.topic)
             .key(report.object_id())
             .payload(&value);
+        if let Some(signer) = &self.signer {
+            record = record.headers(signer.headers(report.agent_id(), &value)?);
+        }
         loop {
             let connection = &self.outcome().connection;
             connection.reconnect(self.producer.client());

@@ -25,6 +25,7 @@ pub mod replay;
 pub mod report;
 pub mod schema;
 pub mod share;
+pub mod signing;
 pub mod simulate;
 pub mod summary;
 pub mod waves;

@@ -24,6 +24,7 @@ use crate::{
     profile,
     progress::Progress,
     record::Record,
+    signing::SigningArgs,
     summary::Summary,
 };
 
@@ -79,6 +80,9 @@ pub struct Config {
     /// Where the reports are sent
     #[command(flatten)]
     pub connection: connection::Args,
+    /// The keys with which reports are signed
+    #[command(flatten)]
+    pub signing: SigningArgs,
     /// Settings of the logs
     #[command(flatten)]
     pub telemetry: logging::LogArgs,
@@ -98,8 +102,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let mut files = config.files.read()?;
     files.is_recorded = true;
     let lines = read(&config)?;
+    let signer = config.signing.signer(&config.connection.application_id)?;
     let delivery = tokio::select! {
-        delivery = Delivery::open(&config.connection, &files) => delivery?,
+        delivery = Delivery::open(&config.connection, &files) => delivery?.signed_by(signer),
         () = shutdown.cancelled() => bail!("stopped before a report was sent"),
     };
     tokio::task::spawn_blocking(move || replay(&config, &lines, &delivery, &shutdown)).await?

@@ -16,6 +16,7 @@ use crate::{
     connection::{self, SITE_ATTACK_RECORD},
     generator::Observation,
     pace::now_ms,
+    signing::SigningArgs,
     simulate::parse_time,
 };
 
@@ -82,6 +83,9 @@ pub struct Config {
     /// Where the report is sent
     #[command(flatten)]
     pub connection: connection::Args,
+    /// The keys with which reports are signed
+    #[command(flatten)]
+    pub signing: SigningArgs,
     /// Settings of the logs
     #[command(flatten)]
     pub telemetry: logging::LogArgs,
@@ -180,6 +184,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
 }
 
 async fn send(config: &Config) -> anyhow::Result<()> {
+    let signer = config.signing.signer(&config.connection.application_id)?;
     let (schema, _, checks) = config.connection.ready_for_checks(None).await?;
     ensure!(
         schema.name == SITE_ATTACK_RECORD,
@@ -197,9 +202,12 @@ async fn send(config: &Config) -> anyhow::Result<()> {
         value = checks.append(&value, &fields).await?;
     }
     let topic = config.connection.topic();
-    let record = FutureRecord::to(&topic)
+    let mut record = FutureRecord::to(&topic)
         .key(&report.object_id)
         .payload(&value);
+    if let Some(signer) = signer {
+        record = record.headers(signer.headers(&report.agent_id, &value)?);
+    }
     match writer.write(record).await {
         Ok(placed) => {
             let (partition, offset) = (placed.partition, placed.offset);

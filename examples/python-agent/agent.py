@@ -5,10 +5,12 @@
     venv/bin/python agent.py --application link-health report 192.0.2.0/24 lost_rounds=7
     venv/bin/python agent.py watch --count 1
 
-KAFKA_BOOTSTRAP and SCHEMA_REGISTRY_URL say where the servers are.
+KAFKA_BOOTSTRAP and SCHEMA_REGISTRY_URL say where the servers are. If SIGNING_KEY_FILE names a file with the agent's
+key, reports are signed.
 """
 
 import argparse
+import hmac
 import json
 import os
 import sys
@@ -63,6 +65,19 @@ def fields_of(args, schema):
     return value
 
 
+def headers_of(application, value):
+    """The header with the signature of a record's value, if there is a key."""
+    file = os.environ.get("SIGNING_KEY_FILE")
+    if not file:
+        return {}
+    try:
+        with open(file, encoding="utf-8-sig") as text:
+            key = text.read().rstrip("\r\n")
+    except (OSError, UnicodeError) as error:
+        sys.exit(f"cannot read SIGNING_KEY_FILE: {error}")
+    return {"signature": hmac.digest(key.encode(), f"{application}:".encode() + value, "sha256")}
+
+
 def report(args):
     topic = f"{args.application}.reports"
     require(topic)
@@ -90,6 +105,7 @@ def report(args):
         topic,
         key=args.object.encode(),
         value=value,
+        headers=headers_of(args.application, value),
         on_delivery=lambda error, message: failed.append(error) if error else print(message.partition(), message.offset()),
     )
     left = producer.flush(30)

@@ -105,6 +105,7 @@ struct Agent {
     lag_ms: i64,
     silent: bool,
     lying: bool,
+    alarming: bool,
 }
 
 impl Generator {
@@ -132,6 +133,16 @@ impl Generator {
             rng,
             settings,
         }
+    }
+
+    /// Lets `count` agents always report trouble. They are the last ones by number that are neither silent nor lying.
+    #[must_use]
+    pub fn with_alarming(mut self, count: usize) -> Self {
+        let honest = self.agents.iter_mut().filter(|a| !a.silent && !a.lying);
+        for agent in honest.rev().take(count) {
+            agent.alarming = true;
+        }
+        self
     }
 
     /// Returns what happens in the next slot. `now_ms` is the time of the slot, in ms since 1970. It must never
@@ -210,7 +221,7 @@ impl Generator {
         let sees = if agent.lying {
             !attacked
         } else {
-            attacked || self.rng.random_bool(self.settings.false_positives)
+            agent.alarming || attacked || self.rng.random_bool(self.settings.false_positives)
         };
         let sequence = agent.sequence;
         agent.sequence += 1;
@@ -247,6 +258,7 @@ fn agents(settings: &Settings) -> Vec<Agent> {
             lag_ms: millis(Duration::from_secs_f64(step * index as f64)),
             silent: index >= talking,
             lying: (honest..talking).contains(&index),
+            alarming: false,
         })
         .collect()
 }

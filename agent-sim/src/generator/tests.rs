@@ -52,6 +52,19 @@ fn every_pair_comes_once_before_any_comes_again() {
 }
 
 #[test]
+fn an_alarming_agent_never_reports_calm() {
+    let mut settings = settings();
+    (settings.silent, settings.lying) = (1, 1);
+    let generator = Generator::new(settings, 3, START).with_alarming(1);
+    let mut always: BTreeMap<String, bool> = BTreeMap::new();
+    for Timed { report, .. } in Paced::new(generator, 20.0) {
+        *always.entry(report.agent_id).or_insert(true) &= report.sees_trouble;
+    }
+    let always = Vec::from_iter(always.into_values());
+    assert_eq!(always, [false, false, true, false, false]);
+}
+
+#[test]
 fn agents_notice_one_after_another() {
     let mut settings = settings();
     settings.waves.attacked = 0;

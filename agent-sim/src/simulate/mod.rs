@@ -45,8 +45,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         let profile = files.profile(Schema::parse(schema, &[])?)?;
         return tokio::task::spawn_blocking(move || record(&config, &profile, &shutdown)).await?;
     }
+    let signer = config.signing.signer(&config.connection.application_id)?;
     let delivery = tokio::select! {
-        delivery = Delivery::open(&config.connection, &files) => delivery?,
+        delivery = Delivery::open(&config.connection, &files) => delivery?.signed_by(signer),
         () = shutdown.cancelled() => return Ok(()),
     };
     let profile = &delivery.profile;
@@ -80,7 +81,8 @@ async fn print_profile(config: &Config, mut files: Files) -> anyhow::Result<()> 
 fn produce(config: &Config, delivery: &Delivery, shutdown: &Shutdown) -> anyhow::Result<()> {
     let start_ms = now_ms();
     let settings = config.settings_for(&delivery.profile.schema.name, start_ms);
-    let generator = Generator::new(settings, config.seed, start_ms);
+    let generator = Generator::new(settings, config.seed, start_ms)
+        .with_alarming(config.alarming.of(config.agents));
     let pacer = Pacer::start(shutdown.clone());
     let mut run = Run {
         progress: Progress::new(config.count),
@@ -165,7 +167,8 @@ fn record(config: &Config, profile: &Arc<Profile>, shutdown: &Shutdown) -> anyho
     };
     let start_ms = config.start_at.unwrap_or_else(now_ms);
     let settings = config.settings_for(&profile.schema.name, start_ms);
-    let generator = Generator::new(settings, config.seed, start_ms);
+    let generator = Generator::new(settings, config.seed, start_ms)
+        .with_alarming(config.alarming.of(config.agents));
     let started = std::time::Instant::now();
     let mut summary = Summary::of(&profile.schema);
     for Timed { report, .. } in Paced::new(generator, rate) {

@@ -11,6 +11,7 @@ use crate::{
     pace::Rate,
     profile,
     share::{Share, parse_probability},
+    signing::SigningArgs,
     waves::{Attack, Waves},
 };
 
@@ -80,6 +81,14 @@ pub struct Config {
         help_heading = "Fleet"
     )]
     pub lying: Share,
+    /// Number of agents (3, or 25%) that always report an attack, on all objects
+    #[arg(
+        long,
+        value_name = "N|PART",
+        default_value = "0",
+        help_heading = "Fleet"
+    )]
+    pub alarming: Share,
     /// Probability that an honest agent sees an attack where there is none
     #[arg(long, value_name = "P", default_value = "0", value_parser = parse_probability, help_heading = "Fleet")]
     pub false_positives: f64,
@@ -145,6 +154,9 @@ pub struct Config {
     /// Where the reports are sent
     #[command(flatten)]
     pub connection: connection::Args,
+    /// The keys with which reports are signed
+    #[command(flatten)]
+    pub signing: SigningArgs,
     /// Settings of the logs
     #[command(flatten)]
     pub telemetry: logging::LogArgs,
@@ -168,6 +180,11 @@ impl Validate for Config {
         if silent.saturating_add(lying) > all {
             errors.push(format!(
                 "--silent {silent} and --lying {lying} are more than the {all} agents there are"
+            ));
+        } else if self.alarming.of(all) > all - silent - lying {
+            errors.push(format!(
+                "--alarming: only {} of the {all} agents are neither silent nor lying",
+                all - silent - lying
             ));
         }
         if self.attacked > 0 && self.wave.is_zero() {

@@ -67,6 +67,8 @@ fn tells_all_mistakes_at_once() {
     assert_eq!(mistakes.len(), 3, "{mistakes:#?}");
     let mistakes = config(&["--agents", "3", "--silent", "2", "--lying", "2"]).unwrap_err();
     assert_eq!(mistakes.len(), 1, "{mistakes:#?}");
+    let mistakes = config(&["--agents", "3", "--silent", "2", "--alarming", "2"]).unwrap_err();
+    assert_eq!(mistakes.len(), 1, "{mistakes:#?}");
     let mistakes = config(&["--rate", "max", "--to", "-", "--count", "1"]).unwrap_err();
     assert_eq!(mistakes.len(), 1, "{mistakes:#?}");
 }

@@ -156,3 +156,59 @@ async fn the_python_agent_reports_to_any_scenario_or_refuses() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_service_accepts_the_signatures_of_python_and_agent_sim() -> Result<()> {
+    run_test("signing-agents", async |app| {
+        let cache = Files::fetch().await?.cache;
+        let python = tokio::task::spawn_blocking(move || python(&cache)).await??;
+        let (folder, token) = (app.folder().display(), "the token of the instances");
+        let write = |name: &str, text: &str| std::fs::write(app.folder().join(name), text);
+        let mut keys = Vec::new();
+        for agent in ["agent-01", "by-hand", "python-probe"] {
+            write(&format!("{agent}.key"), &format!("the key of {agent}\n"))?;
+            keys.push(format!("{agent} = 'the key of {agent}'"));
+        }
+        write("keys.toml", &keys.join("\n"))?;
+        write("token", token)?;
+        write("access.toml", "[instances]\ntoken_file = 'token'")?;
+        let [access, keys] = ["access", "keys"].map(|name| format!("{folder}/{name}.toml"));
+        let flags = [
+            ("access-file", &*access),
+            ("signing-keys", &*keys),
+            ("freshness", "1h"),
+        ];
+        let service = app.state_service("a", &flags)?;
+        service.ready().await?;
+
+        run(Command::new(python)
+            .arg(example().join("agent.py"))
+            .args(["--application", app.id(), "report", SITE, "CLEAR"])
+            .env("SIGNING_KEY_FILE", format!("{folder}/python-probe.key"))
+            .env("KAFKA_BOOTSTRAP", app.bootstrap())
+            .env("SCHEMA_REGISTRY_URL", app.registry_url()))?;
+        for line in [
+            format!(
+                "report {SITE} CLEAR --agent by-hand --check waf --signing-key-file by-hand.key"
+            ),
+            format!(
+                "simulate --agents 1 --alarming 1 --object {SITE} --count 1 --signing-key-file ."
+            ),
+        ] {
+            let (code, said) = app
+                .command("agent-sim", &Vec::from_iter(line.split(' ')))
+                .await?;
+            ensure!(code == Some(0), "{said}");
+        }
+        let url = service.api().await?.object_url(SITE);
+        let client = e2e::api::client_builder().build()?;
+        let look = async || {
+            let answer = client.get(&url).bearer_auth(token).send().await?;
+            let state: serde_json::Value = answer.json().await?;
+            Ok(state["votes"].as_array().map(Vec::len))
+        };
+        until("all votes count", TIMEOUT, look, |votes| *votes == Some(3)).await?;
+        Ok(())
+    })
+    .await
+}
