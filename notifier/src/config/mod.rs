@@ -121,8 +121,8 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub api_url: Option<String>,
-    /// Address at which the notifier reaches the state service, for the present rates in reminders. It
-    /// logs in with the token of the instances in --access-file. Default: --api-url, without a login
+    /// Address at which the notifier reaches the state service, for its expected agents and the present rates
+    /// in reminders. It logs in with the token of the instances in --access-file. Default: --api-url, without a login
     #[arg(long, env = "NOTIFIER_SERVICE_URL", value_name = "URL", value_parser = api_url, help_heading = "Mail")]
     pub service_url: Option<String>,
     /// Time zone in mails, as in Europe/Berlin; a route can have its own

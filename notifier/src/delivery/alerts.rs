@@ -5,9 +5,13 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
+use super::view::{ZonedClock, about_agent};
 use crate::{
     config::Config,
-    policy::notice::{AlertIdentity, Notice, NoticeItem},
+    policy::{
+        agents,
+        notice::{AlertIdentity, Notice, NoticeItem},
+    },
     routing::{HttpEndpoint, Level, page_of},
 };
 
@@ -86,6 +90,20 @@ fn describe(
         ("runbook_url", item.runbook.clone()),
         ("contact", item.contact.clone()),
     ]);
+    if let Some(agent) = &item.agent {
+        labels.insert("agent".to_owned(), agent.agent_id.clone());
+        let what = if alert.verdict == agents::SILENT {
+            "is silent"
+        } else {
+            "disagrees"
+        };
+        let about = about_agent(item, &ZonedClock(config.zone(None)));
+        annotations.extend([
+            ("summary", Some(format!("agent {} {what}", agent.agent_id))),
+            ("description", Some(about.join(" "))),
+            ("agents", None),
+        ]);
+    }
     annotations.retain(|_, text| text.is_some());
     let body = json!({
         "labels": labels,

@@ -10,8 +10,11 @@ use uuid::Uuid;
 
 use crate::{
     config::Config,
-    policy::notice::{Notice, NoticeItem},
-    routing::{DELETED, Level, page_of},
+    policy::{
+        agents::{self, AgentStatus},
+        notice::{Notice, NoticeItem},
+    },
+    routing::{AGENT_PREFIX, DELETED, Level, page_of},
 };
 
 /// Maximum number of characters of a text from outside.
@@ -59,6 +62,8 @@ struct Group {
     /// Does the recipient know these incidents? Always `false` in a reminder, where it is true for all groups.
     is_known: bool,
     colour: &'static str,
+    /// What the group counts: `object`, or `agent` for expected agents.
+    noun: &'static str,
     count: usize,
     /// The sum of the rates, the kinds, the beginning, and who took the incidents. Empty for a single object.
     totals: Vec<String>,
@@ -108,9 +113,11 @@ struct ObjectData {
     /// `false` if the evidence may be outdated; see [`FRESH_MS`]. The subject then does not show it.
     #[serde(skip)]
     is_fresh: bool,
-    /// How many agents report, and how many of them agree with the verdict; `None` for a deleted object.
+    /// How many agents report, and how many of them agree with the verdict; `None` for a deleted object or an agent.
     agents: Option<String>,
     reason: String,
+    /// Only for an expected agent: sentences about it. The first says what is wrong, or why that has ended.
+    about_agent: Vec<String>,
     #[serde(rename = "override")]
     override_: Option<OperatorAction>,
     acknowledgement: Option<OperatorAction>,
@@ -191,6 +198,11 @@ fn groups(
                 title: title.unwrap_or(verdict.clone()),
                 verdict,
                 is_known,
+                noun: if cover.object_id.starts_with(AGENT_PREFIX) {
+                    "agent"
+                } else {
+                    "object"
+                },
                 colour: colour(level, item.and_then(|item| item.state.severity)),
                 ..Group::default()
             };
@@ -208,7 +220,7 @@ fn groups(
         (group.count, group.more) = (items.len() + others.len(), others.len());
         let names = group.objects.iter().map(|object| &object.name);
         group.names = some_of(names.chain(&others));
-        if items.len() > 1 {
+        if items.len() > 1 && items[0].agent.is_none() {
             group.totals = totals(&items, group.more > 0, clock);
         }
         group
@@ -276,7 +288,9 @@ fn subject(notice: &Notice, groups: &[Group]) -> String {
         let still = if group.is_known { "STILL " } else { "" };
         let more = if notice.left_out > 0 { "+" } else { "" };
         let detail = match group.objects.first() {
-            _ if count > 1 => return format!("{still}{title} {count}{more} objects: {names}"),
+            _ if count > 1 => {
+                return format!("{still}{title} {count}{more} {}s: {names}", group.noun);
+            }
             Some(o) if o.is_over => (!o.lasted.is_empty()).then(|| format!(" after {}", o.lasted)),
             Some(o) if o.before.is_some() => {
                 o.before.as_ref().map(|a| format!(", may still be {a}"))
@@ -322,6 +336,7 @@ impl ObjectData {
             let measured = measured.map_or(String::new(), |measured| format!(", {measured}"));
             format!("{count} incident{s}, from {from} to {until}{measured}")
         });
+        let about_agent = about_agent(item, clock);
         Self {
             object_id: one_line(&state.object_id),
             name: name(&state.object_id),
@@ -354,11 +369,13 @@ impl ObjectData {
                 _ if is_fresh => measured,
                 _ => measured.map(|text| format!("{text} up to {}", clock.show(state.since_ms))),
             },
-            agents: agents(state, item.votes()),
+            agents: agents(state, item.votes()).filter(|_| item.agent.is_none()),
             reason: match &state.why {
+                _ if item.agent.is_some() => about_agent.join(" "),
                 Some(why) => format!("{}: {}", reason(item), one_line(why)),
                 None => reason(item).to_owned(),
             },
+            about_agent,
             override_: state.override_.as_ref().map(|o| OperatorAction {
                 verdict: Some(words(&o.verdict)),
                 ..clock.order(&o.operator, &o.note, (o.set_at_ms, o.expires_at_ms))
@@ -410,6 +427,45 @@ fn reason(item: &NoticeItem) -> &'static str {
     }
 }
 
+/// Sentences about the expected agent that `item` stands for; none for an object.
+pub(super) fn about_agent(item: &NoticeItem, clock: &ZonedClock) -> Vec<String> {
+    let Some(agent) = item.agent.as_deref() else {
+        return Vec::new();
+    };
+    let AgentStatus { alone, mute, .. } = agent;
+    let what = match item.state.verdict.as_str() {
+        _ if item.paused_ms.is_some() => {
+            "has no problem at the moment, but it may come back".into()
+        }
+        agents::SILENT => {
+            let longest = lasted(agent.max_silence_ms.unwrap_or_default());
+            format!("has been silent for more than {longest}")
+        }
+        agents::DISAGREES => {
+            let (count, s) = (thousands(*alone), if *alone == 1 { "" } else { "s" });
+            format!("disagrees with the others: it alone votes for an alarm on {count} object{s}")
+        }
+        agents::MUTED => {
+            let by = operator(mute.as_ref().and_then(|mute| mute.operator.as_deref()));
+            format!("was muted by {by}, so its votes do not count")
+        }
+        agents::NOT_EXPECTED => "is no longer expected".into(),
+        _ => "is back to normal".into(),
+    };
+    let mut sentences = vec![format!("The agent {} {what}.", one_line(&agent.agent_id))];
+    if item.level() != Level::Normal {
+        sentences.push(match agent.last_heard_ms {
+            Some(ms) => format!("It was last heard at {}.", clock.show(ms)),
+            None => "The service knows of no message from it.".into(),
+        });
+        sentences.extend(agent.last_refusal.iter().map(|refusal| {
+            let (at, why) = (clock.show(refusal.at_ms), one_line(&refusal.reason));
+            format!("A message from it was refused at {at}: {why}")
+        }));
+    }
+    sentences
+}
+
 /// Shows the evidence as in `http-flood 48,000/s`.
 fn evidence(evidence: &Evidence, amount: impl Fn(i64) -> String) -> Option<String> {
     let kind = evidence.kind.as_deref().map(one_line);
@@ -418,8 +474,11 @@ fn evidence(evidence: &Evidence, amount: impl Fn(i64) -> String) -> Option<Strin
     (!parts.is_empty()).then_some(parts)
 }
 
-/// An id as people write it. Only a valid host name in Punycode changes.
+/// An id as people write it. Only a valid host name in Punycode changes, and an agent loses its prefix.
 fn name(object_id: &str) -> String {
+    if let Some(agent_id) = object_id.strip_prefix(AGENT_PREFIX) {
+        return one_line(agent_id);
+    }
     match idna::domain_to_unicode(object_id) {
         (name, Ok(())) if object_id.contains("xn--") && !object_id.contains('/') => one_line(&name),
         _ => one_line(object_id),

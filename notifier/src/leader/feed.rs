@@ -24,7 +24,9 @@ use super::{
     LeaderContext, POLL_TIMEOUT, election::LeaderElection, journal::JournalContent,
     stalls::StallTracker,
 };
-use crate::{config::Timeouts, health::Component, metrics, policy::NotificationPolicy};
+use crate::{
+    config::Timeouts, health::Component, metrics, policy::NotificationPolicy, routing::AGENT_PREFIX,
+};
 
 /// Maximum number of records between two transactions.
 const MAX_BATCH: usize = 1_000;
@@ -157,11 +159,16 @@ impl<'a> StatesFeed<'a> {
     /// Returns `false` if the caller must call this again with the same record.
     fn process(&mut self, record: &TopicRecord, policy: &mut NotificationPolicy) -> Result<bool> {
         let (health, now_ms) = (&self.parts.shared.health, now_ms());
+        let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
+        // Any agent can create an object. With this id, it could end the warning about itself.
+        if key.starts_with(AGENT_PREFIX) {
+            tracing::warn!(object_id = %key, "ignoring an object whose id is reserved for expected agents");
+            return Ok(true);
+        }
         let read = |value| Handle::current().block_on(self.parts.reader.read(value));
         let outcome = match record.value.as_deref().map(read) {
             None => {
-                let object_id = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
-                policy.deleted(&object_id, record.timestamp_ms.unwrap_or(now_ms), now_ms);
+                policy.deleted(&key, record.timestamp_ms.unwrap_or(now_ms), now_ms);
                 "tombstone"
             }
             Some(Ok(state)) => {

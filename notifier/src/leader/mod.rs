@@ -15,10 +15,12 @@ use common::{
 };
 use rdkafka::producer::Producer as _;
 
+mod agents;
 mod election;
 mod feed;
 pub(crate) mod journal;
 mod rates;
+mod service;
 mod stalls;
 
 use election::LeaderElection;
@@ -148,6 +150,7 @@ fn work(
     health.set_ok(Component::KAFKA);
     let [mut checkpointed, mut committed, mut checked] = [Instant::now(); 3];
     let mut rates = LiveRates::new(config, &parts.access);
+    let mut agents = agents::poll(config, &parts.access);
     let mut stopping: Option<Instant> = None;
     while election.check(Duration::ZERO)? {
         if routes.has_changed().unwrap_or(false) {
@@ -160,6 +163,15 @@ fn work(
         let is_up_to_date = stopping.is_none() && feed.read(&mut policy)?;
         if stopping.is_some() {
             std::thread::sleep(POLL_TIMEOUT);
+        }
+        if is_up_to_date && agents.has_changed().unwrap_or(false) {
+            let list = agents.borrow_and_update().clone();
+            for agent_id in policy.agents(list, now_ms()) {
+                tracing::warn!(
+                    agent_id,
+                    "an agent is silent or disagrees, but no route has `agents = true`"
+                );
+            }
         }
         while let Some((to, at_ms, delivery)) = senders.outcome() {
             policy.answered(&to, at_ms, delivery, now_ms());

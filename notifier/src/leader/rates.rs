@@ -10,6 +10,7 @@ use common::{http::access::Access, schema::Evidence};
 use serde::Deserialize;
 use tokio::{runtime::Handle, time::timeout};
 
+use super::service::ServiceClient;
 use crate::{
     config::Config,
     policy::{incident::worst, notice::Notice},
@@ -57,7 +58,7 @@ impl<'a> LiveRates<'a> {
     /// Adds the present rates to the open incidents of `notice`, unless all their states are new. Blocks.
     pub(super) fn complete(&mut self, notice: &mut Notice) {
         let mut open = Vec::from_iter(notice.items.iter_mut());
-        open.retain(|item| item.level() != Level::Normal);
+        open.retain(|item| item.level() != Level::Normal && item.agent.is_none());
         if (open.iter()).all(|item| notice.at_ms.abs_diff(item.state.since_ms) < MAX_AGE_MS) {
             return;
         }
@@ -79,23 +80,14 @@ impl<'a> LiveRates<'a> {
     }
 
     async fn ask(&self) -> Result<HashMap<String, AlarmRate>> {
-        let (config, mut alarms) = (self.config, HashMap::new());
-        let Some(base) = config.service_url.as_ref().or(config.api_url.as_ref()) else {
+        let (mut alarms, mut after) = (HashMap::new(), None::<String>);
+        let Some(client) = ServiceClient::new(self.config, self.access)? else {
             return Ok(alarms);
         };
-        let url = format!("{}/v1/alarms?partial=true", base.trim_end_matches('/'));
-        let own = reqwest::Certificate::from_pem_bundle(&self.access.ca().unwrap_or_default())?;
-        let client = reqwest::Client::builder().tls_certs_merge(own).no_proxy();
-        let (client, mut after) = (client.build()?, None);
-        // The token of the instances allows everything. So it is sent only to `--service-url`, and never to
-        // `--api-url`, which may be a proxy.
-        let token = (config.service_url.as_ref()).and(self.access.instance_token());
         loop {
-            let mut request = client.get(&url).query(&[("after", after)]);
-            if let Some(token) = &token {
-                request = request.bearer_auth(token.expose());
-            }
-            let page: AlarmsPage = request.send().await?.error_for_status()?.json().await?;
+            let page: AlarmsPage = client
+                .get("/v1/alarms?partial=true", after.as_deref())
+                .await?;
             alarms.extend(page.objects.into_iter().map(|a| (a.object_id.clone(), a)));
             after = page.next;
             if after.is_none() {

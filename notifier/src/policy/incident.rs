@@ -12,7 +12,7 @@ use common::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::Timing;
+use super::{Timing, agents::AgentStatus};
 use crate::routing::Level;
 
 /// Maximum number of votes of a state that are kept. Messages show no more.
@@ -42,6 +42,9 @@ pub(crate) struct TrackedIncident {
     pub unattended_ms: i64,
     /// What the agents measured during the incident.
     pub evidence: Option<Evidence>,
+    /// If the object stands for an expected agent: its status when the verdict last changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<Box<AgentStatus>>,
 }
 
 impl TrackedIncident {
@@ -64,6 +67,7 @@ impl TrackedIncident {
             changed_ms: started_ms,
             unattended_ms: now_ms,
             evidence: None,
+            agent: None,
         };
         tracked.update(state, timing, now_ms);
         tracked
@@ -193,7 +197,7 @@ impl TrackedIncident {
     }
 }
 
-/// A normal state that no state service has published: that of a deleted object, or of a test.
+/// A normal state that no state service has published: that of a deleted object, an agent, or a test.
 pub(super) fn normal_state(object_id: &str, scenario: &str, verdict: &str, since_ms: i64) -> State {
     State {
         object_id: object_id.to_owned(),

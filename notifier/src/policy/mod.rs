@@ -4,6 +4,7 @@
 //!
 //! | module | question |
 //! |---|---|
+//! | [`agents`] | Which expected agent is silent or disagrees? |
 //! | [`incident`] | What is the latest state of an object, and its incident? |
 //! | [`pending`] | What was a recipient last sent about the object, and which update does it still need? |
 //! | [`recipient`] | When does the recipient get its next notice? |
@@ -18,6 +19,7 @@ use common::schema::State;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
+pub(crate) mod agents;
 pub(crate) mod incident;
 pub(crate) mod notice;
 pub(crate) mod pending;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Timing,
+    agents::AgentStatus,
     incident::{TrackedIncident, normal_state},
     pending::{MissedIncidents, NotificationLogEntry, NotifyReason, Pending, RecipientCase},
 };
@@ -98,6 +99,9 @@ pub(crate) struct NoticeItem {
     pub alert: Option<AlertIdentity>,
     /// The alert that ends because `alert` has a higher severity.
     pub replaced: Option<AlertIdentity>,
+    /// The expected agent that the object stands for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<Box<AgentStatus>>,
 }
 
 /// The parts by which pagers recognise an alert. They stay the same from its beginning to its end.
@@ -176,10 +180,13 @@ impl RecipientCase<'_> {
                 .find_map(|route| route.settings.contact.clone()),
             alert: Some(alert).filter(|_| self.kind != RecipientKind::Person),
             replaced,
+            agent: tracked.agent.clone(),
             state,
         };
         let is_same = known.verdict.as_ref() == Some(&item.state.verdict);
         let words = match reason {
+            // The archive has no incidents of agents.
+            _ if item.agent.is_some() => None,
             NotifyReason::Repeat if is_same || !known.is_open => None,
             NotifyReason::Reminder => Some("reminder".to_owned()),
             _ if is_open => Some(item.title()),
@@ -246,9 +253,11 @@ impl Notice {
             let is_silenced = tracked.state.silence.is_some();
             if reason.is_some() || known.is_open && gets_all && !is_silenced {
                 let rate = tracked.evidence.as_ref().and_then(|e| e.peak_rate);
+                // Open incidents of objects come before warnings about agents.
+                let is_urgent = tracked.agent.is_none() && tracked.level() != Level::Normal;
                 let order = (
                     reason.is_none(),
-                    Reverse((tracked.level(), rate, tracked.changed_ms)),
+                    Reverse((is_urgent, tracked.level(), rate, tracked.changed_ms)),
                 );
                 chosen.push(((order, &tracked.state.object_id), tracked, known, reason));
             } else if known.is_open && !(is_silenced && tracked.level() == Level::Normal) {

@@ -5,7 +5,7 @@ use common::schema::{Evidence, Severity, UNDETERMINED, incident::CALM_FOR_MS};
 use serde::{Deserialize, Serialize};
 
 use super::{Timing, incident::TrackedIncident, notice::AlertIdentity};
-use crate::routing::{Level, RecipientKind, routes::Route};
+use crate::routing::{AGENT_PREFIX, Level, RecipientKind, routes::Route};
 
 /// Time between two repeats of an alert for an Alertmanager, which forgets its alerts when it restarts. This is the
 /// default of `--rules.alert.resend-delay` in Prometheus.
@@ -252,7 +252,10 @@ impl<'a> RecipientCase<'a> {
         let is_wanted = known.verdict.as_ref() == Some(&tracked.state.verdict)
             || self.routes.iter().any(|route| self.follows(route));
         let since_ms = known.sent_ms.max(tracked.unattended_ms);
-        (known.is_open && is_wanted && repeat_ms > 0 && !tracked.is_attended()).then_some((
+        // A warning about an agent cannot be acknowledged, so its reminders could not be stopped.
+        let needs_operator =
+            !tracked.is_attended() && !tracked.state.object_id.starts_with(AGENT_PREFIX);
+        (known.is_open && is_wanted && repeat_ms > 0 && needs_operator).then_some((
             NotifyReason::Reminder,
             Ok(since_ms.saturating_add(repeat_ms)),
         ))

@@ -15,6 +15,9 @@ pub(crate) type Address = Arc<str>;
 /// The verdict of an object that was deleted.
 pub(crate) const DELETED: &str = "DELETED";
 
+/// An expected agent is tracked like an object whose id is this prefix and the agent's id.
+pub(crate) const AGENT_PREFIX: &str = "expected-agent:";
+
 /// How serious a state is, for notifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
@@ -156,6 +159,9 @@ pub(crate) fn receiver_in(address: &str) -> Option<String> {
 /// The address at which the state service shows an object. There, the object can be acknowledged with one click. `base` is
 /// the URL of the service.
 pub(crate) fn page_of(base: &str, object_id: &str) -> String {
+    if object_id.starts_with(AGENT_PREFIX) {
+        return format!("{}/#/agents", base.trim_end_matches('/'));
+    }
     let id: String = form_urlencoded::byte_serialize(object_id.as_bytes()).collect();
     // A plus stands for a space only in a query.
     let id = id.replace('+', "%20");

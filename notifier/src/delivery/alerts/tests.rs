@@ -68,3 +68,21 @@ fn alerts_are_as_checked_in() {
         expect_file![format!("../../../golden/{name}.json")].assert_eq(&text);
     }
 }
+
+#[test]
+fn an_alert_about_an_agent_has_no_votes() {
+    use crate::delivery::mail::tests::{agent_notice, config};
+    let item = agent_notice(Vec::new()).items.remove(0);
+    let (alert, _) = describe(&config(), &item, AlertIdentity::of("AGENT_SILENT"), None);
+    // The mappings of the state service recognise our alerts by `application`, `object` and `verdict`.
+    let labels = json!({
+        "alertname": "expected-agent", "application": "site-attack", "agent": "edge-2", "object": "expected-agent:edge-2",
+    });
+    assert_eq!(alert["labels"], labels);
+    let said = &alert["annotations"];
+    assert_eq!(said["verdict"], "AGENT_SILENT");
+    assert_eq!(said["summary"], "agent edge-2 is silent");
+    assert!(said["description"].to_string().contains("more than 5 min"));
+    assert!(said["agents"].is_null());
+    assert_eq!(alert["generatorURL"], "https://states.example.com/#/agents");
+}

@@ -3,9 +3,11 @@ use expect_test::expect_file;
 
 use super::*;
 use crate::policy::{
+    NotificationPolicy, Timing,
     notice::{NoticeEntry, NoticeItem},
     pending::MissedIncidents,
 };
+use crate::routing::routes::Route;
 
 const SINCE: i64 = 1_769_860_800_250;
 
@@ -116,6 +118,7 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
             taken: None,
             alert: None,
             replaced: None,
+            agent: None,
             lost_alarm: None,
             earlier: None,
             evidence: state.evidence.clone(),
@@ -186,6 +189,27 @@ pub(crate) fn storm() -> Notice {
     storm.threads = vec![SINCE - 600_000];
     storm.others_open = 2;
     storm
+}
+
+/// The first notice about these states, a silent agent and, if there are states, one that disagrees.
+pub(crate) fn agent_notice(states: Vec<State>) -> Notice {
+    let refusal =
+        serde_json::json!({"at_ms": SINCE - 9_000, "reason": "the token <b>is</b>\nunknown"});
+    let mut agents = vec![serde_json::json!({
+        "agent_id": "edge-2", "max_silence_ms": 300_000, "silent": true,
+        "last_heard_ms": SINCE - 301_000, "last_refusal": refusal,
+    })];
+    agents.extend(states.first().map(|_| serde_json::json!({
+        "agent_id": "edge-3", "max_silence_ms": 300_000, "disagrees": true, "alone": 1_200, "last_heard_ms": SINCE,
+    })));
+    let list = serde_json::json!({"agents": agents, "truncated": false, "partial": false});
+    let routes = Routes::new(vec![Route::everything("all", config().to)]);
+    let mut policy = NotificationPolicy::new(Timing::default(), routes, []);
+    policy.agents(serde_json::from_value(list).unwrap(), SINCE + 1_000);
+    for state in states {
+        policy.state(state, SINCE + 1_000);
+    }
+    policy.due(SINCE + 4_000, |_| ()).remove(0).1
 }
 
 /// Sixty sites are under attack, and an operator has taken some of them.
@@ -285,6 +309,14 @@ fn mails_are_as_checked_in() {
         ("large-storm", large_storm()),
         ("override", notice(vec![overridden()])),
         ("undetermined", notice(vec![silent()])),
+        ("agent-silent", agent_notice(Vec::new())),
+        (
+            "agents-and-attack",
+            agent_notice(vec![State {
+                evidence: None,
+                ..state()
+            }]),
+        ),
         ("hostile", notice(vec![hostile()])),
     ];
     for (name, notice) in cases {

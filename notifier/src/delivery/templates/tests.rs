@@ -3,7 +3,7 @@ use expect_test::expect_file;
 use itertools::Itertools as _;
 
 use super::*;
-use crate::delivery::mail::tests::{config, large_storm, notice, state, storm};
+use crate::delivery::mail::tests::{agent_notice, config, large_storm, notice, state, storm};
 
 const NAMES: [&str; 5] = ["slack", "mattermost", "teams", "pagerduty", "ntfy"];
 
@@ -115,4 +115,14 @@ fn a_storm_with_long_texts_fits_into_each_service() {
     let events = bodies("pagerduty", storm.clone());
     let keys = events.iter().map(|event| event["dedup_key"].to_string());
     assert_eq!(keys.filter(|key| key.len() <= 255).unique().count(), 60);
+}
+
+#[test]
+fn chats_and_pagers_say_what_is_wrong_with_an_agent() {
+    for notice in [Vec::new(), vec![state()]].map(agent_notice) {
+        for name in NAMES {
+            let sent = Value::from(bodies(name, notice.clone())).to_string();
+            assert!(sent.contains("edge-2 has been silent for more"), "{sent}");
+        }
+    }
 }

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::routing::routes;
 
+mod agents;
 mod attention;
 mod flapping;
 mod histories;

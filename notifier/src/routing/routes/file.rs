@@ -33,6 +33,8 @@ pub(crate) struct RouteSettings {
     transitions: Option<Vec<String>>,
     after: Option<String>,
     severity: Option<String>,
+    /// Whether the recipients are told of expected agents; `None` for the default.
+    pub agents: Option<bool>,
     /// What to do: a text or a URL.
     pub runbook: Option<String>,
     /// Whom to ask.
@@ -60,7 +62,7 @@ impl RouteSettings {
             ("objects", &self.objects),
             ("transitions", &self.transitions),
         ] {
-            if list.as_ref().is_some_and(Vec::is_empty) {
+            if list.as_ref().is_some_and(Vec::is_empty) && self.agents != Some(true) {
                 warnings.push(format!(
                     "{what} is empty, so nothing matches: remove the setting"
                 ));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use globset::{Glob, GlobSet};
 use idna::uts46::{AsciiDenyList, Hyphens, Uts46};
 
-use super::{Address, Level, Receiver, transition::TransitionPattern};
+use super::{AGENT_PREFIX, Address, Level, Receiver, transition::TransitionPattern};
 
 pub(crate) mod file;
 
@@ -41,6 +41,12 @@ impl Route {
         self.recipients.contains_key(to)
     }
 
+    /// Are the recipients told of expected agents? By default, those of all objects are, because an agent concerns all
+    /// objects. Escalations are not, because a warning about an agent cannot be acknowledged.
+    fn reports_agents(&self) -> bool {
+        (self.settings.agents).unwrap_or(self.objects.is_none() && self.after_ms == 0)
+    }
+
     /// Is this change the beginning of an incident for the recipients? `level` is the level of the verdict `to`.
     pub(crate) fn wants(&self, from: Option<&str>, to: &str, level: Level) -> bool {
         match &self.transitions {
@@ -52,7 +58,11 @@ impl Route {
 
 /// All routes. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Routes(Arc<[Route]>);
+pub(crate) struct Routes {
+    all: Arc<[Route]>,
+    /// The routes that report expected agents, without their conditions on objects and verdicts.
+    of_agents: Arc<[Route]>,
+}
 
 /// Receives the new routes after each reload of the file.
 pub(crate) type RoutesWatch = tokio::sync::watch::Receiver<Routes>;
@@ -60,18 +70,27 @@ pub(crate) type RoutesWatch = tokio::sync::watch::Receiver<Routes>;
 impl Routes {
     /// Creates the collection of all routes.
     pub(crate) fn new(routes: Vec<Route>) -> Self {
-        Self(routes.into())
+        let of_agents = routes.iter().filter(|route| route.reports_agents());
+        let of_agents = of_agents.map(|route| Route {
+            transitions: None,
+            objects: None,
+            ..route.clone()
+        });
+        Self {
+            of_agents: of_agents.collect(),
+            all: routes.into(),
+        }
     }
 
     /// All recipients, by address.
     pub(crate) fn everyone(&self) -> BTreeMap<Address, Receiver> {
-        let all = self.0.iter().flat_map(|route| &route.recipients);
+        let all = self.all.iter().flat_map(|route| &route.recipients);
         all.map(|(_, to)| (to.address(), to.clone())).collect()
     }
 
     /// The recipient with this address.
     pub(crate) fn receiver(&self, to: &str) -> Option<&Receiver> {
-        self.0.iter().find_map(|route| route.recipients.get(to))
+        self.all.iter().find_map(|route| route.recipients.get(to))
     }
 
     /// The recipients that are told of this object, with their routes.
@@ -89,7 +108,9 @@ impl Routes {
     /// scenarios.
     pub(crate) fn of_object(&self, object_id: &str) -> impl Iterator<Item = &Route> {
         let host = host_name(object_id, AsciiDenyList::URL);
-        self.0.iter().filter(move |route| {
+        let is_agent = object_id.starts_with(AGENT_PREFIX);
+        let routes = if is_agent { &self.of_agents } else { &self.all };
+        routes.iter().filter(move |route| {
             let is_host = |host| route.hosts.is_match(host);
             (route.objects.as_ref()).is_none_or(|objects| objects.is_match(object_id))
                 || host.as_ref().is_some_and(is_host)
@@ -98,12 +119,12 @@ impl Routes {
 
     /// All routes of a recipient.
     pub(crate) fn of(&self, to: &str) -> impl Iterator<Item = &Route> {
-        self.0.iter().filter(move |route| route.has(to))
+        self.all.iter().filter(move |route| route.has(to))
     }
 
     /// The settings of all routes.
     pub(crate) fn settings(&self) -> impl Iterator<Item = &RouteSettings> {
-        self.0.iter().map(|route| &route.settings)
+        self.all.iter().map(|route| &route.settings)
     }
 
     /// Returns who is told of this change, with the names of the routes that cause it. `change` must be a single change

@@ -19,6 +19,7 @@ mod conditions;
 mod config;
 mod connections;
 mod disk;
+mod expected_agents;
 mod fetching;
 mod headers;
 mod incidents;

@@ -1,0 +1,46 @@
+//! Requests to the API of the state service.
+
+use anyhow::Result;
+use common::{http::access::Access, process::config::secret::Secret};
+use serde::de::DeserializeOwned;
+
+use crate::config::Config;
+
+/// A client with the certificate authorities and the token that the access file had when it was created.
+pub(super) struct ServiceClient {
+    client: reqwest::Client,
+    base: String,
+    token: Option<Secret>,
+}
+
+impl ServiceClient {
+    /// `None` if the settings have no address of the service.
+    pub(super) fn new(config: &Config, access: &Access) -> Result<Option<Self>> {
+        let Some(base) = config.service_url.as_ref().or(config.api_url.as_ref()) else {
+            return Ok(None);
+        };
+        let own = reqwest::Certificate::from_pem_bundle(&access.ca().unwrap_or_default())?;
+        let client = reqwest::Client::builder().tls_certs_merge(own).no_proxy();
+        Ok(Some(Self {
+            client: client.build()?,
+            base: base.trim_end_matches('/').to_owned(),
+            // The token of the instances allows everything. So it is sent only to `--service-url`, and never to
+            // `--api-url`, which may be a proxy.
+            token: (config.service_url.as_ref()).and(access.instance_token()),
+        }))
+    }
+
+    /// Reads `path`, which may have a query. `after` is the cursor of a page. There is no timeout.
+    pub(super) async fn get<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        after: Option<&str>,
+    ) -> reqwest::Result<T> {
+        let url = format!("{}{path}", self.base);
+        let mut request = self.client.get(url).query(&[("after", after)]);
+        if let Some(token) = &self.token {
+            request = request.bearer_auth(token.expose());
+        }
+        request.send().await?.error_for_status()?.json().await
+    }
+}

@@ -1,0 +1,114 @@
+//! Turns what the state service says of expected agents into states.
+//!
+//! An agent that is silent or disagrees is tracked like an object with a warning. So it gets the same grouping and
+//! retries, and the journal prevents a second notice after a restart.
+
+use common::schema::{Severity, incident::shortened};
+use serde::{Deserialize, Serialize};
+
+use super::{NotificationPolicy, incident::normal_state};
+use crate::routing::{AGENT_PREFIX, Level};
+
+pub(crate) const SILENT: &str = "AGENT_SILENT";
+pub(crate) const DISAGREES: &str = "AGENT_DISAGREES";
+pub(crate) const MUTED: &str = "AGENT_MUTED";
+pub(crate) const NOT_EXPECTED: &str = "AGENT_NOT_EXPECTED";
+const OK: &str = "AGENT_OK";
+/// The scenario in the states of agents, which is also the `alertname` of their alerts.
+const SCENARIO: &str = "expected-agent";
+
+/// The answer of `GET /v1/agents`.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct AgentList {
+    pub agents: Vec<AgentStatus>,
+    pub truncated: bool,
+    pub partial: bool,
+}
+
+/// An agent in an [`AgentList`]. Times are in ms since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct AgentStatus {
+    pub agent_id: String,
+    /// `None` if the agent is not expected.
+    pub max_silence_ms: Option<i64>,
+    /// `None` while the service does not know it, as for `disagrees`.
+    pub silent: Option<bool>,
+    pub disagrees: Option<bool>,
+    pub last_heard_ms: Option<i64>,
+    /// The number of objects for which only this agent votes for an alarm.
+    pub alone: i64,
+    pub mute: Option<AgentMute>,
+    pub last_refusal: Option<AgentRefusal>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AgentMute {
+    pub operator: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AgentRefusal {
+    pub at_ms: i64,
+    pub reason: String,
+}
+
+impl AgentStatus {
+    /// The agent's new verdict; `None` if nothing changes. `open` is the verdict of its present warning.
+    fn next_verdict(&self, open: Option<&str>) -> Option<&'static str> {
+        let verdict = match (self.silent, self.disagrees, open) {
+            _ if self.mute.is_some() => MUTED,
+            _ if self.max_silence_ms.is_none() => NOT_EXPECTED,
+            (Some(true), ..) => SILENT,
+            (None, _, Some(SILENT)) | (_, None, Some(DISAGREES)) => return None,
+            (_, Some(true), _) => DISAGREES,
+            _ => OK,
+        };
+        (open.map_or(is_warning(verdict), |open| open != verdict)).then_some(verdict)
+    }
+}
+
+fn is_warning(verdict: &str) -> bool {
+    [SILENT, DISAGREES].contains(&verdict)
+}
+
+impl NotificationPolicy {
+    /// Takes the list of expected agents. Returns the ids of those with a new warning that no route reports.
+    pub(crate) fn agents(&mut self, mut list: AgentList, now_ms: i64) -> Vec<String> {
+        // An agent that a complete list lacks is no longer expected.
+        if !list.truncated && !list.partial {
+            for known in self.objects.values().flat_map(|o| &o.tracked.agent) {
+                if list.agents.iter().all(|a| a.agent_id != known.agent_id) {
+                    list.agents.push(AgentStatus {
+                        agent_id: known.agent_id.clone(),
+                        ..AgentStatus::default()
+                    });
+                }
+            }
+        }
+        let mut unrouted = Vec::new();
+        for mut agent in list.agents {
+            let id = format!("{AGENT_PREFIX}{}", agent.agent_id);
+            let tracked = self.objects.get(&id).map(|object| &object.tracked);
+            let open = tracked.filter(|tracked| tracked.level() == Level::Alarm);
+            let Some(verdict) = agent.next_verdict(open.map(|t| t.state.verdict.as_str())) else {
+                continue;
+            };
+            let mut state = normal_state(&id, SCENARIO, verdict, now_ms);
+            if is_warning(verdict) {
+                state.severity = Some(Severity::Warning);
+            }
+            self.state(state, now_ms);
+            if self.is_unrouted(&id) {
+                unrouted.push(agent.agent_id.clone());
+            }
+            if let Some(refusal) = &mut agent.last_refusal {
+                refusal.reason = shortened(&refusal.reason).to_owned();
+            }
+            if let Some(object) = self.objects.get_mut(&id) {
+                object.tracked.agent = Some(Box::new(agent));
+            }
+        }
+        unrouted
+    }
+}
