@@ -11,7 +11,7 @@ const ACTS = {
   silence: { label: "Silence", done: "silenced", what: "silence", set: "SILENCE", clear: "CLEAR_SILENCE", end: "1h" },
   override: { label: "Override", done: "set", what: "override", set: "SET_STATE", clear: "CLEAR_OVERRIDE", end: "1h" },
 };
-const ENDS = { "15m": "for 15 min", "1h": "for 1 h", "2h": "for 2 h", "8h": "for 8 h", "1d": "for 1 day", "7d": "for 7 days" };
+export const ENDS = { "15m": "for 15 min", "1h": "for 1 h", "2h": "for 2 h", "8h": "for 8 h", "1d": "for 1 day", "7d": "for 7 days" };
 
 /**
  * Writes that are running or have failed, by object id: `{isBusy}` or `{what, error, isUncertain, repeat, version}`.
@@ -46,7 +46,7 @@ const typedName = () => stored.get("operator");
 /**
  * The operator's name for a write: null if the service knows it from the login, undefined if the dialog is cancelled.
  */
-async function name() {
+export async function name() {
   return operator.me?.name ? null : typedName() || (await askName());
 }
 
@@ -133,7 +133,7 @@ export function reversal(kind, results, by) {
 }
 
 /** Shows and says the result of an act. */
-function tell(text, results, undo) {
+export function tell(text, results, undo) {
   const failed = results.filter((one) => one.error);
   const all = [text, failed.length > 0 && `${count(failed.length, "object")} failed: ${failed[0].error}`].filter(Boolean).join(", ");
   operator.last = all ? { text: all, isFailed: failed.length > 0, undo, atMs: Date.now() } : null;

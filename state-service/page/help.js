@@ -12,6 +12,7 @@ const KEYS = [
   [["u"], "undo"],
   [["/"], "find an object"],
   [["n"], "Last night"],
+  [["g"], "Agents"],
   [["c"], "Cluster"],
   [["?"], "this list"],
 ];

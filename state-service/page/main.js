@@ -1,6 +1,7 @@
 // Connects the parts of the page: the address, the header, the keys, and the views.
 
 import { Form, endButtons, objectChanged, operator, perform } from "./acts.js";
+import { AgentsView } from "./agents.js";
 import { Alarms } from "./alarms.js";
 import { Bell, stayAwake } from "./bell.js";
 import { ClusterView, readNotices } from "./cluster.js";
@@ -25,6 +26,7 @@ const MOST_UNKNOWN = 1_000;
 /** The least pause between two drawings. */
 const REDRAW_MS = 100;
 const CLUSTER_MS = 10_000;
+const AGENTS_MS = 5_000;
 /** How long the result of an act stays, with its button to undo it. */
 const UNDO_MS = 20_000;
 /** Height of the lines of the timeline above the list, in pixels. */
@@ -50,6 +52,8 @@ const page = {
   notices: undefined,
   /** The last answer of GET /v1/cluster, which lists the other instances. The page needs it when this one has ended. */
   cluster: null,
+  /** At least the agents that are expected or muted; undefined until the first request has ended. */
+  agents: undefined,
   watch: new Watch(transition),
   alarms: new Alarms(() => page.watch.severities, alarmsRead),
   incidents: new Incidents(changed),
@@ -134,7 +138,7 @@ function decode(text) {
 /** Does the address show "Last night" instead of the list? */
 const isNight = () => panelPath === "/night" || panelPath.startsWith("/incidents/");
 
-/** Reads the address: `#/objects/<id>?verdict=CLEAR&find=shop`, `#/night?span=24h`, `#/incidents/<id>`, `#/cluster` or `#/`. */
+/** Reads the address: `#/objects/<id>?verdict=CLEAR&find=shop`, `#/night?span=24h`, `#/incidents/<id>`, `#/agents`, `#/cluster` or `#/`. */
 function navigate() {
   const [, path, search] = /^#?([^?]*)\??(.*)$/s.exec(location.hash);
   const given = new URLSearchParams(search);
@@ -157,6 +161,7 @@ function navigate() {
     [page.openId, page.incidentId] = [idAfter("/objects/"), idAfter("/incidents/")];
     if (page.openId) panel = new ObjectView(page, page.openId);
     else if (page.incidentId) panel = new IncidentView(page, page.incidentId);
+    else if (path === "/agents") panel = new AgentsView(page);
     else panel = path === "/cluster" ? new ClusterView(page) : null;
     [element("list").hidden, element("night").hidden] = [isNight(), !isNight()];
     element("panel").hidden = !panel;
@@ -165,7 +170,7 @@ function navigate() {
     // Hidden elements cannot have the focus.
     if (panel && (wasInPanel || !element(isNight() ? "night" : "list").clientWidth)) element("panel").focus();
     if (closed && !panel && (wasInPanel || activeElement === document.body)) {
-      (isNight() ? element("night") : closedId ? list.link(closedId) : element("to-cluster")).focus();
+      (isNight() ? element("night") : closedId ? list.link(closedId) : element(closed instanceof AgentsView ? "to-agents" : "to-cluster")).focus();
     }
   }
   changed();
@@ -201,11 +206,11 @@ function draw() {
 
 /** Draws the icon, the title and the headline. */
 function drawStatus() {
-  const { summary: { scenario, severities, late }, counts, rows, notices, cluster, alarms, watch } = page;
+  const { summary: { scenario, severities, late }, counts, rows, notices, cluster, agents, alarms, watch } = page;
   // The counts of verdicts that are not watched are some seconds old. So they can lack the objects whose alarms have ended.
   const isCounted = Object.values(counts).some(Boolean) || !Object.values(page.summary.objects).some(Boolean);
-  const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && isCounted && !trouble;
-  const now = status({ scenario, severities, late, counts, rows, notices, cluster, unread: alarms.error, isLost: isLost(), isComplete });
+  const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && agents !== undefined && isCounted && !trouble;
+  const now = status({ scenario, severities, late, counts, rows, notices, cluster, agents, unread: alarms.error, isLost: isLost(), isComplete });
   document.title = now.title;
   const icon = `page/${now.icon}.svg`;
   if (element("icon").getAttribute("href") !== icon) element("icon").setAttribute("href", icon);
@@ -228,8 +233,8 @@ function drawTimeline() {
 
 /** Draws the links of the header, the bell, the result of the last act, and when the page was away. */
 function drawTools() {
-  const view = isNight() ? "night" : panelPath === "/cluster" ? "cluster" : "now";
-  for (const [name, path] of [["now", "/"], ["night", "/night"], ["cluster", "/cluster"]]) {
+  const view = isNight() ? "night" : { "/agents": "agents", "/cluster": "cluster" }[panelPath] ?? "now";
+  for (const [name, path] of [["now", "/"], ["night", "/night"], ["agents", "/agents"], ["cluster", "/cluster"]]) {
     element(`to-${name}`).href = `#${path}${query()}`;
     element(`to-${name}`).ariaCurrent = name === view ? "page" : null;
   }
@@ -295,6 +300,13 @@ async function readCluster() {
   if (cluster) page.notices = await readNotices();
   changed();
   setTimeout(readCluster, cluster ? CLUSTER_MS : 1_000);
+}
+
+/** Reads the agents for the headline regularly. After an error, the last answer stays. */
+async function readAgents() {
+  page.agents = await ask("v1/agents?expected=true").then(({ body }) => body.agents, () => page.agents ?? []);
+  changed();
+  setTimeout(readAgents, AGENTS_MS);
 }
 
 /**
@@ -374,6 +386,7 @@ const KEYS = {
   a: () => act("acknowledge"),
   s: () => act("silence"),
   o: () => act("override"),
+  g: () => (location.hash = `#/agents${query()}`),
   c: () => (location.hash = `#/cluster${query()}`),
   n: () => (location.hash = `#${isNight() ? "/" : "/night"}${query()}`),
   u: () => operator.last?.undo?.(),
@@ -475,6 +488,7 @@ Object.assign(operator, {
   acted() {
     // The watch does not tell of objects whose verdict stays normal.
     page.alarms.hurry();
+    if (panel instanceof AgentsView) panel.read();
     operator.changed();
   },
 });
@@ -498,4 +512,5 @@ stayAwake();
 navigate();
 readSummary();
 readCluster();
+readAgents();
 readOperator();

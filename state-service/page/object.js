@@ -1,6 +1,7 @@
 // One object: why it has its verdict, vote by vote, what would change that, and who did what.
 
 import { Form, objectChanged, perform } from "./acts.js";
+import { orderedBy, withdrawButton } from "./agents.js";
 import { curve } from "./row.js";
 import {
   ago, agreeing, amount, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, perSecond, time, words,
@@ -85,6 +86,7 @@ function told({ cause, action, operator, verdict, basis }, before) {
   };
   if (acts[action]) return acts[action];
   const why = { TIE: "a tie", NO_QUORUM: "too few votes" }[basis];
+  if (cause === "OVERRIDE" && !action && !operator) return [words(verdict), ": ", why && `${why} `, "after a mute or a withdrawal began or ended"];
   if (cause === "OVERRIDE") return ["changed by ", who];
   if (before && before.verdict === verdict) return cause === "EXPIRY" ? "something expired" : why ?? "the votes decide";
   return [words(verdict), ": ", why ?? (cause === "EXPIRY" ? "a vote or an override expired" : "by vote")];
@@ -261,24 +263,29 @@ export class ObjectView {
     const all = [
       ...this.#reports,
       ...state.votes.filter((vote) => !known.has(vote.agent_id)).map((vote) => ({ ...vote, report: {} })),
-    ].map(({ agent_id, weight, report, checks }) => {
+    ].map(({ agent_id, weight, report, checks, muted, withdrawal }) => {
       const vote = votes.get(agent_id);
       const { object_id, agent_id: _, verdict, observed_at_ms, sequence, ...measured } = report;
-      return { agent: agent_id, weight, counts: Boolean(vote), verdict: vote?.verdict ?? verdict, seen: vote?.observed_at_ms ?? observed_at_ms, measured, checks };
+      const excluded = !vote && (withdrawal ? "withdrawn" : muted && "muted");
+      return { excluded, withdrawal, agent: agent_id, weight, counts: Boolean(vote), verdict: vote?.verdict ?? verdict, seen: vote?.observed_at_ms ?? observed_at_ms, measured, checks };
     });
     const agrees = (one) => (one.verdict === state.verdict ? 0 : 1);
     all.sort((a, b) => b.counts - a.counts || agrees(a) - agrees(b) || (a.agent < b.agent ? -1 : 1));
-    const silent = all.filter((one) => !one.counts).length;
+    const voters = all.filter((one) => one.counts).map((one) => one.agent);
+    const uncounted = ["silent", "muted", "withdrawn"].map((why) => {
+      const n = all.filter((one) => !one.counts && (one.excluded || "silent") === why).length;
+      return n ? `, ${n} ${why}` : "";
+    });
     const weighs = all.some((one) => one.weight !== 1);
     const rows = all.slice(0, this.#mostAgents).map((one) => {
       const lateMs = late.find(({ agent_id }) => agent_id === one.agent)?.age_ms;
-      const checks = one.counts && openChecks(one.checks);
+      const checks = one.excluded === "withdrawn" ? h("ul", {}, h("li", {}, orderedBy("Withdrawn", one.withdrawal))) : one.counts && openChecks(one.checks);
       return [h("tr", { class: one.counts ? null : "silent" },
         h("th", { scope: "row" }, h("bdi", { title: one.agent, translate: "no" }, one.agent)),
         h("td", {}, one.verdict && (one.verdict in severities ? badge(severities[one.verdict], words(one.verdict)) : one.verdict)),
         weighs && h("td", {}, number(one.weight)),
         h("td", { class: "seen" }, one.seen && h("span", { title: time(one.seen).title },
-          one.counts ? `${ago(one.seen)} ago` : lateMs ? `${duration(lateMs)} late` : `silent ${ago(one.seen)}`)),
+          one.excluded || (one.counts ? `${ago(one.seen)} ago` : lateMs ? `${duration(lateMs)} late` : `silent ${ago(one.seen)}`))),
         h("td", { class: "measured", title: measurement(one.measured) }, measurement(one.measured))),
       checks && h("tr", { class: "checks" }, h("td", { colspan: weighs ? 5 : 4 }, checks))];
     });
@@ -289,10 +296,11 @@ export class ObjectView {
     };
     const more = h("button", { type: "button", onclick: showMore }, "Show more");
     return h("section", { "aria-label": "Agents" },
-      h("h2", {}, "Agents ", h("small", {}, `${count(all.length - silent, "vote")}${silent ? `, ${silent} silent` : ""}`)),
+      h("h2", {}, "Agents ", h("small", {}, count(voters.length, "vote"), uncounted)),
       h("table", { class: "votes" },
         h("thead", {}, h("tr", {}, head("Agent"), head("Vote"), weighs && head("Weight"), head("Seen"), head("Measured"))),
         h("tbody", {}, rows)),
+      withdrawButton(this.#id, voters),
       all.length > this.#mostAgents && h("p", {}, `${number(this.#mostAgents)} of ${count(all.length, "agent")}. `, more));
   }
 

@@ -1,8 +1,9 @@
 // Decides what the icon, the title and the headline say. This module is pure, and nothing else decides that all is calm.
 
-import { count, duration, looks, number, words } from "./show.js";
+import { count, duration, idText, looks, number, words } from "./show.js";
 
 const ICONS = { critical: "alarm", warning: "warning", unknown: "warning", normal: "calm", lost: "lost" };
+const MOST_AGENTS = 3;
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;
 const were = (n) => `${count(n, "object")} ${n === 1 ? "was" : "were"}`;
@@ -22,7 +23,7 @@ function mailTrouble(notices) {
 }
 
 /** All reasons not to be calm, the worst first. */
-function reasons({ counts, severities, rows, late = [], notices, cluster, unread }) {
+function reasons({ counts, severities, rows, late = [], notices, cluster, agents = [], unread }) {
   const found = [];
   const add = (name, look, title, text, more) => found.push({ name, look, title, text, ...more });
   const rank = (verdict) => looks(severities[verdict]).rank;
@@ -57,6 +58,16 @@ function reasons({ counts, severities, rows, late = [], notices, cluster, unread
     const text = unknown === all && !rows.some((row) => row.votes) ? "Nobody reports" : "Too few agents agree";
     add("nobody", "warning", text, text, { detail: `No verdict for ${number(unknown)} of ${count(all, "object")}, so an alarm would not be seen.` });
   }
+  const named = (name, look, some, one, many) => {
+    if (!some.length) return;
+    const names = some.slice(0, MOST_AGENTS).map((agent) => idText(agent.agent_id)).join(", ");
+    const more = some.length > MOST_AGENTS ? ` and ${number(some.length - MOST_AGENTS)} more` : "";
+    const text = some.length === 1 ? `Agent ${names} ${one}` : `Agents ${names}${more} ${many}`;
+    add(name, look, text, text, { link: "/agents" });
+  };
+  const expected = agents.filter((agent) => agent.max_silence_ms !== null);
+  named("agents silent", "warning", expected.filter((agent) => agent.silent), "is silent", "are silent");
+  named("agents disagree", "warning", expected.filter((agent) => agent.disagrees), "disagrees", "disagree");
   const mails = mailTrouble(notices);
   if (mails) add("mails", "warning", "Mails cannot be sent", "Mails cannot be sent", { detail: mails, link: "/cluster" });
   if (unread) add("unread", "warning", "Incidents cannot be read", "Open incidents cannot be read", { detail: unread });
@@ -70,6 +81,7 @@ function reasons({ counts, severities, rows, late = [], notices, cluster, unread
     const text = `${count(unexplained, "object")} without a verdict`;
     add("unknown", "unknown", text, text);
   }
+  named("agents muted", "unknown", agents.filter((agent) => agent.mute), "is muted", "are muted");
   return found;
 }
 
@@ -79,6 +91,7 @@ function reasons({ counts, severities, rows, late = [], notices, cluster, unread
  * - `scenario`, `counts` and `severities` by verdict, and the `rows` of all objects that need attention
  * - `late`: the last reports that were too old to count
  * - `notices` and `cluster`: the answers of the API, or null
+ * - `agents`: those of GET /v1/agents
  * - `unread`: why open incidents cannot be read
  * - `isLost`: may news be missing? `isComplete`: have all facts arrived?
  */

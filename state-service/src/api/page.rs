@@ -34,10 +34,11 @@ macro_rules! entry {
 }
 
 /// Each file of the page: its path, content type and content.
-const FILES: [(&str, &str, &str); 25] = [
+const FILES: [(&str, &str, &str); 26] = [
     ("/", HTML, include_str!("../../page/index.html")),
     entry!("page.css", CSS),
     entry!("acts.js", JAVASCRIPT),
+    entry!("agents.js", JAVASCRIPT),
     entry!("alarms.js", JAVASCRIPT),
     entry!("bell.js", JAVASCRIPT),
     entry!("cluster.js", JAVASCRIPT),

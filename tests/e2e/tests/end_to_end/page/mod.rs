@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::report;
 
 mod acting;
+mod agents;
 mod calm;
 mod night;
 mod outages;

@@ -8,7 +8,7 @@ use e2e::{Application, Browser, TIMEOUT, until};
 use reqwest::Method;
 use serde_json::json;
 
-use super::{be_a_phone, emulate, go_to, run_page_test, send, shows};
+use super::{agents::give_reason, be_a_phone, emulate, go_to, run_page_test, send, shows};
 use crate::{cluster::shared, report};
 
 /// Writes a picture of the page to the folder in the environment variable `PICTURES`, encoded as Base64.
@@ -155,6 +155,58 @@ async fn pictures() -> Result<()> {
         a.pause()?;
         take("not-live", "#/", "#live", "NOT LIVE").await?;
         a.resume()
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "makes a picture in docs/guides/page.md: run scripts/page-pictures.sh"]
+async fn picture_of_agents() -> Result<()> {
+    let expected = "waf-1=5m,waf-2=5m,waf-3=5m,waf-4=5m,probe-paris=5s";
+    let flags = [("freshness", "10s"), ("expect-agent", expected)];
+    run_page_test("picture-agents", &flags, async |app, a, browser| {
+        let desk = json!({"width": 1440, "height": 640, "deviceScaleFactor": 1, "mobile": false});
+        emulate(browser, "Emulation.setDeviceMetricsOverride", desk).await?;
+        browser
+            .run("localStorage.setItem('operator', 'ann')", json!([]))
+            .await?;
+        let api = a.api().await?;
+        let reporting = async {
+            let mut steps = tokio::time::interval(Duration::from_secs(2));
+            for step in 1..100 {
+                steps.tick().await;
+                let one = |(n, agent)| {
+                    let verdict = if agent == 3 { UnderAttack } else { Clear };
+                    report(&site(n), &format!("waf-{agent}"), verdict, step)
+                };
+                let all = (0..130).flat_map(|n| (1..=4).map(move |agent| (n, agent)));
+                send(app, all.map(one)).await?;
+            }
+            anyhow::bail!("the picture was not taken")
+        };
+        let taking = async {
+            go_to(browser, "#/agents").await?;
+            shows(browser, "[data-key='waf-3']", "disagrees").await?;
+            let wrong = json!({"object_id": site(0), "agent_id": "probe-paris", "verdict": "DOWN"});
+            api.request(Method::POST, "/v1/reports", Some(&wrong))
+                .await?;
+            shows(browser, "#panel", "Refused").await?;
+            browser.point("[aria-label='Mute waf-4']", true).await?;
+            give_reason(browser, "new rules are being tested").await?;
+            shows(browser, "[data-key='waf-4']", "130 muted votes").await?;
+            let look = async || browser.text("#toast:not([hidden])").await;
+            until("the result is gone", TIMEOUT, look, String::is_empty).await?;
+            browser
+                .run("document.activeElement.blur()", json!([]))
+                .await?;
+            picture(browser, "agents").await?;
+            be_a_phone(browser).await?;
+            picture(browser, "agents-phone").await
+        };
+        tokio::select! {
+            failed = reporting => failed,
+            taken = taking => taken,
+        }
     })
     .await
 }
