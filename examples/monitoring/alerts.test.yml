@@ -204,3 +204,56 @@ tests:
             exp_annotations:
               summary: No notifier reads the states
               description: Nobody is mailed.
+
+  - name: two instances name the same agents, and one gets records without a signature
+    interval: 1m
+    input_series:
+      - series: 'shared_state_build_info{instance="a", application="eu"}'
+        values: 1x20
+      - series: 'shared_state_build_info{instance="b", application="eu"}'
+        values: 1x20
+      - series: 'shared_state_agent_silent{instance="a", agent="edge-1"}'
+        values: 0 1x4 0x14
+      - series: 'shared_state_agent_silent{instance="b", agent="edge-1"}'
+        values: 0 1x4 0x14
+      - series: 'shared_state_agent_silent{instance="a", agent="edge-2"}'
+        values: 0x20
+      - series: 'shared_state_agent_disagrees{instance="a", agent="edge-2"}'
+        values: 0 1x4 0x14
+      - series: 'shared_state_agent_disagrees{instance="b", agent="edge-2"}'
+        values: 0 1x4 0x14
+      - series: 'shared_state_signature_failures_total{instance="a"}'
+        values: 0 3x19
+      - series: 'shared_state_signature_failures_total{instance="b"}'
+        values: 0x20
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: SharedStateExpectedAgentSilent
+        exp_alerts:
+          - exp_labels: { severity: ticket, application: eu, agent: edge-1 }
+            exp_annotations:
+              summary: Agent edge-1 of eu is silent
+              description: The page's tab Agents says when it was last heard, and whether its messages are refused.
+      - eval_time: 3m
+        alertname: SharedStateExpectedAgentDisagrees
+        exp_alerts:
+          - exp_labels: { severity: ticket, application: eu, agent: edge-2 }
+            exp_annotations:
+              summary: Agent edge-2 of eu is alone in many alarms
+              description: Either it is wrong, or the other agents miss these alarms. If it is wrong, mute it on the page.
+      - eval_time: 3m
+        alertname: SharedStateSignatureFailures
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: Records without a valid signature reach a
+              description: An agent has a wrong key, or a writer uses another's name. The dead letters have the records.
+      - eval_time: 15m
+        alertname: SharedStateExpectedAgentSilent
+        exp_alerts: []
+      - eval_time: 15m
+        alertname: SharedStateExpectedAgentDisagrees
+        exp_alerts: []
+      - eval_time: 15m
+        alertname: SharedStateSignatureFailures
+        exp_alerts: []

@@ -87,6 +87,32 @@ groups:
           summary: All objects of {{ $labels.application }} are undetermined
           description: Too few agents report, so an attack would not be noticed.
 
+      - alert: SharedStateExpectedAgentSilent
+        # All instances of an application export the same value.
+        expr: |
+          max by (application, agent) (shared_state_agent_silent * on (instance) group_left (application) shared_state_build_info) == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: Agent {{ $labels.agent }} of {{ $labels.application }} is silent
+          description: The page's tab Agents says when it was last heard, and whether its messages are refused.
+
+      - alert: SharedStateExpectedAgentDisagrees
+        expr: |
+          max by (application, agent) (shared_state_agent_disagrees * on (instance) group_left (application) shared_state_build_info) == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: Agent {{ $labels.agent }} of {{ $labels.application }} is alone in many alarms
+          description: Either it is wrong, or the other agents miss these alarms. If it is wrong, mute it on the page.
+
+      - alert: SharedStateSignatureFailures
+        expr: sum by (instance) (increase(shared_state_signature_failures_total[10m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: Records without a valid signature reach {{ $labels.instance }}
+          description: An agent has a wrong key, or a writer uses another's name. The dead letters have the records.
+
       - alert: SharedStateCommitsFail
         expr: sum by (instance) (increase(shared_state_commits_total{outcome!="committed"}[5m])) > 3
         for: 5m
