@@ -525,6 +525,7 @@ impl<P: Processor> Worker<P> {
             // Back-pressure: the broker commits more slowly than the worker reads.
             return self.await_outcome(self.poll_timeout());
         }
+        self.resume_found()?;
         let before = self.pending().records;
         let now_ms = now_ms();
         let mut has_more = false;

@@ -10,9 +10,7 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use common::kafka::bookmark::{
-    self, Bookmark, CopySearch, PartitionLog as _, PartitionReader, Resume,
-};
+use common::kafka::bookmark::{self, Bookmark, CopySearch, PartitionLog, PartitionReader, Resume};
 use rdkafka::ClientConfig;
 
 use crate::{
@@ -166,7 +164,7 @@ impl PositionCheck {
                     topic,
                     partition,
                     offset,
-                    "the copy of the topic lacks the last processed record; continuing at the offset of the consumer group"
+                    "the copy of the topic lacks the last processed record; continuing at the offset of the consumer group, or at an earlier record that is not older"
                 );
                 return Some((partition, Resume::at(offset), true));
             }
@@ -287,7 +285,57 @@ fn look(log: &mut PartitionReader, search: Search, searched_to: i64) -> anyhow::
     };
     let offsets = log.offsets()?;
     Ok(match log.group_offset()? {
-        Some(offset) if offset <= offsets.end => Outcome::AtGroupOffset(offset.max(offsets.start)),
+        Some(offset) if offset <= offsets.end => {
+            Outcome::AtGroupOffset(not_after(log, search.last, offset)?.max(offsets.start))
+        }
         _ => Outcome::Missing(searched_to),
     })
+}
+
+/// Lowers a group's `offset` to the first record that is not older than `last`. A mirror can translate an offset to one
+/// that is too high (KAFKA-12468).
+fn not_after(
+    log: &mut impl PartitionLog,
+    last: Option<Bookmark>,
+    offset: i64,
+) -> anyhow::Result<i64> {
+    let Some(last) = last else { return Ok(offset) };
+    let first = log.first_since(last.timestamp_ms.min(last.read_at_ms))?;
+    Ok(first.map_or(offset, |first| first.min(offset)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A log with the timestamps 0, 10 … 90.
+    struct Log;
+
+    impl PartitionLog for Log {
+        fn offsets(&mut self) -> anyhow::Result<std::ops::Range<i64>> {
+            Ok(0..10)
+        }
+
+        fn first_since(&mut self, timestamp_ms: i64) -> anyhow::Result<Option<i64>> {
+            Ok(self.offsets()?.find(|offset| offset * 10 >= timestamp_ms))
+        }
+
+        fn first_from(&mut self, _: i64) -> anyhow::Result<Option<Bookmark>> {
+            unreachable!("no record is read")
+        }
+    }
+
+    #[test]
+    fn the_offset_of_a_group_skips_no_newer_record() {
+        for (timestamp_ms, of_group, expected) in [(45, 8, 5), (45, 2, 2), (99, 10, 10)] {
+            let last = Bookmark {
+                offset: 1_000,
+                leader_epoch: 0,
+                timestamp_ms,
+                read_at_ms: 100,
+                hash: 0,
+            };
+            assert_eq!(not_after(&mut Log, Some(last), of_group).unwrap(), expected);
+        }
+    }
 }

@@ -96,7 +96,6 @@ impl<P: Processor> Worker<P> {
         drop(batch);
         if self.source.check.has_doubts() {
             self.offset_is_missing |= self.source.is_record_overdue();
-            self.resume_found()?;
         }
         if self.offset_is_missing {
             self.offset_is_missing = !self.source.check_offsets(&mut self.tasks)?;
@@ -109,8 +108,12 @@ impl<P: Processor> Worker<P> {
         self.pause_or_resume(now)
     }
 
-    /// Continues the partitions whose position a search has found.
-    fn resume_found(&mut self) -> Result<(), WorkerError> {
+    /// Continues the partitions whose position a search has found. This can commit, so the sizes of the epoch from before
+    /// the call are no longer valid.
+    pub(super) fn resume_found(&mut self) -> Result<(), WorkerError> {
+        if !self.source.check.has_doubts() {
+            return Ok(());
+        }
         let found = self.source.check.poll();
         if found.is_empty() {
             return Ok(());

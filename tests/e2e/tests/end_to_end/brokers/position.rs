@@ -208,6 +208,7 @@ async fn an_application_moves_to_another_cluster_with_mirror_maker() -> Result<(
                     == 1
             );
         }
+        ensure!(service.log().lines_with("panicked").is_empty());
         ensure!(verdicts(new).await? == ["UNDER_ATTACK", "CLEAR"]);
 
         // The next mail is about the end of the attack that was open during the move.
