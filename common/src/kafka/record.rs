@@ -54,18 +54,35 @@ impl TopicRecord {
     pub fn framed(message: &BorrowedMessage<'_>, registry: &Registry) -> anyhow::Result<Self> {
         let mut record = Self::of(message);
         let header = native::last_header(message, wire::SCHEMA_HEADER);
-        let id = match header.and_then(SchemaRef::of_header) {
-            None => None,
-            Some(SchemaRef::Id(id)) => Some(id),
-            Some(SchemaRef::Guid(guid)) => {
-                block_on_lookup(&Handle::current(), || registry.resolve_guid(guid))?.ok()
-            }
-        };
-        if let (Some(id), Some(datum)) = (id, &mut record.value) {
-            datum.splice(..0, wire::header(id));
+        if let (Some(schema), Some(datum)) =
+            (header.and_then(SchemaRef::of_header), &mut record.value)
+        {
+            add_frame(datum, schema, registry)?;
         }
         Ok(record)
     }
+}
+
+/// Puts the frame in front of `datum`, if the registry knows its `schema`. Blocks, and needs a tokio runtime.
+///
+/// # Errors
+/// The registry does not answer for ten seconds.
+#[doc(hidden)]
+pub fn add_frame(
+    datum: &mut Vec<u8>,
+    schema: SchemaRef,
+    registry: &Registry,
+) -> anyhow::Result<()> {
+    let id = match schema {
+        SchemaRef::Id(id) => Some(id),
+        SchemaRef::Guid(guid) => {
+            block_on_lookup(&Handle::current(), || registry.resolve_guid(guid))?.ok()
+        }
+    };
+    if let Some(id) = id {
+        datum.splice(..0, wire::header(id));
+    }
+    Ok(())
 }
 
 /// Why a value could not be decoded.

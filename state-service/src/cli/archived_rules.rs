@@ -81,6 +81,11 @@ fn file_of(flag: &str) -> Option<(&str, &str)> {
     flag.strip_prefix("scenario=# ")?.split_once('\n')
 }
 
+/// Is the content of a rule file among these flags?
+pub(super) fn has_file(flags: &[String]) -> bool {
+    flags.iter().any(|flag| file_of(flag).is_some())
+}
+
 /// The flags as on a command line.
 pub(super) fn describe(flags: &[String]) -> String {
     let describe = |flag: &String| match file_of(flag) {

@@ -14,7 +14,10 @@ use std::{
     time::Duration,
 };
 
-use common::kafka::{self, bookmark::Bookmark};
+use common::{
+    avro::wire::SchemaRef,
+    kafka::{self, bookmark::Bookmark},
+};
 use rdkafka::{
     ClientConfig, Offset, TopicPartitionList,
     consumer::Consumer as _,
@@ -260,6 +263,16 @@ impl Batch<'_> {
     /// The messages. Those of the same partition are in the order of their offsets.
     pub fn iter(&self) -> impl Iterator<Item = Fetched<'_>> {
         Messages(self.messages).iter()
+    }
+
+    /// Like [`Self::iter`], with the schema of each record whose header names it.
+    #[doc(hidden)]
+    pub fn with_schemas(&self) -> impl Iterator<Item = (Fetched<'_>, Option<SchemaRef>)> {
+        let each = Messages(self.messages).each();
+        each.map(|message| match message.content() {
+            record @ Fetched::Record(..) => (record, message.headers().schema()),
+            other => (other, None),
+        })
     }
 
     /// The messages, in groups of at most `count`.

@@ -41,6 +41,13 @@ impl Headers {
         value.as_deref()
     }
 
+    /// For a dead letter. Confluent's deserializers would take the source record's schema for that of the dead letter.
+    pub(crate) fn rename_schema(&mut self) {
+        for (name, _) in self.0.iter_mut().filter(|(name, _)| is_schema(name)) {
+            *name = c"source.__value_schema_id".to_owned();
+        }
+    }
+
     pub(crate) fn remove_schema(&mut self) {
         self.0.retain(|(name, _)| !is_schema(name));
     }

@@ -163,7 +163,11 @@ impl Outputs {
     }
 
     /// Gives the last record headers.
-    pub(crate) fn set_last_headers(&mut self, headers: Headers) {
+    pub(crate) fn set_last_headers(&mut self, mut headers: Headers) {
+        if matches!(self.to.last(), Some(to) if matches!(to.destination, Destination::DeadLetters(_)))
+        {
+            headers.rename_schema();
+        }
         let headers = headers.within_limit();
         if headers.bytes() > 0 {
             self.header_bytes += headers.bytes();

@@ -160,7 +160,9 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
     given
         .application
         .run(("backtest", S::name()), ExitCode::FAILURE, |application| {
-            let (archived, source) = rules::of_today::<S>(application, given.recording.is_some());
+            let has_today = (args.iter()).any(|arg| arg.as_encoded_bytes().starts_with(b"--today"));
+            let (archived, source) =
+                rules::of_today::<S>(application, given.recording.is_some(), has_today)?;
             let [today, new] = split(&archived).map(|args| {
                 let texts = texts_of_part::<BacktestConfig<S>>(args, &service);
                 texts

@@ -35,11 +35,13 @@ impl fmt::Display for UsedRules {
 }
 
 /// The flags that an instance has archived last, and a phrase for [`UsedRules::source`]. A recording is replayed without
-/// Kafka, so it has no such flags.
+/// Kafka, so it has no such flags. Fails if the archived rule file cannot be used, unless `--today` is given: the new
+/// file would be compared with itself.
 pub(super) fn of_today<S: Scenario>(
     application: &OfflineApp,
     is_recording: bool,
-) -> (Vec<String>, String) {
+    has_today: bool,
+) -> anyhow::Result<(Vec<String>, String)> {
     let settings = |why: &str| {
         (
             Vec::new(),
@@ -47,7 +49,7 @@ pub(super) fn of_today<S: Scenario>(
         )
     };
     if is_recording {
-        return settings("a recording has no rules");
+        return Ok(settings("a recording has no rules"));
     }
     let last = || {
         // The topic can be long, and a running instance has written its rules recently.
@@ -58,10 +60,14 @@ pub(super) fn of_today<S: Scenario>(
         };
         anyhow::Ok(last)
     };
-    match last() {
+    Ok(match last() {
         Err(error) => settings(&format!("the archive cannot be read: {error:#}")),
         Ok(None) => settings("no archived rules were found"),
         Ok(Some(rules)) => match RuleFlags::<S>::of(&rules.flags) {
+            Err(why) if !has_today && archived_rules::has_file(&rules.flags) => anyhow::bail!(
+                "today's rule file cannot be compared with the new one: {}. Try the new numbers in a copy of today's file",
+                printable(&why)
+            ),
             Err(why) => settings(&format!("the archived rules cannot be used: {why}")),
             Ok(_) => {
                 let (instance, started) = (rules.instance, time(rules.started_ms));
@@ -69,5 +75,5 @@ pub(super) fn of_today<S: Scenario>(
                 (rules.flags, source)
             }
         },
-    }
+    })
 }

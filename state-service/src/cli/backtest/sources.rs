@@ -15,7 +15,7 @@ use common::{
         Encoder, Schema, recording,
         registry::{self, Registry},
     },
-    kafka::reader::READ_TIMEOUT,
+    kafka::{reader::READ_TIMEOUT, record::add_frame},
     process::{
         text::printable,
         time::{now_ms, other_unit},
@@ -135,11 +135,18 @@ pub(super) fn topic<S: Scenario>(
                 "partition {partition} of {topic} returns no records"
             );
             let batch = fetcher.next(Duration::from_millis(20));
-            for fetched in batch.iter() {
+            for (fetched, schema) in batch.with_schemas() {
                 match fetched {
                     Fetched::Record(of, record) if of == partition && !is_done => {
                         if !skipped.is_empty() && skipped.contains(&(partition, record.offset)) {
                             continue;
+                        }
+                        let mut framed = Vec::new();
+                        let mut record = record;
+                        if let (Some(schema), Some(datum)) = (schema, record.value) {
+                            framed.extend(datum);
+                            add_frame(&mut framed, schema, &application.registry)?;
+                            record.value = Some(&framed);
                         }
                         let mut at_ms = record.timestamp_ms.unwrap_or_default();
                         if !(clock_ms.saturating_sub(MAX_DISORDER_MS)..future_ms).contains(&at_ms) {

@@ -7,6 +7,7 @@ use common::{
     process::{
         config::{Validate, parse_part, program, texts_of_part},
         output,
+        text::printable,
     },
     schema,
 };
@@ -147,12 +148,26 @@ fn verifier<S: Scenario>(
         summary.note(format!("Rules before that: {flags}, from the flags"));
     }
     let mut known = Vec::new();
-    for start in &starts {
+    for (index, start) in starts.iter().enumerate() {
         // A rule file that an earlier release has not archived can be on another machine, and a flag can be gone.
         let rules = RuleFlags::<S>::of(&start.flags).inspect_err(|why| {
             let since = time(start.started_ms);
             summary.note(format!("The rules of {since} come from the flags ({flags}), because the archived ones cannot be used: {why}"));
         });
+        let next_ms = starts.get(index + 1).map(|next| next.started_ms);
+        if let Err(why) = &rules
+            && archived_rules::has_file(&start.flags)
+            && next_ms.is_none_or(|next_ms| next_ms > config.since)
+        {
+            let or_later = next_ms.map_or_else(String::new, |next_ms| {
+                format!(", or let --since begin after {} UTC", time(next_ms))
+            });
+            anyhow::bail!(
+                "the rule file of {} cannot be used: {}. Name a file with its verdicts and fields in --scenario{or_later}",
+                time(start.started_ms),
+                printable(why)
+            );
+        }
         known.push((
             start.started_ms,
             rules.as_ref().unwrap_or(&config.rules).processor(&codecs),

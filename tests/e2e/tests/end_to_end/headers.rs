@@ -86,6 +86,9 @@ async fn a_header_can_name_the_schema_and_headers_stay_with_their_record() -> Re
             ensure!(headers_at(app, &names.reports, right, copy.offset)?.starts_with(&trace));
         }
 
+        let (_, said) = app.command("state-service", &["backtest"]).await?;
+        ensure!(said.contains("4 with today's rules"), "{said}");
+
         // This registry knows no GUID.
         let guid = [1; 17];
         send("text.example.com", false, b"text", None).await?;
@@ -94,7 +97,7 @@ async fn a_header_can_name_the_schema_and_headers_stay_with_their_record() -> Re
         for letter in until("two dead letters", TIMEOUT, look, |all| all.len() == 2).await? {
             let mut expected = trace.clone();
             if letter.key_text().starts_with("guid") {
-                expected.push((wire::SCHEMA_HEADER.into(), Some(guid.into())));
+                expected.push(("source.__value_schema_id".into(), Some(guid.into())));
             }
             ensure!(
                 headers_at(app, &names.dead_letters, letter.partition, letter.offset)? == expected

@@ -79,6 +79,20 @@ async fn a_rule_file_counts_as_it_was_while_the_service_ran() -> Result<()> {
         .await?;
         prints(app, backtest, &["0 with today's rules"]).await?;
 
+        // With another field, the archived file cannot be used, and the new one would give a wrong result.
+        std::fs::write(
+            &path,
+            RULES.replace("detail = ", "more = \"text\"\ndetail = "),
+        )?;
+        for (command, failure) in [("backtest", 1), ("verify", 2)] {
+            let args = [command, "--scenario", "rules.toml"];
+            let (code, said) = app.command("state-service", &args).await?;
+            ensure!(
+                code == Some(failure) && said.contains("rule file"),
+                "{said}"
+            );
+        }
+
         std::fs::write(&path, RULES)?;
         ensure!(service.terminate().await? == 0);
         topics.empty(archive).await?;
