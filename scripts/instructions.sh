@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 accepted=scenarios/site-attack/benches/instructions.tsv
-cases=(10-agents 1000-agents file)
+cases=(10-agents signed 1000-agents file)
 command -v valgrind >/dev/null || { echo 'valgrind is missing: install the package valgrind' >&2; exit 1; }
 
 binary=$(cargo bench --locked -p site-attack --bench instructions --no-run --message-format=json |

@@ -28,19 +28,18 @@ fn main() {
     let case = std::env::args().skip(1).find(|arg| !arg.starts_with('-'));
     let compiled = || SiteAttack::new(majority::Rules::default());
     match case.as_deref() {
-        None | Some("10-agents") => run(compiled(), 2_000, 10),
-        Some("1000-agents") => run(compiled(), 20, 1_000),
-        Some("file") => run(
-            FromFile::new(File::parse(FILE).expect("a scenario").into()),
-            2_000,
-            10,
-        ),
-        Some(other) => panic!("{other:?} is no case: 10-agents, 1000-agents, file"),
+        None | Some("10-agents") => run(Drain::new(compiled(), 2_000, 10, false)),
+        Some("signed") => run(Drain::new(compiled(), 2_000, 10, true)),
+        Some("1000-agents") => run(Drain::new(compiled(), 20, 1_000, false)),
+        Some("file") => {
+            let scenario = FromFile::new(File::parse(FILE).expect("a scenario").into());
+            run(Drain::new(scenario, 2_000, 10, false));
+        }
+        Some(other) => panic!("{other:?} is no case: 10-agents, signed, 1000-agents, file"),
     }
 }
 
-fn run<S: Scenario>(scenario: S, objects: usize, agents: usize) {
-    let mut drain = Drain::new(scenario, objects, agents);
+fn run<S: Scenario>(mut drain: Drain<S>) {
     for _ in 0..4 {
         let reports = drain.reports(REPORTS / 4);
         drain.process(&reports);

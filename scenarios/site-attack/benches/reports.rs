@@ -63,12 +63,16 @@ fn task(c: &mut Criterion) {
     group
         .throughput(Throughput::Elements(EPOCH as u64))
         .sample_size(20);
-    for (agents, objects) in [(10, 12_500), (1_000, 125)] {
-        let mut drain = Drain::new(SiteAttack::new(Default::default()), objects, agents);
-        group.bench_function(format!("process/{agents} agents"), |b| {
+    for (case, agents, objects, signed) in [
+        ("10 agents", 10, 12_500, false),
+        ("signed", 10, 12_500, true),
+        ("1000 agents", 1_000, 125, false),
+    ] {
+        let mut drain = Drain::new(SiteAttack::new(Default::default()), objects, agents, signed);
+        group.bench_function(format!("process/{case}"), |b| {
             b.iter_custom(|times| timed(times, &mut drain, Drain::process));
         });
-        group.bench_function(format!("process and commit/{agents} agents"), |b| {
+        group.bench_function(format!("process and commit/{case}"), |b| {
             b.iter_custom(|times| {
                 timed(times, &mut drain, |drain, reports| {
                     drain.process(reports);

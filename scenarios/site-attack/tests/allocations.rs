@@ -14,7 +14,7 @@ const PER_STATE: u64 = 12;
 #[test]
 fn only_reports_that_change_the_state_allocate() {
     let (objects, agents, reports) = (200, 10, 4_000);
-    let mut drain = Drain::new(SiteAttack::new(Default::default()), objects, agents);
+    let mut drain = Drain::new(SiteAttack::new(Default::default()), objects, agents, false);
     // Let buffers for rare strings reach their final size.
     for _ in 0..10 {
         let reports = drain.reports(reports);

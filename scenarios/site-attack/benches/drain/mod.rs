@@ -8,6 +8,7 @@ use agent_sim::{
 };
 use common::{
     avro::{Encoder, Schema, registry::Registry},
+    kafka::signature::{Signature, SigningKey},
     schema::{self, SiteAttackReport},
 };
 use engine::{
@@ -21,7 +22,7 @@ use engine::{
     },
     scenario::general::Scenario,
     voting::{
-        agents::activity::AgentActivity,
+        agents::{activity::AgentActivity, signatures::SigningKeys},
         processor::{Codecs, ScenarioProcessor},
     },
 };
@@ -30,8 +31,8 @@ use engine::{
 const PER_MS: u64 = 10;
 const START_MS: i64 = 1_700_000_000_000;
 
-/// Key and framed value of a report.
-pub(crate) type Encoded = (Vec<u8>, Vec<u8>);
+/// Key, framed value and signature of a report.
+pub(crate) type Encoded = (Vec<u8>, Vec<u8>, Signature);
 
 /// Returns the schema of reports for all ids.
 pub(crate) struct Known(Arc<Schema>);
@@ -48,6 +49,7 @@ pub(crate) struct Drain<S: Scenario> {
     schemas: Known,
     fleet: Generator,
     encoder: Encoder<SiteAttackReport>,
+    key: SigningKey,
     slots: u64,
     now_ms: i64,
     offset: i64,
@@ -56,8 +58,8 @@ pub(crate) struct Drain<S: Scenario> {
 
 impl<S: Scenario> Drain<S> {
     /// Creates a task in which each of `agents` has reported about each of `objects` once. The reports of `scenario` must
-    /// have the fields of site-attack.
-    pub(crate) fn new(scenario: S, objects: usize, agents: usize) -> Self {
+    /// have the fields of site-attack. With `signed`, the task checks their signatures.
+    pub(crate) fn new(scenario: S, objects: usize, agents: usize, signed: bool) -> Self {
         // Install a recorder, as a service does; otherwise metrics would cost nothing.
         let _ = metrics_exporter_prometheus::PrometheusBuilder::new().install_recorder();
         let parse = |id, text| Arc::new(Schema::parse(id, text).expect("a record schema"));
@@ -82,12 +84,21 @@ impl<S: Scenario> Drain<S> {
         let store = Store::open(&shared, Path::new("/bench"), "bench", 0).expect("a store");
         let processor = ScenarioProcessor::new(scenario, Arc::new(codecs), 5_000);
         let processor = processor.with_activity(Arc::new(AgentActivity::new([].into())));
+        let secret = "the key of the benchmark".parse().expect("a secret");
+        let key = SigningKey::new(&secret, "site-attack");
+        let mut keys = SigningKeys::default();
+        for number in 1..=agents {
+            keys.agents
+                .insert(format!("agent-{number:02}"), vec![key.clone()]);
+        }
+        let processor = processor.with_signatures(signed.then(|| Arc::new(keys.into())));
         let task = Task::new(0, settings, processor, Arc::new(store), 0).expect("a task");
         let mut drain = Self {
             task,
             schemas: Known(Arc::clone(&report)),
             fleet: Generator::new(fleet(objects, agents), 1, START_MS),
             encoder: Encoder::new(report),
+            key,
             slots: 0,
             now_ms: START_MS,
             offset: 0,
@@ -114,7 +125,8 @@ impl<S: Scenario> Drain<S> {
         let report = SiteAttackReport::from(seen);
         self.now_ms = at_ms;
         let value = self.encoder.encode(&report).expect("it encodes");
-        (report.object_id.into_bytes(), value)
+        let signature = self.key.sign(&value);
+        (report.object_id.into_bytes(), value, signature)
     }
 
     /// Processes these reports. `scripts/instructions.sh` counts the instructions of this function.
@@ -127,13 +139,14 @@ impl<S: Scenario> Drain<S> {
     fn feed(&mut self, reports: &[Encoded]) {
         for batch in reports.chunks(1000) {
             while self.task.fire_timers(self.now_ms).expect("timers fire") {}
-            for (key, value) in batch {
+            for (key, value, signature) in batch {
                 let record = SourceRecord {
                     offset: self.offset,
                     timestamp_ms: None,
                     key: Some(key),
                     value: Some(value),
                 };
+                self.task.set_signature(|| Some(signature));
                 let progress = self.task.process(&record, &mut self.schemas, self.now_ms);
                 assert_eq!(progress.expect("it goes on"), ProcessOutcome::Done);
                 self.offset += 1;
