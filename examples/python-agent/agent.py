@@ -75,6 +75,8 @@ def headers_of(application, value):
             key = text.read().rstrip("\r\n")
     except (OSError, UnicodeError) as error:
         sys.exit(f"cannot read SIGNING_KEY_FILE: {error}")
+    if len(key) < 16:
+        sys.exit("SIGNING_KEY_FILE must have a key of at least 16 characters")
     return {"signature": hmac.digest(key.encode(), f"{application}:".encode() + value, "sha256")}
 
 

@@ -366,7 +366,10 @@ impl<P: Processor> ProcessorDriver<P> {
         let settings = self.settings.clone();
         let task = Task::new(0, settings, self.processor(), store, self.next_offset);
         let layout = Arc::clone(&self.layout);
-        self.task = task.expect("a store").with_layout(layout);
+        self.task = task
+            .expect("a store")
+            .with_layout(layout)
+            .after_crash_of(&self.task);
     }
 
     /// Commits, and returns the key and the value of each record for the output topic since the last call. `None` is a

@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    sync::{Arc, OnceLock},
 };
 
 use common::process::recent::RecentNames;
@@ -30,6 +31,8 @@ pub(crate) struct Sender {
     /// The value of `?agent=`, if the sender may report under that name. Otherwise, the name of its login.
     pub(crate) agent: Option<String>,
     pub(crate) address: Option<IpAddr>,
+    /// The agent of the request's first refused report. The handler sets it, and the server reads it from its clone.
+    pub(crate) refused_agent: Arc<OnceLock<String>>,
 }
 
 /// A few recent texts, each with the time at which it was last seen.
@@ -92,6 +95,14 @@ fn cut(text: &str, bytes: usize) -> String {
 }
 
 impl Sender {
+    /// Lets a refusal be noted for `agent`, if the sender may report under that name.
+    pub(crate) fn attribute_refusal(&self, agent: Option<String>) {
+        let is_allowed = |agent: &String| self.login.iter().all(|one| one.may_report_as(agent));
+        if let Some(agent) = agent.filter(is_allowed) {
+            self.refused_agent.get_or_init(|| agent);
+        }
+    }
+
     fn address(&self) -> Option<String> {
         self.address
             .map(|address| address.to_canonical().to_string())
@@ -142,7 +153,10 @@ impl SenderLog {
                 one == agent || senders.contains(one) || !speakers.0.contains_key(one)
             });
             let all: Vec<String> = known.senders.recent(now_ms).collect();
-            if all.len() > 1 && !senders.is_empty() {
+            let is_unlisted = login
+                .is_some_and(|login| login.name == *agent && !login.agents.is_empty())
+                && senders.iter().any(|one| one != agent);
+            if (all.len() > 1 || is_unlisted) && !senders.is_empty() {
                 let warning = format!(
                     "the senders {all:?} arrive as agent {agent:?}, so they are one vote: to count each, leave out ?agent=, \
                      and list them under `agents` of the login in the access file"
@@ -168,7 +182,8 @@ impl SenderLog {
     pub(crate) fn refused(&self, sender: &Sender, status: u16, reason: &str, now_ms: i64) {
         let fault = sender.fault(status, reason, now_ms);
         let address = sender.address().unwrap_or_default();
-        let is_logged = if let Some(agent) = &sender.agent {
+        let agent = sender.refused_agent.get().or(sender.agent.as_ref());
+        let is_logged = if let Some(agent) = agent {
             let (agents, log) = &mut *self.agents.lock();
             if let Some(known) = agents.entry(agent, now_ms) {
                 known.refusal = Some(fault.clone());
@@ -182,7 +197,7 @@ impl SenderLog {
             log.allows(&address, &fault)
         };
         if is_logged {
-            let agent = sender.agent.as_deref().map(|one| cut(one, MAX_NAME_BYTES));
+            let agent = agent.map(|one| cut(one, MAX_NAME_BYTES));
             tracing::warn!(
                 agent,
                 address,

@@ -163,6 +163,7 @@ pub(super) fn sender(access: &Access, uri: &Uri, extensions: &axum::http::Extens
         agent: (named.filter(is_allowed)).or_else(|| Some(login.as_ref()?.name.clone())),
         address: extensions.get::<Peer>().map(|peer| peer.0),
         login,
+        ..Sender::default()
     }
 }
 

@@ -73,6 +73,6 @@ pub(super) fn overloaded() -> Problem {
 
 /// The answer if no route has the path of the request.
 pub(super) fn no_such_route() -> Problem {
-    let why = "there is nothing under this path; write %2F for a slash in an object id";
+    let why = "there is nothing under this path; monitors send to /v1/hooks/{tool}; write %2F for a slash in an object id";
     Problem::new(StatusCode::NOT_FOUND, why)
 }

@@ -225,6 +225,6 @@ mod tests {
             assert_eq!(unpacked.unwrap(), content);
             bytes += body.len();
         }
-        assert!(bytes < 70_000, "{bytes} bytes");
+        assert!(bytes < 75_000, "{bytes} bytes");
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     objects::{
         ObjectService,
         execute::WriteReceipt,
-        ingest::{IngestOutcome, Ingested, MAX_REPORTS},
+        ingest::{IngestOutcome, Ingested, MAX_REPORTS, named_agent},
         mapping::{HookOptions, ReportFields, Speakers},
     },
 };
@@ -60,6 +60,7 @@ pub(super) async fn one<S: Scenario>(
     sender: Sender,
     JsonBody(fields): JsonBody<ReportFields>,
 ) -> ApiResult<WriteReceipt> {
+    sender.attribute_refusal(named_agent(&fields));
     let ingested = app
         .objects
         .ingest(id, fields, sender.login.as_ref(), request.deadline);
@@ -144,6 +145,7 @@ fn answer<S: Scenario>(app: &ScenarioApp<S>, sender: &Sender, mut ingested: Inge
     for (_, warning) in &ingested.warnings {
         senders.warned(sender, &warning.agent, &warning.to_string(), now_ms);
     }
+    sender.attribute_refusal(ingested.refused_agent.take());
     let speakers = std::mem::take(&mut ingested.speakers);
     let mut received = Received::from(ingested);
     if received.status().is_success() {
@@ -220,11 +222,10 @@ impl IntoResponse for Received {
         // The server notes and logs the problem in an answer to an agent.
         let problem = self.refused.first().map(|first| {
             let status = StatusCode::from_u16(first.status).unwrap_or_default();
-            let detail = format!(
-                "{} refused, the first because {}",
-                self.refused.len(),
-                first.detail
-            );
+            let detail = match self.refused.len() {
+                1 => first.detail.clone(),
+                count => format!("{count} reports were refused; the first: {}", first.detail),
+            };
             Extension(Problem::new(status, detail))
         });
         (self.status(), problem, Json(self)).into_response()

@@ -44,6 +44,14 @@ pub(crate) struct Ingested {
     /// Faults of the sender, such as a wrong clock, each with the index of an item.
     pub(crate) warnings: Vec<(usize, MonitorWarning)>,
     pub(crate) speakers: Speakers,
+    /// The agent of the first report that has failed its check.
+    pub(crate) refused_agent: Option<String>,
+}
+
+/// The agent that a report names, before any check.
+pub(crate) fn named_agent(fields: &ReportFields) -> Option<String> {
+    let agent = fields.get("agent_id")?.as_str()?;
+    (!agent.trim().is_empty()).then(|| agent.to_owned())
 }
 
 impl<S: Scenario> ObjectService<S> {
@@ -111,6 +119,7 @@ impl<S: Scenario> ObjectService<S> {
                 let why = format!("at most {MAX_REPORTS} reports in one request");
                 return Err(E::from(ObjectError::TooLarge(why)));
             }
+            let mut refused_agent = None;
             // The sequence number grows, so that the later of two reports without a time wins.
             let checked = reports
                 .into_iter()
@@ -124,11 +133,14 @@ impl<S: Scenario> ObjectService<S> {
                         sequence,
                     };
                     let fields = item.map_err(ObjectError::Invalid)?;
-                    fields
-                        .map(|fields| objects.check_report(fields, &origin))
-                        .transpose()
+                    let agent = fields.as_ref().and_then(named_agent);
+                    let checked = fields.map(|fields| objects.check_report(fields, &origin));
+                    checked.transpose().inspect_err(|_| {
+                        refused_agent.get_or_insert(agent);
+                    })
                 });
-            Ok((Vec::from_iter(checked), warnings, speakers))
+            let checked = Vec::from_iter(checked);
+            Ok((checked, warnings, speakers, refused_agent.flatten()))
         };
         // Thousands of reports would delay the other requests of this thread.
         let checked = tokio::task::spawn_blocking(move || {
@@ -139,7 +151,8 @@ impl<S: Scenario> ObjectService<S> {
             let checked = thread::scope(|scope| scope.spawn(check_all).join());
             checked.unwrap_or_else(|panic| resume_unwind(panic))
         });
-        let (checked, warnings, mut speakers) = checked.await.map_err(ObjectError::internal)??;
+        let (checked, warnings, mut speakers, refused_agent) =
+            checked.await.map_err(ObjectError::internal)??;
         let good = checked.iter().flatten().flatten();
         let records: Vec<_> = good
             .map(|report| (&*report.object, &*report.value))
@@ -164,6 +177,7 @@ impl<S: Scenario> ObjectService<S> {
             items,
             warnings,
             speakers,
+            refused_agent,
         })
     }
 }

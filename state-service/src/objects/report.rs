@@ -239,7 +239,7 @@ mod tests {
 
     use super::*;
 
-    fn origin(login: Option<&str>) -> ReportOrigin<'_> {
+    fn origin(login: Option<&Login>) -> ReportOrigin<'_> {
         ReportOrigin {
             object: Some("shop"),
             login,
@@ -251,11 +251,15 @@ mod tests {
 
     #[test]
     fn a_report_gets_only_what_it_lacks() {
-        let completed = |fields: Value, login| {
+        let completed = |fields: Value, login: Option<&str>| {
             let Value::Object(mut fields) = fields else {
                 panic!("no object: {fields}")
             };
-            complete(&mut fields, &origin(login));
+            let login = login.map(|name| Login {
+                name: name.to_owned(),
+                agents: Vec::new(),
+            });
+            complete(&mut fields, &origin(login.as_ref()));
             Value::from(fields)
         };
         let all =

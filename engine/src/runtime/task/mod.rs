@@ -393,6 +393,12 @@ impl<P: Processor> Task<P> {
         Ok(())
     }
 
+    /// See [`SourcePositions::inherit`].
+    pub(crate) fn after_crash_of(mut self, crashed: &Self) -> Self {
+        self.positions.inherit(&crashed.positions);
+        self
+    }
+
     pub(crate) fn positions(&self) -> &SourcePositions {
         &self.positions
     }

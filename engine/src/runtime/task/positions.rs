@@ -236,6 +236,12 @@ impl SourcePositions {
         self.saved_commands[1] = self.saved_commands[0];
     }
 
+    /// For test drivers, which store no bookmarks: takes over what `crashed` has committed about commands.
+    pub(super) fn inherit(&mut self, crashed: &Self) {
+        self.commands = crashed.saved_commands[1];
+        self.saved_commands = [self.commands; 2];
+    }
+
     /// Discards everything that is not committed.
     pub(super) fn abandon(&mut self) {
         self.added.clear();

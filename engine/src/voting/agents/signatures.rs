@@ -4,10 +4,13 @@
 //! A copy of a report is harmless while the object has that report or a newer one. So only commands, and reports about deleted
 //! objects, need a guard.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::{Duration, Instant},
+};
 
 use common::kafka::signature::{Signature, SigningKey};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -22,6 +25,9 @@ pub const DETAIL_PREFIX: &str = "signature: ";
 const MAX_DISORDER_MS: i64 = 60_000;
 /// Maximum number of commands, and of deleted objects, that a partition remembers.
 const MAX_REMEMBERED: usize = 4_096;
+/// Refusals are logged at most this often, and with at most so many bytes.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_LOGGED_BYTES: usize = 300;
 
 /// The keys that are valid at the moment.
 #[derive(Debug, Default)]
@@ -37,7 +43,18 @@ pub type Keyring = RwLock<SigningKeys>;
 
 #[cold]
 fn refuse(why: impl std::fmt::Display) -> Rejected {
+    static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
     metrics::counter!(SIGNATURE_FAILURES).increment(1);
+    let mut logged = LOGGED.lock();
+    if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        *logged = Some(Instant::now());
+        let why = why.to_string();
+        let why = &why[..why.floor_char_boundary(MAX_LOGGED_BYTES)];
+        tracing::warn!(
+            why,
+            "a record was refused for its signature; the dead letters have all such records"
+        );
+    }
     Rejected::new(Reason::Refused, format!("{DETAIL_PREFIX}{why}"))
 }
 

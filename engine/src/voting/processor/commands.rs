@@ -295,7 +295,7 @@ impl<S: Scenario> Target<'_, S> {
             expires_at_ms: command.expires_at_ms,
         };
         let object = entry.get_mut_or(Object::default);
-        self.update.extra_calm_ms = object.withdraw(agent_id, withdrawal).then_some(0);
+        self.update.has_excluded_trouble = object.withdraw(agent_id, withdrawal);
         self.update.finish(object, Cause::Override, None);
         Ok(())
     }

@@ -3,7 +3,8 @@
 use common::{
     avro::put::Put as _,
     schema::{
-        Acknowledgement, Basis, Cause, Event, FirstReport, Incident, Severity, Taken, Verdict,
+        Acknowledgement, Basis, Cause, Event, FirstReport, Incident, Phase, Severity, Taken,
+        Verdict,
         incident::{IncidentInput, MAX_LISTED, shortened},
     },
 };
@@ -75,6 +76,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             let voted = object.vote(&self.processor.scenario, self.now_ms);
             matches!(voted, Decision::Verdict(verdict) if is_alarm(verdict))
         };
+        let was_alarm = || (object.incident.as_ref()).is_some_and(|i| i.phase == Phase::Alarm);
         Some(match (verdict, current.basis) {
             (Some(verdict), _) if is_alarm(verdict) => {
                 IncidentInput::Alarm(verdict.name(), verdict.severity())
@@ -85,6 +87,8 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 IncidentInput::Normal
             }
             (Some(_), _) => IncidentInput::NormalByExpiry,
+            // The operator has ended the alarm, so the missing votes are no sign of an attack.
+            (None, _) if self.has_excluded_trouble && was_alarm() => IncidentInput::Normal,
             (None, Basis::Tie) => IncidentInput::Tied,
             (None, _) if self.has_last_trouble_ended(object) => IncidentInput::Normal,
             (None, _) => IncidentInput::Silent,

@@ -27,6 +27,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     /// Set if trouble has reached the end that its agent announced, or an operator has excluded it: how much longer than usual
     /// the incident waits for it to come back, in ms.
     pub(crate) extra_calm_ms: Option<i64>,
+    /// Has a mute or a withdrawal just removed a vote for trouble?
+    pub(crate) has_excluded_trouble: bool,
     /// Has a new outage begun, although the verdict may be the same?
     pub(crate) is_new_outage: bool,
     timers: &'a mut Timers,
@@ -49,6 +51,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             begins_incidents: context.layout >= INCIDENT_LAYOUT,
             command: None,
             extra_calm_ms: None,
+            has_excluded_trouble: false,
             is_new_outage: false,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,
@@ -105,9 +108,8 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         if object.may_exclude(mutes) {
             let applied = object.apply_exclusions(mutes, scenario.freshness_ms(), now_ms);
             first_expiry_ms = first_expiry_ms.into_iter().chain(applied.next_ms).min();
-            self.extra_calm_ms = self
-                .extra_calm_ms
-                .max(applied.has_removed_trouble.then_some(0));
+            self.has_excluded_trouble |= applied.has_removed_trouble;
+            self.extra_calm_ms = (self.extra_calm_ms).max(self.has_excluded_trouble.then_some(0));
             is_by_mute = applied.has_changed && cause == Cause::Expiry;
         }
         if self.has_last_trouble_ended(object) {

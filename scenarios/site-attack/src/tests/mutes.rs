@@ -104,19 +104,27 @@ fn a_mute_that_was_not_committed_is_gone() {
 }
 
 #[test]
-fn an_incident_ends_with_its_last_vote_even_without_a_quorum() {
-    let mut driver = driver(majority::Rules::default());
-    for agent in ["a", "b"] {
-        driver.report(SITE, &report(agent, UnderAttack, T0, 1));
+fn an_incident_ends_with_the_alarm_even_without_a_quorum_or_with_a_tie() {
+    for (is_mute, others) in [(true, &[][..]), (false, &[]), (true, &["c"])] {
+        let mut driver = driver(majority::Rules::default());
+        for agent in ["a", "b"] {
+            driver.report(SITE, &report(agent, UnderAttack, T0, 1));
+        }
+        for agent in others {
+            driver.report(SITE, &report(agent, Clear, T0, 1));
+        }
+        match is_mute {
+            true => driver.command(&mute("a", None, T0)),
+            false => driver.command(&withdraw("a", None, T0)),
+        }
+        assert_eq!(
+            driver.state(SITE).unwrap().incident.unwrap().phase,
+            Phase::Calm
+        );
+        driver.report(SITE, &report("b", UnderAttack, T0, 2));
+        driver.advance_to(T0 + 600_000);
+        assert_eq!(driver.state(SITE).unwrap().incident, None);
     }
-    let mut phase_after = |agent| {
-        driver.command(&mute(agent, None, T0));
-        driver.state(SITE).unwrap().incident.unwrap().phase
-    };
-    assert_eq!(
-        ["a", "b"].map(&mut phase_after),
-        [Phase::AgentsSilent, Phase::Calm]
-    );
 }
 
 #[test]

@@ -256,6 +256,47 @@ fn checks_are_stored_in_front_of_the_other_parts() {
     }
 }
 
+/// The row of an object with a muted agent and a withdrawn vote, in layout 8.
+const WITH_EXCLUSIONS: &[u8] = b"\x08\x1a\x01\x01a\x01\x01b\x01\x03ann\x00\x80\xa0\xab\xfe\xf9b\x00\x80\xa0\
+    \xab\xfe\xf9b\x02\x05\x01\xd0\xac\xac\xfe\xf9b\x01\x00\x01\x00\x02\x01\x80\xa0\xab\xfe\xf9b\x08\x00\x00\x00\x00\
+    \x00h\xe5\xcf\x8b\x01\x00\x00\x03%\x0c\x04\x80\xa0\xab\xfe\xf9b\x01\x00\x00\x00\x00\x0b\x06\x80\xa0\xab\xfe\xf9b\
+    \x00\x02\x01\x00\x0b\x08\x80\xa0\xab\xfe\xf9b\x00\x02\x01\x00\x17\x00\x00\x00\x00\x01 shop.example.com\x02\x02\
+    \x06\x00\x16\x00\x01\x0c\x00h\xe5\xcf\x8b\x01\x01a\x00\x80\xa0\xab\xfe\xf9b\x02\x00\x00\x00\x06\x00\x16\x00\x01\
+    \x0c\x00h\xe5\xcf\x8b\x01\x01b\x00\x80\xa0\xab\xfe\xf9b\x02\x00\x00\x00";
+/// The row of its partition, which holds the mute.
+const PARTITION: &[u8] =
+    b"\x01\x08agents-0\x80\xa0\xab\xfe\xf9b\x01\x01a\x01\x03ann\x00\x80\xa0\xab\
+    \xfe\xf9b\x01\xd0\xac\xac\xfe\xf9b\x00\x00\x00\x00";
+
+#[test]
+fn mutes_and_withdrawals_are_stored() {
+    let mut driver = driver(majority::Rules::default());
+    for agent in ["a", "b"] {
+        driver.report(SITE, &report(agent, Clear, T0, 1));
+    }
+    driver.command(&mutes::mute("a", Some(T0 + 9_000), T0));
+    driver.command(&mutes::withdraw("b", None, T0));
+    let scenario = SiteAttack::new(majority::Rules::default());
+    let written = [
+        row(&driver.value(SITE).unwrap()),
+        driver.store().get(b"p").unwrap().unwrap().to_vec(),
+    ];
+    assert_eq!(
+        written.map(|row| row.escape_ascii().to_string()),
+        [WITH_EXCLUSIONS, PARTITION].map(|row| row.escape_ascii().to_string())
+    );
+    assert_eq!(
+        view::state_with_why(&scenario, SITE, WITH_EXCLUSIONS, T0),
+        Ok(driver.state(SITE))
+    );
+    for cut in 0..WITH_EXCLUSIONS.len() {
+        assert!(
+            StoredObject::decode(&WITH_EXCLUSIONS[..cut]).is_err(),
+            "cut at {cut}"
+        );
+    }
+}
+
 #[test]
 fn an_alarm_from_before_the_upgrade_gets_its_incident() {
     let mut driver = driver(majority::Rules::default());
@@ -294,6 +335,7 @@ mod fuzz {
         WITH_HISTORY,
         WITH_INCIDENT,
         WITH_CHECKS,
+        WITH_EXCLUSIONS,
     ];
 
     proptest! {

@@ -149,7 +149,7 @@ impl Topic {
     }
 
     /// The version of the state, its verdict, and the honest votes.
-    fn outcome(&mut self) -> Option<impl PartialEq + std::fmt::Debug + use<>> {
+    fn outcome(&mut self) -> Option<impl PartialEq + Debug + use<>> {
         self.driver.commit();
         self.driver.advance_to(self.driver.now_ms());
         let mut state = self.driver.state(SITE)?;
@@ -164,6 +164,8 @@ fn a_stolen_key_changes_no_verdict_and_applies_no_command() {
     // Instances sign even while signatures are not required, and these records can be copied later.
     topic.vote(UnderAttack);
     (0..10).for_each(|_| topic.operate(&mut random));
+    topic.vote(UnderAttack);
+    topic.driver.dead_letters();
     require_signatures(&mut topic.driver);
     for round in 0..200 {
         topic.operate(&mut random);

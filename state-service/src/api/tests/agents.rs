@@ -121,6 +121,12 @@ async fn any_message_is_a_sign_of_life_but_a_refused_one() {
         ("POST /v1/hooks/uptime-kuma?agent=kuma", test.clone(), 202),
         ("POST /v1/hooks/uptimekuma?agent=lost", test.clone(), 404),
         ("POST /v1/hooks/uptime-kuma?agent_id=secret", test, 400),
+        ("POST /v1/reports", json!([{"agent_id": "many"}]), 422),
+        (
+            "POST /v1/objects/shop/reports",
+            json!({"agent_id": "one"}),
+            422,
+        ),
     ] {
         assert_eq!(app.call(line, body).await.status, status, "{line}");
     }
@@ -133,6 +139,9 @@ async fn any_message_is_a_sign_of_life_but_a_refused_one() {
         refusal["status"] == 404 && refusal["reason"].as_str().unwrap().contains("choose from"),
         "{refusal}"
     );
+    for id in ["many", "one"] {
+        assert_eq!(agent(&all, id)["last_refusal"]["status"], 422, "{id}");
+    }
     assert_eq!(column(&all["unknown_senders"], "status"), json!([400]));
     assert!(!all.to_string().contains("secret"), "{all}");
 }
@@ -156,10 +165,8 @@ async fn a_login_speaks_for_its_agents_and_other_senders_are_one_vote() {
             .bearer_auth("read")
     };
 
-    assert_eq!(
-        post("report", &["berlin"]).await.body["warnings"],
-        json!([])
-    );
+    let unlisted = post("report", &["berlin"]).await.body.to_string();
+    assert!(unlisted.contains("list them under"), "{unlisted}");
     assert_eq!(post("old-token", &["berlin"]).await.status, 401);
     let all = send(get("/v1/agents")).await.body;
     assert_eq!(all["unknown_senders"][0]["status"], 401);

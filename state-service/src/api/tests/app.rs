@@ -143,7 +143,7 @@ impl TestApp {
         let (ended, owner) = (Shutdown::new(), Arc::clone(&instances[OWNER]));
         let end = ended.clone();
         let worker = Some(thread::spawn(move || {
-            work(&parts(&config, &activities[OWNER]), &store, &owner, &end)
+            work(&parts(&config, &activities[OWNER]), &store, &owner, &end);
         }));
         Self {
             urls,

@@ -64,7 +64,7 @@ async fn a_silent_agent_is_mailed_once_and_so_is_its_return() -> Result<()> {
             failed = reporting => failed?,
             mails = catcher.wait_for_count(3, TIMEOUT) => mails?,
         };
-        let subjects = Vec::from_iter(mails.iter().map(|mail| mail.subject()));
+        let subjects = Vec::from_iter(mails.iter().map(test_servers::mail::Message::subject));
         ensure!(
             subjects[1].starts_with("UNDER ATTACK shop.example") && !subjects[1].contains("AGENT"),
             "{subjects:?}"

@@ -180,6 +180,12 @@ async fn only_signed_records_count_and_keys_change_without_a_restart() -> Result
             let answer = request.bearer_auth(TOKEN).send().await?;
             ensure!(answer.status() == 200, "{}", answer.text().await?);
         }
+        ensure!(
+            !service
+                .log()
+                .lines_with("refused for its signature")
+                .is_empty()
+        );
         ensure!(service.log().lines_with("is trusted like").is_empty());
         let (code, said) = app.command("state-service", &["verify"]).await?;
         ensure!(code == Some(0), "{said}");

@@ -51,6 +51,11 @@ impl MuteTimeline {
             .map_or(&self.first, |(_, mutes)| mutes)
     }
 
+    /// Can a mute have begun or ended at all?
+    pub(super) fn is_used(&self) -> bool {
+        self.first.len() > 0 || !self.changes.is_empty()
+    }
+
     pub(super) fn has(&self, input: &InputRecord) -> bool {
         let found = self
             .changes

@@ -319,11 +319,8 @@ impl<'a, S: Scenario> Search<'a, S> {
                             for event in timer.into_iter().chain(input.map(Some)) {
                                 let (after, effect) = self.step(&ready, event, at_ms)?;
                                 if let EventOutput::State(computed) = effect {
-                                    let fields = compare::differences(
-                                        state,
-                                        &self.machine.read(&computed)?,
-                                        self.partition.since_ms,
-                                    );
+                                    let fields =
+                                        self.differences(state, &computed, event.is_none())?;
                                     followed.note(fields, || after.with_incident_of::<S>(state))?;
                                 }
                             }
@@ -344,6 +341,28 @@ impl<'a, S: Scenario> Search<'a, S> {
             }
         }
         Ok(followed)
+    }
+
+    /// How `published` differs from the state that a record, or the timer, has `computed`.
+    fn differences(
+        &self,
+        published: &State,
+        computed: &[u8],
+        is_by_timer: bool,
+    ) -> Result<Vec<String>, Failure> {
+        let mut computed = self.machine.read(computed)?;
+        // A mute can reach an object together with an expiry, and either can then be the cause.
+        if is_by_timer
+            && self.mutes.is_used()
+            && matches!(published.cause, Cause::Override | Cause::Expiry)
+        {
+            computed.cause = published.cause;
+        }
+        Ok(compare::differences(
+            published,
+            &computed,
+            self.partition.since_ms,
+        ))
     }
 
     /// The nodes after the object was deleted by `input`, or was forgotten by `at_ms`.
