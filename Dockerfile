@@ -17,8 +17,7 @@ FROM rust:1.95-bookworm AS libraries
 ARG PROFILE=first-look
 WORKDIR /src
 COPY --from=skeleton /src .
-# Only what setup.sh needs, so that a change to another script does not compile RocksDB and all dependencies again.
-COPY scripts/setup.sh scripts/fetch.sh scripts/downloads.txt scripts/rocksdb.rs scripts/build-rocksdb.sh scripts/
+COPY scripts scripts
 # Downloaded libraries stay in this folder, also in the final images.
 ENV SHARED_STATE_CACHE=/opt/shared-state
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
