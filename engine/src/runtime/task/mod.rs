@@ -26,7 +26,7 @@ use crate::{
     runtime::{
         kafka::headers::Headers,
         store::{
-            self, OBJECT, Store, StoreError,
+            self, Store, StoreError,
             digest::{self, Digest},
             keys::PROCESSOR,
             memory::MemoryPool,
@@ -39,6 +39,7 @@ use crate::{
             objects::Objects,
             positions::SourcePositions,
             processor::{Context, Event, Failure, Processor, Reason, Record, Rejected, Value as _},
+            revisit::RevisitScan,
             timers::Timers,
         },
     },
@@ -51,12 +52,11 @@ pub mod lookup;
 pub mod objects;
 pub(crate) mod positions;
 pub mod processor;
+mod revisit;
 pub mod timers;
 
 /// Maximum number of timers fired in one call, so that records are not delayed when many objects expire together.
 const TIMERS_AT_ONCE: usize = 250;
-/// Maximum number of rows that one call reads to find values for [`Event::Revisit`].
-const ROWS_AT_ONCE: usize = 500;
 
 /// Settings that all tasks of an instance share.
 #[derive(Debug, Clone)]
@@ -147,8 +147,8 @@ pub struct Task<P: Processor> {
     committed_offset: i64,
     staged: Option<Arc<TaskEpoch>>,
     digests: Digests,
-    /// The next row to offer to [`Processor::needs_revisit`]; `None` if all were offered.
-    next_revisit: Option<Vec<u8>>,
+    /// `None` if all rows were offered to [`Processor::needs_revisit`].
+    revisit: Option<RevisitScan>,
     /// Does the revisit begin again when the closed epoch is committed? Only then does the store have all earlier values.
     revisits_after_commit: bool,
     signature: Option<Signature>,
@@ -211,7 +211,7 @@ impl<P: Processor> Task<P> {
         load_row(&mut processor, &store)?;
         Ok(Self {
             partition,
-            next_revisit: processor.revisits().then(|| vec![OBJECT]),
+            revisit: RevisitScan::at_start(&processor),
             revisits_after_commit: false,
             signature: None,
             load_error: None,
@@ -581,24 +581,16 @@ impl<P: Processor> Task<P> {
         if due.len() < TIMERS_AT_ONCE {
             self.revisit_some()?;
         }
-        Ok(self.timers.is_due(now_ms) || self.next_revisit.is_some())
+        Ok(self.timers.is_due(now_ms) || self.revisit.is_some())
     }
 
     /// Offers the next rows to the processor; see [`Processor::revisits`].
     fn revisit_some(&mut self) -> Result<(), Failure> {
-        let Some(from) = self.next_revisit.take() else {
+        let Some(scan) = self.revisit.take() else {
             return Ok(());
         };
-        let (mut keys, mut rows) = (Vec::new(), 0);
-        self.store.scan(&from, |key, row| {
-            rows += 1;
-            if rows > ROWS_AT_ONCE {
-                self.next_revisit = Some(key.to_vec());
-            } else if self.processor.needs_revisit(row, self.now_ms) {
-                keys.push(key[1..].to_vec());
-            }
-            rows <= ROWS_AT_ONCE
-        })?;
+        let keys;
+        (keys, self.revisit) = scan.step(&self.store, &self.processor, self.now_ms)?;
         keys.iter()
             .try_for_each(|key| self.process_without_record(Event::Revisit { key }))
     }
@@ -686,7 +678,7 @@ impl<P: Processor> Task<P> {
         }
         self.positions.committed();
         if std::mem::take(&mut self.revisits_after_commit) {
-            self.next_revisit = Some(vec![OBJECT]);
+            self.revisit = Some(RevisitScan::urgent_first());
         }
         self.digests.committed = epoch.digest;
         let before = std::mem::replace(&mut self.last_outputs, Arc::clone(&epoch.outputs));
@@ -712,7 +704,7 @@ impl<P: Processor> Task<P> {
         self.digests.since_last = None;
         self.revisits_after_commit = false;
         self.load_error = load_row(&mut self.processor, &self.store).err();
-        self.next_revisit = self.processor.revisits().then(|| vec![OBJECT]);
+        self.revisit = RevisitScan::at_start(&self.processor);
     }
 
     fn stage(&mut self, epoch: Option<Arc<TaskEpoch>>) {

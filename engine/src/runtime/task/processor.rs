@@ -74,6 +74,12 @@ pub trait Processor: Send + 'static {
         false
     }
 
+    /// After the commit of a [`ProcessorRow`], must this row be revisited before the others?
+    #[doc(hidden)]
+    fn is_urgent(&self, _row: &[u8]) -> bool {
+        false
+    }
+
     /// Does the processor look at the signatures of records? Reading a header takes time.
     #[doc(hidden)]
     fn needs_signatures(&self) -> bool {

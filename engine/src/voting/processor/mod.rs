@@ -11,7 +11,7 @@ use common::{
 
 use super::{
     agents::{activity::AgentActivity, signatures::Keyring},
-    object::Object,
+    object::{Object, has_incident},
     processor::late::LateReports,
     scenario::general::Scenario,
 };
@@ -375,6 +375,10 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     fn needs_revisit(&self, row: &[u8], now_ms: i64) -> bool {
         self.watches_idle_objects() && self.is_neglected(row, now_ms)
             || self.partition.is_ahead_of::<S>(row, now_ms)
+    }
+
+    fn is_urgent(&self, row: &[u8]) -> bool {
+        has_incident(row)
     }
 
     fn needs_signatures(&self) -> bool {

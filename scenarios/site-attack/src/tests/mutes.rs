@@ -82,6 +82,26 @@ fn stored_votes_stop_counting_at_once_and_count_again_afterwards() {
 }
 
 #[test]
+fn a_mute_reaches_alarms_first_and_then_all_other_objects() {
+    let mut driver = false_alarm();
+    // More objects than one step of the scan reads. Their keys come before that of the alarm.
+    let calm = Vec::from_iter((0..1_200).map(|number| format!("{number}.example.com")));
+    for site in &calm {
+        for agent in ["a", "noisy"] {
+            let mut clear = report(agent, Clear, T0, 1);
+            clear.object_id.clone_from(site);
+            driver.report(site, &clear);
+        }
+    }
+    driver.transitions();
+    driver.command(&mute("noisy", None, T0));
+    driver.commit();
+    let changed = driver.transitions();
+    assert_eq!(changed[0].0, SITE);
+    assert_eq!(changed.len(), 1 + calm.len());
+}
+
+#[test]
 fn the_next_owner_completes_a_mute() {
     let mut driver = false_alarm();
     driver.hold_timers(true);
