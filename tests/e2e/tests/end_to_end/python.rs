@@ -181,12 +181,21 @@ async fn the_service_accepts_the_signatures_of_python_and_agent_sim() -> Result<
         let service = app.state_service("a", &flags)?;
         service.ready().await?;
 
-        run(Command::new(python)
-            .arg(example().join("agent.py"))
-            .args(["--application", app.id(), "report", SITE, "CLEAR"])
-            .env("SIGNING_KEY_FILE", format!("{folder}/python-probe.key"))
-            .env("KAFKA_BOOTSTRAP", app.bootstrap())
-            .env("SCHEMA_REGISTRY_URL", app.registry_url()))?;
+        let report_with = |key_file: &str| {
+            run(Command::new(&python)
+                .arg(example().join("agent.py"))
+                .args(["--application", app.id(), "report", SITE, "CLEAR"])
+                .env("SIGNING_KEY_FILE", format!("{folder}/{key_file}"))
+                .env("KAFKA_BOOTSTRAP", app.bootstrap())
+                .env("SCHEMA_REGISTRY_URL", app.registry_url()))
+        };
+        write("short.key", "too short\n")?;
+        let refusal = report_with("short.key").err().context("a short key")?;
+        ensure!(
+            refusal.to_string().contains("at least 16 characters"),
+            "{refusal}"
+        );
+        report_with("python-probe.key")?;
         for line in [
             format!(
                 "report {SITE} CLEAR --agent by-hand --check waf --signing-key-file by-hand.key"
