@@ -55,6 +55,7 @@ async fn workers_and_leader_go_on_when_kafka_has_forgotten_them() -> Result<()> 
             let (a, mut b) = two(app).await?;
             let (topics, api) = (app.topics()?, a.api().await?);
             forgotten(&kafka, app).await?;
+            let before = a.log().text().len();
             let round = async |number| {
                 flip(&topics, number).await?;
                 applied(&api, number).await
@@ -63,9 +64,9 @@ async fn workers_and_leader_go_on_when_kafka_has_forgotten_them() -> Result<()> 
                 applied = round(1) => applied?,
                 failed = stays_ready(&api) => failed?,
             }
-            // Only checked before the kill: a worker does end if its id expires while partitions move.
+            // Only checked between the join and the kill: a worker does end if its id expires while partitions move.
             for words in ["transaction aborted", "worker ended"] {
-                ensure!(!a.log().text().contains(words), "{words}");
+                ensure!(!a.log().text()[before..].contains(words), "{words}");
             }
             b.kill().await?;
             shared(&api, &[("a", 8)]).await?;

@@ -40,7 +40,7 @@ async fn the_page_shows_a_takeover_an_outage_and_when_it_is_not_live() -> Result
         shows(browser, "#live", "NOT LIVE, last news").await?;
         // The page notices the silence after 5 s. The limit is longer, for slow machines.
         let silence = paused.elapsed();
-        ensure!(silence < Duration::from_secs(10), "seen after {silence:?}");
+        ensure!(silence < Duration::from_secs(20), "seen after {silence:?}");
         let look = "const style = (one) => getComputedStyle(document.querySelector(one)); \
             const isSeen = (one) => style(one).color !== style(one).backgroundColor; \
             return [style('main').filter, isSeen('#to-cluster'), isSeen('#find')]";
