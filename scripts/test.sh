@@ -172,7 +172,9 @@ stage "lints of JavaScript, Python and shell" scripts/lint/run.sh
 stage "the modules of the page" node --test state-service/tests/page/*.test.js
 stage "the workspace without its code" try_skeleton
 stage "lints and build" cargo build --locked --workspace --all-targets
-stage "unit, property and golden tests" cargo test --locked --workspace --lib --bins "${without_servers[@]}"
+# Many of these tests wait for a server or a timeout, so one thread for each core would leave the cores idle half of the time.
+threads=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN)))}
+stage "unit, property and golden tests" env RUST_TEST_THREADS="$threads" cargo test --locked --workspace --lib --bins "${without_servers[@]}"
 stage "Prometheus and Alertmanager for some tests" install_monitors
 if [ "$all" != all ]; then
   stage "a test for each promise, on real servers" test_promises
