@@ -57,9 +57,9 @@ impl TimerChanges {
         }
     }
 
-    /// The sorted timers from `from_ms` on; `true` if set, `false` if cancelled.
-    pub(super) fn sorted(&self, from_ms: i64) -> impl Iterator<Item = ((i64, &[u8]), bool)> {
-        let timers = self.sorted.range((from_ms, Vec::new())..);
+    /// The sorted timers from `from` on; `true` if set, `false` if cancelled.
+    pub(super) fn sorted(&self, from: Timer) -> impl Iterator<Item = ((i64, &[u8]), bool)> {
+        let timers = self.sorted.range(from..);
         timers.map(|((due_ms, key), armed)| ((*due_ms, &key[..]), *armed))
     }
 
@@ -114,10 +114,10 @@ mod tests {
                 prop_assert!(changes.unsorted_ms() > ms);
                 let due = map.iter().take_while(|((due_ms, _), _)| *due_ms <= ms);
                 let due = due.map(|((due_ms, key), armed)| ((*due_ms, &key[..]), *armed));
-                let sorted = changes.sorted(0).take_while(|((due_ms, _), _)| *due_ms <= ms);
+                let sorted = changes.sorted((0, vec![])).take_while(|((due_ms, _), _)| *due_ms <= ms);
                 prop_assert!(sorted.eq(due));
                 let next = map.keys().find(|(due_ms, _)| *due_ms > ms).map(|(due_ms, _)| *due_ms);
-                let sorted = changes.sorted(ms + 1).next().map_or(i64::MAX, |((due_ms, _), _)| due_ms);
+                let sorted = changes.sorted((ms + 1, vec![])).next().map_or(i64::MAX, |((due_ms, _), _)| due_ms);
                 prop_assert!(sorted.min(changes.unsorted_ms()) <= next.unwrap_or(i64::MAX));
             }
             let rows = changes.close_epoch();

@@ -43,6 +43,9 @@ pub struct Timers {
     changes: TimerChanges,
     /// No timer is due before this time.
     next_due_ms: i64,
+    /// No timer at `next_due_ms` has a key before this one. Without it, each search would read the deleted rows of all
+    /// timers that were taken in the same millisecond.
+    next_key: Vec<u8>,
 }
 
 impl Timers {
@@ -53,6 +56,7 @@ impl Timers {
             staged: None,
             changes: TimerChanges::default(),
             next_due_ms: i64::MIN,
+            next_key: Vec::new(),
         }
     }
 
@@ -61,8 +65,19 @@ impl Timers {
     /// restored.
     pub fn set(&mut self, key: &[u8], due_ms: i64) {
         let due_ms = sortable(due_ms);
-        self.next_due_ms = self.next_due_ms.min(due_ms);
+        self.search_from(due_ms, key);
         self.changes.put(due_ms, key, true);
+    }
+
+    /// Lets the next search begin no later than at this timer.
+    #[inline]
+    fn search_from(&mut self, due_ms: i64, key: &[u8]) {
+        if due_ms < self.next_due_ms {
+            self.next_due_ms = due_ms;
+            self.next_key.clear();
+        } else if due_ms == self.next_due_ms && key < &self.next_key[..] {
+            key.clone_into(&mut self.next_key);
+        }
     }
 
     /// Cancels the timer that was set for exactly this key and time.
@@ -82,14 +97,14 @@ impl Timers {
             return Ok(Vec::new());
         }
         self.changes.sort_until(now_ms);
-        let (mut due, next_ms) = self.next_due(now_ms, limit)?;
-        self.next_due_ms = next_ms;
+        let (mut due, next) = self.next_due(now_ms, limit)?;
+        (self.next_due_ms, self.next_key) = next;
         let range = due.iter().position(|(_, key)| KeyRange::of(key).is_some());
         // Timers after a range must wait, because timers of the range's objects may be due earlier.
         let behind = due.split_off(range.unwrap_or(due.len()));
         let mut left = limit;
         for (due_ms, key) in &behind {
-            self.next_due_ms = self.next_due_ms.min(*due_ms);
+            self.search_from(*due_ms, key);
             if let Some(range) = KeyRange::of(key).filter(|_| left > 0) {
                 self.cancel(key, *due_ms);
                 left -= self.expand_range(range, *due_ms, left)?;
@@ -145,26 +160,26 @@ impl Timers {
         Ok(looked_at)
     }
 
-    /// The first `limit` due timers, earliest first, and a time before which no other timer is due.
-    fn next_due(&self, now_ms: i64, limit: usize) -> Result<(Vec<Timer>, i64), StoreError> {
-        // All earlier timers were taken. Starting at this time skips their deleted rows.
+    /// The first `limit` due timers, earliest first, and the position before which there is no other timer.
+    fn next_due(&self, now_ms: i64, limit: usize) -> Result<(Vec<Timer>, Timer), StoreError> {
+        // All earlier timers were taken. Starting here skips their deleted rows.
         let from_ms = self.next_due_ms.max(0);
-        let from = row_key(from_ms, &[]);
+        let from = row_key(from_ms, &self.next_key);
         // Changes in memory take precedence over the store, and the current epoch over the one being committed.
         let staged = self.staged.iter();
         let staged = staged.flat_map(|epoch| epoch.timers.from(&from));
         let staged = staged.filter_map(|(row, value)| Some((parse(row)?, value.is_some())));
-        let changes = self.changes.sorted(from_ms);
+        let changes = self.changes.sorted((from_ms, self.next_key.clone()));
         let known = changes.merge_join_by(staged, |(a, _), (b, _)| a.cmp(b));
         let known = known.map(|either| either.reduce(|newer, _| newer));
         let mut known = known.peekable();
-        let (mut due, mut next_ms) = (Vec::new(), self.changes.unsorted_ms());
+        let (mut due, mut next) = (Vec::new(), (self.changes.unsorted_ms(), Vec::new()));
         // Returns `false` when `due` is complete.
         let mut take = |(due_ms, key): (i64, &[u8]), armed: bool| {
             let goes_on = due_ms <= now_ms && due.len() < limit;
-            if !goes_on {
-                next_ms = next_ms.min(due_ms);
-            } else if armed {
+            if !goes_on && due_ms < next.0 {
+                next = (due_ms, key.to_vec());
+            } else if goes_on && armed {
                 due.push((due_ms, key.to_vec()));
             }
             goes_on
@@ -183,7 +198,7 @@ impl Timers {
         if goes_on {
             known.all(|(timer, armed)| take(timer, armed));
         }
-        Ok((due, next_ms))
+        Ok((due, next))
     }
 
     /// Returns the changed index rows of the epoch, sorted.
@@ -198,7 +213,7 @@ impl Timers {
     pub(crate) fn abandon(&mut self) {
         self.staged = None;
         self.changes = TimerChanges::default();
-        self.next_due_ms = i64::MIN;
+        (self.next_due_ms, self.next_key) = (i64::MIN, Vec::new());
     }
 }
 

@@ -75,6 +75,20 @@ fn all_due_timers_are_taken_in_several_calls() {
     assert_eq!(taken, keys);
 }
 
+/// A search that began with the first timer of the millisecond would make a mass expiry quadratic.
+#[test]
+fn a_search_goes_on_behind_the_taken_timers_unless_one_is_set_before_them() {
+    let rows = [b"b", b"c", b"d", b"e"].map(|key| armed(50, key));
+    let mut timers = committed(&rows);
+    let take = |timers: &mut Timers| timers.take_due(ms(50), 1).unwrap().remove(0).1;
+    assert_eq!([take(&mut timers), take(&mut timers)], [b"b", b"c"]);
+    // Only a search from the beginning would find this row.
+    timers.store.apply_rows(&[armed(50, b"a")], 2).unwrap();
+    assert_eq!(take(&mut timers), b"d");
+    timers.set(b"b", ms(50));
+    assert_eq!([take(&mut timers), take(&mut timers)], [b"b", b"e"]);
+}
+
 /// If a stale timer changes nothing, its epoch stays open. The timer must still not fire a second time.
 #[test]
 fn a_taken_timer_is_not_taken_again_in_the_same_epoch() {
