@@ -138,7 +138,9 @@ async fn any_instance(cast: &Cast, narrator: &mut Narrator) -> Result<()> {
     let owner = async {
         let (a, b) = (apis[0].cluster().await?, apis[1].cluster().await?);
         let owner = a.owner_of(SHOP).map(str::to_owned);
-        ensure!(a.tasks == b.tasks, "a: {a:?}, b: {b:?}");
+        // The lag of the standbys changes between the two requests.
+        let owners = [&a, &b].map(|one| Vec::from_iter(one.tasks.iter().map(|task| &task.owner)));
+        ensure!(owners[0] == owners[1], "a: {a:?}, b: {b:?}");
         Ok((a.partition_of(SHOP), owner))
     };
     let what = "both know who owns what";
