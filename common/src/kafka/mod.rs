@@ -12,6 +12,7 @@ pub mod permissions;
 pub mod reader;
 mod reconnect;
 pub mod record;
+mod repeats;
 pub mod signature;
 pub mod token;
 pub mod topics;
@@ -151,7 +152,11 @@ impl ClientContext for KafkaContext {
             | RDKafkaLogLevel::Alert
             | RDKafkaLogLevel::Critical
             | RDKafkaLogLevel::Error
-            | RDKafkaLogLevel::Warning => tracing::warn!(facility, "librdkafka: {message}"),
+            | RDKafkaLogLevel::Warning
+                if repeats::is_new(message) =>
+            {
+                tracing::warn!(facility, "librdkafka: {message}");
+            }
             _ => tracing::debug!(facility, "librdkafka: {message}"),
         }
     }
@@ -204,6 +209,9 @@ impl FromStr for Setting {
         if RESERVED.contains(&key) {
             return Err(format!("{given} belongs to the service and cannot be set"));
         }
+        // A secret in a variable often has the line end of the file from which it was made.
+        let is_secret = key.ends_with("password") || key.ends_with("secret");
+        let value = value.trim_end_matches(|c| is_secret && matches!(c, '\r' | '\n'));
         // Creating a configuration makes librdkafka check the name and the value.
         let known = ClientConfig::new().set(key, value).create_native_config();
         known.map_err(|error| match error {

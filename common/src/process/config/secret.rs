@@ -38,16 +38,22 @@ pub fn without_login(mut url: Url) -> Url {
     url
 }
 
-/// Returns the secret `given`. If there is none, reads it from `file`, without the line end.
+/// Returns the secret `given`, or else the one in `file`. Both lose their line end, because a variable is often filled from a file.
 ///
 /// # Errors
 /// The file cannot be read.
 pub fn read(given: Option<&Secret>, file: Option<&Path>) -> anyhow::Result<Option<Secret>> {
-    if let Some(given) = given {
-        return Ok(Some(given.clone()));
-    }
-    let Some(file) = file else { return Ok(None) };
-    let text = crate::process::text::read(file)
-        .with_context(|| format!("cannot read the secret in {}", file.display()))?;
+    let text = match (given, file) {
+        (Some(given), _) => given.0.clone(),
+        (None, Some(file)) => crate::process::text::read(file)
+            .with_context(|| format!("cannot read the secret in {}", file.display()))?,
+        (None, None) => return Ok(None),
+    };
     Ok(Some(Secret(text.trim_end_matches(['\r', '\n']).to_owned())))
+}
+
+#[test]
+fn a_given_secret_loses_its_line_end() {
+    let read = read(Some(&Secret(" s3cret \r\n".to_owned())), None).unwrap();
+    assert_eq!(read.unwrap().expose(), " s3cret ");
 }
