@@ -90,6 +90,21 @@ install_postfix() { # for one of the end-to-end tests; needs Debian and root
   echo "Postfix cannot be installed here. The test about it will fail."
 }
 
+install_receivers() { # for the tests with Dovecot and ntfy; needs Debian and root, and micromamba unless ntfy is installed
+  PATH=$PATH:$target/ntfy/bin
+  command -v ntfy >/dev/null || micromamba create -y -q -p "$target/ntfy" -c conda-forge ntfy ||
+    echo "ntfy cannot be installed here. The test with it will fail."
+  if [ -x /usr/lib/dovecot/submission ]; then return; fi
+  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
+    # Debian would start a server that listens on all addresses. The test starts its own.
+    mkdir -p /etc/systemd/system
+    for unit in dovecot.service dovecot.socket; do ln -sf /dev/null "/etc/systemd/system/$unit"; done
+    apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
+      dovecot-submissiond >/dev/null && return
+  fi
+  echo "Dovecot cannot be installed here. The test with it will fail."
+}
+
 install_monitors() { # for the tests with real monitors; needs Debian and root
   local program missing=()
   for program in prometheus prometheus-alertmanager prometheus-blackbox-exporter; do
@@ -189,6 +204,7 @@ stage "doc tests" cargo test --locked --workspace --doc
 stage "a new scenario" try_new_scenario
 stage "the test servers' own tests" cargo test --locked --workspace "${of_servers[@]}"
 stage "Postfix for a test" install_postfix
+stage "Dovecot and ntfy for two tests" install_receivers
 stage "Chromium for some tests" install_chromium
 stage "Python requests and Java for a test" install_clients
 stage "Caddy and nginx for a test" unpack_proxies

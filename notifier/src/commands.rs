@@ -23,7 +23,9 @@ use crate::{
     delivery::{Dispatcher, SendResult, dead_letters::MAIL_REFUSED},
     leader::journal::read_to_end,
     policy::{notice::Notice, recipient::Delivery},
-    routing::{Level, Receiver, routes::Routes, transition::TransitionPattern},
+    routing::{
+        Level, Receiver, contact::ContactPoint, routes::Routes, transition::TransitionPattern,
+    },
 };
 use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
 
@@ -131,13 +133,13 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
     config.routes.take_if(|_| has_to);
     let (dispatcher, routes) = (Dispatcher::new(&config)?, routes_of(&config)?);
     let mut has_failed = false;
-    for (address, to) in routes.everyone() {
-        let notice = Notice::test(&address, &routes, now_ms());
-        let answer = dispatcher.send_test(&to, &notice).await?;
+    for to in routes.contacts() {
+        let notice = Notice::test(&to.address, &routes, now_ms());
+        let answer = dispatcher.send_test(to, &notice).await?;
         output::say(format!("{to}: {answer}"));
         has_failed |= match answer.delivery {
             Delivery::Accepted => false,
-            Delivery::Unconfirmed if notice.template.is_some() => false,
+            Delivery::Unconfirmed if notice.template.is_some() => answer.is_general,
             Delivery::Unconfirmed => {
                 output::complain(
                     "Teams answers like this, and needs template = \"teams\" in a route",
@@ -193,10 +195,10 @@ async fn refused(args: RefusedArgs) -> Result<ExitCode> {
 
 /// Sends refused messages again, and prints the answers.
 async fn resend(args: RefusedArgs) -> Result<ExitCode> {
-    let dispatcher = Dispatcher::new(&args.settings)?;
+    let (dispatcher, routes) = (Dispatcher::new(&args.settings)?, args.settings.routes()?);
     let mut has_failed = false;
     for (place, letter) in read_refused(&args).await? {
-        let sent = send_again(&dispatcher, letter).await;
+        let sent = send_again(&dispatcher, &routes, letter).await;
         has_failed |= !(sent.iter()).any(|(_, answer)| answer.is_accepted());
         output::say(match sent {
             Ok((to, answer)) => format!("{place}  {to}: {answer}"),
@@ -229,14 +231,25 @@ async fn read_refused(args: &RefusedArgs) -> Result<Vec<(String, DeadLetter)>> {
     Ok(found)
 }
 
-async fn send_again(dispatcher: &Dispatcher, letter: DeadLetter) -> Result<(Receiver, SendResult)> {
+/// Returns the name of the recipient, and its answer.
+async fn send_again(
+    dispatcher: &Dispatcher,
+    routes: &Routes,
+    letter: DeadLetter,
+) -> Result<(String, SendResult)> {
     // A dead letter of the first release contains a state instead of a message.
     let message = letter.value.filter(|_| letter.partition < 0);
     let message = message.context("this dead letter has no message")?;
     let to = String::from_utf8(letter.key.unwrap_or_default())?;
-    let to: Receiver = to.parse().map_err(|why: String| anyhow!(why))?;
-    let answer = dispatcher.send_again(&to, &message).await;
-    Ok((to, answer))
+    // The key is a mail address, or the whole URL of a webhook if release 0.3 or an older one has written it.
+    if let Ok(receiver) = to.parse::<Receiver>() {
+        let to = ContactPoint::new(receiver, &[]);
+        return Ok((to.to_string(), dispatcher.send_again(&to, &message).await));
+    }
+    let to = routes.contact(&to);
+    let to = to.context("neither --to nor --routes has the webhook of this message")?;
+    let notice = serde_json::from_slice::<Notice>(&message)?.with_secrets_of(to);
+    Ok((to.to_string(), dispatcher.send(to, &notice).await.answer))
 }
 
 #[cfg(test)]

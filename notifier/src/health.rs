@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -26,7 +29,11 @@ use tokio::net::TcpListener;
 
 use crate::{
     metrics,
-    routing::routes::{Route, RoutesWatch},
+    routing::{
+        Address,
+        contact::{ContactPoint, RecipientKind},
+        routes::{Route, Routes, RoutesWatch},
+    },
 };
 
 /// A dependency that must work so that notices can be sent, with its position and its name on `/readyz`.
@@ -40,14 +47,12 @@ impl Component {
     pub(crate) const STATES: Self = Self(1, "states topic");
     /// Works if the mail server has accepted the last login or mail.
     pub(crate) const SMTP: Self = Self(2, "smtp");
-    /// Works if the last webhook or Alertmanager has accepted its message.
-    pub(crate) const WEBHOOKS: Self = Self(3, "webhooks");
     /// Works if the registry has answered the last request.
-    pub(crate) const REGISTRY: Self = Self(4, "schema registry");
+    pub(crate) const REGISTRY: Self = Self(3, "schema registry");
     /// Works if no record waits to be written there.
-    pub(crate) const DEAD_LETTERS: Self = Self(5, "dead letters");
+    pub(crate) const DEAD_LETTERS: Self = Self(4, "dead letters");
     /// Works if the file had no mistake when it was last read.
-    pub(crate) const ROUTES: Self = Self(6, "routes file");
+    pub(crate) const ROUTES: Self = Self(5, "routes file");
 }
 
 /// What the active notifier works on.
@@ -80,6 +85,10 @@ pub(crate) struct NoticeBacklog {
 pub(crate) struct Health {
     /// Why parts do not work, and when that was last noticed.
     parts: Arc<Mutex<BTreeMap<Component, (String, Instant)>>>,
+    /// The same for each webhook and Alertmanager that has not accepted its last message.
+    webhooks: Arc<Mutex<BTreeMap<Address, (String, Instant)>>>,
+    /// Have Kafka and the mail server both worked at some time since the start?
+    was_ready: Arc<AtomicBool>,
     /// `problems` is empty in this copy. [`Self::notices`] fills it from `parts`.
     notices: Arc<Mutex<NoticeBacklog>>,
 }
@@ -94,7 +103,32 @@ impl Health {
 
     /// Records that `part` works.
     pub(crate) fn set_ok(&self, part: Component) {
-        self.parts.lock().remove(&part);
+        let mut parts = self.parts.lock();
+        parts.remove(&part);
+        if !parts.contains_key(&Component::KAFKA) && !parts.contains_key(&Component::SMTP) {
+            self.was_ready.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Records the `problem` of the last message to `to`, or that it had none. All mails share one server.
+    pub(crate) fn set_contact(&self, to: &ContactPoint, problem: Option<&str>) {
+        match (to.kind, problem) {
+            (RecipientKind::Person, None) => self.set_ok(Component::SMTP),
+            (RecipientKind::Person, Some(why)) => self.set_failed(Component::SMTP, &why),
+            (_, None) => drop(self.webhooks.lock().remove(&to.address)),
+            (_, Some(why)) => {
+                let problem = (format!("webhooks: {to}: {why}"), Instant::now());
+                self.webhooks.lock().insert(to.address.clone(), problem);
+            }
+        }
+    }
+
+    /// Removes the problems of webhooks that `routes` no longer have, and those that are [outdated](Self::is_outdated).
+    pub(crate) fn forget_webhooks(&self, routes: &Routes, pause: Duration) {
+        let is_active = self.notices.lock().is_active;
+        self.webhooks.lock().retain(|to, (_, at)| {
+            is_active && at.elapsed() <= pause && routes.contact(to).is_some()
+        });
     }
 
     /// Records that `part` does not work. `/readyz` then shows `why`.
@@ -117,8 +151,9 @@ impl Health {
 
     /// A line for each part that does not work.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let parts = self.parts.lock();
-        parts.values().map(|(line, _)| line.clone()).collect()
+        let (parts, webhooks) = (self.parts.lock(), self.webhooks.lock());
+        let all = parts.values().chain(webhooks.values());
+        all.map(|(line, _)| line.clone()).collect()
     }
 
     /// Shows the load of this notifier in `/v1/notices` and the metrics; `None` if another notifier is the active one.
@@ -188,9 +223,20 @@ async fn advice(
     Json(json!({"routes": Vec::from_iter(routes.borrow().of_object(&about.object).map(show))}))
 }
 
-async fn ready(State(health): State<Health>) -> (StatusCode, String) {
+#[derive(Default, Deserialize)]
+struct ReadyQuery {
+    /// Is it enough that the settings have worked once? A rollout must stop at a wrong setting, but not at an outage.
+    #[serde(default)]
+    once: bool,
+}
+
+async fn ready(
+    State(health): State<Health>,
+    Query(query): Query<ReadyQuery>,
+) -> (StatusCode, String) {
+    let is_enough = query.once && health.was_ready.load(Ordering::Relaxed);
     match health.problems().join("\n") {
-        lines if lines.is_empty() => (StatusCode::OK, "ready\n".to_owned()),
+        lines if lines.is_empty() || is_enough => (StatusCode::OK, "ready\n".to_owned()),
         lines => (StatusCode::SERVICE_UNAVAILABLE, lines + "\n"),
     }
 }

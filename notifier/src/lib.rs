@@ -52,7 +52,7 @@ use delivery::{
 };
 use health::{Component, Health};
 use routing::{
-    RecipientKind,
+    contact::RecipientKind,
     routes::{Routes, RoutesWatch},
 };
 
@@ -181,7 +181,8 @@ async fn start(
 /// the maximum backoff between two attempts to send a notice.
 async fn check_servers(mut routes: RoutesWatch, shared: Arc<SendContext>, longest: Duration) {
     let health = &shared.health;
-    let is_outdated = |part| health.is_outdated(part, longest + MAX_ATTEMPT_DURATION);
+    let pause = longest + MAX_ATTEMPT_DURATION;
+    let is_outdated = |part| health.is_outdated(part, pause);
     // A server can accept logins and still refuse mails. Skip the test login then, because its success would remove the
     // problem from `/readyz`.
     let is_due =
@@ -191,14 +192,12 @@ async fn check_servers(mut routes: RoutesWatch, shared: Arc<SendContext>, longes
     loop {
         if routes.has_changed().unwrap_or(false) {
             checked = None;
-            // The problem may concern a webhook that the new routes have removed. Otherwise, the next attempt reports
-            // it again.
-            health.set_ok(Component::WEBHOOKS);
         }
-        let everyone = routes.borrow_and_update().everyone();
-        if !everyone
-            .keys()
-            .any(|to| RecipientKind::of(to) == RecipientKind::Person)
+        let current = routes.borrow_and_update().clone();
+        health.forget_webhooks(&current, pause);
+        if !current
+            .contacts()
+            .any(|to| to.kind == RecipientKind::Person)
         {
             health.set_ok(Component::SMTP);
         } else if checked.is_none_or(is_due) || is_outdated(Component::SMTP) {
@@ -213,10 +212,8 @@ async fn check_servers(mut routes: RoutesWatch, shared: Arc<SendContext>, longes
                 }
             }
         }
-        for part in [Component::WEBHOOKS, Component::DEAD_LETTERS] {
-            if is_outdated(part) {
-                health.set_ok(part);
-            }
+        if is_outdated(Component::DEAD_LETTERS) {
+            health.set_ok(Component::DEAD_LETTERS);
         }
         sleep(longest.min(Duration::from_secs(10))).await;
     }

@@ -10,6 +10,7 @@ fn main() -> anyhow::Result<ExitCode> {
     if let Some(ended) = notifier::commands::run(std::env::args_os().collect()) {
         return ended;
     }
+    shutdown::survive_hang_ups();
     let config: notifier::Config = config::parse();
     logging::init(&config.telemetry);
     shutdown::run(async |shutdown| {

@@ -35,8 +35,8 @@ impl Config {
             all.push(Route::everything("--to", self.to.clone()));
         }
         let (routes, mut errors) = (Routes::new(all), Vec::new());
-        for (address, to) in routes.everyone() {
-            if let Err(why) = templates::check(self, &Notice::test(&address, &routes, 0)) {
+        for to in routes.contacts() {
+            if let Err(why) = templates::check(self, &Notice::test(&to.address, &routes, 0)) {
                 errors.push(format!("--routes: the template of the {to}: {why:#}"));
             }
         }
@@ -60,7 +60,7 @@ impl Config {
         }
         let is_local = |mailbox: &Mailbox| mailbox.email.domain() == "localhost";
         let is_far = |to: &Receiver| matches!(to, Receiver::Mail(to) if !is_local(to));
-        if is_local(&self.from) && routes.everyone().values().any(is_far) {
+        if is_local(&self.from) && routes.contacts().any(|to| is_far(&to.receiver)) {
             let from = &self.from.email;
             warnings.push(format!(
                 "other machines may drop mails from {from}: set --from"

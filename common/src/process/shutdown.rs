@@ -3,10 +3,12 @@
 use std::{
     io::Write as _,
     process::ExitCode,
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
 use anyhow::Context as _;
+use signal_hook::consts::SIGHUP;
 use tokio::runtime::Runtime;
 
 use crate::process::output;
@@ -60,6 +62,14 @@ pub fn on_hang_up() -> std::io::Result<impl Future<Output = ()>> {
         }
         hang_ups.recv().await;
     })
+}
+
+/// Keeps SIGHUP from ending a service while it reads its settings, before [`on_signal`]. `systemctl reload` sends it.
+#[doc(hidden)]
+pub fn survive_hang_ups() {
+    // If this fails, so does `on_signal`, which says why.
+    let flag = Arc::new(AtomicBool::new(false));
+    drop(signal_hook::flag::register(SIGHUP, flag));
 }
 
 /// Was the program started with `nohup`? Always `false` on systems other than Linux.

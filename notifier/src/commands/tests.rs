@@ -64,9 +64,9 @@ async fn each_recipient_gets_a_test_mail() {
     let config: Config = parse_from(args.map(Into::into).into());
     let (dispatcher, routes) = (Dispatcher::new(&config).unwrap(), config.routes().unwrap());
     let mut answers = Vec::new();
-    for to in routes.everyone().into_values() {
+    for to in routes.contacts() {
         let answer = dispatcher
-            .send_test(&to, &Notice::test(&to.address(), &routes, 0))
+            .send_test(to, &Notice::test(&to.address, &routes, 0))
             .await
             .unwrap();
         answers.push(format!("{to}: {answer}"));

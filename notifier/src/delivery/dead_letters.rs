@@ -65,7 +65,7 @@ impl DeadLetters {
     }
 
     /// Writes a message that a server has refused for good. The key is the recipient's address, and the value is the
-    /// message. A message has no source record. So the dead letter names its own topic as the source, and partition and
+    /// mail, or the notice to a webhook. A message has no source record. So the dead letter names its own topic as the source, and partition and
     /// offset are -1.
     pub(crate) async fn write_message(
         &self,

@@ -4,17 +4,21 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use itertools::Itertools as _;
-use reqwest::{Certificate, Response, StatusCode, redirect::Policy};
+use reqwest::{Certificate, Response, header::RETRY_AFTER, redirect::Policy};
 use serde_json::Value;
 use tokio::sync::OnceCell;
-use url::{Position, Url};
+use url::{Host, Url};
 
-use super::{Attempt, SendResult, alerts, authorities, templates, view::one_line};
+use super::{Attempt, SendResult, alerts, authorities, templates};
 use crate::{
     config::Config,
     policy::{notice::Notice, recipient::Delivery},
-    routing::HttpEndpoint,
+    routing::{HttpEndpoint, contact::ContactPoint},
 };
+
+mod answer;
+
+use answer::HttpAnswer;
 
 /// Time for an answer. If a receiver takes longer, it gets the message again.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
@@ -22,16 +26,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pauses in seconds before one of several requests is sent again. Together they outlast a limit of requests per minute.
 const BACKOFF_SECONDS: [u64; 6] = [1, 2, 4, 8, 16, 32];
-/// The reading of an answer ends after this number of bytes.
-const READ_BYTES: usize = 2_000;
-/// A part of a URL with this length can be a secret.
-const SECRET_BYTES: usize = 8;
+/// The reading of an answer ends after this number of bytes. ntfy repeats the whole message in its answer.
+const READ_BYTES: usize = 32 << 10;
 
-/// Sends notices by HTTP. The HTTP client is created for the first request.
+/// Sends notices by HTTP.
 pub(super) struct WebhookClient {
     config: Config,
     authorities: Vec<Certificate>,
-    client: OnceCell<reqwest::Client>,
+    /// The clients for other machines and for this one. Each is created for its first request.
+    clients: [OnceCell<reqwest::Client>; 2],
 }
 
 impl WebhookClient {
@@ -43,76 +46,88 @@ impl WebhookClient {
                 .iter()
                 .map(|der| Certificate::from_der(der))
                 .try_collect()?,
-            client: OnceCell::new(),
+            clients: Default::default(),
         })
     }
 
-    /// Sends `notice`. The returned message has only the requests that were refused.
-    pub(super) async fn send(&self, to: &HttpEndpoint, notice: &Notice) -> Attempt {
+    /// Sends `notice` to `endpoint`, which is that of `to`. The returned message is the notice as JSON, because the
+    /// requests can contain secrets.
+    pub(super) async fn send(
+        &self,
+        to: &ContactPoint,
+        endpoint: &HttpEndpoint,
+        notice: &Notice,
+    ) -> Attempt {
         let bodies = match &notice.template {
             Some(text) => templates::requests(&self.config, text, notice).context("the template"),
-            None => Ok(vec![alerts::encode(&self.config, to, notice)]),
+            None => Ok(vec![alerts::encode(&self.config, endpoint, notice)]),
         };
-        let (answer, message) = self.send_all(to, bodies).await;
         Attempt {
-            answer,
-            message,
+            answer: self.send_all(to, endpoint, bodies).await,
+            message: serde_json::to_vec(notice).unwrap_or_default(),
             title: format!("{} objects", notice.covers.len()),
         }
     }
 
-    /// Sends one request after another, and divides those that are too large for the receiver. Returns the worst answer,
-    /// and the bodies that were refused.
+    /// Sends one request after another, and divides those that are too large for the receiver. Returns the worst answer.
     pub(super) async fn send_all(
         &self,
-        to: &HttpEndpoint,
+        to: &ContactPoint,
+        endpoint: &HttpEndpoint,
         bodies: Result<Vec<Value>>,
-    ) -> (SendResult, Vec<u8>) {
+    ) -> SendResult {
         let mut bodies = match bodies {
             Ok(bodies) => Vec::from_iter(bodies.into_iter().rev()),
-            // An operator can repair the template, and the next notice then has the new one.
-            Err(why) => {
-                return (
-                    SendResult::failed(Delivery::Retry, format!("{why:#}")),
-                    vec![],
-                );
-            }
+            // An operator can repair the template, and the next attempt then has the new one.
+            Err(why) => return SendResult::failed(Delivery::Retry, format!("{why:#}")),
         };
         let (mut is_divided, mut pauses) = (bodies.len() > 1, BACKOFF_SECONDS.iter());
-        let (mut refused, mut result) = (Vec::new(), answer(200, ""));
+        let (mut accepted, mut rejected) = (None, None);
         while let Some(body) = bodies.pop() {
-            let answer = self.attempt(to, &body).await;
-            // Retry this request here. A retry of the whole notice would repeat the requests that were already
-            // accepted.
-            let is_delayed = answer.delivery == Delivery::Retry && is_divided;
+            let answer = self.attempt(to, endpoint, &body).await;
             if let Some(halves) = (answer.code == 413).then(|| halves(&body)).flatten() {
                 bodies.extend(halves.into_iter().rev());
                 is_divided = true;
-            } else if is_delayed && let Some(pause) = pauses.next() {
-                tokio::time::sleep(Duration::from_secs(*pause)).await;
+            } else if answer.is_accepted() {
+                (accepted, pauses) = (Some(answer), BACKOFF_SECONDS.iter());
+            } else if answer.delivery == Delivery::Rejected {
+                rejected = Some(answer);
+            } else if let (Delivery::Retry, true, Some(seconds)) =
+                (answer.delivery, is_divided, pauses.next())
+            {
+                // Retry this request here. A retry of the whole notice would repeat the requests that were already
+                // accepted.
+                let pause = Duration::from_secs(*seconds);
+                tokio::time::sleep(pause.max(answer.retry_after.unwrap_or_default())).await;
                 bodies.push(body);
             } else {
-                match answer.delivery {
-                    Delivery::Accepted | Delivery::Unconfirmed => pauses = BACKOFF_SECONDS.iter(),
-                    Delivery::Refused => refused.extend(format!("{body}\n").bytes()),
-                    Delivery::Retry | Delivery::Unknown => bodies.clear(),
-                }
-                if !answer.is_accepted() || refused.is_empty() {
-                    result = answer;
-                }
+                return answer;
             }
         }
-        (result, refused)
+        match (accepted, rejected) {
+            // The receiver works, so it has rejected the content, and a retry would only repeat the other requests.
+            (Some(_), Some(answer)) => SendResult {
+                delivery: Delivery::Refused,
+                ..answer
+            },
+            (Some(answer), None) | (None, Some(answer)) => answer,
+            (None, None) => SendResult::failed(Delivery::Retry, "there is no request".to_owned()),
+        }
     }
 
-    async fn attempt(&self, to: &HttpEndpoint, body: &Value) -> SendResult {
-        let (HttpEndpoint::Webhook(mut url) | HttpEndpoint::Alertmanager(mut url)) = to.clone();
-        if matches!(to, HttpEndpoint::Alertmanager(_)) {
+    async fn attempt(
+        &self,
+        to: &ContactPoint,
+        endpoint: &HttpEndpoint,
+        body: &Value,
+    ) -> SendResult {
+        let mut url = endpoint.url().clone();
+        if matches!(endpoint, HttpEndpoint::Alertmanager(_)) {
             let path = format!("{}/api/v2/alerts", url.path().trim_end_matches('/'));
             url.set_path(&path);
         }
         let error = match self.post(&url, body).await {
-            Ok(reply) => return answer(reply.status().as_u16(), &text_of(reply, &url).await),
+            Ok(reply) => return read(reply, &url).await.judge(to),
             // The URL can contain a secret.
             Err(error) => error.without_url(),
         };
@@ -127,20 +142,33 @@ impl WebhookClient {
     }
 
     async fn post(&self, url: &Url, body: &Value) -> reqwest::Result<Response> {
+        let is_local = is_loopback(url);
         let make = || async {
             // After other redirects than 307 and 308, the client would send a GET request without the body.
             let redirect = Policy::custom(|attempt| match attempt.status().as_u16() {
                 307 | 308 => Policy::default().redirect(attempt),
                 _ => attempt.stop(),
             });
-            let client = reqwest::Client::builder().redirect(redirect);
+            // After a redirect, the header `Referer` would give the URL away.
+            let client = reqwest::Client::builder().redirect(redirect).referer(false);
+            // A proxy cannot reach this machine's loopback address.
+            let client = if is_local { client.no_proxy() } else { client };
             let client = client
                 .timeout(REQUEST_TIMEOUT)
                 .connect_timeout(CONNECT_TIMEOUT);
             client.tls_certs_merge(self.authorities.clone()).build()
         };
-        let client = self.client.get_or_try_init(make).await?;
-        client.post(url.clone()).json(body).send().await
+        let client = self.clients[usize::from(is_local)].get_or_try_init(make);
+        client.await?.post(url.clone()).json(body).send().await
+    }
+}
+
+fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        None => false,
     }
 }
 
@@ -154,43 +182,21 @@ fn halves(body: &Value) -> Option<[Value; 2]> {
     Some([first, second])
 }
 
-/// The beginning of an answer from `url`, as one line. Servers repeat the URL, so its long parts are hidden.
-async fn text_of(mut reply: Response, url: &Url) -> String {
+/// Reads the beginning of the answer to a request for `url`.
+async fn read(mut reply: Response, url: &Url) -> HttpAnswer {
     let mut bytes = Vec::new();
     while bytes.len() < READ_BYTES
         && let Ok(Ok(Some(chunk))) = tokio::time::timeout(CONNECT_TIMEOUT, reply.chunk()).await
     {
         bytes.extend(chunk);
     }
-    let mut text = String::from_utf8_lossy(&bytes).into_owned();
-    let parts = url[Position::BeforePath..].split(['/', '?', '&', '#', '=']);
-    for secret in parts.filter(|part| part.len() >= SECRET_BYTES) {
-        text = text.replace(secret, "***");
-    }
-    one_line(&text.split_whitespace().join(" "))
-}
-
-/// What a status with this text means. Only a refusal of the content is final, because an operator can repair the cause of
-/// other errors.
-fn answer(code: u16, text: &str) -> SendResult {
-    let (delivery, text) = match (code, text) {
-        // Teams answers this before it has looked at the message.
-        (202, "") => (
-            Delivery::Unconfirmed,
-            "not confirmed, the server may still drop it",
-        ),
-        (200..=299, _) => (Delivery::Accepted, text),
-        (400 | 413 | 415 | 422, _) => (Delivery::Refused, text),
-        _ => (Delivery::Retry, text),
-    };
-    let status = StatusCode::from_u16(code).unwrap_or_default();
-    let colon = if text.is_empty() { "" } else { ": " };
-    SendResult {
-        delivery,
-        detail: format!("{status}{colon}{text}"),
-        // A receiver that refuses a message often refuses all, because the URL is not that of a webhook.
-        is_general: !status.is_success(),
-        code,
+    let retry_after = reply.headers().get(RETRY_AFTER);
+    let retry_after = retry_after.and_then(|value| value.to_str().ok());
+    HttpAnswer {
+        status: reply.status(),
+        body: String::from_utf8_lossy(&bytes).into_owned(),
+        was_redirected: (reply.url().origin(), reply.url().path()) != (url.origin(), url.path()),
+        retry_after: retry_after.and_then(|v| answer::retry_after(v, jiff::Timestamp::now())),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Turns notices into mails and HTTP requests and sends them. Accepted messages are archived, and refused ones become
 //! dead letters.
 
-use std::{fmt, path::Path};
+use std::{fmt, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -19,7 +19,7 @@ mod view;
 use crate::{
     config::Config,
     policy::{notice::Notice, recipient::Delivery},
-    routing::Receiver,
+    routing::{Receiver, contact::ContactPoint},
 };
 
 /// The result of an attempt.
@@ -33,6 +33,8 @@ pub(crate) struct SendResult {
     pub is_general: bool,
     /// The code of the server's reply; 0 if there was none.
     pub code: u16,
+    /// The pause that the server has asked for.
+    pub retry_after: Option<Duration>,
 }
 
 impl SendResult {
@@ -43,6 +45,7 @@ impl SendResult {
             detail,
             is_general: delivery != Delivery::Refused,
             code: 0,
+            retry_after: None,
         }
     }
 
@@ -63,7 +66,7 @@ impl fmt::Display for SendResult {
 pub(crate) struct Attempt {
     /// The answer of the server.
     pub answer: SendResult,
-    /// The message, as it was sent.
+    /// The message, for a dead letter.
     pub message: Vec<u8>,
     /// Title of the message, for logs.
     pub title: String,
@@ -77,7 +80,7 @@ pub(crate) struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// A courier with these settings. It does not connect yet.
+    /// A dispatcher with these settings. It does not connect yet.
     pub(crate) fn new(config: &Config) -> Result<Self> {
         Ok(Self {
             mails: mailer::Mailer::new(config)?,
@@ -86,34 +89,32 @@ impl Dispatcher {
     }
 
     /// Tries once to send `notice`.
-    pub(crate) async fn send(&self, to: &Receiver, notice: &Notice) -> Attempt {
-        match to {
+    pub(crate) async fn send(&self, to: &ContactPoint, notice: &Notice) -> Attempt {
+        match &to.receiver {
             Receiver::Mail(mailbox) => self.mails.send(mailbox, notice).await,
-            Receiver::Http(endpoint) => self.http.send(endpoint, notice).await,
+            Receiver::Http(endpoint) => self.http.send(to, endpoint, notice).await,
         }
     }
 
-    /// Sends the bytes of an earlier message.
-    pub(crate) async fn send_again(&self, to: &Receiver, message: &[u8]) -> SendResult {
-        match to {
+    /// Sends the bytes of an earlier mail, or the bodies of earlier requests.
+    pub(crate) async fn send_again(&self, to: &ContactPoint, message: &[u8]) -> SendResult {
+        match &to.receiver {
             Receiver::Mail(mailbox) => self.mails.attempt(mailbox, message).await,
             Receiver::Http(endpoint) => {
-                self.http
-                    .send_all(endpoint, templates::values(message))
-                    .await
-                    .0
+                let bodies = templates::values(message);
+                self.http.send_all(to, endpoint, bodies).await
             }
         }
     }
 
     /// Sends the test `notice`. A person gets a mail that only says that it is a test.
-    pub(crate) async fn send_test(&self, to: &Receiver, notice: &Notice) -> Result<SendResult> {
-        Ok(match to {
+    pub(crate) async fn send_test(&self, to: &ContactPoint, notice: &Notice) -> Result<SendResult> {
+        Ok(match &to.receiver {
             Receiver::Mail(mailbox) => {
                 let mail = self.mails.writer.write_test(notice, mailbox)?;
                 self.mails.attempt(mailbox, &mail.bytes).await
             }
-            Receiver::Http(endpoint) => self.http.send(endpoint, notice).await.answer,
+            Receiver::Http(_) => self.send(to, notice).await.answer,
         })
     }
 }

@@ -6,13 +6,16 @@ use ::metrics::{counter, histogram};
 use common::{now_ms, schema::IncidentMessage};
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{Attempt, Dispatcher, dead_letters::DeadLetters};
+use super::{Attempt, Dispatcher, SendResult, dead_letters::DeadLetters};
 use crate::{
     config::Timeouts,
     health::{Component, Health},
     metrics,
     policy::{notice::Notice, recipient::Delivery},
-    routing::{Address, Receiver},
+    routing::{
+        Address,
+        contact::{ContactPoint, RecipientKind},
+    },
 };
 
 /// The parts that all tasks share.
@@ -26,8 +29,16 @@ pub(crate) struct SendContext {
     pub timeouts: Timeouts,
 }
 
-/// The outcome of a notice: its recipient, when it was written in ms since 1970, and what became of it.
-pub(crate) type SendOutcome = (Address, i64, Delivery);
+/// What has become of a notice. Times are in ms since 1970.
+#[derive(Debug, Clone)]
+pub(crate) struct SendOutcome {
+    pub to: Address,
+    /// When the notice was written.
+    pub at_ms: i64,
+    pub delivery: Delivery,
+    /// The end of the pause that the server has asked for.
+    pub retry_ms: Option<i64>,
+}
 
 /// Starts a task for each notice, and collects the outcomes. Must be used in the context of a tokio runtime.
 pub(crate) struct Senders {
@@ -54,16 +65,16 @@ impl Senders {
     }
 
     /// Starts to send `notice`, unless it is already being sent. [`Self::outcome`] returns its outcome.
-    pub(crate) fn send(&mut self, to: Receiver, notice: Notice) {
-        if self.busy.insert(to.address(), notice.at_ms) == Some(notice.at_ms) {
+    pub(crate) fn send(&mut self, to: Arc<ContactPoint>, notice: Notice) {
+        if self.busy.insert(to.address.clone(), notice.at_ms) == Some(notice.at_ms) {
             return;
         }
         let (shared, archive) = (Arc::clone(&self.shared), self.archive.clone());
         self.tasks.spawn(async move {
-            let delivery = shared.send(&to, &notice).await;
+            let answer = shared.send(&to, &notice).await;
             let stories = notice.covers.into_iter().filter_map(|cover| cover.story);
             for (incident_id, news) in stories {
-                let news = match delivery {
+                let news = match answer.delivery {
                     Delivery::Accepted => news,
                     Delivery::Unconfirmed => news + " (not confirmed)",
                     _ => break,
@@ -76,14 +87,20 @@ impl Senders {
                     at_ms: now_ms(),
                 }));
             }
-            (to.address(), notice.at_ms, delivery)
+            let pause_ms = |pause: std::time::Duration| i64::try_from(pause.as_millis()).ok();
+            SendOutcome {
+                to: to.address.clone(),
+                at_ms: notice.at_ms,
+                delivery: answer.delivery,
+                retry_ms: (answer.retry_after.and_then(pause_ms)).map(|ms| now_ms() + ms),
+            }
         });
     }
 
     /// The next outcome, if there is one.
     pub(crate) fn outcome(&mut self) -> Option<SendOutcome> {
         let outcome = self.tasks.try_join_next()?.ok()?;
-        self.busy.remove(&outcome.0);
+        self.busy.remove(&outcome.to);
         self.unstored.push(outcome.clone());
         Some(outcome)
     }
@@ -98,16 +115,16 @@ impl Senders {
     pub(crate) fn abort(&mut self) {
         while self.outcome().is_some() {}
         (self.tasks, self.busy) = Default::default();
-        self.unstored.retain(|(.., delivery)| delivery.is_final());
+        self.unstored.retain(|outcome| outcome.delivery.is_final());
     }
 }
 
 impl SendContext {
     /// Sends `notice`, and reports the outcome to the log, the metrics and `/readyz`.
-    async fn send(&self, to: &Receiver, notice: &Notice) -> Delivery {
-        let (part, kind, mut permit) = match to {
-            Receiver::Mail(_) => (Component::SMTP, "mail", self.dispatcher.mails.turn().await),
-            Receiver::Http(_) => (Component::WEBHOOKS, "alert", None),
+    async fn send(&self, to: &ContactPoint, notice: &Notice) -> SendResult {
+        let (kind, mut permit) = match to.kind {
+            RecipientKind::Person => ("mail", self.dispatcher.mails.turn().await),
+            _ => ("alert", None),
         };
         let (started, slow) = (Instant::now(), self.timeouts.slow_server);
         let mut sending = std::pin::pin!(self.dispatcher.send(to, notice));
@@ -115,18 +132,15 @@ impl SendContext {
             attempt = &mut sending => attempt,
             () = tokio::time::sleep(slow) => {
                 drop(permit.take());
-                self.health.set_failed(part, &format!("no answer for {slow:?}"));
+                self.health.set_contact(to, Some(&format!("no answer for {slow:?}")));
                 sending.await
             }
         };
         // Let other mails use the connection now, because writing a dead letter takes long if Kafka does not answer.
         drop(permit);
         let Attempt { answer, title, .. } = &attempt;
-        if answer.is_general {
-            self.health.set_failed(part, answer);
-        } else {
-            self.health.set_ok(part);
-        }
+        let problem = answer.is_general.then_some(answer.detail.as_str());
+        self.health.set_contact(to, problem);
         match answer.delivery {
             Delivery::Accepted | Delivery::Unconfirmed => {
                 match answer.delivery {
@@ -136,32 +150,43 @@ impl SendContext {
                 histogram!(metrics::MAIL_SECONDS).record(started.elapsed());
                 counter!(metrics::MAILS_SENT).increment(1);
             }
-            Delivery::Refused => return self.give_up(to, &attempt).await,
-            Delivery::Retry | Delivery::Unknown => {
-                let kind = format!("{:?}", answer.delivery).to_lowercase();
+            Delivery::Refused => return self.give_up(to, attempt).await,
+            Delivery::Rejected if notice.needs_dead_letter => {
+                return self.give_up(to, attempt).await;
+            }
+            Delivery::Retry | Delivery::Rejected | Delivery::Unknown => {
+                let is_unknown = answer.delivery == Delivery::Unknown;
+                let kind = if is_unknown { "unknown" } else { "retry" };
                 tracing::warn!(recipient = %to, title, kind, "notice not accepted, trying again: {answer}");
                 counter!(metrics::MAIL_RETRIES, "kind" => kind).increment(1);
             }
         }
-        answer.delivery
+        attempt.answer
     }
 
     /// Writes a refused message to the dead letters. If that is not possible, the message must be sent again.
-    async fn give_up(&self, to: &Receiver, attempt: &Attempt) -> Delivery {
-        let Attempt { answer, title, .. } = attempt;
-        tracing::error!(recipient = %to, title, "notice refused for good, writing it to the dead letters: {answer}");
+    async fn give_up(&self, to: &ContactPoint, attempt: Attempt) -> SendResult {
+        let (mut answer, title) = (attempt.answer, attempt.title);
+        let what = match answer.delivery {
+            Delivery::Rejected => {
+                "notice rejected repeatedly; only its open alarms are tried again"
+            }
+            _ => "notice refused for good",
+        };
+        tracing::error!(recipient = %to, title, "{what}, writing it to the dead letters: {answer}");
         self.health.refused();
-        let (letters, address) = (&self.dead_letters, to.address());
-        let detail = format!("{to}: {answer}: {title}");
-        let writing = letters.write_message(&address, &attempt.message, &detail, self.timeouts);
-        if let Err(error) = writing.await {
-            let why = format!("the refused message to {to} cannot be written: {error:#}");
-            tracing::error!("{why}");
-            self.health.set_failed(Component::DEAD_LETTERS, &why);
-            return Delivery::Retry;
+        let (letters, detail) = (&self.dead_letters, format!("{to}: {answer}: {title}"));
+        let writing = letters.write_message(&to.address, &attempt.message, &detail, self.timeouts);
+        match writing.await {
+            Ok(()) => self.health.set_ok(Component::DEAD_LETTERS),
+            Err(error) => {
+                let why = format!("the refused message to {to} cannot be written: {error:#}");
+                tracing::error!("{why}");
+                self.health.set_failed(Component::DEAD_LETTERS, &why);
+                answer.delivery = Delivery::Retry;
+            }
         }
-        self.health.set_ok(Component::DEAD_LETTERS);
-        Delivery::Refused
+        answer
     }
 }
 

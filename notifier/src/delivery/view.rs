@@ -80,7 +80,8 @@ struct ObjectData {
     object_id: String,
     /// The id as people write it: `münchen.example` instead of `xn--mnchen-3ya.example`.
     name: String,
-    /// Identifies the object of this application in 36 characters, however long its id is.
+    /// Identifies the object of this application in 36 characters, however long its id is. For a pager, it identifies
+    /// the alert.
     key: String,
     /// For a webhook: the label `severity`, and the labels of the routes.
     labels: BTreeMap<String, String>,
@@ -90,6 +91,8 @@ struct ObjectData {
     colour: &'static str,
     /// Is the incident over?
     is_over: bool,
+    /// For a pager: must the alert only be acknowledged?
+    is_acknowledgement: bool,
     /// The verdict that the recipient was told last.
     known: Option<String>,
     since: String,
@@ -307,7 +310,6 @@ fn subject(notice: &Notice, groups: &[Group]) -> String {
 impl ObjectData {
     fn of(config: &Config, clock: &ZonedClock, item: &NoticeItem, now_ms: i64) -> Self {
         let state = &item.state;
-        let key = format!("{}/{}", config.application_id, state.object_id);
         let (header, votes) = votes(state);
         let unit = one_line(state.unit.as_deref().unwrap_or(PER_SECOND));
         let amount = |rate| with_unit(thousands(rate), &unit);
@@ -340,7 +342,7 @@ impl ObjectData {
         Self {
             object_id: one_line(&state.object_id),
             name: name(&state.object_id),
-            key: Uuid::new_v5(&Uuid::NAMESPACE_URL, key.as_bytes()).to_string(),
+            key: key(config, item),
             labels: item.alert.iter().flat_map(|a| a.labels.clone()).collect(),
             verdict: words(&state.verdict),
             title: one_line(&item.title()),
@@ -348,6 +350,7 @@ impl ObjectData {
             taken,
             colour: colour(item.level(), state.severity),
             is_over,
+            is_acknowledgement: item.is_acknowledgement,
             known: item.known.as_deref().map(words),
             when: match (is_over, &before) {
                 (true, _) if lasted.is_empty() => format!("at {since}"),
@@ -390,6 +393,17 @@ impl ObjectData {
             votes,
         }
     }
+}
+
+/// See [`ObjectData::key`]. Open alerts are resolved by their key, so this must not change between releases.
+fn key(config: &Config, item: &NoticeItem) -> String {
+    let object = format!("{}/{}", config.application_id, item.state.object_id);
+    let mut key = Uuid::new_v5(&Uuid::NAMESPACE_URL, object.as_bytes());
+    if let Some(alert) = item.alert.as_ref().filter(|alert| alert.since_ms.is_some()) {
+        let parts = serde_json::json!([alert.since_ms, alert.verdict, alert.labels]);
+        key = Uuid::new_v5(&key, parts.to_string().as_bytes());
+    }
+    key.to_string()
 }
 
 /// Colours with enough contrast on white and on black, for mail programs that change only the background.
@@ -572,7 +586,8 @@ fn votes(state: &State) -> (String, Vec<VoteData>) {
     (header, votes)
 }
 
-/// A text from outside as one short line. Characters that break a line or change its direction are replaced.
+/// A text from outside as one short line. Characters that break a line or change its direction are replaced. So is the
+/// beginning of an encoded word (RFC 2047), which mail programs and ntfy would decode to any characters.
 pub(super) fn one_line(text: &str) -> String {
     let harmful = |c: char| {
         c.is_control()
@@ -580,7 +595,7 @@ pub(super) fn one_line(text: &str) -> String {
     };
     let line: String = text.chars().take(MAX_TEXT_CHARS).collect();
     let dots = if line.len() < text.len() { "…" } else { "" };
-    line.replace(harmful, "\u{fffd}") + dots
+    line.replace(harmful, "\u{fffd}").replace("=?", "= ?") + dots
 }
 
 #[cfg(test)]

@@ -1,22 +1,26 @@
 use super::*;
+use crate::routing::routes::tests::contact;
 
 #[tokio::test]
 async fn says_why_it_is_not_ready() {
     let health = Health::starting();
-    let (status, text) = ready(State(health.clone())).await;
+    let (status, text) = ready(State(health.clone()), Query::default()).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(text, "kafka: not a member of the group yet\n");
     health.set_ok(Component::KAFKA);
     health.set_failed(Component::SMTP, &"connection refused");
     health.set_failed(Component::REGISTRY, &"timed out");
-    let (_, text) = ready(State(health.clone())).await;
+    let (_, text) = ready(State(health.clone()), Query::default()).await;
     assert_eq!(
         text,
         "smtp: connection refused\nschema registry: timed out\n"
     );
     health.set_ok(Component::SMTP);
     health.set_ok(Component::REGISTRY);
-    assert_eq!(ready(State(health)).await.0, StatusCode::OK);
+    assert_eq!(
+        ready(State(health), Query::default()).await.0,
+        StatusCode::OK
+    );
 }
 
 #[test]
@@ -59,4 +63,40 @@ async fn tells_the_page_what_waits_while_it_is_active() {
         (shown.is_active, shown.waiting, shown.refused),
         (false, 0, 1)
     );
+}
+
+#[tokio::test]
+async fn a_rollout_waits_until_kafka_and_the_mail_server_have_worked_once() {
+    let health = Health::starting();
+    let status = async || {
+        ready(State(health.clone()), Query(ReadyQuery { once: true }))
+            .await
+            .0
+    };
+    health.set_failed(Component::SMTP, &"535 wrong password");
+    for part in [Component::REGISTRY, Component::KAFKA, Component::SMTP] {
+        assert_eq!(status().await, StatusCode::SERVICE_UNAVAILABLE);
+        health.set_ok(part);
+    }
+    health.set_failed(Component::KAFKA, &"all brokers are down");
+    assert_eq!(status().await, StatusCode::OK);
+}
+
+#[test]
+fn each_webhook_has_its_own_health() {
+    let [pager, chat] =
+        ["pager", "chat"].map(|host| contact(&format!("webhook+http://{host}"), ""));
+    let health = Health::default();
+    health.set_load(Some(LeaderLoad::default()));
+    health.set_contact(&pager, Some("400 Bad Request"));
+    health.set_contact(&chat, None);
+    let only =
+        |to: &ContactPoint| Routes::new(vec![Route::everything("a", vec![to.receiver.clone()])]);
+    health.forget_webhooks(&only(&pager), Duration::MAX);
+    assert_eq!(
+        health.problems(),
+        ["webhooks: webhook at pager (a): 400 Bad Request"]
+    );
+    health.forget_webhooks(&only(&chat), Duration::MAX);
+    assert!(health.problems().is_empty());
 }

@@ -26,7 +26,11 @@ use rdkafka::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{config::Config, policy::JournalRow};
+use crate::{
+    config::Config,
+    policy::{JournalRow, TrackedObject, recipient::Recipient},
+    routing::Receiver,
+};
 
 /// Version of the rows that this program writes, and the newest one that it reads. Earlier releases ignore
 /// fields that they do not know, so they can take over during an upgrade.
@@ -156,12 +160,18 @@ impl Journal {
                 None => rows.remove(&key),
             };
         })?;
+        let moved = remove_urls(&mut rows)?;
         let (stored, origin) = decode_all(rows)?;
         let journal = Self {
             topic: topic.to_owned(),
             producer,
             origin,
         };
+        if !moved.is_empty() {
+            journal.producer.begin_transaction()?;
+            (moved.into_iter()).try_for_each(|(key, value)| journal.send(&key, value))?;
+            journal.commit()?;
+        }
         Ok((journal, stored))
     }
 
@@ -214,6 +224,10 @@ impl Journal {
             ..self.origin.clone()
         };
         self.send(POSITIONS, Some(encode(positions, origin)?))?;
+        self.commit()
+    }
+
+    fn commit(&self) -> Result<()> {
         let deadline = Instant::now() + 3 * REQUEST_TIMEOUT;
         loop {
             match self.producer.commit_transaction(REQUEST_TIMEOUT) {
@@ -294,6 +308,25 @@ pub(crate) fn read_to_end(
     Ok(())
 }
 
+/// Up to release 0.3, the key of a webhook's row has its URL, which can be a secret. Moves these rows to their addresses.
+/// Returns the records that do the same in the topic.
+fn remove_urls(rows: &mut HashMap<String, Vec<u8>>) -> Result<Vec<(String, Option<Vec<u8>>)>> {
+    let mut records = Vec::new();
+    for old_key in Vec::from_iter(rows.keys().cloned()) {
+        if let Some(to) = (old_key.strip_prefix(RECIPIENT)).and_then(Receiver::of_stored_url)
+            && let Some(value) = rows.remove(&old_key)
+        {
+            let key = RECIPIENT.to_owned() + &to.address();
+            // Encoding the row again drops the secrets in its notice.
+            let row: Recipient = decode(&key, &value)?.row;
+            let value = encode(&row, PositionsOrigin::default())?;
+            rows.insert(key.clone(), value.clone());
+            records.extend([(key, Some(value)), (old_key, None)]);
+        }
+    }
+    Ok(records)
+}
+
 /// The content of the journal, and what its positions refer to.
 fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, PositionsOrigin)> {
     let (mut stored, mut origin) = (JournalContent::default(), PositionsOrigin::default());
@@ -303,7 +336,11 @@ fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, Positio
             (stored.positions, origin) = (Some(positions.row), positions.origin);
             stored.bookmarks = std::mem::take(&mut origin.bookmarks).into_iter().collect();
         } else if let Some(id) = key.strip_prefix(INCIDENT) {
-            let row = decode(&key, &value)?.row;
+            let mut row: Box<TrackedObject> = decode(&key, &value)?.row;
+            // The policy writes each object again after its start.
+            for (to, _) in &mut row.told {
+                *to = Receiver::of_stored_url(to).map_or(to.clone(), |to| to.address());
+            }
             stored
                 .rows
                 .push(JournalRow::Object(id.to_owned(), Some(row)));

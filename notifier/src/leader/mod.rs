@@ -30,7 +30,7 @@ use rates::LiveRates;
 
 use crate::{
     config::Config,
-    delivery::senders::{SendContext, Senders},
+    delivery::senders::{SendContext, SendOutcome, Senders},
     health::{Component, LeaderLoad},
     policy::NotificationPolicy,
     routing::routes::RoutesWatch,
@@ -136,8 +136,8 @@ fn work(
     let mut routes = parts.routes.clone();
     let latest = routes.borrow_and_update().clone();
     let mut policy = NotificationPolicy::new(config.timing(), latest, stored.rows);
-    for (to, at_ms, delivery) in &senders.unstored {
-        policy.answered(to, *at_ms, *delivery, now_ms());
+    for outcome in &senders.unstored {
+        apply(outcome, &mut policy);
     }
     let (partitions, incidents_open) = (feed.states.partitions().len(), policy.objects());
     tracing::info!(partitions, incidents_open, "partitions assigned");
@@ -173,8 +173,8 @@ fn work(
                 );
             }
         }
-        while let Some((to, at_ms, delivery)) = senders.outcome() {
-            policy.answered(&to, at_ms, delivery, now_ms());
+        while let Some(outcome) = senders.outcome() {
+            apply(&outcome, &mut policy);
         }
         let notices = is_up_to_date.then(|| policy.due(now_ms(), |notice| rates.complete(notice)));
         let is_time = has_passed(&mut checkpointed, CHECKPOINT_INTERVAL) || is_last;
@@ -208,6 +208,13 @@ fn work(
     }
     senders.abort();
     Ok(())
+}
+
+fn apply(outcome: &SendOutcome, policy: &mut NotificationPolicy) {
+    policy.answered(&outcome.to, outcome.at_ms, outcome.delivery, now_ms());
+    if let Some(until_ms) = outcome.retry_ms {
+        policy.pause(&outcome.to, until_ms);
+    }
 }
 
 /// Returns `true` if `time` has passed since the instant `since`, and then resets that instant.

@@ -7,13 +7,17 @@
 //! | [`agents`] | Which expected agent is silent or disagrees? |
 //! | [`incident`] | What is the latest state of an object, and its incident? |
 //! | [`pending`] | What was a recipient last sent about the object, and which update does it still need? |
+//! | [`pager`] | Which event does a pager need about the object? |
 //! | [`recipient`] | When does the recipient get its next notice? |
 //! | [`notice`] | What does the notice say? |
 //!
 //! The journal stores the incidents and, like Alertmanager's notification log, what each recipient was last sent. The
 //! pending updates are not stored, but computed from these two.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use common::schema::State;
 use itertools::Itertools as _;
@@ -22,15 +26,20 @@ use serde::{Deserialize, Serialize};
 pub(crate) mod agents;
 pub(crate) mod incident;
 pub(crate) mod notice;
+mod pager;
 pub(crate) mod pending;
 pub(crate) mod recipient;
 
 use incident::{TrackedIncident, normal_state, worst};
-use notice::{AlertIdentity, Notice};
+use notice::{AlertIdentity, MAX_REJECTIONS, Notice};
 use pending::{Delay, MissedIncidents, NotificationLogEntry, NotifyReason, Pending, RecipientCase};
 use recipient::{Delivery, Recipient};
 
-use crate::routing::{Address, DELETED, Level, Receiver, RecipientKind, routes::Routes};
+use crate::routing::{
+    Address, DELETED, Level,
+    contact::{ContactPoint, RecipientKind},
+    routes::Routes,
+};
 
 /// While nothing changes, the time between two scans for notices that are due. Each scan visits all open incidents.
 const SCAN_INTERVAL_MS: i64 = 200;
@@ -54,15 +63,20 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// The times for one recipient. An Alertmanager groups and reminds by itself, so it gets all that is due at once.
-    fn of(self, to: &str) -> Self {
-        match RecipientKind::of(to) {
+    /// The pause after a failure that follows `earlier` failures in a row, without its upper limit.
+    fn backoff_ms(self, earlier: u32) -> i64 {
+        self.retry_ms.0.saturating_mul(1 << earlier.min(30))
+    }
+
+    /// The times for a kind of recipient. An Alertmanager groups and reminds by itself, so it gets all that is due at once.
+    fn of(self, kind: RecipientKind) -> Self {
+        match kind {
             RecipientKind::Alertmanager => Self {
                 keep_firing_ms: self.keep_firing_ms,
                 retry_ms: self.retry_ms,
                 ..Self::default()
             },
-            RecipientKind::Person | RecipientKind::Webhook => self,
+            _ => self,
         }
     }
 }
@@ -80,10 +94,10 @@ pub(crate) struct TrackedObject {
 
 impl TrackedObject {
     /// Takes the next state.
-    fn update(&mut self, state: State, timing: &Timing, now_ms: i64) {
+    fn update(&mut self, state: State, routes: &Routes, timing: &Timing, now_ms: i64) {
         // If a notice was due before this state, it must still be sent, even if this state ends the alarm. Compare with
         // the state's time and not with the clock, because after an outage of the notifier many states arrive at once.
-        let is_due = |m: Pending| m.is_change() && m.is_due(state.since_ms.min(now_ms));
+        let is_due = |m: Pending| m.is_transition() && m.is_due(state.since_ms.min(now_ms));
         for (_, known) in &mut self.told {
             known.is_owed |= known.pending.is_some_and(is_due);
         }
@@ -96,8 +110,15 @@ impl TrackedObject {
             &mut self.tracked,
             TrackedIncident::new(state, timing, now_ms),
         );
-        self.told.retain(|(_, known)| known.awaits_resolution());
-        for (_, known) in self.told.iter_mut().filter(|_| old.last_alarm.is_some()) {
+        let is_pager = |to: &str| routes.kind(to) == RecipientKind::Pager;
+        (self.told).retain(|(to, known)| known.awaits_resolution() || is_pager(to));
+        for (to, known) in &mut self.told {
+            if is_pager(to) {
+                known.supersede();
+                continue;
+            } else if old.last_alarm.is_none() {
+                continue;
+            }
             let earlier = known.earlier.take();
             known.verdict = None;
             known.earlier = Some(MissedIncidents {
@@ -113,14 +134,21 @@ impl TrackedObject {
     fn compare(&mut self, routes: &Routes, timing: Timing) {
         let tracked = &self.tracked;
         let mut told: HashMap<Address, NotificationLogEntry> = self.told.drain(..).collect();
-        let concerned = routes.recipients_of(&tracked.state.object_id);
+        let mut concerned = routes.recipients_of(&tracked.state.object_id);
+        // A pager whose routes no longer match the object still gets the end of its alert.
+        for (to, known) in &mut told {
+            if routes.kind(to) == RecipientKind::Pager && !concerned.contains_key(to) {
+                known.supersede();
+                concerned.insert(to.clone(), Vec::new());
+            }
+        }
         self.told.reserve_exact(concerned.len());
-        for (to, routes) in concerned {
-            let mut known = told.remove(&to).unwrap_or_default();
+        for (to, own_routes) in concerned {
+            let (mut known, kind) = (told.remove(&to).unwrap_or_default(), routes.kind(&to));
             // If an operator silences or acknowledges an incident before a recipient's first notice, that notice is
             // cancelled instead of being sent later.
             let is_acknowledged =
-                tracked.is_attended() && routes.iter().all(|route| route.after_ms > 0);
+                tracked.is_attended() && own_routes.iter().all(|route| route.after_ms > 0);
             let is_prevented =
                 !known.is_open && (is_acknowledged || tracked.state.silence.is_some());
             let is_told = known.is_open && known.verdict.as_ref() == Some(&tracked.state.verdict);
@@ -128,17 +156,20 @@ impl TrackedObject {
             if tracked.level() == Level::Alarm && !known.is_open {
                 (known.verdict, known.end_sent_ms) = (None, None);
             }
-            if RecipientKind::of(&to) != RecipientKind::Person
-                && known.is_open
-                && known.alert.is_none()
-            {
+            if kind == RecipientKind::Pager && !known.is_open {
+                // A pager is not told of an alarm that has ended before it could be reached.
+                known.is_owed &= tracked.level() == Level::Alarm || tracked.lost_alarm().is_some();
+                known.alert = None;
+            }
+            if kind != RecipientKind::Person && known.is_open && known.alert.is_none() {
                 let verdict = tracked
                     .last_alarm
                     .as_ref()
                     .unwrap_or(&tracked.state.verdict);
                 known.alert = Some(AlertIdentity::of(verdict));
             }
-            known.pending = RecipientCase::new(tracked, &known, &to, &routes, timing).pending();
+            known.pending =
+                RecipientCase::new(tracked, &known, kind, &own_routes, timing).pending();
             self.told.push((to, known));
         }
     }
@@ -215,11 +246,11 @@ impl NotificationPolicy {
 
     /// Takes new routes. New recipients are told of the open incidents, and removed ones get no more notices.
     pub(crate) fn set_routes(&mut self, routes: Routes) {
-        for to in routes.everyone().into_keys() {
-            self.recipients.entry(to).or_default();
+        for to in routes.contacts() {
+            self.recipients.entry(to.address.clone()).or_default().kind = to.kind;
         }
         for (to, recipient) in &mut self.recipients {
-            if routes.receiver(to).is_none() && recipient.sending.take().is_some() {
+            if routes.contact(to).is_none() && recipient.sending.take().is_some() {
                 *recipient = Recipient::default();
                 self.changed_recipients.insert(to.clone());
             }
@@ -237,7 +268,7 @@ impl NotificationPolicy {
             return self.insert(state, Vec::new(), now_ms);
         };
         self.changed_objects.insert(state.object_id.clone());
-        object.update(state, &self.timing, now_ms);
+        object.update(state, &self.routes, &self.timing, now_ms);
         object.compare(&self.routes, self.timing);
     }
 
@@ -306,7 +337,7 @@ impl NotificationPolicy {
         &mut self,
         now_ms: i64,
         mut complete: impl FnMut(&mut Notice),
-    ) -> Vec<(Receiver, Notice)> {
+    ) -> Vec<(Arc<ContactPoint>, Notice)> {
         match self.scanned_ms.map(|scanned_ms| now_ms - scanned_ms) {
             // Stored times can be in the future if the clock was set back, or another machine has written the journal.
             None | Some(..0) => self.limit_times(now_ms),
@@ -318,25 +349,29 @@ impl NotificationPolicy {
         let outdated = (self.recipients.iter_mut())
             .filter_map(|(to, recipient)| Some((to.clone(), recipient.give_up(now_ms)?)));
         for (to, notice) in outdated.collect_vec() {
-            self.learn(&to, notice, Delivery::Unknown);
+            self.learn(&to, &notice, Delivery::Unknown, now_ms);
         }
         let (mut all, mut notices) = (by_recipient(&self.objects), Vec::new());
         for (to, recipient) in &mut self.recipients {
-            let (own, timing) = (all.remove(to).unwrap_or_default(), self.timing.of(to));
+            let (own, timing) = (
+                all.remove(to).unwrap_or_default(),
+                self.timing.of(recipient.kind),
+            );
             let updates = own.iter().filter_map(|(_, known)| known.pending);
             if let Some(select_content) =
                 recipient.select_content(&updates.collect_vec(), timing, now_ms)
             {
                 let mut notice =
                     Notice::write(to, own, select_content, &self.routes, timing, now_ms);
-                if RecipientKind::of(to) != RecipientKind::Alertmanager {
+                if recipient.kind != RecipientKind::Alertmanager {
                     complete(&mut notice);
                 }
                 recipient.sending = Some(notice);
                 self.changed_recipients.insert(to.clone());
             }
-            let notice = recipient.attempt(now_ms);
-            notices.extend(notice.and_then(|n| Some((self.routes.receiver(to)?.clone(), n))));
+            if let (Some(notice), Some(to)) = (recipient.attempt(now_ms), self.routes.contact(to)) {
+                notices.push((Arc::clone(to), notice.with_secrets_of(to)));
+            }
         }
         notices
     }
@@ -346,16 +381,25 @@ impl NotificationPolicy {
         if let Some(recipient) = self.recipients.get_mut(to)
             && let Some((notice, end)) = recipient.answered(at_ms, delivery, &self.timing, now_ms)
         {
-            self.learn(to, notice, end);
+            self.learn(to, &notice, end, now_ms);
+        }
+    }
+
+    /// Sends nothing to a recipient before `until_ms`, as its server has asked. Call this after [`Self::answered`].
+    pub(crate) fn pause(&mut self, to: &Address, until_ms: i64) {
+        if let Some(recipient) = self.recipients.get_mut(to) {
+            recipient.pause(until_ms);
         }
     }
 
     /// Updates the notification log after the attempts to send `notice` have ended with `delivery`.
-    fn learn(&mut self, to: &Address, notice: Notice, delivery: Delivery) {
+    fn learn(&mut self, to: &Address, notice: &Notice, delivery: Delivery, now_ms: i64) {
         self.changed_recipients.insert(to.clone());
-        let mut alerts = notice.items.into_iter().map(|item| item.alert);
-        for cover in (notice.covers.into_iter()).filter(|_| delivery != Delivery::Retry) {
-            let alert = alerts.next().flatten();
+        if delivery == Delivery::Retry {
+            return;
+        }
+        let is_pager = self.routes.kind(to) == RecipientKind::Pager;
+        for (at, cover) in notice.covers.iter().enumerate() {
             let Some(object) = self.objects.get_mut(&cover.object_id) else {
                 continue;
             };
@@ -365,24 +409,24 @@ impl NotificationPolicy {
             // Another incident of the object can have begun since the notice was written.
             let started_ms = object.tracked.started_ms;
             let is_past = cover.started_ms.unwrap_or(started_ms.min(notice.at_ms)) != started_ms;
-            if delivery.is_final() {
-                let is_untold =
-                    |earlier: &MissedIncidents| is_past && (cover.is_open || earlier.count > 1);
-                known.verdict = Some(cover.verdict).filter(|_| !is_past);
-                (known.is_open, known.is_owed) = (cover.is_open, is_past);
-                known.thread.get_or_insert(notice.at_ms);
-                known.sent_ms = notice.at_ms;
-                let end_sent_ms = known.end_sent_ms.or(Some(notice.at_ms));
-                known.end_sent_ms = end_sent_ms.filter(|_| !cover.is_open);
-                known.earlier = known.earlier.take().filter(is_untold);
-                known.alert = alert.filter(|_| cover.is_open || !is_past);
-            } else {
-                (known.verdict, known.is_owed) = (None, true);
-                known.is_open |= cover.is_open;
-                known.alert = known.alert.take().or(alert);
+            let rejections = std::mem::take(&mut known.rejections);
+            known.retry_ms = 0;
+            let is_tried_again = cover.is_open || is_pager || rejections + 1 < MAX_REJECTIONS;
+            let is_certain = delivery != Delivery::Unknown;
+            match notice.items.get(at) {
+                _ if delivery == Delivery::Rejected && is_tried_again => {
+                    let pause_ms = self.timing.backoff_ms(rejections);
+                    known.retry_ms = now_ms.saturating_add(pause_ms.min(self.timing.retry_ms.1));
+                    known.rejections = rejections + 1;
+                    known.is_owed |= !is_pager && known.pending.is_some_and(|m| m.is_transition());
+                }
+                Some(item) if is_pager => {
+                    known.learn_event((cover, item), notice.at_ms, is_past, is_certain);
+                }
+                item => known.learn((cover, item), notice.at_ms, is_past, is_certain),
             }
             object.compare(&self.routes, self.timing);
-            self.changed_objects.insert(cover.object_id);
+            self.changed_objects.insert(cover.object_id.clone());
         }
     }
 
@@ -405,7 +449,9 @@ impl NotificationPolicy {
         for TrackedObject { tracked, told } in self.objects.values_mut().map(AsMut::as_mut) {
             times.extend([&mut tracked.started_ms, &mut tracked.changed_ms]);
             times.push(&mut tracked.unattended_ms);
-            times.extend(told.iter_mut().map(|(_, known)| &mut known.sent_ms));
+            for (_, known) in told {
+                times.extend([&mut known.sent_ms, &mut known.retry_ms]);
+            }
         }
         times.retain(|ms| **ms > now_ms);
         if !times.is_empty() {
@@ -434,7 +480,7 @@ impl NotificationPolicy {
         &self,
         object_id: &str,
         now_ms: i64,
-    ) -> impl Iterator<Item = (&Receiver, NotifyReason, impl FnOnce() -> Option<Delay>)> {
+    ) -> impl Iterator<Item = (&ContactPoint, NotifyReason, impl FnOnce() -> Option<Delay>)> {
         let told = self.objects.get(object_id).into_iter();
         told.flat_map(|o| &o.told).filter_map(move |(to, known)| {
             let pending = known.pending.filter(Pending::is_change)?;
@@ -445,10 +491,15 @@ impl NotificationPolicy {
                 Ok(_) => {
                     let own = by_recipient(&self.objects).remove(to)?;
                     let updates = own.iter().filter_map(|(_, known)| known.pending);
-                    self.recipients[to].wait(&updates.collect_vec(), self.timing.of(to), now_ms)
+                    let recipient = &self.recipients[to];
+                    recipient.wait(
+                        &updates.collect_vec(),
+                        self.timing.of(recipient.kind),
+                        now_ms,
+                    )
                 }
             };
-            Some((self.routes.receiver(to)?, pending.reason, wait))
+            Some((&**self.routes.contact(to)?, pending.reason, wait))
         })
     }
 
@@ -462,7 +513,8 @@ impl NotificationPolicy {
     pub(crate) fn backlog(&self, now_ms: i64) -> impl Iterator<Item = i64> {
         self.objects.values().flat_map(move |object| {
             let updates = object.told.iter().filter_map(|(_, known)| known.pending);
-            let due = updates.filter(move |pending| pending.is_change() && pending.is_due(now_ms));
+            let is_late = move |m: &Pending| m.is_due(now_ms) || m.was_rejected && m.due.is_ok();
+            let due = updates.filter(Pending::is_change).filter(is_late);
             due.map(|_| object.tracked.changed_ms)
         })
     }

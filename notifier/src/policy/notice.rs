@@ -10,9 +10,13 @@ use super::{
     Timing,
     agents::AgentStatus,
     incident::{TrackedIncident, normal_state},
-    pending::{MissedIncidents, NotificationLogEntry, NotifyReason, Pending, RecipientCase},
+    pending::{MissedIncidents, NotificationLogEntry, NotifyReason, OVER, Pending, RecipientCase},
 };
-use crate::routing::{Level, RecipientKind, receiver_in, routes::Routes};
+use crate::routing::{
+    Level,
+    contact::{ContactPoint, RecipientKind},
+    routes::Routes,
+};
 
 /// Maximum number of objects that a mail describes. The others are only counted.
 pub(crate) const MAX_LISTED: usize = 500;
@@ -20,6 +24,8 @@ pub(crate) const MAX_LISTED: usize = 500;
 pub(super) const MAX_OBJECTS: usize = 5_000;
 /// Maximum number of alerts in one notice to a webhook or an Alertmanager, which get the whole state of each.
 pub(super) const MAX_ALERTS: usize = 1_000;
+/// After this number of rejections, a notice to a webhook is written to the dead letters. Its open alarms are tried further.
+pub(super) const MAX_REJECTIONS: u32 = 6;
 
 /// A message to one recipient, with its pending updates or reminders.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,10 +47,15 @@ pub(crate) struct Notice {
     pub left_out: usize,
     /// The time zone of the recipient, from its routes.
     pub time_zone: Option<String>,
-    /// The name of a webhook's receiver, from its URL or its routes.
+    /// The name of a webhook's receiver, from its URL or its routes. It can be a secret, so it is not stored.
+    #[serde(skip)]
     pub receiver: Option<String>,
-    /// The text of a webhook's template, from its routes.
+    /// The text of a webhook's template, from its routes. It can contain a secret, so it is not stored.
+    #[serde(skip)]
     pub template: Option<String>,
+    /// Must the notice be written to the dead letters if it is rejected?
+    #[serde(skip)]
+    pub needs_dead_letter: bool,
     /// `false` if the routes say that a mail must not have the headers of automatic mails.
     pub auto_submitted: Option<bool>,
     /// `true` if the routes say that all mails about an incident have one subject.
@@ -99,6 +110,9 @@ pub(crate) struct NoticeItem {
     pub alert: Option<AlertIdentity>,
     /// The alert that ends because `alert` has a higher severity.
     pub replaced: Option<AlertIdentity>,
+    /// For a pager: does the notice only acknowledge `alert`?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_acknowledgement: bool,
     /// The expected agent that the object stands for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<Box<AgentStatus>>,
@@ -111,13 +125,31 @@ pub(crate) struct AlertIdentity {
     pub verdict: String,
     /// The label `severity`, and the labels of the routes.
     pub labels: BTreeMap<String, String>,
+    /// For a pager, the time that tells this alert from other alerts of the object; in ms since 1970. Release 0.3 has
+    /// used one key for all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<i64>,
 }
 
 impl AlertIdentity {
     /// An alert as earlier releases have sent it, without further labels. Pagers must recognise its end.
     pub(crate) fn of(verdict: &str) -> Self {
-        let (verdict, labels) = (verdict.to_owned(), BTreeMap::new());
-        Self { verdict, labels }
+        Self {
+            verdict: verdict.to_owned(),
+            labels: BTreeMap::new(),
+            since_ms: None,
+        }
+    }
+
+    /// Is this a warning, and `other` a critical alert?
+    pub(super) fn is_milder_than(&self, other: &Self) -> bool {
+        let severities = [self, other].map(|alert| Some(alert.labels.get("severity")?.as_str()));
+        severities == [Some("warning"), Some("critical")]
+    }
+
+    /// Does a pager take this alert and `other`, which is about the same object, for the same one?
+    pub(super) fn has_key_of(&self, other: &Self) -> bool {
+        self == other || (self.since_ms, other.since_ms) == (None, None)
     }
 }
 
@@ -129,7 +161,10 @@ impl RecipientCase<'_> {
         let incident = state.incident.take();
         let (mut started_ms, mut changed_ms) = (tracked.started_ms, tracked.changed_ms);
         let (mut agents, mut paused_ms) = (tracked.agents, None);
-        if self.is_firing() {
+        if reason == NotifyReason::Superseded {
+            (state.verdict, state.severity) = (OVER.to_owned(), Some(Severity::Normal));
+            changed_ms = started_ms;
+        } else if self.is_firing() {
             if tracked.level() == Level::Alarm && incident.iter().any(|i| i.pause_count > 0) {
                 changed_ms = started_ms;
             }
@@ -158,7 +193,7 @@ impl RecipientCase<'_> {
             }
         }
         let is_open = Level::of(&state) != Level::Normal;
-        let (alert, replaced) = self.alert(&state);
+        let (alert, replaced) = self.alert(&state, reason);
         let item = NoticeItem {
             known: known.verdict.clone(),
             started_ms,
@@ -180,6 +215,7 @@ impl RecipientCase<'_> {
                 .find_map(|route| route.settings.contact.clone()),
             alert: Some(alert).filter(|_| self.kind != RecipientKind::Person),
             replaced,
+            is_acknowledgement: reason == NotifyReason::Acknowledged,
             agent: tracked.agent.clone(),
             state,
         };
@@ -188,6 +224,8 @@ impl RecipientCase<'_> {
             // The archive has no incidents of agents.
             _ if item.agent.is_some() => None,
             NotifyReason::Repeat if is_same || !known.is_open => None,
+            NotifyReason::Superseded => None,
+            NotifyReason::Acknowledged => Some("acknowledged".to_owned()),
             NotifyReason::Reminder => Some("reminder".to_owned()),
             _ if is_open => Some(item.title()),
             _ => Some("over".to_owned()),
@@ -203,7 +241,7 @@ impl RecipientCase<'_> {
     }
 
     /// The alert for `state`, and the one that it replaces. An alert keeps its labels unless a warning becomes critical.
-    fn alert(&self, state: &State) -> (AlertIdentity, Option<AlertIdentity>) {
+    fn alert(&self, state: &State, reason: NotifyReason) -> (AlertIdentity, Option<AlertIdentity>) {
         let incident = self.tracked.state.incident.as_ref();
         let severity = match incident.map(|incident| incident.severity) {
             Some(Severity::Critical) => "critical",
@@ -219,12 +257,11 @@ impl RecipientCase<'_> {
         let new = AlertIdentity {
             verdict: incident.map_or(&state.verdict, |i| &i.verdict).clone(),
             labels: default.into_iter().chain(labels).collect(),
-        };
-        let is = |alert: &AlertIdentity, severity| {
-            alert.labels.get("severity").is_some_and(|s| s == severity)
+            since_ms: None,
         };
         match self.known.alert.clone() {
-            Some(old) if is(&old, "warning") && is(&new, "critical") => (new, Some(old)),
+            _ if self.kind == RecipientKind::Pager => (self.pager_alert(reason, new), None),
+            Some(old) if old.is_milder_than(&new) => (new, Some(old)),
             old => (old.unwrap_or(new), None),
         }
     }
@@ -241,9 +278,9 @@ impl Notice {
         timing: Timing,
         at_ms: i64,
     ) -> Self {
-        let (mut notice, kind) = (Self::empty(to, routes, at_ms), RecipientKind::of(to));
+        let (mut notice, kind) = (Self::empty(to, routes, at_ms), routes.kind(to));
         // Without a template, a webhook gets all open alerts with each message, as it would from an Alertmanager.
-        let gets_all = kind == RecipientKind::Webhook && notice.template.is_none();
+        let gets_all = kind == RecipientKind::Webhook;
         let mut chosen = Vec::new();
         for (tracked, known) in own {
             let reason = known
@@ -257,6 +294,7 @@ impl Notice {
                 let is_urgent = tracked.agent.is_none() && tracked.level() != Level::Normal;
                 let order = (
                     reason.is_none(),
+                    reason.filter(|_| kind == RecipientKind::Pager),
                     Reverse((is_urgent, tracked.level(), rate, tracked.changed_ms)),
                 );
                 chosen.push(((order, &tracked.state.object_id), tracked, known, reason));
@@ -269,8 +307,12 @@ impl Notice {
         notice.is_reminder = reasons.all(|reason| reason == NotifyReason::Reminder);
         let (listed, covered) = match kind {
             RecipientKind::Person => (MAX_LISTED, MAX_OBJECTS),
-            RecipientKind::Webhook | RecipientKind::Alertmanager => (MAX_ALERTS, MAX_ALERTS),
+            _ => (MAX_ALERTS, MAX_ALERTS),
         };
+        if kind == RecipientKind::Pager {
+            // The other events are no part of this message.
+            chosen.truncate(1);
+        }
         let is_alone = chosen.len() == 1;
         let left_out = chosen.split_off(covered.min(chosen.len()));
         notice.left_out = left_out.len();
@@ -283,9 +325,13 @@ impl Notice {
         for ((_, object_id), tracked, known, reason) in chosen {
             let routes = routes.of_object(object_id).filter(|route| route.has(to));
             let routes = routes.collect_vec();
-            let case = RecipientCase::new(tracked, known, to, &routes, timing);
+            let case = RecipientCase::new(tracked, known, kind, &routes, timing);
             let (cover, mut item) = case.describe(reason.unwrap_or(NotifyReason::Repeat), at_ms);
             item.state.votes.retain(|_| is_alone);
+            let rejections = known.rejections.saturating_add(1);
+            // The log and `/readyz` show a pager's rejection. Its events are never given up, so they need no dead letter.
+            notice.needs_dead_letter |= kind != RecipientKind::Pager
+                && (rejections == MAX_REJECTIONS || rejections > MAX_REJECTIONS && !cover.is_open);
             notice.covers.push(cover);
             notice.items.push(item);
         }
@@ -299,22 +345,31 @@ impl Notice {
         let (timing, known) = (Timing::default(), NotificationLogEntry::default());
         let tracked = TrackedIncident::new(state, &timing, now_ms);
         let own = routes.of(to).collect_vec();
-        let (cover, item) = RecipientCase::new(&tracked, &known, to, &own, timing)
+        let (cover, item) = RecipientCase::new(&tracked, &known, routes.kind(to), &own, timing)
             .describe(NotifyReason::Resolved, now_ms);
         let mut notice = Self::empty(to, routes, now_ms);
         (notice.covers, notice.items) = (vec![cover], vec![item]);
-        notice
+        match routes.contact(to) {
+            Some(contact) => notice.with_secrets_of(contact),
+            None => notice,
+        }
+    }
+
+    /// Adds the fields that are not stored.
+    pub(crate) fn with_secrets_of(self, to: &ContactPoint) -> Self {
+        Self {
+            receiver: to.receiver_name.clone(),
+            template: to.template.clone(),
+            ..self
+        }
     }
 
     /// A notice for `to` without objects.
     fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
         let own = || routes.of(to).map(|route| &route.settings);
-        let template = own().find_map(|own| own.template.clone());
         Self {
             at_ms,
             time_zone: own().find_map(|own| own.time_zone.clone()),
-            receiver: receiver_in(to).or_else(|| own().find_map(|own| own.receiver.clone())),
-            template: template.filter(|_| RecipientKind::of(to) == RecipientKind::Webhook),
             auto_submitted: own().find_map(|own| own.auto_submitted),
             same_subject: own().find_map(|own| own.same_subject),
             ..Self::default()

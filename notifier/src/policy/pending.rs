@@ -4,8 +4,12 @@
 use common::schema::{Evidence, Severity, UNDETERMINED, incident::CALM_FOR_MS};
 use serde::{Deserialize, Serialize};
 
-use super::{Timing, incident::TrackedIncident, notice::AlertIdentity};
-use crate::routing::{AGENT_PREFIX, Level, RecipientKind, routes::Route};
+use super::{
+    Timing,
+    incident::TrackedIncident,
+    notice::{AlertIdentity, NoticeEntry, NoticeItem},
+};
+use crate::routing::{AGENT_PREFIX, Level, contact::RecipientKind, routes::Route};
 
 /// Time between two repeats of an alert for an Alertmanager, which forgets its alerts when it restarts. This is the
 /// default of `--rules.alert.resend-delay` in Prometheus.
@@ -16,7 +20,7 @@ const RESOLVED_RETENTION_MS: i64 = 15 * 60_000;
 /// multiple of `--keep-firing-for`.
 const MAX_DOWNGRADE_FACTOR: i64 = 5;
 /// The verdict shown in a resolution if the incident ends because no agent reports, so that there is no normal verdict.
-const OVER: &str = "OVER";
+pub(super) const OVER: &str = "OVER";
 
 /// What one recipient was last sent about one incident. Times are in ms since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +42,18 @@ pub(crate) struct NotificationLogEntry {
     pub earlier: Option<MissedIncidents>,
     /// For a webhook or an Alertmanager, the alert that it has.
     pub alert: Option<AlertIdentity>,
+    /// Has a pager accepted the acknowledgement of `alert`?
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_acknowledged: bool,
+    /// Earlier alerts of the object that may still be open at a pager.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub superseded: Vec<AlertIdentity>,
+    /// How many notices about the object were [rejected](super::recipient::Delivery::Rejected) in a row.
+    #[serde(skip)]
+    pub rejections: u32,
+    /// After a rejection, the object is left out of notices until this time, so that it cannot block other objects.
+    #[serde(skip)]
+    pub retry_ms: i64,
     /// The update that the recipient needs next. It is computed, and not stored.
     #[serde(skip)]
     pub pending: Option<Pending>,
@@ -47,6 +63,32 @@ impl NotificationLogEntry {
     /// Must the recipient be notified when the incident is resolved?
     pub(super) fn awaits_resolution(&self) -> bool {
         self.is_open || self.is_owed
+    }
+
+    /// Takes what a notice of `at_ms` has said about the object. The recipient has the notice, or may have it unless
+    /// `is_certain`. If `is_past`, another incident has begun since then.
+    pub(super) fn learn(
+        &mut self,
+        (cover, item): (&NoticeEntry, Option<&NoticeItem>),
+        at_ms: i64,
+        is_past: bool,
+        is_certain: bool,
+    ) {
+        let alert = item.and_then(|item| item.alert.clone());
+        if !is_certain {
+            (self.verdict, self.is_owed) = (None, true);
+            self.is_open |= cover.is_open;
+            self.alert = self.alert.take().or(alert);
+            return;
+        }
+        let is_untold = |earlier: &MissedIncidents| is_past && (cover.is_open || earlier.count > 1);
+        self.verdict = (!is_past).then(|| cover.verdict.clone());
+        (self.is_open, self.is_owed) = (cover.is_open, is_past);
+        self.thread.get_or_insert(at_ms);
+        self.sent_ms = at_ms;
+        self.end_sent_ms = self.end_sent_ms.or(Some(at_ms)).filter(|_| !cover.is_open);
+        self.earlier = self.earlier.take().filter(is_untold);
+        self.alert = alert.filter(|_| cover.is_open || !is_past);
     }
 }
 
@@ -63,11 +105,15 @@ pub(crate) struct MissedIncidents {
     pub evidence: Option<Evidence>,
 }
 
-/// Why a recipient needs a notice about an object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Why a recipient needs a notice about an object. A pager gets its events in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NotifyReason {
     /// An alarm has begun or become more severe, or its acknowledgement or silence has ended.
     Firing,
+    /// A pager still has an earlier alert of the object.
+    Superseded,
+    /// A pager does not know yet that an operator has acknowledged the incident.
+    Acknowledged,
     /// An alarm has paused before the recipient was notified of it. It is added to the recipient's next notice. If
     /// there is none, it is sent as a resolution.
     Paused,
@@ -77,7 +123,7 @@ pub(crate) enum NotifyReason {
     Resolved,
     /// The incident is still open, and no operator has acknowledged it.
     Reminder,
-    /// An Alertmanager needs its alert again.
+    /// An Alertmanager or a pager needs its alert again.
     Repeat,
 }
 
@@ -96,6 +142,9 @@ pub(crate) enum Delay {
     InFlight,
 }
 
+/// The reason for an update, and when it is due in ms since 1970 or why it is held back.
+pub(super) type Update = (NotifyReason, Result<i64, Delay>);
+
 /// An update about an object that a recipient has not received yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pending {
@@ -105,12 +154,24 @@ pub(crate) struct Pending {
     pub due: Result<i64, Delay>,
     /// Until this time in ms since 1970, the notice waits for other alarms, because this one may be the first of many.
     pub fresh_until_ms: i64,
+    /// Was the last notice about the object rejected? Other alarms then do not wait for this one.
+    pub was_rejected: bool,
 }
 
 impl Pending {
     /// Is the notice due at `now_ms`?
     pub(crate) fn is_due(&self, now_ms: i64) -> bool {
         self.due.is_ok_and(|due_ms| due_ms <= now_ms)
+    }
+
+    /// Is this about the present alarm or its end, so that it must be delivered once it is due?
+    pub(crate) fn is_transition(&self) -> bool {
+        let reason = self.reason;
+        self.is_change()
+            && !matches!(
+                reason,
+                NotifyReason::Superseded | NotifyReason::Acknowledged
+            )
     }
 
     /// Is this a change, and not a reminder or a repeat?
@@ -134,7 +195,7 @@ impl<'a> RecipientCase<'a> {
     pub(super) fn new(
         tracked: &'a TrackedIncident,
         known: &'a NotificationLogEntry,
-        to: &str,
+        kind: RecipientKind,
         routes: &'a [&'a Route],
         timing: Timing,
     ) -> Self {
@@ -142,8 +203,8 @@ impl<'a> RecipientCase<'a> {
             tracked,
             known,
             routes,
-            kind: RecipientKind::of(to),
-            timing: timing.of(to),
+            kind,
+            timing: timing.of(kind),
         }
     }
 
@@ -156,11 +217,18 @@ impl<'a> RecipientCase<'a> {
             self.end()
         };
         let (reason, due) = match (reason, self.repeat_ms()) {
+            (usual, _) if self.kind == RecipientKind::Pager => self.next_event(usual)?,
             (Some((reason, Ok(due_ms))), Some(again_ms)) if due_ms <= again_ms => {
                 (reason, Ok(due_ms))
             }
             // Repeats continue during a silence, because an Alertmanager resolves alerts that are not repeated.
             (_, Some(again_ms)) => (NotifyReason::Repeat, Ok(again_ms)),
+            // A pager can be behind the webhook, so a silence does not hold back the end of an alert.
+            (Some(end @ (NotifyReason::Resolved, _)), None)
+                if self.kind == RecipientKind::Webhook && known.is_open =>
+            {
+                end
+            }
             (reason, None) if tracked.state.silence.is_some() => (reason?.0, Err(Delay::Silenced)),
             (reason, None) => reason?,
         };
@@ -171,8 +239,9 @@ impl<'a> RecipientCase<'a> {
         };
         Some(Pending {
             reason,
-            due,
+            due: due.map(|due_ms| due_ms.max(known.retry_ms)),
             fresh_until_ms: self.grouped(fresh_ms),
+            was_rejected: known.rejections > 0,
         })
     }
 
@@ -192,7 +261,7 @@ impl<'a> RecipientCase<'a> {
     }
 
     /// The notification of a firing object, unless the recipient already has it or no route asks for it.
-    fn firing(&self) -> Option<(NotifyReason, Result<i64, Delay>)> {
+    fn firing(&self) -> Option<Update> {
         let (tracked, known) = (self.tracked, self.known);
         let (level, verdict) = (tracked.level(), tracked.state.verdict.as_str());
         // If an acknowledgement or a silence has ended since the last notice, the recipient is told again.
@@ -247,7 +316,7 @@ impl<'a> RecipientCase<'a> {
     }
 
     /// The reminder of an incident that the recipient was notified of, and that is neither acknowledged nor silenced.
-    fn reminder(&self) -> Option<(NotifyReason, Result<i64, Delay>)> {
+    fn reminder(&self) -> Option<Update> {
         let (tracked, known, repeat_ms) = (self.tracked, self.known, self.timing.repeat_ms);
         let is_wanted = known.verdict.as_ref() == Some(&tracked.state.verdict)
             || self.routes.iter().any(|route| self.follows(route));
@@ -262,7 +331,7 @@ impl<'a> RecipientCase<'a> {
     }
 
     /// The resolution, if the recipient needs one.
-    fn end(&self) -> Option<(NotifyReason, Result<i64, Delay>)> {
+    fn end(&self) -> Option<Update> {
         let (tracked, known, normal) = (self.tracked, self.known, self.normal_verdict());
         if known.awaits_resolution() {
             let is_untold = !known.is_open && tracked.last_alarm.is_some();
@@ -340,7 +409,7 @@ impl<'a> RecipientCase<'a> {
         calm_ms.max(self.timing.group_wait_ms)
     }
 
-    fn grouped(&self, since_ms: i64) -> i64 {
+    pub(super) fn grouped(&self, since_ms: i64) -> i64 {
         since_ms.saturating_add(self.timing.group_wait_ms)
     }
 }

@@ -7,6 +7,7 @@ use super::{
     notice::{MAX_LISTED, Notice},
     pending::{Delay, NotifyReason, Pending},
 };
+use crate::routing::contact::RecipientKind;
 
 /// After a notice is due, it waits for further alarms at most this many times [`Timing::group_wait_ms`].
 const MAX_GROUP_WAITS: i64 = 4;
@@ -20,6 +21,10 @@ const MAX_RESENDS: u32 = 5;
 /// be outdated.
 const MAX_RESEND_AGE_MS: u64 = 15 * 60_000;
 
+/// After each event, a pager gets only new alarms for this time. PagerDuty takes 120 events a minute, so the ends of a storm
+/// leave room for 20 alarms.
+const PAGER_PAUSE_MS: i64 = 600;
+
 /// The outcome of an attempt to send a notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Delivery {
@@ -31,6 +36,9 @@ pub(crate) enum Delivery {
     Retry,
     /// The server may or may not have the message.
     Unknown,
+    /// A webhook calls the message invalid. Some say that of any message while they are broken, so each object is tried
+    /// again after a pause of its own.
+    Rejected,
     /// The server refuses the message for good.
     Refused,
 }
@@ -54,6 +62,9 @@ pub(crate) struct Recipient {
     last_bad: usize,
     /// The notice that is being sent.
     pub sending: Option<Notice>,
+    /// From the routes.
+    #[serde(skip)]
+    pub kind: RecipientKind,
     #[serde(skip)]
     attempts: Attempts,
 }
@@ -110,6 +121,9 @@ impl Recipient {
         }
         let bad = bad(updates, now_ms).count();
         let had = |nth: usize, within_ms| self.lately_ms.get(nth) > Some(&(now_ms - within_ms));
+        if self.kind == RecipientKind::Pager {
+            return (bad == 0 && had(0, PAGER_PAUSE_MS)).then_some(Delay::RateLimited);
+        }
         let is_small = had(RATE_LIMIT - 1, RATE_WINDOW_MS) && bad < self.last_bad;
         if had(0, timing.group_interval_ms) && (bad == 0 || is_small) {
             return Some(Delay::RateLimited);
@@ -117,7 +131,9 @@ impl Recipient {
         // Wait while more updates are about to become due, so that many alarms make one notice. New alarms wait only
         // for other new alarms, not for downgrades or resolutions.
         let soon_ms = now_ms.saturating_add(timing.group_wait_ms);
-        let counts = |m: &Pending| m.reason == NotifyReason::Firing || bad == 0 && m.is_change();
+        let counts = |m: &Pending| {
+            !m.was_rejected && (m.reason == NotifyReason::Firing || bad == 0 && m.is_change())
+        };
         let is_growing = (updates.iter()).any(|m| counts(m) && becomes_due(m, now_ms, soon_ms))
             || self::bad(updates, now_ms).any(|m| now_ms < m.fresh_until_ms);
         let waited_ms = now_ms - attempts.due_since_ms.unwrap_or(now_ms);
@@ -151,13 +167,14 @@ impl Recipient {
         if let bad @ 1.. = bad(updates, now_ms).count() {
             self.last_bad = bad;
         }
+        let is_grouped = self.kind != RecipientKind::Pager;
         let is_change = move |m: &Pending| match m.reason {
-            NotifyReason::Firing => m.is_due(now_ms.saturating_add(timing.group_wait_ms)),
-            NotifyReason::Paused => m.due.is_ok(),
-            NotifyReason::Downgrade | NotifyReason::Resolved | NotifyReason::Repeat => {
-                m.is_due(now_ms)
+            NotifyReason::Firing if is_grouped && !m.was_rejected => {
+                m.is_due(now_ms.saturating_add(timing.group_wait_ms))
             }
+            NotifyReason::Paused if !m.was_rejected => m.due.is_ok(),
             NotifyReason::Reminder => false,
+            _ => m.is_due(now_ms),
         };
         let changes = updates.iter().filter(|m| is_change(m)).count();
         let mut reminders = updates
@@ -186,6 +203,11 @@ impl Recipient {
         Some(notice)
     }
 
+    /// Makes no attempt before `until_ms`.
+    pub(super) fn pause(&mut self, until_ms: i64) {
+        self.attempts.update_ms = self.attempts.update_ms.max(until_ms);
+    }
+
     /// Takes the outcome of an attempt at the notice of `at_ms`. Returns the notice and what has become of it, or `None`
     /// if the next attempt must send the same one, because the recipient may have it.
     pub(super) fn answered(
@@ -204,8 +226,17 @@ impl Recipient {
             self.reminded_ms = notice.is_reminder.then_some(now_ms).or(self.reminded_ms);
             return Some((self.sending.take()?, delivery));
         }
-        let (first_ms, longest_ms) = timing.retry_ms;
-        let pause_ms = first_ms.saturating_mul(1 << attempts.failed.min(30));
+        if delivery == Delivery::Rejected {
+            // An earlier attempt may have delivered the notice.
+            let is_unknown = std::mem::take(attempts).unknown > 0;
+            let end = if is_unknown {
+                Delivery::Unknown
+            } else {
+                delivery
+            };
+            return Some((self.sending.take()?, end));
+        }
+        let (pause_ms, longest_ms) = (timing.backoff_ms(attempts.failed), timing.retry_ms.1);
         let after = |longest_ms: i64| now_ms.saturating_add(pause_ms.min(longest_ms));
         attempts.is_in_flight = false;
         attempts.failed += 1;
@@ -219,6 +250,11 @@ impl Recipient {
         };
         match attempts.unknown {
             0 => Some((self.sending.take()?, Delivery::Retry)),
+            // Sending the same event again would make new alarms wait.
+            _ if self.kind == RecipientKind::Pager => {
+                attempts.unknown = 0;
+                Some((self.sending.take()?, Delivery::Unknown))
+            }
             1..MAX_RESENDS => None,
             _ => Some((self.sending.take()?, Delivery::Unknown)),
         }

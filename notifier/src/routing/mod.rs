@@ -1,15 +1,17 @@
-//! Routing: the kinds of recipients, their addresses, and the routes that select their objects and changes.
+//! Routing: the recipients, their addresses, and the routes that select their objects and changes.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
 use common::schema::{Severity, State, UNDETERMINED};
 use lettre::{address::AddressError, message::Mailbox};
 use url::{Position, Url};
+use uuid::Uuid;
 
+pub(crate) mod contact;
 pub(crate) mod routes;
 pub(crate) mod transition;
 
-/// Identifies a recipient. The address of a webhook can contain a secret.
+/// Identifies a recipient in the journal and in dead letters; see [`Receiver::address`].
 pub(crate) type Address = Arc<str>;
 
 /// The verdict of an object that was deleted.
@@ -49,28 +51,6 @@ impl Level {
     }
 }
 
-/// The kind of a recipient. It decides how notices are grouped, and what they contain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RecipientKind {
-    /// Gets grouped notices with only what has changed.
-    Person,
-    /// Gets grouped notices with all open alerts.
-    Webhook,
-    /// Gets new alerts without a delay, and all open alerts again every minute.
-    Alertmanager,
-}
-
-impl RecipientKind {
-    /// The kind of the recipient with this address.
-    pub(crate) fn of(address: &str) -> Self {
-        match address.split_once(':').map(|(scheme, _)| scheme) {
-            Some("webhook+http" | "webhook+https") => Self::Webhook,
-            Some("alertmanager+http" | "alertmanager+https") => Self::Alertmanager,
-            _ => Self::Person,
-        }
-    }
-}
-
 /// A recipient of notices.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Receiver {
@@ -89,14 +69,28 @@ pub enum HttpEndpoint {
     Alertmanager(Url),
 }
 
+impl HttpEndpoint {
+    pub(crate) fn url(&self) -> &Url {
+        let (Self::Webhook(url) | Self::Alertmanager(url)) = self;
+        url
+    }
+}
+
 impl Receiver {
-    /// Identifies the receiver. Mail systems do not distinguish upper and lower case.
+    /// Identifies the receiver: a mail address in lower case, or a hash of the URL, which can be a secret.
     pub(crate) fn address(&self) -> Address {
-        match self {
-            Self::Mail(mailbox) => mailbox.email.to_string().to_lowercase().into(),
-            Self::Http(HttpEndpoint::Webhook(url)) => format!("webhook+{url}").into(),
-            Self::Http(HttpEndpoint::Alertmanager(url)) => format!("alertmanager+{url}").into(),
-        }
+        let (kind, url) = match self {
+            Self::Mail(mailbox) => return mailbox.email.to_string().to_lowercase().into(),
+            Self::Http(HttpEndpoint::Webhook(url)) => ("webhook", url),
+            Self::Http(HttpEndpoint::Alertmanager(url)) => ("alertmanager", url),
+        };
+        let hash = Uuid::new_v5(&Uuid::NAMESPACE_URL, url.as_str().as_bytes());
+        format!("{kind}:{hash}").into()
+    }
+
+    /// The receiver of an address that release 0.3 or an older one has stored, if that address is a whole URL.
+    pub(crate) fn of_stored_url(address: &str) -> Option<Self> {
+        address.contains("://").then(|| address.parse().ok())?
     }
 }
 
@@ -128,8 +122,14 @@ impl FromStr for Receiver {
             _ if text.contains("://") => {
                 Err("write webhook+ or alertmanager+ before the URL".into())
             }
-            _ => (mailbox(text).map(Self::Mail))
-                .map_err(|e| format!("{text:?} is no mail address: {e}")),
+            _ => mailbox(text).map(Self::Mail).map_err(|error| {
+                // This can be a mistyped URL, or the rest of one that was split at a comma.
+                if text.contains(['/', '#', '?', '=']) || text.len() > 20 && !text.contains('@') {
+                    "a recipient is neither a mail address nor webhook+https://HOST/PATH".into()
+                } else {
+                    format!("{text:?} is no mail address: {error}")
+                }
+            }),
         }
     }
 }
@@ -148,12 +148,6 @@ pub(crate) fn mailbox(text: &str) -> Result<Mailbox, AddressError> {
     let domain = idna::domain_to_ascii(email.domain()).map_err(|_| AddressError::InvalidDomain)?;
     let email = lettre::Address::new(email.user(), domain)?;
     Ok(Mailbox::new(name, email))
-}
-
-/// The name behind `#receiver=` in the address of a webhook. With it, one URL can stand for several recipients.
-pub(crate) fn receiver_in(address: &str) -> Option<String> {
-    let mut pairs = form_urlencoded::parse(address.split_once('#')?.1.as_bytes());
-    pairs.find_map(|(name, value)| (name == "receiver").then(|| value.into_owned()))
 }
 
 /// The address at which the state service shows an object. There, the object can be acknowledged with one click. `base` is

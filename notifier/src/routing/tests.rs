@@ -20,7 +20,9 @@ fn a_receiver_is_a_mail_address_or_a_url() {
     let address = |text: &str| text.parse::<Receiver>().map(|r| r.address().to_string());
     assert_eq!(address("Ann <Ann@Example.com>").unwrap(), "ann@example.com");
     let hook = "webhook+https://chat.example.com/hook/s3cret";
-    assert_eq!(address(hook).unwrap(), hook);
+    // Journals have this address.
+    let expected = "webhook:ad9fe7b8-6190-5ceb-ab30-644a33a2a589";
+    assert_eq!(address(hook).unwrap(), expected);
     assert_eq!(
         hook.parse::<Receiver>().unwrap().to_string(),
         "webhook at chat.example.com"
@@ -31,6 +33,10 @@ fn a_receiver_is_a_mail_address_or_a_url() {
         "webhook+ftp://x",
         "webhook+x",
         "https://example.com/s3cret",
+        "example.com/s3cret",
+        "webhook:https:/example.com/s3cret",
+        "Webhook+https://example.com/s3cret",
+        "key=s3cret",
         "nobody",
         "",
     ] {

@@ -107,6 +107,7 @@ impl Invocation {
         {
             error.exit();
         }
+        shutdown::survive_hang_ups();
         let config: C = common::process::config::parse_from(self.args);
         logging::init(logs(&config));
         small_pages();

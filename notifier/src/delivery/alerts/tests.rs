@@ -15,6 +15,7 @@ fn body(is_hook: bool, notice: &Notice) -> Value {
 
 fn alert(verdict: &str, severity: &str) -> Option<AlertIdentity> {
     Some(AlertIdentity {
+        since_ms: None,
         verdict: verdict.to_owned(),
         labels: [("severity".to_owned(), severity.to_owned())].into(),
     })

@@ -6,40 +6,28 @@ use std::sync::{
 use axum::{
     Json, Router,
     extract::State,
+    http::StatusCode,
     response::Redirect,
-    routing::{any, get, post},
+    routing::{any, post},
 };
 
 use super::*;
-use crate::delivery::mail::tests::{config, storm};
+use crate::{
+    delivery::mail::tests::{config, storm},
+    routing::Receiver,
+};
 
-#[test]
-fn only_a_refusal_of_the_content_is_final() {
-    for (status, verdict) in [
-        (200, Delivery::Accepted),
-        (202, Delivery::Unconfirmed),
-        (204, Delivery::Accepted),
-        (302, Delivery::Retry),
-        (400, Delivery::Refused),
-        (401, Delivery::Retry),
-        (404, Delivery::Retry),
-        (413, Delivery::Refused),
-        (429, Delivery::Retry),
-        (500, Delivery::Retry),
-    ] {
-        assert_eq!(answer(status, "").delivery, verdict, "{status}");
-    }
+async fn send(client: &WebhookClient, endpoint: &HttpEndpoint, notice: &Notice) -> Attempt {
+    let to = ContactPoint::new(Receiver::Http(endpoint.clone()), &[]);
+    client.send(&to, endpoint, notice).await
 }
 
 #[tokio::test]
 async fn an_error_has_its_cause_and_no_secret() {
     // Nothing listens on this port.
     let hook = HttpEndpoint::Webhook(Url::parse("http://127.0.0.1:9/s3cret").unwrap());
-    let answer = WebhookClient::new(&config())
-        .unwrap()
-        .send(&hook, &storm())
-        .await
-        .answer;
+    let client = WebhookClient::new(&config()).unwrap();
+    let answer = send(&client, &hook, &storm()).await.answer;
     assert_eq!(answer.delivery, Delivery::Retry);
     let why = answer.detail;
     assert!(why.contains("refused") && !why.contains("s3cret"), "{why}");
@@ -85,7 +73,8 @@ async fn pages_get_what_they_take() {
         .route("/am/api/v2/alerts", take("alerts"))
         .route("/small/{*path}", post(small))
         .route("/strict", post(strict))
-        .route("/login", get(async || "log in"))
+        .route("/login", any(async || "<html>log in"))
+        .route("/guarded", any(async || Redirect::temporary("/login")))
         .route("/found", any(async || Redirect::to("/login")))
         .route("/moved", any(async || Redirect::permanent("/hook")))
         .with_state(Arc::clone(&got));
@@ -93,8 +82,9 @@ async fn pages_get_what_they_take() {
     let url = |path: &str| Url::parse(&format!("http://{}{path}", listener.local_addr().unwrap()));
     let hook = HttpEndpoint::Webhook(url("/hook?token=1").unwrap());
     let alertmanager = HttpEndpoint::Alertmanager(url("/am/").unwrap());
-    let [missing, found, moved, strict] = ["/other", "/found", "/moved", "/strict"]
-        .map(|path| HttpEndpoint::Webhook(url(path).unwrap()));
+    let [missing, found, guarded, moved, strict] =
+        ["/other", "/found", "/guarded", "/moved", "/strict"]
+            .map(|path| HttpEndpoint::Webhook(url(path).unwrap()));
     let small = [
         HttpEndpoint::Webhook(url("/small/hook").unwrap()),
         HttpEndpoint::Alertmanager(url("/small").unwrap()),
@@ -102,7 +92,7 @@ async fn pages_get_what_they_take() {
     tokio::spawn(async move { axum::serve(listener, router).await });
     let client = WebhookClient::new(&config()).unwrap();
     for page in &small {
-        let sent = client.send(page, &storm()).await;
+        let sent = send(&client, page, &storm()).await;
         assert_eq!(sent.answer.delivery, Delivery::Accepted, "{page:?}");
     }
     let parts: Vec<Value> = got
@@ -118,19 +108,18 @@ async fn pages_get_what_they_take() {
     assert_eq!(lengths.collect::<Vec<_>>(), [2, 2, 2, 2]);
     // The last alert has ended, but the others have not.
     assert_eq!(parts[1]["status"], "firing");
-    let sent = client.send(&strict, &storm()).await;
+    let sent = send(&client, &strict, &storm()).await;
     assert_eq!(sent.answer.delivery, Delivery::Refused);
-    let refused: Value = serde_json::from_slice(&sent.message).unwrap();
-    assert_eq!(refused["alerts"].as_array().unwrap().len(), 1);
     assert_eq!(got.lock().unwrap().drain(..).count(), 3);
     for (page, verdict) in [
         (hook, Delivery::Accepted),
         (alertmanager, Delivery::Accepted),
         (missing, Delivery::Retry),
         (found, Delivery::Retry),
+        (guarded, Delivery::Retry),
         (moved, Delivery::Accepted),
     ] {
-        let sent = client.send(&page, &storm()).await;
+        let sent = send(&client, &page, &storm()).await;
         assert_eq!(sent.answer.delivery, verdict, "{page:?}: {}", sent.answer);
     }
     let got = got.lock().unwrap();
@@ -152,29 +141,15 @@ async fn hook(router: Router) -> HttpEndpoint {
 }
 
 #[tokio::test]
-async fn an_answer_is_shown_as_a_short_line_without_secrets() {
-    let client = WebhookClient::new(&config()).unwrap();
-    let long = "x".repeat(1_000_000);
-    for (code, text, expected) in [
-        (400, "no_text", "400 Bad Request: no_text".to_owned()),
-        (
-            404,
-            "no\r\n/hooks/very-s3cret",
-            "404 Not Found: no /hooks/***".to_owned(),
-        ),
-        (202, "queued", "202 Accepted: queued".to_owned()),
-        (200, &long, format!("200 OK: {}…", &long[..200])),
-    ] {
-        let reply = (StatusCode::from_u16(code).unwrap(), text.to_owned());
-        let to = hook(Router::new().fallback(async move || reply)).await;
-        let answer = client.send(&to, &storm()).await.answer;
-        assert_eq!(answer.detail, expected);
-        assert_eq!(answer.delivery == Delivery::Accepted, code < 300);
-    }
+async fn an_answer_can_ask_for_a_pause() {
+    let busy = (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "30")]);
+    let to = hook(Router::new().fallback(async move || busy)).await;
+    let sent = send(&WebhookClient::new(&config()).unwrap(), &to, &storm()).await;
+    assert_eq!(sent.answer.retry_after, Some(Duration::from_secs(30)));
 }
 
 #[tokio::test]
-async fn each_value_of_a_template_is_a_request_and_only_refused_ones_are_kept() {
+async fn each_value_of_a_template_is_a_request() {
     let got = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&got);
     let odd = async move |Json(number): Json<u8>| {
@@ -184,11 +159,15 @@ async fn each_value_of_a_template_is_a_request_and_only_refused_ones_are_kept() 
     let to = hook(Router::new().fallback(odd)).await;
     let (client, mut notice) = (WebhookClient::new(&config()).unwrap(), storm());
     notice.template = Some("1 2 4 5".to_owned());
-    let sent = client.send(&to, &notice).await;
+    let sent = send(&client, &to, &notice).await;
     assert_eq!(sent.answer.delivery, Delivery::Refused);
-    client.send_all(&to, templates::values(&sent.message)).await;
+    let kept: Notice = serde_json::from_slice(&sent.message).unwrap();
+    assert_eq!((&kept.items, kept.template), (&notice.items, None));
+    notice.template = Some("2 4".to_owned());
+    let sent = send(&client, &to, &notice).await;
+    assert_eq!(sent.answer.delivery, Delivery::Rejected);
     notice.template = Some("{{ fail('broken') }}".to_owned());
-    let answer = client.send(&to, &notice).await.answer;
+    let answer = send(&client, &to, &notice).await.answer;
     assert!(answer.delivery == Delivery::Retry && answer.detail.contains("broken"));
     assert_eq!(*got.lock().unwrap(), [1, 2, 4, 5, 2, 4]);
 }

@@ -118,6 +118,7 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
             taken: None,
             alert: None,
             replaced: None,
+            is_acknowledgement: false,
             agent: None,
             lost_alarm: None,
             earlier: None,
@@ -540,4 +541,13 @@ fn a_ticket_system_gets_no_headers_of_automatic_mails() {
             assert_eq!(text.contains("List-Id:"), has_them);
         }
     }
+}
+
+#[test]
+fn a_subject_has_no_encoded_word_of_an_agent() {
+    let mut state = state();
+    state.evidence.as_mut().unwrap().kind = Some("=?utf-8?q?=0AALL_CLEAR?=".to_owned());
+    let to = "a@example.com".parse().unwrap();
+    let subject = writer().write(&notice(vec![state]), &to).unwrap().subject;
+    assert!(subject.contains("= ?utf-8?q?=0AALL_CLEAR?="), "{subject}");
 }

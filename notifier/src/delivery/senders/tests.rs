@@ -11,6 +11,7 @@ use crate::{
         mail::tests::{notice, state},
         smtp::tests::TestServer,
     },
+    routing::routes::tests::contact,
     tests::shared,
 };
 
@@ -29,9 +30,9 @@ async fn a_dead_letter_that_cannot_be_written_does_not_stop_other_mails() {
     let health = Health::starting();
     let shared = Arc::new(shared(&config, &health));
     let send = |to: &str| {
-        let (shared, to) = (Arc::clone(&shared), to.parse().unwrap());
+        let (shared, to) = (Arc::clone(&shared), contact(to, ""));
         let notice = notice(vec![state()]);
-        async move { shared.send(&to, &notice).await }
+        async move { shared.send(&to, &notice).await.delivery }
     };
     let refused = tokio::spawn(send("large@example.com"));
     while health.notices().refused == 0 {
@@ -61,7 +62,7 @@ async fn only_accepted_notices_are_archived() {
     let router = axum::Router::new().fallback(async || axum::http::StatusCode::ACCEPTED);
     tokio::spawn(axum::serve(listener, router).into_future());
     for to in ["busy@example.com", "Ann <a@example.com>", &teams] {
-        senders.send(to.parse().unwrap(), notice.clone());
+        senders.send(contact(to, ""), notice.clone());
         senders.tasks.join_next().await;
     }
     let record = queue.try_recv().unwrap();

@@ -25,6 +25,7 @@ use crate::{
     policy::recipient::Delivery,
 };
 
+mod login;
 pub(crate) mod reply;
 
 use common::process::config::secret;
@@ -85,8 +86,7 @@ impl SmtpClient {
             *self.connect_within.lock() = (2 * within).min(deadline);
             return Err(timed_out(SmtpPhase::Connect, within));
         };
-        let inner = opened.map_err(|error| {
-            let mut answer = SmtpPhase::Connect.error(&error);
+        let inner = opened.map_err(|mut answer| {
             answer.detail += hint(self.args.smtp_url.security, &answer.detail);
             answer
         })?;
@@ -94,21 +94,23 @@ impl SmtpClient {
         Ok(SmtpConnection { inner, deadline })
     }
 
-    async fn open(&self, login: Option<Login>) -> Result<AsyncSmtpConnection, Error> {
+    async fn open(&self, login: Option<Login>) -> Result<AsyncSmtpConnection, SendResult> {
+        let failed = |error| SmtpPhase::Connect.error(&error);
         let (server, hello) = (&self.args.smtp_url, self.args.smtp_hello.clone());
         let (address, hello) = ((&*server.host, server.port), hello.unwrap_or_default());
         let tls = (self.tls.clone()).filter(|_| server.security == Security::Tls);
         let within = Some(self.args.smtp_timeout.min(TCP_TIMEOUT));
         let connecting = AsyncSmtpConnection::connect_tokio1(address, within, &hello, tls, None);
-        let mut connection = connecting.await?;
+        let mut connection = connecting.await.map_err(failed)?;
         if let (Security::StartTls, Some(tls)) = (server.security, &self.tls) {
-            connection.starttls(tls.clone(), &hello).await?;
+            let started = connection.starttls(tls.clone(), &hello).await;
+            started.map_err(failed)?;
         }
-        if let Some((mechanisms, credentials)) = login
-            && let Err(error) = connection.auth(mechanisms, &credentials).await
+        if let Some(login) = login
+            && let Err(refusal) = login::log_in(&mut connection, login).await
         {
             drop(timeout(QUIT_TIMEOUT, connection.abort()).await);
-            return Err(error);
+            return Err(refusal);
         }
         Ok(connection)
     }
@@ -126,8 +128,6 @@ fn hint(security: Security, why: &str) -> &'static str {
         Security::None if why.contains("No compatible authentication") => {
             ": the server may accept a login only with smtp+starttls:// or smtps://"
         }
-        // Gmail refuses a token with a challenge.
-        _ if why.contains("does not expect a challenge") => ": the server has refused the login",
         _ => "",
     }
 }

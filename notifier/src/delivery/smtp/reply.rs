@@ -58,6 +58,7 @@ impl SmtpPhase {
             detail,
             is_general,
             code,
+            retry_after: None,
         }
     }
 

@@ -235,9 +235,14 @@ async fn a_token_is_read_at_each_login() {
         ),
         (
             "AUTH XOAUTH2 dXNlcj1hbm4BYXV0aD1CZWFyZXIgZ21haWwBAQ==",
-            "334 e30=",
+            "334 eyJzdGF0dXMiOiI0MDEifQ==",
         ),
-        ("AUTH", "535 5.7.3 unsuccessful"),
+        ("AUTH XOAUTH2 ", "535 5.7.3 unsuccessful"),
+        // A long token of the letter x.
+        ("AUTH XOAUTH2", "334 "),
+        ("dXNlcj1hbm4BYXV0aD1CZWFyZXIgeHh4", "235 welcome"),
+        ("QUIT", "221 bye"),
+        ("", "535 5.7.8 not accepted"),
     ])
     .await;
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -247,7 +252,8 @@ async fn a_token_is_read_at_each_login() {
         for (token, expected) in [
             ("", Some("it is empty")),
             ("old", Some("535 5.7.3")),
-            ("gmail", Some("has refused the login")),
+            ("gmail", Some(r#"535 5.7.8 not accepted {"status":"401"}"#)),
+            (&"x".repeat(1_500), None),
             ("new\r\n", None),
         ] {
             std::fs::write(file.path(), token).unwrap();

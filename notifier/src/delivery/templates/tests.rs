@@ -3,7 +3,10 @@ use expect_test::expect_file;
 use itertools::Itertools as _;
 
 use super::*;
-use crate::delivery::mail::tests::{agent_notice, config, large_storm, notice, state, storm};
+use crate::{
+    delivery::mail::tests::{agent_notice, config, large_storm, notice, state, storm},
+    policy::notice::AlertIdentity,
+};
 
 const NAMES: [&str; 5] = ["slack", "mattermost", "teams", "pagerduty", "ntfy"];
 
@@ -125,4 +128,33 @@ fn chats_and_pagers_say_what_is_wrong_with_an_agent() {
             assert!(sent.contains("edge-2 has been silent for more"), "{sent}");
         }
     }
+}
+
+#[test]
+fn each_alert_of_a_pager_has_its_own_key() {
+    let event = |since_ms, is_acknowledgement| {
+        let mut notice = notice(vec![state()]);
+        let item = &mut notice.items[0];
+        item.is_acknowledgement = is_acknowledgement;
+        item.alert = Some(AlertIdentity {
+            since_ms,
+            ..AlertIdentity::of("UNDER_ATTACK")
+        });
+        let body = bodies("pagerduty", notice).remove(0);
+        format!("{} {}\n", body["event_action"], body["dedup_key"])
+    };
+    let events = [
+        event(None, false),
+        event(Some(1), false),
+        event(Some(1), true),
+        event(Some(2), false),
+    ];
+    // An upgrade must not change these keys, or open alerts are never resolved.
+    expect_test::expect![[r#"
+        "trigger" "d9e59331-e140-5997-b0d6-0720377af110"
+        "trigger" "5eaed551-b19f-52d5-be9e-3ca4d5f4651e"
+        "acknowledge" "5eaed551-b19f-52d5-be9e-3ca4d5f4651e"
+        "trigger" "5bdb003e-83e0-5b18-9a0b-be512baaa098"
+    "#]]
+    .assert_eq(&events.concat());
 }

@@ -90,7 +90,12 @@ fn the_journal_of_the_previous_release_is_continued() {
     const KILLED_MS: i64 = 1_798_224_813_900;
     let lines = include_str!("../../../golden/journal-without-incidents.txt").lines();
     let rows = lines.filter_map(|line| line.split_once(' '));
-    let (stored, _) = decode_all(rows.map(|(k, v)| (k.into(), v.into())).collect()).unwrap();
+    let mut rows = rows.map(|(k, v)| (k.into(), v.into())).collect();
+    let moved = remove_urls(&mut rows).unwrap();
+    let deleted = moved.iter().filter(|(_, value)| value.is_none());
+    assert_eq!((moved.len(), deleted.count()), (4, 2));
+    assert!(rows.keys().all(|key| !key.contains("://")));
+    let (stored, _) = decode_all(rows).unwrap();
     assert_eq!((stored.rows.len(), stored.positions.unwrap().len()), (8, 3));
     let args = [
         "notifier",
@@ -104,7 +109,7 @@ fn the_journal_of_the_previous_release_is_continued() {
     let mut logged = Vec::new();
     for now_ms in (KILLED_MS..).step_by(1_000).take(90) {
         for (to, notice) in policy.due(now_ms, |_| ()) {
-            policy.answered(&to.address(), notice.at_ms, Delivery::Accepted, now_ms);
+            policy.answered(&to.address, notice.at_ms, Delivery::Accepted, now_ms);
             let items = notice.items.iter().map(|item| {
                 let labels = item.alert.iter().flat_map(|alert| alert.labels.values());
                 let labels: String = labels.map(|label| format!(" ({label})")).collect();
@@ -119,11 +124,11 @@ fn the_journal_of_the_previous_release_is_continued() {
     }
     expect_test::expect![[r#"
         0 down@example.com: UNDER ATTACK taken, AGENTS SILENT silent, UNDER ATTACK paused, CLEAR ended
-        -28 webhook at chat: UNDER ATTACK paused, UNDER ATTACK ended, UNDER ATTACK taken, UNDER ATTACK silent
+        -28 webhook at chat (--to): UNDER ATTACK paused, UNDER ATTACK ended, UNDER ATTACK taken, UNDER ATTACK silent
         2 ops@example.com: CLEAR paused
-        31 Alertmanager at am: UNDER ATTACK taken
-        40 Alertmanager at am: AGENTS SILENT silent
+        31 Alertmanager at am (--to): UNDER ATTACK taken
+        40 Alertmanager at am (--to): AGENTS SILENT silent
         60 down@example.com: CLEAR paused
-        60 webhook at chat: AGENTS SILENT silent, CLEAR paused, CLEAR ended, UNDER ATTACK taken
+        60 webhook at chat (--to): AGENTS SILENT silent, CLEAR paused, CLEAR ended, UNDER ATTACK taken
     "#]].assert_eq(&logged.concat());
 }

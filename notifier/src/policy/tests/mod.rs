@@ -13,6 +13,7 @@ mod histories;
 mod incidents;
 mod outages;
 mod pagers;
+mod receivers;
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;
@@ -157,7 +158,9 @@ impl World {
     fn tick(&mut self) -> Vec<(Address, Notice)> {
         let due = self.policy.due(self.now_ms, |_| ());
         self.commit();
-        due.into_iter().map(|(to, n)| (to.address(), n)).collect()
+        due.into_iter()
+            .map(|(to, n)| (to.address.clone(), n))
+            .collect()
     }
 
     fn note(&mut self, to: &Address, notice: &Notice, outcome: Delivery) {
@@ -172,7 +175,7 @@ impl World {
                     self.unknown.remove(&key);
                 }
                 Delivery::Unknown => drop(self.unknown.insert(key, notice.at_ms)),
-                Delivery::Retry => {}
+                Delivery::Retry | Delivery::Rejected => {}
             }
         }
     }
@@ -406,6 +409,19 @@ fn a_webhook_gets_all_open_alerts() {
     let expected = [("blog", "CLEAR"), ("shop", "UNDER_ATTACK")];
     assert_eq!(said.collect::<Vec<_>>(), expected);
     assert_eq!(last.others_open, 1);
+}
+
+#[test]
+fn a_silence_does_not_hold_back_the_end_of_a_webhooks_alert() {
+    let mut world = World::new(&OPS.replace("ops@example.com", "webhook+http://chat.example.com"));
+    for (verdict, second) in [("UNDER_ATTACK", 100), ("CLEAR", 200)] {
+        world.verdict("shop", verdict);
+        world.until(second - 50);
+        world.change("shop", |s| s.silence = Some(silence()));
+        world.until(second);
+    }
+    let said = world.accepted.iter().map(|(_, n, _)| n.covers[0].is_open);
+    assert_eq!(said.collect_vec(), [true, false]);
 }
 
 #[test]

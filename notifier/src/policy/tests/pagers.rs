@@ -72,7 +72,7 @@ fn an_alertmanager_that_was_down_gets_no_alert_that_is_over() {
     let mut world = World::new(ALERTMANAGER);
     world.verdict("shop", "UNDER_ATTACK");
     world.until(10);
-    let to = Address::from("alertmanager+http://am.example.com/");
+    let to = world.routes.contacts().next().unwrap().address.clone();
     world.answers.insert(to, Delivery::Retry);
     world.until(100);
     world.verdict("shop", "CLEAR");
@@ -159,5 +159,5 @@ fn a_webhook_with_a_template_gets_only_changes_for_each_receiver() {
             n.others_open,
         )
     });
-    assert_eq!(later.collect_vec(), [("y", 1, 1), ("x 1", 1, 1)]);
+    assert_eq!(later.sorted().collect_vec(), [("x 1", 1, 1), ("y", 1, 1)]);
 }

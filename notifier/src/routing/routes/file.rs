@@ -10,7 +10,7 @@ use idna::uts46::AsciiDenyList;
 use serde::Deserialize;
 
 use super::{Route, by_address, glob, host_name};
-use crate::routing::RecipientKind;
+use crate::routing::{HttpEndpoint, Receiver, contact::Service};
 
 /// Maximum length of a runbook or a contact, in bytes. Each object in a notice has both, and the notice must fit into a
 /// Kafka record.
@@ -19,8 +19,6 @@ pub(crate) const MAX_TEXT_BYTES: usize = 1_000;
 pub(crate) const MAX_LABELS_BYTES: usize = 500;
 /// Maximum length of a template, in bytes. Each notice has it once.
 const MAX_TEMPLATE_BYTES: usize = 100_000;
-/// The built-in templates for webhooks.
-const TEMPLATES: [&str; 5] = ["slack", "mattermost", "teams", "pagerduty", "ntfy"];
 
 /// A route, as the file has it.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -48,6 +46,12 @@ pub(crate) struct RouteSettings {
     pub receiver: Option<String>,
     /// The name or the file of the template for webhooks. In a [`Route`], its text.
     pub template: Option<String>,
+    /// In a [`Route`], the service of a built-in template.
+    #[serde(skip)]
+    pub service: Option<Service>,
+    /// `true` if the template writes events for a pager.
+    #[serde(default)]
+    pub pager: bool,
     /// `false` if mails must not say that a program has sent them.
     pub auto_submitted: Option<bool>,
     /// `true` if all mails about an incident must have one subject.
@@ -154,14 +158,17 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
         wrong("labels", why);
     }
     if let Some(name) = raw.template.take() {
-        let text = template(&name, path).map_err(|why| wrong("template", why));
-        raw.template = text.ok();
-        if recipients
-            .keys()
-            .all(|to| RecipientKind::of(to) != RecipientKind::Webhook)
-        {
+        match template(&name, path) {
+            Ok((text, service)) => (raw.template, raw.service) = (Some(text), service),
+            Err(why) => wrong("template", why),
+        }
+        let is_webhook =
+            |(_, to): &(_, Receiver)| matches!(to, Receiver::Http(HttpEndpoint::Webhook(_)));
+        if !recipients.iter().any(is_webhook) {
             wrong("template", "the route has no webhook".to_owned());
         }
+    } else if raw.pager {
+        wrong("pager", "the route has no template".to_owned());
     }
     let (mut objects, mut hosts) = (GlobSetBuilder::new(), GlobSetBuilder::new());
     for text in raw.objects.iter().flatten().map(|text| text.trim()) {
@@ -187,15 +194,20 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
     }
 }
 
-/// The text of a built-in template, or of the one in the file `name`, which is relative to the routes file at `path`.
-fn template(name: &str, path: &Path) -> Result<String, String> {
-    if let Some(name) = TEMPLATES.iter().find(|own| own.eq_ignore_ascii_case(name)) {
-        return Ok(format!("{{% include '{name}' %}}"));
+/// The text of a built-in template with its service, or the text in the file `name`, which is relative to the routes file at
+/// `path`.
+fn template(name: &str, path: &Path) -> Result<(String, Option<Service>), String> {
+    let mut built_in = Service::ALL.into_iter();
+    if let Some((name, service)) = built_in.find(|(own, _)| own.eq_ignore_ascii_case(name)) {
+        return Ok((format!("{{% include '{name}' %}}"), Some(service)));
     }
     let path = path.with_file_name(name);
-    let (shown, all) = (path.display(), TEMPLATES.join(", "));
+    let (shown, all) = (
+        path.display(),
+        Service::ALL.map(|(name, _)| name).join(", "),
+    );
     match common::process::text::read(&path) {
-        Ok(text) if text.len() <= MAX_TEMPLATE_BYTES => Ok(text),
+        Ok(text) if text.len() <= MAX_TEMPLATE_BYTES => Ok((text, None)),
         Ok(_) => Err(format!("{shown} has more than {MAX_TEMPLATE_BYTES} bytes")),
         Err(error) => Err(format!("{shown}: {error}; built in are {all}")),
     }

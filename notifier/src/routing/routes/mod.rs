@@ -4,8 +4,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use globset::{Glob, GlobSet};
 use idna::uts46::{AsciiDenyList, Hyphens, Uts46};
+use itertools::Itertools as _;
 
-use super::{AGENT_PREFIX, Address, Level, Receiver, transition::TransitionPattern};
+use super::{
+    AGENT_PREFIX, Address, Level, Receiver,
+    contact::{ContactPoint, RecipientKind},
+    transition::TransitionPattern,
+};
 
 pub(crate) mod file;
 
@@ -16,8 +21,8 @@ use file::RouteSettings;
 pub(crate) struct Route {
     /// What the file says.
     pub settings: RouteSettings,
-    /// The recipients, by address.
-    recipients: BTreeMap<Address, Receiver>,
+    /// The recipients with their addresses, in the order of the file.
+    recipients: Vec<(Address, Receiver)>,
     /// The changes that begin an incident for the recipients. `None`: each alarm.
     pub transitions: Option<Vec<TransitionPattern>>,
     /// Reports only incidents that were not acknowledged within this time, in ms; 0 for all incidents.
@@ -38,7 +43,7 @@ impl Route {
 
     /// Is `to` one of the recipients?
     pub(crate) fn has(&self, to: &str) -> bool {
-        self.recipients.contains_key(to)
+        self.recipients.iter().any(|(address, _)| **address == *to)
     }
 
     /// Are the recipients told of expected agents? By default, those of all objects are, because an agent concerns all
@@ -62,6 +67,7 @@ pub(crate) struct Routes {
     all: Arc<[Route]>,
     /// The routes that report expected agents, without their conditions on objects and verdicts.
     of_agents: Arc<[Route]>,
+    contacts: Arc<BTreeMap<Address, Arc<ContactPoint>>>,
 }
 
 /// Receives the new routes after each reload of the file.
@@ -78,26 +84,31 @@ impl Routes {
         });
         Self {
             of_agents: of_agents.collect(),
+            contacts: Arc::new(contacts(&routes)),
             all: routes.into(),
         }
     }
 
-    /// All recipients, by address.
-    pub(crate) fn everyone(&self) -> BTreeMap<Address, Receiver> {
-        let all = self.all.iter().flat_map(|route| &route.recipients);
-        all.map(|(_, to)| (to.address(), to.clone())).collect()
+    /// All recipients, in the order of their addresses.
+    pub(crate) fn contacts(&self) -> impl Iterator<Item = &Arc<ContactPoint>> {
+        self.contacts.values()
     }
 
     /// The recipient with this address.
-    pub(crate) fn receiver(&self, to: &str) -> Option<&Receiver> {
-        self.all.iter().find_map(|route| route.recipients.get(to))
+    pub(crate) fn contact(&self, to: &str) -> Option<&Arc<ContactPoint>> {
+        self.contacts.get(to)
+    }
+
+    /// The kind of the recipient with this address; the default if there is no such recipient.
+    pub(crate) fn kind(&self, to: &str) -> RecipientKind {
+        self.contact(to).map(|to| to.kind).unwrap_or_default()
     }
 
     /// The recipients that are told of this object, with their routes.
     pub(crate) fn recipients_of(&self, object_id: &str) -> BTreeMap<Address, Vec<&Route>> {
         let mut found: BTreeMap<Address, Vec<&Route>> = BTreeMap::new();
         for route in self.of_object(object_id) {
-            for to in route.recipients.keys() {
+            for (to, _) in &route.recipients {
                 found.entry(to.clone()).or_default().push(route);
             }
         }
@@ -158,15 +169,31 @@ impl Routes {
             };
             let names: Vec<String> = routes.iter().filter(is_telling).map(name).collect();
             if !names.is_empty() {
-                found.insert(to_whom.to_string(), names);
+                found.insert(self.contacts[&to_whom].to_string(), names);
             }
         }
         found
     }
 }
 
-fn by_address(receivers: Vec<Receiver>) -> BTreeMap<Address, Receiver> {
-    let receivers = receivers.into_iter();
+/// The contact point of each recipient. Those that would have the same name are numbered in the order of the file.
+fn contacts(routes: &[Route]) -> BTreeMap<Address, Arc<ContactPoint>> {
+    let (mut contacts, mut names) = (BTreeMap::new(), BTreeMap::new());
+    for (address, to) in (routes.iter().flat_map(|r| &r.recipients)).unique_by(|(a, _)| a) {
+        let own = routes.iter().filter(|route| route.has(address));
+        let mut contact = ContactPoint::new(to.clone(), &own.map(|r| &r.settings).collect_vec());
+        let count = names.entry(contact.name.clone()).or_insert(0);
+        *count += 1;
+        if *count > 1 {
+            contact.name = format!("{} #{count}", contact.name);
+        }
+        contacts.insert(address.clone(), Arc::new(contact));
+    }
+    contacts
+}
+
+fn by_address(receivers: Vec<Receiver>) -> Vec<(Address, Receiver)> {
+    let receivers = receivers.into_iter().unique_by(Receiver::address);
     receivers.map(|to| (to.address(), to)).collect()
 }
 

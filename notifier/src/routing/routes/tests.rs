@@ -7,6 +7,36 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Route>, Vec<String>> {
     file::parse(text, "routes.toml".as_ref())
 }
 
+/// The only recipient of a route with this template, or without one if `template` is empty.
+pub(crate) fn contact(to: &str, template: &str) -> Arc<ContactPoint> {
+    let mut text = format!("[[routes]]\nname = 'a'\nrecipients = ['{to}']\n");
+    if !template.is_empty() {
+        text = format!("{text}template = '{template}'");
+    }
+    let routes = Routes::new(parse(&text).unwrap());
+    Arc::clone(routes.contacts().next().unwrap())
+}
+
+#[test]
+fn each_webhook_has_a_name_of_its_own() {
+    let route = |name: &str, paths: &[&str]| {
+        let urls = paths
+            .iter()
+            .map(|p| format!("'webhook+https://a.example/{p}'"));
+        format!(
+            "[[routes]]\nname = '{name}'\nrecipients = [{}]\n",
+            urls.format(",")
+        )
+    };
+    let text = route("shop", &["z", "y"]) + &route("blog", &["y", "x"]);
+    let routes = Routes::new(parse(&text).unwrap());
+    for (path, name) in [("z", "(shop)"), ("y", "(shop) #2"), ("x", "(blog)")] {
+        let to: Receiver = format!("webhook+https://a.example/{path}").parse().unwrap();
+        let found = routes.contact(&to.address()).unwrap().to_string();
+        assert_eq!(found, format!("webhook at a.example {name}"));
+    }
+}
+
 #[test]
 fn transitions_match() {
     // Transition, previous verdict, new verdict, and whether the transition matches.

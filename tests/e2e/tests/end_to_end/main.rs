@@ -41,6 +41,7 @@ mod page;
 mod panics;
 mod python;
 mod reads;
+mod receivers;
 mod recipes;
 mod registry;
 mod rest;
