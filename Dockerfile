@@ -58,7 +58,7 @@ CMD ["sh", "-c", "echo Open http://127.0.0.1:${API_PORT:-8080} && exec socat TCP
 # only users that are numbers. OpenShift starts a container with any user in the group 0.
 FROM debian:bookworm-slim AS runtime
 RUN apt-get update \
- && apt-get install -y --no-install-recommends ca-certificates libssl3 \
+ && apt-get install -y --no-install-recommends ca-certificates libssl3 tini \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --system --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin shared-state \
  && install -d -o shared-state -g 0 -m 775 /var/lib/shared-state
@@ -66,8 +66,10 @@ COPY scripts/http-ok.sh /usr/local/bin/http-ok
 COPY --from=libraries /opt/shared-state /opt/shared-state
 USER 10001:10001
 WORKDIR /var/lib/shared-state
+ENV HOME=/var/lib/shared-state
+# Process 1 must collect what commands for tokens leave behind, and would ignore a SIGTERM during its start.
+ENTRYPOINT ["tini", "-s", "--"]
 
-# No shell around the programs: they are process 1 and get SIGTERM themselves.
 FROM runtime AS agent-sim
 COPY --from=build /programs/agent-sim /usr/local/bin/
 CMD ["agent-sim", "simulate"]

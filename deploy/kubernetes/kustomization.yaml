@@ -4,6 +4,8 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: shared-state
 resources: [namespace.yaml, state-service.yaml, notifier.yaml]
+# If the access file has [tls], the probes need `scheme: HTTPS`:
+# components: [https]
 
 # docker build --build-arg PROFILE=release --target state-service .
 images:

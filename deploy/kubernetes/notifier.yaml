@@ -42,12 +42,15 @@ spec:
             httpGet: { path: /livez, port: http }
             timeoutSeconds: 5
             failureThreshold: 6
-          # /readyz also fails while a mail server is down. That must not hold up an upgrade, or the drain of a node.
+          # A rollout stops at a pod that has never reached Kafka or the mail server, but not at a later outage.
           readinessProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: "/readyz?once=true", port: http }
           resources:
             requests: { cpu: 50m, memory: 256Mi }
             limits: { memory: 512Mi }
+          # A command for tokens may keep a cache in its home.
+          volumeMounts: [{ name: home, mountPath: /var/lib/shared-state }]
+      volumes: [{ name: home, emptyDir: { sizeLimit: 64Mi } }]
 ---
 # A name for each pod, also for those that are not ready.
 apiVersion: v1
@@ -67,5 +70,7 @@ metadata:
   name: notifier
 spec:
   maxUnavailable: 1
+  # While Kafka is down, pods are not ready. That must not hold up the drain of a node.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: { app.kubernetes.io/name: notifier }

@@ -99,5 +99,7 @@ metadata:
   name: state-service
 spec:
   maxUnavailable: 1
+  # While Kafka is down, pods are not ready. That must not hold up the drain of a node.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: { app.kubernetes.io/name: state-service }
