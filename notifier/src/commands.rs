@@ -12,7 +12,7 @@ use common::{
     kafka::record::ValueDecoder,
     now_ms,
     process::{
-        config::{Validate, parse_from},
+        config::{Validate, installed, parse_from},
         output,
     },
     schema::{DEAD_LETTER, DeadLetter},
@@ -94,6 +94,7 @@ pub fn run(mut args: Vec<OsString>) -> Option<Result<ExitCode>> {
         }
         return None;
     };
+    installed::adopt_settings("NOTIFIER_CONFIG");
     args.splice(..2, [format!("notifier {name}").into()]);
     Some(match command {
         NotifierCommand::Test => block_on(test(args)),

@@ -16,6 +16,8 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
+#[doc(hidden)]
+pub mod installed;
 mod list;
 mod peek;
 pub mod secret;
