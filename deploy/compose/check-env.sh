@@ -92,10 +92,10 @@ must_match() { # arguments: the name, a pattern for a value that is not empty, a
 }
 require_match() { require "$1" "$3" && must_match "$@"; }
 
-require SCENARIO "write site-down, site-attack, or the name of a rule file in the folder config"
+require SCENARIO "write site-down, site-attack, address-ban, or the name of a rule file in the folder config"
 case $(get SCENARIO) in
-  '' | site-down | site-attack) ;;
-  *) [ -f "$folder/$(get SCENARIO)" ] || error "SCENARIO is neither site-down, site-attack, nor the name of a file in $folder" ;;
+  '' | site-down | site-attack | address-ban) ;;
+  *) [ -f "$folder/$(get SCENARIO)" ] || error "SCENARIO is neither site-down, site-attack, address-ban, nor the name of a file in $folder" ;;
 esac
 for name in NOTIFIER_ROUTES SMTP_CA_FILE SMTP_PASSWORD_FILE SMTP_TOKEN_FILE NOTIFIER_WEBHOOK_CA_FILE; do
   if [ -n "$(get $name)" ] && [ ! -f "$folder/$(get $name)" ]; then error "$name is not the name of a file in $folder"; fi

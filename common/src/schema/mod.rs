@@ -72,6 +72,14 @@ pub trait Verdict: Copy + Eq + std::fmt::Debug + Send + Sync + 'static {
         }
     }
 
+    /// Is this a finding that needs no person, such as a ban? Its [severity](Self::severity) must be normal, so it begins no
+    /// incident. Like an alarm, it can need a number of votes, and is in the list for firewalls. By default, no verdict is
+    /// routine.
+    #[must_use]
+    fn is_routine(self) -> bool {
+        false
+    }
+
     /// Returns the verdict with this name, if the scenario has it.
     #[must_use]
     fn named(name: &str) -> Option<Self> {

@@ -84,7 +84,7 @@ use crate::{
     runtime::task::epoch::Destination,
     voting::{
         object::StoredObject,
-        processor::{Codecs, ScenarioProcessor, view},
+        processor::{Codecs, ScenarioProcessor, routine::Routine, view},
         scenario::general::Scenario,
     },
 };
@@ -309,6 +309,24 @@ impl<S: Scenario> TestDriver<S> {
         };
         let scenario = self.processor().scenario;
         view::votes_needed(&*scenario, &row, self.now_ms).expect("a row")
+    }
+
+    /// When the [routine](common::schema::Verdict::is_routine) verdict of an object ends unless agents report again, in ms
+    /// since 1970. `None` if the object has no such verdict, or it has no end.
+    ///
+    /// # Panics
+    /// Panics if the stored row cannot be read.
+    pub fn routine_until_ms(&mut self, object_id: &str) -> Option<i64> {
+        self.commit();
+        let ((_, row), processor) = (self.find(object_id)?, self.processor());
+        let routine = Routine::read(
+            &*processor.scenario,
+            &processor.codecs,
+            object_id,
+            &row,
+            self.now_ms,
+        );
+        routine.expect("a row")?.until_ms
     }
 }
 

@@ -1,4 +1,4 @@
-//! A scenario that a TOML file describes: a majority, k of n, or thresholds for a median or a mean.
+//! A scenario that a TOML file describes: a majority, k of n, or thresholds for a median, a mean or a sum.
 //!
 //! A process runs one such scenario: the first [`File`] that is [adopted](File::adopt) fixes its name, its verdicts and
 //! the fields of its reports. Other files may differ from it in their numbers.
@@ -6,15 +6,17 @@
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use engine::scenario::general::{
-    Case, Decision, Histogram, Measurement, Opinion, Scenario, Tally, VoteValue as _, address,
+    Case, Decision, Histogram, Measurement, Opinion, Scenario, Tally, VoteValue as _,
     majority::{self, Count, KOfN},
 };
 
+mod addresses;
 mod file;
 mod report;
 mod shape;
 mod thresholds;
 
+use addresses::AddressRules;
 pub use file::File;
 pub use report::{Read, Report};
 pub use shape::{Level, Vote};
@@ -26,7 +28,7 @@ use thresholds::Thresholds;
 #[command(next_help_heading = "Vote")]
 #[group(skip)]
 pub struct Rules {
-    /// TOML file that describes the scenario, or site-down for the shipped one
+    /// TOML file that describes the scenario, or a shipped one: site-down or address-ban
     #[arg(long, env = "SCENARIO", value_name = "FILE", value_parser = |name: &str| File::open(name).map(Arc::new).map_err(|mistakes| mistakes.join("; ")))]
     pub scenario: Arc<File>,
     /// How long a report counts; default: as in the scenario's file
@@ -72,8 +74,20 @@ pub struct FromFile {
     votes: KOfN,
     /// `None` if agents vote for verdicts.
     thresholds: Option<Thresholds>,
+    /// `None` unless the objects are addresses.
+    addresses: Option<AddressRules>,
     is_normal_without_votes: bool,
     forget_after: Option<Duration>,
+}
+
+impl FromFile {
+    /// The thresholds, if the numbers of the agents are added up.
+    #[inline]
+    fn sum(&self) -> Option<&Thresholds> {
+        self.thresholds
+            .as_ref()
+            .filter(|thresholds| thresholds.cap().is_some())
+    }
 }
 
 /// The running count of an object's votes.
@@ -147,6 +161,7 @@ impl Scenario for FromFile {
             text: rules.scenario.text.clone(),
             votes: rules.votes(),
             thresholds: rules.scenario.thresholds.clone(),
+            addresses: rules.scenario.addresses.clone(),
             is_normal_without_votes: rules.scenario.is_normal_without_votes,
             forget_after: rules.scenario.forget_after,
         }
@@ -172,12 +187,18 @@ impl Scenario for FromFile {
         match shape().objects {
             Objects::Names => Cow::Borrowed(object_id),
             Objects::Sites => site_attack::site::canonical(object_id),
-            Objects::Addresses => address::canonical(object_id),
+            Objects::Addresses => addresses::canonical(object_id, shape().ipv6_prefix),
         }
     }
 
     #[inline]
+    fn check_object(&self, object_id: &str) -> Result<(), String> {
+        (self.addresses.as_ref()).map_or(Ok(()), |rules| rules.check(object_id))
+    }
+
+    #[inline]
     fn opinion<'r>(&self, report: &'r Read<'_>) -> Result<Opinion<'r, Vote>, String> {
+        self.check_object(report.object_id)?;
         let vote = match &self.thresholds {
             None => Vote(report.verdict.to_index()),
             Some(thresholds) => thresholds
@@ -194,7 +215,19 @@ impl Scenario for FromFile {
     }
 
     fn measurement<'r>(&self, report: &'r Read<'_>) -> Measurement<'r> {
-        Measurement::new(report.kind, report.measured)
+        // In a sum, one agent must not set the peak.
+        Measurement::new(
+            report.kind,
+            report.measured.filter(|_| self.sum().is_none()),
+        )
+    }
+
+    #[inline]
+    fn total(&self, case: &Case<'_, Self>) -> Option<f64> {
+        match case.tally {
+            Counted::Numbers(numbers) => Some(self.sum()?.value(numbers)),
+            Counted::Verdicts(_) => None,
+        }
     }
 
     fn freshness_ms(&self) -> i64 {

@@ -55,15 +55,18 @@ pub(crate) enum Role {
 pub(crate) struct Shape {
     pub(crate) name: String,
     pub(crate) objects: Objects,
+    /// An IPv6 address is one object with all others that have this many bits in common.
+    pub(crate) ipv6_prefix: u8,
     pub(crate) unit: String,
     /// The size of a step of a vote; `None` if agents vote for verdicts.
     pub(crate) step: Option<f64>,
-    /// The smallest vote that reports trouble, if agents report numbers.
-    pub(crate) trouble_from: u8,
+    /// The smallest vote that reports trouble, if agents report numbers and a verdict is an alarm.
+    pub(crate) trouble_from: Option<u8>,
     pub(crate) levels: Vec<Level>,
     /// For each verdict. The texts are static, because serde needs that.
     pub(crate) verdict_names: Vec<&'static str>,
     pub(crate) severities: Vec<Severity>,
+    pub(crate) routines: Vec<bool>,
     /// For each field of a report, in the order of the schema.
     pub(crate) field_names: Vec<&'static str>,
     pub(crate) roles: Vec<Role>,
@@ -81,14 +84,16 @@ impl Shape {
             &used.severities,
             &used.roles,
             used.step,
-            used.objects,
+            (used.objects, used.ipv6_prefix),
+            &used.routines,
         ) == (
             &self.schema,
             &self.verdict_names,
             &self.severities,
             &self.roles,
             self.step,
-            self.objects,
+            (self.objects, self.ipv6_prefix),
+            &self.routines,
         )
     }
 
@@ -146,6 +151,10 @@ impl Verdict for Level {
     fn severity(self) -> Severity {
         shape().severities[usize::from(self.0)]
     }
+
+    fn is_routine(self) -> bool {
+        shape().routines[usize::from(self.0)]
+    }
 }
 
 /// What an agent votes for: a verdict, or a number of steps.
@@ -174,7 +183,7 @@ impl VoteValue for Vote {
     #[inline]
     fn is_normal(self) -> bool {
         match shape().step {
-            Some(_) => self.0 < shape().trouble_from,
+            Some(_) => shape().trouble_from.is_none_or(|from| self.0 < from),
             None => Level(self.0).severity() == Severity::Normal,
         }
     }

@@ -1,13 +1,33 @@
-//! Decides by the median or the mean of the numbers that agents report.
+//! Decides by the median, the mean or the sum of the numbers that agents report.
 
 use engine::{scenario::general::Histogram, schema::with_unit};
 
 use crate::shape::{Level, Shape, Vote};
 
+/// How the numbers of the agents become one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Aggregate {
+    Median,
+    Mean,
+    /// No agent adds more than `cap`.
+    Sum {
+        cap: f64,
+    },
+}
+
+impl Aggregate {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Median => "median",
+            Self::Mean => "mean",
+            Self::Sum { .. } => "sum",
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Thresholds {
-    /// Does the median decide? Otherwise, the mean does.
-    pub(crate) is_median: bool,
+    pub(crate) aggregate: Aggregate,
     pub(crate) step: f64,
     /// How far the value must fall below the threshold of a verdict before the verdict ends.
     pub(crate) margin: f64,
@@ -32,11 +52,24 @@ impl Thresholds {
         Some(Vote((measured / self.step + 1e-6) as u8))
     }
 
-    fn value(&self, votes: &Histogram) -> f64 {
-        let steps = if self.is_median {
-            votes.median().into()
-        } else {
-            votes.mean()
+    /// The most that one agent adds; `None` unless the numbers are added up.
+    pub(crate) fn cap(&self) -> Option<f64> {
+        match self.aggregate {
+            Aggregate::Sum { cap } => Some(cap),
+            Aggregate::Median | Aggregate::Mean => None,
+        }
+    }
+
+    /// The smallest vote that reports trouble, if the first alarm has the threshold `from`.
+    pub(crate) fn first_trouble(&self, from: f64) -> Option<Vote> {
+        self.vote(Some(self.cap().map_or(from, |cap| cap.min(from))))
+    }
+
+    pub(crate) fn value(&self, votes: &Histogram) -> f64 {
+        let steps = match self.aggregate {
+            Aggregate::Median => votes.median().into(),
+            Aggregate::Mean => votes.mean(),
+            Aggregate::Sum { cap } => votes.sum(cap / self.step),
         };
         rounded(steps * self.step)
     }
@@ -56,18 +89,16 @@ impl Thresholds {
     pub(crate) fn why(&self, votes: &Histogram, verdict: Level, shape: &Shape) -> Option<String> {
         let level = usize::from(verdict.0.max(1));
         let (name, from) = (shape.verdict_names.get(level)?, *self.from.get(level - 1)?);
-        let (rule, value) = (
-            if self.is_median { "median" } else { "mean" },
-            self.value(votes),
-        );
+        let (rule, value) = (self.aggregate.name(), self.value(votes));
         // Show a hundredth of a step at most, and never more than the value.
         let shown = rounded((value / self.step * 100.0 + 1e-6).floor() / 100.0 * self.step);
         let shown = with_unit(shown, &shape.unit);
-        let more = if value >= rounded(255.0 * self.step) {
-            " or more"
-        } else {
-            ""
+        let is_cut = match self.cap() {
+            // Lowering the cap a little changes the sum only if a vote has reached it.
+            Some(cap) => votes.sum(cap / self.step - 1e-3) < votes.sum(cap / self.step),
+            None => value >= rounded(255.0 * self.step),
         };
+        let more = if is_cut { " or more" } else { "" };
         Some(match verdict.0 > 0 && value < from {
             true => format!(
                 "{rule} {shown}, {name} until below {}",
@@ -88,7 +119,43 @@ mod tests {
     fn thresholds_decide_with_a_margin_and_say_why() {
         let median = include_str!("../site-slow.toml");
         let mean = &median.replace("\"median\"", "\"mean\"");
-        let cases: [(&str, &[f64], u8, u8, &str); 9] = [
+        let sum = include_str!("../site-flood.toml");
+        let cases: [(&str, &[f64], u8, u8, &str); 14] = [
+            (
+                sum,
+                &[400.0, 400.0, 400.0],
+                0,
+                1,
+                "sum 1200/s, UNDER_ATTACK from 1000",
+            ),
+            (
+                sum,
+                &[400.0, 400.0],
+                0,
+                0,
+                "sum 800/s, UNDER_ATTACK from 1000",
+            ),
+            (
+                sum,
+                &[400.0, 400.0],
+                1,
+                1,
+                "sum 800/s, UNDER_ATTACK until below 800",
+            ),
+            (
+                sum,
+                &[1e6, 20.0, 20.0],
+                0,
+                0,
+                "sum 540/s or more, UNDER_ATTACK from 1000",
+            ),
+            (
+                sum,
+                &[1e6, 500.0],
+                0,
+                1,
+                "sum 1000/s or more, UNDER_ATTACK from 1000",
+            ),
             (
                 median,
                 &[5.0, 199.0, 900.0],
@@ -157,7 +224,7 @@ mod tests {
     #[test]
     fn a_measurement_counts_in_whole_steps() {
         let tenths = super::Thresholds {
-            is_median: true,
+            aggregate: super::Aggregate::Median,
             step: 0.1,
             margin: 0.0,
             from: vec![0.3],

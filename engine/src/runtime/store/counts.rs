@@ -1,9 +1,12 @@
-//! Counts the objects of a store by a class that their processor defines.
+//! Counts the objects of a store by a class that their processor defines, and keeps a digest of the ids in each class.
 //!
 //! The rows are counted in several steps, in the order of their keys. Each commit adjusts the counts of the rows that
 //! are already counted, so that no row needs to be counted again.
 
 use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{OBJECT, Store, StoreError, rows::Rows, secondary_index::SecondaryIndex};
 
@@ -21,11 +24,43 @@ pub struct ClassChange {
     pub to: Option<Class>,
 }
 
+/// Tells sets of object ids apart. It depends neither on their order, nor on how they are divided among stores.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdDigest {
+    /// The number of ids.
+    pub count: u64,
+    /// The sum of their hashes.
+    pub hashes: u64,
+}
+
+impl IdDigest {
+    /// Adds an id that is not in the set.
+    pub fn add(&mut self, id: &[u8]) {
+        self.count += 1;
+        self.hashes = self.hashes.wrapping_add(xxh3_64(id));
+    }
+
+    fn remove(&mut self, id: &[u8]) {
+        self.count = self.count.saturating_sub(1);
+        self.hashes = self.hashes.wrapping_sub(xxh3_64(id));
+    }
+}
+
+impl std::iter::Sum for IdDigest {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        parts.fold(Self::default(), |all, part| Self {
+            count: all.count + part.count,
+            hashes: all.hashes.wrapping_add(part.hashes),
+        })
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct ClassCounts {
     /// The rows before this key are counted; `None` if all are.
     next: Option<Vec<u8>>,
-    by_class: BTreeMap<Class, u64>,
+    by_class: BTreeMap<Class, IdDigest>,
     /// The indexes are here because they follow the same commits as the counts, and are reset with them.
     pub(super) indexes: Vec<SecondaryIndex>,
 }
@@ -41,9 +76,9 @@ impl Default for ClassCounts {
 }
 
 impl ClassCounts {
-    fn add(&mut self, class: Option<Class>) {
+    fn add(&mut self, class: Option<Class>, key: &[u8]) {
         if let Some(class) = class {
-            *self.by_class.entry(class).or_default() += 1;
+            self.by_class.entry(class).or_default().add(&key[1..]);
         }
     }
 
@@ -53,17 +88,17 @@ impl ClassCounts {
         self.indexes.retain_mut(|indexes| indexes.commit(rows));
         for change in changes {
             let mut row = rows.range(change.row..change.row + 1);
-            let is_counted = |(key, _): (&[u8], _)| match &self.next {
-                Some(next) => key < &next[..],
+            let is_counted = |(key, _): &(&[u8], _)| match &self.next {
+                Some(next) => *key < &next[..],
                 None => true,
             };
-            if !row.next().is_some_and(is_counted) {
+            let Some((key, _)) = row.next().filter(is_counted) else {
                 continue;
+            };
+            if let Some(digest) = change.from.and_then(|class| self.by_class.get_mut(&class)) {
+                digest.remove(&key[1..]);
             }
-            if let Some(count) = change.from.and_then(|class| self.by_class.get_mut(&class)) {
-                *count = count.saturating_sub(1);
-            }
-            self.add(change.to);
+            self.add(change.to, key);
         }
     }
 }
@@ -72,6 +107,16 @@ impl Store {
     /// The number of objects of each class; `None` until [`Self::count_some`] has counted them all.
     #[must_use]
     pub fn counts(&self) -> Option<BTreeMap<Class, u64>> {
+        let digests = self.digests()?.into_iter();
+        Some(
+            digests
+                .map(|(class, digest)| (class, digest.count))
+                .collect(),
+        )
+    }
+
+    /// Like [`Self::counts`], with the digest of each class.
+    pub(crate) fn digests(&self) -> Option<BTreeMap<Class, IdDigest>> {
         let counts = self.counts.lock();
         counts.next.is_none().then(|| counts.by_class.clone())
     }
@@ -89,8 +134,8 @@ impl Store {
         let Some(from) = counts.next.clone() else {
             return Ok(true);
         };
-        let counted = self.scan_some(&memtables, &from, &mut |_, row| {
-            counts.add(class(row));
+        let counted = self.scan_some(&memtables, &from, &mut |key, row| {
+            counts.add(class(row), key);
             true
         });
         match counted {
@@ -151,13 +196,13 @@ mod tests {
                 commit(&store, position, id, to);
             }
             while !store.count_some(class).unwrap() {}
-            let mut expected = BTreeMap::new();
-            store.scan(&[OBJECT], |_, row| {
-                *expected.entry(row[0]).or_insert(0) += 1;
+            let mut expected = BTreeMap::<Class, IdDigest>::new();
+            store.scan(&[OBJECT], |key, row| {
+                expected.entry(row[0]).or_default().add(&key[1..]);
                 true
             }).unwrap();
-            let mut found = store.counts().unwrap();
-            found.retain(|_, count| *count > 0);
+            let mut found = store.digests().unwrap();
+            found.retain(|_, digest| *digest != IdDigest::default());
             prop_assert_eq!(found, expected);
         }
     }

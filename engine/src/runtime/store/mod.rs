@@ -45,7 +45,7 @@ mod shared;
 pub(crate) mod tests;
 mod write;
 
-pub use counts::{Class, ClassChange};
+pub use counts::{Class, ClassChange, IdDigest};
 pub use error::{StoreError, StoreFault};
 pub use folder::{DiscardReason, MAX_OFFLINE_MS, StoreFolder, too_old};
 pub(crate) use key_filter::KeyFilter;

@@ -395,6 +395,12 @@ impl<S: Scenario> Object<S> {
         }
     }
 
+    /// See [`Scenario::total`].
+    #[inline(always)]
+    pub(crate) fn total(&self, scenario: &S, now_ms: i64) -> Option<f64> {
+        scenario.total(&self.case(scenario, now_ms))
+    }
+
     #[inline(always)]
     fn case(&self, scenario: &S, now_ms: i64) -> Case<'_, S> {
         Case {

@@ -156,6 +156,9 @@ impl<S: Scenario> Target<'_, S> {
             )
         })?;
         check_size(self.record)?;
+        let scenario = &self.update.processor.scenario;
+        (scenario.check_object(&command.object_id))
+            .map_err(|why| Rejected::new(Reason::Refused, why))?;
         let expires_at_ms = command.expires_at_ms;
         check_end(expires_at_ms)?;
         let entry = self.objects.entry(self.record.key)?;

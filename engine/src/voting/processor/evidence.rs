@@ -76,6 +76,17 @@ impl<S: Scenario> Codecs<S> {
         &self,
         scenario: &S,
         votes: &Votes,
+        found: impl FnMut(Measurement<'_>, i64),
+    ) {
+        self.measure_some_votes(scenario, votes, |vote| !vote.is_normal(), found);
+    }
+
+    /// Like [`Self::measure_votes`], for the fresh votes that are wanted.
+    pub(crate) fn measure_some_votes(
+        &self,
+        scenario: &S,
+        votes: &Votes,
+        is_wanted: impl Fn(S::Vote) -> bool,
         mut found: impl FnMut(Measurement<'_>, i64),
     ) {
         let Some(registry) = &self.registry else {
@@ -84,7 +95,7 @@ impl<S: Scenario> Codecs<S> {
         let mut schema = None;
         let mut report = Vec::with_capacity(USUAL_REPORT_BYTES);
         for vote in votes.iter().filter(|vote| vote.counted) {
-            if S::Vote::from_index(vote.verdict).is_none_or(VoteValue::is_normal) {
+            if !S::Vote::from_index(vote.verdict).is_some_and(&is_wanted) {
                 continue;
             }
             report.clear();

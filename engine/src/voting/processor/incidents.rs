@@ -9,7 +9,10 @@ use common::{
     },
 };
 
-use super::{evidence::whole, update::ObjectUpdate};
+use super::{
+    evidence::{self, whole},
+    update::ObjectUpdate,
+};
 use crate::{
     runtime::{store::hash_index::to_u32, task::epoch::Destination},
     voting::{
@@ -43,6 +46,18 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 vote: to_u32(position.index()),
             }),
             _ => {}
+        }
+    }
+
+    /// Adds the [total](Scenario::total) of an object in trouble to its evidence and its incident.
+    #[inline(always)]
+    pub(crate) fn note_total(&self, object: &mut Object<S>) {
+        let total = object.total(&self.processor.scenario, self.now_ms);
+        if total.is_some() && !object.is_normal() {
+            evidence::raise(&mut object.evidence, Measurement::new(None, total));
+            if let Some(incident) = &mut object.incident {
+                incident.measure(None, whole(total), self.now_ms);
+            }
         }
     }
 
@@ -109,9 +124,13 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let mut incident = Box::new(Incident::begin(self.key, verdict, severity, began_ms));
         let noted = object.trouble.first();
         let mut first = None;
+        let total = object.total(&self.processor.scenario, self.now_ms);
+        let total = total.filter(|_| object.override_.is_none());
+        incident.measure(None, whole(total), self.now_ms);
         incident.agents.reserve(object.votes.len().min(MAX_LISTED));
         for (vote, position) in object.votes.iter().zip(0..) {
-            let is_trouble = vote.counted && is_trouble::<S::Vote>(vote.verdict);
+            let is_trouble =
+                vote.counted && (total.is_some() || is_trouble::<S::Vote>(vote.verdict));
             let noted = noted.filter(|noted| noted.vote == position);
             let seen_ms = noted.map(|noted| noted.at_ms);
             let Some(at_ms) = seen_ms.or(is_trouble.then_some(vote.observed_at_ms)) else {
@@ -137,7 +156,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         self.processor
             .measure_votes(&object.votes, |measured, at_ms| {
                 incident.measure(measured.kind, whole(measured.rate), at_ms);
-                super::evidence::raise(&mut evidence, measured);
+                evidence::raise(&mut evidence, measured);
             });
         if let Some(known) = object.evidence.as_ref().filter(|_| began_ms < self.now_ms) {
             incident.measure(known.kind.as_deref(), known.peak_rate, began_ms);

@@ -32,6 +32,8 @@ mod incidents;
 pub mod late;
 mod partition;
 mod reports;
+#[doc(hidden)]
+pub mod routine;
 mod update;
 pub mod view;
 

@@ -137,6 +137,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             let over_ms = object.incident.as_ref().and_then(|i| i.over_ms);
             first_expiry_ms = first_expiry_ms.into_iter().chain(over_ms).min();
         }
+        if object.incident.is_some() {
+            self.note_total(object);
+        }
         if replaced.is_some() {
             self.publish(object);
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{Codecs, evidence};
 use crate::{
     runtime::{
-        store::{Store, StoreError},
+        store::{IdDigest, Store, StoreError},
         task::processor::Value as _,
     },
     voting::{
@@ -24,7 +24,7 @@ use crate::{
             verdict_index, verdict_of_row,
         },
         scenario::general::{Scenario, VoteValue},
-        votes::Opinion,
+        votes::{Measurement, Opinion},
     },
 };
 
@@ -32,7 +32,7 @@ use crate::{
 /// datum of [`STATE`](common::schema::STATE), several times faster than serialising a [`State`] would.
 macro_rules! fields {
     (|$id:ident, $current:ident, $object:ident, $why:ident| $($field:ident: $value:expr,)*) => {
-        fn to_state<S: Scenario>($id: &str, $current: &CurrentState, $object: &Object<S>, $why: Option<&str>) -> State {
+        pub(super) fn to_state<S: Scenario>($id: &str, $current: &CurrentState, $object: &Object<S>, $why: Option<&str>) -> State {
             State { $($field: Field::owned($value),)* }
         }
 
@@ -134,7 +134,7 @@ pub struct Alarm {
     pub object_id: String,
     /// The version of its state.
     pub version: i64,
-    /// The highest rate in the fresh reports of trouble.
+    /// The highest rate in the fresh reports of trouble, or their sum if the scenario adds them up.
     pub rate: Option<i64>,
     /// The kind of trouble in the report with that rate.
     pub kind: Option<String>,
@@ -178,6 +178,10 @@ pub fn alarm<S: Scenario>(
     codecs.measure_votes(scenario, &object.votes, |measured, _| {
         evidence::raise(&mut highest, measured);
     });
+    let total = object
+        .total(scenario, now_ms)
+        .filter(|_| object.votes.has_counted());
+    evidence::raise(&mut highest, Measurement::new(None, total));
     let peak = object.incident.as_ref().and_then(|open| open.peak.as_ref());
     Ok(Some(Alarm {
         object_id: object_id.to_owned(),
@@ -360,6 +364,26 @@ pub fn count<S: Scenario>(
         *found.entry(name::<S>(Some(index))).or_default() += count;
     }
     Ok(Some(found))
+}
+
+/// The digest of the objects in a task's store whose verdict is wanted. The first call reads all rows.
+///
+/// # Errors
+/// If the store fails.
+#[doc(hidden)]
+pub fn digest<S: Scenario>(
+    store: &Store,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<IdDigest, StoreError> {
+    loop {
+        if let Some(digests) = store.digests() {
+            let digests = digests.into_iter();
+            let wanted =
+                digests.filter(|(class, _)| is_wanted(name::<S>(Some(split_class::<S>(*class).0))));
+            return Ok(wanted.map(|(_, digest)| digest).sum());
+        }
+        store.count_some(class_of_row::<S>)?;
+    }
 }
 
 /// The number of objects in a task's store that have no fresh vote, override or silence, and that no setting will remove.

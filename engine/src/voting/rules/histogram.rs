@@ -57,6 +57,16 @@ impl Histogram {
         reached.next().map_or(0, |(value, _)| *value)
     }
 
+    /// The weighted sum, in which no value counts for more than `cap`.
+    #[must_use]
+    pub fn sum(&self, cap: f64) -> f64 {
+        let share = |(value, weight): (&u8, &u64)| f64::from(*value).min(cap) * *weight as f64;
+        self.weights
+            .iter()
+            .map(share)
+            .fold(0.0, |sum, one| sum + one)
+    }
+
     /// The weighted mean. Returns 0 if there are no votes.
     #[must_use]
     pub fn mean(&self) -> f64 {

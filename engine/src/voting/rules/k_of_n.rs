@@ -51,7 +51,8 @@ impl KOfN {
     /// Validates the rules for a scenario with the verdicts `V`. Returns one sentence for each mistake.
     #[must_use]
     pub fn check<V: Verdict>(&self) -> Vec<String> {
-        let alarms = V::all().iter().filter(|v| v.severity() != Severity::Normal);
+        let alarms = V::all().iter();
+        let alarms = alarms.filter(|v| v.severity() != Severity::Normal || v.is_routine());
         let alarms: Vec<&str> = alarms.map(|verdict| verdict.name()).collect();
         let mut mistakes = self.rules.check();
         for (name, _) in &self.votes_for {

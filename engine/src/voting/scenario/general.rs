@@ -68,6 +68,15 @@ pub trait Scenario: Send + Sync + 'static {
         Cow::Borrowed(object_id)
     }
 
+    /// Checks that an object may have a verdict. If not, it gets no override, and is left out of the list for firewalls.
+    /// [`Self::opinion`] should refuse its reports, too. By default, all objects may.
+    ///
+    /// # Errors
+    /// Says what is wrong with the object.
+    fn check_object(&self, _object_id: &str) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Extracts the vote from a report.
     ///
     /// # Errors
@@ -77,6 +86,15 @@ pub trait Scenario: Send + Sync + 'static {
     /// What the agent measured, according to its report. By default, nothing.
     fn measurement<'r>(&self, _report: &'r Self::Read<'_>) -> Measurement<'r> {
         Measurement::default()
+    }
+
+    /// The measurement of a whole object, if each agent measures only a part, such as its share of the requests. It is the
+    /// peak of an incident, in which all agents with a vote take part.
+    fn total(&self, _case: &Case<'_, Self>) -> Option<f64>
+    where
+        Self: Sized,
+    {
+        None
     }
 
     /// The unit of [`Measurement::rate`], such as `ms`. By default, it is per second.

@@ -10,12 +10,16 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use crate::{
+    addresses::{self, AddressRules},
     shape::{Level, Objects, Role, Shape},
-    thresholds::{Thresholds, rounded},
+    thresholds::{Aggregate, Thresholds, rounded},
 };
 
 /// The scenarios that need no file, by name.
-const SHIPPED: [(&str, &str); 1] = [("site-down", include_str!("../site-down.toml"))];
+const SHIPPED: [(&str, &str); 2] = [
+    ("site-down", include_str!("../../site-down.toml")),
+    ("address-ban", include_str!("../../address-ban.toml")),
+];
 /// The fields that all reports have. `verdict` is left out if agents report numbers.
 const STANDARD_FIELDS: [(&str, Role); 5] = [
     ("object_id", Role::Object),
@@ -33,6 +37,10 @@ struct Written {
     name: Spanned<String>,
     #[serde(default)]
     objects: Objects,
+    never: Option<Spanned<Vec<Spanned<String>>>>,
+    ipv6_prefix: Option<Spanned<u8>>,
+    widest_ipv4: Option<Spanned<u8>>,
+    widest_ipv6: Option<Spanned<u8>>,
     rule: Option<Spanned<Rule>>,
     freshness: Option<Spanned<String>>,
     quorum: Option<u32>,
@@ -44,6 +52,7 @@ struct Written {
     kind: Option<Spanned<String>>,
     step: Option<Spanned<f64>>,
     margin: Option<Spanned<f64>>,
+    cap: Option<Spanned<f64>>,
     #[serde(default)]
     fields: BTreeMap<Spanned<String>, Type>,
 }
@@ -61,6 +70,7 @@ struct WrittenVerdict {
 #[serde(rename_all = "lowercase")]
 enum WrittenSeverity {
     Normal,
+    Routine,
     Warning,
     Critical,
 }
@@ -71,6 +81,7 @@ enum Rule {
     Majority,
     Median,
     Mean,
+    Sum,
 }
 
 /// The verdict of an object without fresh votes.
@@ -108,6 +119,8 @@ pub struct File {
     pub(crate) shape: Shape,
     pub(crate) votes: KOfN,
     pub(crate) thresholds: Option<Thresholds>,
+    /// `None` unless the objects are addresses.
+    pub(crate) addresses: Option<AddressRules>,
     pub(crate) is_normal_without_votes: bool,
     pub(crate) forget_after: Option<Duration>,
 }
@@ -143,15 +156,17 @@ impl File {
                 written.check_fields(&mut mistakes);
                 let votes = written.votes(&mut mistakes);
                 let thresholds = written.thresholds(&mut mistakes);
+                let addresses = written.addresses(&mut mistakes);
                 let is_normal_without_votes = written.is_normal_without_votes(&mut mistakes);
                 let forget_after = written.forget_after(&mut mistakes);
                 if mistakes.0.is_empty() {
-                    let shape = written.shape(thresholds.as_ref());
+                    let shape = written.shape(thresholds.as_ref(), addresses.as_ref());
                     return Ok(Self {
                         text: text.to_owned(),
                         shape,
                         votes,
                         thresholds,
+                        addresses,
                         is_normal_without_votes,
                         forget_after,
                     });
@@ -198,11 +213,7 @@ impl File {
             let needs = votes.votes_for.iter().find(|(verdict, _)| verdict == name);
             let when = match (&self.thresholds, needs) {
                 (Some(thresholds), _) => {
-                    let rule = if thresholds.is_median {
-                        "median"
-                    } else {
-                        "mean"
-                    };
+                    let rule = thresholds.aggregate.name();
                     let from = with_unit(thresholds.from[place.max(1) - 1], &shape.unit);
                     format!(
                         "a {rule} {} {from}",
@@ -213,7 +224,24 @@ impl File {
                 (None, None) if votes.votes_for.is_empty() => "the most votes".to_owned(),
                 (None, None) => "the most of the remaining votes".to_owned(),
             };
-            lines.push(format!("  {name} needs {when}"));
+            let routine = if shape.routines[place] {
+                ", and is routine"
+            } else {
+                ""
+            };
+            lines.push(format!("  {name} needs {when}{routine}"));
+        }
+        if let Some(cap) = self.thresholds.as_ref().and_then(Thresholds::cap) {
+            lines.push(format!(
+                "one agent counts for at most {}",
+                with_unit(cap, &shape.unit)
+            ));
+        }
+        if let Some(rules) = &self.addresses {
+            let (ipv4, ipv6, prefix) = (rules.widest_ipv4, rules.widest_ipv6, rules.ipv6_prefix);
+            lines.push(format!("the widest networks are /{ipv4} and /{ipv6}, and an IPv6 address stands for its /{prefix}"));
+            let never = rules.never();
+            lines.extend((!never.is_empty()).then(|| format!("never: {}", never.join(", "))));
         }
         let freshness = humantime::format_duration(votes.freshness);
         lines.push(format!(
@@ -276,7 +304,17 @@ impl Written {
             let is_first = verdicts[..place]
                 .iter()
                 .all(|other| other.name != verdict.name);
-            mistakes.unless(is_first, at, format!("{name} is listed twice"));
+            mistakes.unless(is_first, at.clone(), format!("{name} is listed twice"));
+            // The engine takes the first verdict with a normal severity for "all is well".
+            let follows_normal = verdicts[..place]
+                .iter()
+                .any(|other| other.severity == WrittenSeverity::Normal);
+            let is_right = verdict.severity != WrittenSeverity::Routine || follows_normal;
+            mistakes.unless(
+                is_right,
+                at,
+                format!("{name}: list a normal verdict before a routine one"),
+            );
         }
     }
 
@@ -346,7 +384,7 @@ impl Written {
             mistakes.unless(
                 self.numeric_rule().is_none(),
                 needs.span(),
-                "votes: with a median or a mean, write from instead",
+                "votes: with a median, a mean or a sum, write from instead",
             );
             votes
                 .votes_for
@@ -378,15 +416,84 @@ impl Written {
         Some(time)
     }
 
+    fn addresses(&self, mistakes: &mut Mistakes) -> Option<AddressRules> {
+        if self.objects != Objects::Addresses {
+            let prefixes = [&self.ipv6_prefix, &self.widest_ipv4, &self.widest_ipv6];
+            let places = prefixes.into_iter().flatten().map(Spanned::span);
+            for at in places.chain(self.never.as_ref().map(Spanned::span)) {
+                mistakes.unless(false, at, "this key needs objects = \"addresses\"");
+            }
+            return None;
+        }
+        let mut prefix = |key: &str, given: &Option<Spanned<u8>>, default, (least, most)| {
+            let Some(given) = given else { return default };
+            let what = format!("{key}: write a prefix length from {least} to {most}");
+            mistakes.unless((least..=most).contains(given.get_ref()), given.span(), what);
+            *given.get_ref()
+        };
+        let widest_ipv4 = prefix("widest_ipv4", &self.widest_ipv4, 16, (1, 32));
+        let widest_ipv6 = prefix("widest_ipv6", &self.widest_ipv6, 32, (1, 128));
+        let ipv6_prefix = prefix("ipv6_prefix", &self.ipv6_prefix, 128, (widest_ipv6, 128));
+        let mut never = Vec::new();
+        for text in self.never.iter().flat_map(Spanned::get_ref) {
+            let network = addresses::parse(text.get_ref());
+            let what = format!(
+                "never: {:?} is not an IP address or a network",
+                text.get_ref()
+            );
+            mistakes.unless(network.is_some(), text.span(), what);
+            never.extend(network);
+        }
+        Some(AddressRules::new(
+            ipv6_prefix,
+            widest_ipv4,
+            widest_ipv6,
+            &never,
+        ))
+    }
+
+    /// How the numbers of the agents become one. `step` is the size of a step.
+    fn aggregate(&self, rule: &Spanned<Rule>, step: f64, mistakes: &mut Mistakes) -> Aggregate {
+        match rule.get_ref() {
+            Rule::Median => return Aggregate::Median,
+            Rule::Mean | Rule::Majority => return Aggregate::Mean,
+            Rule::Sum => {}
+        }
+        if let Some(kind) = &self.kind {
+            mistakes.unless(
+                false,
+                kind.span(),
+                "kind: a sum has no kind, so leave it out",
+            );
+        }
+        let largest = rounded(255.0 * step);
+        let what = "rule: add the most that one agent counts for, such as cap = 500";
+        mistakes.unless(self.cap.is_some(), rule.span(), what);
+        let cap = self.cap.as_ref().map_or(largest, |cap| {
+            let what = format!(
+                "cap: must be from {step} to {largest}, which is 255 steps: set another step"
+            );
+            mistakes.unless((step..=largest).contains(cap.get_ref()), cap.span(), what);
+            *cap.get_ref()
+        });
+        Aggregate::Sum { cap }
+    }
+
     fn thresholds(&self, mistakes: &mut Mistakes) -> Option<Thresholds> {
         let verdicts = self.verdicts.get_ref();
+        let is_sum = self
+            .numeric_rule()
+            .is_some_and(|rule| *rule.get_ref() == Rule::Sum);
+        if let Some(cap) = &self.cap {
+            mistakes.unless(is_sum, cap.span(), "cap needs rule = \"sum\"");
+        }
         let Some(rule) = self.numeric_rule() else {
             let numbers = verdicts.iter().map(|verdict| &verdict.from);
             for number in numbers.chain([&self.step, &self.margin]).flatten() {
                 mistakes.unless(
                     false,
                     number.span(),
-                    "from, step and margin need rule = \"median\" or \"mean\"",
+                    "from, step and margin need rule = \"median\", \"mean\" or \"sum\"",
                 );
             }
             return None;
@@ -430,7 +537,7 @@ impl Written {
                     let what = format!(
                         "from: measurements count up to {largest}, which is 255 steps: set a larger step"
                     );
-                    mistakes.unless(value <= largest, threshold.span(), what);
+                    mistakes.unless(is_sum || value <= largest, threshold.span(), what);
                     from.push(value);
                 }
             }
@@ -443,14 +550,14 @@ impl Written {
             "margin: must be from 0 to less than the first threshold",
         );
         Some(Thresholds {
-            is_median: *rule.get_ref() == Rule::Median,
+            aggregate: self.aggregate(rule, step, mistakes),
             step,
             margin,
             from,
         })
     }
 
-    fn shape(self, thresholds: Option<&Thresholds>) -> Shape {
+    fn shape(self, thresholds: Option<&Thresholds>, addresses: Option<&AddressRules>) -> Shape {
         // A process reads only a few files, so their names may stay in memory.
         let for_ever = |name: &Spanned<String>| -> &'static str { name.get_ref().clone().leak() };
         let role = |name, kind| match kind {
@@ -470,31 +577,36 @@ impl Written {
         let (field_names, roles) = standard.chain(own).unzip();
         let verdicts = self.verdicts.get_ref();
         let severity = |verdict: &WrittenVerdict| match verdict.severity {
-            WrittenSeverity::Normal => Severity::Normal,
+            WrittenSeverity::Normal | WrittenSeverity::Routine => Severity::Normal,
             WrittenSeverity::Warning => Severity::Warning,
             WrittenSeverity::Critical => Severity::Critical,
         };
-        let first_alarm = verdicts
-            .iter()
-            .find(|v| v.severity != WrittenSeverity::Normal);
+        let first_alarm = verdicts.iter().find(|v| severity(v) != Severity::Normal);
         let alarm_from = first_alarm.and_then(|alarm| Some(*alarm.from.as_ref()?.get_ref()));
-        let trouble_from = thresholds.and_then(|thresholds| thresholds.vote(alarm_from));
+        let trouble_from = thresholds
+            .zip(alarm_from)
+            .and_then(|(thresholds, from)| thresholds.first_trouble(from));
         let mut shape = Shape {
             name: self.name.get_ref().clone(),
             objects: self.objects,
+            ipv6_prefix: addresses.map_or(128, |rules| rules.ipv6_prefix),
             unit: self
                 .unit
                 .clone()
                 .map(Spanned::into_inner)
                 .unwrap_or_default(),
             step: thresholds.map(|thresholds| thresholds.step),
-            trouble_from: trouble_from.map_or(0, |vote| vote.0),
+            trouble_from: trouble_from.map(|vote| vote.0),
             levels: (0..).map(Level).take(verdicts.len()).collect(),
             verdict_names: verdicts
                 .iter()
                 .map(|verdict| for_ever(&verdict.name))
                 .collect(),
             severities: verdicts.iter().map(severity).collect(),
+            routines: verdicts
+                .iter()
+                .map(|v| v.severity == WrittenSeverity::Routine)
+                .collect(),
             field_names,
             roles,
             schema: String::new(),
@@ -505,167 +617,4 @@ impl Written {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const DOWN: &str = SHIPPED[0].1;
-    const SLOW: &str = include_str!("../site-slow.toml");
-
-    #[test]
-    fn a_mistake_is_named_with_its_line() {
-        let cases = [
-            (
-                DOWN,
-                "\"site-down\"",
-                "\"Site Down\"",
-                "line 2: name: write small letters",
-            ),
-            (
-                DOWN,
-                "\"sites\"",
-                "\"hosts\"",
-                "line 3: unknown variant `hosts`",
-            ),
-            (
-                DOWN,
-                "quorum = 1",
-                "quorum = 0",
-                "line 9: without_votes: with quorum = 0",
-            ),
-            (
-                SLOW,
-                "\"30d\"",
-                "\"0s\"",
-                "line 6: forget_after: write a time",
-            ),
-            (DOWN, "\"24h\"", "\"24\"", "line 6: freshness: write a time"),
-            (
-                DOWN,
-                "quorum =",
-                "quorom =",
-                "line 7: unknown field `quorom`",
-            ),
-            (
-                DOWN,
-                "severity = \"normal\"",
-                "severity = \"warning\"",
-                "line 12: verdicts: list a normal one",
-            ),
-            (
-                DOWN,
-                "severity = \"normal\"",
-                "severity = \"normal\", votes = 1",
-                "line 13: votes: only an alarm",
-            ),
-            (DOWN, "\"DOWN\"", "\"UP\"", "line 14: UP is listed twice"),
-            (
-                DOWN,
-                "\"DOWN\"",
-                "\"down\"",
-                "line 14: down: write capital letters",
-            ),
-            (
-                DOWN,
-                "\"DOWN\"",
-                "\"NEW\"",
-                "line 14: NEW has a special meaning",
-            ),
-            (
-                DOWN,
-                "votes = 2",
-                "from = 2",
-                "line 14: from, step and margin need rule",
-            ),
-            (
-                DOWN,
-                "reason = \"text\"",
-                "reason = \"number\"",
-                "line 19: add reason = \"text\" to [fields]",
-            ),
-            (
-                DOWN,
-                "measurement = \"latency_ms\"",
-                "",
-                "line 18: unit: name the field",
-            ),
-            (
-                DOWN,
-                "[fields]",
-                "[fields]\nverdict = \"text\"",
-                "line 22: verdict is a standard field",
-            ),
-            (
-                DOWN,
-                "[fields]",
-                "[fields]\na-b = \"text\"",
-                "line 22: a-b: write letters",
-            ),
-            (
-                SLOW,
-                "step = 10",
-                "step = 1",
-                "line 18: from: measurements count up to 255",
-            ),
-            (
-                SLOW,
-                "step = 10",
-                "step = inf",
-                "line 11: step: write a number",
-            ),
-            (
-                SLOW,
-                "margin = 50",
-                "margin = 200",
-                "line 13: margin: must be from 0",
-            ),
-            (
-                SLOW,
-                "from = 1000",
-                "from = 100",
-                "line 18: from: must be more than 200",
-            ),
-            (
-                SLOW,
-                ", from = 1000",
-                "",
-                "line 18: VERY_SLOW: add its threshold",
-            ),
-            (
-                SLOW,
-                "from = 1000",
-                "from = 1000, votes = 2",
-                "line 18: votes: with a median",
-            ),
-            (
-                SLOW,
-                "severity = \"normal\"",
-                "severity = \"normal\", from = 0",
-                "line 16: FAST: the first verdict",
-            ),
-        ];
-        for (text, right, wrong, expected) in cases {
-            let mistakes = File::parse(&text.replace(right, wrong)).unwrap_err();
-            assert!(
-                mistakes.len() == 1 && mistakes[0].starts_with(expected),
-                "{expected}: {mistakes:?}"
-            );
-        }
-        let two = DOWN.replace("\"UP\"", "\"up\"").replace("\"24h\"", "\"\"");
-        assert_eq!(File::parse(&two).unwrap_err().len(), 2);
-    }
-
-    #[test]
-    fn a_content_stands_for_its_file() {
-        assert_eq!(File::open(SLOW).unwrap().text, SLOW);
-    }
-
-    #[test]
-    fn a_file_says_what_it_means() {
-        let described = |text| File::parse(text).unwrap().describe();
-        assert!(described(DOWN).contains("\n  DOWN needs 2 or more votes\n"));
-        assert!(
-            described(SLOW)
-                .contains("FAST needs a median below 200 ms\n  SLOW needs a median from 200 ms")
-        );
-    }
-}
+mod tests;

@@ -1,0 +1,86 @@
+//! The view of an object with a [routine](common::schema::Verdict::is_routine) verdict, such as a ban: why it has the
+//! verdict, and until when.
+
+use common::schema::{Cause, State, Verdict as _, VoteValue as _};
+use serde::{Deserialize, Serialize};
+
+use super::{Codecs, view::to_state};
+use crate::{
+    runtime::task::processor::Value as _,
+    voting::{
+        object::{Object, verdict_at, verdict_of_row},
+        scenario::general::Scenario,
+    },
+};
+
+/// Maximum number of expiries that are tried to find the end of a verdict.
+const MAX_EXPIRIES: usize = 1_000;
+
+/// An object with a routine verdict.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Routine {
+    /// Its state.
+    pub state: State,
+    /// When the verdict ends unless agents report again, in ms since 1970; `None` if it has no end.
+    pub until_ms: Option<i64>,
+    /// What the agents that vote for the verdict have detected.
+    pub kind: Option<String>,
+}
+
+/// Has the object in a stored row a routine verdict? The votes are not decoded.
+#[must_use]
+pub fn is_routine<S: Scenario>(row: &[u8]) -> bool {
+    let verdict = verdict_of_row(row).flatten();
+    (verdict.and_then(verdict_at::<S::Verdict>)).is_some_and(S::Verdict::is_routine)
+}
+
+impl Routine {
+    /// The object in a stored row; `None` unless its verdict is routine.
+    ///
+    /// # Errors
+    /// One sentence that says what is wrong with the row.
+    pub fn read<S: Scenario>(
+        scenario: &S,
+        codecs: &Codecs<S>,
+        object_id: &str,
+        row: &[u8],
+        now_ms: i64,
+    ) -> Result<Option<Self>, String> {
+        let object = Object::<S>::decode(row)?;
+        let Some(current) = object.current.as_ref().filter(|_| is_routine::<S>(row)) else {
+            return Ok(None);
+        };
+        let state = to_state(
+            object_id,
+            current,
+            &object,
+            object.why(scenario, now_ms).as_deref(),
+        );
+        let mut kind = None;
+        let agrees = |vote: S::Vote| vote.label() == state.verdict;
+        codecs.measure_some_votes(scenario, &object.votes, agrees, |measured, _| {
+            kind = kind.take().or(measured.kind.map(str::to_owned));
+        });
+        Ok(Some(Self {
+            until_ms: end_ms(object, scenario),
+            state,
+            kind,
+        }))
+    }
+}
+
+/// Lets the votes and the override of an object expire one after another, until its verdict changes.
+fn end_ms<S: Scenario>(mut object: Object<S>, scenario: &S) -> Option<i64> {
+    let verdict = |object: &Object<S>| object.current.as_ref().map(|current| current.verdict);
+    let (first, freshness_ms) = (verdict(&object), scenario.freshness_ms());
+    for _ in 0..MAX_EXPIRIES {
+        let at_ms = object.first_expiry_ms(freshness_ms)?;
+        object.expire(freshness_ms, at_ms);
+        object.expire_checks(freshness_ms, at_ms);
+        object.decide(scenario, Cause::Expiry, at_ms, false);
+        if verdict(&object) != first {
+            return Some(at_ms);
+        }
+    }
+    None
+}

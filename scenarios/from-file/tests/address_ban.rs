@@ -1,0 +1,140 @@
+//! The shipped rule file address-ban.
+
+#![cfg(test)]
+
+use engine::{
+    scenario::general::Scenario as _,
+    schema::{CheckFields, SetState, Severity},
+    testing::{Random, TestDriver},
+};
+use from_file::{File, FromFile};
+use serde_json::json;
+
+const T0: i64 = 1_700_000_000_000;
+const MINUTE: i64 = 60_000;
+const ADDRESS: &str = "192.0.2.1";
+
+fn driver() -> TestDriver<FromFile> {
+    TestDriver::new(FromFile::new(File::open("address-ban").unwrap().into()), T0)
+}
+
+fn ban(driver: &mut TestDriver<FromFile>, id: &str, agent: &str, check: &str, lasts_ms: i64) {
+    let now_ms = driver.now_ms();
+    let report =
+        json!({"object_id": id, "agent_id": agent, "verdict": "BANNED", "observed_at_ms": now_ms});
+    let mut check = CheckFields::named(check);
+    check.valid_until_ms = Some(now_ms + lasts_ms);
+    driver.report_check(id, &serde_json::from_value(report).unwrap(), &check);
+}
+
+fn set_banned(id: &str, expires_at_ms: Option<i64>) -> SetState {
+    SetState {
+        object_id: id.into(),
+        verdict: "BANNED".into(),
+        operator: None,
+        note: None,
+        issued_at_ms: T0,
+        expires_at_ms,
+    }
+}
+
+#[test]
+fn two_spellings_ban_without_an_incident_until_the_shorter_vote_ends() {
+    let mut driver = driver();
+    ban(
+        &mut driver,
+        "[::ffff:192.0.2.1]:4711",
+        "edge-1",
+        "probing",
+        240 * MINUTE,
+    );
+    assert_eq!(driver.state(ADDRESS).unwrap().verdict, "ALLOWED");
+    ban(
+        &mut driver,
+        "192.0.2.1/32",
+        "edge-2",
+        "botsearch",
+        10 * MINUTE,
+    );
+    let state = driver.state(ADDRESS).unwrap();
+    assert_eq!(
+        (&*state.verdict, state.severity, state.incident),
+        ("BANNED", Some(Severity::Normal), None)
+    );
+    assert_eq!(driver.routine_until_ms(ADDRESS), Some(T0 + 10 * MINUTE));
+
+    driver.advance_to(T0 + 10 * MINUTE);
+    assert_eq!(driver.state(ADDRESS).unwrap().verdict, "ALLOWED");
+    driver.advance_to(T0 + 240 * MINUTE);
+    assert_eq!(driver.state(ADDRESS).unwrap().verdict, "ALLOWED");
+    driver.advance_to(T0 + 300 * MINUTE);
+    assert!(driver.state(ADDRESS).is_none() && driver.incident_events().is_empty());
+}
+
+#[test]
+fn a_ban_ends_when_fewer_than_two_agents_have_a_valid_report() {
+    for seed in 0..40 {
+        let (mut random, mut driver) = (Random::new(seed), driver());
+        // The end of each check of each agent.
+        let mut ends = [[0; 2]; 3];
+        for _ in 0..30 {
+            let minutes =
+                |random: &mut Random, most| (1 + random.below(most).cast_signed()) * MINUTE;
+            driver.advance_to(driver.now_ms() + minutes(&mut random, 40));
+            let (agent, check, lasts_ms) = (
+                random.pick(&[0, 1, 2]),
+                random.pick(&[0, 1]),
+                minutes(&mut random, 120),
+            );
+            ban(
+                &mut driver,
+                ADDRESS,
+                &agent.to_string(),
+                &check.to_string(),
+                lasts_ms,
+            );
+            ends[agent][check] = driver.now_ms() + lasts_ms;
+            let mut last = ends.map(|[one, other]| one.max(other));
+            last.sort_unstable();
+            let until_ms = Some(last[1]).filter(|until_ms| *until_ms > driver.now_ms());
+            assert_eq!(driver.routine_until_ms(ADDRESS), until_ms, "seed {seed}");
+            assert_eq!(
+                driver.state(ADDRESS).unwrap().verdict == "BANNED",
+                until_ms.is_some(),
+                "seed {seed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_override_bans_until_it_and_the_votes_have_ended() {
+    let mut driver = driver();
+    driver.set_state(&set_banned(ADDRESS, None));
+    assert_eq!(driver.routine_until_ms(ADDRESS), None);
+    driver.set_state(&set_banned(ADDRESS, Some(T0 + MINUTE)));
+    assert_eq!(driver.routine_until_ms(ADDRESS), Some(T0 + MINUTE));
+    ban(&mut driver, ADDRESS, "edge-1", "probing", 5 * MINUTE);
+    ban(&mut driver, ADDRESS, "edge-2", "probing", 5 * MINUTE);
+    assert_eq!(driver.routine_until_ms(ADDRESS), Some(T0 + 5 * MINUTE));
+}
+
+#[test]
+fn neither_agents_nor_operators_ban_what_is_not_safe() {
+    for (id, why) in [
+        ("-", "not an IP address"),
+        ("0.0.0.0/0", "too wide"),
+        ("10.1.2.3", "protected"),
+        ("::1", "protected"),
+    ] {
+        let mut driver = driver();
+        ban(&mut driver, id, "edge-1", "probing", MINUTE);
+        driver.set_state(&set_banned(id, None));
+        let letters = driver.dead_letters();
+        assert!(
+            letters.len() == 2 && letters.iter().all(|letter| letter.detail.contains(why)),
+            "{letters:?}"
+        );
+        assert_eq!(driver.state(id), None);
+    }
+}
