@@ -84,7 +84,8 @@ export class List {
   }
 
   render() {
-    const { verdict, find, group, sort } = this.#page.filter;
+    const { find, group, sort } = this.#page.filter;
+    const verdict = chosen(this.#page);
     const { watch } = this.#page;
     // If the page was never live and cannot show all current states, it shows those that the API can read.
     const isWatched = (!verdict || watch.verdicts.includes(verdict)) && (watch.wasLive || !this.#page.isLost());
@@ -167,7 +168,7 @@ export class List {
     const head = (name, text) => h("th", { class: name, scope: "col" }, text);
     return h(
       "tr", {}, h("th", { class: "pick", scope: "col" }, all), head("name", "Object"), head("rate", unit.isRate() ? "Rate" : "Value"), head("curve", "Trend"),
-      head("kind", "Kind"), head("since", "Since"), head("agents", "Agents"), head("taken", "Taken by"),
+      head("kind", "Kind"), head("since", isRoutine(this.#page) ? "Ends" : "Since"), head("agents", "Agents"), head("taken", "Taken by"),
     );
   }
 
@@ -221,9 +222,9 @@ export class List {
 
   /** Returns an empty list, which `#load` fills from the API. */
   #begin() {
-    const { watch, filter: { verdict, find: typed } } = this.#page;
+    const { watch, filter: { find: typed } } = this.#page;
     const find = isSite(this.#page) ? stored(typed) : typed;
-    return { rows: [], verdicts: verdict ?? watch.verdicts.join(), find, next: find && before(find) };
+    return { rows: [], isRoutine: isRoutine(this.#page), verdicts: chosen(this.#page) ?? watch.verdicts.join(), find, next: find && before(find) };
   }
 
   /** Shows the next page of a verdict that is not watched. */
@@ -242,8 +243,8 @@ export class List {
     try {
       const query = new URLSearchParams({ verdict: read.verdicts, limit: PAGE, stale: "1d", partial: true });
       if (read.next) query.set("after", read.next);
-      const { body } = await ask(`v1/objects?${query}`);
-      const fitting = body.objects.filter((state) => state.object_id.startsWith(read.find));
+      const { body } = await ask(`v1/${read.isRoutine ? "routine" : "objects"}?${query}`);
+      const fitting = body.objects.filter((one) => (one.state ?? one).object_id.startsWith(read.find));
       const lower = read.find.toLowerCase();
       if (!read.rows.length && !fitting.length && lower !== read.find) {
         // Nothing begins with the text as typed. Most names are in lower case, so try that.
@@ -251,7 +252,9 @@ export class List {
         return await this.#load(read);
       }
       read.isPartial ||= body.partial;
-      read.rows = [...read.rows, ...fitting.map((state) => row(state, this.#page.watch.severities))];
+      const { severities } = this.#page.watch;
+      const toRow = (one) => (read.isRoutine ? { ...row(one.state, severities), until: one.until_ms, kind: one.kind } : row(one, severities));
+      read.rows = [...read.rows, ...fitting.map(toRow)];
       read.next = fitting.length === body.objects.length ? body.next : null;
       read.atMs = Date.now();
     } catch (error) {
@@ -259,10 +262,10 @@ export class List {
     }
   }
 
-  /** Without a watch, new attacks are seen only if the first page is read again. */
+  /** Without a watch, new attacks and bans are seen only if the first page is read again. */
   async #readAgain() {
     const old = this.#read;
-    if (document.hidden || !this.#page.isLost() || !old || old.isBusy || old.rows.length > PAGE) return;
+    if (document.hidden || !old || !(old.isRoutine || this.#page.isLost()) || old.isBusy || old.rows.length > PAGE) return;
     const fresh = this.#begin();
     await this.#load(fresh);
     // The operator may have clicked "Show more" while this was reading.
@@ -277,7 +280,7 @@ export class List {
   /** Of the rows on the screen, reads again the one that was read longest ago. */
   async #reread() {
     const { watch } = this.#page;
-    if (document.hidden || !watch.live || !this.#body.offsetHeight || this.isReading) return;
+    if (document.hidden || !watch.live || !this.#body.offsetHeight || this.isReading || this.#read?.isRoutine) return;
     const height = this.#body.offsetHeight / this.shown.length;
     const first = Math.max(0, Math.floor((this.#scroll.getBoundingClientRect().top - this.#body.getBoundingClientRect().top) / height));
     const onScreen = this.shown.slice(first, first + Math.ceil(this.#scroll.clientHeight / height));
@@ -376,6 +379,14 @@ export class List {
     link?.scrollIntoView({ block: "nearest" });
   }
 }
+
+/** The verdict that the list shows; null for all that need attention. A scenario without alarms shows its routine verdicts. */
+function chosen({ filter, summary: { routine, severities } }) {
+  const hasAlarms = Object.values(severities).some((severity) => severity && severity !== "NORMAL");
+  return filter.verdict ?? (hasAlarms ? null : routine.join() || null);
+}
+
+const isRoutine = (page) => chosen(page)?.split(",").every((verdict) => page.summary.routine.includes(verdict));
 
 /** Are the objects host names? Other scenarios store ids as they are written. */
 const isSite = ({ summary }) => summary?.scenario.startsWith("site-");

@@ -77,7 +77,9 @@ export function objectRow(row, { isSelected, isOpen, query }) {
     (row.acknowledgement || severity(row) === "NORMAL") && "known",
   ];
   const said = row.isOver ? `no longer ${words(row.verdict)}` : words(row.verdict);
-  const brief = [rate(row), ago(row.since), row.kind ?? agents(row)].filter(Boolean).map((part, i) => [i > 0 && " · ", part]);
+  // Only a row with a routine verdict has `until`.
+  const end = row.until === null ? "no end" : row.until && ["until ", time(row.until)];
+  const brief = [rate(row), end ?? ago(row.since), row.kind ?? agents(row)].filter(Boolean).map((part, i) => [i > 0 && " · ", part]);
   return h(
     "tr", { "data-id": row.id, class: classes.filter(Boolean).join(" ") || null },
     h("td", { class: "pick" }, h("input", { type: "checkbox", "aria-label": `Select ${id}`, checked: isSelected, tabindex: "-1" })),
@@ -87,7 +89,7 @@ export function objectRow(row, { isSelected, isOpen, query }) {
     h("td", { class: "rate" }, rate(row)),
     h("td", { class: "curve" }, curve(row.curve)),
     h("td", { class: "kind", translate: "no" }, row.kind),
-    h("td", { class: "since" }, row.isOver ? "over" : [h("b", {}, ago(row.since)), " ", time(row.since)]),
+    h("td", { class: "since" }, row.isOver ? "over" : end ?? [h("b", {}, ago(row.since)), " ", time(row.since)]),
     h("td", { class: "agents" }, agents(row)),
     h("td", { class: "taken" }, row.isOver ? null : taken(row)),
   );

@@ -23,7 +23,7 @@ function mailTrouble(notices) {
 }
 
 /** All reasons not to be calm, the worst first. */
-function reasons({ counts, severities, rows, late = [], notices, cluster, agents = [], unread }) {
+function reasons({ counts, severities, routine = [], rows, late = [], notices, cluster, agents = [], unread }) {
   const found = [];
   const add = (name, look, title, text, more) => found.push({ name, look, title, text, ...more });
   const rank = (verdict) => looks(severities[verdict]).rank;
@@ -52,7 +52,8 @@ function reasons({ counts, severities, rows, late = [], notices, cluster, agents
   const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
   const unknown = Object.keys(counts).reduce((sum, verdict) => sum + (severities[verdict] ? 0 : counts[verdict]), 0);
   const isUnwatched = unknown * 2 > all;
-  if (!all) add("nobody", "warning", "Nobody reports", "Nobody reports", { detail: "No agent has reported yet, so an alarm would not be seen." });
+  // Detectors that ban report only attackers.
+  if (!all && !routine.length) add("nobody", "warning", "Nobody reports", "Nobody reports", { detail: "No agent has reported yet, so an alarm would not be seen." });
   if (isUnwatched) {
     // Objects with a tie or too few votes have no verdict either, although some agents report.
     const text = unknown === all && !rows.some((row) => row.votes) ? "Nobody reports" : "Too few agents agree";
@@ -89,6 +90,7 @@ function reasons({ counts, severities, rows, late = [], notices, cluster, agents
  * The status of the page: its `look`, `icon`, `title` and `headline`, and all `reasons` not to be calm. The facts are:
  *
  * - `scenario`, `counts` and `severities` by verdict, and the `rows` of all objects that need attention
+ * - `routine`: the verdicts that are findings, but need no person
  * - `late`: the last reports that were too old to count
  * - `notices` and `cluster`: the answers of the API, or null
  * - `agents`: those of GET /v1/agents

@@ -135,16 +135,21 @@ impl Reserved {
 
     /// Keeps the memory for `data` until the server has written it, and returns the rest of the reservation to the pool.
     pub(crate) fn hold(mut self, data: Bytes) -> Bytes {
+        self.resize(data.len());
+        Arc::new(self).share(data)
+    }
+
+    /// Keeps the memory until the server has written `data` to all clients that share it.
+    pub(crate) fn share(self: Arc<Self>, data: Bytes) -> Bytes {
         struct Held(
             Bytes,
-            #[expect(dead_code, reason = "only dropped")] Reserved,
+            #[expect(dead_code, reason = "only dropped")] Arc<Reserved>,
         );
         impl AsRef<[u8]> for Held {
             fn as_ref(&self) -> &[u8] {
                 &self.0
             }
         }
-        self.resize(data.len());
         Bytes::from_owner(Held(data, self))
     }
 }

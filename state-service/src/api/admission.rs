@@ -72,7 +72,7 @@ pub(super) async fn route(
 /// The memory for the page that a request reads; 0 if it reads none.
 fn page_bytes(request: &Request) -> usize {
     let path = request.uri().path();
-    let is_list = ["/v1/objects", "/v1/alarms", "/v1/agents"].contains(&path);
+    let is_list = ["/v1/objects", "/v1/alarms", "/v1/routine", "/v1/agents"].contains(&path);
     if request.method() != Method::GET || !is_list && !path.starts_with("/v1/incidents") {
         0
     } else if is_list && request.headers().contains_key(HOP) {
@@ -91,6 +91,10 @@ async fn reserve(budget: &HttpBudget, bytes: usize) -> ApiResult<Option<Reserved
     reserved.await.map(Some).map_err(|_| overloaded())
 }
 
+/// Marks an answer whose handler has reserved the memory for it.
+#[derive(Clone, Copy)]
+pub(super) struct AlreadyReserved;
+
 /// Reserves memory for an answer until its client has read it. If none is free, the answer becomes 503. But a write has
 /// already been executed, so its answer keeps the memory of its handler instead.
 pub(super) async fn hold_answer(budget: &HttpBudget, response: Response) -> Response {
@@ -98,7 +102,8 @@ pub(super) async fn hold_answer(budget: &HttpBudget, response: Response) -> Resp
     let of_handler = head.extensions.remove::<Arc<Reserved>>();
     let size = body.size_hint().exact();
     let size = size.and_then(|size| usize::try_from(size).ok());
-    let Some(size) = size.filter(|size| *size > FREE_BYTES) else {
+    let is_reserved = head.extensions.get::<AlreadyReserved>().is_some();
+    let Some(size) = size.filter(|size| *size > FREE_BYTES && !is_reserved) else {
         return Response::from_parts(head, body);
     };
     let mut memory = budget.transfers.empty();

@@ -37,7 +37,7 @@ impl From<ObjectError> for Problem {
             E::VersionChanged(_) => StatusCode::PRECONDITION_FAILED,
             E::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             E::Invalid(_) | E::DeadLetter { .. } => StatusCode::UNPROCESSABLE_ENTITY,
-            E::NotConfirmed | E::EarlierRelease => StatusCode::SERVICE_UNAVAILABLE,
+            E::NotConfirmed | E::Overloaded | E::EarlierRelease => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())
     }
@@ -68,7 +68,7 @@ impl From<WatchError> for Problem {
 
 /// The answer if other requests use all the memory that this one needs.
 pub(super) fn overloaded() -> Problem {
-    Problem::unavailable("other requests use all memory for HTTP: try again, or raise --memory-mb")
+    Problem::unavailable(ObjectError::Overloaded.to_string())
 }
 
 /// The answer if no route has the path of the request.

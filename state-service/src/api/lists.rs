@@ -1,18 +1,30 @@
 //! Handlers that list or count objects.
 
-use axum::Json;
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
 use common::http::Problem;
-use engine::{scenario::general::Scenario, voting::processor::view::Alarm};
+use engine::{
+    scenario::general::Scenario,
+    voting::processor::{routine::Routine, view::Alarm},
+};
 use serde::Deserialize;
 
 use super::{
-    error::ApiResult,
+    admission::AlreadyReserved,
+    context::{ApiContext, ScenarioApp},
+    error::{ApiResult, no_such_route},
+    etag,
     extract::{App, Params, stale},
 };
 use crate::{
     cluster::gather::{GatherScope, ReadTolerance},
     objects::{
         list::{ListQuery, Page, VerdictFilter},
+        plain_list::{ListPart, PlainQuery},
         summary::Summary,
     },
 };
@@ -83,6 +95,97 @@ pub(super) async fn alarms<S: Scenario>(
         return Err(Problem::bad_request(why));
     }
     Ok(Json(app.objects.alarms(&options.into_query(scope)?).await?))
+}
+
+/// GET /v1/routine: a page of the objects with a routine verdict, sorted by id.
+pub(super) async fn routine<S: Scenario>(
+    app: App<S>,
+    scope: GatherScope,
+    Params(options): Params<ListOptions>,
+) -> ApiResult<Json<Page<Routine>>> {
+    if options.incident.is_some() {
+        return Err(Problem::bad_request(
+            "only /v1/objects has the parameter incident",
+        ));
+    }
+    let query = ListQuery {
+        verdicts: VerdictFilter::parse::<S>(options.verdict.as_deref())?,
+        ..options.into_query(scope)?
+    };
+    Ok(Json(app.objects.routine(&query).await?))
+}
+
+/// Query parameters of a request for the plain list.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PlainOptions {
+    /// As in [`ListOptions`]. The default is all alarms and routine verdicts.
+    verdict: Option<String>,
+    /// As in [`ListOptions`].
+    stale: Option<String>,
+}
+
+impl PlainOptions {
+    fn into_query<S: Scenario>(self) -> ApiResult<PlainQuery> {
+        Ok(PlainQuery {
+            verdicts: VerdictFilter::parse_or_findings::<S>(self.verdict.as_deref())?,
+            stale: stale(self.stale)?,
+        })
+    }
+}
+
+/// GET /v1/list: the ids of all objects with a verdict, one on each line.
+pub(super) async fn plain<S: Scenario>(
+    State(context): State<ApiContext<ScenarioApp<S>>>,
+    headers: HeaderMap,
+    Params(options): Params<PlainOptions>,
+) -> ApiResult<Response> {
+    let (app, known) = (
+        context.app()?,
+        etag::listed(&headers, header::IF_NONE_MATCH),
+    );
+    let list = app
+        .objects
+        .plain_list(&options.into_query::<S>()?, &known, &context.budget)
+        .await?;
+    let headers = [
+        (header::ETAG, format!("\"{}\"", list.tag)),
+        (header::CACHE_CONTROL, "no-cache".to_owned()),
+        (header::CONTENT_TYPE, "text/plain; charset=utf-8".to_owned()),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
+    ];
+    Ok(match list.text {
+        Some(text) => (headers, Extension(AlreadyReserved), text).into_response(),
+        None => (StatusCode::NOT_MODIFIED, headers).into_response(),
+    })
+}
+
+/// Query parameters of another instance's request for a part of the plain list.
+#[derive(Debug, Deserialize)]
+pub(super) struct PartOptions {
+    ids: bool,
+    #[serde(rename = "verdict")]
+    verdicts: String,
+    stale: String,
+}
+
+/// The part of the plain list that this instance has.
+pub(super) async fn plain_part<S: Scenario>(
+    app: App<S>,
+    scope: GatherScope,
+    Params(options): Params<PartOptions>,
+) -> ApiResult<Json<ListPart>> {
+    if scope == GatherScope::Cluster {
+        return Err(no_such_route());
+    }
+    let (verdict, stale) = (Some(options.verdicts), Some(options.stale));
+    let query = PlainOptions { verdict, stale }.into_query::<S>()?;
+    let part = app
+        .objects
+        .list_parts(&scope, &query, options.ids)
+        .await?
+        .pop();
+    part.map(Json).ok_or_else(no_such_route)
 }
 
 /// Query parameters of a request for the number of objects.

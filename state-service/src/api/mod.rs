@@ -131,7 +131,13 @@ async fn answer_or_hand_over<A: Send + Sync>(
     let known = (is_read && !headers.contains_key(HOP))
         .then(|| etag::listed(headers, header::IF_NONE_MATCH));
     let path = uri.path();
-    let starts = ["/v1/objects", "/v1/summary", "/v1/incidents", "/v1/alarms"];
+    let starts = [
+        "/v1/objects",
+        "/v1/summary",
+        "/v1/incidents",
+        "/v1/alarms",
+        "/v1/routine",
+    ];
     let is_about_objects = starts.iter().any(|start| path.starts_with(start));
     let is_passed_on = is_read && is_about_objects && !headers.contains_key(HOP);
     let is_handed_over = headers.contains_key(HANDED_OVER);

@@ -16,7 +16,10 @@ use common::{
         SetSilence, SetState, WithdrawVote,
     },
 };
-use engine::{scenario::general::Scenario, voting::processor::view::Alarm};
+use engine::{
+    scenario::general::Scenario,
+    voting::processor::{routine::Routine, view::Alarm},
+};
 use futures_util::future::BoxFuture;
 
 use super::{
@@ -37,6 +40,7 @@ use crate::{
     objects::{
         list::{ListItem as _, Page},
         mapping::HookOptions,
+        plain_list::PART_PATH,
         read::{History, ReportView, check_id},
         summary::Summary,
     },
@@ -53,6 +57,10 @@ fn scenario_operations<S: Scenario>() -> Vec<Operation<ScenarioApp<S>>> {
             .query::<WriteOptions>().body::<commands::BulkRequest>(),
         Operation::new(M::GET, Alarm::PATH, lists::alarms::<S>, "List the objects in trouble, with their present rates")
             .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<Alarm>>(),
+        Operation::new(M::GET, Routine::PATH, lists::routine::<S>, "List the objects with a routine verdict, with the end of each")
+            .query::<ListOptions>().without(&["incident"]).answers::<Page<Routine>>(),
+        Operation::new(M::GET, "/v1/list", lists::plain::<S>, "List the ids of all objects with a verdict, one on each line")
+            .query::<lists::PlainOptions>().formats(&["text/plain"]),
         Operation::new(M::GET, "/v1/summary", lists::summary::<S>, "Count the objects with each verdict")
             .query::<lists::SummaryOptions>().answers::<Summary>(),
         Operation::new(M::GET, "/v1/incidents", incidents::list::<S>, "List incidents, the newest first")
@@ -157,6 +165,7 @@ pub(crate) fn of_scenario<S: Scenario>() -> Routes<ScenarioApp<S>> {
         schemas: vec![schema::STATE, S::report_schema()],
         others: page::routes()
             .route(batches::PATH, post(objects::states::<S>))
+            .route(PART_PATH, get(lists::plain_part::<S>))
             .route(INTERNAL_PATH, get(agents::of_instance::<S>)),
         fast_path: read_object::<S>,
     }

@@ -8,7 +8,7 @@ use common::{
     http::server::raise_file_limit,
     kafka::certificates,
     process::{
-        config::{Validate, program},
+        config::{Validate, installed, program},
         logging, output,
         shutdown::{self, Shutdown},
     },
@@ -54,7 +54,10 @@ impl Invocation {
             .get(1)
             .and_then(|word| CliCommand::from_str(word.to_str()?, false).ok());
         let command = command.filter(|command| offered.contains(command));
-        if command.is_some() {
+        if let Some(command) = command {
+            if command != CliCommand::Check {
+                installed::adopt_settings("CONFIG");
+            }
             args.remove(1);
         }
         Self {
@@ -126,7 +129,7 @@ impl Invocation {
              {program} COMMAND --help explains a command."
         );
         if self.offered.contains(&CliCommand::Check) {
-            after_help += "\n\nWith --scenario FILE or --scenario site-down, the program runs that scenario instead of its own.";
+            after_help += "\n\nWith --scenario FILE, site-down or address-ban, the program runs that scenario instead of its own.";
         }
         let commands = self
             .offered

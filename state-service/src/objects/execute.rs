@@ -62,6 +62,12 @@ impl<S: Scenario> ObjectService<S> {
         condition: Option<Precondition>,
         mut deadline: Option<Instant>,
     ) -> ObjectResult<WriteReceipt> {
+        if arguments.verdict.is_some() {
+            self.encoder
+                .scenario
+                .check_object(id)
+                .map_err(ObjectError::Invalid)?;
+        }
         let command = C::build::<S::Verdict>(id.to_owned(), arguments)?;
         if C::SINCE_LAYOUT > self.cluster.query.object_layout().max(FIRST_OBJECT_LAYOUT) {
             return Err(ObjectError::EarlierRelease);

@@ -11,7 +11,10 @@ use engine::{
     scenario::general::Scenario,
     voting::{
         object::INCIDENT_LAYOUT,
-        processor::view::{self, Alarm},
+        processor::{
+            routine::{self, Routine},
+            view::{self, Alarm},
+        },
     },
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -66,7 +69,7 @@ impl ListQuery {
 }
 
 /// Selects states by their verdict. The default selects all.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct VerdictFilter(pub(crate) Vec<String>);
 
 impl VerdictFilter {
@@ -88,6 +91,29 @@ impl VerdictFilter {
                 known.join(", ")
             ))),
             None => Ok(Self(verdicts)),
+        }
+    }
+
+    /// Like [`Self::parse`], but the default is all alarms and routine verdicts.
+    pub(crate) fn parse_or_findings<S: Scenario>(verdicts: Option<&str>) -> ObjectResult<Self> {
+        let findings = S::Verdict::all()
+            .iter()
+            .filter(|v| v.severity() != Severity::Normal || v.is_routine());
+        let findings = Vec::from_iter(findings.map(|verdict| verdict.name())).join(",");
+        Self::parse::<S>(Some(verdicts.unwrap_or(&findings)))
+    }
+
+    /// An index that has all objects with these verdicts; `None` if all rows must be read.
+    pub(crate) fn index<S: Scenario>(&self) -> Option<IsMarked> {
+        let wanted = || S::Verdict::all().iter().filter(|v| self.has(v.name()));
+        match (
+            wanted().any(|v| v.severity() == Severity::Normal),
+            self.has(UNDETERMINED),
+        ) {
+            (false, false) => Some(view::may_be_in_trouble::<S>),
+            (false, true) => Some(view::is_unusual::<S>),
+            (true, false) if wanted().all(|v| v.is_routine()) => Some(routine::is_routine::<S>),
+            (true, _) => None,
         }
     }
 
@@ -116,6 +142,14 @@ impl ListItem for Alarm {
 
     fn object_id(&self) -> &str {
         &self.object_id
+    }
+}
+
+impl ListItem for Routine {
+    const PATH: &str = "/v1/routine";
+
+    fn object_id(&self) -> &str {
+        &self.state.object_id
     }
 }
 
@@ -181,6 +215,18 @@ impl<S: Scenario> ObjectService<S> {
         .await
     }
 
+    /// A page of the objects with a routine verdict, with the end of each.
+    pub(crate) async fn routine(&self, query: &ListQuery) -> ObjectResult<Page<Routine>> {
+        let (scenario, codecs, now_ms) = (&self.encoder.scenario, &self.encoder.codecs, now_ms());
+        let read = |id: &str, row: &[u8]| match view::verdict::<S>(row) {
+            Some(verdict) if query.verdicts.has(verdict) => {
+                Routine::read::<S>(scenario, codecs, id, row, now_ms)
+            }
+            _ => Ok(None),
+        };
+        collect(&self.cluster, query, Some(routine::is_routine::<S>), read).await
+    }
+
     /// Refuses a client's request while an instance runs whose release has no incidents: it would not understand it.
     fn require_incidents(&self, query: &ListQuery) -> ObjectResult<()> {
         if query.scope == GatherScope::Cluster
@@ -203,16 +249,11 @@ impl<S: Scenario> ObjectService<S> {
                 self.state(id, row)
             }
         };
-        let is_wanted_and_normal = |verdict: &S::Verdict| {
-            verdict.severity() == Severity::Normal && filter.has(verdict.name())
+        let index: Option<IsMarked> = if query.with_incident {
+            Some(view::may_be_in_trouble::<S>)
+        } else {
+            filter.index::<S>()
         };
-        let wants_normal = S::Verdict::all().iter().any(is_wanted_and_normal);
-        let index: Option<IsMarked> =
-            if query.with_incident || !wants_normal && !filter.has(UNDETERMINED) {
-                Some(view::may_be_in_trouble::<S>)
-            } else {
-                (!wants_normal).then_some(view::is_unusual::<S>)
-            };
         collect(&self.cluster, query, index, read).await
     }
 }

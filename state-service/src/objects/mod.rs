@@ -22,6 +22,7 @@ pub(crate) mod ingest;
 pub(crate) mod list;
 pub(crate) mod login;
 pub(crate) mod mapping;
+pub(crate) mod plain_list;
 pub(crate) mod read;
 pub(crate) mod report;
 mod scan;
@@ -43,6 +44,8 @@ pub(crate) struct ObjectService<S: Scenario> {
     /// The longest time for which a report counts, in ms.
     pub(crate) max_validity_ms: i64,
     pub(crate) max_object_id_bytes: usize,
+    /// Locked while a list is built.
+    pub(crate) last_list: tokio::sync::Mutex<Option<plain_list::BuiltList>>,
 }
 
 pub(crate) type ObjectResult<T> = Result<T, ObjectError>;
@@ -78,6 +81,8 @@ pub(crate) enum ObjectError {
     },
     #[error("Kafka did not confirm the record; it may or may not be applied later")]
     NotConfirmed,
+    #[error("other requests use all memory for HTTP: try again, or raise --memory-mb")]
+    Overloaded,
     #[error("{EARLIER_RELEASE}")]
     EarlierRelease,
     #[error(transparent)]

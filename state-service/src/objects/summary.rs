@@ -55,6 +55,9 @@ struct VerdictCount {
     verdict: String,
     /// How serious the verdict is; null for `UNDETERMINED`.
     severity: Option<Severity>,
+    /// Is it a finding that needs no person, such as a ban?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    routine: bool,
     objects: u64,
 }
 
@@ -88,6 +91,7 @@ impl ObjectCounts {
         let count = |verdict: &'static str| VerdictCount {
             verdict: verdict.to_owned(),
             severity: S::Verdict::named(verdict).map(S::Verdict::severity),
+            routine: S::Verdict::named(verdict).is_some_and(S::Verdict::is_routine),
             objects: self.by_verdict[verdict],
         };
         Summary {

@@ -46,3 +46,10 @@ test("the page is not calm while it may lack something", () => {
     assert.doesNotMatch(headline, /calm|Nobody|Mails/);
   }
 });
+
+test("bans are calm, and so is a time without any", () => {
+  const bans = { ...CALM, severities: { ALLOWED: "NORMAL", BANNED: "NORMAL", UNDETERMINED: null }, routine: ["BANNED"] };
+  for (const counts of [{ ALLOWED: 5, BANNED: 900 }, { ALLOWED: 0, BANNED: 0 }]) {
+    assert.equal(status({ ...bans, counts }).headline, "All is calm");
+  }
+});

@@ -10,6 +10,7 @@ mod agents;
 mod app;
 mod commands;
 mod limits;
+mod list;
 mod reads;
 mod reports;
 mod roles;

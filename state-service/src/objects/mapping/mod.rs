@@ -23,14 +23,20 @@ use selectors::{Selectors, as_text};
 
 /// The mappings that need no file.
 #[rustfmt::skip]
-const SHIPPED: [(&str, &str); 6] = [
+const SHIPPED: [(&str, &str); 7] = [
     ("alertmanager", include_str!("../../../mappings/alertmanager.toml")),
     ("crowdsec", include_str!("../../../mappings/crowdsec.toml")),
     ("crowdsec-sites", include_str!("../../../mappings/crowdsec-sites.toml")),
+    ("fail2ban", include_str!("../../../mappings/fail2ban.toml")),
     ("grafana", include_str!("../../../mappings/alertmanager.toml")),
     ("prometheus", include_str!("../../../mappings/prometheus.toml")),
     ("uptime-kuma", include_str!("../../../mappings/uptime-kuma.toml")),
 ];
+
+/// Orders verdicts: by their severity, and then by whether they are routine.
+type Rank = (Severity, bool);
+/// The rank of a verdict that reports nothing.
+const NORMAL: Rank = (Severity::Normal, false);
 
 /// The fields of a report, as JSON.
 pub(crate) type ReportFields = Map<String, Value>;
@@ -83,7 +89,7 @@ pub(crate) struct HookOptions {
 #[derive(Debug)]
 pub(crate) struct Mappings {
     by_name: BTreeMap<String, Mapping>,
-    verdicts: Vec<(&'static str, Severity)>,
+    verdicts: Vec<(&'static str, Rank)>,
     /// The Avro type of each field of a report, such as `double`, without null.
     types: HashMap<String, String>,
     /// The alerts of mappings with `expires`.
@@ -105,7 +111,10 @@ impl Mappings {
         };
         let mut all = Self {
             by_name: BTreeMap::new(),
-            verdicts: V::all().iter().map(|v| (v.name(), v.severity())).collect(),
+            verdicts: V::all()
+                .iter()
+                .map(|v| (v.name(), (v.severity(), v.is_routine())))
+                .collect(),
             types: schema["fields"]
                 .as_array()
                 .into_iter()
@@ -173,11 +182,11 @@ impl Mappings {
     }
 
     /// The verdict with this name. `normal` is the first normal verdict, and `alarm` the first of the most serious ones.
-    fn verdict(&self, word: &str) -> Option<(&'static str, Severity)> {
+    fn verdict(&self, word: &str) -> Option<(&'static str, Rank)> {
         let mut all = self.verdicts.iter().copied();
         match word {
-            "normal" => all.find(|(_, severity)| *severity == Severity::Normal),
-            "alarm" => all.rev().max_by_key(|(_, severity)| *severity),
+            "normal" => all.find(|(_, rank)| *rank == NORMAL),
+            "alarm" => all.rev().max_by_key(|(_, rank)| *rank),
             name => all.find(|(known, _)| *known == name),
         }
     }

@@ -7,11 +7,10 @@ use std::{
     time::Duration,
 };
 
-use common::schema::Severity;
 use serde_json::Value;
 
 use super::{
-    HookOptions, Mapping, Mappings, ReportFields,
+    HookOptions, Mapping, Mappings, NORMAL, Rank, ReportFields,
     expiry::{AlertMessage, AlertStatus, END_MARGIN_MS},
     selectors::{BodyItem, as_list, as_text, fingerprint},
 };
@@ -115,7 +114,7 @@ struct Slot {
 
 struct Vote {
     slot: Slot,
-    severity: Severity,
+    rank: Rank,
     valid_until_ms: Option<i64>,
     fields: ReportFields,
 }
@@ -229,10 +228,10 @@ impl Mappings {
                 AlertStatus::Unknown => return Ok(None),
             }
         }
-        let Some((verdict, severity)) = self.verdict(word) else {
+        let Some((verdict, rank)) = self.verdict(word) else {
             return Ok(None);
         };
-        let is_trouble = |_: &i64| severity != Severity::Normal;
+        let is_trouble = |_: &i64| rank != NORMAL;
         let (began_ms, valid_until_ms) = (
             began_ms.filter(is_trouble),
             valid_until_ms.filter(is_trouble),
@@ -262,7 +261,7 @@ impl Mappings {
         }
         Ok(Some(Vote {
             slot,
-            severity,
+            rank,
             valid_until_ms,
             fields,
         }))
@@ -391,7 +390,7 @@ fn keep_the_most_serious(votes: &mut [Result<Option<Vote>, String>]) {
     let mut best = HashMap::new();
     for (index, vote) in votes.iter().enumerate() {
         if let Ok(Some(vote)) = vote {
-            let rank = (vote.severity, vote.valid_until_ms, Reverse(index));
+            let rank = (vote.rank, vote.valid_until_ms, Reverse(index));
             let known = best.entry(&vote.slot).or_insert(rank);
             *known = rank.max(*known);
         }

@@ -503,3 +503,38 @@ fn a_mapping_must_fit_the_scenario() {
         "{missing:?}"
     );
 }
+
+#[test]
+fn a_ban_of_fail2ban_counts_for_the_rest_of_its_time() {
+    let all = site_down();
+    let vote = "192.0.2.1 edge DOWN [sshd 192.0.2.1]";
+    for (action, began, bantime, expected) in [
+        ("ban", 1_000.4, 600, format!("{vote} until 600 sshd")),
+        // fail2ban has restored this ban after a restart.
+        ("ban", 500.0, 600, format!("{vote} until 100 sshd")),
+        ("ban", 1_000.0, -1, format!("{vote} until 604800 sshd")),
+        (
+            "ban",
+            1_000.0,
+            9_999_999,
+            format!("{vote} until 604800 sshd"),
+        ),
+        (
+            "unban",
+            900.0,
+            600,
+            "192.0.2.1 edge UP [sshd 192.0.2.1] sshd".to_owned(),
+        ),
+        ("unban", 400.0, 600, "skipped".to_owned()),
+    ] {
+        let body = json!({"action": action, "ip": "192.0.2.1", "jail": "sshd", "time": began, "bantime": bantime, "now": 1_000});
+        let mapped = map(
+            &all,
+            all.get("fail2ban").unwrap(),
+            json!({"agent": "edge"}),
+            &body,
+            NOW_MS,
+        );
+        assert_eq!(lines(mapped), [expected]);
+    }
+}
