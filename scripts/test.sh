@@ -142,17 +142,20 @@ install_clients() { # for the test with real clients; needs Debian and root
   echo "${missing[*]} cannot be installed here. The test with these clients will fail."
 }
 
-unpack_proxies() { # for the test with proxies; needs Debian
-  # The packages are only unpacked, because their installation would start servers on port 80.
-  local folder=$target/proxies proxy
+unpack_edges() { # for the tests with proxies, detectors and a firewall; needs Debian
+  # The packages are only unpacked. Their installation would start servers, change the firewall, and register with a vendor.
+  local folder=$target/edges entry package
   PATH=$PATH:$folder/usr/bin:$folder/usr/sbin
-  for proxy in caddy nginx; do
-    command -v "$proxy" >/dev/null || (
+  for entry in caddy:caddy nginx:nginx crowdsec:crowdsec fail2ban-server:fail2ban nft:nftables; do
+    package=${entry#*:}
+    command -v "${entry%:*}" >/dev/null || (
       mkdir -p "$folder" && cd "$folder" &&
-        { apt-get download -qq "$proxy" || { apt-get update -qq && apt-get download -qq "$proxy"; }; } &&
-        dpkg-deb --extract "$proxy"_*.deb . && rm "$proxy"_*.deb
-    ) || echo "$proxy cannot be downloaded here. The test with it will fail."
+        { apt-get download -qq "$package" || { apt-get update -qq && apt-get download -qq "$package"; }; } &&
+        dpkg-deb --extract "$package"_*.deb . && rm "$package"_*.deb
+    ) || echo "$package cannot be downloaded here. The test with it will fail."
   done
+  nft --version >/dev/null 2>&1 || apt-get install -y -qq --no-install-recommends libnftables1 >/dev/null ||
+    echo "The library of nftables cannot be installed here. The test with it will fail."
 }
 
 try_new_scenario() { # a scenario from the template must work unchanged, in this workspace and outside of it
@@ -207,7 +210,7 @@ stage "Postfix for a test" install_postfix
 stage "Dovecot and ntfy for two tests" install_receivers
 stage "Chromium for some tests" install_chromium
 stage "Python requests and Java for a test" install_clients
-stage "Caddy and nginx for a test" unpack_proxies
+stage "Caddy, nginx, CrowdSec, fail2ban and nftables" unpack_edges
 stage "all end-to-end tests, on real servers" "$target/debug/test-servers" exec -- cargo test --locked --workspace "${end_to_end[@]}"
 stage "a test for each promise, on Kafka 3.7" test_promises_on_older_kafka
 if [ "$(uname -sm)" = "Linux x86_64" ]; then

@@ -9,6 +9,7 @@ mod agent_monitor;
 mod agents;
 mod backtest;
 mod bad_input;
+mod bans;
 mod brokers;
 mod changelog;
 mod checks;

@@ -11,6 +11,7 @@ use crate::report;
 
 mod acting;
 mod agents;
+mod bans;
 mod calm;
 mod night;
 mod outages;
