@@ -18,7 +18,7 @@ use tokio::process::Command;
 pub(super) const SHOP: &str = "shop.example.com";
 pub(super) const BLOG: &str = "blog.example.com";
 /// How long the detectors ban, in seconds.
-pub(super) const BAN_SECONDS: u64 = 30;
+pub(super) const BAN_SECONDS: u64 = 75;
 
 const GUIDE: &str = include_str!("../../../../../docs/guides/bans.md");
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/edge");
@@ -244,7 +244,7 @@ impl Edge {
         let settings = format!(
             "common: {{ log_media: stdout }}
 config_paths: {{ config_dir: {root}/etc/crowdsec, data_dir: {root}, hub_dir: {}, simulation_path: {}/etc/crowdsec/simulation.yaml,
-  notification_dir: {root}/etc/crowdsec/notifications, plugin_dir: {1}/usr/lib/crowdsec/plugins }}
+  notification_dir: {root}/etc/crowdsec/notifications, plugin_dir: {root}/plugins }}
 crowdsec_service: {{ acquisition_path: {root}/etc/crowdsec/acquis.yaml }}
 db_config: {{ type: sqlite, db_path: {root}/crowdsec.db, use_wal: true }}
 plugin_config: {{ user: '', group: '' }}
@@ -271,6 +271,11 @@ api:
         self.paste(
             include_str!("../../../../../docs/guides/monitors.md"),
             "/etc/crowdsec/notifications/vote.yaml",
+        )?;
+        fs::create_dir(self.folder.join("plugins"))?;
+        fs::copy(
+            package.join("usr/lib/crowdsec/plugins/http"),
+            self.folder.join("plugins/notification-http"),
         )?;
         symlink(package.join("etc/crowdsec/patterns"), etc.join("patterns"))?;
         for (folder, item) in [

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs,
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
@@ -61,8 +62,14 @@ async fn ask(
     edge: &str,
     body: Option<&Value>,
 ) -> Result<reqwest::Response> {
-    let request = e2e::api::client_builder()
-        .build()?
+    // Building a client takes long. Each test has its own runtime, so connections must not be shared.
+    static CLIENT: LazyLock<reqwest::Client> = LazyLock::new(|| {
+        e2e::api::client_builder()
+            .pool_max_idle_per_host(0)
+            .build()
+            .expect("a client")
+    });
+    let request = CLIENT
         .request(method, url)
         .bearer_auth(format!("token-of-{edge}"));
     Ok(body
@@ -102,7 +109,7 @@ async fn probe(edge: &Edge, visitor: &str) -> Result<()> {
 async fn all_get(edges: &[Edge], visitors: &[String], status: u16) -> Result<()> {
     for (edge, visitor) in edges
         .iter()
-        .flat_map(|edge| visitors.iter().map(move |visitor| (edge, visitor)))
+        .flat_map(|edge| visitors.iter().rev().map(move |visitor| (edge, visitor)))
     {
         let found = edge.visit(visitor, SHOP, "/index.html").await?;
         ensure!(
@@ -187,9 +194,29 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
         }
         try_join_all(edges.iter().map(|edge| probe(edge, OFFICE))).await?;
         harmless.push(OFFICE.to_owned());
+        let summary = format!("{url}/v1/summary");
+        within("each harmless visitor has one vote", TIMEOUT, async || {
+            let summary: Value = ask(Method::GET, &summary, EDGES[0], None)
+                .await?
+                .json()
+                .await?;
+            ensure!(summary["objects"] == 100, "{summary}");
+            Ok(())
+        })
+        .await?;
 
         let began = Instant::now();
         for (n, visitor) in attackers.iter().enumerate() {
+            // The detectors manage only a few bans a second, so at most ten attackers wait for them.
+            if n % 10 == 0 {
+                until(
+                    "the earlier bans",
+                    TIMEOUT,
+                    async || Ok(list(&url).await?.unwrap_or_default().len()),
+                    |count| *count == n,
+                )
+                .await?;
+            }
             tokio::try_join!(
                 probe(&edges[n % 3], visitor),
                 probe(&edges[(n + 1) % 3], visitor)
@@ -201,7 +228,11 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
                 all_get(&edges, &attackers, 403).await
             })
             .await?;
-            println!("refused after {:?}", attacked.elapsed());
+            println!(
+                "attacked for {:?}, refused after {:?}",
+                attacked - began,
+                attacked.elapsed()
+            );
             all_get(&edges, &harmless, 200).await?;
             within("nftables drops", TIMEOUT, async || {
                 ensure!(
@@ -223,12 +254,11 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
 
             // The bans begin after `began`, so all of them are in force until `lasts` has passed.
             b.kill().await?;
+            let end = (began + lasts - Duration::from_secs(2))
+                .min(Instant::now() + Duration::from_secs(15));
             let mut whole = 0;
             let mut pace = tokio::time::interval(Duration::from_millis(50));
-            while let (found, true) = (
-                list(&url).await?,
-                began.elapsed() < lasts - Duration::from_secs(2),
-            ) {
+            while let (found, true) = (list(&url).await?, Instant::now() < end) {
                 ensure!(
                     found.as_ref().is_none_or(|found| *found == banned),
                     "after the kill: {found:?}"
@@ -241,6 +271,7 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
 
             let left = (lasts + Duration::from_secs(10)).saturating_sub(attacked.elapsed());
             within("all edges release", left, async || {
+                ensure!(list(&url).await? == Some(BTreeSet::new()));
                 all_get(&edges, &attackers, 200).await
             })
             .await?;

@@ -4,7 +4,8 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_are_listed_with_their_end_and_the_page_stays_calm() -> Result<()> {
-    run_page_test("page-bans", &[("scenario", "address-ban"), ("num-standby-replicas", "0")], async |_, service, browser| {
+    run_page_test("page-bans", &[("scenario", "address-ban")], async |app, service, browser| {
+let _standby = app.state_service("b", &[("scenario", "address-ban")])?;
         shows(browser, "#headline", "All is calm").await?;
         let (api, until_ms) = (service.api().await?, common::now_ms() + 600_000);
         let ban = |agent| json!({"object_id": "192.0.2.1", "agent_id": agent, "verdict": "BANNED", "reason": "probing", "valid_until_ms": until_ms});
