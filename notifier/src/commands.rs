@@ -24,7 +24,10 @@ use crate::{
     leader::journal::read_to_end,
     policy::{notice::Notice, recipient::Delivery},
     routing::{
-        Level, Receiver, contact::ContactPoint, routes::Routes, transition::TransitionPattern,
+        Level, Receiver,
+        contact::{ContactPoint, RecipientKind},
+        routes::Routes,
+        transition::TransitionPattern,
     },
 };
 use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
@@ -138,6 +141,11 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
         let notice = Notice::test(&to.address, &routes, now_ms());
         let answer = dispatcher.send_test(to, &notice).await?;
         output::say(format!("{to}: {answer}"));
+        if to.kind == RecipientKind::Pager {
+            output::complain(
+                "a pager gets only the end of an alert, so it does not ring; to hear it, override an object",
+            );
+        }
         has_failed |= match answer.delivery {
             Delivery::Accepted => false,
             Delivery::Unconfirmed if notice.template.is_some() => answer.is_general,

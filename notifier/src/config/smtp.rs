@@ -87,7 +87,11 @@ impl SmtpArgs {
             Some(source) => (&[Mechanism::Xoauth2], Some(source.text()?)),
             None => (DEFAULT_MECHANISMS, password.map(|p| p.expose().into())),
         };
-        let both = self.smtp_user.clone().zip(secret);
+        let user = self
+            .smtp_user
+            .as_deref()
+            .map(|user| user.trim_end().to_owned());
+        let both = user.zip(secret);
         Ok(both.map(|both| (mechanisms, both.into())))
     }
 

@@ -50,7 +50,9 @@ impl LoginThrottle {
     fn begin(&mut self, now: Instant) -> Result<(), SendResult> {
         if let Some((answer, tried)) = self.last.as_mut().filter(|_| self.refused > 1) {
             if now.duration_since(*tried) < LOGIN_BACKOFF {
-                return Err(answer.clone());
+                let mut answer = answer.clone();
+                answer.detail += "; after two refusals, a login is tried only every 3 minutes";
+                return Err(answer);
             }
             // Mails for other recipients wait for the outcome of this attempt.
             *tried = now;

@@ -95,7 +95,7 @@ impl fmt::Display for ContactPoint {
 }
 
 /// The name behind `#receiver=` in a URL. With it, one URL can stand for several recipients.
-fn name_in_fragment(receiver: &Receiver) -> Option<String> {
+pub(super) fn name_in_fragment(receiver: &Receiver) -> Option<String> {
     let Receiver::Http(endpoint) = receiver else {
         return None;
     };

@@ -111,16 +111,20 @@ impl fmt::Display for Receiver {
 impl FromStr for Receiver {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let url = |text: &str| match text.parse::<Url>() {
+        let url = |text: &str| {
+            match text.parse::<Url>() {
+            // The secret of the second URL would be sent to the first host.
+            _ if text.contains(" webhook+") || text.contains(",webhook+") || text.contains(" http") => Err("put each URL into quotes of its own".to_owned()),
             Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(url),
-            _ => Err("write webhook+https://HOST/PATH or alertmanager+https://HOST".to_owned()),
+            _ => Err("write webhook+https://HOST/PATH or alertmanager+https://HOST, and percent-encode a password".to_owned()),
+        }
         };
         match text.split_once('+') {
             Some(("webhook", text)) => Ok(Self::Http(HttpEndpoint::Webhook(url(text)?))),
             Some(("alertmanager", text)) => Ok(Self::Http(HttpEndpoint::Alertmanager(url(text)?))),
             // Do not show the text, because the path of a webhook can be a secret.
             _ if text.contains("://") => {
-                Err("write webhook+ or alertmanager+ before the URL".into())
+                Err("write webhook+ or alertmanager+ before the URL, and nothing else".into())
             }
             _ => mailbox(text).map(Self::Mail).map_err(|error| {
                 // This can be a mistyped URL, or the rest of one that was split at a comma.

@@ -97,7 +97,8 @@ impl HttpAnswer {
             }
             Some(Service::Teams) => matches!(body, "" | "1"),
             Some(Service::PagerDuty) => json["status"] == "success",
-            Some(Service::Ntfy) => json["id"].is_string(),
+            // Under the path of a topic, ntfy publishes the JSON itself, without a title.
+            Some(Service::Ntfy) => json["id"].is_string() && json["title"].is_string(),
         };
         if is_confirmed {
             Success::Confirmed
@@ -189,7 +190,8 @@ mod tests {
             ("teams", 202, "", (Unconfirmed, false)),
             ("teams", 200, "1", (Accepted, false)),
             ("teams", 200, "delivery failed", (Unconfirmed, true)),
-            ("ntfy", 200, r#"{"id":"a1"}"#, (Accepted, false)),
+            ("ntfy", 200, r#"{"id":"a1","title":"b"}"#, (Accepted, false)),
+            ("ntfy", 200, r#"{"id":"a1"}"#, (Unconfirmed, true)),
             ("ntfy", 200, "ok", (Unconfirmed, true)),
             (
                 "pagerduty",

@@ -164,7 +164,12 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
         }
         let is_webhook =
             |(_, to): &(_, Receiver)| matches!(to, Receiver::Http(HttpEndpoint::Webhook(_)));
-        if !recipients.iter().any(is_webhook) {
+        if !recipients.iter().any(is_webhook)
+            && raw
+                .recipients
+                .iter()
+                .all(|text| text.trim().parse::<Receiver>().is_ok())
+        {
             wrong("template", "the route has no webhook".to_owned());
         }
     } else if raw.pager {
@@ -200,6 +205,10 @@ fn template(name: &str, path: &Path) -> Result<(String, Option<Service>), String
     let mut built_in = Service::ALL.into_iter();
     if let Some((name, service)) = built_in.find(|(own, _)| own.eq_ignore_ascii_case(name)) {
         return Ok((format!("{{% include '{name}' %}}"), Some(service)));
+    }
+    if name.contains("://") {
+        // Do not show the URL, which can be a secret.
+        return Err("name a template here, and write the URL in recipients".to_owned());
     }
     let path = path.with_file_name(name);
     let (shown, all) = (

@@ -7,8 +7,8 @@ use idna::uts46::{AsciiDenyList, Hyphens, Uts46};
 use itertools::Itertools as _;
 
 use super::{
-    AGENT_PREFIX, Address, Level, Receiver,
-    contact::{ContactPoint, RecipientKind},
+    AGENT_PREFIX, Address, HttpEndpoint, Level, Receiver,
+    contact::{ContactPoint, RecipientKind, name_in_fragment},
     transition::TransitionPattern,
 };
 
@@ -75,7 +75,8 @@ pub(crate) type RoutesWatch = tokio::sync::watch::Receiver<Routes>;
 
 impl Routes {
     /// Creates the collection of all routes.
-    pub(crate) fn new(routes: Vec<Route>) -> Self {
+    pub(crate) fn new(mut routes: Vec<Route>) -> Self {
+        separate_receivers(&mut routes);
         let of_agents = routes.iter().filter(|route| route.reports_agents());
         let of_agents = of_agents.map(|route| Route {
             transitions: None,
@@ -173,6 +174,29 @@ impl Routes {
             }
         }
         found
+    }
+}
+
+/// Makes a recipient of its own for each further `receiver` of one URL, as `#receiver=` does. For a template, that name says
+/// who gets the message, such as the team at a pager. The first one keeps the address under which the journal knows the URL.
+fn separate_receivers(routes: &mut [Route]) {
+    let mut first_names = BTreeMap::new();
+    for route in routes {
+        let Some(name) = &route.settings.receiver else {
+            continue;
+        };
+        for (address, to) in &mut route.recipients {
+            let is_first = *first_names.entry(address.clone()).or_insert(name) == name;
+            if !is_first
+                && route.settings.template.is_some()
+                && name_in_fragment(to).is_none()
+                && let Receiver::Http(HttpEndpoint::Webhook(url)) = to
+            {
+                let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+                url.set_fragment(Some(&format!("receiver={name}")));
+                *address = to.address();
+            }
+        }
     }
 }
 

@@ -353,3 +353,51 @@ fn variables_are_replaced_or_refused() {
     let why = route("webhook+https://a.example/${NO_SUCH_VARIABLE}").unwrap_err();
     assert!(why[0].contains("NO_SUCH_VARIABLE"), "{why:?}");
 }
+
+#[test]
+fn teams_that_share_the_url_of_a_pager_are_paged_with_their_own_keys() {
+    let route = |name: &str, key: &str| {
+        format!(
+            "[[routes]]\nname = '{name}'\nobjects = ['{name}']\nreceiver = '{key}'\ntemplate = 'pagerduty'\nrecipients = ['webhook+https://a.example/']\n"
+        )
+    };
+    let teams = [
+        ("shop", "key a"),
+        ("db", "key b"),
+        ("blog", "key a"),
+        ("dns", "key b"),
+    ];
+    let routes = Routes::new(parse(&teams.map(|(name, key)| route(name, key)).concat()).unwrap());
+    assert_eq!(routes.contacts().count(), 2);
+    for (object, key) in teams {
+        let to = routes
+            .recipients_of(object)
+            .into_keys()
+            .exactly_one()
+            .unwrap();
+        assert_eq!(
+            routes.contact(&to).unwrap().receiver_name.as_deref(),
+            Some(key)
+        );
+    }
+}
+
+#[test]
+fn a_misplaced_url_gets_one_error_that_does_not_show_it() {
+    let url = "webhook+https://a.example/s3cret";
+    for (to, template, expected) in [
+        (format!("{url}, {url}"), "slack", "quotes of its own"),
+        (format!("Chat <{url}>"), "slack", "and nothing else"),
+        (url.replace("//", "//me:a#b@"), "ntfy", "percent-encode"),
+        (url.to_owned(), url, "name a template"),
+    ] {
+        let errors = parse(&format!(
+            "[[routes]]\nname = 'a'\nrecipients = ['{to}']\ntemplate = '{template}'"
+        ))
+        .unwrap_err();
+        assert!(
+            errors.len() == 1 && errors[0].contains(expected) && !errors[0].contains("s3cret"),
+            "{errors:?}"
+        );
+    }
+}
