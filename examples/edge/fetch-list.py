@@ -29,7 +29,7 @@ def fetch(url: str, token: str, tag: str) -> tuple[list[str], str] | None:
         with urllib.request.urlopen(request, timeout=10) as answer:
             # A proxy's login page or empty answer must not become an empty list.
             if answer.headers.get_content_type() != "text/plain" or not answer.headers["ETag"]:
-                raise ValueError("the answer is not a list: the URL must end with /v1/list")
+                raise ValueError("the answer is not a list: the path must be /v1/list")
             return answer.read().decode().splitlines(), answer.headers["ETag"]
     except urllib.error.HTTPError as error:
         if error.code == 304:
@@ -50,9 +50,9 @@ def replace(file: Path, text: str) -> None:
     new.replace(file)
 
 
-def reload_nginx(file: Path, keys: list[str]) -> None:
-    """Makes nginx use these keys. After a failure, the file is as before, so that nginx can still start."""
-    old, new = file.read_text(), "".join(f"{key} 1;\n" for key in keys)
+def reload_nginx(file: Path, lines: list[str]) -> None:
+    """Makes nginx use these lines. After a failure, the file is as before, so that nginx can still start."""
+    old, new = file.read_text(), "".join(f"{line}\n" for line in lines)
     if new == old:
         return
     replace(file, new)
@@ -66,12 +66,15 @@ def reload_nginx(file: Path, keys: list[str]) -> None:
 
 def enforce(kind: str, target: str, lines: list[str]) -> None:
     if kind == "nginx-sites":
-        # Patterns need no hash table of a fitting size, and cannot be mistaken for a keyword such as `default`.
-        reload_nginx(Path(target), [f"~^{re.escape(line)}$" for line in lines if SITE.fullmatch(line)])
+        # A map would fail for a long name, and one with patterns would overwrite the captures of a location.
+        sites = filter(SITE.fullmatch, lines)
+        reload_nginx(Path(target), [f'if ($server_name = "{site}") {{ set $flooded 1; }}' for site in sites])
         return
     networks = [ipaddress.ip_network(line) for line in lines]
     if kind == "nginx-addresses":
-        reload_nginx(Path(target), [str(network) for network in networks])
+        # nginx takes this address for an error.
+        usable = (network for network in networks if str(network.network_address) != "255.255.255.255")
+        reload_nginx(Path(target), [f"{network} 1;" for network in usable])
         return
     commands = []
     for version in (4, 6):
@@ -105,7 +108,8 @@ def main() -> None:
         except FAILURES as error:
             status = f"the last list stays in force: {error}"
             url = next(urls)
-        if status != said:
+        # The messages of nginx have a time and a process id.
+        if re.sub(r"\d", "", status) != re.sub(r"\d", "", said):
             print(said := status, file=sys.stderr)
         time.sleep(args.every)
 

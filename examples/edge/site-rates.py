@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 # A name has a letter, unlike the client's address with which the usual log begins.
-SITE = re.compile(rb"((?=[0-9.-]*[a-z])[a-z0-9][a-z0-9.-]{0,252}) ")
+SITE = re.compile(rb"((?=[0-9_.-]*[a-z])[a-z0-9_][a-z0-9_.-]{0,252}) ")
 # A site without requests is reported for this many seconds, so that its alarm ends.
 QUIET_SECONDS = 600
 MAX_SITES = 10_000
@@ -29,6 +29,7 @@ class Log:
         self.path = path
         self.file: BinaryIO = path.open("rb")
         self.file.seek(0, os.SEEK_END)
+        self.skipped: set[bytes] = set()
 
     def count(self) -> Counter[str]:
         """The number of new lines of each site."""
@@ -41,6 +42,9 @@ class Log:
             position += len(line)
             if site := SITE.match(line):
                 sites[site[1].decode()] += 1
+            elif len(self.skipped) < 20 and (name := line.partition(b" ")[0][:100]) not in self.skipped:
+                self.skipped.add(name)
+                print(f"requests for {name!r} do not count, because that is not a host name", file=sys.stderr)
         self.file.seek(position)
         if self.path.exists() and self.path.stat().st_ino != old.st_ino:
             rotated, self.file = self.file, self.path.open("rb")
@@ -69,6 +73,8 @@ def main() -> None:
     parser.add_argument("--agent", help="the name of this edge, if there is no token")
     parser.add_argument("--every", type=float, default=2, help="seconds between two reports (default: 2)")
     args = parser.parse_args()
+    if not args.log.is_file():
+        parser.error(f"{args.log} does not exist: reload nginx, which creates it")
     log, urls, said, counted_at = Log(args.log), itertools.cycle(args.urls), "", time.monotonic()
     url, agent = next(urls), {"agent_id": args.agent} if args.agent else {}
     seen_at: dict[str, float] = {}

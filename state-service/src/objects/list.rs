@@ -224,7 +224,13 @@ impl<S: Scenario> ObjectService<S> {
             }
             _ => Ok(None),
         };
-        collect(&self.cluster, query, Some(routine::is_routine::<S>), read).await
+        let mut page = collect(&self.cluster, query, Some(routine::is_routine::<S>), read).await?;
+        for one in &mut page.objects {
+            if let Err(why) = scenario.check_object(&one.state.object_id) {
+                one.kind = Some(format!("not in the list: {why}"));
+            }
+        }
+        Ok(page)
     }
 
     /// Refuses a client's request while an instance runs whose release has no incidents: it would not understand it.

@@ -237,6 +237,11 @@ impl File {
                 with_unit(cap, &shape.unit)
             ));
         }
+        let is_capless = |rules: &Thresholds| rules.cap().is_some_and(|cap| cap >= rules.from[0]);
+        if self.thresholds.as_ref().is_some_and(is_capless) {
+            lines
+                .push("warning: cap reaches a threshold, so one agent can decide alone".to_owned());
+        }
         if let Some(rules) = &self.addresses {
             let (ipv4, ipv6, prefix) = (rules.widest_ipv4, rules.widest_ipv6, rules.ipv6_prefix);
             lines.push(format!("the widest networks are /{ipv4} and /{ipv6}, and an IPv6 address stands for its /{prefix}"));

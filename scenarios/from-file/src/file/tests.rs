@@ -213,6 +213,8 @@ fn a_file_says_what_it_means() {
     assert!(described(BAN).contains("BANNED needs 2 or more votes, and is routine"));
     assert!(described(BAN).contains("never: 0.0.0.0/8, 10.0.0.0/8"));
     assert!(described(FLOOD).contains("a sum from 1000/s\none agent counts for at most 500/s"));
+    let low = FLOOD.replace("from = 1000", "from = 400");
+    assert!(described(&low).contains("decide alone") && !described(FLOOD).contains("alone"));
     assert!(described(DOWN).contains("\n  DOWN needs 2 or more votes\n"));
     assert!(
         described(SLOW)

@@ -92,7 +92,7 @@ impl Edge {
         let (root, port) = (edge.folder.display().to_string(), edge.port.number());
         let site = |name| {
             format!(
-                "server {{ include snippets/vote.conf; listen 127.0.0.1:{port}; server_name {name}; root {root}/www; }}"
+                "server {{ include snippets/vote.conf; include snippets/flooded.conf; location ~ ^/alias/(.*)$ {{ alias {root}/www/$1; }} listen 127.0.0.1:{port}; server_name {name}; root {root}/www; }}"
             )
         };
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -113,8 +113,14 @@ impl Edge {
             edge.write(file, "")?;
         }
         edge.write("/etc/edge.token", &format!("token-of-{name}\n"))?;
-        edge.paste(GUIDE, "/etc/nginx/conf.d/vote.conf")?;
-        edge.paste(GUIDE, "/etc/nginx/snippets/vote.conf")?;
+        for file in [
+            "conf.d/vote",
+            "snippets/vote",
+            "conf.d/flooded",
+            "snippets/flooded",
+        ] {
+            edge.paste(GUIDE, &format!("/etc/nginx/{file}.conf"))?;
+        }
         let nginx = installed("nginx")?.1;
         edge.command(
             "nginx",

@@ -23,6 +23,14 @@ use edge::{BAN_SECONDS, BLOG, Edge, SHOP, output};
 const EDGES: [&str; 3] = ["edge-1", "edge-2", "edge-3"];
 const ADDRESS_BAN: &str = include_str!("../../../../../scenarios/from-file/address-ban.toml");
 const OFFICE: &str = "198.51.100.250";
+const ROUTES: &str = "
+[[routes]]
+name = 'all'
+recipients = ['ops@example.com']
+[[routes]]
+name = 'bans'
+recipients = ['bans@example.com']
+transitions = ['* -> BANNED', 'NEW -> BANNED']";
 const FETCH_BANS: &str = "/etc/systemd/system/fetch-bans.service";
 
 /// Starts an instance with these rules, or of site-attack if they are empty, at which each edge has its token.
@@ -323,11 +331,10 @@ async fn a_flood_that_no_edge_sees_alone_is_mailed_and_one_edge_raises_nothing()
             &[],
         )?;
         let catcher = MailCatcher::start(MailOptions::default()).await?;
-        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
         let notifier = app.notifier(
             "notifier",
             &format!("smtp://{}", catcher.address()),
-            routes,
+            ROUTES,
             &[("group-wait", "3s")],
         )?;
         try_join_all([&service, &notifier].map(Service::ready)).await?;
@@ -389,7 +396,7 @@ async fn a_flood_that_no_edge_sees_alone_is_mailed_and_one_edge_raises_nothing()
                 let statuses =
                     try_join_all((0..30).map(|_| edges[1].visit("192.0.2.9", site, "/index.html")))
                         .await?;
-                Ok(statuses.contains(&429))
+                Ok(statuses.contains(&503))
             };
             until(
                 "the shop slows visitors",
@@ -399,6 +406,12 @@ async fn a_flood_that_no_edge_sees_alone_is_mailed_and_one_edge_raises_nothing()
             )
             .await?;
             ensure!(!is_slowed(BLOG).await?);
+            ensure!(
+                edges[1]
+                    .visit("192.0.2.10", SHOP, "/alias/index.html")
+                    .await?
+                    == 200
+            );
             ensure!(
                 !fs::read_to_string(edges[1].folder.join("var/log/nginx/error.log"))?
                     .contains("limiting")
@@ -423,27 +436,85 @@ async fn a_new_protected_network_leaves_the_list_and_a_route_gets_the_bans() -> 
     run_test("never", async |app| {
         let mut service = start(app, "a", ADDRESS_BAN, &[])?;
         let catcher = MailCatcher::start(MailOptions::default()).await?;
-        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']
-            [[routes]]\nname = 'bans'\nrecipients = ['bans@example.com']\ntransitions = ['* -> BANNED']";
-        let notifier = app.notifier("notifier", &format!("smtp://{}", catcher.address()), routes, &[])?;
+        let notifier = app.notifier(
+            "notifier",
+            &format!("smtp://{}", catcher.address()),
+            ROUTES,
+            &[],
+        )?;
         try_join_all([&service, &notifier].map(Service::ready)).await?;
         let url = service.url().await?;
-        for (id, edge) in ["192.0.2.1", "198.51.100.0%2F24"].into_iter().flat_map(|id| EDGES.map(|edge| (id, edge))) {
+        // Of the states before its first start, a notifier reports only alarms.
+        until(
+            "the notifier reads",
+            TIMEOUT,
+            async || Ok(notifier.log().text()),
+            |log| log.contains("partitions assigned"),
+        )
+        .await?;
+        for (id, edge) in ["192.0.2.1", "198.51.100.0%2F24"]
+            .into_iter()
+            .flat_map(|id| EDGES.map(|edge| (id, edge)))
+        {
             let url = format!("{url}/v1/objects/{id}/reports?wait=30s");
-            ensure!(ask(Method::POST, &url, edge, Some(&json!({"verdict": "BANNED"}))).await?.status() == 200);
+            ensure!(
+                ask(
+                    Method::POST,
+                    &url,
+                    edge,
+                    Some(&json!({"verdict": "BANNED"}))
+                )
+                .await?
+                .status()
+                    == 200
+            );
         }
-        let look = async || Ok(catcher.messages().iter().map(|mail| format!("{:?} {}\n{}", mail.to, mail.subject(), mail.text())).collect::<String>());
-        let mails = until("both bans are mailed", TIMEOUT, look, |all| all.contains("192.0.2.1") && all.contains("198.51.100.0/24")).await?;
-        println!("{mails}");
-        ensure!(mails.contains("BANNED") && !mails.contains("ops@"), "{mails}");
-        let tag = async |url: &str| anyhow::Ok(ask(Method::GET, &format!("{url}/v1/list"), EDGES[0], None).await?.headers()["etag"].clone());
+        let look = async || {
+            Ok(catcher
+                .messages()
+                .iter()
+                .map(|mail| format!("{:?} {}\n{}", mail.to, mail.subject(), mail.text()))
+                .collect::<String>())
+        };
+        let mails = until("both bans are mailed", TIMEOUT, look, |all| {
+            all.contains("192.0.2.1") && all.contains("198.51.100.0/24")
+        })
+        .await?;
+        ensure!(
+            mails.contains("BANNED") && !mails.contains("ops@"),
+            "{mails}"
+        );
+        let tag = async |url: &str| {
+            anyhow::Ok(
+                ask(Method::GET, &format!("{url}/v1/list"), EDGES[0], None)
+                    .await?
+                    .headers()["etag"]
+                    .clone(),
+            )
+        };
         let old = tag(&url).await?;
 
         service.terminate().await?;
-        let service = start(app, "a", &ADDRESS_BAN.replace("never = [", &format!("never = ['{OFFICE}',")), &[])?;
+        let service = start(
+            app,
+            "a",
+            &ADDRESS_BAN.replace("never = [", &format!("never = ['{OFFICE}',")),
+            &[],
+        )?;
         service.ready().await?;
         let url = service.url().await?;
-        ensure!(list(&url).await? == Some(BTreeSet::from(["192.0.2.1".to_owned()])) && tag(&url).await? != old);
+        ensure!(
+            list(&url).await? == Some(BTreeSet::from(["192.0.2.1".to_owned()]))
+                && tag(&url).await? != old
+        );
+        let bans = ask(Method::GET, &format!("{url}/v1/routine"), EDGES[0], None)
+            .await?
+            .text()
+            .await?;
+        ensure!(
+            bans.contains("not in the list: 198.51.100.0/24 is protected"),
+            "{bans}"
+        );
         Ok(())
     })
     .await
