@@ -96,9 +96,7 @@ impl VerdictFilter {
 
     /// Like [`Self::parse`], but the default is all alarms and routine verdicts.
     pub(crate) fn parse_or_findings<S: Scenario>(verdicts: Option<&str>) -> ObjectResult<Self> {
-        let findings = S::Verdict::all()
-            .iter()
-            .filter(|v| v.severity() != Severity::Normal || v.is_routine());
+        let findings = S::Verdict::all().iter().filter(|v| view::is_finding(**v));
         let findings = Vec::from_iter(findings.map(|verdict| verdict.name())).join(",");
         Self::parse::<S>(Some(verdicts.unwrap_or(&findings)))
     }

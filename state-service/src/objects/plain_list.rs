@@ -9,6 +9,7 @@ use std::{
 };
 
 use axum::body::Bytes;
+use common::schema::Verdict as _;
 use engine::{
     runtime::{
         instance::query::LocalTask,
@@ -50,7 +51,7 @@ pub(crate) struct PlainQuery {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ListPart {
     digest: IdDigest,
-    /// The stored ids, each followed by a line end; empty if only the digest was asked for. Reading stops after
+    /// The stored ids, each followed by a line end; empty if only the digest was asked for. None is added after
     /// [`MAX_BYTES`].
     ids: String,
 }
@@ -198,23 +199,28 @@ fn read_digest<S: Scenario>(
 /// The digest is that of the rows that were read, so it fits the ids even if a commit comes in between.
 fn read_ids<S: Scenario>(tasks: &[LocalTask], verdicts: &VerdictFilter) -> StoreResult<ListPart> {
     let mut part = ListPart::default();
-    let mut visit = |key: &[u8], row: &[u8]| {
-        if view::verdict::<S>(row).is_some_and(|verdict| verdicts.has(verdict)) {
-            part.digest.add(&key[1..]);
+    let mut visit = |id: &[u8], verdict: &str| {
+        if verdicts.has(verdict) && part.ids.len() <= MAX_BYTES {
+            part.digest.add(id);
             // An id with a line break would be two entries.
-            if let Some(id) = str::from_utf8(&key[1..])
+            if let Some(id) = str::from_utf8(id)
                 .ok()
                 .filter(|id| !id.contains(is_line_break))
             {
                 part.ids.extend([id, "\n"]);
             }
         }
-        part.ids.len() <= MAX_BYTES
     };
+    let are_findings =
+        (verdicts.0.iter()).all(|name| S::Verdict::named(name).is_some_and(view::is_finding));
     for task in tasks {
-        match verdicts.index::<S>() {
-            Some(is_marked) => task.store.scan_marked(is_marked, &[OBJECT], &mut visit)?,
-            None => task.store.scan(&[OBJECT], &mut visit)?,
+        if !(are_findings && view::scan_findings::<S>(&task.store, &mut visit)?) {
+            task.store.scan(&[OBJECT], |key, row| {
+                if let Some(verdict) = view::verdict::<S>(row) {
+                    visit(&key[1..], verdict);
+                }
+                true
+            })?;
         }
     }
     Ok(part)

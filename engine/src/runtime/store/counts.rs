@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{OBJECT, Store, StoreError, rows::Rows, secondary_index::SecondaryIndex};
+use super::{
+    OBJECT, Store, StoreError, id_index::IdIndex, rows::Rows, secondary_index::SecondaryIndex,
+};
 
 /// The class of an object (see [`Value::class`](crate::runtime::task::processor::Value::class)).
 pub type Class = u8;
@@ -63,6 +65,7 @@ pub(super) struct ClassCounts {
     by_class: BTreeMap<Class, IdDigest>,
     /// The indexes are here because they follow the same commits as the counts, and are reset with them.
     pub(super) indexes: Vec<SecondaryIndex>,
+    pub(super) ids: Option<Box<IdIndex>>,
 }
 
 impl Default for ClassCounts {
@@ -71,6 +74,7 @@ impl Default for ClassCounts {
             next: Some(vec![OBJECT]),
             by_class: BTreeMap::new(),
             indexes: Vec::new(),
+            ids: None,
         }
     }
 }
@@ -82,17 +86,27 @@ impl ClassCounts {
         }
     }
 
+    /// The number of objects that were counted so far in these classes.
+    pub(super) fn count(&self, is_wanted: fn(Class) -> bool) -> u64 {
+        let wanted = self.by_class.iter().filter(|(class, _)| is_wanted(**class));
+        wanted.map(|(_, digest)| digest.count).sum()
+    }
+
     /// Adjusts the counts to a commit. Skips rows that are not counted yet, because [`Store::count_some`] will count
     /// them.
     pub(super) fn commit(&mut self, rows: &Rows, changes: &[ClassChange]) {
         self.indexes.retain_mut(|indexes| indexes.commit(rows));
+        self.ids.take_if(|ids| ids.must_be_dropped());
         for change in changes {
-            let mut row = rows.range(change.row..change.row + 1);
+            let row = rows.range(change.row..change.row + 1).next();
+            if let (Some(ids), Some((key, _))) = (&mut self.ids, row) {
+                ids.set(key, change.to);
+            }
             let is_counted = |(key, _): &(&[u8], _)| match &self.next {
                 Some(next) => *key < &next[..],
                 None => true,
             };
-            let Some((key, _)) = row.next().filter(is_counted) else {
+            let Some((key, _)) = row.filter(is_counted) else {
                 continue;
             };
             if let Some(digest) = change.from.and_then(|class| self.by_class.get_mut(&class)) {
@@ -163,6 +177,10 @@ mod tests {
         row.first().copied()
     }
 
+    fn is_odd(class: Class) -> bool {
+        class % 2 == 1
+    }
+
     fn commit(store: &Store, position: i64, id: u16, to: Option<Class>) {
         let key = row_key(OBJECT, &id.to_be_bytes());
         let from = store.get(&key).unwrap().as_deref().and_then(class);
@@ -191,19 +209,24 @@ mod tests {
             for (id, to, count) in steps {
                 if count {
                     store.count_some(class).unwrap();
+                    store.scan_ids(class, is_odd, |_, _| {}).unwrap();
                 }
                 position += 1;
                 commit(&store, position, id, to);
             }
             while !store.count_some(class).unwrap() {}
             let mut expected = BTreeMap::<Class, IdDigest>::new();
+            let mut listed = BTreeMap::<Class, IdDigest>::new();
+            store.scan_ids(class, is_odd, |id, class| listed.entry(class).or_default().add(id)).unwrap();
             store.scan(&[OBJECT], |key, row| {
                 expected.entry(row[0]).or_default().add(&key[1..]);
                 true
             }).unwrap();
             let mut found = store.digests().unwrap();
             found.retain(|_, digest| *digest != IdDigest::default());
-            prop_assert_eq!(found, expected);
+            prop_assert_eq!(&found, &expected);
+            expected.retain(|class, _| is_odd(*class));
+            prop_assert_eq!(listed, expected);
         }
     }
 }

@@ -29,6 +29,7 @@ pub mod digest;
 mod error;
 mod folder;
 pub(crate) mod hash_index;
+mod id_index;
 mod key_filter;
 pub(crate) mod keys;
 pub(crate) mod last_rows;

@@ -386,6 +386,29 @@ pub fn digest<S: Scenario>(
     }
 }
 
+/// Is this verdict an alarm, or routine?
+#[doc(hidden)]
+pub fn is_finding<V: common::schema::Verdict>(verdict: V) -> bool {
+    verdict.severity() != Severity::Normal || verdict.is_routine()
+}
+
+/// Visits the id and the verdict of each object in a task's store whose verdict [is a finding](is_finding). Only the first call
+/// reads rows. Returns `false`, and visits none, if there are too many.
+///
+/// # Errors
+/// If the store fails.
+#[doc(hidden)]
+pub fn scan_findings<S: Scenario>(
+    store: &Store,
+    mut visit: impl FnMut(&[u8], &str),
+) -> Result<bool, StoreError> {
+    let is_listed =
+        |class| verdict_at::<S::Verdict>(split_class::<S>(class).0).is_some_and(is_finding);
+    store.scan_ids(class_of_row::<S>, is_listed, |id, class| {
+        visit(id, name::<S>(Some(split_class::<S>(class).0)));
+    })
+}
+
 /// The number of objects in a task's store that have no fresh vote, override or silence, and that no setting will remove.
 /// It is 0 until [`count`] has returned the counts.
 #[must_use]
