@@ -22,4 +22,5 @@ pub mod run;
 pub mod systems;
 pub mod targets;
 pub mod topic;
+pub mod traffic;
 pub mod work;

@@ -3,8 +3,10 @@
 
 use crate::report::{Spread, Table};
 use crate::results::Results;
-use crate::systems::{OURS, STREAMS};
-use crate::work::{distance, drain, growth, idle, latency, limit, requests, restore, takeover};
+use crate::systems::{OURS, STREAMS, STREAMS_IN_MEMORY};
+use crate::work::{
+    distance, drain, growth, idle, latency, limit, live, requests, restore, takeover,
+};
 
 /// What a measured number must fulfil.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -96,7 +98,16 @@ fn restored(results: &Results, metric: &str) -> Option<f64> {
 }
 
 /// All targets, in the order in which the appendix on performance lists them.
-pub const TARGETS: [Target; 22] = [
+pub const TARGETS: [Target; 23] = [
+    target(
+        "fleet-cpu",
+        "live fleet, reports per CPU second against the best store of Kafka Streams",
+        Bound::AtLeast(5.0),
+        |r| {
+            let of = |variant| r.median("fleet", live::FLEET, variant, "reports_per_cpu_s");
+            Some(of(OURS)? / of(STREAMS)?.max(of(STREAMS_IN_MEMORY)?))
+        },
+    ),
     target(
         "drain-100k-cpu",
         "drain of 100,000 objects, reports per CPU second",
@@ -342,7 +353,7 @@ mod tests {
                 .measurements
                 .extend(ran.map(|run| Measurement { round, ..run }));
         }
-        let numbers = TARGETS[0].numbers(&results).unwrap();
+        let numbers = TARGETS[1].numbers(&results).unwrap();
         assert_eq!(numbers.show(1), "6.0 / 8.0 / 10.0");
     }
 

@@ -1,6 +1,7 @@
 //! Starts and stops instances of the two systems that are compared: shared-state and Kafka Streams.
 
 pub mod ours;
+pub mod postgres;
 pub mod streams;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_mins(3);
 pub const OURS: &str = "shared-state";
 /// Name of Kafka Streams in results.
 pub const STREAMS: &str = "Kafka Streams";
+/// Name of Kafka Streams with its store in memory, in results.
+pub const STREAMS_IN_MEMORY: &str = "Kafka Streams in memory";
 
 /// One of the two systems.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +80,13 @@ impl Variant {
     #[must_use]
     pub fn uncached(self) -> Self {
         self.with("cache.mb", "0")
+    }
+
+    /// Gives Kafka Streams its store in memory instead of RocksDB.
+    #[must_use]
+    pub fn in_memory(mut self) -> Self {
+        STREAMS_IN_MEMORY.clone_into(&mut self.name);
+        self.with("store", "memory")
     }
 
     /// Adds or replaces a setting.

@@ -35,7 +35,7 @@ pub const BURSTS: &str = "100,000 objects, bursts of 10";
 pub const MANY: &str = "2,000,000 objects";
 
 /// Expected duration in seconds: first of the preparation, then of each round.
-pub(crate) const SECONDS: (f64, f64) = (150.0, 240.0);
+pub(crate) const SECONDS: (f64, f64) = (150.0, 345.0);
 
 /// Measures both systems in all cases, and also librdkafka alone.
 ///
@@ -71,8 +71,10 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
                     run.step(at, &variant, 15.0, measuring).await?;
                 }
             }
-            let plan = Plan::new(&streams, load);
-            run.step(at, &streams, 50.0, plan.drain(lab)).await?;
+            for (streams, seconds) in [(streams.clone(), 50.0), (streams.in_memory(), 35.0)] {
+                let plan = Plan::new(&streams, load);
+                run.step(at, &streams, seconds, plan.drain(lab)).await?;
+            }
         }
     }
     Ok(())

@@ -10,6 +10,8 @@ pub mod growth;
 pub mod idle;
 pub mod latency;
 pub mod limit;
+pub mod list;
+pub mod live;
 pub mod notifier;
 pub mod requests;
 pub mod restore;
@@ -25,6 +27,10 @@ use crate::run::Run;
 /// The kinds of work that `bench run` measures, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 pub enum Work {
+    /// Agents report at a steady rate, and votes expire
+    Fleet,
+    /// Skewed keys, ids that come once, and votes that expire together
+    Uneven,
     /// A backlog of reports is worked off
     Drain,
     /// Nothing to do
@@ -45,13 +51,17 @@ pub enum Work {
     Notifier,
     /// Requests to the API
     Requests,
+    /// Firewalls fetch the list of bans
+    List,
     /// Other rules are tried on past reports
     Backtest,
 }
 
 impl Work {
     /// All kinds of work, in the order in which they are measured.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
+        Self::Fleet,
+        Self::Uneven,
         Self::Drain,
         Self::Idle,
         Self::Restore,
@@ -62,6 +72,7 @@ impl Work {
         Self::Latency,
         Self::Notifier,
         Self::Requests,
+        Self::List,
         Self::Backtest,
     ];
 
@@ -69,6 +80,8 @@ impl Work {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
+            Self::Fleet => "fleet",
+            Self::Uneven => "uneven",
             Self::Drain => "drain",
             Self::Idle => "idle",
             Self::Latency => "latency",
@@ -79,6 +92,7 @@ impl Work {
             Self::Agents => "agents",
             Self::Notifier => "notifier",
             Self::Requests => "requests",
+            Self::List => "list",
             Self::Backtest => "backtest",
         }
     }
@@ -87,6 +101,8 @@ impl Work {
     #[must_use]
     pub fn expected_s(self, rounds: usize) -> f64 {
         let (once, round) = match self {
+            Self::Fleet => (0.0, live::SECONDS.0),
+            Self::Uneven => (0.0, live::SECONDS.1),
             Self::Drain => drain::SECONDS,
             Self::Idle => (0.0, idle::SECONDS),
             Self::Latency => latency::SECONDS,
@@ -97,6 +113,7 @@ impl Work {
             Self::Agents => (0.0, agents::SECONDS),
             Self::Notifier => (0.0, notifier::SECONDS),
             Self::Requests => (0.0, requests::SECONDS),
+            Self::List => (0.0, list::SECONDS),
             Self::Backtest => backtest::SECONDS,
         };
         once + round * rounds as f64
@@ -108,6 +125,8 @@ impl Work {
     /// The preparation fails, or the results cannot be written.
     pub async fn run(self, run: &mut Run<'_>) -> Result<()> {
         match self {
+            Self::Fleet => live::fleet(run).await,
+            Self::Uneven => live::uneven(run).await,
             Self::Drain => drain::run(run).await,
             Self::Idle => idle::run(run).await,
             Self::Latency => latency::run(run).await,
@@ -118,6 +137,7 @@ impl Work {
             Self::Agents => agents::run(run).await,
             Self::Notifier => notifier::run(run).await,
             Self::Requests => requests::run(run).await,
+            Self::List => list::run(run).await,
             Self::Backtest => backtest::run(run).await,
         }
     }

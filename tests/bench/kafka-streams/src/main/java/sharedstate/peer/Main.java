@@ -66,8 +66,13 @@ public final class Main {
                 (int) settings.number("quorum"),
                 settings.number("max.skew.ms"),
                 settings.number("expiry.check.ms"));
+        var supplier = switch (settings.text("store")) {
+            case "rocksdb" -> Stores.persistentKeyValueStore(VoteProcessor.STORE);
+            case "memory" -> Stores.inMemoryKeyValueStore(VoteProcessor.STORE);
+            default -> throw new IllegalArgumentException("store must be rocksdb or memory");
+        };
         StoreBuilder<KeyValueStore<byte[], byte[]>> store = Stores.keyValueStoreBuilder(
-                        Stores.persistentKeyValueStore(VoteProcessor.STORE), Serdes.ByteArray(), Serdes.ByteArray())
+                        supplier, Serdes.ByteArray(), Serdes.ByteArray())
                 .withLoggingEnabled(Map.of());
         store = settings.caching() ? store.withCachingEnabled() : store.withCachingDisabled();
         var bytes = Serdes.ByteArray();

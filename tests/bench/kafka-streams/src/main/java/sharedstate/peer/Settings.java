@@ -23,6 +23,7 @@ final class Settings {
             Map.entry("partitions", "8"),
             Map.entry("http.port", "0"),
             Map.entry("state.dir", "kafka-streams-state"),
+            Map.entry("store", "rocksdb"),
             Map.entry("threads", "1"),
             Map.entry("commit.interval.ms", "100"),
             // Size of the record cache. 0 turns it off.
