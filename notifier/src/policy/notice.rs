@@ -310,7 +310,7 @@ impl Notice {
             _ => (MAX_ALERTS, MAX_ALERTS),
         };
         if kind == RecipientKind::Pager {
-            // The other events are no part of this message.
+            // This message does not contain the other events.
             chosen.truncate(1);
         }
         let is_alone = chosen.len() == 1;

@@ -22,7 +22,7 @@ impl RecipientCase<'_> {
             Some((reason @ (Firing | Downgrade), _)) if tracked.state.silence.is_some() => {
                 Some((reason, Err(Delay::Silenced)))
             }
-            // This opens the alert again if somebody has resolved it at the pager.
+            // This opens the alert again if an operator has resolved it at the pager.
             Some((Reminder, due)) => Some((Repeat, due)),
             other => other,
         };
