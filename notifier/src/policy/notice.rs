@@ -294,7 +294,7 @@ impl Notice {
                 let is_urgent = tracked.agent.is_none() && tracked.level() != Level::Normal;
                 let order = (
                     reason.is_none(),
-                    reason.filter(|_| kind == RecipientKind::Pager),
+                    (kind == RecipientKind::Pager).then_some((reason, known.rejections)),
                     Reverse((is_urgent, tracked.level(), rate, tracked.changed_ms)),
                 );
                 chosen.push(((order, &tracked.state.object_id), tracked, known, reason));

@@ -102,7 +102,9 @@ impl NotificationLogEntry {
         }
         self.is_open = cover.is_open || !is_certain;
         self.is_owed = !is_certain;
-        self.is_acknowledged &= cover.is_open && is_certain;
+        // If the last trigger was lost, the pager has ignored an acknowledgement that came after it.
+        let was_certain = self.verdict.is_some();
+        self.is_acknowledged &= cover.is_open && is_certain && was_certain;
         self.verdict = is_certain.then(|| cover.verdict.clone());
         self.alert = self.is_open.then_some(alert);
         self.sent_ms = at_ms;

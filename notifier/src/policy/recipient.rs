@@ -84,6 +84,8 @@ struct Attempts {
     retry_ms: i64,
     /// The earliest time of the next attempt, if there are updates that the last notice did not have.
     update_ms: i64,
+    /// When the last notice was rejected.
+    rejected_ms: Option<i64>,
 }
 
 impl Recipient {
@@ -99,6 +101,7 @@ impl Recipient {
         let attempts = &mut self.attempts;
         let past = self.lately_ms.iter_mut().chain(&mut self.reminded_ms);
         let next = [&mut attempts.retry_ms, &mut attempts.update_ms];
+        let past = past.chain(&mut attempts.rejected_ms);
         past.chain(&mut attempts.due_since_ms).chain(next)
     }
 
@@ -122,7 +125,14 @@ impl Recipient {
         let bad = bad(updates, now_ms).count();
         let had = |nth: usize, within_ms| self.lately_ms.get(nth) > Some(&(now_ms - within_ms));
         if self.kind == RecipientKind::Pager {
-            return (bad == 0 && had(0, PAGER_PAUSE_MS)).then_some(Delay::RateLimited);
+            let is_limited = match attempts.rejected_ms {
+                // A rejected request counts towards the pager's limit, too.
+                Some(at_ms) if at_ms > now_ms - PAGER_PAUSE_MS => {
+                    self::bad(updates, now_ms).all(|alarm| alarm.was_rejected)
+                }
+                _ => bad == 0 && had(0, PAGER_PAUSE_MS),
+            };
+            return is_limited.then_some(Delay::RateLimited);
         }
         let is_small = had(RATE_LIMIT - 1, RATE_WINDOW_MS) && bad < self.last_bad;
         if had(0, timing.group_interval_ms) && (bad == 0 || is_small) {
@@ -229,6 +239,7 @@ impl Recipient {
         if delivery == Delivery::Rejected {
             // An earlier attempt may have delivered the notice.
             let is_unknown = std::mem::take(attempts).unknown > 0;
+            attempts.rejected_ms = Some(now_ms);
             let end = if is_unknown {
                 Delivery::Unknown
             } else {

@@ -44,6 +44,8 @@ struct Bench {
     /// The last verdict of each object in the chat.
     chat: BTreeMap<String, String>,
     dead_letters: usize,
+    /// Number of requests to the pager, whatever it has answered.
+    requests: usize,
 }
 
 impl Bench {
@@ -58,6 +60,7 @@ impl Bench {
             events: Vec::new(),
             chat: BTreeMap::new(),
             dead_letters: 0,
+            requests: 0,
         }
     }
 
@@ -67,6 +70,7 @@ impl Bench {
 
     fn answer(&mut self, to: &Address, notice: &Notice) -> Delivery {
         let now_ms = self.world.now_ms;
+        self.requests += usize::from(self.is_pager(to));
         let taken = self.taken.entry(to.clone()).or_default();
         taken.retain(|ms| *ms > now_ms - MINUTE);
         let has = |number: u8| (notice.covers.iter()).any(|c| c.object_id == format!("o{number}"));
@@ -177,6 +181,24 @@ fn an_acknowledgement_reaches_the_pager_and_its_end_rings_again() {
 }
 
 #[test]
+fn an_acknowledgement_is_sent_again_if_it_has_overtaken_a_lost_trigger() {
+    let mut bench = Bench::new(SECOND);
+    bench.mood = Mood::Lossy(false);
+    bench.world.verdict("shop", "UNDER_ATTACK");
+    (bench.world).change("shop", |s| s.acknowledgement = Some(acknowledgement()));
+    bench.until(13);
+    bench.world.change("shop", |s| s.silence = Some(silence()));
+    bench.mood = Mood::Up;
+    bench.until(30);
+    bench.world.change("shop", |s| s.silence = None);
+    bench.until(100);
+    let expected = ["acknowledge", "trigger", "acknowledge"];
+    let events = bench.events.iter().filter_map(|e| e.split(' ').nth(1));
+    assert_eq!(events.collect_vec(), expected);
+    assert!(matches!(bench.alerts[..], [(_, _, true)]));
+}
+
+#[test]
 fn an_alert_ends_when_the_routes_no_longer_match_its_object() {
     let mut bench = Bench::new(100);
     bench.world.verdict("shop", "UNDER_ATTACK");
@@ -217,6 +239,21 @@ fn a_rejected_alarm_is_tried_again_and_blocks_no_other() {
     bench.mood = Mood::Up;
     bench.until(376);
     assert_eq!((bench.alerts.len(), bench.chat.len()), (2, 2));
+}
+
+#[test]
+fn rejected_events_are_tried_again_within_the_limit_of_the_pager() {
+    let mut bench = Bench::new(100);
+    bench.mood = Mood::Rejecting(None);
+    (0..150).for_each(|site| bench.world.verdict(&format!("s{site}"), "UNDER_ATTACK"));
+    bench.until(30);
+    assert!(bench.requests >= 150);
+    bench.requests = 0;
+    bench.until(90);
+    assert!((80..=100).contains(&bench.requests), "{}", bench.requests);
+    bench.mood = Mood::Up;
+    bench.until(120);
+    assert_eq!(bench.alerts.len(), 150);
 }
 
 #[test]
