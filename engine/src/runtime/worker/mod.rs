@@ -235,6 +235,7 @@ struct Worker<P: Processor> {
     offset_is_missing: bool,
     /// While the worker catches up, partitions take turns. Has the turn of a partition ended in this epoch?
     turn_ended: bool,
+    timers_first: reading::TimersFirst,
     consumed: metrics::Counter,
     report: Reporter,
 }
@@ -368,6 +369,7 @@ impl<P: Processor> Worker<P> {
             catch_up: catch_up::CatchUpScheduler::default(),
             offset_is_missing: false,
             turn_ended: false,
+            timers_first: reading::TimersFirst::default(),
             consumed: metrics::counter!(RECORDS_CONSUMED),
             report,
         })
@@ -528,17 +530,22 @@ impl<P: Processor> Worker<P> {
         self.resume_found()?;
         let before = self.pending().records;
         let now_ms = now_ms();
-        let mut has_more = false;
+        let (mut has_more, mut is_due) = (false, false);
         for running in self.tasks.values_mut() {
             has_more |= running.task.fire_timers(now_ms)?;
-            running.process_waiting(&mut self.settings.lookup, now_ms)?;
+            is_due |= running.task.next_timer_ms() <= now_ms;
         }
-        let patience = if has_more {
-            Duration::ZERO
-        } else {
-            self.poll_timeout()
-        };
-        self.read(now_ms, patience)?;
+        if self.timers_first.may_read(is_due) {
+            for running in self.tasks.values_mut() {
+                running.process_waiting(&mut self.settings.lookup, now_ms)?;
+            }
+            let patience = if has_more {
+                Duration::ZERO
+            } else {
+                self.poll_timeout()
+            };
+            self.read(now_ms, patience)?;
+        }
         let pending = self.pending();
         self.consumed.increment(pending.records - before);
         self.reservation

@@ -28,6 +28,23 @@ const FAR_BEHIND: i64 = 10_000;
 /// Minimum number of records in a batch, however large the objects are.
 const MIN_BATCH: usize = 20;
 
+/// Lets records wait while timers are due, but only for a few passes of the worker's loop. So expiries keep their order with
+/// reports after a takeover, and a mass expiry does not hold reports back.
+#[derive(Default)]
+pub(super) struct TimersFirst {
+    passes: u32,
+}
+
+impl TimersFirst {
+    const MAX_PASSES: u32 = 7;
+
+    /// Call this once in each pass. `is_due` says that timers are left which should have fired.
+    pub(super) fn may_read(&mut self, is_due: bool) -> bool {
+        self.passes = u32::from(is_due) * self.passes.saturating_add(1);
+        !is_due || self.passes > Self::MAX_PASSES
+    }
+}
+
 impl<P: Processor> RunningTask<P> {
     /// The offset of the next record to read.
     pub(super) fn next_offset(&self) -> i64 {
@@ -214,6 +231,16 @@ fn readable(before_end: i64, since_last: Duration, timeout: Duration) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn records_wait_for_timers_only_for_some_passes() {
+        let mut order = TimersFirst::default();
+        for _ in 0..2 {
+            assert!(order.may_read(false));
+            let reads = [true; 20].map(|is_due| order.may_read(is_due));
+            assert_eq!(reads, std::array::from_fn(|pass| pass >= 7));
+        }
+    }
 
     #[test]
     fn records_behind_an_open_transaction_do_not_count() {

@@ -12,6 +12,9 @@ use crate::{
     },
 };
 
+/// A timer is postponed only if its object has at most this many votes. With more, one more row hardly matters.
+const MAX_VOTES_TO_POSTPONE: usize = 32;
+
 /// Completes a change of an object: handles expired votes, decides the state, lets the incident follow, publishes the
 /// state if it changed, and sets the timer.
 pub(crate) struct ObjectUpdate<'a, S: Scenario> {
@@ -103,6 +106,8 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 first_expiry_ms = first_expiry_ms.map(|at| at.min(again_ms));
                 decides_again_ms = Some(again_ms);
             }
+        } else if object.timer_ms < Some(self.soon_ms()) {
+            self.postpone_timer(object);
         }
         let (mutes, mut is_by_mute) = (self.processor.partition.mutes(), false);
         if object.may_exclude(mutes) {
@@ -152,6 +157,34 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         }
     }
 
+    /// The time before which a timer is worth postponing, in ms since 1970. A shorter time would miss slow agents, and with
+    /// a longer one, timers would move more often.
+    #[inline(always)]
+    fn soon_ms(&self) -> i64 {
+        (self.now_ms).saturating_add(self.processor.scenario.freshness_ms() / 4)
+    }
+
+    /// Moves a timer that would fire soon and find that nothing has expired, because the agents have reported again. Now
+    /// the object's row is written in any case; then it would be written only for the timer.
+    #[inline(never)]
+    fn postpone_timer(&mut self, object: &mut Object<S>) {
+        let scenario = &self.processor.scenario;
+        // These have times that are not among the expiries.
+        let has_other_times = object.incident.is_some()
+            || object.checks.is_some()
+            || object.exclusions.is_some()
+            || scenario.decides_every_ms().is_some();
+        if has_other_times || object.votes.len() > MAX_VOTES_TO_POSTPONE {
+            return;
+        }
+        let first_ms = object.first_expiry_ms(scenario.freshness_ms());
+        if let Some(first_ms) = first_ms.filter(|first_ms| *first_ms > self.soon_ms()) {
+            self.cancel_timer(object);
+            object.timer_ms = None;
+            self.set_timer(object, first_ms);
+        }
+    }
+
     /// Sets the object's timer, unless it is due earlier already. A timer that fires too early is set again.
     fn set_timer(&mut self, object: &mut Object<S>, first_ms: i64) {
         match object.timer_ms {
@@ -185,9 +218,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         }
     }
 
-    /// Removes the timer of a deleted object.
-    pub(crate) fn cancel_timer(&mut self, deleted: &Object<S>) {
-        if let Some(timer_ms) = deleted.timer_ms {
+    /// Removes an object's timer from the index.
+    pub(crate) fn cancel_timer(&mut self, object: &Object<S>) {
+        if let Some(timer_ms) = object.timer_ms {
             self.timers.cancel(self.key, timer_ms);
         }
     }

@@ -53,6 +53,24 @@ fn up_to_a_hundred_further_votes_are_tried() {
 }
 
 #[test]
+fn the_timer_of_an_object_fires_only_when_its_agents_fall_silent() {
+    let mut driver = driver(majority::Rules::default());
+    for (turn, agent) in (0..60).zip(["a", "b", "c"].iter().cycle()) {
+        let (now_ms, before) = (T0 + turn * 6_000, driver.stored(SITE));
+        driver.advance_to(now_ms);
+        assert_eq!(driver.stored(SITE), before, "turn {turn}");
+        driver.report(SITE, &report(agent, Clear, now_ms, turn));
+    }
+    driver.assert_derived();
+    driver.transitions();
+    // The quorum is lost with the second vote.
+    let lost_ms = T0 + 58 * 6_000 + FRESHNESS_MS;
+    driver.advance_to(lost_ms);
+    let state = driver.transitions().pop().unwrap().1.unwrap();
+    assert_eq!((&*state.verdict, state.since_ms), (UNDETERMINED, lost_ms));
+}
+
+#[test]
 fn simulated_agents_need_no_profile() {
     for (in_wave, expected) in [(false, "CLEAR"), (true, "UNDER_ATTACK")] {
         let mut driver = driver(majority::Rules::default());

@@ -5,9 +5,10 @@
 //! time) followed by the timer's key; the row has no value. The index is not in the changelog: a restore rebuilds it
 //! from the values, and a bulk restore writes one row for many objects (see `ranges.rs`). Restores do not remove the
 //! index rows of replaced timers, so a stale timer may fire; the processor checks the key's value. Memory holds only
-//! uncommitted changes and the next due time.
+//! uncommitted changes and the timers of the next second. These are read together, because each search of the index costs
+//! as much as some hundred rows.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use itertools::Itertools as _;
 use smallvec::SmallVec;
@@ -30,6 +31,11 @@ pub type Timer = (i64, Vec<u8>);
 pub(crate) type RowKey = SmallVec<[u8; INLINE_BYTES]>;
 const INLINE_BYTES: usize = 56;
 
+/// A search of the index also reads the timers that are due within this time, in ms.
+const READ_AHEAD_MS: i64 = 1_000;
+/// Maximum number of timers that one search reads.
+const READ_AHEAD_TIMERS: usize = 1_000;
+
 /// Reads the timer of a stored value, in ms since 1970; `None` if the value has no timer.
 pub type TimerOf = fn(&[u8]) -> Option<i64>;
 
@@ -41,11 +47,13 @@ pub struct Timers {
     staged: Option<Arc<TaskEpoch>>,
     /// Changes in the current epoch.
     changes: TimerChanges,
-    /// No timer is due before this time.
-    next_due_ms: i64,
-    /// No timer at `next_due_ms` has a key before this one. Without it, each search would read the deleted rows of all
-    /// timers that were taken in the same millisecond.
-    next_key: Vec<u8>,
+    /// Timers that are set, and that a search has read.
+    upcoming: BTreeSet<Timer>,
+    /// The time until which the last search has looked, in ms since 1970.
+    searched_until_ms: i64,
+    /// Where the next search begins; all timers before it are in `upcoming`. Without the key, each search would read the
+    /// deleted rows of all timers that were taken in the same millisecond.
+    position: Timer,
 }
 
 impl Timers {
@@ -55,8 +63,9 @@ impl Timers {
             timer_of,
             staged: None,
             changes: TimerChanges::default(),
-            next_due_ms: i64::MIN,
-            next_key: Vec::new(),
+            upcoming: BTreeSet::new(),
+            searched_until_ms: i64::MIN,
+            position: (i64::MIN, Vec::new()),
         }
     }
 
@@ -65,24 +74,30 @@ impl Timers {
     /// restored.
     pub fn set(&mut self, key: &[u8], due_ms: i64) {
         let due_ms = sortable(due_ms);
-        self.search_from(due_ms, key);
+        self.expect(due_ms, key);
         self.changes.put(due_ms, key, true);
     }
 
-    /// Lets the next search begin no later than at this timer.
+    /// Makes sure that a timer which is set is among the upcoming ones, or that the next search finds it.
     #[inline]
-    fn search_from(&mut self, due_ms: i64, key: &[u8]) {
-        if due_ms < self.next_due_ms {
-            self.next_due_ms = due_ms;
-            self.next_key.clear();
-        } else if due_ms == self.next_due_ms && key < &self.next_key[..] {
-            key.clone_into(&mut self.next_key);
+    fn expect(&mut self, due_ms: i64, key: &[u8]) {
+        if (due_ms, key) >= (self.position.0, &self.position.1[..]) {
+            return;
+        }
+        if due_ms <= self.searched_until_ms && self.upcoming.len() < 2 * READ_AHEAD_TIMERS {
+            self.upcoming.insert((due_ms, key.to_vec()));
+        } else {
+            self.position = (due_ms, key.to_vec());
         }
     }
 
     /// Cancels the timer that was set for exactly this key and time.
     pub fn cancel(&mut self, key: &[u8], due_ms: i64) {
-        self.changes.put(sortable(due_ms), key, false);
+        let due_ms = sortable(due_ms);
+        if self.upcoming.first().is_some_and(|first| first.0 <= due_ms) {
+            self.upcoming.remove(&(due_ms, key.to_vec()));
+        }
+        self.changes.put(due_ms, key, false);
     }
 
     /// Estimated memory of the changes in the current epoch, including their rows.
@@ -93,18 +108,19 @@ impl Timers {
     /// Removes and returns up to `limit` timers that are due at `now_ms`, earliest first. More may be left if
     /// [`is_due`](Self::is_due) still returns `true`.
     pub(crate) fn take_due(&mut self, now_ms: i64, limit: usize) -> Result<Vec<Timer>, StoreError> {
-        if !self.is_due(now_ms) {
-            return Ok(Vec::new());
+        let mut due = Vec::new();
+        while due.len() < limit && self.is_due(now_ms) {
+            match self.upcoming.first() {
+                Some(first) if *first < self.position => due.extend(self.upcoming.pop_first()),
+                _ => self.read_ahead(now_ms)?,
+            }
         }
-        self.changes.sort_until(now_ms);
-        let (mut due, next) = self.next_due(now_ms, limit)?;
-        (self.next_due_ms, self.next_key) = next;
         let range = due.iter().position(|(_, key)| KeyRange::of(key).is_some());
         // Timers after a range must wait, because timers of the range's objects may be due earlier.
         let behind = due.split_off(range.unwrap_or(due.len()));
         let mut left = limit;
         for (due_ms, key) in &behind {
-            self.search_from(*due_ms, key);
+            self.expect(*due_ms, key);
             if let Some(range) = KeyRange::of(key).filter(|_| left > 0) {
                 self.cancel(key, *due_ms);
                 left -= self.expand_range(range, *due_ms, left)?;
@@ -123,12 +139,24 @@ impl Timers {
 
     /// May a timer be due at `now_ms`?
     pub(crate) fn is_due(&self, now_ms: i64) -> bool {
-        self.next_due_ms <= now_ms
+        // The end of all times stands for no timer.
+        self.next_due_ms() <= now_ms.min(i64::MAX - 1)
     }
 
     /// A time before which no timer is due, in ms since 1970.
     pub(crate) fn next_due_ms(&self) -> i64 {
-        self.next_due_ms
+        let first = self.upcoming.first().unwrap_or(&self.position);
+        first.0.min(self.position.0)
+    }
+
+    fn read_ahead(&mut self, now_ms: i64) -> Result<(), StoreError> {
+        self.searched_until_ms = now_ms.saturating_add(READ_AHEAD_MS);
+        self.changes.sort_until(self.searched_until_ms);
+        let found;
+        (found, self.position) = self.search(self.searched_until_ms)?;
+        // The search has begun before the timers that are left, and a later one finds them again.
+        self.upcoming = BTreeSet::from_iter(found);
+        Ok(())
     }
 
     /// Replaces the timer of a range by timers of its first `limit` objects, and one timer for the remaining range.
@@ -160,23 +188,22 @@ impl Timers {
         Ok(looked_at)
     }
 
-    /// The first `limit` due timers, earliest first, and the position before which there is no other timer.
-    fn next_due(&self, now_ms: i64, limit: usize) -> Result<(Vec<Timer>, Timer), StoreError> {
-        // All earlier timers were taken. Starting here skips their deleted rows.
-        let from_ms = self.next_due_ms.max(0);
-        let from = row_key(from_ms, &self.next_key);
+    /// The next timers that are due by `until_ms`, earliest first, and the position at which the next search must begin.
+    fn search(&self, until_ms: i64) -> Result<(Vec<Timer>, Timer), StoreError> {
+        let from_ms = self.position.0.max(0);
+        let from = row_key(from_ms, &self.position.1);
         // Changes in memory take precedence over the store, and the current epoch over the one being committed.
         let staged = self.staged.iter();
         let staged = staged.flat_map(|epoch| epoch.timers.from(&from));
         let staged = staged.filter_map(|(row, value)| Some((parse(row)?, value.is_some())));
-        let changes = self.changes.sorted((from_ms, self.next_key.clone()));
+        let changes = self.changes.sorted((from_ms, self.position.1.clone()));
         let known = changes.merge_join_by(staged, |(a, _), (b, _)| a.cmp(b));
         let known = known.map(|either| either.reduce(|newer, _| newer));
         let mut known = known.peekable();
         let (mut due, mut next) = (Vec::new(), (self.changes.unsorted_ms(), Vec::new()));
         // Returns `false` when `due` is complete.
         let mut take = |(due_ms, key): (i64, &[u8]), armed: bool| {
-            let goes_on = due_ms <= now_ms && due.len() < limit;
+            let goes_on = due_ms <= until_ms && due.len() < READ_AHEAD_TIMERS;
             if !goes_on && due_ms < next.0 {
                 next = (due_ms, key.to_vec());
             } else if goes_on && armed {
@@ -211,9 +238,7 @@ impl Timers {
     }
 
     pub(crate) fn abandon(&mut self) {
-        self.staged = None;
-        self.changes = TimerChanges::default();
-        (self.next_due_ms, self.next_key) = (i64::MIN, Vec::new());
+        *self = Self::new(Arc::clone(&self.store), self.timer_of);
     }
 }
 

@@ -89,6 +89,37 @@ fn a_search_goes_on_behind_the_taken_timers_unless_one_is_set_before_them() {
     assert_eq!([take(&mut timers), take(&mut timers)], [b"b", b"e"]);
 }
 
+#[test]
+fn timers_that_were_read_ahead_can_be_cancelled_and_overtaken() {
+    let mut timers = committed(&[armed(10, b"a"), armed(30, b"b"), armed(40, b"c")]);
+    assert_eq!(timers.take_due(ms(10), 10).unwrap().len(), 1);
+    assert_eq!(timers.upcoming.len(), 2);
+    timers.cancel(b"b", ms(30));
+    timers.set(b"d", ms(35));
+    assert_eq!(timers.next_due_ms(), ms(35));
+    let expected = [(ms(35), b"d".to_vec()), (ms(40), b"c".to_vec())];
+    assert_eq!(timers.take_due(ms(90), 10).unwrap(), expected);
+}
+
+#[test]
+fn more_timers_than_are_read_ahead_keep_their_order() {
+    let mut timers = Timers::new(store(), no_timer);
+    assert_eq!(timers.take_due(0, 1).unwrap(), []);
+    let timer = |number: usize| {
+        let due_ms = i64::try_from(number * 7 % 900).unwrap();
+        (due_ms, number.to_string().into_bytes())
+    };
+    let mut all = Vec::from_iter((0..5 * READ_AHEAD_TIMERS).map(timer));
+    all.iter().for_each(|(at_ms, key)| timers.set(key, *at_ms));
+    let mut taken = Vec::new();
+    while timers.is_due(900) {
+        assert!(timers.upcoming.len() <= 2 * READ_AHEAD_TIMERS);
+        taken.extend(timers.take_due(900, 300).unwrap());
+    }
+    all.sort();
+    assert!(taken == all);
+}
+
 /// If a stale timer changes nothing, its epoch stays open. The timer must still not fire a second time.
 #[test]
 fn a_taken_timer_is_not_taken_again_in_the_same_epoch() {
