@@ -69,7 +69,7 @@ impl TopicIndex {
 #[derive(Debug, Default)]
 struct Delivered {
     /// The offset after the last delivered record of each partition of each topic.
-    positions: HashMap<(TopicIndex, i32), i64>,
+    positions: HashMap<(TopicIndex, i32), i64, foldhash::fast::RandomState>,
     /// The topic and error of the first record that was not delivered.
     failed: Option<(TopicIndex, RDKafkaErrorCode)>,
 }
@@ -112,10 +112,27 @@ impl BatchProducer {
     /// # Errors
     /// If librdkafka rejects the name.
     pub fn add(&mut self, topic: &str) -> KafkaResult<TopicIndex> {
+        self.add_topic(topic, false)
+    }
+
+    /// Adds a topic whose records are compressed, whatever the producer's settings say.
+    pub(crate) fn add_with_lz4(&mut self, topic: &str) -> KafkaResult<TopicIndex> {
+        self.add_topic(topic, true)
+    }
+
+    fn add_topic(&mut self, topic: &str, has_lz4: bool) -> KafkaResult<TopicIndex> {
         let name = CString::new(topic).map_err(|e| KafkaError::ClientCreation(e.to_string()))?;
         let native = self.client.client().native_ptr();
-        // SAFETY: the client is alive, and the name is a C string. A null configuration means the default.
-        let handle = unsafe { rdsys::rd_kafka_topic_new(native, name.as_ptr(), ptr::null_mut()) };
+        // SAFETY: the client is alive, and all texts are C strings. librdkafka takes over the copy of the configuration.
+        let handle = unsafe {
+            let config = rdsys::rd_kafka_default_topic_conf_dup(native);
+            if has_lz4 {
+                // This cannot fail, because librdkafka always contains lz4.
+                let (key, value) = (c"compression.codec".as_ptr(), c"lz4".as_ptr());
+                rdsys::rd_kafka_topic_conf_set(config, key, value, ptr::null_mut(), 0);
+            }
+            rdsys::rd_kafka_topic_new(native, name.as_ptr(), config)
+        };
         if handle.is_null() {
             return Err(KafkaError::ClientCreation(format!("topic {topic}")));
         }

@@ -124,10 +124,16 @@ impl ChangelogClient {
         let (id, names) = (&settings.application_id, &settings.names);
         let mut config = settings.kafka.consumer(&format!("{id}-restore"), id);
         // Long changelogs are read one at a time. So a fetch may fill half of the queue: it is processed while the next
-        // one arrives.
-        let fetch_bytes = "fetch.message.max.bytes";
-        if config.get(fetch_bytes).is_none() {
-            config.set(fetch_bytes, (settings.queue_bytes / 2).to_string());
+        // one arrives. The records are compressed to about half.
+        let bytes = settings.queue_bytes / 2;
+        let all = bytes.max(fetch::MIN_FETCH_BYTES);
+        for (key, bytes) in [
+            ("fetch.message.max.bytes", bytes / 2),
+            ("fetch.max.bytes", all),
+        ] {
+            if config.get(key).is_none() {
+                config.set(key, bytes.to_string());
+            }
         }
         fetch::bound_queue(&mut config, settings.queue_bytes);
         config

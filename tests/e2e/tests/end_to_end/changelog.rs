@@ -20,6 +20,28 @@ use crate::brokers::admin;
 use crate::report;
 use crate::stores::{CALL, FLAGS, fill, states, stores};
 
+/// Kafka's limit for a record applies after compression, so it shows whether a topic is compressed.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_changelog_is_compressed() -> Result<()> {
+    run_test("lz4", async |app| {
+        let (topics, service) = (app.topics()?, app.state_service("a", &FLAGS)?);
+        service.ready().await?;
+        let changelog = &topics.names().changelog;
+        (topics.configure(changelog, &[("max.message.bytes", "10000")])).await?;
+        let mut long = report("example.com", "waf-1", UnderAttack, 1);
+        long.detail = Some("flood ".repeat(20_000));
+        topics.report(&long).await?;
+        let has_row = |rows: &Vec<Record>| {
+            let mut values = rows.iter().filter_map(|row| row.value.as_ref());
+            values.any(|value| value.len() > 100_000)
+        };
+        let rows = async || topics.read(changelog).await;
+        until("the row is written", TIMEOUT, rows, has_row).await?;
+        Ok(())
+    })
+    .await
+}
+
 /// Kafka can apply a repeated offset commit in a later transaction of the same producer. The group's committed offsets
 /// then go back. The service must continue at the offset in its own state.
 #[tokio::test(flavor = "multi_thread")]

@@ -64,6 +64,9 @@ pub const HUNG_CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// until the transaction times out, for example after a broker was suspended for some seconds.
 const ANSWERS_WITHOUT_DELIVERY: u64 = 40;
 
+/// If sending the offsets takes this long, the first records are sent at the same time.
+const DISTANT: Duration = Duration::from_millis(15);
+
 /// A request to a committer.
 #[derive(Debug)]
 pub enum CommitRequest {
@@ -344,8 +347,12 @@ impl Committer {
                 added.map_err(|e| (ErrorAction::Abort, e.to_string()))?;
             }
         }
-        // Send the offsets before the records. Brokers refuse both until the markers of the previous transaction are
+        let mut rounds = Rounds::of(epoch, rounds::round_bytes(self.round_trip));
+        // Near brokers get the offsets before the records. They refuse both until the markers of the previous transaction are
         // written, but librdkafka retries offsets after 2 ms, and records only after 20 ms.
+        let is_distant = (DISTANT..Duration::MAX).contains(&self.round_trip);
+        let mut has_more =
+            !is_distant || rounds.send(&mut self.producer, self.topics, &self.settings)?;
         if offsets.count() > 0 {
             let started = Instant::now();
             self.call("send offsets", false, |producer, group| {
@@ -353,11 +360,11 @@ impl Committer {
             })?;
             self.round_trip = self.round_trip.min(started.elapsed());
         }
-        let mut rounds = Rounds::of(epoch, rounds::round_bytes(self.round_trip));
-        while rounds.send(&mut self.producer, self.topics, &self.settings)? {
+        self.deliver()?;
+        while has_more {
+            has_more = rounds.send(&mut self.producer, self.topics, &self.settings)?;
             self.deliver()?;
         }
-        self.deliver()?;
         self.keep_outputs(epoch)
             .map_err(|reason| (ErrorAction::Close, reason))?;
         self.settings.signal.begin();
@@ -533,14 +540,13 @@ fn producer(
     settings: &CommitterSettings,
 ) -> Result<(BatchProducer, OutputTopics), KafkaError> {
     let names = &settings.names;
-    let written = [
-        names.changelog.as_str(),
-        &names.states,
-        &names.dead_letters,
-        &names.reports,
-    ];
-    let (mut producer, [changelog, states, dead_letters, reports]) =
-        BatchProducer::new(config, written)?;
+    let written = [names.states.as_str(), &names.dead_letters, &names.reports];
+    let (mut producer, [states, dead_letters, reports]) = BatchProducer::new(config, written)?;
+    // Other programs read the other topics, and some Kafka clients need a plug-in for lz4.
+    let changelog = match config.get("compression.type") {
+        Some(_) => producer.add(&names.changelog)?,
+        None => producer.add_with_lz4(&names.changelog)?,
+    };
     let archive = settings.archives.then(|| producer.add(names.archive()));
     let archive = archive.transpose()?;
     Ok((

@@ -172,8 +172,28 @@ fn a_hanging_transaction_that_cannot_be_aborted_is_reported() {
 }
 
 #[test]
-fn an_epoch_of_several_rounds_is_committed_completely() {
+fn offsets_that_fail_beside_records_in_flight_abort_the_epoch() {
     let mut bench = Bench::new();
+    bench.committer.initialise(&Pulse::default()).unwrap();
+    bench.committer.round_trip = DISTANT;
+    let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID];
+    (bench.brokers).request_errors(RDKafkaApiKey::TxnOffsetCommit, &refused);
+    for (expected, has_row) in [("aborted", false), ("committed", true)] {
+        let outcome = bench.committer.commit(&bench.epoch());
+        assert_eq!((name(&outcome), bench.has_row()), (expected, has_row));
+    }
+}
+
+#[test]
+fn an_epoch_of_several_rounds_is_committed_completely() {
+    [Duration::ZERO, DISTANT]
+        .into_iter()
+        .for_each(several_rounds);
+}
+
+fn several_rounds(round_trip: Duration) {
+    let mut bench = Bench::new();
+    bench.committer.round_trip = round_trip;
     bench.committer.initialise(&Pulse::default()).unwrap();
     let large = vec![7; 300_000];
     let mut rows = Rows::default();
