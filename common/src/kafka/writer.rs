@@ -70,7 +70,8 @@ impl RecordWriter {
             .collect();
         let mut all = std::pin::pin!(async {
             let mut results = Vec::with_capacity(queued.len());
-            for delivery in queued {
+            // Wait for the last record first. Otherwise, this task would be woken for nearly every record.
+            for delivery in queued.into_iter().rev() {
                 let delivered = async {
                     delivery?
                         .await
@@ -79,6 +80,7 @@ impl RecordWriter {
                 };
                 results.push(delivered.await);
             }
+            results.reverse();
             results
         });
         loop {

@@ -156,7 +156,9 @@ impl CheckCodec {
     pub fn take(&self, report: &mut Map<String, Value>) -> Result<CheckFields, InvalidCheck> {
         let mut fields = Map::new();
         for ((name, _), is_free) in FIELDS.into_iter().zip(self.is_free) {
-            if is_free && let Some((name, value)) = report.shift_remove_entry(name) {
+            // A report has few fields, so comparing their names is faster than hashing.
+            let is_there = is_free && report.keys().any(|given| given == name);
+            if is_there && let Some((name, value)) = report.shift_remove_entry(name) {
                 // Some languages write all numbers with a point.
                 let whole = value
                     .as_f64()

@@ -1,7 +1,7 @@
 //! Turns a report in JSON into a record of the reports topic. All routes check reports here, in
 //! [`ObjectService::check_report`].
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use common::{
     avro::{Encoder, wire},
@@ -41,12 +41,12 @@ pub(crate) struct EncodedReport {
 }
 
 impl<S: Scenario> ReportEncoder<S> {
-    /// Encodes a report, and checks what depends on neither the sender nor the clock. `given` is as in [`read`].
+    /// Encodes a report, and checks what depends on neither the sender nor the clock. `is_given` is as in [`read`].
     /// `checks_schema_id` is the id of the schema of reports with checks, if it is registered.
     pub(crate) fn encode(
         &self,
         mut fields: Map<String, Value>,
-        given: &[String],
+        is_given: impl Fn(&str) -> bool,
         checks_schema_id: Option<u32>,
     ) -> ObjectResult<EncodedReport> {
         let check = self
@@ -54,7 +54,7 @@ impl<S: Scenario> ReportEncoder<S> {
             .checks()
             .take(&mut fields)
             .map_err(ObjectError::invalid)?;
-        let report: S::Report = read(fields.into(), given)
+        let report: S::Report = read(fields.into(), is_given)
             .map_err(|why| ObjectError::Invalid(format!("not a report of {}: {why}", S::name())))?;
         let mut value = self.reports.encode(&report).map_err(ObjectError::invalid)?;
         let datum = &value[wire::HEADER_LEN..];
@@ -104,15 +104,11 @@ impl<S: Scenario> ObjectService<S> {
         mut fields: Map<String, Value>,
         origin: &ReportOrigin<'_>,
     ) -> ObjectResult<EncodedReport> {
-        let given: Vec<String> = fields
-            .keys()
-            .filter(|_| origin.is_strict)
-            .cloned()
-            .collect();
-        complete(&mut fields, origin);
+        let added = complete(&mut fields, origin);
+        let is_given = |name: &str| origin.is_strict && !added.contains(&name);
         let mut report =
             self.encoder
-                .encode(fields, &given, self.checks_schema_id.get().copied())?;
+                .encode(fields, is_given, self.checks_schema_id.get().copied())?;
         let (object, agent, observed_at_ms) =
             (&report.object, &report.agent, report.observed_at_ms);
         if agent.trim().is_empty() {
@@ -184,9 +180,14 @@ fn shown(ms: i64) -> humantime::FormattedDuration {
 }
 
 /// Adds what a report lacks: the object, the agent who has logged in, the time, and a sequence number that grows.
-fn complete(fields: &mut Map<String, Value>, origin: &ReportOrigin<'_>) {
-    let mut add = |name: &str, value: Value| {
-        fields.entry(name).or_insert(value);
+/// Returns the names of the added fields.
+fn complete(fields: &mut Map<String, Value>, origin: &ReportOrigin<'_>) -> Vec<&'static str> {
+    let mut added = Vec::new();
+    let mut add = |name: &'static str, value: Value| {
+        if !fields.keys().any(|given| given == name) {
+            fields.insert(name.to_owned(), value);
+            added.push(name);
+        }
     };
     if let Some(object) = origin.object {
         add("object_id", object.into());
@@ -196,19 +197,22 @@ fn complete(fields: &mut Map<String, Value>, origin: &ReportOrigin<'_>) {
     }
     add("observed_at_ms", origin.arrived_ms.into());
     add("sequence", origin.sequence.into());
+    added
 }
 
 /// Converts JSON into a report. Refuses unknown fields that the client has sent: if `observed_at_ms` were misspelt, an
-/// old report would count as a new one. `given` has the names of all fields that the client has sent.
-fn read<R: DeserializeOwned>(mut fields: Value, given: &[String]) -> Result<R, String> {
+/// old report would count as a new one. `is_given` says whether the client has sent a field.
+fn read<R: DeserializeOwned>(
+    mut fields: Value,
+    is_given: impl Fn(&str) -> bool,
+) -> Result<R, String> {
     without_point_zero(&mut fields);
     let mut unknown = Vec::new();
-    let mut note = |path: serde_ignored::Path<'_>| unknown.push(path.to_string());
-    let report =
-        serde_path_to_error::deserialize(serde_ignored::Deserializer::new(fields, &mut note));
+    let report = serde_ignored::deserialize(&fields, |path| unknown.push(path.to_string()));
+    // Tracking the path is slow, so it is done only to name the wrong field.
+    let report = report.or_else(|_| serde_path_to_error::deserialize(&fields));
     let report = report.map_err(|error| error.to_string())?;
-    let given: HashSet<&str> = given.iter().map(String::as_str).collect();
-    let is_given = |path: &str| given.contains(path.split('.').next().unwrap_or(path));
+    let is_given = |path: &str| is_given(path.split('.').next().unwrap_or(path));
     match unknown.iter().find(|path| is_given(path)) {
         Some(name) => Err(format!("unknown field `{name}`")),
         None => Ok(report),
@@ -219,10 +223,11 @@ fn read<R: DeserializeOwned>(mut fields: Value, given: &[String]) -> Result<R, S
 fn without_point_zero(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {
-            let whole = number
-                .as_f64()
-                .filter(|n| n.fract() == 0.0 && n.abs() < 1e19);
-            if let Some(whole) = whole.and_then(|n| format!("{n:.0}").parse::<i64>().ok()) {
+            let range = i64::MIN as f64..i64::MAX as f64;
+            let is_whole = |n: &f64| n.fract() == 0.0 && range.contains(n);
+            if let Some(whole) = number.as_f64().filter(is_whole) {
+                #[allow(clippy::cast_possible_truncation, reason = "it is whole and in range")]
+                let whole = whole as i64;
                 *value = whole.into();
             }
         }
@@ -290,7 +295,7 @@ mod tests {
             sequence: i64,
             rate: f64,
         }
-        let read = |fields| read::<Report>(fields, &[]);
+        let read = |fields| read::<Report>(fields, |_| false);
         let (sequence, rate) = (1_769_860_800_000, 9.0);
         assert_eq!(
             read(json!({"sequence": 1.769_860_8e12, "rate": 9.0})),
@@ -307,11 +312,10 @@ mod tests {
             agent_id: String,
         }
         let given = |fields: Value| -> Result<Report, String> {
-            let names: Vec<String> = fields.as_object().unwrap().keys().cloned().collect();
             let mut fields = fields.as_object().unwrap().clone();
             // This kind of report has no field for the time.
-            complete(&mut fields, &origin(None));
-            read(fields.into(), &names)
+            let added = complete(&mut fields, &origin(None));
+            read(fields.into(), |name| !added.contains(&name))
         };
         let report = Report {
             agent_id: "a".into(),
