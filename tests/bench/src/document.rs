@@ -133,7 +133,7 @@ fn missed(results: &Results) -> String {
         let numbers = target.numbers(results);
         numbers.is_some_and(|numbers| !target.bound.keeps(numbers.median))
     });
-    let missed = list(missed.map(|target| target.what.to_owned()));
+    let missed = Vec::from_iter(missed.map(|target| target.what)).join("; ");
     if missed.is_empty() {
         "none".to_owned()
     } else {

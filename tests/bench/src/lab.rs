@@ -143,6 +143,30 @@ impl Lab {
         self.broker_pid().await?.map(Usage::of).transpose()
     }
 
+    /// Size of an application's changelog on the broker's disk, in bytes; `None` if this program has not started the broker.
+    ///
+    /// # Errors
+    /// The broker's files cannot be listed.
+    pub fn changelog_bytes(&self, app: &Application) -> Result<Option<u64>> {
+        let Some(kafka) = self.servers.kafka() else {
+            return Ok(None);
+        };
+        let mut bytes = 0;
+        for partition in fs::read_dir(kafka.folder().join("broker-1/data"))? {
+            let partition = partition?;
+            let name = partition.file_name().display().to_string();
+            if name.starts_with(app.id()) && name.contains("changelog") {
+                for file in fs::read_dir(partition.path())? {
+                    let file = file?;
+                    if file.path().extension().is_some_and(|end| end == "log") {
+                        bytes += file.metadata()?.len();
+                    }
+                }
+            }
+        }
+        Ok(Some(bytes))
+    }
+
     /// CPU time that the broker's JVM has spent on compiling code, in seconds; `None` if this program has not started
     /// the broker.
     ///

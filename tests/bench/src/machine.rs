@@ -87,6 +87,15 @@ impl Usage {
     }
 }
 
+/// Memory of a process without the pages of mapped files, which the kernel can take back; in MiB.
+///
+/// # Errors
+/// There is no process with this id.
+pub fn own_mib(pid: u32) -> Result<f64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    Ok(kibibytes(&status, "RssAnon").context("no RssAnon")? as f64 / 1024.0)
+}
+
 /// CPU time that a JVM has spent on compiling code, in seconds.
 ///
 /// # Errors

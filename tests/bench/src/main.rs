@@ -51,6 +51,12 @@ struct RunArgs {
     /// Only these works
     #[arg(long, value_delimiter = ',', value_name = "WORK")]
     only: Vec<Work>,
+    /// Only the measurements whose name has this text, such as "churn, shared-state"; repeatable
+    #[arg(long = "match", value_name = "TEXT")]
+    matching: Vec<String>,
+    /// The state service of an earlier release, to measure beside this one
+    #[arg(long, value_name = "PROGRAM")]
+    before: Option<PathBuf>,
     /// How often everything is measured; the systems take turns
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -133,6 +139,12 @@ async fn run(lab: &Lab, args: &RunArgs) -> Result<()> {
     let names = works.iter().map(|work| work.name().to_owned()).collect();
     let file = plots.join("results.json");
     let mut run = Run::new(lab, names, args.rounds, args.scale, expected_s, file);
+    run.matching.clone_from(&args.matching);
+    if let Some(program) = &args.before {
+        let path = program.canonicalize();
+        let path = path.with_context(|| format!("cannot find {}", program.display()))?;
+        run.before = Some(path.display().to_string().leak());
+    }
     for work in works {
         work.run(&mut run).await?;
     }
@@ -157,7 +169,10 @@ fn folder(args: &RunArgs) -> Result<PathBuf> {
         .nth(2)
         .context("the crate is not in the project")?;
     // Replace the published document only after a complete run.
-    let complete = args.only.is_empty() && args.rounds >= 3 && (args.scale - 1.0).abs() < 1e-9;
+    let complete = args.only.is_empty()
+        && args.matching.is_empty()
+        && args.rounds >= 3
+        && (args.scale - 1.0).abs() < 1e-9;
     Ok(project.join(if complete {
         "docs/explanations"
     } else {

@@ -11,7 +11,7 @@ use crate::lab::Lab;
 use crate::machine::Machine;
 use crate::progress::Progress;
 use crate::results::{Measurement, Results, Values};
-use crate::systems::Variant;
+use crate::systems::{BEFORE, OURS, Variant};
 
 /// A `bench run` that is in progress.
 pub struct Run<'l> {
@@ -19,6 +19,10 @@ pub struct Run<'l> {
     pub lab: &'l Lab,
     /// Number of rounds. Each system is measured once in each.
     pub rounds: usize,
+    /// The state service of an earlier release, which is measured beside ours.
+    pub before: Option<&'static str>,
+    /// Unless this is empty, a measurement is skipped if its name has none of these texts.
+    pub matching: Vec<String>,
     scale: f64,
     progress: Progress,
     results: Results,
@@ -40,6 +44,8 @@ impl<'l> Run<'l> {
         Self {
             lab,
             rounds,
+            before: None,
+            matching: Vec::new(),
             scale,
             progress: Progress::of(expected_s),
             results: Results {
@@ -73,6 +79,21 @@ impl<'l> Run<'l> {
         usize::try_from(self.scaled(full)).unwrap_or(usize::MAX)
     }
 
+    /// A variant of shared-state, and the same for the earlier release if there is one.
+    #[must_use]
+    pub fn with_before(&self, ours: &Variant) -> Vec<Variant> {
+        let name = match ours.name.strip_prefix(OURS) {
+            Some(rest) => format!("{BEFORE}{rest}"),
+            None => format!("{}, {BEFORE}", ours.name),
+        };
+        let before = self.before.map(|program| Variant {
+            name,
+            program,
+            ..ours.clone()
+        });
+        [ours.clone()].into_iter().chain(before).collect()
+    }
+
     /// Shows what the run is doing now.
     pub fn now(&self, what: &str) {
         self.progress.now(what);
@@ -96,6 +117,10 @@ impl<'l> Run<'l> {
         measuring: impl Future<Output = Result<Values>>,
     ) -> Result<Option<Values>> {
         let name = format!("{work}, {case}, {}, round {round}", variant.name);
+        if !self.matching.is_empty() && !self.matching.iter().any(|text| name.contains(text)) {
+            self.progress.passed(seconds);
+            return Ok(None);
+        }
         self.progress.now(&name);
         let at = (work, case, variant.name.as_str());
         self.results.keep_settings(at, variant.all_settings());

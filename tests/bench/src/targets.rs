@@ -3,10 +3,12 @@
 
 use crate::report::{Spread, Table};
 use crate::results::Results;
-use crate::systems::{OURS, STREAMS, STREAMS_IN_MEMORY};
+use crate::systems::{BEFORE, OURS, STREAMS, STREAMS_IN_MEMORY};
 use crate::work::{
     distance, drain, growth, idle, latency, limit, live, requests, restore, takeover,
 };
+
+const CPU: &str = "cpu_s_per_million";
 
 /// What a measured number must fulfil.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -92,13 +94,19 @@ fn times(results: &Results, work: &str, case: &str, metric: &str) -> Option<f64>
     Some(of(OURS)? / of(STREAMS)?)
 }
 
+/// The median of shared-state, divided by that of the earlier release.
+fn share(results: &Results, work: &str, case: &str, metric: &str) -> Option<f64> {
+    let of = |variant| results.median(work, case, variant, metric);
+    Some(of(OURS)? / of(BEFORE)?)
+}
+
 fn restored(results: &Results, metric: &str) -> Option<f64> {
     let case = restore::Store::None.case(restore::SIZES[1].1);
     times(results, "restore", &case, metric)
 }
 
 /// All targets, in the order in which the appendix on performance lists them.
-pub const TARGETS: [Target; 23] = [
+pub const TARGETS: [Target; 35] = [
     target(
         "fleet-cpu",
         "live fleet, reports per CPU second against the best store of Kafka Streams",
@@ -111,7 +119,7 @@ pub const TARGETS: [Target; 23] = [
     target(
         "drain-100k-cpu",
         "drain of 100,000 objects, reports per CPU second",
-        Bound::AtLeast(7.0),
+        Bound::AtLeast(10.0),
         |r| times(r, "drain", drain::FEW, "reports_per_cpu_s"),
     ),
     target(
@@ -126,8 +134,17 @@ pub const TARGETS: [Target; 23] = [
     target(
         "drain-2m-cpu",
         "drain of 2,000,000 objects, reports per CPU second",
-        Bound::AtLeast(4.0),
+        Bound::AtLeast(6.0),
         |r| times(r, "drain", drain::MANY, "reports_per_cpu_s"),
+    ),
+    target(
+        "drain-2m-cpu-memory",
+        "the same against the second half of Kafka Streams in memory",
+        Bound::AtLeast(3.0),
+        |r| {
+            let of = |variant, metric| r.median("drain", drain::MANY, variant, metric);
+            Some(of(STREAMS_IN_MEMORY, "warm_cpu_s_per_million")? / of(OURS, CPU)?)
+        },
     ),
     target(
         "drain-100k-wall",
@@ -154,7 +171,11 @@ pub const TARGETS: [Target; 23] = [
         "idle-rss",
         "memory of an idle instance",
         Bound::AtMost(0.2),
-        |r| times(r, "idle", idle::CASES[1].1, "steady_rss_mib"),
+        |r| {
+            // Mapped files count only in results that do not tell them apart.
+            let of = |metric| times(r, "idle", idle::CASES[1].1, metric);
+            of("own_rss_mib").or_else(|| of("steady_rss_mib"))
+        },
     ),
     target(
         "drain-broker-cpu",
@@ -253,6 +274,82 @@ pub const TARGETS: [Target; 23] = [
         Bound::AtLeast(0.25),
         |r| answered(r, requests::FORWARDED),
     ),
+    target(
+        "stored-cpu",
+        "CPU of the fleet among 10,000,000 objects, as a multiple of the fleet alone",
+        Bound::AtMost(1.3),
+        |r| {
+            let [alone, among] = live::STORED.map(|case| r.median("stored", case, OURS, CPU));
+            Some(among? / alone?)
+        },
+    ),
+    target(
+        "uneven-write-ms",
+        "slowest write during a mass expiry, in ms",
+        Bound::Below(200.0),
+        |r| r.median("uneven", "mass expiry", OURS, "slowest_write_ms"),
+    ),
+    target(
+        "distance-write",
+        "round trips of a write, 100 ms from Kafka",
+        Bound::AtMost(5.5),
+        |r| Some(r.median("distance", &distance::case(100), OURS, "write_p50_ms")? / 100.0),
+    ),
+    target(
+        "fleet-cpu-before",
+        "CPU of the fleet, as a share of the earlier release",
+        Bound::AtMost(0.6),
+        |r| share(r, "fleet", live::FLEET, CPU),
+    ),
+    target(
+        "fleet-bytes-before",
+        "changelog of the fleet, as a share of the earlier release",
+        Bound::AtMost(0.5),
+        |r| share(r, "fleet", live::FLEET, "changelog_per_report"),
+    ),
+    target(
+        "uneven-skewed-before",
+        "CPU of skewed keys, as a share of the earlier release",
+        Bound::AtMost(0.55),
+        |r| share(r, "uneven", "skewed keys", CPU),
+    ),
+    target(
+        "uneven-churn-before",
+        "CPU of churn, as a share of the earlier release",
+        Bound::AtMost(0.4),
+        |r| share(r, "uneven", "churn", CPU),
+    ),
+    target(
+        "uneven-expiry-before",
+        "CPU of a mass expiry, as a share of the earlier release",
+        Bound::AtMost(0.33),
+        |r| share(r, "uneven", "mass expiry", CPU),
+    ),
+    target(
+        "growth-10m-before",
+        "CPU of a drain of 10,000,000 objects, as a share of the earlier release",
+        Bound::AtMost(0.5),
+        |r| {
+            let cost =
+                |system| r.median("growth", growth::OBJECTS[2].1, &growth::small(system), CPU);
+            Some(cost(OURS)? / cost(BEFORE)?)
+        },
+    ),
+    target(
+        "requests-http-before",
+        "CPU of reports by HTTP, as a share of the earlier release",
+        Bound::AtMost(0.5),
+        |r| {
+            let cost = |variant| r.median("requests", requests::SENDING, variant, CPU);
+            Some(cost("by HTTP")? / cost(&format!("by HTTP, {BEFORE}"))?)
+        },
+    ),
+    target(
+        "idle-broker-before",
+        "the broker's CPU for an idle instance, as a share of the earlier release",
+        Bound::AtMost(0.25),
+        |r| share(r, "idle", idle::CASES[1].1, "broker_extra_percent"),
+    ),
 ];
 
 fn answered(results: &Results, case: &str) -> Option<f64> {
@@ -326,6 +423,7 @@ mod tests {
                 "ratio drain-100k-cpu-warm 5.500",
                 // This target was requested, but not measured.
                 "ratio drain-2m-cpu nan",
+                "ratio drain-2m-cpu-memory nan",
                 "ratio drain-100k-wall nan",
                 "ratio drain-limit-share 0.700",
                 "ratio drain-peak-rss nan",
@@ -333,7 +431,7 @@ mod tests {
             ]
         );
         let text = table(&results).text();
-        assert_eq!(text.matches("**not met**").count(), 1, "{text}");
+        assert_eq!(text.matches("**not met**").count(), 2, "{text}");
     }
 
     /// The ratio is computed in each round, and the median of the ratios counts. The medians of both systems come from

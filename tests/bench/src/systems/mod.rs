@@ -21,6 +21,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Name of shared-state in results.
 pub const OURS: &str = "shared-state";
+/// Name of the program of `--before` in results.
+pub const BEFORE: &str = "earlier release";
 /// Name of Kafka Streams in results.
 pub const STREAMS: &str = "Kafka Streams";
 /// Name of Kafka Streams with its store in memory, in results.
@@ -46,6 +48,8 @@ pub struct Variant {
     pub settings: BTreeMap<String, String>,
     /// JVM options for Kafka Streams. With `None`, it gets those in [`streams::JVM`].
     pub jvm: Option<Vec<String>>,
+    /// The state service: a program of this workspace, or an absolute path.
+    pub program: &'static str,
 }
 
 impl Variant {
@@ -60,6 +64,7 @@ impl Variant {
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                 .collect(),
             jvm: None,
+            program: "state-service",
         }
     }
 
@@ -142,7 +147,7 @@ impl Variant {
     /// The program is not built, or cannot be started.
     pub fn start(&self, lab: &Lab, app: &Application, name: &str) -> Result<Instance> {
         Ok(match self.system {
-            System::Ours => Instance::Ours(ours::start(app, name, &self.settings)?),
+            System::Ours => Instance::Ours(ours::start(app, name, self, &[])?),
             System::Streams => Instance::Streams(lab.peer.start(app, name, self)?),
         })
     }

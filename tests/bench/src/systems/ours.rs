@@ -1,24 +1,24 @@
 //! Starts the state service, and reads its metrics.
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use e2e::{Application, Service};
 
-/// Starts a state service. `settings` are its flags, without dashes.
+use super::Variant;
+
+/// Starts a state service with the settings of `variant` and these further flags.
 ///
 /// # Errors
 /// The program is not built, or cannot be started.
-pub(super) fn start(
+pub(crate) fn start(
     app: &Application,
     name: &str,
-    settings: &BTreeMap<String, String>,
+    variant: &Variant,
+    more: &[(&str, &str)],
 ) -> Result<Service> {
-    let flags: Vec<_> = settings
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.as_str()))
-        .collect();
-    app.state_service(name, &flags)
+    let flags = variant.settings.iter();
+    let flags = flags.map(|(name, value)| (name.as_str(), value.as_str()));
+    let flags = Vec::from_iter(flags.chain(more.iter().copied()));
+    app.scenario(variant.program, name, &flags)
 }
 
 /// Number of records that the service has processed so far. The last ones may not be committed yet.

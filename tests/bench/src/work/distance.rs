@@ -12,7 +12,7 @@ use crate::lab::Lab;
 use crate::report::Spread;
 use crate::results::{Results, Values};
 use crate::run::Run;
-use crate::systems::{OURS, System, Variant};
+use crate::systems::{OURS, System, Variant, ours};
 use crate::topic;
 
 const WORK: &str = "distance";
@@ -36,15 +36,17 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     let longest_ms = run.scaled(250_000) / 1_000;
     for round in 1..=run.rounds {
         for ms in ROUND_TRIPS_MS.into_iter().filter(|ms| *ms <= longest_ms) {
-            let measuring = measure(run.lab, Duration::from_millis(ms));
-            run.step((WORK, &case(ms), round), &variant, SECONDS / 6.0, measuring)
-                .await?;
+            for variant in &run.with_before(&variant) {
+                let measuring = measure(run.lab, variant, Duration::from_millis(ms));
+                run.step((WORK, &case(ms), round), variant, SECONDS / 6.0, measuring)
+                    .await?;
+            }
         }
     }
     Ok(())
 }
 
-fn case(round_trip_ms: u64) -> String {
+pub(crate) fn case(round_trip_ms: u64) -> String {
     format!("round trip of {round_trip_ms} ms")
 }
 
@@ -59,15 +61,15 @@ pub(crate) fn worst(
     })
 }
 
-async fn measure(lab: &Lab, round_trip: Duration) -> Result<Values> {
+async fn measure(lab: &Lab, variant: &Variant, round_trip: Duration) -> Result<Values> {
     let app = lab.application(WORK)?;
     let proxy = KafkaProxy::start(app.bootstrap()).await?;
     proxy.delay(Direction::ToBroker, round_trip / 2);
     proxy.delay(Direction::ToClient, round_trip / 2);
     let flags = [("bootstrap-servers", proxy.bootstrap())];
     let mut instances = [
-        app.state_service("a", &flags)?,
-        app.state_service("b", &flags)?,
+        ours::start(&app, "a", variant, &flags)?,
+        ours::start(&app, "b", variant, &flags)?,
     ];
     let apis = [instances[0].api().await?, instances[1].api().await?];
     let objects = object_of_each_partition(&settled(&apis[0]).await?);

@@ -71,6 +71,10 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
                     run.step(at, &variant, 15.0, measuring).await?;
                 }
             }
+            for before in &run.with_before(&ours)[1..] {
+                let plan = Plan::new(before, load);
+                run.step(at, before, 20.0, plan.drain(lab)).await?;
+            }
             for (streams, seconds) in [(streams.clone(), 50.0), (streams.in_memory(), 35.0)] {
                 let plan = Plan::new(&streams, load);
                 run.step(at, &streams, seconds, plan.drain(lab)).await?;

@@ -39,6 +39,11 @@ pub const PARTITIONS: [(u32, &str); 3] = [
 /// Expected duration of a round in seconds.
 pub(crate) const SECONDS: f64 = 300.0;
 
+/// Name in results of a system with the smallest possible memory.
+pub(crate) fn small(system: &str) -> String {
+    format!("{system}, {MIN_MIB} MiB")
+}
+
 /// Measures shared-state in all cases, and Kafka Streams in those that do not take too long.
 ///
 /// # Errors
@@ -46,7 +51,7 @@ pub(crate) const SECONDS: f64 = 300.0;
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
     let (ours, streams) = (Variant::ours(), Variant::streams());
     let small = Variant {
-        name: format!("{OURS}, {MIN_MIB} MiB"),
+        name: small(OURS),
         ..Variant::ours().with("memory-mb", &MIN_MIB.to_string())
     };
     for round in 1..=run.rounds {
@@ -73,15 +78,17 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
             }
         }
         for (objects, case) in OBJECTS {
-            // The large cases take minutes. Measure them only in the first round.
-            if objects > REPORTS && round > 1 {
+            // The largest case takes minutes. Measure it only in the first round.
+            if objects > 10 * REPORTS && round > 1 {
                 continue;
             }
             let before = Load::sweep(run.objects(objects));
             let load = Load::uniform(run.scaled(REPORTS), run.objects(objects), 10);
-            let measuring = Plan::new(&small, &load).after(before).drain(run.lab);
-            run.step(("growth", case, round), &small, 30.0, measuring)
-                .await?;
+            for small in &run.with_before(&small) {
+                let plan = Plan::new(small, &load).after(before.clone());
+                run.step(("growth", case, round), small, 30.0, plan.drain(run.lab))
+                    .await?;
+            }
         }
         for (partitions, case) in PARTITIONS {
             let load = Load::uniform(run.scaled(REPORTS), run.objects(100_000), 10);

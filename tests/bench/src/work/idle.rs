@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::lab::Lab;
+use crate::machine;
 use crate::results::Values;
 use crate::run::Run;
 use crate::systems::Variant;
@@ -22,7 +23,7 @@ pub const CASES: [(u32, &str); 3] = [
 ];
 
 /// Expected duration of a round in seconds.
-pub(crate) const SECONDS: f64 = 150.0;
+pub(crate) const SECONDS: f64 = 210.0;
 
 /// Measures both systems in all cases.
 ///
@@ -31,7 +32,8 @@ pub(crate) const SECONDS: f64 = 150.0;
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
     for round in 1..=run.rounds {
         for (partitions, case) in CASES {
-            for variant in [Variant::ours(), Variant::streams()] {
+            let ours = run.with_before(&Variant::ours());
+            for variant in ours.into_iter().chain([Variant::streams()]) {
                 let measuring = measure(run.lab, &variant, partitions);
                 run.step(("idle", case, round), &variant, SECONDS / 6.0, measuring)
                     .await?;
@@ -51,15 +53,23 @@ async fn measure(lab: &Lab, variant: &Variant, partitions: u32) -> Result<Values
     tokio::time::sleep(MEASURED).await;
     let (took, after) = (began.elapsed(), instance.usage()?);
     let broker = broker.zip(lab.broker().await?);
+    let own_mib = machine::own_mib(instance.process_id()?)?;
     instance.terminate().await?;
+    let (ended, alone) = (Instant::now(), lab.broker().await?);
+    tokio::time::sleep(MEASURED).await;
+    let alone = alone.zip(lab.broker().await?);
+    let alone = alone.map(|(before, after)| after.cores_since(&before, ended.elapsed()));
     topic::delete_all(&app).await?;
     let mut values = vec![
         ("core_percent", after.cores_since(&usage, took)),
         ("steady_rss_mib", after.rss_mib as f64),
+        ("own_rss_mib", own_mib),
         ("peak_rss_mib", after.peak_rss_mib as f64),
     ];
-    if let Some((before, after)) = broker {
-        values.push(("broker_core_percent", after.cores_since(&before, took)));
+    if let Some(((before, after), alone)) = broker.zip(alone) {
+        let cores = after.cores_since(&before, took);
+        values.push(("broker_core_percent", cores));
+        values.push(("broker_extra_percent", cores - alone));
     }
     Ok(values
         .into_iter()

@@ -1,8 +1,11 @@
 //! Measures the cost of reports that arrive at a steady rate, with the default settings, so that votes expire.
 
+use std::cell::Cell;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use e2e::api::Set;
 use tokio::task::block_in_place;
 
 use super::waiting::{all_committed, disk_is_quiet};
@@ -11,12 +14,18 @@ use crate::lab::Lab;
 use crate::results::Values;
 use crate::run::Run;
 use crate::systems::postgres::Postgres;
-use crate::systems::{OURS, STREAMS, System, TIMEOUT, Variant};
+use crate::systems::{Instance, OURS, STREAMS, System, TIMEOUT, Variant};
 use crate::topic;
 use crate::traffic::{Keys, Traffic};
 
 /// Name of the case of the fleet in results.
 pub const FLEET: &str = "200,000 objects, 3 agents";
+/// Names of the cases of [`stored`] in results.
+pub const STORED: [&str; 2] = ["the fleet alone", "among 10,000,000 objects"];
+/// A busy store is compacted about once in this time, in seconds.
+const COMPACTION_S: u64 = 270;
+/// Expected duration of a round of [`stored`], in seconds.
+pub(crate) const STORED_SECONDS: f64 = 760.0;
 
 /// The default freshness of both systems, in seconds.
 const FRESHNESS_S: u64 = 60;
@@ -33,20 +42,18 @@ pub(crate) const SECONDS: (f64, f64) = (5.0 * STEP_SECONDS, 9.0 * STEP_SECONDS);
 /// The second in which the measurement begins.
 fn warm_s(traffic: Traffic) -> u64 {
     match traffic.keys {
-        // The timers of a fleet fire together, about every 45 s. The measurement has them once.
+        // The timers of a fleet are due together, about every 45 s. The measurement has them once.
         Keys::Fleet(_) => END_S - 45,
         Keys::Skewed(_) | Keys::Churn => FRESHNESS_S + 5,
     }
 }
 
-fn variants() -> [Variant; 3] {
+fn variants(run: &Run<'_>) -> Vec<Variant> {
     // Hardly any object gets two reports within one commit, so the record cache would only cost time.
     let streams = Variant::new(STREAMS, System::Streams, &[]).uncached();
-    [
-        Variant::new(OURS, System::Ours, &[]),
-        streams.clone().in_memory(),
-        streams,
-    ]
+    let mut all = run.with_before(&Variant::new(OURS, System::Ours, &[]));
+    all.extend([streams.clone().in_memory(), streams]);
+    all
 }
 
 /// Measures a fleet of agents that report on all their objects every 19 s.
@@ -60,7 +67,7 @@ pub async fn fleet(run: &mut Run<'_>) -> Result<()> {
         rate: rate / part,
     };
     for round in 1..=run.rounds {
-        for variant in variants() {
+        for variant in variants(run) {
             let measuring = steady(run.lab, &variant, part(1));
             run.step(("fleet", FLEET, round), &variant, STEP_SECONDS, measuring)
                 .await?;
@@ -98,18 +105,44 @@ pub async fn uneven(run: &mut Run<'_>) -> Result<()> {
     };
     for round in 1..=run.rounds {
         for (case, traffic) in [("skewed keys", skewed), ("churn", churn)] {
-            for variant in variants() {
+            for variant in variants(run) {
                 let measuring = steady(run.lab, &variant, traffic);
                 run.step(("uneven", case, round), &variant, STEP_SECONDS, measuring)
                     .await?;
             }
         }
-        for variant in variants() {
+        for variant in variants(run) {
             let measuring = mass_expiry(run.lab, &variant, run.scaled(1_000_000));
             run.step(
                 ("uneven", "mass expiry", round),
                 &variant,
                 STEP_SECONDS,
+                measuring,
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Measures the fleet alone, and among ten million objects on which nobody reports any more.
+///
+/// # Errors
+/// The results cannot be written.
+pub async fn stored(run: &mut Run<'_>) -> Result<()> {
+    let traffic = Traffic {
+        keys: Keys::Fleet(run.scaled(200_000)),
+        rate: run.scaled(31_000),
+    };
+    let (ours, warm_s) = (Variant::new(OURS, System::Ours, &[]), warm_s(traffic));
+    for round in 1..=run.rounds {
+        for (case, idle) in STORED.into_iter().zip([0, run.scaled(10_000_000)]) {
+            let measured_s = warm_s..warm_s + COMPACTION_S;
+            let measuring = steady_among(run.lab, &ours, traffic, idle, measured_s);
+            run.step(
+                ("stored", case, round),
+                &ours,
+                STORED_SECONDS / 2.0,
                 measuring,
             )
             .await?;
@@ -140,11 +173,28 @@ fn costs(reports: u64, cpu_s: f64, broker_s: Option<f64>) -> Values {
 }
 
 async fn steady(lab: &Lab, variant: &Variant, traffic: Traffic) -> Result<Values> {
+    steady_among(lab, variant, traffic, 0, warm_s(traffic)..END_S).await
+}
+
+/// Before the traffic begins, the system stores `idle` other objects, whose only report is a day old.
+async fn steady_among(
+    lab: &Lab,
+    variant: &Variant,
+    traffic: Traffic,
+    idle: u64,
+    measured_s: Range<u64>,
+) -> Result<Values> {
     let app = lab.application("live")?;
     lab.source_topic(&app).await?;
     disk_is_quiet();
     let (mut instance, sender) = (variant.start(lab, &app, "a")?, Sender::to(&app).await?);
     instance.ready().await?;
+    if idle > 0 {
+        let (keys, old_ms) = (Keys::Churn, common::now_ms() - 86_400_000);
+        let old = |number| Traffic { keys, ..traffic }.report((1 << 40) + number, old_ms);
+        block_in_place(|| sender.send_all((0..idle).map(old)))?;
+        all_committed(&app, TIMEOUT).await?;
+    }
     let play = async |seconds| {
         block_in_place(|| {
             traffic.play(seconds, Duration::from_millis(10), |reports| {
@@ -157,20 +207,25 @@ async fn steady(lab: &Lab, variant: &Variant, traffic: Traffic) -> Result<Values
         all_committed(&app, TIMEOUT).await?;
         anyhow::Ok((instance.usage()?, lab.broker().await?, sent.elapsed()))
     };
-    let warm_s = warm_s(traffic);
-    let (before, broker_before, _) = play(0..warm_s).await?;
-    let (after, broker_after, lag) = play(warm_s..END_S).await?;
+    let reports = (measured_s.end - measured_s.start) * traffic.rate;
+    let (before, broker_before, _) = play(0..measured_s.start).await?;
+    let bytes_before = lab.changelog_bytes(&app)?;
+    let (after, broker_after, lag) = play(measured_s).await?;
+    let bytes = lab.changelog_bytes(&app)?.zip(bytes_before);
     instance.terminate().await?;
     topic::delete_all(&app).await?;
     ensure!(lag < MAX_LAG, "it was {lag:?} behind at the end");
     let broker_s = broker_after
         .zip(broker_before)
         .map(|(after, before)| after.cpu_s - before.cpu_s);
-    let mut values = costs(
-        (END_S - warm_s) * traffic.rate,
-        after.cpu_s - before.cpu_s,
-        broker_s,
-    );
+    let mut values = costs(reports, after.cpu_s - before.cpu_s, broker_s);
+    // If Kafka has compacted the changelog meanwhile, its growth says nothing.
+    if let Some(bytes) = bytes.and_then(|(after, before)| after.checked_sub(before)) {
+        values.insert(
+            "changelog_per_report".to_owned(),
+            bytes as f64 / reports as f64,
+        );
+    }
     values.insert("peak_rss_mib".to_owned(), after.peak_rss_mib as f64);
     Ok(values)
 }
@@ -235,10 +290,12 @@ async fn mass_expiry(lab: &Lab, variant: &Variant, votes: u64) -> Result<Values>
     );
     tokio::time::sleep_until(due.into()).await;
     let before = instance.usage()?;
-    e2e::until("all states", TIMEOUT, states, |end| {
-        (end - first).cast_unsigned() >= objects
-    })
-    .await?;
+    let is_all = |end: &i64| (end - first).cast_unsigned() >= objects;
+    let slowest = Cell::new(None);
+    tokio::select! {
+        all = e2e::until("all states", TIMEOUT, states, is_all) => drop(all?),
+        failed = keep_writing(&instance, &slowest) => failed?,
+    }
     let (seconds, after) = (due.elapsed().as_secs_f64(), instance.usage()?);
     instance.terminate().await?;
     topic::delete_all(&app).await?;
@@ -247,5 +304,26 @@ async fn mass_expiry(lab: &Lab, variant: &Variant, votes: u64) -> Result<Values>
         ("seconds".to_owned(), seconds),
         ("peak_rss_mib".to_owned(), after.peak_rss_mib as f64),
     ]);
+    let slowest_ms = slowest.get().map(|time| time.as_secs_f64() * 1e3);
+    values.extend(slowest_ms.map(|ms| ("slowest_write_ms".to_owned(), ms)));
     Ok(values)
+}
+
+/// Sets verdicts one after another, and notes the longest time until one was applied. The peer has no route for this.
+async fn keep_writing(instance: &Instance, slowest: &Cell<Option<Duration>>) -> Result<()> {
+    let Instance::Ours(service) = instance else {
+        return std::future::pending().await;
+    };
+    let api = service.api().await?;
+    let set = Set {
+        verdict: "CLEAR",
+        ..Set::default()
+    };
+    for number in 0_u64.. {
+        let sent = Instant::now();
+        api.set(&format!("other-{number}.example.com"), &set)
+            .await?;
+        slowest.set(slowest.get().max(Some(sent.elapsed())));
+    }
+    Ok(())
 }

@@ -31,6 +31,8 @@ pub enum Work {
     Fleet,
     /// Skewed keys, ids that come once, and votes that expire together
     Uneven,
+    /// The fleet among ten million stored objects
+    Stored,
     /// A backlog of reports is worked off
     Drain,
     /// Nothing to do
@@ -59,9 +61,10 @@ pub enum Work {
 
 impl Work {
     /// All kinds of work, in the order in which they are measured.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Fleet,
         Self::Uneven,
+        Self::Stored,
         Self::Drain,
         Self::Idle,
         Self::Restore,
@@ -82,6 +85,7 @@ impl Work {
         match self {
             Self::Fleet => "fleet",
             Self::Uneven => "uneven",
+            Self::Stored => "stored",
             Self::Drain => "drain",
             Self::Idle => "idle",
             Self::Latency => "latency",
@@ -103,6 +107,7 @@ impl Work {
         let (once, round) = match self {
             Self::Fleet => (0.0, live::SECONDS.0),
             Self::Uneven => (0.0, live::SECONDS.1),
+            Self::Stored => (0.0, live::STORED_SECONDS),
             Self::Drain => drain::SECONDS,
             Self::Idle => (0.0, idle::SECONDS),
             Self::Latency => latency::SECONDS,
@@ -127,6 +132,7 @@ impl Work {
         match self {
             Self::Fleet => live::fleet(run).await,
             Self::Uneven => live::uneven(run).await,
+            Self::Stored => live::stored(run).await,
             Self::Drain => drain::run(run).await,
             Self::Idle => idle::run(run).await,
             Self::Latency => latency::run(run).await,

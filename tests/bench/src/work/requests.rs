@@ -22,13 +22,15 @@ use crate::lab::Lab;
 use crate::machine::Usage;
 use crate::results::Values;
 use crate::run::Run;
-use crate::systems::{System, TIMEOUT, Variant};
+use crate::systems::{System, TIMEOUT, Variant, ours};
 use crate::topic;
 
 /// Name of a case in results: an object is read at the instance that owns it.
 pub const OWNER: &str = "read at the owner";
 /// Name of a case in results: an object is read at an instance that must ask the owner.
 pub const FORWARDED: &str = "read at another instance";
+/// Name of a case in results: one client sends many reports.
+pub const SENDING: &str = "send reports";
 /// Name of the bare server in results.
 pub const AXUM: &str = "bare axum";
 /// Logins for which a read at the owner is measured: the name of the case, and the header.
@@ -108,14 +110,11 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
                 .await?;
         }
         for (name, is_http) in [("by HTTP", true), ("by Kafka", false)] {
-            let way = Variant::new(name, System::Ours, &[]);
-            run.step(
-                ("requests", "send reports", round),
-                &way,
-                seconds / 2.0,
-                sending(lab, is_http),
-            )
-            .await?;
+            for way in &run.with_before(&Variant::new(name, System::Ours, &[])) {
+                let sent = sending(lab, way, is_http);
+                run.step(("requests", SENDING, round), way, seconds / 2.0, sent)
+                    .await?;
+            }
         }
         for (case, count) in [("no watcher", 0), ("5,000 watchers", WATCHERS)] {
             let watched = watched(lab, count);
@@ -224,9 +223,11 @@ async fn forwarded(lab: &Lab) -> Result<Values> {
 }
 
 /// Sends reports from one client, and measures until the service has processed the last one.
-async fn sending(lab: &Lab, is_http: bool) -> Result<Values> {
+async fn sending(lab: &Lab, variant: &Variant, is_http: bool) -> Result<Values> {
     let app = lab.application("requests")?;
-    let service = start(&app, "a", &[("partitions", "1")]).await?;
+    let flags = [("quorum", "1"), ("freshness", "24h"), ("partitions", "1")];
+    let service = ours::start(&app, "a", variant, &flags)?;
+    service.ready().await?;
     let (api, pid) = (
         service.api().await?,
         service.pid().context("the service has ended")?,
