@@ -200,13 +200,9 @@ async fn an_application_moves_to_another_cluster_with_mirror_maker() -> Result<(
         }
         ensure!(count(&service, "shared_state_records_processed_total").await? == "70");
         for program in [&service, &notifier] {
-            ensure!(
-                program
-                    .log()
-                    .lines_with("copied from another cluster")
-                    .len()
-                    == 1
-            );
+            // A notifier is ready before it has looked at the topic.
+            let lines = async || Ok(program.log().lines_with("copied from another cluster"));
+            until("the copy is noticed", TIMEOUT, lines, |all| all.len() == 1).await?;
         }
         ensure!(service.log().lines_with("panicked").is_empty());
         ensure!(verdicts(new).await? == ["UNDER_ATTACK", "CLEAR"]);
