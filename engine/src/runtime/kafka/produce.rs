@@ -115,7 +115,7 @@ impl BatchProducer {
         self.add_topic(topic, false)
     }
 
-    /// Adds a topic whose records are compressed, whatever the producer's settings say.
+    /// Adds a topic whose records are compressed with lz4. This overrides the producer's `compression.type`.
     pub(crate) fn add_with_lz4(&mut self, topic: &str) -> KafkaResult<TopicIndex> {
         self.add_topic(topic, true)
     }

@@ -44,7 +44,7 @@ struct Bench {
     /// The last verdict of each object in the chat.
     chat: BTreeMap<String, String>,
     dead_letters: usize,
-    /// Number of requests to the pager, whatever it has answered.
+    /// Number of requests to the pager, including the rejected ones.
     requests: usize,
 }
 

@@ -125,7 +125,7 @@ pub async fn uneven(run: &mut Run<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Measures the fleet alone, and among ten million objects on which nobody reports any more.
+/// Measures the fleet alone, and among ten million idle objects.
 ///
 /// # Errors
 /// The results cannot be written.
@@ -219,7 +219,7 @@ async fn steady_among(
         .zip(broker_before)
         .map(|(after, before)| after.cpu_s - before.cpu_s);
     let mut values = costs(reports, after.cpu_s - before.cpu_s, broker_s);
-    // If Kafka has compacted the changelog meanwhile, its growth says nothing.
+    // Leave this value out if compaction has made the changelog smaller.
     if let Some(bytes) = bytes.and_then(|(after, before)| after.checked_sub(before)) {
         values.insert(
             "changelog_per_report".to_owned(),
