@@ -2,6 +2,7 @@
 
 pub mod access;
 #[doc(hidden)]
+mod batch;
 pub mod bookmark;
 pub mod certificates;
 mod connection_errors;

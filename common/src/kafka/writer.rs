@@ -11,7 +11,7 @@ use rdkafka::{
     util::Timeout,
 };
 
-use super::KafkaContext;
+use super::{KafkaContext, batch};
 
 /// Time between two checks of the connection to the brokers while a record is being written.
 const WAIT: Duration = Duration::from_millis(500);
@@ -61,13 +61,7 @@ impl RecordWriter {
         records: impl Iterator<Item = FutureRecord<'r, str, [u8]>>,
     ) -> Vec<Result<Delivery, KafkaError>> {
         self.reconnect().await;
-        let queued: Vec<_> = records
-            .map(|record| {
-                self.producer
-                    .send_result(record)
-                    .map_err(|(error, _)| error)
-            })
-            .collect();
+        let queued = batch::enqueue(&self.producer, records.collect());
         let mut all = std::pin::pin!(async {
             let mut results = Vec::with_capacity(queued.len());
             // Wait for the last record first. Otherwise, this task would be woken for nearly every record.
@@ -118,6 +112,39 @@ mod tests {
 
     use super::*;
     use crate::kafka::reconnect::ConnectionCheck;
+
+    #[tokio::test]
+    async fn each_record_of_a_batch_gets_its_own_result() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("t", 2, 1).unwrap();
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", brokers.bootstrap_servers());
+        config.set("enable.idempotence", "true");
+        let writer = RecordWriter::new(&config).unwrap();
+        let too_large = vec![0; 2 << 20];
+        let records: [(i32, &[u8]); 5] =
+            [(1, b"a"), (0, b"b"), (1, &too_large), (2, b""), (1, b"c")];
+        // Records with a timestamp are queued one by one.
+        for (timestamp, expected) in [
+            (None, [Some((1, 0)), Some((0, 0)), None, None, Some((1, 1))]),
+            (
+                Some(1),
+                [Some((1, 2)), Some((0, 1)), None, None, Some((1, 3))],
+            ),
+            (None, [Some((1, 4)), Some((0, 2)), None, None, Some((1, 5))]),
+        ] {
+            let records = records.iter().map(|(partition, value)| FutureRecord {
+                timestamp,
+                ..FutureRecord::to("t")
+                    .key("k")
+                    .payload(*value)
+                    .partition(*partition)
+            });
+            let results = writer.write_all(records).await.into_iter();
+            let places = results.map(|result| result.ok().map(|at| (at.partition, at.offset)));
+            assert_eq!(Vec::from_iter(places), expected);
+        }
+    }
 
     #[tokio::test]
     async fn a_record_is_written_although_the_brokers_are_lost_meanwhile() {

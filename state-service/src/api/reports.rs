@@ -7,8 +7,8 @@ use axum::{
 };
 use common::{avro::recording, http::Problem, process::time::now_ms};
 use engine::scenario::general::Scenario;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::{Value, value::RawValue};
 
 use super::{
     body::{JsonBody, TextBody, not_json},
@@ -21,13 +21,11 @@ use crate::{
     objects::{
         ObjectService,
         execute::WriteReceipt,
-        ingest::{IngestOutcome, Ingested, MAX_REPORTS, named_agent},
+        fields::Fields,
+        ingest::{IngestOutcome, Ingested, Item, MAX_REPORTS, OnItem, Remarks, named_agent},
         mapping::{HookOptions, ReportFields, Speakers},
     },
 };
-
-/// A report of a request; `None` if a mapping skips it.
-type Item = Result<Option<ReportFields>, String>;
 
 /// Body of the answer to a request with reports.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -60,6 +58,7 @@ pub(super) async fn one<S: Scenario>(
     sender: Sender,
     JsonBody(fields): JsonBody<ReportFields>,
 ) -> ApiResult<WriteReceipt> {
+    let fields = Fields::from(fields);
     sender.attribute_refusal(named_agent(&fields));
     let ingested = app
         .objects
@@ -85,7 +84,9 @@ pub(super) async fn many<S: Scenario>(
     TextBody(body): TextBody,
 ) -> ApiResult<Received> {
     let body_bytes = body.len();
-    let parse = move |_: &ObjectService<S>| items(&body).map(Into::into);
+    let parse = move |_: &ObjectService<S>, on_item: OnItem<'_>| {
+        items(&body, on_item).map(|()| Remarks::default())
+    };
     let ingested = app
         .objects
         .ingest_all(sender.login.clone(), true, body_bytes, parse);
@@ -127,11 +128,11 @@ async fn receive_hook<S: Scenario>(
     TextBody(body): TextBody,
 ) -> ApiResult<Received> {
     let (login, body_bytes) = (sender.login.clone(), body.len());
-    let parse = move |objects: &ObjectService<S>| {
+    let parse = move |objects: &ObjectService<S>, on_item: OnItem<'_>| {
         let mapping = objects.mappings.get(&tool)?;
         let json = serde_json::from_str(&body).map_err(not_json)?;
         drop(body);
-        ApiResult::Ok(objects.map(mapping, &json, &given, login.as_ref()))
+        ApiResult::Ok(objects.map(mapping, &json, &given, login.as_ref(), on_item))
     };
     let ingested = app
         .objects
@@ -159,29 +160,40 @@ fn answer<S: Scenario>(app: &ScenarioApp<S>, sender: &Sender, mut ingested: Inge
     received
 }
 
-/// The reports in a body: a JSON object, an array of them, or one on each line that is not empty.
-fn items(body: &str) -> ApiResult<Vec<Item>> {
-    let item = |value| match value {
-        Value::Object(fields) => Ok(Some(fields)),
-        _ => Err("a report is a JSON object".to_owned()),
-    };
-    let error = match serde_json::from_str(body) {
-        Ok(Value::Array(values)) => return Ok(values.into_iter().map(item).collect()),
-        Ok(value) => return Ok(vec![item(value)]),
-        Err(error) => error,
-    };
-    let lines = body
-        .lines()
-        .map(|line| recording::parse_line(line.as_bytes()));
-    let items: Vec<Item> = lines
-        .filter(|item| *item != Ok(None))
-        .take(MAX_REPORTS + 1)
-        .collect();
+/// Finds the reports in a body: a JSON object, an array of them, or one on each line that is not empty.
+fn items(body: &str, on_item: OnItem<'_>) -> ApiResult<()> {
     // The lines of a damaged array are not reports, even if one of them looks like it.
-    if !items.iter().any(Result::is_ok) || body.trim_start().starts_with('[') {
-        return Err(not_json(error));
+    if body.trim_start().starts_with('[') {
+        let array: Vec<&RawValue> = serde_json::from_str(body).map_err(not_json)?;
+        let array = array.into_iter().take(MAX_REPORTS + 1);
+        array.for_each(|json| on_item(item(json.get())));
+        return Ok(());
     }
-    Ok(items)
+    let Err(error) = serde_json::from_str::<IgnoredAny>(body) else {
+        on_item(item(body));
+        return Ok(());
+    };
+    let lines = body.lines().map(|line| match Fields::of_plain(line) {
+        Some(fields) => Ok(Some(fields)),
+        None => Ok(recording::parse_line(line.as_bytes())?.map(Fields::from)),
+    });
+    let mut has_report = false;
+    let lines = lines.filter(|item: &Item<'_>| !matches!(item, Ok(None)));
+    for item in lines.take(MAX_REPORTS + 1) {
+        has_report |= item.is_ok();
+        on_item(item);
+    }
+    has_report.then_some(()).ok_or_else(|| not_json(error))
+}
+
+fn item(json: &str) -> Item<'_> {
+    if let Some(fields) = Fields::of_plain(json) {
+        return Ok(Some(fields));
+    }
+    match serde_json::from_str(json).map_err(|error| error.to_string())? {
+        Value::Object(fields) => Ok(Some(fields.into())),
+        _ => Err("a report is a JSON object".to_owned()),
+    }
 }
 
 impl From<Ingested> for Received {
@@ -248,10 +260,12 @@ mod tests {
 
     #[test]
     fn a_body_is_one_report_an_array_or_lines() {
-        let cases: [(&str, Option<&[bool]>); 9] = [
+        let cases: [(&str, Option<&[bool]>); 11] = [
             ("{\n\"a\": 1\n}", Some(&[true])),
             ("[{}, 7, {}]", Some(&[true, false, true])),
             ("[]", Some(&[])),
+            (r#"[{"a": 1, "a": 2}, {"a": 1e999}]"#, Some(&[true, false])),
+            ("{}\n\u{feff}{}", Some(&[true, true])),
             ("{}\r\n\r\n{\"a\":\r\n{}\r\n", Some(&[true, false, true])),
             ("7", Some(&[false])),
             ("[\n{},\n{}\n", None),
@@ -260,10 +274,9 @@ mod tests {
             ("", None),
         ];
         for (body, expected) in cases {
-            let found = items(body).ok();
-            let found: Option<Vec<bool>> =
-                found.map(|items| items.iter().map(Result::is_ok).collect());
-            assert_eq!(found.as_deref(), expected, "{body}");
+            let mut found = Vec::new();
+            let is_json = items(body, &mut |item| found.push(item.is_ok())).is_ok();
+            assert_eq!(is_json.then_some(&found[..]), expected, "{body}");
         }
     }
 

@@ -15,10 +15,9 @@ use serde_json::Value;
 use super::{
     ObjectError, ObjectResult, ObjectService,
     execute::WriteReceipt,
+    fields::Fields,
     login::Login,
-    mapping::{
-        HookOptions, HookRequest, MappedBody, Mapping, MonitorWarning, ReportFields, Speakers,
-    },
+    mapping::{HookOptions, HookRequest, Mapping, MonitorWarning, Speakers},
     report::ReportOrigin,
 };
 
@@ -28,6 +27,18 @@ pub(crate) const MAX_REPORTS: usize = 10_000;
 const LARGE_BODY_BYTES: usize = 32 << 10;
 /// Maximum number of warnings about monitors in the log of one minute.
 const MAX_LOGGED_WARNINGS: usize = 10;
+
+/// One item of a batch: a report, `None` if a mapping skips it, or what is wrong with it.
+pub(crate) type Item<'j> = Result<Option<Fields<'j>>, String>;
+/// Takes each item as soon as it is parsed, so that only one is in memory at a time.
+pub(crate) type OnItem<'f> = &'f mut dyn FnMut(Item<'_>);
+
+/// What a mapping has found out about the sender of a batch.
+#[derive(Default)]
+pub(crate) struct Remarks {
+    warnings: Vec<(usize, MonitorWarning)>,
+    speakers: Speakers,
+}
 
 /// The outcome of one item of a batch.
 pub(crate) enum IngestOutcome {
@@ -49,7 +60,7 @@ pub(crate) struct Ingested {
 }
 
 /// The agent that a report names, before any check.
-pub(crate) fn named_agent(fields: &ReportFields) -> Option<String> {
+pub(crate) fn named_agent(fields: &Fields<'_>) -> Option<String> {
     let agent = fields.get("agent_id")?.as_str()?;
     (!agent.trim().is_empty()).then(|| agent.to_owned())
 }
@@ -60,7 +71,7 @@ impl<S: Scenario> ObjectService<S> {
     pub(crate) async fn ingest(
         &self,
         id: String,
-        fields: ReportFields,
+        fields: Fields<'static>,
         login: Option<&Login>,
         deadline: Option<Instant>,
     ) -> ObjectResult<(WriteReceipt, String)> {
@@ -86,60 +97,60 @@ impl<S: Scenario> ObjectService<S> {
         body: &Value,
         given: &HookOptions,
         login: Option<&Login>,
-    ) -> MappedBody {
+        on_item: OnItem<'_>,
+    ) -> Remarks {
         let request = HookRequest {
             given,
             login,
             scenario: S::name(),
             arrived_ms: now_ms(),
         };
-        self.mappings
-            .reports(mapping, body, &request, MAX_REPORTS + 1)
+        let mapped = (self.mappings).reports(mapping, body, &request, MAX_REPORTS + 1);
+        for item in mapped.reports {
+            on_item(item.map(|fields| fields.map(Fields::from)));
+        }
+        Remarks {
+            warnings: mapped.warnings,
+            speakers: mapped.speakers,
+        }
     }
 
-    /// Checks the reports that `parse` returns, and writes the good ones in their order. `is_strict` refuses unknown fields.
-    /// `body_bytes` is the size of the text that `parse` reads.
+    /// Checks the reports that `parse` finds, and writes the good ones in their order. `is_strict` refuses unknown fields.
+    /// `body_bytes` is the size of the text that `parse` reads. `parse` must stop when it has exceeded [`MAX_REPORTS`].
     pub(crate) async fn ingest_all<E: From<ObjectError> + Send + 'static>(
         self: &Arc<Self>,
         login: Option<Login>,
         is_strict: bool,
         body_bytes: usize,
-        parse: impl FnOnce(&Self) -> Result<MappedBody, E> + Send + 'static,
+        parse: impl FnOnce(&Self, OnItem<'_>) -> Result<Remarks, E> + Send + 'static,
     ) -> Result<Ingested, E> {
         let objects = Arc::clone(self);
         let check_all = move || {
             // Read the clock before `parse` does. Otherwise, a mapped validity could end before its report was observed.
             let (login, arrived_ms) = (login.as_ref(), now_ms());
-            let MappedBody {
-                reports,
-                warnings,
-                speakers,
-            } = parse(&objects)?;
-            if reports.len() > MAX_REPORTS {
+            let (mut checked, mut refused_agent) = (Vec::new(), None);
+            let mut check = |item: Item<'_>| {
+                let origin = ReportOrigin {
+                    object: None,
+                    login,
+                    is_strict,
+                    arrived_ms,
+                    // The sequence number grows, so that the later of two reports without a time wins.
+                    sequence: arrived_ms + checked.len().cast_signed() as i64,
+                };
+                checked.push(item.map_err(ObjectError::Invalid).and_then(|fields| {
+                    let agent = fields.as_ref().and_then(named_agent);
+                    let report = fields.map(|fields| objects.check_report(fields, &origin));
+                    report.transpose().inspect_err(|_| {
+                        refused_agent.get_or_insert(agent);
+                    })
+                }));
+            };
+            let Remarks { warnings, speakers } = parse(&objects, &mut check)?;
+            if checked.len() > MAX_REPORTS {
                 let why = format!("at most {MAX_REPORTS} reports in one request");
                 return Err(E::from(ObjectError::TooLarge(why)));
             }
-            let mut refused_agent = None;
-            // The sequence number grows, so that the later of two reports without a time wins.
-            let checked = reports
-                .into_iter()
-                .zip(arrived_ms..)
-                .map(|(item, sequence)| {
-                    let origin = ReportOrigin {
-                        object: None,
-                        login,
-                        is_strict,
-                        arrived_ms,
-                        sequence,
-                    };
-                    let fields = item.map_err(ObjectError::Invalid)?;
-                    let agent = fields.as_ref().and_then(named_agent);
-                    let checked = fields.map(|fields| objects.check_report(fields, &origin));
-                    checked.transpose().inspect_err(|_| {
-                        refused_agent.get_or_insert(agent);
-                    })
-                });
-            let checked = Vec::from_iter(checked);
             Ok((checked, warnings, speakers, refused_agent.flatten()))
         };
         // Thousands of reports would delay the other requests of this thread.

@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, ClusterError, position::RecordPosition};
 pub(crate) mod bulk;
 pub(crate) mod commands;
 pub(crate) mod execute;
+pub(crate) mod fields;
 pub(crate) mod idn;
 pub(crate) mod ingest;
 pub(crate) mod list;

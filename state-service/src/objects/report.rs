@@ -13,11 +13,11 @@ use engine::{
     scenario::general::Scenario,
     voting::processor::{Codecs, check_time},
 };
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
 
-use super::{ObjectError, ObjectResult, ObjectService, login::Login};
+use super::{ObjectError, ObjectResult, ObjectService, fields::Fields, login::Login};
 
+/// The names of the fields of [`CheckFields`].
+const CHECK_FIELDS: [&str; 3] = ["check_id", "began_at_ms", "valid_until_ms"];
 const CHECKS_NOT_REGISTERED: &str = "the report counts without check_id, began_at_ms and valid_until_ms, because the \
     schema registry has not accepted the schema with these fields: see the log of the service";
 
@@ -41,20 +41,19 @@ pub(crate) struct EncodedReport {
 }
 
 impl<S: Scenario> ReportEncoder<S> {
-    /// Encodes a report, and checks what depends on neither the sender nor the clock. `is_given` is as in [`read`].
+    /// Encodes a report, and checks what depends on neither the sender nor the clock. `is_given` is as in [`Fields::read`].
     /// `checks_schema_id` is the id of the schema of reports with checks, if it is registered.
     pub(crate) fn encode(
         &self,
-        mut fields: Map<String, Value>,
+        mut fields: Fields<'_>,
         is_given: impl Fn(&str) -> bool,
         checks_schema_id: Option<u32>,
     ) -> ObjectResult<EncodedReport> {
-        let check = self
-            .codecs
-            .checks()
-            .take(&mut fields)
-            .map_err(ObjectError::invalid)?;
-        let report: S::Report = read(fields.into(), is_given)
+        let check = fields.take_any(&CHECK_FIELDS, |all| self.codecs.checks().take(all));
+        let check = check.transpose().map_err(ObjectError::invalid)?;
+        let check = check.unwrap_or_default();
+        let report: S::Report = fields
+            .read(is_given)
             .map_err(|why| ObjectError::Invalid(format!("not a report of {}: {why}", S::name())))?;
         let mut value = self.reports.encode(&report).map_err(ObjectError::invalid)?;
         let datum = &value[wire::HEADER_LEN..];
@@ -101,7 +100,7 @@ impl<S: Scenario> ObjectService<S> {
     /// the object's state.
     pub(super) fn check_report(
         &self,
-        mut fields: Map<String, Value>,
+        mut fields: Fields<'_>,
         origin: &ReportOrigin<'_>,
     ) -> ObjectResult<EncodedReport> {
         let added = complete(&mut fields, origin);
@@ -181,66 +180,25 @@ fn shown(ms: i64) -> humantime::FormattedDuration {
 
 /// Adds what a report lacks: the object, the agent who has logged in, the time, and a sequence number that grows.
 /// Returns the names of the added fields.
-fn complete(fields: &mut Map<String, Value>, origin: &ReportOrigin<'_>) -> Vec<&'static str> {
+fn complete(fields: &mut Fields<'_>, origin: &ReportOrigin<'_>) -> Vec<&'static str> {
+    let agent = origin.login.map(|login| login.name.as_str());
     let mut added = Vec::new();
-    let mut add = |name: &'static str, value: Value| {
-        if !fields.keys().any(|given| given == name) {
-            fields.insert(name.to_owned(), value);
-            added.push(name);
-        }
-    };
-    if let Some(object) = origin.object {
-        add("object_id", object.into());
+    for (name, text) in [("object_id", origin.object), ("agent_id", agent)] {
+        added.extend(text.and_then(|text| fields.add_missing(name, text).then_some(name)));
     }
-    if let Some(login) = origin.login {
-        add("agent_id", login.name.as_str().into());
+    for (name, number) in [
+        ("observed_at_ms", origin.arrived_ms),
+        ("sequence", origin.sequence),
+    ] {
+        added.extend(fields.add_missing(name, number).then_some(name));
     }
-    add("observed_at_ms", origin.arrived_ms.into());
-    add("sequence", origin.sequence.into());
     added
-}
-
-/// Converts JSON into a report. Refuses unknown fields that the client has sent: if `observed_at_ms` were misspelt, an
-/// old report would count as a new one. `is_given` says whether the client has sent a field.
-fn read<R: DeserializeOwned>(
-    mut fields: Value,
-    is_given: impl Fn(&str) -> bool,
-) -> Result<R, String> {
-    without_point_zero(&mut fields);
-    let mut unknown = Vec::new();
-    let report = serde_ignored::deserialize(&fields, |path| unknown.push(path.to_string()));
-    // Tracking the path is slow, so it is done only to name the wrong field.
-    let report = report.or_else(|_| serde_path_to_error::deserialize(&fields));
-    let report = report.map_err(|error| error.to_string())?;
-    let is_given = |path: &str| is_given(path.split('.').next().unwrap_or(path));
-    match unknown.iter().find(|path| is_given(path)) {
-        Some(name) => Err(format!("unknown field `{name}`")),
-        None => Ok(report),
-    }
-}
-
-/// Makes integers of numbers such as `17.0`, which some languages write for all numbers.
-fn without_point_zero(value: &mut Value) {
-    match value {
-        Value::Number(number) if number.is_f64() => {
-            let range = i64::MIN as f64..i64::MAX as f64;
-            let is_whole = |n: &f64| n.fract() == 0.0 && range.contains(n);
-            if let Some(whole) = number.as_f64().filter(is_whole) {
-                #[allow(clippy::cast_possible_truncation, reason = "it is whole and in range")]
-                let whole = whole as i64;
-                *value = whole.into();
-            }
-        }
-        Value::Array(items) => items.iter_mut().for_each(without_point_zero),
-        Value::Object(fields) => fields.values_mut().for_each(without_point_zero),
-        _ => {}
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use serde::Deserialize;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -257,15 +215,13 @@ mod tests {
     #[test]
     fn a_report_gets_only_what_it_lacks() {
         let completed = |fields: Value, login: Option<&str>| {
-            let Value::Object(mut fields) = fields else {
-                panic!("no object: {fields}")
-            };
+            let mut fields = fields.as_object().unwrap().clone().into();
             let login = login.map(|name| Login {
                 name: name.to_owned(),
                 agents: Vec::new(),
             });
             complete(&mut fields, &origin(login.as_ref()));
-            Value::from(fields)
+            Value::Object(fields.into())
         };
         let all =
             json!({"object_id": "shop", "agent_id": "waf-1", "observed_at_ms": 7, "sequence": 7});
@@ -289,33 +245,16 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers_may_have_a_point_and_a_wrong_field_is_named() {
-        #[derive(Debug, PartialEq, Deserialize)]
-        struct Report {
-            sequence: i64,
-            rate: f64,
-        }
-        let read = |fields| read::<Report>(fields, |_| false);
-        let (sequence, rate) = (1_769_860_800_000, 9.0);
-        assert_eq!(
-            read(json!({"sequence": 1.769_860_8e12, "rate": 9.0})),
-            Ok(Report { sequence, rate })
-        );
-        let wrong = read(json!({"sequence": 1.5, "rate": 9})).unwrap_err();
-        assert!(wrong.starts_with("sequence: invalid type"), "{wrong}");
-    }
-
-    #[test]
     fn misspelt_fields_are_named() {
         #[derive(Debug, PartialEq, Deserialize)]
         struct Report {
             agent_id: String,
         }
         let given = |fields: Value| -> Result<Report, String> {
-            let mut fields = fields.as_object().unwrap().clone();
+            let mut fields = fields.as_object().unwrap().clone().into();
             // This kind of report has no field for the time.
             let added = complete(&mut fields, &origin(None));
-            read(fields.into(), |name| !added.contains(&name))
+            fields.read(|name| !added.contains(&name))
         };
         let report = Report {
             agent_id: "a".into(),

@@ -43,8 +43,9 @@ impl ReportsWriter {
         keys: Arc<Keyring>,
     ) -> Self {
         let mut config = kafka.producer(&format!("{topic}-commands"));
-        // Send each record at once, because an HTTP client waits for the answer. The user's settings take precedence.
-        for (key, value) in [("linger.ms", "0"), ("message.timeout.ms", "10000")] {
+        // An HTTP client waits for the answer, so records wait only until their batch is queued. If a batch is split, librdkafka
+        // polls in a busy loop until the first part is stored. The user's settings take precedence.
+        for (key, value) in [("linger.ms", "1"), ("message.timeout.ms", "10000")] {
             if config.get(key).is_none() {
                 config.set(key, value);
             }
@@ -107,7 +108,15 @@ impl ReportsWriter {
     }
 
     async fn writer(&self) -> Result<&kafka::RecordWriter, KafkaError> {
-        let writer = async || kafka::RecordWriter::new(&self.config);
+        let writer = async || {
+            let writer = kafka::RecordWriter::new(&self.config)?;
+            // Without a connection, librdkafka would ask for a producer id only after half a second.
+            let connected = tokio::task::spawn_blocking(move || {
+                kafka::await_connection(writer.client());
+                writer
+            });
+            connected.await.map_err(|_| KafkaError::Canceled)
+        };
         self.writer.get_or_try_init(writer).await
     }
 

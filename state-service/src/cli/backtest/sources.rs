@@ -230,7 +230,7 @@ pub(super) fn recording<S: Scenario>(
                 return Ok(());
             };
             let sequence = fields.get("sequence").and_then(serde_json::Value::as_i64);
-            let report = encoder.encode(fields, |_| false, Some(with_checks.id))?;
+            let report = encoder.encode(fields.into(), |_| false, Some(with_checks.id))?;
             let observed_at_ms = report.observed_at_ms;
             if let Some(unit) = other_unit(observed_at_ms) {
                 bail!(

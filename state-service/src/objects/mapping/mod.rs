@@ -18,7 +18,7 @@ mod report;
 mod selectors;
 
 use expiry::{AlertMemory, AlertMessage, AlertStatus};
-pub(crate) use report::{HookRequest, MappedBody, MonitorWarning, Speakers};
+pub(crate) use report::{HookRequest, MonitorWarning, Speakers};
 use selectors::{Selectors, as_text};
 
 /// The mappings that need no file.

@@ -3,7 +3,7 @@
 use common::schema::{SITE_ATTACK_REPORT, SiteAttackVerdict};
 use serde_json::json;
 
-use super::*;
+use super::{report::MappedBody, *};
 
 /// 2026-01-31T12:00:00Z
 const NOW_MS: i64 = 1_769_860_800_000;
