@@ -15,7 +15,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{DB, ReadOptions};
+use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, ReadOptions};
 
 use counts::ClassCounts;
 use hash_index::{Hash, hash_of_row};
@@ -60,6 +60,8 @@ pub use shared::StoreResources;
 
 /// Maximum number of rows that a scan reads before it lets commits proceed.
 const MAX_SCANNED: usize = 1_000;
+/// Number of rows that RocksDB looks up together. It divides larger requests into parts of this size.
+const ROWS_AT_ONCE: usize = 32;
 /// After this number of damaged stores, the disk counts as failing.
 const MAX_DAMAGED: usize = 10;
 /// Name of the file that marks a store as damaged, and says why.
@@ -110,7 +112,10 @@ impl Store {
                 .map_err(|e| StoreError::io(&path, "cannot create the directory", e))?;
         }
         let options = shared.options();
-        let db = DB::open(&options, &path).map_err(|source| StoreError::opening(&path, source))?;
+        // Reading many rows at once needs a handle of the column family.
+        let family = (DEFAULT_COLUMN_FAMILY_NAME, options.clone());
+        let db = DB::open_cf_with_opts(&options, &path, [family])
+            .map_err(|source| StoreError::opening(&path, source))?;
         let memtables = Memtables::new(shared.rows.open());
         let store = Self {
             db,
@@ -162,6 +167,43 @@ impl Store {
             MemtableLookup::Missing => Ok(None),
             MemtableLookup::MaybeInRocksDb => self.db.get(key).map_err(|e| self.error(e)),
         }
+    }
+
+    /// Like [`Self::object`] for many keys, each with its hash. Calls `visit` for them in any order, until it returns `false`.
+    /// RocksDB gets the keys sorted, so that neighbours share the work for a file, a filter and an index block.
+    pub(crate) fn objects<'k>(
+        &self,
+        keys: impl Iterator<Item = (Hash, &'k [u8])>,
+        mut visit: impl FnMut(Hash, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<(), StoreError> {
+        let mut on_disk = Vec::new();
+        for (hash, key) in keys {
+            let goes_on = match self.memtables().object(hash, key) {
+                MemtableLookup::InMemory(row) => visit(hash, key, row),
+                MemtableLookup::Missing => visit(hash, key, None),
+                MemtableLookup::MaybeInRocksDb => {
+                    on_disk.push((hash, key));
+                    true
+                }
+            };
+            if !goes_on {
+                return Ok(());
+            }
+        }
+        on_disk.sort_unstable_by_key(|(_, key)| *key);
+        on_disk.dedup();
+        let family = self.db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
+        let family = family.expect("the store has opened it");
+        for some in on_disk.chunks(ROWS_AT_ONCE) {
+            let keys = some.iter().map(|(_, key)| *key);
+            let rows = self.db.batched_multi_get_cf(&family, keys, true);
+            for ((hash, key), row) in some.iter().zip(rows) {
+                if !visit(*hash, key, row.map_err(|e| self.error(e))?.as_deref()) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Calls `visit` for each row whose key is at least `from` and has the same first byte. The rows are sorted by key.

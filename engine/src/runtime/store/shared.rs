@@ -7,8 +7,8 @@ use std::{
 };
 
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Env, LruCacheOptions,
-    Options, WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompactionStyle, DBCompressionType, Env,
+    LruCacheOptions, Options, UniversalCompactOptions, WriteBufferManager,
 };
 
 use super::{
@@ -22,6 +22,8 @@ const MEMTABLE_BYTES: usize = 16 << 20;
 /// RocksDB allocates the memory of memtables in blocks of this size. With its default of 1 MiB, the first row of each
 /// store would exhaust a small budget.
 const ARENA_BYTES: usize = 128 << 10;
+/// A store is compacted when it has this many sorted runs. Lookups in the new ones are cheap, because their filters are cached.
+const SORTED_RUNS: i32 = 8;
 /// With less memory than this for all stores, filters are partitioned: whole filters have some MiB each, and would
 /// evict each other from the block cache. With more memory, partitioned filters are slower.
 const SMALL: usize = 32 << 20;
@@ -123,16 +125,19 @@ impl StoreResources {
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
         let mut options = Options::default();
         options.set_block_based_table_factory(&table);
-        // The first two levels are not compressed: they are rewritten often, and a small store has all its rows there.
-        let mut compression = [DBCompressionType::Lz4; 7];
-        compression[..2].fill(DBCompressionType::None);
-        options.set_compression_per_level(&compression);
+        // Universal compaction merges new tables with each other, and leaves the oldest one alone until the others are twice
+        // as large. So objects that do not change are rarely written again. Only that table is compressed.
+        let mut universal = UniversalCompactOptions::default();
+        universal.set_max_size_amplification_percent(200);
+        universal.set_max_merge_width(SORTED_RUNS - 1);
+        options.set_compaction_style(DBCompactionStyle::Universal);
+        options.set_universal_compaction_options(&universal);
+        options.set_compression_type(DBCompressionType::None);
+        options.set_bottommost_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_manager(&self.memtables);
         options.set_write_buffer_size(MEMTABLE_BYTES);
         options.set_arena_block_size(ARENA_BYTES);
-        // Compact level 0 only when it has 8 files, because each compaction rewrites the next level. Lookups in these
-        // files are cheap, because their filters are cached.
-        options.set_level_zero_file_num_compaction_trigger(8);
+        options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
         options.set_keep_log_file_num(2);
         options.create_if_missing(true);
         if let Some(env) = &self.env {
@@ -141,11 +146,10 @@ impl StoreResources {
         options
     }
 
-    /// Options for SST files that are ingested. The files are not compressed, like those of the first two levels.
+    /// Options for SST files that are ingested. The files are not compressed.
     pub(super) fn file_options(&self) -> Options {
         let mut options = self.options();
-        options.set_compression_per_level(&[]);
-        options.set_compression_type(DBCompressionType::None);
+        options.set_bottommost_compression_type(DBCompressionType::None);
         options
     }
 }

@@ -24,7 +24,7 @@ use common::{
 use crate::{
     metrics::{DEAD_LETTERS, MISROUTED_RECORDS, TIMERS_FIRED},
     runtime::{
-        kafka::headers::Headers,
+        kafka::{LOOK_AHEAD, headers::Headers},
         store::{
             self, Store, StoreError,
             digest::{self, Digest},
@@ -295,6 +295,21 @@ impl<P: Processor> Task<P> {
     /// Loads the cached objects of these keys into the CPU cache, for records that are processed next.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.objects.prefetch(keys);
+    }
+
+    /// Is [`Self::preload`] worth its cost?
+    pub(crate) fn has_cache_misses(&self) -> bool {
+        self.objects.has_misses()
+    }
+
+    /// Loads the objects of these keys from the store, for records that are processed next.
+    pub(crate) fn preload<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<(), StoreError> {
+        let longest = self.settings.limits.object_id_bytes;
+        self.objects
+            .preload(keys.filter(|key| key.len() <= longest))
     }
 
     /// Call this before [`Self::process`]. `header` finds the record's signature.
@@ -573,9 +588,16 @@ impl<P: Processor> Task<P> {
         }
         self.now_ms = now_ms;
         let due = self.timers.take_due(now_ms, TIMERS_AT_ONCE)?;
-        for (due_ms, key) in &due {
-            let due_ms = *due_ms;
-            self.process_without_record(Event::Timer { key, due_ms })?;
+        if let Some(upcoming) = self.timers.newly_read() {
+            let due = due.iter().map(|(_, key)| &key[..]);
+            self.objects.preload(due.chain(upcoming))?;
+        }
+        for some in due.chunks(LOOK_AHEAD) {
+            self.objects.prefetch(some.iter().map(|(_, key)| &key[..]));
+            for (due_ms, key) in some {
+                let due_ms = *due_ms;
+                self.process_without_record(Event::Timer { key, due_ms })?;
+            }
         }
         self.timers_fired.increment(due.len() as u64);
         if due.len() < TIMERS_AT_ONCE {

@@ -144,6 +144,19 @@ fn damage_found_by_a_read_sets_the_store_aside_at_the_next_opening() {
     }
 }
 
+#[test]
+fn damage_is_found_when_many_objects_are_read_at_once() {
+    let (dir, folder) = filled();
+    flip(&table(dir.path()), 5000, 50);
+    let store = folder.open(0, 0).unwrap();
+    let key = |i: usize| row(&format!("{}-{:05}", i % 3, i / 3), None).0;
+    let keys = Vec::from_iter((0..ROWS).map(key));
+    let keys = keys.iter().map(|key| (hash_of_row(key), &key[..]));
+    let error = store.objects(keys, |_, _, row| row.is_some()).unwrap_err();
+    assert!(error.to_string().contains("checksum"), "{error}");
+    assert!(store.damage().is_some());
+}
+
 /// RocksDB's iterator ends early at a damaged block. The scan must notice that even if there are enough rows in memory
 /// to continue.
 #[test]

@@ -3,6 +3,7 @@ use std::path::Path;
 use super::*;
 use crate::runtime::store::rows::Row;
 
+mod compaction;
 mod damage;
 mod full;
 mod ingest;

@@ -27,6 +27,9 @@ mod chunked_vec;
 /// Estimated memory of an entry in the hash index, in bytes.
 const ENTRY_BYTES: usize = 16;
 
+/// One call of [`Objects::preload`] stops when it has loaded this much memory, in bytes.
+const PRELOAD_BYTES: usize = 1 << 20;
+
 /// The key of a row; nearly always short enough to be stored inline, which saves an allocation and a cache miss.
 type Key = SmallVec<[u8; 32]>;
 
@@ -94,6 +97,8 @@ pub struct Objects<V> {
     touched_bytes: usize,
     /// Memory of the entries loaded in this epoch, in bytes. They are not evicted before the epoch is closed.
     admitted_bytes: usize,
+    /// Were entries loaded in the previous epoch?
+    has_admitted: bool,
     /// Free memory of the cache when the epoch began, in bytes.
     available_bytes: usize,
     /// The entry that was used last. Its size may have changed since, and is counted when another entry is used.
@@ -117,6 +122,7 @@ impl<V: Value> Objects<V> {
             bytes: 0,
             touched_bytes: 0,
             admitted_bytes: 0,
+            has_admitted: false,
             available_bytes: 0,
             last: None,
             reservation: pool.open(),
@@ -170,9 +176,44 @@ impl<V: Value> Objects<V> {
     // Without the attribute, this is part of `entry`, which then takes longer for cached objects.
     #[inline(never)]
     fn admit(&mut self, hash: Hash, key: &[u8]) -> Result<u32, StoreError> {
-        let mut row = Key::from_slice(&[OBJECT]);
-        row.extend_from_slice(key);
-        let (value, digest) = self.load(hash, &row)?.unzip();
+        let row = row_key(key);
+        let loaded = self.load(hash, &row)?;
+        Ok(self.insert(hash, row, loaded))
+    }
+
+    /// Were objects missing in the cache lately? If not, [`Self::preload`] would only cost time.
+    pub(crate) fn has_misses(&self) -> bool {
+        self.has_admitted || self.admitted_bytes > 0
+    }
+
+    /// Loads the objects of keys that are used next, which is cheaper than loading them one by one. May leave some out.
+    pub(crate) fn preload<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<(), StoreError> {
+        // The store is out of date for objects that were evicted with the epoch that is being committed.
+        let is_missing = |(hash, _): &(Hash, _)| {
+            self.slots.prefetch(*hash).is_none()
+                && !(self.staged.is_some() && self.evicted.may_have(*hash))
+        };
+        let missing = keys.map(|key| (hash(key), key)).filter(is_missing);
+        let rows = Vec::from_iter(missing.map(|(hash, key)| (hash, row_key(key))));
+        let (store, limit) = (Arc::clone(&self.store), self.admitted_bytes + PRELOAD_BYTES);
+        let rows = rows.iter().map(|(hash, row)| (*hash, &row[..]));
+        store.objects(rows, |hash, row, bytes| {
+            // A key can be repeated. A damaged row is reported when its object is used.
+            if self.slots.prefetch(hash).is_none()
+                && let Ok(loaded) = bytes.map(|bytes| decode(row, bytes)).transpose()
+            {
+                self.insert(hash, Key::from_slice(row), loaded);
+            }
+            self.admitted_bytes < limit
+        })
+    }
+
+    /// Adds an entry with the result of [`Self::load`], and returns its position.
+    fn insert(&mut self, hash: Hash, row: Key, loaded: Option<(V, u64)>) -> u32 {
+        let (value, digest) = loaded.unzip();
         let class = value.as_ref().and_then(V::class);
         let slot = self.entries.len();
         let mut entry = Entry {
@@ -191,15 +232,12 @@ impl<V: Value> Objects<V> {
         self.admitted_bytes += entry.bytes as usize;
         self.entries.push(entry);
         self.slots.insert(hash, slot);
-        Ok(slot)
+        slot
     }
 
     /// Loads a value, and the part of the digest that comes from its row. `hash` is the hash of the key.
     fn load(&self, hash: Hash, row: &[u8]) -> Result<Option<(V, u64)>, StoreError> {
-        let decode = |bytes: &[u8]| {
-            let value = V::decode(bytes).map_err(|e| self.store.corrupt(row, e))?;
-            Ok((value, digest::of_row(row, bytes)))
-        };
+        let decode = |bytes: &[u8]| decode(row, bytes).map_err(|e| self.store.corrupt(row, e));
         let staged = self.staged.as_ref().filter(|_| self.evicted.may_have(hash));
         if let Some(staged) = staged.and_then(|epoch| epoch.row(row)) {
             return staged.map(decode).transpose();
@@ -228,6 +266,7 @@ impl<V: Value> Objects<V> {
             }
         }
         self.reservation.set_busy(!self.touched.is_empty());
+        self.has_admitted = self.admitted_bytes > 0;
         self.touched.clear();
         (self.touched_bytes, self.admitted_bytes) = (0, 0);
         self.last = None;
@@ -310,6 +349,17 @@ impl<V: Value> Objects<V> {
         self.reservation.set(0);
         self.clock_hand = 0;
     }
+}
+
+fn row_key(key: &[u8]) -> Key {
+    let mut row = Key::from_slice(&[OBJECT]);
+    row.extend_from_slice(key);
+    row
+}
+
+/// The value in a row, and the row's part of the digest.
+fn decode<V: Value>(key: &[u8], row: &[u8]) -> Result<(V, u64), String> {
+    Ok((V::decode(row)?, digest::of_row(key, row)))
 }
 
 /// Loads these entries into the CPU cache. Does one step for all entries before the next one, so that the cache misses

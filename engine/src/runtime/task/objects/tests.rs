@@ -33,6 +33,8 @@ enum Step {
     Put(Vec<u8>, Vec<u8>),
     Remove(Vec<u8>),
     Read(Vec<u8>),
+    Preload(Vec<Vec<u8>>),
+    Flush,
     CloseEpoch,
     Commit,
     Abandon,
@@ -53,6 +55,8 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(key, value)| Step::Put(key, value)),
         2 => key().prop_map(Step::Remove),
         4 => key().prop_map(Step::Read),
+        3 => proptest::collection::vec(key(), 0..40).prop_map(Step::Preload),
+        1 => Just(Step::Flush),
         2 => Just(Step::CloseEpoch),
         2 => Just(Step::Commit),
         1 => Just(Step::Abandon),
@@ -136,6 +140,8 @@ proptest! {
                     let found = driver.objects.entry(&key).unwrap().get();
                     prop_assert_eq!(found.map(|text| &text.0), now.get(&key));
                 }
+                Step::Preload(keys) => driver.objects.preload(keys.iter().map(|key| &key[..])).unwrap(),
+                Step::Flush => driver.objects.store.flush().unwrap(),
                 Step::CloseEpoch => {
                     // As under a worker, the previous epoch is committed first.
                     driver.commit();
@@ -163,6 +169,28 @@ proptest! {
             let found = driver.objects.entry(key).unwrap().get();
             prop_assert_eq!(found.map(|text| &text.0), Some(value));
         }
+    }
+}
+
+#[test]
+fn preloading_stops_at_its_limit() {
+    let shared = StoreResources::in_memory().unwrap();
+    let store = Arc::new(Store::open(&shared, Path::new("/preload"), "objects", 0).unwrap());
+    let keys = Vec::from_iter((0..100_u8).map(|number| [number]));
+    let row = |key: &[u8; 1]| (row_key(OBJECT, key), Some(vec![0; PRELOAD_BYTES / 40]));
+    let rows = Vec::from_iter(keys.iter().map(row));
+    store.apply_rows(&rows, 1).unwrap();
+    for place in ["memtable", "RocksDB"] {
+        let mut objects = Objects::<Text>::new(Arc::clone(&store), &MemoryPool::of(1 << 30));
+        assert!(!objects.has_misses());
+        objects.preload(keys.iter().map(|key| &key[..])).unwrap();
+        assert_eq!(objects.entries.len(), 40, "{place}");
+        let has_misses = [(); 2].map(|()| {
+            objects.close_epoch(&mut 0, &mut Rows::default());
+            objects.has_misses()
+        });
+        assert_eq!(has_misses, [true, false]);
+        store.flush().unwrap();
     }
 }
 

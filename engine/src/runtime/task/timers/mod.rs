@@ -49,6 +49,8 @@ pub struct Timers {
     changes: TimerChanges,
     /// Timers that are set, and that a search has read.
     upcoming: BTreeSet<Timer>,
+    /// Has a search run since the last call of [`Self::newly_read`]?
+    has_searched: bool,
     /// The time until which the last search has looked, in ms since 1970.
     searched_until_ms: i64,
     /// Where the next search begins; all timers before it are in `upcoming`. Without the key, each search would read the
@@ -64,6 +66,7 @@ impl Timers {
             staged: None,
             changes: TimerChanges::default(),
             upcoming: BTreeSet::new(),
+            has_searched: false,
             searched_until_ms: i64::MIN,
             position: (i64::MIN, Vec::new()),
         }
@@ -149,7 +152,15 @@ impl Timers {
         first.0.min(self.position.0)
     }
 
+    /// The keys of the objects whose timers are due soon, once after each search.
+    pub(crate) fn newly_read(&mut self) -> Option<impl Iterator<Item = &[u8]>> {
+        let keys = self.upcoming.iter().map(|(_, key)| &key[..]);
+        let keys = keys.filter(|key| KeyRange::of(key).is_none());
+        std::mem::take(&mut self.has_searched).then_some(keys)
+    }
+
     fn read_ahead(&mut self, now_ms: i64) -> Result<(), StoreError> {
+        self.has_searched = true;
         self.searched_until_ms = now_ms.saturating_add(READ_AHEAD_MS);
         self.changes.sort_until(self.searched_until_ms);
         let found;
