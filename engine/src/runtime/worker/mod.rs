@@ -54,6 +54,7 @@ mod readiness;
 mod reading;
 mod source;
 mod stall;
+mod timer_turns;
 mod waiting;
 pub mod watchdog;
 
@@ -186,6 +187,8 @@ struct RunningTask<P: Processor> {
     /// The next offset to read, and since when no record has arrived. The time starts again when fetching is paused or
     /// resumed. `None` before the first record.
     read: Option<(i64, Instant)>,
+    /// How often timers were left over in this epoch, because too many were due at once.
+    timer_backlogs: usize,
     lag: Lag,
 }
 
@@ -235,7 +238,7 @@ struct Worker<P: Processor> {
     offset_is_missing: bool,
     /// While the worker catches up, partitions take turns. Has the turn of a partition ended in this epoch?
     turn_ended: bool,
-    timers_first: reading::TimersFirst,
+    timer_turns: timer_turns::TimerTurns,
     consumed: metrics::Counter,
     report: Reporter,
 }
@@ -369,7 +372,7 @@ impl<P: Processor> Worker<P> {
             catch_up: catch_up::CatchUpScheduler::default(),
             offset_is_missing: false,
             turn_ended: false,
-            timers_first: reading::TimersFirst::default(),
+            timer_turns: timer_turns::TimerTurns::default(),
             consumed: metrics::counter!(RECORDS_CONSUMED),
             report,
         })
@@ -468,6 +471,7 @@ impl<P: Processor> Worker<P> {
             waits_for_schema: false,
             paused: false,
             read: None,
+            timer_backlogs: 0,
             lag: Lag::of(partition),
         };
         self.tasks.insert(partition, running);
@@ -530,16 +534,12 @@ impl<P: Processor> Worker<P> {
         self.resume_found()?;
         let before = self.pending().records;
         let now_ms = now_ms();
-        let (mut has_more, mut is_due) = (false, false);
-        for running in self.tasks.values_mut() {
-            has_more |= running.task.fire_timers(now_ms)?;
-            is_due |= running.task.next_timer_ms() <= now_ms;
-        }
-        if self.timers_first.may_read(is_due) {
+        let timers = self.fire_timers(now_ms)?;
+        if timers.may_read {
             for running in self.tasks.values_mut() {
                 running.process_waiting(&mut self.settings.lookup, now_ms)?;
             }
-            let patience = if has_more {
+            let patience = if timers.has_more || timers.waits && !self.committing {
                 Duration::ZERO
             } else {
                 self.poll_timeout()
@@ -556,7 +556,7 @@ impl<P: Processor> Worker<P> {
         {
             self.request(CommitRequest::ReleaseOutputs(partition))?;
         }
-        let due = self.epoch_started.elapsed() >= self.epoch_duration();
+        let due = timers.waits || self.epoch_started.elapsed() >= self.epoch_duration();
         if !self.committing && (due || self.is_full()) {
             self.close_epoch()?;
         }
@@ -624,10 +624,11 @@ impl<P: Processor> Worker<P> {
     fn close_epoch(&mut self) -> Result<(), WorkerError> {
         self.epoch_started = Instant::now();
         self.turn_ended = false;
-        let tasks = self.tasks.values_mut();
-        let tasks: Vec<_> = tasks
-            .filter_map(|running| running.task.close_epoch())
-            .collect();
+        let tasks = self.tasks.values_mut().filter_map(|running| {
+            running.timer_backlogs = 0;
+            running.task.close_epoch()
+        });
+        let tasks = Vec::from_iter(tasks);
         if tasks.is_empty() {
             self.told.has_nothing_to_commit();
             return Ok(());
@@ -693,6 +694,7 @@ impl<P: Processor> Worker<P> {
         match outcome {
             CommitOutcome::Committed => {
                 self.told.committed();
+                self.timer_turns.committed(self.requested.elapsed());
                 for running in self.tasks.values_mut() {
                     running.task.committed();
                 }

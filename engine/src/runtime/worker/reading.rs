@@ -14,7 +14,7 @@ use super::{
 use crate::runtime::{
     kafka::{
         LOOK_AHEAD,
-        fetch::{Fetched, Message},
+        fetch::{Batch, Fetched, Message},
     },
     task::{EpochSize, processor::Processor},
 };
@@ -27,23 +27,6 @@ const MAX_WAITING_BYTES: usize = 4 << 20;
 const FAR_BEHIND: i64 = 10_000;
 /// Minimum number of records in a batch, however large the objects are.
 const MIN_BATCH: usize = 20;
-
-/// Lets records wait while timers are due, but only for a few passes of the worker's loop. So expiries keep their order with
-/// reports after a takeover, and a mass expiry does not hold reports back.
-#[derive(Default)]
-pub(super) struct TimersFirst {
-    passes: u32,
-}
-
-impl TimersFirst {
-    const MAX_PASSES: u32 = 7;
-
-    /// Call this once in each pass. `is_due` says that timers are left which should have fired.
-    pub(super) fn may_read(&mut self, is_due: bool) -> bool {
-        self.passes = u32::from(is_due) * self.passes.saturating_add(1);
-        !is_due || self.passes > Self::MAX_PASSES
-    }
-}
 
 impl<P: Processor> RunningTask<P> {
     /// The offset of the next record to read.
@@ -59,6 +42,7 @@ impl<P: Processor> Worker<P> {
         let before = self.pending();
         let batch = self.source.fetcher.next_few(patience, self.batch);
         let (now, state) = (Instant::now(), self.settings.task.partitions);
+        preload(&mut self.tasks, &batch)?;
         // The last processed record. Only the last one of a run from the same partition needs a bookmark.
         let mut last = None;
         for messages in batch.chunks(LOOK_AHEAD) {
@@ -203,6 +187,25 @@ impl<P: Processor> Worker<P> {
     }
 }
 
+/// Lets the tasks load the objects of a batch.
+fn preload<P: Processor>(
+    tasks: &mut BTreeMap<u32, RunningTask<P>>,
+    batch: &Batch<'_>,
+) -> Result<(), WorkerError> {
+    if !tasks.values().any(|one| one.task.has_cache_misses()) {
+        return Ok(());
+    }
+    let mut loaded = Ok(());
+    for messages in batch.chunks(BATCH) {
+        messages.for_each_run(|partition, keys| {
+            if let (Ok(()), Some(running)) = (&loaded, tasks.get_mut(&partition)) {
+                loaded = running.task.preload(keys);
+            }
+        });
+    }
+    Ok(loaded?)
+}
+
 /// Lets the task that has processed `message` remember it. `state` is the number of partitions of the state.
 fn set_bookmark<P: Processor>(
     tasks: &mut BTreeMap<u32, RunningTask<P>>,
@@ -231,16 +234,6 @@ fn readable(before_end: i64, since_last: Duration, timeout: Duration) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn records_wait_for_timers_only_for_some_passes() {
-        let mut order = TimersFirst::default();
-        for _ in 0..2 {
-            assert!(order.may_read(false));
-            let reads = [true; 20].map(|is_due| order.may_read(is_due));
-            assert_eq!(reads, std::array::from_fn(|pass| pass >= 7));
-        }
-    }
 
     #[test]
     fn records_behind_an_open_transaction_do_not_count() {

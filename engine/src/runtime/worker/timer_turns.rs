@@ -1,0 +1,125 @@
+//! Divides a worker's time between records and timers when very many timers are due.
+//!
+//! Timers that are late, as after a takeover, fire before records are read, so that expiries keep their order with reports.
+//! Timers that are on time are spread over short epochs, so that a mass expiry does not delay other changes.
+
+use std::time::Duration;
+
+use super::{Worker, WorkerError};
+use crate::runtime::task::processor::Processor;
+
+/// Records wait for timers that are later than this, in ms.
+const LATE_MS: i64 = 500;
+/// Records wait for at most this many passes of the worker's loop.
+const MAX_PASSES: u32 = 7;
+/// Timers that are later than this are no longer spread over epochs, in ms.
+const TOO_LATE_MS: i64 = 10_000;
+/// An epoch has at least this many batches of timers, for all tasks together.
+const MIN_BATCHES: usize = 16;
+/// Far from Kafka, an epoch has one batch of timers for each such part of the time that a commit takes.
+const TIME_PER_BATCH: Duration = Duration::from_millis(3);
+
+/// Decides whether timers or records go next.
+#[derive(Default)]
+pub(super) struct TimerTurns {
+    /// Number of passes in a row that have left due timers.
+    passes: u32,
+    fastest_commit: Option<Duration>,
+}
+
+/// What is left to do after timers have fired.
+#[derive(Default)]
+pub(super) struct FiredTimers {
+    /// Can the next pass go on at once?
+    pub(super) has_more: bool,
+    /// Do timers wait for the next epoch?
+    pub(super) waits: bool,
+    pub(super) may_read: bool,
+}
+
+impl TimerTurns {
+    pub(super) fn committed(&mut self, took: Duration) {
+        self.fastest_commit = Some(self.fastest_commit.unwrap_or(took).min(took));
+    }
+
+    /// May one of `tasks` tasks fire timers? It has fired `batches` full batches in this epoch, and its first timer is
+    /// `late_ms` late.
+    fn may_fire(&self, batches: usize, tasks: usize, late_ms: i64) -> bool {
+        let commit = self.fastest_commit.unwrap_or_default();
+        let all = usize::try_from(commit.as_millis() / TIME_PER_BATCH.as_millis());
+        let all = all.unwrap_or(usize::MAX).max(MIN_BATCHES);
+        batches < all.div_ceil(tasks) || late_ms > TOO_LATE_MS || self.are_first(late_ms)
+    }
+
+    fn are_first(&self, late_ms: i64) -> bool {
+        late_ms > LATE_MS && self.passes <= MAX_PASSES
+    }
+
+    /// Call this once in each pass. `late_ms` is how late the first timer that is left is; negative if none is due.
+    fn may_read(&mut self, late_ms: i64) -> bool {
+        self.passes = u32::from(late_ms >= 0) * self.passes.saturating_add(1);
+        !self.are_first(late_ms)
+    }
+}
+
+impl<P: Processor> Worker<P> {
+    /// Fires one batch of timers in each task whose turn it is.
+    pub(super) fn fire_timers(&mut self, now_ms: i64) -> Result<FiredTimers, WorkerError> {
+        let (mut fired, mut latest_ms) = (FiredTimers::default(), -1);
+        let (turns, tasks) = (&mut self.timer_turns, self.tasks.len());
+        for running in self.tasks.values_mut() {
+            let mut late_ms = now_ms.saturating_sub(running.task.next_timer_ms());
+            // A worker that is catching up needs long epochs.
+            if self.behind || turns.may_fire(running.timer_backlogs, tasks, late_ms) {
+                fired.has_more |= running.task.fire_timers(now_ms)?;
+                late_ms = now_ms.saturating_sub(running.task.next_timer_ms());
+                running.timer_backlogs += usize::from(late_ms >= 0);
+            } else {
+                fired.waits = true;
+            }
+            latest_ms = latest_ms.max(late_ms);
+        }
+        fired.may_read = turns.may_read(latest_ms);
+        Ok(fired)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_wait_only_for_late_timers_and_only_for_some_passes() {
+        let mut turns = TimerTurns::default();
+        for (late_ms, waits) in [(501, 7), (500, 0), (0, 0), (60_000, 7)] {
+            assert!(turns.may_read(-1));
+            let reads = [late_ms; 20].map(|late_ms| {
+                let may_read = turns.may_read(late_ms);
+                // Records must not wait for timers that wait themselves.
+                assert!(may_read || turns.may_fire(usize::MAX, 1, late_ms));
+                may_read
+            });
+            assert_eq!(reads, std::array::from_fn(|pass| pass >= waits));
+        }
+    }
+
+    #[test]
+    fn an_epoch_has_few_timers_unless_kafka_is_far_or_they_are_too_late() {
+        for (commit_ms, tasks, late_ms, expected) in [
+            (10, 1, 0, 16),
+            (10, 8, 10_000, 2),
+            (10, 64, 0, 1),
+            (480, 8, 0, 20),
+            (10, 8, 10_001, 1_000),
+        ] {
+            let mut turns = TimerTurns {
+                passes: 100,
+                ..TimerTurns::default()
+            };
+            turns.committed(Duration::from_millis(commit_ms));
+            turns.committed(Duration::from_secs(5));
+            let fired = (0..1_000).take_while(|batches| turns.may_fire(*batches, tasks, late_ms));
+            assert_eq!(fired.count(), expected, "{commit_ms} ms, {tasks} tasks");
+        }
+    }
+}
