@@ -84,8 +84,9 @@ impl Link {
         // The consumers join no group, but librdkafka looks up the coordinator of the configured one, which needs a
         // permission. This instance has that permission for the application's group.
         let mut config = kafka.consumer(client_id, application_id);
-        // A fetch ends as soon as there is a record. But other requests of this client to the same broker wait behind it.
-        config.set("fetch.wait.max.ms", "250");
+        // Longer than the time between two heartbeats, so that no fetch is empty. Other requests of this client to the same
+        // broker wait behind a fetch.
+        config.set("fetch.wait.max.ms", "500");
         let tail_consumer: kafka::Consumer = kafka::create(&config)?;
         // The end of a topic is reported with the response to a fetch, which waits for at most this time.
         config
