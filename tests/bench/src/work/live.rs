@@ -208,10 +208,15 @@ async fn steady_among(
         anyhow::Ok((instance.usage()?, lab.broker().await?, sent.elapsed()))
     };
     let reports = (measured_s.end - measured_s.start) * traffic.rate;
+    let all = idle + measured_s.end * traffic.rate;
     let (before, broker_before, _) = play(0..measured_s.start).await?;
     let bytes_before = lab.changelog_bytes(&app)?;
     let (after, broker_after, lag) = play(measured_s).await?;
     let bytes = lab.changelog_bytes(&app)?.zip(bytes_before);
+    if let Instance::Ours(_) = instance {
+        let processed = instance.processed().await?;
+        ensure!(processed == all, "{processed} of {all} were processed");
+    }
     instance.terminate().await?;
     topic::delete_all(&app).await?;
     ensure!(lag < MAX_LAG, "it was {lag:?} behind at the end");
