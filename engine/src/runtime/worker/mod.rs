@@ -534,7 +534,7 @@ impl<P: Processor> Worker<P> {
         self.resume_found()?;
         let before = self.pending().records;
         let now_ms = now_ms();
-        let timers = self.fire_timers(now_ms)?;
+        let timers = (self.timer_turns).fire(&mut self.tasks, self.behind, now_ms)?;
         if timers.may_read {
             for running in self.tasks.values_mut() {
                 running.process_waiting(&mut self.settings.lookup, now_ms)?;

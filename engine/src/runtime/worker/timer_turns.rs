@@ -3,9 +3,9 @@
 //! Timers that are late, as after a takeover, fire before records are read, so that expiries keep their order with reports.
 //! Timers that are on time are spread over short epochs, so that a mass expiry does not delay other changes.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use super::{Worker, WorkerError};
+use super::{RunningTask, WorkerError};
 use crate::runtime::task::processor::Processor;
 
 /// Records wait for timers that are later than this, in ms.
@@ -60,17 +60,20 @@ impl TimerTurns {
         self.passes = u32::from(late_ms >= 0) * self.passes.saturating_add(1);
         !self.are_first(late_ms)
     }
-}
 
-impl<P: Processor> Worker<P> {
-    /// Fires one batch of timers in each task whose turn it is.
-    pub(super) fn fire_timers(&mut self, now_ms: i64) -> Result<FiredTimers, WorkerError> {
+    /// Fires one batch of timers in each task whose turn it is. A worker that `is_behind` needs long epochs, so it is always
+    /// their turn.
+    pub(super) fn fire<P: Processor>(
+        &mut self,
+        tasks: &mut BTreeMap<u32, RunningTask<P>>,
+        is_behind: bool,
+        now_ms: i64,
+    ) -> Result<FiredTimers, WorkerError> {
         let (mut fired, mut latest_ms) = (FiredTimers::default(), -1);
-        let (turns, tasks) = (&mut self.timer_turns, self.tasks.len());
-        for running in self.tasks.values_mut() {
+        let count = tasks.len();
+        for running in tasks.values_mut() {
             let mut late_ms = now_ms.saturating_sub(running.task.next_timer_ms());
-            // A worker that is catching up needs long epochs.
-            if self.behind || turns.may_fire(running.timer_backlogs, tasks, late_ms) {
+            if is_behind || self.may_fire(running.timer_backlogs, count, late_ms) {
                 fired.has_more |= running.task.fire_timers(now_ms)?;
                 late_ms = now_ms.saturating_sub(running.task.next_timer_ms());
                 running.timer_backlogs += usize::from(late_ms >= 0);
@@ -79,7 +82,7 @@ impl<P: Processor> Worker<P> {
             }
             latest_ms = latest_ms.max(late_ms);
         }
-        fired.may_read = turns.may_read(latest_ms);
+        fired.may_read = self.may_read(latest_ms);
         Ok(fired)
     }
 }
