@@ -12,7 +12,7 @@ use crate::runtime::task::processor::Processor;
 const LATE_MS: i64 = 500;
 /// Records wait for at most this many passes of the worker's loop.
 const MAX_PASSES: u32 = 7;
-/// Timers that are later than this are no longer spread over epochs, in ms.
+/// If a timer is overdue by more than this, in ms, an epoch takes any number of timers.
 const TOO_LATE_MS: i64 = 10_000;
 /// An epoch has at least this many batches of timers, for all tasks together.
 const MIN_BATCHES: usize = 16;
