@@ -48,7 +48,7 @@ pub struct SourceRecord<'a> {
 
 const OK: rdsys::rd_kafka_resp_err_t = rdsys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
 /// Smallest value that [`bound_queue`] sets for `fetch.max.bytes`.
-pub(crate) const MIN_FETCH_BYTES: usize = 1 << 20;
+const MIN_FETCH_BYTES: usize = 1 << 20;
 /// When a consumer is dropped, its queue counts as empty if no message arrives for this time.
 const DRAINED_AFTER: Duration = Duration::from_millis(20);
 

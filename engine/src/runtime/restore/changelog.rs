@@ -19,6 +19,10 @@ use crate::runtime::kafka::{
 
 /// Maximum number of messages per call of librdkafka.
 const BATCH: usize = 5_000;
+/// The size of the rows that one call of librdkafka should return, in bytes. Its queue does not count them any more.
+const BATCH_BYTES: usize = 2 << 20;
+/// Number of messages in the first call, while the size of the rows is unknown.
+const FIRST_BATCH: usize = 16;
 /// Timeout of a request. All stores have to wait during a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two warnings that the changelog cannot be read. librdkafka retries twice a second.
@@ -50,6 +54,8 @@ pub(super) struct ChangelogClient {
     source: String,
     /// The Kafka clients; `None` while they are closed after a long idle time.
     clients: Option<Clients>,
+    /// Maximum number of messages in the next batch.
+    batch: usize,
     needed_at: Instant,
     rests_after: Duration,
     warned_at: Option<Instant>,
@@ -123,16 +129,17 @@ impl ChangelogClient {
     pub(super) fn new(settings: &RestorerSettings) -> anyhow::Result<Self> {
         let (id, names) = (&settings.application_id, &settings.names);
         let mut config = settings.kafka.consumer(&format!("{id}-restore"), id);
-        // Long changelogs are read one at a time. So a fetch may fill half of the queue: it is processed while the next
-        // one arrives. The records are compressed to about half.
-        let bytes = settings.queue_bytes / 2;
-        let all = bytes.max(fetch::MIN_FETCH_BYTES);
-        for (key, bytes) in [
-            ("fetch.message.max.bytes", bytes / 2),
-            ("fetch.max.bytes", all),
+        // A fetch may fill half of the queue: it is processed while the next one arrives. Its limits count compressed
+        // bytes, which are about half. One partition may take it all, because long changelogs are read one at a time.
+        // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`, which does not limit the records that it reads.
+        let bytes = (settings.queue_bytes / 4).to_string();
+        for key in [
+            "fetch.message.max.bytes",
+            "fetch.max.bytes",
+            "message.max.bytes",
         ] {
             if config.get(key).is_none() {
-                config.set(key, bytes.to_string());
+                config.set(key, &bytes);
             }
         }
         fetch::bound_queue(&mut config, settings.queue_bytes);
@@ -146,6 +153,7 @@ impl ChangelogClient {
             config,
             topic: names.changelog.clone(),
             source: names.reports.clone(),
+            batch: FIRST_BATCH,
             needed_at: Instant::now(),
             rests_after: settings.rests_after,
             warned_at: None,
@@ -222,7 +230,12 @@ impl ChangelogClient {
     /// Returns the next messages; `None` while the Kafka clients are closed.
     pub(super) fn next(&mut self, timeout: Duration) -> Option<Batch<'_>> {
         let clients = self.clients.as_mut()?;
-        Some(clients.fetcher.next(timeout))
+        Some(clients.fetcher.next_few(timeout, self.batch))
+    }
+
+    /// Call this after each batch, with the number of its messages and the size of their values.
+    pub(super) fn has_read(&mut self, messages: usize, bytes: usize) {
+        self.batch = next_batch(self.batch, messages, bytes);
     }
 
     /// Logs an error that the brokers have returned instead of records.
@@ -261,5 +274,31 @@ impl ChangelogClient {
             Ok((element.partition().unsigned_abs(), offset))
         });
         offsets.collect()
+    }
+}
+
+/// The maximum number of messages in the next batch. The last one had `messages` of at most `limit`, with `bytes` in all. The
+/// limit grows only after a full batch, because a few small rows say little about the next ones.
+fn next_batch(limit: usize, messages: usize, bytes: usize) -> usize {
+    let most = if messages < limit { limit } else { 2 * limit };
+    let fitting = (BATCH_BYTES * messages).checked_div(bytes);
+    fitting.unwrap_or(most).min(most).clamp(1, BATCH)
+}
+
+#[test]
+fn batches_of_large_rows_are_short() {
+    for (limit, messages, row_bytes, expected) in [
+        (16, 16, 200, 32),
+        (16, 3, 200, 16),
+        (16, 0, 0, 16),
+        (BATCH, BATCH, 200, BATCH),
+        (BATCH, 100, 64 << 10, 32),
+        (32, 32, 64 << 10, 32),
+        (32, 1, 4 << 20, 1),
+        // Tombstones have no value.
+        (1, 1, 0, 2),
+    ] {
+        let next = next_batch(limit, messages, messages * row_bytes);
+        assert_eq!(next, expected, "{messages} of {limit}, {row_bytes} bytes");
     }
 }

@@ -220,7 +220,7 @@ impl<'r> ReadPass<'r> {
         };
         let mut offset_is_missing = false;
         let mut trouble = None;
-        let now = Instant::now();
+        let (now, count, mut bytes) = (Instant::now(), batch.len(), 0);
         for messages in batch.chunks(LOOK_AHEAD) {
             messages.for_each_run(|partition, keys| {
                 if let Some(store) = self.partitions.get(partition) {
@@ -230,6 +230,7 @@ impl<'r> ReadPass<'r> {
             for fetched in messages.iter() {
                 match fetched {
                     Fetched::Record(partition, record) => {
+                        bytes += record.value.map_or(0, <[u8]>::len);
                         if let Some(store) = self.partitions.get_mut(partition)
                             && let Err(error) =
                                 store
@@ -261,6 +262,7 @@ impl<'r> ReadPass<'r> {
             }
         }
         drop(batch);
+        self.changelog.has_read(count, bytes);
         if let Some(text) = trouble {
             self.changelog.warn(&text);
         }

@@ -1,5 +1,5 @@
-//! Tests that clients of the API cannot take an instance beyond `--memory-mb`, and that the cost of a page does not grow
-//! with the archive of incidents.
+//! Tests that neither clients of the API nor a restore take an instance beyond `--memory-mb`, and that the cost of a page
+//! does not grow with the archive of incidents.
 
 use std::{
     collections::BTreeMap,
@@ -155,6 +155,46 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
         let allowed_mib = before_mib + HTTP_MIB + MEMORY_MIB / 5;
         ensure!(peak_mib <= allowed_mib, "{peak_mib} MiB, {before_mib} MiB before");
         drop(held);
+        Ok(())
+    })
+    .await
+}
+
+/// The rows have 200 MB, but lz4 makes them so small that a few fetches return them all.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_of_large_rows_that_compress_well_stays_within_the_budget() -> Result<()> {
+    const SITES: usize = 3_000;
+    const BUDGET_MIB: u64 = 256;
+    run_test("compressible", async |app| {
+        let budget = BUDGET_MIB.to_string();
+        let flags = [("freshness", "1h"), ("memory-mb", &budget)];
+        let mut writer = app.state_service("a", &flags)?;
+        writer.ready().await?;
+        let api = writer.api().await?;
+        let detail = "502 Bad Gateway\n".repeat(4_000);
+        let report = |n| {
+            let id = format!("site-{n}.example.com");
+            json!({"object_id": id, "agent_id": "a", "verdict": "CLEAR", "detail": detail})
+        };
+        for first in (0..SITES).step_by(20) {
+            let reports = (first..first + 20).map(report).collect();
+            let answer = api.request(Method::POST, "/v1/reports", Some(&reports));
+            ensure!(answer.await?.body["accepted"] == 20);
+        }
+        let has_all = |summary: &Value| summary["objects"] == SITES;
+        let summary = async || get(&api, "/v1/summary").await;
+        until("all objects exist", TIMEOUT, summary, has_all).await?;
+        writer.terminate().await?;
+
+        let reader = app.state_service("b", &flags)?;
+        reader.ready().await?;
+        let api = reader.api().await?;
+        let summary = async || get(&api, "/v1/summary").await;
+        until("all objects are restored", TIMEOUT, summary, has_all).await?;
+        // The code of a debug build is much larger than the budget assumes.
+        let peak_mib = memory_mib(&reader, "VmHWM")? - memory_mib(&reader, "RssFile")?;
+        println!("{peak_mib} MiB at the peak");
+        ensure!(peak_mib <= BUDGET_MIB, "{peak_mib} MiB");
         Ok(())
     })
     .await
