@@ -273,6 +273,15 @@ const RESERVED: [&str; 10] = [
     "bootstrap.servers",
 ];
 
+/// Settings that users give for producers. A consumer would warn that it ignores them.
+const FOR_PRODUCERS: [&str; 5] = [
+    "compression.type",
+    "compression.level",
+    "batch.size",
+    "linger.ms",
+    "message.timeout.ms",
+];
+
 /// Settings for which librdkafka accepts two names. The first name is replaced by the second, which this program uses.
 /// If a client had both, librdkafka would use one of them at random.
 const ALIASES: [(&str, &str); 9] = [
@@ -318,7 +327,8 @@ impl KafkaArgs {
             config.get(&setting.key) != Some(setting.value.as_str())
         };
         for setting in &self.kafka {
-            if is_other(producer, setting) || is_other(&consumer, setting) {
+            let is_for_consumers = !FOR_PRODUCERS.contains(&setting.key.as_str());
+            if is_other(producer, setting) || (is_for_consumers && is_other(&consumer, setting)) {
                 let key = &setting.key;
                 tracing::warn!(
                     key,
@@ -384,6 +394,9 @@ impl KafkaArgs {
     #[must_use]
     pub fn consumer(&self, client_id: &str, group_id: &str) -> ClientConfig {
         let mut config = self.client(client_id);
+        for key in FOR_PRODUCERS {
+            config.remove(key);
+        }
         config
             .set("group.id", group_id)
             .set("enable.auto.commit", "false")
@@ -466,9 +479,13 @@ mod tests {
     fn passes_settings_through_and_keeps_its_own() {
         let args = KafkaArgs {
             bootstrap_servers: "broker:9092".into(),
-            kafka: vec!["security.protocol=SASL_SSL".parse().unwrap()],
+            kafka: ["security.protocol=SASL_SSL", "compression.codec=gzip"]
+                .map(|text| text.parse().unwrap())
+                .into(),
         };
         let consumer = args.consumer("c", "g");
+        assert_eq!(args.producer("p").get("compression.type"), Some("gzip"));
+        assert_eq!(consumer.get("compression.type"), None);
         assert_eq!(consumer.get("security.protocol"), Some("SASL_SSL"));
         assert_eq!(consumer.get("isolation.level"), Some("read_committed"));
         assert!("group.id=mine".parse::<Setting>().is_err());

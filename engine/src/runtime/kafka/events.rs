@@ -34,12 +34,19 @@ impl EventQueue {
         Self(NativeQueue(queue))
     }
 
-    /// Returns the event queue of a consumer, after separating it from the queue of the consumer's records.
+    /// Returns the event queue of a consumer, after separating it from the queue of the consumer's records. The consumer
+    /// must not have partitions yet.
     pub(crate) fn apart_from_records(client: &Client<KafkaContext>) -> Self {
         let events = Self::of(client);
         // SAFETY: the queue is alive. Without a target, librdkafka stops forwarding its events to the queue of
         // records.
         unsafe { rdsys::rd_kafka_queue_forward(events.0.0, std::ptr::null_mut()) }
+        // Serve the events that were forwarded already. A batch of records would print their log lines to stderr.
+        // SAFETY: the client is alive; the queue lives until it is destroyed by `Drop`.
+        let records = unsafe { rdsys::rd_kafka_queue_get_consumer(client.native_ptr()) };
+        if !records.is_null() {
+            Self(NativeQueue(records)).serve(client, Duration::ZERO, |_| {});
+        }
         events
     }
 

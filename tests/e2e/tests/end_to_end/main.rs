@@ -25,6 +25,7 @@ mod fetching;
 mod headers;
 mod incidents;
 mod installation;
+mod logs;
 mod mail;
 mod mail_faults;
 mod many;
