@@ -82,7 +82,7 @@ impl<S: Scenario> ObjectService<S> {
             login,
             is_strict: true,
             arrived_ms,
-            sequence: arrived_ms,
+            index: 0,
         };
         let report = self.check_report(fields, &origin)?;
         let mut receipt = self.write(&id, &report.value, deadline).await?;
@@ -135,8 +135,7 @@ impl<S: Scenario> ObjectService<S> {
                     login,
                     is_strict,
                     arrived_ms,
-                    // The sequence number grows, so that the later of two reports without a time wins.
-                    sequence: arrived_ms + checked.len().cast_signed() as i64,
+                    index: checked.len(),
                 };
                 checked.push(item.map_err(ObjectError::Invalid).and_then(|fields| {
                     let agent = fields.as_ref().and_then(named_agent);
@@ -175,7 +174,8 @@ impl<S: Scenario> ObjectService<S> {
                     speakers.add(&report.agent, None);
                     IngestOutcome::Accepted(report.warning)
                 }
-                _ => IngestOutcome::Refused(ObjectError::NotConfirmed),
+                Some(Err(error)) => IngestOutcome::Refused(error),
+                None => IngestOutcome::Refused(ObjectError::NotConfirmed),
             },
             Ok(None) => IngestOutcome::Skipped,
             Err(error) => IngestOutcome::Refused(error),

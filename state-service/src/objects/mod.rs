@@ -82,6 +82,10 @@ pub(crate) enum ObjectError {
     },
     #[error("Kafka did not confirm the record; it may or may not be applied later")]
     NotConfirmed,
+    #[error(
+        "Kafka refused the record or its batch as too large: set max.message.bytes of the reports topic to at least 1048588"
+    )]
+    TooLargeForTopic,
     #[error("other requests use all memory for HTTP: try again, or raise --memory-mb")]
     Overloaded,
     #[error("{EARLIER_RELEASE}")]

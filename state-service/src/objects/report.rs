@@ -91,8 +91,16 @@ pub(super) struct ReportOrigin<'r> {
     pub(super) is_strict: bool,
     /// When the request arrived, in ms since 1970.
     pub(super) arrived_ms: i64,
-    /// The sequence number of a report that has none.
-    pub(super) sequence: i64,
+    /// The number of earlier items in the request.
+    pub(super) index: usize,
+}
+
+impl ReportOrigin<'_> {
+    /// The sequence number of a report that has none, so that the later of two reports with the same time wins. It counts
+    /// microseconds. A report takes longer than one, so the numbers of a request are below those of the client's next request.
+    fn sequence(&self) -> i64 {
+        self.arrived_ms * 1_000 + self.index.cast_signed() as i64
+    }
 }
 
 impl<S: Scenario> ObjectService<S> {
@@ -188,7 +196,7 @@ fn complete(fields: &mut Fields<'_>, origin: &ReportOrigin<'_>) -> Vec<&'static 
     }
     for (name, number) in [
         ("observed_at_ms", origin.arrived_ms),
-        ("sequence", origin.sequence),
+        ("sequence", origin.sequence()),
     ] {
         added.extend(fields.add_missing(name, number).then_some(name));
     }
@@ -208,7 +216,7 @@ mod tests {
             login,
             is_strict: true,
             arrived_ms: 7,
-            sequence: 7,
+            index: 2,
         }
     }
 
@@ -223,8 +231,7 @@ mod tests {
             complete(&mut fields, &origin(login.as_ref()));
             Value::Object(fields.into())
         };
-        let all =
-            json!({"object_id": "shop", "agent_id": "waf-1", "observed_at_ms": 7, "sequence": 7});
+        let all = json!({"object_id": "shop", "agent_id": "waf-1", "observed_at_ms": 7, "sequence": 7_002});
         assert_eq!(completed(json!({}), Some("waf-1")), all);
         assert_eq!(completed(json!({"agent_id": "waf-1"}), None), all);
         let own =

@@ -11,7 +11,7 @@ use common::{
 use engine::voting::agents::signatures::Keyring;
 use rdkafka::{
     ClientConfig,
-    error::KafkaError,
+    error::{KafkaError, RDKafkaErrorCode},
     message::{Header, OwnedHeaders},
     producer::{FutureRecord, future_producer::Delivery},
 };
@@ -104,6 +104,11 @@ impl ReportsWriter {
             .map(|(id, value)| self.record(id, value))
             .collect();
         let deliveries = writer.write_all(records.into_iter()).await;
+        let mut errors = deliveries.iter().filter_map(|one| one.as_ref().err());
+        if let Some(error) = errors.next() {
+            let reports = 1 + errors.count();
+            tracing::warn!(%error, reports, "reports were not written");
+        }
         deliveries.into_iter().map(position).collect()
     }
 
@@ -136,7 +141,10 @@ impl ReportsWriter {
 }
 
 fn position(delivery: Result<Delivery, KafkaError>) -> ObjectResult<RecordPosition> {
-    let delivery = delivery.map_err(|_| ObjectError::NotConfirmed)?;
+    let delivery = delivery.map_err(|error| match error.rdkafka_error_code() {
+        Some(RDKafkaErrorCode::MessageSizeTooLarge) => ObjectError::TooLargeForTopic,
+        _ => ObjectError::NotConfirmed,
+    })?;
     Ok(RecordPosition {
         partition: delivery.partition.unsigned_abs(),
         offset: delivery.offset,

@@ -99,6 +99,37 @@ async fn a_batch_that_kafka_refuses_must_be_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_topic_for_small_records_is_named_as_the_reason() {
+    let app = TestApp::start(&[]).await;
+    let refusal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE;
+    app.brokers
+        .request_errors(RDKafkaApiKey::Produce, &[refusal]);
+    let answer = app.call("POST /v1/reports", report(&json!({}))).await;
+    let detail = answer.body["refused"][0]["detail"].as_str().unwrap();
+    assert!(
+        answer.status == 503 && detail.contains("max.message.bytes"),
+        "{answer:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_report_after_a_long_batch_wins_although_its_time_is_the_same() {
+    let app = TestApp::start(&[]).await;
+    let at_ms = PAST_MS;
+    let clear = report(&json!({"observed_at_ms": at_ms}));
+    let batch = app
+        .call("POST /v1/reports", vec![clear; 10_000].into())
+        .await;
+    assert_eq!(batch.body["accepted"], 10_000);
+    let attack = report(&json!({"observed_at_ms": at_ms, "verdict": "UNDER_ATTACK"}));
+    app.call("POST /v1/objects/shop.example/reports", attack)
+        .await;
+    app.settle().await;
+    let reports = app.get("/v1/objects/shop.example/reports").await;
+    assert_eq!(reports[0]["report"]["verdict"], "UNDER_ATTACK", "{reports}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_webhooks_of_monitors_vote() {
     let app = TestApp::start(&[]).await;
     let labels =
