@@ -55,6 +55,29 @@ pub(super) fn leader_epoch(message: &BorrowedMessage<'_>) -> i32 {
     unsafe { rdsys::rd_kafka_message_leader_epoch(message.ptr()) }
 }
 
+/// The high watermark of a partition as of the last fetch response, `None` before the first. Sends no request.
+#[doc(hidden)]
+#[must_use]
+pub fn last_known_end(
+    client: &Client<impl ClientContext>,
+    topic: &str,
+    partition: i32,
+) -> Option<i64> {
+    let topic = CString::new(topic).ok()?;
+    let (mut low, mut high) = (-1, -1);
+    // SAFETY: the client is alive, the topic is a C string, and `low` and `high` are valid for writes.
+    let answer = unsafe {
+        rdsys::rd_kafka_get_watermark_offsets(
+            client.native_ptr(),
+            topic.as_ptr(),
+            partition,
+            &raw mut low,
+            &raw mut high,
+        )
+    };
+    (answer == RD_KAFKA_RESP_ERR_NO_ERROR && high >= 0).then_some(high)
+}
+
 /// The value of the last header with this name. rdkafka's own functions panic if the name of any header is not UTF-8.
 pub(super) fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
     let name = CString::new(name).ok()?;

@@ -17,7 +17,7 @@ use rdkafka::{
 
 use crate::{
     avro::registry::Registry,
-    kafka::{self, KafkaArgs, record::TopicRecord},
+    kafka::{self, KafkaArgs, native::last_known_end, record::TopicRecord},
 };
 
 /// The offset of the next record, by partition.
@@ -58,6 +58,11 @@ pub struct TopicReader {
     partitions: Vec<i32>,
     /// Partitions whose end was not reached yet.
     behind: BTreeSet<i32>,
+    /// For the partitions that are followed and behind: their end when their first record came, `None` before that. Kafka
+    /// reports the end only if a fetch finds no records, which may never happen on a busy partition.
+    first_ends: BTreeMap<i32, Option<i64>>,
+    /// The partition whose offset in `first_ends` was reached by the last record.
+    reached: Option<i32>,
     /// In a bounded read, the end offset of each partition that still has records.
     ends: BTreeMap<i32, i64>,
     last_error: Option<KafkaError>,
@@ -70,7 +75,7 @@ pub struct TopicReader {
 pub enum ReadEvent {
     /// A record.
     Record(TopicRecord),
-    /// This partition was read to its end.
+    /// This partition was read to its end, or for the first time to the end that it had when the reading began.
     End(i32),
     /// No record has arrived in time, or reading has failed. The log has the error.
     Nothing,
@@ -93,6 +98,8 @@ impl TopicReader {
             topic: topic.to_owned(),
             behind: partitions.iter().copied().collect(),
             partitions,
+            first_ends: BTreeMap::new(),
+            reached: None,
             ends: BTreeMap::new(),
             last_error: None,
             registry: None,
@@ -118,12 +125,13 @@ impl TopicReader {
         topic: &str,
         positions: &Positions,
     ) -> anyhow::Result<Self> {
-        let reader = Self::connect(settings, topic)?;
+        let mut reader = Self::connect(settings, topic)?;
         let mut list = TopicPartitionList::new();
         for partition in &reader.partitions {
             let start = positions.get(partition);
             let start = start.map_or(Offset::Beginning, |offset| Offset::Offset(*offset));
             list.add_partition_offset(topic, *partition, start)?;
+            reader.first_ends.insert(*partition, None);
         }
         reader.consumer.assign(&list)?;
         Ok(reader)
@@ -191,13 +199,23 @@ impl TopicReader {
 
     /// Returns the next record or event. Waits for it up to `wait`.
     pub fn next(&mut self, wait: Duration) -> ReadEvent {
+        if let Some(partition) = self.reached.take() {
+            return self.end(partition);
+        }
         self.consumer.context().reconnect(self.consumer.client());
-        match self.consumer.poll(wait) {
-            Some(Ok(message)) => ReadEvent::Record(TopicRecord::of(&message)),
-            Some(Err(KafkaError::PartitionEOF(partition))) => {
-                self.behind.remove(&partition);
-                ReadEvent::End(partition)
+        let polled = self.consumer.poll(wait);
+        match polled.map(|polled| polled.map(|message| TopicRecord::of(&message))) {
+            Some(Ok(record)) => {
+                let partition = record.partition;
+                if let Some(end) = self.first_ends.get_mut(&partition) {
+                    let client = self.consumer.client();
+                    *end = end.or_else(|| last_known_end(client, &self.topic, partition));
+                    let is_reached = end.is_some_and(|end| record.offset + 1 >= end);
+                    self.reached = is_reached.then_some(partition);
+                }
+                ReadEvent::Record(record)
             }
+            Some(Err(KafkaError::PartitionEOF(partition))) => self.end(partition),
             Some(Err(error)) => {
                 // librdkafka retries by itself.
                 match error.rdkafka_error_code() {
@@ -211,6 +229,12 @@ impl TopicReader {
             }
             None => ReadEvent::Nothing,
         }
+    }
+
+    fn end(&mut self, partition: i32) -> ReadEvent {
+        self.behind.remove(&partition);
+        self.first_ends.remove(&partition);
+        ReadEvent::End(partition)
     }
 
     /// The positions in the partitions that have returned a record, or the end of a transaction.
@@ -329,6 +353,8 @@ impl TopicReader {
         offsets: impl IntoIterator<Item = (i32, Range<i64>)>,
     ) -> anyhow::Result<()> {
         let mut list = TopicPartitionList::new();
+        self.first_ends.clear();
+        self.reached = None;
         self.ends.clear();
         for (partition, offsets) in offsets
             .into_iter()

@@ -6,11 +6,7 @@
 #![allow(unsafe_code)]
 
 use std::{
-    collections::BTreeMap,
-    ffi::{CStr, CString},
-    hint::black_box,
-    marker::PhantomData,
-    ptr, slice,
+    collections::BTreeMap, ffi::CStr, hint::black_box, marker::PhantomData, ptr, slice,
     time::Duration,
 };
 
@@ -135,20 +131,7 @@ impl Fetcher {
     /// The high watermark of a partition as of the last fetch response, `None` before the first. Sends no request.
     #[must_use]
     pub fn last_known_end(&self, topic: &str, partition: u32) -> Option<i64> {
-        let topic = CString::new(topic).ok()?;
-        let (mut low, mut high) = (-1, -1);
-        // SAFETY: the client is alive, the topic is a C string, and `low` and `high` are valid for writes.
-        let answer = unsafe {
-            rdsys::rd_kafka_get_watermark_offsets(
-                self.consumer.client().native_ptr(),
-                topic.as_ptr(),
-                kafka_partition(partition),
-                &raw mut low,
-                &raw mut high,
-            )
-        };
-        let known = answer == OK && high >= 0;
-        known.then_some(high)
+        kafka::native::last_known_end(self.consumer.client(), topic, kafka_partition(partition))
     }
 
     /// The next offset of each partition from which something was read. It also passes the markers of transactions, which

@@ -11,6 +11,7 @@ mod backtest;
 mod bad_input;
 mod bans;
 mod brokers;
+mod busy;
 mod changelog;
 mod checks;
 mod clients;

@@ -23,8 +23,8 @@ const WRITERS: usize = 6;
 
 /// A server-sent event.
 #[derive(Debug, Default)]
-struct Event {
-    name: String,
+pub(crate) struct Event {
+    pub(crate) name: String,
     id: Option<String>,
     data: Value,
 }
@@ -45,13 +45,13 @@ impl Event {
 }
 
 /// Reads events from an answer.
-struct Events {
+pub(crate) struct Events {
     answer: reqwest::Response,
     buffer: String,
 }
 
 impl Events {
-    async fn open(url: &str, query: &str, last: Option<&str>) -> Result<Self> {
+    pub(crate) async fn open(url: &str, query: &str, last: Option<&str>) -> Result<Self> {
         let client = reqwest::Client::builder().no_proxy().build()?;
         let mut request = client.get(format!("{url}/v1/watch{query}"));
         if let Some(last) = last {
@@ -79,7 +79,7 @@ impl Events {
     }
 
     /// The next event that is not `alive`.
-    async fn news(&mut self) -> Result<Event> {
+    pub(crate) async fn news(&mut self) -> Result<Event> {
         loop {
             let event = self.next().await?;
             if event.name != "alive" {
