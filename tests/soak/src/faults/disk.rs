@@ -4,11 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use e2e::{Service, eventually};
 use tokio::time::sleep;
 
 use super::inject::{Scene, Told, takeover};
+use super::process::gave_up;
 
 /// Time limit until a service ends because its disk is full. It notices that only when it writes, which can take 30 s.
 const NOTICES_WITHIN: Duration = Duration::from_secs(60);
@@ -33,12 +34,8 @@ pub(super) async fn slow(scene: &Scene<'_>, service: &mut Service) -> Result<Tol
     if leaves {
         service.restart().await?;
     }
-    match left {
-        Some(Ok(0)) | None => {}
-        // An orderly stop has a time limit. If an instance exceeds the limit, it ends with an error, but loses no data.
-        Some(Ok(_)) if log.contains("did not end in time") => {}
-        Some(Ok(code)) => bail!("it left with exit code {code}\n{log}"),
-        Some(Err(error)) => return Err(error),
+    if let Some(code) = left {
+        gave_up(code?, &log)?;
     }
     if hits == 0 {
         return Ok(Told::missed("it wrote nothing meanwhile"));

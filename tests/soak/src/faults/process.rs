@@ -11,6 +11,14 @@ use crate::instance::Instance;
 use crate::plan::Step;
 use crate::world::World;
 
+/// Checks the exit code after SIGTERM, and returns whether the instance gave up its last commit. It may do so while a broker
+/// is down or its disk is slow, because a stop has a time limit. Its log must say so.
+pub(super) fn gave_up(code: i32, log: &str) -> Result<bool> {
+    let is_late = log.contains("did not end in time");
+    ensure!(code == 0 || is_late, "it left with exit code {code}\n{log}");
+    Ok(code != 0)
+}
+
 /// Kills the instance. In most cases, others take over before it is restarted. In some cases, it is restarted before
 /// they notice.
 pub(super) async fn kill(scene: &Scene<'_>, service: &mut Service) -> Result<Told> {
@@ -51,14 +59,11 @@ pub(super) async fn leave(scene: &Scene<'_>, service: &mut Service) -> Result<To
     sleep(scene.step.lasts).await;
     let log = service.end_of_log();
     service.restart().await?;
-    // If a broker is down, the instance may fail to commit. That is allowed if its log says so.
-    let gave_up = log.contains("did not end in time");
-    ensure!(code == 0 || gave_up, "it left with exit code {code}\n{log}");
     Ok(Told {
-        note: if code == 0 {
-            String::new()
-        } else {
+        note: if gave_up(code, &log)? {
             "gave up its last commit".to_owned()
+        } else {
+            String::new()
         },
         takeover: Some(taken?),
         ..Told::default()
@@ -84,12 +89,11 @@ pub(super) async fn join(world: &World, name: &str, step: &Step) -> Result<Told>
     sleep(step.lasts).await;
     let how = if step.variant.is_multiple_of(2) {
         let code = service.terminate().await.context("the newcomer leaves")?;
-        ensure!(
-            code == 0,
-            "the newcomer left with exit code {code}\n{}",
-            service.end_of_log()
-        );
-        "left"
+        if gave_up(code, &service.end_of_log())? {
+            "gave up its last commit"
+        } else {
+            "left"
+        }
     } else {
         service.kill().await?;
         "was killed"
@@ -98,4 +102,16 @@ pub(super) async fn join(world: &World, name: &str, step: &Step) -> Result<Told>
         "had {share} partitions after {:.1} s, {how}",
         took.as_secs_f64()
     )))
+}
+
+#[test]
+fn only_a_late_commit_excuses_a_failed_stop() {
+    let late = "ERROR the last commit did not end in time; the next owner resolves it";
+    for (code, log, expected) in [
+        (0, "INFO left the application", Some(false)),
+        (1, late, Some(true)),
+        (1, "ERROR the disk is full", None),
+    ] {
+        assert_eq!(gave_up(code, log).ok(), expected, "{log}");
+    }
 }
