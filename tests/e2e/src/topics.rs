@@ -422,6 +422,8 @@ fn partitions(consumer: &BaseConsumer, topic: &str) -> Result<Vec<i32>> {
 fn read(kafka: &KafkaArgs, topic: &str) -> Result<Vec<Record>> {
     let mut config = kafka.consumer("e2e", "e2e");
     config.set("enable.partition.eof", "true");
+    // Only an empty answer shows the end of a partition. A long fetch would always return the next heartbeat.
+    config.set("fetch.wait.max.ms", "10");
     let consumer: BaseConsumer = config.create()?;
     let mut assignment = TopicPartitionList::new();
     let mut open = partitions(&consumer, topic)?;

@@ -274,6 +274,11 @@ impl Run {
         if let Err(error) = kept {
             println!("not everything could be kept: {error:#}");
         }
+        // The brokers' own folder is removed when they end.
+        let kafka = self.world.kafka.lock().await;
+        if let Err(error) = std::fs::rename(kafka.folder(), folder.join("kafka")) {
+            println!("the logs and data of the brokers could not be kept: {error}");
+        }
         println!(
             "states, logs, faults, findings and topics are kept in {}",
             folder.display()

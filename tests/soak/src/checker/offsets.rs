@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
@@ -60,7 +60,7 @@ impl Checker {
                     std::thread::sleep(Duration::from_millis(50));
                     continue;
                 }
-                behind => behind?,
+                behind => behind.context("cannot read the committed offsets of the reports")?,
             };
             rest.looked(behind.len());
             if Instant::now() > deadline {
