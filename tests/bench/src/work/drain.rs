@@ -137,8 +137,12 @@ impl<'v> Plan<'v> {
         instance.terminate().await?;
         let written = topic::produced(&app).await?;
         let mut values = watched.values(written);
-        let store_mib = bytes_in(&app.state_dir("a"))? as f64 / f64::from(1 << 20);
-        values.insert("store_mib".to_owned(), store_mib);
+        let store = app.state_dir("a");
+        // A store in memory has no folder.
+        if store.exists() {
+            let store_mib = bytes_in(&store)? as f64 / f64::from(1 << 20);
+            values.insert("store_mib".to_owned(), store_mib);
+        }
         topic::delete_all(&app).await?;
         Ok(values)
     }
