@@ -1,7 +1,7 @@
 //! Writes `docs/explanations/performance.md`, its appendix and its charts from the results of a run.
 //!
 //! The texts are in the folder `document`. Placeholders such as `{{machine}}` are replaced by results. The others are
-//! `software`, `run`, `targets`, `missed` (the targets that are not met), `settings`, `table WORK`, `plots WORK`, `page`
+//! `software`, `run`, `targets`, `missed` (how many targets are not met), `settings`, `table WORK`, `plots WORK`, `page`
 //! (the size of the web page), `flames` (links to the flame graphs), `median WORK; CASE; SYSTEM; METRIC`, and
 //! `compare WORK; CASE; METRIC`.
 
@@ -133,12 +133,7 @@ fn missed(results: &Results) -> String {
         let numbers = target.numbers(results);
         numbers.is_some_and(|numbers| !target.bound.keeps(numbers.median))
     });
-    let missed = Vec::from_iter(missed.map(|target| target.what)).join("; ");
-    if missed.is_empty() {
-        "none".to_owned()
-    } else {
-        missed
-    }
+    format!("{} of {}", missed.count(), targets::TARGETS.len())
 }
 
 fn list(parts: impl Iterator<Item = String>) -> String {
