@@ -74,6 +74,8 @@ impl World {
     pub async fn start(options: &Options, seed: u64) -> Result<(Self, Checker)> {
         let brokers = KafkaOptions {
             brokers: usize::from(options.brokers),
+            // Small segments are compacted, so that a restarted broker loads the committed offsets quickly.
+            properties: vec![("offsets.topic.segment.bytes".into(), "1048576".into())],
             ..KafkaOptions::default()
         };
         let (kafka, registry) = tokio::try_join!(Kafka::start(brokers), Registry::start())?;

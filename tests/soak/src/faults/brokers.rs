@@ -10,6 +10,7 @@ use test_servers::Kafka;
 use tokio::time::sleep;
 
 use super::Kind;
+use super::coordinator::BrokerLogs;
 use super::inject::{Told, served};
 use crate::now_ms;
 use crate::plan::Step;
@@ -20,7 +21,8 @@ pub(super) async fn act(world: &World, kafka: &Kafka, step: &Step) -> Result<Tol
     let target = usize::try_from(step.target)?;
     let broker = target % world.brokers();
     let name = format!("broker {}", broker + 1);
-    let told = match step.kind {
+    let logs = BrokerLogs::follow(kafka)?;
+    let mut told = match step.kind {
         Kind::BrokerRestart => {
             kafka.stop_broker(broker).await?;
             sleep(step.lasts).await;
@@ -43,6 +45,10 @@ pub(super) async fn act(world: &World, kafka: &Kafka, step: &Step) -> Result<Tol
         _ => kill_leader(world, kafka, step).await?,
     };
     in_sync(world).await?;
+    if logs.restart_affected(kafka).await? {
+        told.note += ", restarted again for its group coordinator";
+        in_sync(world).await?;
+    }
     Ok(told)
 }
 

@@ -3,6 +3,7 @@
 mod agents;
 mod answers;
 mod brokers;
+mod coordinator;
 pub mod disk;
 pub mod inject;
 mod log_cut;
