@@ -10,7 +10,7 @@ use common::{
         registry::{Registry, RegistryArgs},
         wire,
     },
-    kafka::{KafkaArgs, RecordWriter, topics::TopicNames},
+    kafka::{self, Consumer, KafkaArgs, RecordWriter, topics::TopicNames},
     now_ms,
     schema::{self, Basis, Cause, DeadLetter, SiteAttackReport, State},
 };
@@ -19,7 +19,7 @@ use rdkafka::admin::{
     TopicReplication,
 };
 use rdkafka::client::DefaultClientContext;
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
+use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::error::KafkaError;
 use rdkafka::message::Message as _;
 use rdkafka::metadata::{MetadataPartition, MetadataTopic};
@@ -48,8 +48,8 @@ pub struct Record {
     pub timestamp_ms: Option<i64>,
 }
 
-impl From<common::kafka::record::TopicRecord> for Record {
-    fn from(record: common::kafka::record::TopicRecord) -> Self {
+impl From<kafka::record::TopicRecord> for Record {
+    fn from(record: kafka::record::TopicRecord) -> Self {
         Self {
             partition: record.partition,
             offset: record.offset,
@@ -319,7 +319,7 @@ impl Topics {
     pub async fn ends(&self, topic: &str) -> Result<BTreeMap<i32, i64>> {
         let (kafka, topic) = (self.kafka.clone(), topic.to_owned());
         let look = move || {
-            let consumer: BaseConsumer = kafka.consumer("e2e", "e2e").create()?;
+            let consumer: Consumer = kafka::create(&kafka.consumer("e2e", "e2e"))?;
             let ends = partitions(&consumer, &topic)?.into_iter().map(|partition| {
                 let (_, end) = consumer.fetch_watermarks(&topic, partition, CALL)?;
                 Ok((partition, end))
@@ -339,7 +339,7 @@ impl Topics {
         let config = self.kafka.consumer("e2e", group);
         let topic = topic.to_owned();
         let look = move || {
-            let consumer: BaseConsumer = config.create()?;
+            let consumer: Consumer = kafka::create(&config)?;
             let mut wanted = TopicPartitionList::new();
             for partition in partitions(&consumer, &topic)? {
                 wanted.add_partition(&topic, partition);
@@ -364,7 +364,7 @@ impl Topics {
         let config = self.kafka.consumer("e2e", group);
         let topic = topic.to_owned();
         let commit = move || {
-            let consumer: BaseConsumer = config.create()?;
+            let consumer: Consumer = kafka::create(&config)?;
             let mut list = TopicPartitionList::new();
             for partition in partitions(&consumer, &topic)? {
                 list.add_partition_offset(&topic, partition, Offset::Offset(offset))?;
@@ -408,7 +408,7 @@ fn writer(kafka: &KafkaArgs) -> Result<RecordWriter> {
 }
 
 /// The partitions of a topic. This lists all topics, because asking for a single topic can create it.
-fn partitions(consumer: &BaseConsumer, topic: &str) -> Result<Vec<i32>> {
+fn partitions(consumer: &Consumer, topic: &str) -> Result<Vec<i32>> {
     let metadata = consumer.fetch_metadata(None, CALL)?;
     let found = metadata.topics().iter().find(|t| t.name() == topic);
     let found = found.with_context(|| format!("there is no topic {topic}"))?;
@@ -424,7 +424,7 @@ fn read(kafka: &KafkaArgs, topic: &str) -> Result<Vec<Record>> {
     config.set("enable.partition.eof", "true");
     // Only an empty answer shows the end of a partition. A long fetch would always return the next heartbeat.
     config.set("fetch.wait.max.ms", "10");
-    let consumer: BaseConsumer = config.create()?;
+    let consumer: Consumer = kafka::create(&config)?;
     let mut assignment = TopicPartitionList::new();
     let mut open = partitions(&consumer, topic)?;
     ensure!(!open.is_empty(), "topic {topic} has no partitions");

@@ -363,11 +363,17 @@ api:
 
     /// The status of a visitor's request.
     pub(super) async fn visit(&self, visitor: &str, site: &str, path: &str) -> Result<u16> {
-        let request = self
-            .client
-            .get(format!("http://127.0.0.1:{}{path}", self.port.number()));
-        let request = request.header("host", site).header("x-real-ip", visitor);
-        Ok(request.send().await?.status().as_u16())
+        let url = format!("http://127.0.0.1:{}{path}", self.port.number());
+        let send = || {
+            let request = self.client.get(&url).header("host", site);
+            request.header("x-real-ip", visitor).send()
+        };
+        // A reload closes idle connections. Browsers then repeat the request, too.
+        let answer = match send().await {
+            Err(_) => send().await?,
+            Ok(answer) => answer,
+        };
+        Ok(answer.status().as_u16())
     }
 }
 

@@ -444,12 +444,14 @@ async fn a_new_protected_network_leaves_the_list_and_a_route_gets_the_bans() -> 
         )?;
         try_join_all([&service, &notifier].map(Service::ready)).await?;
         let url = service.url().await?;
-        // Of the states before its first start, a notifier reports only alarms.
+        // Of the states that it finds at its first start, a notifier reports only alarms. It writes its journal when it
+        // has read them.
+        let (topics, journal) = (app.topics()?, format!("{}.notifier", app.id()));
         until(
-            "the notifier reads",
+            "the notifier has read the past",
             TIMEOUT,
-            async || Ok(notifier.log().text()),
-            |log| log.contains("partitions assigned"),
+            async || Ok(topics.read(&journal).await?.len()),
+            |records| *records > 0,
         )
         .await?;
         for (id, edge) in ["192.0.2.1", "198.51.100.0%2F24"]
