@@ -437,6 +437,37 @@ fn what_checks_and_forgetting_publish_is_right() {
 }
 
 #[test]
+fn a_check_behind_a_more_serious_one_is_no_difference() {
+    let mut run = Run::<SiteAttack>::new();
+    let codec = CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
+    // The report of d leads to a tie. The last report would lead to the same one, if it and the end of a's trouble were
+    // processed at that time.
+    for (after_ms, agent_id, check_id, verdict, until_ms) in [
+        (0, "a", "flood", UnderAttack, 3_000),
+        (100, "b", "flood", UnderAttack, 6_000),
+        (200, "c", "flood", UnderAttack, 50_000),
+        (3_200, "a", "probe", Clear, 50_000),
+        (3_500, "d", "probe", Clear, 50_000),
+        (7_000, "b", "probe", Clear, 50_000),
+    ] {
+        let at_ms = START_MS + after_ms;
+        run.driver.advance_to(at_ms);
+        let report = serde_json::json!({
+            "object_id": SITE, "agent_id": agent_id, "verdict": verdict, "observed_at_ms": at_ms, "sequence": 0,
+            "attack_kind": null, "requests_per_second": null, "detail": null,
+            "check_id": check_id, "began_at_ms": null, "valid_until_ms": START_MS + until_ms,
+        });
+        run.write((108, codec.schema()), &report, at_ms);
+    }
+    run.driver.advance_to(START_MS + 3_600_000);
+    run.collect();
+    assert_eq!(
+        run.check(&mut verifier::<SiteAttack>(None), &run.states, 0),
+        []
+    );
+}
+
+#[test]
 fn what_mutes_and_withdrawals_publish_is_right() {
     everything_is_right_with::<SiteAttack>(20, false, true);
 }

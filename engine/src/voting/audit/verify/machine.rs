@@ -37,7 +37,7 @@ pub(super) struct SearchNode {
     /// The object's row; `None` if it does not exist.
     pub(super) row: Option<Vec<u8>>,
     pub(super) timer_ms: Option<i64>,
-    /// The newest observation among the object's votes, in ms since 1970.
+    /// The newest time that a vote can have without another record, in ms since 1970.
     pub(super) newest_ms: i64,
     pub(super) key: SearchKey,
 }
@@ -72,6 +72,10 @@ impl SearchNode {
         }
         for (_, check) in object.checks.iter().flat_map(|checks| checks.iter()) {
             node.key.check_ends = node.key.check_ends.wrapping_add(check.expiry_ms(0));
+            // A timer can make this check the agent's vote, or turn the end of its trouble into a vote.
+            let end_ms = check.is_trouble.then(|| check.expiry_ms(0));
+            let voted_ms = check.voted_at_ms().max(end_ms.unwrap_or_default());
+            node.newest_ms = node.newest_ms.max(voted_ms);
         }
         node.key.current.clone_from(&object.current);
         node.key.commands = [
