@@ -72,7 +72,8 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
         // By default, Kafka Streams does not leave its group when it stops. The next instance would then wait until the
         // old session has expired.
         let streams = Variant::streams().with("on.close", "leave");
-        for variant in [Variant::ours(), streams] {
+        let ours = run.with_before(&Variant::ours());
+        for variant in ours.into_iter().chain([streams]) {
             run.now(&format!("restore, {size}, {}: filling", variant.name));
             prepared.push(Prepared::new(run.lab, variant, objects).await?);
             run.passed(SECONDS.0 / 4.0);

@@ -98,7 +98,8 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     run.passed(SECONDS.0);
     for round in 1..=run.rounds {
         for case in CASES {
-            for variant in systems(case) {
+            let [ours, streams] = systems(case);
+            for variant in run.with_before(&ours).into_iter().chain([streams]) {
                 let at = ("latency", case.name, round);
                 let measuring = least_disturbed(async || measure(run.lab, case, &variant).await);
                 run.step(at, &variant, SECONDS.1 / 6.0, measuring).await?;

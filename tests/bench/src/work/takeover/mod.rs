@@ -18,7 +18,7 @@ use crate::progress::Progress;
 use crate::report::{Report, Spread, Table, show};
 use crate::results::Values;
 use crate::run::Run;
-use crate::systems::Variant;
+use crate::systems::{System, Variant};
 
 /// Name of the case that `bench run` measures: an instance is killed while another one has a standby.
 pub const CASE: &str = "kill -9, with a standby";
@@ -41,6 +41,10 @@ pub async fn suite(run: &mut Run<'_>) -> Result<()> {
     let variants: Vec<_> = variants()
         .into_iter()
         .filter(|variant| variant.standbys() > 0)
+        .flat_map(|variant| match variant.system {
+            System::Ours => run.with_before(&variant),
+            System::Streams => vec![variant],
+        })
         .collect();
     for round in 1..=run.rounds {
         for variant in &variants {
