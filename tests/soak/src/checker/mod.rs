@@ -249,15 +249,15 @@ impl Checker {
         let mut findings = Vec::new();
         let mut known = HashSet::new();
         let partitions = u32::try_from(self.place.partitions)?;
-        let mut by_partition: BTreeMap<i32, BTreeMap<&str, &Object>> = BTreeMap::new();
-        for (id, object) in self.transitions.objects() {
+        let mut by_partition: BTreeMap<i32, BTreeMap<&str, Vec<&Object>>> = BTreeMap::new();
+        for (id, _) in self.transitions.objects() {
             known.insert(id);
             let partition = common::kafka::partitioner::partition_of(id.as_bytes(), partitions);
             let partition = i32::try_from(partition)?;
             by_partition
                 .entry(partition)
                 .or_default()
-                .insert(id, object);
+                .insert(id, self.transitions.possible_objects(id));
         }
         let moment = Moment { past_ms, until_ms };
         let none = changelog::Rows::new();

@@ -37,10 +37,11 @@ impl Moment {
 }
 
 /// Compares the objects of a partition with the model. `candidates` returns the values that the row of an object may
-/// have. These are several if the row was changed while the changelog was read.
+/// have. These are several if the row was changed while the changelog was read. One of them must equal one of the
+/// objects that the model considers possible.
 pub fn check(
     partition: i32,
-    objects: &BTreeMap<&str, &Object>,
+    objects: &BTreeMap<&str, Vec<&Object>>,
     candidates: &dyn Fn(&str) -> Vec<Value>,
     moment: Moment,
 ) -> Vec<Finding> {
@@ -49,7 +50,7 @@ pub fn check(
         let what = format!("changelog partition {partition}, object {id}: {what}");
         Finding::new(class, CHECK, what)
     };
-    for (id, object) in objects {
+    for (id, possible) in objects {
         let mut why = Vec::new();
         for row in candidates(id) {
             let decode = |row: Arc<[u8]>| {
@@ -59,13 +60,16 @@ pub fn check(
             match row.map(decode) {
                 None => why.push("it has no row".to_owned()),
                 Some(Err(error)) => why.push(format!("its row cannot be read: {error}")),
-                Some(Ok((stored, checks))) => match differs(object, &stored, &checks, moment) {
-                    Some(difference) => why.push(difference),
-                    None => {
+                Some(Ok((stored, checks))) => {
+                    let differs = |object: &&Object| differs(object, &stored, &checks, moment);
+                    let Some(differences) =
+                        possible.iter().map(differs).collect::<Option<Vec<_>>>()
+                    else {
                         why.clear();
                         break;
-                    }
-                },
+                    };
+                    why.extend(differences);
+                }
             }
         }
         if let Some(why) = why.pop() {

@@ -73,6 +73,14 @@ impl Transitions {
         })
     }
 
+    /// What the object can be by the model. See [`Timeline::possible_objects`].
+    pub fn possible_objects(&self, id: &str) -> Vec<&Object> {
+        let timelines = self.timelines.get(id).into_iter();
+        timelines
+            .flat_map(|(_, timeline)| timeline.possible_objects())
+            .collect()
+    }
+
     /// Is the object no longer checked, because it has a finding or the model cannot follow it?
     pub fn is_broken(&self, id: &str) -> bool {
         self.broken.contains(id) || self.with_ends.get(id) == Some(&true)

@@ -15,6 +15,9 @@
 //! If two searches reach the same place with the same state of the object, only the one with the earlier time is
 //! continued, because it allows all steps of the other. An expiry must be published before the partition processes a
 //! later record, because a task fires the due timers first.
+//!
+//! Several explanations can remain. For example, the states do not show whether an expired report came before or after
+//! its object was forgotten. The timeline keeps all of them.
 
 use std::collections::HashSet;
 
@@ -84,7 +87,8 @@ pub struct World<'w> {
 #[derive(Clone, Debug)]
 pub struct Timeline {
     id: String,
-    place: Place,
+    /// Where each explanation ends. There is always at least one.
+    ends: Vec<Place>,
     /// Version and time of all published states that the model could explain. An unexpected state that is among them
     /// was published twice.
     seen: HashSet<(i64, i64)>,
@@ -95,19 +99,24 @@ impl Timeline {
     pub fn new(id: &str) -> Self {
         Self {
             id: id.to_owned(),
-            place: Place::default(),
+            ends: vec![Place::default()],
             seen: HashSet::new(),
         }
     }
 
-    /// The object after all explained records; `None` if it does not exist.
+    /// The object after all explained records, by one explanation; `None` if it does not exist.
     pub fn object(&self) -> Option<&Object> {
-        self.place.object.as_ref()
+        self.ends[0].object.as_ref()
+    }
+
+    /// The object by each explanation. All have the same published state, but their expired reports can differ.
+    pub fn possible_objects(&self) -> impl Iterator<Item = &Object> {
+        self.ends.iter().filter_map(|end| end.object.as_ref())
     }
 
     /// The longest time by which an expiry was published late, in ms.
     pub fn late_ms(&self) -> i64 {
-        self.place.late_ms
+        self.ends[0].late_ms
     }
 
     /// Explains the published states `outputs` by the records `inputs`. `outputs` must contain everything that was
@@ -121,10 +130,10 @@ impl Timeline {
         inputs: &[Input],
         outputs: &[Output],
     ) -> Result<(), Unexplained> {
-        let mut frontier = vec![Place {
-            used: 0,
-            ..self.place.clone()
-        }];
+        let mut frontier = self.ends.clone();
+        for place in &mut frontier {
+            place.used = 0;
+        }
         for input in inputs {
             let mut next = Vec::new();
             let mut i = 0;
@@ -152,26 +161,41 @@ impl Timeline {
                 add(&mut frontier, later);
             }
         }
-        let Some(end) = frontier.iter().find(|place| place.used == outputs.len()) else {
+        let is_end = |place: &Place| place.used == outputs.len();
+        if !frontier.iter().any(is_end) {
             return Err(self.explain(world, &frontier, None, outputs));
-        };
-        self.place = end.clone();
+        }
+        frontier.retain(is_end);
+        self.ends = frontier;
         let states = outputs.iter().filter_map(|output| output.state.as_ref());
         self.seen.extend(states.map(|s| (s.version, s.since_ms)));
         Ok(())
     }
 
     /// Finds an expiry that should have been published. It was due before the partition processed a later record, or
-    /// more than `grace_ms` before `until_ms`.
+    /// more than `grace_ms` before `until_ms`. This must be so by every explanation.
     pub fn overdue(&self, world: &World<'_>, until_ms: i64, grace_ms: i64) -> Option<Unexplained> {
-        let object = self.place.object.as_ref()?;
-        let Some(due_ms) = object.unsettled_from(world.rules, self.place.now_ms) else {
-            return self.unforgotten(world, object, until_ms - grace_ms);
+        let ends = self.ends.iter();
+        let all = ends.map(|end| self.overdue_at(world, end, until_ms, grace_ms));
+        all.collect::<Option<Vec<_>>>()?.into_iter().next()
+    }
+
+    /// Like [`Self::overdue`], for one explanation.
+    fn overdue_at(
+        &self,
+        world: &World<'_>,
+        end: &Place,
+        until_ms: i64,
+        grace_ms: i64,
+    ) -> Option<Unexplained> {
+        let object = end.object.as_ref()?;
+        let Some(due_ms) = object.unsettled_from(world.rules, end.now_ms) else {
+            return self.unforgotten(world, end, until_ms - grace_ms);
         };
         let late = if due_ms.saturating_add(grace_ms) <= until_ms {
             format!("{} ms ago", until_ms - due_ms)
         } else {
-            let seen_ms = self.skipped(world, &self.place, until_ms)?;
+            let seen_ms = self.skipped(world, end, until_ms)?;
             format!("and the partition processed something at {seen_ms}")
         };
         Some(Unexplained {
@@ -179,19 +203,15 @@ impl Timeline {
             what: format!(
                 "object {}: an expiry was due at {due_ms}, {late}, and no transition tells of it; {}",
                 self.id,
-                Self::describe(&self.place, due_ms)
+                Self::describe(end, due_ms)
             ),
             at_ms: Some(due_ms),
         })
     }
 
     /// Complains if an idle object should have been forgotten before `until_ms`.
-    fn unforgotten(
-        &self,
-        world: &World<'_>,
-        object: &Object,
-        until_ms: i64,
-    ) -> Option<Unexplained> {
+    fn unforgotten(&self, world: &World<'_>, end: &Place, until_ms: i64) -> Option<Unexplained> {
+        let object = end.object.as_ref()?;
         // The time counts from when the service has noticed that the object is idle.
         let noticed_ms = world.clock.processed_within(object.idle_ms()?, until_ms)?;
         let due_ms = noticed_ms + world.rules.forget_after_ms?;
@@ -200,7 +220,7 @@ impl Timeline {
             what: format!(
                 "object {}: it should have been forgotten by {due_ms}; {}",
                 self.id,
-                Self::describe(&self.place, due_ms)
+                Self::describe(end, due_ms)
             ),
             at_ms: Some(due_ms),
         })

@@ -295,7 +295,7 @@ fn objects_that_are_forgotten_without_the_setting_or_kept_despite_it_are_found()
     };
     let mut timeline = Timeline::new("a");
     let change = Change::Report(report, CheckFields::default(), Vec::new().into());
-    rules.apply(&mut timeline.place.object, "a", &change, START_MS);
+    rules.apply(&mut timeline.ends[0].object, "a", &change, START_MS);
     let at_ms = START_MS + FRESHNESS_MS;
     clock.add(vec![Anchor { offset: 1, at_ms }]).unwrap();
     let due_ms = at_ms + FORGET_AFTER_MS;
@@ -311,6 +311,55 @@ fn objects_that_are_forgotten_without_the_setting_or_kept_despite_it_are_found()
             .map(|found| found.class),
         Some(Class::Lost)
     );
+}
+
+/// After an outage, expired reports are processed, and the object can be forgotten between any two of them.
+#[test]
+fn an_expired_report_can_have_come_before_or_after_its_object_was_forgotten() {
+    let mut driver = driver();
+    driver.restart_with_forget_after(FORGET_AFTER_MS);
+    let (mut inputs, end_ms) = (Vec::new(), START_MS + FORGET_AFTER_MS);
+    for (offset, agent, age_ms, at_ms) in [
+        (0, "a0", 5_000, START_MS),
+        (1, "a1", 5_000, START_MS),
+        (2, "a1", 5_001, end_ms),
+    ] {
+        let report = SiteAttackReport {
+            agent_id: agent.to_owned(),
+            verdict: SiteAttackVerdict::Clear,
+            observed_at_ms: START_MS - age_ms,
+            ..report(&mut Random::new(0), "a", START_MS)
+        };
+        let change = Change::Report(report, CheckFields::default(), Vec::new().into());
+        driver.advance_to(at_ms);
+        feed(&mut driver, "a", &change);
+        inputs.push(Input {
+            offset,
+            change,
+            from_ms: START_MS,
+            to_ms: end_ms,
+        });
+    }
+    let outputs = (0..).zip(driver.transitions());
+    let outputs: Vec<_> = outputs
+        .map(|(offset, (_, state))| Output { offset, state })
+        .collect();
+    let (rules, clock) = (rules(true), Clock::default());
+    let world = World {
+        rules: &rules,
+        clock: &clock,
+        until_ms: end_ms,
+    };
+    let mut timeline = Timeline::new("a");
+    timeline.advance(&world, &inputs, &outputs).unwrap();
+    // A round without records must not drop an explanation.
+    timeline.advance(&world, &[], &[]).unwrap();
+
+    let age_ms =
+        |object: &Object| START_MS - object.agents().next().unwrap()[0].vote.observed_at_ms;
+    let mut ages_ms: Vec<_> = timeline.possible_objects().map(age_ms).collect();
+    ages_ms.sort_unstable();
+    assert_eq!(ages_ms, [5_000, 5_001]);
 }
 
 #[test]
