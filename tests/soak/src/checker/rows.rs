@@ -244,3 +244,80 @@ fn are_checks(stored: &[&StoredCheck], heard: &[Arc<Heard>], at_ms: i64) -> bool
 fn is_armed(stored: &StoredObject, at_ms: i64) -> bool {
     stored.timer_ms.is_some_and(|armed_ms| armed_ms <= at_ms)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use common::schema::{CheckFields, SITE_ATTACK_REPORT, SiteAttackReport};
+    use engine::{
+        scenario::{Scenario as _, majority},
+        testing::TestDriver,
+    };
+    use site_attack::SiteAttack;
+
+    use super::*;
+    use crate::model::{Change, Rules};
+
+    const NOW_MS: i64 = 1_000_000;
+
+    /// The engine's row and the model's object after one report of this age.
+    fn after_report(age_ms: i64) -> (Value, Object) {
+        let report = SiteAttackReport {
+            object_id: "site".to_owned(),
+            agent_id: "waf".to_owned(),
+            verdict: SiteAttackVerdict::Clear,
+            observed_at_ms: NOW_MS - age_ms,
+            sequence: 0,
+            attack_kind: None,
+            requests_per_second: None,
+            detail: None,
+        };
+        let scenario = SiteAttack::new(majority::Rules {
+            freshness: Duration::from_secs(1),
+            quorum: 2,
+            weight: Vec::new(),
+        });
+        let mut driver = TestDriver::new(scenario, NOW_MS);
+        driver.register(100, SITE_ATTACK_REPORT);
+        let value = driver.encode(100, &report);
+        driver.raw(Some(b"site"), Some(&value));
+        driver.commit();
+        let row = driver.store().get(b"osite").unwrap().unwrap();
+
+        let rules = Rules {
+            scenario: SiteAttack::NAME.to_owned(),
+            freshness_ms: 1_000,
+            max_validity_ms: 10_000,
+            forget_after_ms: None,
+            quorum: 2,
+            weights: BTreeMap::new(),
+        };
+        let change = Change::Report(report, CheckFields::default(), value.into());
+        let mut object = None;
+        rules.apply(&mut object, "site", &change, NOW_MS);
+        (Some(row.into()), object.unwrap())
+    }
+
+    #[test]
+    fn one_value_of_a_row_must_equal_one_possible_object() {
+        let [(row_a, a), (row_b, b), (row_c, _)] = [5_000, 5_001, 5_002].map(after_report);
+        for (possible, rows, expected) in [
+            (vec![&a, &b], vec![&row_a], None),
+            (vec![&a, &b], vec![&row_b], None),
+            (vec![&a, &b], vec![&None, &row_c, &row_b, &row_c], None),
+            (vec![&a], vec![&row_b], Some(Class::Wrong)),
+            (vec![&a, &b], vec![&row_c], Some(Class::Wrong)),
+            (vec![&a, &b], vec![&None], Some(Class::Lost)),
+        ] {
+            let moment = Moment {
+                past_ms: NOW_MS,
+                until_ms: NOW_MS,
+            };
+            let candidates = |_: &str| rows.iter().copied().cloned().collect();
+            let findings = check(0, &[("site", possible)].into(), &candidates, moment);
+            let classes = Vec::from_iter(findings.iter().map(|finding| finding.class));
+            assert_eq!(classes, Vec::from_iter(expected), "{findings:?}");
+        }
+    }
+}
