@@ -2,7 +2,7 @@
 
 #![cfg(test)]
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use common::{
     avro::{Encoder, Schema},
@@ -117,15 +117,15 @@ impl<S: Scenario> Run<S> {
                 written_ms += 400_000;
             }
             written_ms += random.pick(&[0, 1, 700, 3_000, 9_000, 9_000, 25_000, 59_999]);
-            let outage_ms = if random.below(25) == 0 {
+            let outage_ms = match (random.below(25), has_checks) {
                 // From an age of a minute on, the end of a check depends on when it was processed.
-                random.pick(&[20_000, if has_checks { 29_000 } else { 200_000 }])
-            } else {
-                0
+                (0, true) => random.pick(&[20_000, 62_000, 200_000, 1_000_000]),
+                (0, false) => random.pick(&[20_000, 200_000]),
+                _ => 0,
             };
-            let now_ms = run
-                .driver
-                .now_ms()
+            // The records of a backlog are not all processed in the same ms.
+            let busy_ms = if has_checks { sequence % 3 } else { 0 };
+            let now_ms = (run.driver.now_ms() + busy_ms)
                 .max(written_ms + outage_ms + random.pick(&[0, 3, 150]));
             run.driver.hold_timers(outage_ms > 0);
             run.driver.advance_to(now_ms);
@@ -175,6 +175,22 @@ impl<S: Scenario> Run<S> {
         run.driver.advance_to(run.driver.now_ms() + 600_000);
         run.collect();
         run
+    }
+
+    /// Writes a report about a check at the beginning of the time in which it is `valid`.
+    fn report_check(
+        &mut self,
+        (agent_id, check_id): (&str, &str),
+        verdict: SiteAttackVerdict,
+        valid: Range<i64>,
+    ) {
+        let codec = CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
+        let report = serde_json::json!({
+            "object_id": SITE, "agent_id": agent_id, "verdict": verdict, "observed_at_ms": valid.start, "sequence": 0,
+            "attack_kind": null, "requests_per_second": null, "detail": null,
+            "check_id": check_id, "began_at_ms": null, "valid_until_ms": valid.end,
+        });
+        self.write((108, codec.schema()), &report, valid.start);
     }
 
     fn command(&mut self, random: &mut Random, issued_at_ms: i64) {
@@ -393,7 +409,7 @@ fn verifier<S: Scenario>(forget_after_ms: Option<i64>) -> Verifier<S> {
     .unwrap()
 }
 
-fn seeds(usual: u64) -> std::ops::Range<u64> {
+fn seeds(usual: u64) -> Range<u64> {
     0..std::env::var("VERIFY_SEEDS").map_or(usual, |seeds| seeds.parse().unwrap())
 }
 
@@ -439,7 +455,6 @@ fn what_checks_and_forgetting_publish_is_right() {
 #[test]
 fn a_check_behind_a_more_serious_one_is_no_difference() {
     let mut run = Run::<SiteAttack>::new();
-    let codec = CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
     // The report of d leads to a tie. The last report would lead to the same one, if it and the end of a's trouble were
     // processed at that time.
     for (after_ms, agent_id, check_id, verdict, until_ms) in [
@@ -452,12 +467,7 @@ fn a_check_behind_a_more_serious_one_is_no_difference() {
     ] {
         let at_ms = START_MS + after_ms;
         run.driver.advance_to(at_ms);
-        let report = serde_json::json!({
-            "object_id": SITE, "agent_id": agent_id, "verdict": verdict, "observed_at_ms": at_ms, "sequence": 0,
-            "attack_kind": null, "requests_per_second": null, "detail": null,
-            "check_id": check_id, "began_at_ms": null, "valid_until_ms": START_MS + until_ms,
-        });
-        run.write((108, codec.schema()), &report, at_ms);
+        run.report_check((agent_id, check_id), verdict, at_ms..START_MS + until_ms);
     }
     run.driver.advance_to(START_MS + 3_600_000);
     run.collect();
@@ -465,6 +475,52 @@ fn a_check_behind_a_more_serious_one_is_no_difference() {
         run.check(&mut verifier::<SiteAttack>(None), &run.states, 0),
         []
     );
+}
+
+/// Three agents report trouble that holds for `validity_ms`. The service processes it after an outage, and runs for
+/// `then_ms`.
+fn after_an_outage(outage_ms: i64, validity_ms: i64, then_ms: i64) -> Run<SiteAttack> {
+    let mut run = Run::<SiteAttack>::new();
+    for (index, agent_id) in (0..).zip(["a", "b", "c"]) {
+        let at_ms = START_MS + index * 700;
+        run.driver.advance_to(START_MS + outage_ms + index * 3);
+        run.report_check((agent_id, "flood"), UnderAttack, at_ms..at_ms + validity_ms);
+    }
+    run.driver.advance_to(START_MS + outage_ms + then_ms);
+    run.collect();
+    run
+}
+
+#[test]
+fn trouble_that_has_waited_in_kafka_is_no_difference() {
+    let mut verifier = verifier::<SiteAttack>(None);
+    for outage_ms in [59_000, 62_000, 600_000, 899_000, 1_000_000] {
+        for validity_ms in [3_000, 240_000, 1_200_000] {
+            let run = after_an_outage(outage_ms, validity_ms, 3_600_000);
+            for first in 0..run.states.len() {
+                let found = run.check(&mut verifier, &run.states, first);
+                assert_eq!(found, [], "{outage_ms}, {validity_ms}, from state {first}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_end_that_no_delay_explains_is_a_difference() {
+    let run = after_an_outage(62_000, 3_000, 3_600_000);
+    let is_end = |state: &PublishedState| matches!(&state.state, Ok(Some(state)) if state.verdict == "CLEAR");
+    let at = run.states.iter().position(is_end).unwrap();
+    // The first report has led to a state, so its time is known. The second cannot have been processed before it.
+    for (agent, shift_ms) in [(0, 1), (0, -1), (1, -4)] {
+        let mut states = run.states.clone();
+        let state = states[at].state.as_mut().unwrap().as_mut().unwrap();
+        state.votes[agent].observed_at_ms += shift_ms;
+        let found = run.check(&mut verifier::<SiteAttack>(None), &states, 0);
+        assert!(
+            matches!(&found[..], [(offset, what)] if *offset == states[at].offset && what.contains("vote")),
+            "{agent}, {shift_ms}: {found:#?}"
+        );
+    }
 }
 
 #[test]

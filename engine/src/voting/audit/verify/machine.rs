@@ -22,7 +22,7 @@ use crate::{
         agents::mutes::Mutes,
         object::{CurrentState, Object, OverrideRow, verdict_index},
         processor::{Audit, ScenarioProcessor},
-        scenario::general::Scenario,
+        scenario::general::{Scenario, VoteValue as _},
         votes::expiry,
     },
 };
@@ -47,8 +47,8 @@ pub(super) struct SearchNode {
 pub(super) struct SearchKey {
     current: Option<CurrentState>,
     counted: usize,
-    /// A checksum of the times at which checks end, because these can depend on when a report was processed.
-    check_ends: i64,
+    /// The times at which checks end, because these can depend on when a report was processed.
+    check_ends: Vec<i64>,
     /// When the override, the acknowledgement and the silence were set.
     commands: [Option<i64>; 3],
 }
@@ -71,7 +71,7 @@ impl SearchNode {
             node.key.counted += usize::from(vote.counted);
         }
         for (_, check) in object.checks.iter().flat_map(|checks| checks.iter()) {
-            node.key.check_ends = node.key.check_ends.wrapping_add(check.expiry_ms(0));
+            node.key.check_ends.push(check.expiry_ms(0));
             // A timer can make this check the agent's vote, or turn the end of its trouble into a vote.
             let end_ms = check.is_trouble.then(|| check.expiry_ms(0));
             let voted_ms = check.voted_at_ms().max(end_ms.unwrap_or_default());
@@ -142,6 +142,14 @@ fn copy_incident<S: Scenario>(object: &mut Object<S>, state: &State) {
         .min();
     // This also drops the history, which makes each copy of the object slow.
     object.set_verdict_since(object.verdict_since_ms().unwrap_or(state.since_ms));
+}
+
+/// A report of trouble that says when the trouble ends. Times are in ms since 1970.
+pub(super) struct AnnouncedEnd {
+    pub(super) agent_id: String,
+    pub(super) sequence: i64,
+    pub(super) observed_at_ms: i64,
+    pub(super) until_ms: i64,
 }
 
 /// What an event publishes.
@@ -252,6 +260,25 @@ impl<S: Scenario> Simulator<S> {
         let datum = input.value.get(wire::HEADER_LEN..).unwrap_or_default();
         let fields = self.first.codecs.checks.read(&input.schema, datum);
         fields.is_ok_and(|fields| !fields.is_empty())
+    }
+
+    /// `None` unless the record is a report of trouble with `valid_until_ms`.
+    pub(super) fn announced_end(&self, input: &InputRecord) -> Option<AnnouncedEnd> {
+        let (codecs, datum) = (&self.first.codecs, input.value.get(wire::HEADER_LEN..)?);
+        let until_ms = codecs
+            .checks
+            .read(&input.schema, datum)
+            .ok()?
+            .valid_until_ms?;
+        let mut scratch = Vec::new();
+        let report = codecs.read(&input.schema, datum, &mut scratch).ok()?;
+        let opinion = self.first.scenario.opinion(&report).ok()?;
+        (!opinion.verdict.is_normal()).then(|| AnnouncedEnd {
+            agent_id: opinion.agent_id.to_owned(),
+            sequence: opinion.sequence,
+            observed_at_ms: opinion.observed_at_ms,
+            until_ms,
+        })
     }
 
     /// See [`Verifier::observed_at_ms`](super::Verifier::observed_at_ms).

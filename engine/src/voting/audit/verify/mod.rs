@@ -4,7 +4,7 @@
 //! searches for times with which the scenario publishes the same states (see `search`). A state that no such times explain
 //! is a difference.
 
-use std::{ops::Range, sync::Arc};
+use std::{borrow::Cow, ops::Range, sync::Arc};
 
 use common::{avro::Schema, schema::State};
 
@@ -140,6 +140,13 @@ pub struct Tolerance {
     pub late_ms: i64,
 }
 
+/// A search that is made only after a difference was found.
+struct Retry<'i> {
+    inputs: Cow<'i, [InputRecord]>,
+    /// May reports with `valid_until_ms` have waited in Kafka?
+    tries_delays: bool,
+}
+
 /// Checks objects, one after the other.
 pub struct Verifier<S: Scenario> {
     machine: Simulator<S>,
@@ -224,6 +231,24 @@ impl<S: Scenario> Verifier<S> {
         has_changed.then_some(inputs)
     }
 
+    /// The other searches that can explain the states of an object, the fastest first.
+    fn retries<'i>(&self, inputs: &'i [InputRecord]) -> Vec<Retry<'i>> {
+        let retry = |inputs, tries_delays| Retry {
+            inputs,
+            tries_delays,
+        };
+        let redated = self.redated(inputs).map(Cow::Owned);
+        let mut retries = Vec::from_iter(redated.clone().map(|inputs| retry(inputs, false)));
+        if inputs
+            .iter()
+            .any(|input| self.machine.announced_end(input).is_some())
+        {
+            let both = [Cow::Borrowed(inputs)].into_iter().chain(redated);
+            retries.extend(both.map(|inputs| retry(inputs, true)));
+        }
+        retries
+    }
+
     /// Checks the states of an object.
     ///
     /// # Errors
@@ -235,28 +260,35 @@ impl<S: Scenario> Verifier<S> {
     ) -> Result<Checked, Failure> {
         let inputs = &self.mutes.merged(past.inputs);
         let past = &ObjectTimeline { inputs, ..*past };
-        let checked = self.check_as_dated(past, partition)?;
-        if checked.differences() > 0
-            && let Some(inputs) = &self.redated(past.inputs)
-        {
-            let again = self.check_as_dated(&ObjectTimeline { inputs, ..*past }, partition)?;
-            if again.differences() < checked.differences() {
-                return Ok(again);
+        let mut best = self.check_once(past, partition, false)?;
+        if best.differences() > 0 {
+            for retry in self.retries(inputs) {
+                let inputs = &retry.inputs;
+                let past = &ObjectTimeline { inputs, ..*past };
+                let again = self.check_once(past, partition, retry.tries_delays)?;
+                if again.differences() < best.differences() {
+                    best = again;
+                }
+                if best.differences() == 0 {
+                    break;
+                }
             }
         }
-        Ok(checked)
+        Ok(best)
     }
 
-    fn check_as_dated(
+    fn check_once(
         &mut self,
         past: &ObjectTimeline<'_>,
         partition: &PartitionFacts,
+        tries_delays: bool,
     ) -> Result<Checked, Failure> {
         let mut checked = Checked::default();
-        let mut nodes = Search::new(self, past, partition).beginning()?;
+        let mut nodes = Search::new(self, past, partition, tries_delays).beginning()?;
         let (mut before, mut is_lost) = (past.before, false);
         for published in past.states {
-            let mut followed = Search::new(self, past, partition).follow(&nodes, published)?;
+            let mut followed =
+                Search::new(self, past, partition, tries_delays).follow(&nodes, published)?;
             let outcome = self.judge(partition, before, published, &followed);
             if outcome == StateCheck::Right {
                 if followed.may_be_of_backlog {
@@ -280,7 +312,8 @@ impl<S: Scenario> Verifier<S> {
             } else {
                 // Go on both from what was published and from what should have been, so that one wrong state is one
                 // difference.
-                nodes = Search::new(self, past, partition).resume(&nodes, published, is_lost)?;
+                nodes = Search::new(self, past, partition, tries_delays)
+                    .resume(&nodes, published, is_lost)?;
                 nodes.extend(followed.nearest);
             }
             (before, is_lost) = (Some(published), outcome != StateCheck::Right);
@@ -311,15 +344,17 @@ impl<S: Scenario> Verifier<S> {
             before: None,
             states: &[],
         };
-        let mut stuck =
-            Search::new(self, &past, partition).follow_to_the_end(checked.ends.clone())?;
-        if stuck.is_some()
-            && let Some(inputs) = &self.redated(inputs)
-        {
-            let past = ObjectTimeline { inputs, ..past };
-            stuck = Search::new(self, &past, partition)
-                .follow_to_the_end(checked.ends)?
-                .and(stuck);
+        let stuck =
+            Search::new(self, &past, partition, false).follow_to_the_end(checked.ends.clone())?;
+        if stuck.is_some() {
+            for retry in self.retries(inputs) {
+                let inputs = &retry.inputs;
+                let past = ObjectTimeline { inputs, ..past };
+                let mut search = Search::new(self, &past, partition, retry.tries_delays);
+                if search.follow_to_the_end(checked.ends.clone())?.is_none() {
+                    return Ok(None);
+                }
+            }
         }
         Ok(stuck.filter(|(at_ms, _)| !self.is_changing(*at_ms)))
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::voting::votes::expiry;
 
 /// A report of this age, in ms, may come from an agent whose clock is behind. Its trouble must not end too early.
-const SUSPICIOUS_AGE_MS: Range<i64> = 60_000..15 * 60_000;
+pub(crate) const SUSPICIOUS_AGE_MS: Range<i64> = 60_000..15 * 60_000;
 /// The longest time that an agent is given to repeat its trouble after a delay, in ms.
 const MAX_GRACE_MS: i64 = 5 * 60_000;
 /// If an end is noticed later than this, in ms, the service was probably not running and may have missed a repeat.
@@ -83,7 +83,7 @@ impl Validity {
 }
 
 /// The time within which an agent repeats trouble that it has reported with this validity, in ms.
-fn grace_ms(observed_at_ms: i64, until_ms: i64) -> i64 {
+pub(crate) fn grace_ms(observed_at_ms: i64, until_ms: i64) -> i64 {
     until_ms.saturating_sub(observed_at_ms).min(MAX_GRACE_MS)
 }
 

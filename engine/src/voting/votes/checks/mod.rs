@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 mod check;
 
 use check::Recurrence;
-pub(crate) use check::{Check, Validity};
+pub(crate) use check::{Check, SUSPICIOUS_AGE_MS, Validity, grace_ms};
 
 /// Maximum number of checks of one agent about one object.
 pub(crate) const MAX_CHECKS: usize = 100;

@@ -3,9 +3,14 @@
 //! Between two published states, no record may publish anything. Each is therefore processed at the earliest time at which
 //! it does not, which leaves all later times to the next one. Then a record or the timer must publish the next state, at
 //! the time that this state has. Several records can fit, so the search follows several nodes at once.
+//!
+//! The earliest time is not enough for trouble that has waited in Kafka; see `delays`.
+
+use std::ops::RangeInclusive;
 
 use common::schema::{Cause, State};
 
+use self::delays::MAX_NODES;
 use super::{
     InputRecord, ObjectTimeline, PartitionFacts, PublishedState, Tolerance, Verifier, compare,
     machine::{EventOutput, SearchNode, Simulator},
@@ -13,8 +18,8 @@ use super::{
 };
 use crate::{runtime::task::processor::Failure, voting::scenario::general::Scenario};
 
-/// Maximum number of positions at which the search begins.
-const MAX_STARTS: usize = 10_000;
+mod delays;
+mod starts;
 
 /// What the search for one state has found.
 #[derive(Debug, Default)]
@@ -80,6 +85,8 @@ pub(super) struct Search<'a, S: Scenario> {
     mutes: &'a MuteTimeline,
     /// See [`Verifier::earlier_ms`].
     earlier_ms: i64,
+    /// Are later times tried for reports that announce an end? That is much slower.
+    tries_delays: bool,
     past: &'a ObjectTimeline<'a>,
     partition: &'a PartitionFacts,
 }
@@ -89,9 +96,11 @@ impl<'a, S: Scenario> Search<'a, S> {
         verifier: &'a mut Verifier<S>,
         past: &'a ObjectTimeline<'a>,
         partition: &'a PartitionFacts,
+        tries_delays: bool,
     ) -> Self {
         Self {
             earlier_ms: verifier.earlier_ms(),
+            tries_delays,
             machine: &mut verifier.machine,
             tolerance: &verifier.tolerance,
             mutes: &verifier.mutes,
@@ -121,145 +130,6 @@ impl<'a, S: Scenario> Search<'a, S> {
         let mutes = self.mutes.after(self.past.inputs[..node.position].last());
         self.machine
             .step(self.past.object_id, node, input, mutes, now_ms)
-    }
-
-    /// The nodes at which the object can have been when the check begins.
-    pub(super) fn beginning(&mut self) -> Result<Vec<SearchNode>, Failure> {
-        self.machine.clear();
-        let first_ms = self
-            .past
-            .states
-            .first()
-            .map_or(i64::MAX, PublishedState::at_ms);
-        let state = self.past.before.and_then(PublishedState::state);
-        let now_ms = state.map_or(0, |_| self.partition.since_ms.min(first_ms));
-        // Without a record before, Kafka can have removed an earlier life of the object.
-        let until_ms = self
-            .past
-            .before
-            .map_or(first_ms, |_| self.partition.since_ms);
-        self.starts(SearchNode::default(), self.past.before, now_ms, until_ms)
-    }
-
-    /// The nodes at which the object can have been after `published`, which nothing explains. `nodes` are those before
-    /// it. If the state before was not explained either (`is_lost`), only recent records are tried.
-    pub(super) fn resume(
-        &mut self,
-        nodes: &[SearchNode],
-        published: &PublishedState,
-        is_lost: bool,
-    ) -> Result<Vec<SearchNode>, Failure> {
-        let first = nodes.iter().min_by_key(|node| node.position);
-        let mut node = first.cloned().unwrap_or_default();
-        let now_ms = published.at_ms().min(published.written_ms).max(node.now_ms);
-        let is_old = |input: &&InputRecord| {
-            is_lost && input.written_ms < now_ms.saturating_sub(self.earlier_ms)
-        };
-        let old: Vec<_> = self.past.inputs[node.position..]
-            .iter()
-            .take_while(is_old)
-            .collect();
-        for input in old {
-            node = self.step(&node, Some(input), now_ms)?.0;
-        }
-        node.now_ms = now_ms;
-        let mut starts =
-            self.starts(node.clone(), Some(published), now_ms, published.written_ms)?;
-        // A deletion without a command.
-        if starts.is_empty() {
-            starts.push(SearchNode {
-                position: node.position,
-                now_ms,
-                ..SearchNode::default()
-            });
-        }
-        Ok(starts)
-    }
-
-    /// Goes on from `node` through the inputs that were written until `until_ms`. Returns a node for each position at
-    /// which the object can be as `published` says. Without a state there, the object must not exist.
-    fn starts(
-        &mut self,
-        mut node: SearchNode,
-        published: Option<&PublishedState>,
-        now_ms: i64,
-        until_ms: i64,
-    ) -> Result<Vec<SearchNode>, Failure> {
-        let until_ms = until_ms.saturating_add(self.tolerance.skew_ms);
-        let inputs = &self.past.inputs[node.position..];
-        let mut left = inputs
-            .iter()
-            .take_while(|input| input.written_ms <= until_ms)
-            .count();
-        let mut starts = Vec::new();
-        // What a report about a check does depends on its age. So these records are processed when they were written.
-        let mut earlier = inputs.iter().take(left);
-        let has_checks = earlier.any(|input| self.machine.is_about_check(input));
-        let at = |node: &SearchNode| SearchNode {
-            now_ms,
-            ..node.clone()
-        };
-        loop {
-            match published.map_or(&Ok(None), |published| &published.state) {
-                Ok(Some(state)) if left < MAX_STARTS || starts.is_empty() => {
-                    starts.push(if has_checks {
-                        at(&self.quiet_since(&node, state, now_ms)?)
-                    } else {
-                        at(&node).with_state::<S>(state)?
-                    });
-                }
-                Ok(None) if node.row.is_none() => starts.push(at(&node)),
-                // The object may have been forgotten, so its earlier records do not matter.
-                Ok(None) if self.machine.forgets() && published.is_some() => {
-                    starts.push(SearchNode {
-                        position: node.position,
-                        now_ms,
-                        ..SearchNode::default()
-                    });
-                }
-                Err(_) if starts.is_empty() => starts.push(at(&node)),
-                _ => {}
-            }
-            if left == 0 {
-                return Ok(starts);
-            }
-            left -= 1;
-            let input = self.past.inputs.get(node.position);
-            let mut at_ms = now_ms;
-            if let Some(input) = input.filter(|input| has_checks && input.written_ms < now_ms) {
-                at_ms = input.written_ms;
-                node = self.fire_until(node, at_ms)?;
-            }
-            node = self.step(&node, input, at_ms)?.0;
-        }
-    }
-
-    /// `node` as `state` says it was, with the timer fired until `now_ms` for as long as it publishes nothing.
-    fn quiet_since(
-        &mut self,
-        node: &SearchNode,
-        state: &State,
-        now_ms: i64,
-    ) -> Result<SearchNode, Failure> {
-        let since_ms = state.since_ms.min(now_ms);
-        let mut node = self.fire_until(node.clone(), since_ms)?;
-        node.now_ms = node.now_ms.max(since_ms).min(now_ms);
-        node = node.with_state::<S>(state)?;
-        while let Some(due_ms) = node.timer_ms.filter(|due_ms| *due_ms <= now_ms) {
-            match self.step(&node, None, due_ms)? {
-                (after, EventOutput::Nothing) => node = after,
-                _ => break,
-            }
-        }
-        Ok(node)
-    }
-
-    /// Fires the timer until `until_ms`, whatever it publishes.
-    fn fire_until(&mut self, mut node: SearchNode, until_ms: i64) -> Result<SearchNode, Failure> {
-        while let Some(due_ms) = node.timer_ms.filter(|due_ms| *due_ms <= until_ms) {
-            node = self.step(&node, None, due_ms)?.0;
-        }
-        Ok(node)
     }
 
     /// Searches from `starts` for the event that has published a record.
@@ -304,16 +174,16 @@ impl<'a, S: Scenario> Search<'a, S> {
         });
         let (mut sweep, mut reached) = (Sweep::new(in_time.collect()), Vec::new());
         while let Some(nodes) = sweep.next(std::mem::take(&mut reached)) {
-            for node in nodes {
+            for node in &nodes {
                 let input = self.past.inputs.get(node.position);
-                let input = input.filter(|input| self.earliest_ms(&node, input) <= at_ms);
+                let input = input.filter(|input| self.earliest_ms(node, input) <= at_ms);
                 // The next record can bring only one of the state's votes.
                 let is_unknown =
                     |vote: &&common::schema::Vote| vote.observed_at_ms > node.newest_ms;
                 match (state, input) {
                     (Some(state), _)
                         if is_quick && state.votes.iter().filter(is_unknown).count() > 1 => {}
-                    (Some(state), _) => match self.wait(&node, at_ms)? {
+                    (Some(state), _) => match self.wait(node, at_ms)? {
                         Ok(ready) => {
                             let timer = (!is_quick || state.cause != Cause::Vote).then_some(None);
                             for event in timer.into_iter().chain(input.map(Some)) {
@@ -328,17 +198,18 @@ impl<'a, S: Scenario> Search<'a, S> {
                         Err(stuck) => followed.stuck = Some(stuck),
                     },
                     (None, _) => {
-                        for after in self.deletions(&node, input, at_ms)? {
+                        for after in self.deletions(node, input, at_ms)? {
                             add(&mut followed.right, after);
                         }
                     }
                 }
                 let Some(input) = input else { continue };
-                match self.quietly(&node, input, at_ms)? {
+                match self.quietly(node, input, i64::MIN..=at_ms)? {
                     Ok(after) => add(&mut reached, after),
                     Err(stuck) => followed.stuck = Some(stuck),
                 }
             }
+            self.add_delayed(&mut reached, &nodes, at_ms)?;
         }
         Ok(followed)
     }
@@ -403,9 +274,10 @@ impl<'a, S: Scenario> Search<'a, S> {
         self.machine.head_for(None);
         let (mut sweep, mut reached, mut stuck) = (Sweep::new(starts), Vec::new(), None);
         while let Some(nodes) = sweep.next(std::mem::take(&mut reached)) {
-            for node in nodes {
+            let mut latest_ms = i64::MIN;
+            for node in &nodes {
                 let Some(input) = self.past.inputs.get(node.position) else {
-                    match self.wait(&node, i64::MAX)? {
+                    match self.wait(node, i64::MAX)? {
                         Ok(_) => return Ok(None),
                         Err(why) => stuck = Some(why),
                     }
@@ -414,12 +286,13 @@ impl<'a, S: Scenario> Search<'a, S> {
                 let Some(by_ms) = self.partition.times.processed_by(input.offset) else {
                     return Ok(None);
                 };
-                let by_ms = by_ms.saturating_add(self.tolerance.skew_ms);
-                match self.quietly(&node, input, by_ms)? {
+                latest_ms = by_ms.saturating_add(self.tolerance.skew_ms);
+                match self.quietly(node, input, i64::MIN..=latest_ms)? {
                     Ok(after) => add(&mut reached, after),
                     Err(why) => stuck = Some(why),
                 }
             }
+            self.add_delayed(&mut reached, &nodes, latest_ms)?;
         }
         Ok(stuck)
     }
@@ -429,14 +302,38 @@ impl<'a, S: Scenario> Search<'a, S> {
             .max(input.written_ms.saturating_sub(self.tolerance.skew_ms))
     }
 
-    /// Processes a record at the earliest time until `by_ms` at which it publishes nothing.
+    /// Adds where `nodes`, which have one position, lead if their next record is processed after a delay, by `by_ms`.
+    fn add_delayed(
+        &mut self,
+        reached: &mut Vec<SearchNode>,
+        nodes: &[SearchNode],
+        by_ms: i64,
+    ) -> Result<(), Failure> {
+        let inputs = self.past.inputs;
+        let Some(input) = nodes.first().and_then(|node| inputs.get(node.position)) else {
+            return Ok(());
+        };
+        for at_ms in self.delays(input, by_ms) {
+            for node in nodes.iter().filter(|node| node.now_ms < at_ms) {
+                if reached.len() < MAX_NODES
+                    && let Ok(after) = self.quietly(node, input, at_ms..=at_ms)?
+                {
+                    add(reached, after);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Processes a record at the earliest of `times` at which it publishes nothing.
     fn quietly(
         &mut self,
         node: &SearchNode,
         input: &InputRecord,
-        by_ms: i64,
+        times: RangeInclusive<i64>,
     ) -> Result<Quiet, Failure> {
-        let (mut now_ms, mut instead) = (self.earliest_ms(node, input), None);
+        let (from_ms, by_ms) = times.into_inner();
+        let (mut now_ms, mut instead) = (self.earliest_ms(node, input).max(from_ms), None);
         let mut ready = node.clone();
         loop {
             ready = match self.wait(&ready, now_ms)? {
