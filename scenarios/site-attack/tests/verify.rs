@@ -385,7 +385,8 @@ impl<S: Scenario> Run<S> {
         }]);
         let missing = verifier
             .missing(SITE, past.inputs, &partition, checked)
-            .unwrap();
+            .unwrap()
+            .filter(|_| !verifier.is_postponed(&past, &partition).unwrap());
         wrong.extend(missing.map(|(_, what)| (-1, what)));
         wrong
     }
@@ -503,6 +504,29 @@ fn trouble_that_has_waited_in_kafka_is_no_difference() {
             }
         }
     }
+}
+
+#[test]
+fn an_end_that_a_delay_has_postponed_is_not_missing_until_it_is_due() {
+    let mut run = Run::<SiteAttack>::new();
+    // The repeat of a publishes nothing, and comes before the last state. It ends at 440 s, and not at 250 s.
+    for (agent_id, observed_ms, processed_ms) in
+        [("a", 0, 0), ("a", 10_000, 200_000), ("b", 200_000, 200_003)]
+    {
+        let at_ms = START_MS + observed_ms;
+        run.driver.hold_timers(true);
+        run.driver.advance_to(START_MS + processed_ms);
+        run.report_check((agent_id, "flood"), UnderAttack, at_ms..at_ms + 240_000);
+    }
+    run.driver.hold_timers(false);
+    run.driver.advance_to(START_MS + 430_000);
+    run.collect();
+    let (mut verifier, known) = (verifier::<SiteAttack>(None), run.states.clone());
+    assert_eq!(run.check(&mut verifier, &known, 0), []);
+
+    run.driver.advance_to(START_MS + 3_600_000);
+    let found = run.check(&mut verifier, &known, 0);
+    assert!(matches!(&found[..], [(-1, _)]), "{found:#?}");
 }
 
 #[test]

@@ -25,7 +25,7 @@ use crate::cli::{
     offline::{OfflineApp, RateLimiter, time},
 };
 
-/// Estimated memory of an [`Input`] without its value, in bytes.
+/// Estimated memory of an [`InputRecord`] without its value, in bytes.
 const INPUT_BYTES: usize = 80;
 
 /// A check of an application.
@@ -54,6 +54,23 @@ struct Reports {
 struct States {
     before: HashMap<String, TopicRecord>,
     since: HashMap<String, Vec<TopicRecord>>,
+}
+
+/// The states of one object.
+struct ObjectStates {
+    before: Option<PublishedState>,
+    since: Vec<PublishedState>,
+}
+
+impl ObjectStates {
+    fn timeline<'p>(&'p self, object_id: &'p str, inputs: &'p [InputRecord]) -> ObjectTimeline<'p> {
+        ObjectTimeline {
+            object_id,
+            inputs,
+            before: self.before.as_ref(),
+            states: &self.since,
+        }
+    }
 }
 
 /// The objects whose hash has this remainder. Their reports fit into memory together.
@@ -209,20 +226,12 @@ impl<S: Scenario> PartitionCheck<'_, S> {
             let ids: BTreeSet<&String> = ids.filter(|id| has(share, id)).collect();
             let (mut unfinished, mut anchors) = (Vec::new(), Vec::new());
             for id in ids {
-                let decode = |record| self.published(&decoder, record);
-                let before = states.before.get(id).map(decode).transpose()?;
-                let since = states.since.get(id).into_iter().flatten().map(decode);
-                let since = since.collect::<anyhow::Result<Vec<_>>>()?;
                 let inputs = inputs.get(id).map_or(&[][..], Vec::as_slice);
-                let past = ObjectTimeline {
-                    object_id: id,
-                    inputs,
-                    before: before.as_ref(),
-                    states: &since,
-                };
+                let decoded = self.decoded(&decoder, states, id)?;
+                let past = decoded.timeline(id, inputs);
                 let mut checked = self.verifier.check(&past, partition)?;
-                for (published, outcome) in since.iter().zip(std::mem::take(&mut checked.outcomes))
-                {
+                let outcomes = std::mem::take(&mut checked.outcomes);
+                for (published, outcome) in decoded.since.iter().zip(outcomes) {
                     self.summary.add(number, id, published, outcome);
                 }
                 anchors.append(&mut checked.anchors);
@@ -230,9 +239,13 @@ impl<S: Scenario> PartitionCheck<'_, S> {
             }
             partition.times.add(anchors);
             for (id, inputs, checked) in unfinished {
-                if let Some((at_ms, what)) =
-                    self.verifier.missing(id, inputs, partition, checked)?
-                {
+                let Some((at_ms, what)) = self.verifier.missing(id, inputs, partition, checked)?
+                else {
+                    continue;
+                };
+                let decoded = self.decoded(&decoder, states, id)?;
+                let past = decoded.timeline(id, inputs);
+                if !self.verifier.is_postponed(&past, partition)? {
                     self.summary.missing(id, at_ms, &what);
                 }
             }
@@ -280,6 +293,20 @@ impl<S: Scenario> PartitionCheck<'_, S> {
             });
         let input = input.filter(|input| !self.verifier.take_agent_command(input));
         Ok(id.zip(input))
+    }
+
+    fn decoded(
+        &self,
+        decoder: &Decoder<State>,
+        states: &States,
+        id: &str,
+    ) -> anyhow::Result<ObjectStates> {
+        let decode = |record| self.published(decoder, record);
+        let since = states.since.get(id).into_iter().flatten().map(decode);
+        Ok(ObjectStates {
+            before: states.before.get(id).map(decode).transpose()?,
+            since: since.collect::<anyhow::Result<_>>()?,
+        })
     }
 
     fn published(

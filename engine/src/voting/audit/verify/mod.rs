@@ -359,6 +359,30 @@ impl<S: Scenario> Verifier<S> {
         Ok(stuck.filter(|(at_ms, _)| !self.is_changing(*at_ms)))
     }
 
+    /// Can a report that has waited in Kafka before the last state explain why no other state follows? This search is
+    /// slow, so call it only if [`Self::missing`] has found something.
+    ///
+    /// # Errors
+    /// The scenario fails.
+    pub fn is_postponed(
+        &mut self,
+        past: &ObjectTimeline<'_>,
+        partition: &PartitionFacts,
+    ) -> Result<bool, Failure> {
+        let inputs = &self.mutes.merged(past.inputs);
+        let retries = self.retries(inputs).into_iter();
+        for retry in retries.filter(|retry| retry.tries_delays) {
+            let inputs = &retry.inputs;
+            let past = &ObjectTimeline { inputs, ..*past };
+            let ends = self.check_once(past, partition, true)?.ends;
+            let mut search = Search::new(self, past, partition, true);
+            if !ends.is_empty() && search.follow_to_the_end(ends)?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn is_changing(&self, at_ms: i64) -> bool {
         self.changes.iter().any(|change| change.contains(&at_ms))
     }
