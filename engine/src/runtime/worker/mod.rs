@@ -189,7 +189,37 @@ struct RunningTask<P: Processor> {
     read: Option<(i64, Instant)>,
     /// How often timers were left over in this epoch, because too many were due at once.
     timer_backlogs: usize,
+    /// Have timers been due ever since the task began at its last commit?
+    is_starting: bool,
     lag: Lag,
+}
+
+impl<P: Processor> RunningTask<P> {
+    fn new(partition: u32, task: Task<P>) -> Self {
+        Self {
+            partition,
+            task,
+            last_frame: None,
+            waiting: VecDeque::new(),
+            waiting_since: None,
+            waits_for_schema: false,
+            paused: false,
+            read: None,
+            timer_backlogs: 0,
+            is_starting: true,
+            lag: Lag::of(partition),
+        }
+    }
+
+    /// Discards all uncommitted changes, and the records that wait.
+    fn abandon(&mut self) {
+        self.task.abandon();
+        self.waiting.clear();
+        self.waiting_since = None;
+        (self.waits_for_schema, self.paused) = (false, false);
+        self.read = None;
+        self.is_starting = true;
+    }
 }
 
 /// The metric with the lag of a partition. It keeps its value while a worker is restarted, because the reports still
@@ -462,18 +492,7 @@ impl<P: Processor> Worker<P> {
         .with_layout(Arc::clone(&self.settings.layout))
         .with_origin(self.source.origin(), now_ms())?;
         self.source.assign(partition, &task)?;
-        let running = RunningTask {
-            partition,
-            task,
-            last_frame: None,
-            waiting: VecDeque::new(),
-            waiting_since: None,
-            waits_for_schema: false,
-            paused: false,
-            read: None,
-            timer_backlogs: 0,
-            lag: Lag::of(partition),
-        };
+        let running = RunningTask::new(partition, task);
         self.tasks.insert(partition, running);
         (self.report)(WorkerEvent::Running(partition));
         Ok(())
@@ -719,13 +738,7 @@ impl<P: Processor> Worker<P> {
 
     /// Discards all uncommitted changes and reads the source again from the last committed offsets.
     fn rewind(&mut self) -> Result<(), WorkerError> {
-        for running in self.tasks.values_mut() {
-            running.task.abandon();
-            running.waiting.clear();
-            running.waiting_since = None;
-            (running.waits_for_schema, running.paused) = (false, false);
-            running.read = None;
-        }
+        self.tasks.values_mut().for_each(RunningTask::abandon);
         for (partition, running) in &self.tasks {
             self.source.unassign(*partition)?;
             self.source.assign(*partition, &running.task)?;

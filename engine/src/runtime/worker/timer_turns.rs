@@ -1,7 +1,7 @@
 //! Divides a worker's time between records and timers when very many timers are due.
 //!
-//! Timers that are late, as after a takeover, fire before records are read, so that expiries keep their order with reports.
-//! Timers that are on time are spread over short epochs, so that a mass expiry does not delay other changes.
+//! Timers that are late, or due when a task starts, fire before records are read, so that expiries keep their order with
+//! reports. Other timers are spread over short epochs, so that a mass expiry does not delay other changes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -72,10 +72,11 @@ impl TimerTurns {
         let (mut fired, mut latest_ms) = (FiredTimers::default(), -1);
         let count = tasks.len();
         for running in tasks.values_mut() {
-            let mut late_ms = now_ms.saturating_sub(running.task.next_timer_ms());
+            let mut late_ms = lateness_ms(running, now_ms);
             if is_behind || self.may_fire(running.timer_backlogs, count, late_ms) {
                 fired.has_more |= running.task.fire_timers(now_ms)?;
-                late_ms = now_ms.saturating_sub(running.task.next_timer_ms());
+                late_ms = lateness_ms(running, now_ms);
+                running.is_starting &= late_ms >= 0;
                 running.timer_backlogs += usize::from(late_ms >= 0);
             } else {
                 fired.waits = true;
@@ -87,9 +88,92 @@ impl TimerTurns {
     }
 }
 
+/// How late the first timer of a task is; negative if none is due. After a restore, even a few objects can take several
+/// batches, because each restored table has its own timers. So the due timers of a task that starts always count as late.
+fn lateness_ms<P: Processor>(running: &RunningTask<P>, now_ms: i64) -> i64 {
+    let late_ms = now_ms.saturating_sub(running.task.next_timer_ms());
+    if running.is_starting && late_ms >= 0 {
+        late_ms.max(LATE_MS + 1)
+    } else {
+        late_ms
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::{path::Path, sync::Arc};
+
+    use common::{
+        avro::{Encoder, Schema},
+        schema::DEAD_LETTER,
+    };
+
     use super::*;
+    use crate::runtime::{
+        service::JsonValue,
+        store::{Store, StoreResources, memory::MemoryPool},
+        task::{
+            Task, TaskSettings,
+            intake::RecordLimits,
+            processor::{Context, Event, Failure},
+            timers,
+        },
+    };
+
+    struct Idle;
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Nothing;
+
+    impl JsonValue for Nothing {}
+
+    impl Processor for Idle {
+        type Value = Nothing;
+
+        fn process(&mut self, _: Event<'_>, _: &mut Context<'_, Nothing>) -> Result<(), Failure> {
+            Ok(())
+        }
+    }
+
+    /// A new task whose store has 600 timers at each of these times. That is more than two batches.
+    fn task_with_timers(times_ms: [i64; 2]) -> RunningTask<Idle> {
+        let resources = StoreResources::in_memory().unwrap();
+        let store = Store::open(&resources, Path::new("/turns"), "app", 0).unwrap();
+        let at =
+            |due_ms| (0..600).map(move |i| timers::row_key(due_ms, format!("{i:03}").as_bytes()));
+        let keys = Vec::from_iter(times_ms.into_iter().flat_map(at));
+        let rows = keys.iter().map(|key| (&key[..], Some(&[][..])));
+        store.apply(rows, 1, None).unwrap();
+        let settings = TaskSettings {
+            source_topic: "reports".into(),
+            partitions: 1,
+            limits: RecordLimits {
+                object_id_bytes: 8,
+                record_bytes: 64,
+            },
+            dead_letters: Encoder::new(Arc::new(Schema::parse(1, DEAD_LETTER).unwrap())),
+            objects: MemoryPool::of(1 << 20),
+        };
+        RunningTask::new(0, Task::new(0, settings, Idle, Arc::new(store), 0).unwrap())
+    }
+
+    #[test]
+    fn after_a_fast_takeover_or_an_abort_due_timers_fire_before_records() {
+        let mut tasks = BTreeMap::from([(0, task_with_timers([1_000, 2_000]))]);
+        let mut turns = TimerTurns::default();
+        let mut may_read = |tasks: &mut BTreeMap<_, _>, now_ms| {
+            [(); 3].map(|()| {
+                turns
+                    .fire(tasks, false, now_ms)
+                    .is_ok_and(|fired| fired.may_read)
+            })
+        };
+        assert_eq!(may_read(&mut tasks, 1_100), [false, false, true]);
+        tasks.values_mut().for_each(RunningTask::abandon);
+        assert_eq!(may_read(&mut tasks, 1_200), [false, false, true]);
+        // A task that was running when its timers came due reads on.
+        assert_eq!(may_read(&mut tasks, 2_100), [true; 3]);
+    }
 
     #[test]
     fn records_wait_only_for_late_timers_and_only_for_some_passes() {
