@@ -194,34 +194,6 @@ struct RunningTask<P: Processor> {
     lag: Lag,
 }
 
-impl<P: Processor> RunningTask<P> {
-    fn new(partition: u32, task: Task<P>) -> Self {
-        Self {
-            partition,
-            task,
-            last_frame: None,
-            waiting: VecDeque::new(),
-            waiting_since: None,
-            waits_for_schema: false,
-            paused: false,
-            read: None,
-            timer_backlogs: 0,
-            is_starting: true,
-            lag: Lag::of(partition),
-        }
-    }
-
-    /// Discards all uncommitted changes, and the records that wait.
-    fn abandon(&mut self) {
-        self.task.abandon();
-        self.waiting.clear();
-        self.waiting_since = None;
-        (self.waits_for_schema, self.paused) = (false, false);
-        self.read = None;
-        self.is_starting = true;
-    }
-}
-
 /// The metric with the lag of a partition. It keeps its value while a worker is restarted, because the reports still
 /// wait.
 pub(crate) struct Lag(metrics::Gauge);

@@ -1,14 +1,14 @@
 //! Reads source records in batches, and pauses partitions that have to wait.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
 };
 
 use rdkafka::error::RDKafkaErrorCode;
 
 use super::{
-    INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, source::reader_of,
+    INTERVALS_WHILE_BEHIND, Lag, RunningTask, Worker, WorkerError, source::reader_of,
     waiting::WaitingRecord,
 };
 use crate::runtime::{
@@ -16,7 +16,7 @@ use crate::runtime::{
         LOOK_AHEAD,
         fetch::{Batch, Fetched, Message},
     },
-    task::{EpochSize, processor::Processor},
+    task::{EpochSize, Task, processor::Processor},
 };
 
 /// Maximum number of messages taken from librdkafka at once.
@@ -29,6 +29,23 @@ const FAR_BEHIND: i64 = 10_000;
 const MIN_BATCH: usize = 20;
 
 impl<P: Processor> RunningTask<P> {
+    /// A task that has read nothing yet.
+    pub(super) fn new(partition: u32, task: Task<P>) -> Self {
+        Self {
+            partition,
+            task,
+            last_frame: None,
+            waiting: VecDeque::new(),
+            waiting_since: None,
+            waits_for_schema: false,
+            paused: false,
+            read: None,
+            timer_backlogs: 0,
+            is_starting: true,
+            lag: Lag::of(partition),
+        }
+    }
+
     /// The offset of the next record to read.
     pub(super) fn next_offset(&self) -> i64 {
         let read = self.read.map(|(next, _)| next);

@@ -51,6 +51,16 @@ impl WaitingRecord {
 }
 
 impl<P: Processor> RunningTask<P> {
+    /// Discards all uncommitted changes, and the records that wait.
+    pub(super) fn abandon(&mut self) {
+        self.task.abandon();
+        self.waiting.clear();
+        self.waiting_since = None;
+        (self.waits_for_schema, self.paused) = (false, false);
+        self.read = None;
+        self.is_starting = true;
+    }
+
     /// Takes `record`, the content of `message`. Returns `true` if it was processed in place, so that the caller must set
     /// the bookmark.
     #[inline]
