@@ -169,6 +169,42 @@ fn a_clock_that_is_minutes_behind_never_ends_an_alarm() {
 }
 
 #[test]
+fn a_repeated_report_does_not_bring_back_trouble_that_has_ended() {
+    let rules = include_str!("../site-down.toml").replace("24h", "10s");
+    // Each agent may have an older check that outlasts the trouble.
+    for (other_ms, repeat_ms) in [(0, 2 * MINUTE), (HOUR, 2 * MINUTE), (MINUTE, 14 * MINUTE)] {
+        let scenario = FromFile::new(File::parse(&rules).unwrap().into());
+        let mut site = Site(TestDriver::new(scenario, T0));
+        let trouble = check("probe").valid_until(T0 + 30_000);
+        for agent in ["a", "b"] {
+            let other = check("other").valid_until(T0 + other_ms);
+            site.send_at(agent, "UP", &other, T0 - 1);
+            site.send_at(agent, "DOWN", &trouble, T0);
+        }
+        assert_eq!(site.state().verdict, "DOWN");
+        site.wait(repeat_ms);
+        site.0.commit();
+        site.0.crash();
+        for agent in ["a", "b"] {
+            site.send_at(agent, "DOWN", &trouble, T0);
+        }
+        assert_eq!(site.state().verdict, "UP", "{other_ms}, {repeat_ms}");
+    }
+}
+
+#[test]
+fn a_check_that_is_over_when_it_arrives_does_not_hide_another_of_the_same_time() {
+    let rules = include_str!("../site-down.toml").replace("24h", "10s");
+    let scenario = FromFile::new(File::parse(&rules).unwrap().into());
+    let (mut site, at_ms) = (Site(TestDriver::new(scenario, T0)), T0 - 30_000);
+    for agent in ["a", "b"] {
+        site.send_at(agent, "DOWN", &check("short").valid_until(at_ms + 1), at_ms);
+        site.send_at(agent, "DOWN", &check("long").valid_until(T0 + HOUR), at_ms);
+    }
+    assert_eq!(site.state().verdict, "DOWN");
+}
+
+#[test]
 fn an_outage_that_began_again_is_a_new_incident() {
     // Each step is `AGENTS:WHAT`. `old` repeats the first outage, `new` has begun since, `same` repeats the agent's
     // last beginning, and `blank` says nothing about it.

@@ -132,7 +132,7 @@ impl<S: Scenario> Object<S> {
             .is_some_and(|open| checks.note_recurrence(&agent, &mut new, open, freshness_ms));
         let id = new.id.clone();
         agent.insert(new);
-        let expired = agent.expire(normal_vote::<S>(), freshness_ms, now_ms);
+        let expired = agent.remove_expired(normal_vote::<S>(), freshness_ms, now_ms);
         let position = self.position_of(agent_id);
         self.vote_by_checks(agent_id, &agent, &expired);
         let expiries = agent.checks().iter().map(|one| one.expiry_ms(freshness_ms));

@@ -214,8 +214,14 @@ fn is_last_report(slot: &AgentVote, heard: &[Arc<Heard>]) -> bool {
             has_vote(slot, &only.vote) && *slot.report == *only.bytes
         }
         // Which of its checks an agent leaves behind depends on when the service noticed their expiries.
+        // After an announced end, it may count the sequence up to refuse a repeat.
         _ => {
-            heard.iter().map(|one| one.order()).max() == Some((slot.observed_at_ms, slot.sequence))
+            let last = heard.iter().max_by_key(|one| one.order());
+            last.is_some_and(|last| {
+                let (at_ms, sequence) = last.order();
+                let highest = sequence + i64::from(last.end_ms.is_some());
+                slot.observed_at_ms == at_ms && (sequence..=highest).contains(&slot.sequence)
+            })
         }
     }
 }

@@ -93,6 +93,11 @@ impl Check {
         (self.observed_at_ms, self.sequence)
     }
 
+    /// Has its trouble reached the announced end?
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.validity, Validity::EndedAt(_))
+    }
+
     /// The time of the check's vote: that of the observation, or of the end of the trouble. In ms since 1970.
     pub(crate) fn voted_at_ms(&self) -> i64 {
         match self.validity {

@@ -40,7 +40,7 @@ pub(crate) struct AgentChecks {
     /// Sorted by id.
     checks: Vec<Check>,
     /// The [`Check::order`] of the newest check that was removed. An older report may be about that check, and must not
-    /// open it again.
+    /// open it again. One of the same order is stored, because an agent can report several checks at once.
     removed: Option<(i64, i64)>,
 }
 
@@ -215,7 +215,7 @@ impl AgentChecks {
         is_open(&new) && others.filter(is_open).count() >= MAX_CHECKS
     }
 
-    /// Stores the latest report about a check. Call [`Self::expire`] next.
+    /// Stores the latest report about a check. Call [`Self::remove_expired`] next.
     pub(crate) fn insert(&mut self, new: Check) {
         match self.find(&new.id) {
             Ok(at) => self.checks[at] = new,
@@ -223,9 +223,25 @@ impl AgentChecks {
         }
     }
 
+    /// Like [`Self::remove_expired`], when time has passed. Reports of the same order as removed trouble are refused from
+    /// then on. Otherwise, a late repeat would get the extra time of a slow clock, and bring the trouble back.
+    pub(crate) fn expire(
+        &mut self,
+        normal: Option<u8>,
+        freshness_ms: i64,
+        now_ms: i64,
+    ) -> ChecksExpired {
+        let expired = self.remove_expired(normal, freshness_ms, now_ms);
+        if let Some(ended) = expired.silent.as_ref().filter(|check| check.has_ended()) {
+            let next = (ended.observed_at_ms, ended.sequence.saturating_add(1));
+            self.removed = self.removed.max(Some(next));
+        }
+        expired
+    }
+
     /// Ends trouble whose announced end has come, and removes silent checks. If too many are left, also removes the
     /// oldest normal ones. `normal` is the scenario's normal vote, if it has one.
-    pub(crate) fn expire(
+    pub(crate) fn remove_expired(
         &mut self,
         normal: Option<u8>,
         freshness_ms: i64,
@@ -236,7 +252,7 @@ impl AgentChecks {
         let extra_calm_ms = ends.max();
         let is_silent = |check: &mut Check| check.expiry_ms(freshness_ms) <= now_ms;
         let silent = self.checks.extract_if(.., is_silent);
-        let silent = silent.max_by_key(Check::order);
+        let silent = silent.max_by_key(|check| (check.order(), check.has_ended()));
         self.removed = self.removed.max(silent.as_ref().map(Check::order));
         while self.checks.len() > MAX_CHECKS {
             let oldest = (0..self.checks.len())
