@@ -530,6 +530,60 @@ fn an_end_that_a_delay_has_postponed_is_not_missing_until_it_is_due() {
 }
 
 #[test]
+fn a_report_that_came_just_after_a_newer_one_expired_is_no_difference() {
+    let mut run = Run::<SiteAttack>::new();
+    run.report_check(("a", "probe"), Clear, START_MS..START_MS + 2_000);
+    run.driver.advance_to(START_MS + 2_600);
+    run.report_check(("a", "flood"), UnderAttack, START_MS - 5..START_MS + 50_000);
+    run.inputs[1].written_ms = START_MS + 2_595;
+    for (agent_id, at_ms) in [("b", START_MS + 4_000), ("c", START_MS + 5_000)] {
+        run.driver.advance_to(at_ms);
+        run.report_check((agent_id, "probe"), Clear, at_ms..at_ms + 30_000);
+    }
+    run.driver.advance_to(START_MS + 3_600_000);
+    run.collect();
+    let found = run.check(&mut verifier::<SiteAttack>(None), &run.states, 0);
+    assert_eq!(found, []);
+}
+
+#[test]
+fn what_busy_agents_with_slow_clocks_publish_is_right() {
+    let (mut verifier, mut wrong) = (verifier::<SiteAttack>(None), Vec::new());
+    let codec = CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
+    for seed in seeds(2) {
+        let (mut run, mut random) = (Run::<SiteAttack>::new(), Random::new(seed));
+        let (mut written_ms, mut reports) = (START_MS, Vec::new());
+        for sequence in 0..100 {
+            written_ms += random.pick(&[200, 700, 1_500, 4_000]);
+            let (agent_id, behind_ms) =
+                random.pick(&[("a", 0), ("b", -2_000), ("c", 20_000), ("d", 90_000)]);
+            let at_ms = written_ms - behind_ms - random.pick(&[10, 10, 10, 13_000]);
+            let verdict = if sequence % 50 < 35 {
+                UnderAttack
+            } else {
+                Clear
+            };
+            reports.push(serde_json::json!({
+                "object_id": SITE, "agent_id": agent_id, "verdict": verdict, "observed_at_ms": at_ms,
+                "sequence": sequence, "attack_kind": null, "requests_per_second": null, "detail": null,
+                "check_id": random.pick(&["dns", "tls", "http"]), "began_at_ms": null,
+                "valid_until_ms": at_ms + random.pick(&[3_000, 30_000, 120_000, 240_000]),
+            }));
+            // Some reports are repeats.
+            let back = random.pick(&[0, 0, 0, 0, 0, 0, 0, 0, 9, 40]);
+            let report = reports.iter().rev().nth(back).or(reports.last()).unwrap();
+            run.driver.advance_to(written_ms + random.pick(&[2, 5, 40]));
+            run.write((108, codec.schema()), report, written_ms);
+        }
+        run.driver.advance_to(START_MS + 3_600_000);
+        run.collect();
+        let found = run.check(&mut verifier, &run.states, 0);
+        wrong.extend(found.into_iter().map(|one| (seed, one)));
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
 fn an_end_that_no_delay_explains_is_a_difference() {
     let run = after_an_outage(62_000, 3_000, 3_600_000);
     let is_end = |state: &PublishedState| matches!(&state.state, Ok(Some(state)) if state.verdict == "CLEAR");

@@ -11,7 +11,7 @@ use common::{avro::Schema, schema::State};
 use self::{
     machine::{SearchNode, Simulator},
     mutes::MuteTimeline,
-    search::{Search, SearchResult},
+    search::{Search, SearchResult, Timing},
 };
 use crate::{
     runtime::task::processor::Failure,
@@ -143,8 +143,7 @@ pub struct Tolerance {
 /// A search that is made only after a difference was found.
 struct Retry<'i> {
     inputs: Cow<'i, [InputRecord]>,
-    /// May reports with `valid_until_ms` have waited in Kafka?
-    tries_delays: bool,
+    timing: Timing,
 }
 
 /// Checks objects, one after the other.
@@ -233,18 +232,27 @@ impl<S: Scenario> Verifier<S> {
 
     /// The other searches that can explain the states of an object, the fastest first.
     fn retries<'i>(&self, inputs: &'i [InputRecord]) -> Vec<Retry<'i>> {
-        let retry = |inputs, tries_delays| Retry {
+        let retry = |inputs, trusts_clock, tries_delays| Retry {
             inputs,
-            tries_delays,
+            timing: Timing {
+                trusts_clock,
+                tries_delays,
+            },
         };
-        let redated = self.redated(inputs).map(Cow::Owned);
-        let mut retries = Vec::from_iter(redated.clone().map(|inputs| retry(inputs, false)));
+        let (dated, redated) = (Cow::Borrowed(inputs), self.redated(inputs).map(Cow::Owned));
+        let mut retries = Vec::from_iter(redated.clone().map(|inputs| retry(inputs, false, false)));
+        if inputs
+            .iter()
+            .any(|input| self.machine.is_about_check(input))
+        {
+            retries.push(retry(dated.clone(), true, false));
+        }
         if inputs
             .iter()
             .any(|input| self.machine.announced_end(input).is_some())
         {
-            let both = [Cow::Borrowed(inputs)].into_iter().chain(redated);
-            retries.extend(both.map(|inputs| retry(inputs, true)));
+            retries.extend([true, false].map(|trusts| retry(dated.clone(), trusts, true)));
+            retries.extend(redated.map(|inputs| retry(inputs, false, true)));
         }
         retries
     }
@@ -260,12 +268,12 @@ impl<S: Scenario> Verifier<S> {
     ) -> Result<Checked, Failure> {
         let inputs = &self.mutes.merged(past.inputs);
         let past = &ObjectTimeline { inputs, ..*past };
-        let mut best = self.check_once(past, partition, false)?;
+        let mut best = self.check_once(past, partition, Timing::default())?;
         if best.differences() > 0 {
             for retry in self.retries(inputs) {
                 let inputs = &retry.inputs;
                 let past = &ObjectTimeline { inputs, ..*past };
-                let again = self.check_once(past, partition, retry.tries_delays)?;
+                let again = self.check_once(past, partition, retry.timing)?;
                 if again.differences() < best.differences() {
                     best = again;
                 }
@@ -281,14 +289,14 @@ impl<S: Scenario> Verifier<S> {
         &mut self,
         past: &ObjectTimeline<'_>,
         partition: &PartitionFacts,
-        tries_delays: bool,
+        timing: Timing,
     ) -> Result<Checked, Failure> {
         let mut checked = Checked::default();
-        let mut nodes = Search::new(self, past, partition, tries_delays).beginning()?;
+        let mut nodes = Search::new(self, past, partition, timing).beginning()?;
         let (mut before, mut is_lost) = (past.before, false);
         for published in past.states {
             let mut followed =
-                Search::new(self, past, partition, tries_delays).follow(&nodes, published)?;
+                Search::new(self, past, partition, timing).follow(&nodes, published)?;
             let outcome = self.judge(partition, before, published, &followed);
             if outcome == StateCheck::Right {
                 if followed.may_be_of_backlog {
@@ -312,7 +320,7 @@ impl<S: Scenario> Verifier<S> {
             } else {
                 // Go on both from what was published and from what should have been, so that one wrong state is one
                 // difference.
-                nodes = Search::new(self, past, partition, tries_delays)
+                nodes = Search::new(self, past, partition, timing)
                     .resume(&nodes, published, is_lost)?;
                 nodes.extend(followed.nearest);
             }
@@ -344,13 +352,13 @@ impl<S: Scenario> Verifier<S> {
             before: None,
             states: &[],
         };
-        let stuck =
-            Search::new(self, &past, partition, false).follow_to_the_end(checked.ends.clone())?;
+        let stuck = Search::new(self, &past, partition, Timing::default())
+            .follow_to_the_end(checked.ends.clone())?;
         if stuck.is_some() {
             for retry in self.retries(inputs) {
                 let inputs = &retry.inputs;
                 let past = ObjectTimeline { inputs, ..past };
-                let mut search = Search::new(self, &past, partition, retry.tries_delays);
+                let mut search = Search::new(self, &past, partition, retry.timing);
                 if search.follow_to_the_end(checked.ends.clone())?.is_none() {
                     return Ok(None);
                 }
@@ -371,11 +379,11 @@ impl<S: Scenario> Verifier<S> {
     ) -> Result<bool, Failure> {
         let inputs = &self.mutes.merged(past.inputs);
         let retries = self.retries(inputs).into_iter();
-        for retry in retries.filter(|retry| retry.tries_delays) {
+        for retry in retries.filter(|retry| retry.timing.tries_delays) {
             let inputs = &retry.inputs;
             let past = &ObjectTimeline { inputs, ..*past };
-            let ends = self.check_once(past, partition, true)?.ends;
-            let mut search = Search::new(self, past, partition, true);
+            let ends = self.check_once(past, partition, retry.timing)?.ends;
+            let mut search = Search::new(self, past, partition, retry.timing);
             if !ends.is_empty() && search.follow_to_the_end(ends)?.is_none() {
                 return Ok(true);
             }

@@ -15,12 +15,24 @@ use crate::voting::{
 /// No more delays are tried at a position that has this number of nodes.
 pub(super) const MAX_NODES: usize = 200;
 
+/// The times to try for a record, besides the earliest one.
+#[derive(Default)]
+pub(super) struct Delays {
+    /// The most likely time is first.
+    pub(super) times: Vec<i64>,
+    /// Do the times come from the published end of the trouble? Then they are more likely than the earliest one.
+    pub(super) are_shown: bool,
+}
+
 impl<S: Scenario> Search<'_, S> {
-    /// The times until `by_ms` to try for `input`, besides the earliest one. The most likely time is first.
-    pub(super) fn delays(&self, input: &InputRecord, by_ms: i64) -> Vec<i64> {
-        let end = self.tries_delays.then(|| self.machine.announced_end(input));
+    /// The delays of `input` that end by `by_ms`.
+    pub(super) fn delays(&self, input: &InputRecord, by_ms: i64) -> Delays {
+        let end = self
+            .timing
+            .tries_delays
+            .then(|| self.machine.announced_end(input));
         let Some(end) = end.flatten() else {
-            return Vec::new();
+            return Delays::default();
         };
         let freshness_ms = self.machine.longest_freshness_ms();
         let last_ms = by_ms
@@ -31,14 +43,14 @@ impl<S: Scenario> Search<'_, S> {
         let first = states.partition_point(|state| state.at_ms() < end.observed_at_ms);
         let states = self.past.before.into_iter().chain(&states[first..]);
         let states = states.take_while(|state| state.at_ms() <= last_ms);
-        let mut times = times(
+        let mut delays = times(
             &end,
             states.filter_map(PublishedState::state),
             freshness_ms,
             by_ms,
         );
-        times.retain(|at_ms| *at_ms > input.written_ms);
-        times
+        delays.times.retain(|at_ms| *at_ms > input.written_ms);
+        delays
     }
 }
 
@@ -47,7 +59,7 @@ fn times<'s>(
     states: impl Iterator<Item = &'s State>,
     freshness_ms: i64,
     by_ms: i64,
-) -> Vec<i64> {
+) -> Delays {
     let grace_ms = grace_ms(end.observed_at_ms, end.until_ms);
     let first_ms = end.observed_at_ms.saturating_add(SUSPICIOUS_AGE_MS.start);
     let (mut shown, mut expired, mut still_open) = (Vec::new(), Vec::new(), None);
@@ -70,10 +82,11 @@ fn times<'s>(
     }
     let is_possible = |at_ms: &i64| (first_ms..=by_ms).contains(at_ms);
     let mut times = Vec::from_iter(shown.into_iter().filter(is_possible));
-    if times.is_empty() {
+    let are_shown = !times.is_empty();
+    if !are_shown {
         let guesses = [by_ms].into_iter().chain(expired).chain(still_open);
         times.extend(guesses.filter(is_possible));
     }
     times.dedup();
-    times
+    Delays { times, are_shown }
 }

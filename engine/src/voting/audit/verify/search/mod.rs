@@ -4,7 +4,8 @@
 //! it does not, which leaves all later times to the next one. Then a record or the timer must publish the next state, at
 //! the time that this state has. Several records can fit, so the search follows several nodes at once.
 //!
-//! The earliest time is not enough for trouble that has waited in Kafka; see `delays`.
+//! A report about a check can publish nothing at two times, and yet leave different rows. So the search is repeated with
+//! another [`Timing`] if it fails. For trouble that has waited in Kafka, see `delays`.
 
 use std::ops::RangeInclusive;
 
@@ -78,6 +79,15 @@ impl Sweep {
     }
 }
 
+/// Which times a search tries for a record.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Timing {
+    /// Is no record processed before its timestamp? Otherwise, the clock of the instance may be behind.
+    pub(super) trusts_clock: bool,
+    /// Are later times tried for reports that announce an end? That is much slower.
+    pub(super) tries_delays: bool,
+}
+
 /// A search in the timeline of one object.
 pub(super) struct Search<'a, S: Scenario> {
     machine: &'a mut Simulator<S>,
@@ -85,8 +95,7 @@ pub(super) struct Search<'a, S: Scenario> {
     mutes: &'a MuteTimeline,
     /// See [`Verifier::earlier_ms`].
     earlier_ms: i64,
-    /// Are later times tried for reports that announce an end? That is much slower.
-    tries_delays: bool,
+    timing: Timing,
     past: &'a ObjectTimeline<'a>,
     partition: &'a PartitionFacts,
 }
@@ -96,11 +105,11 @@ impl<'a, S: Scenario> Search<'a, S> {
         verifier: &'a mut Verifier<S>,
         past: &'a ObjectTimeline<'a>,
         partition: &'a PartitionFacts,
-        tries_delays: bool,
+        timing: Timing,
     ) -> Self {
         Self {
             earlier_ms: verifier.earlier_ms(),
-            tries_delays,
+            timing,
             machine: &mut verifier.machine,
             tolerance: &verifier.tolerance,
             mutes: &verifier.mutes,
@@ -298,8 +307,8 @@ impl<'a, S: Scenario> Search<'a, S> {
     }
 
     fn earliest_ms(&self, node: &SearchNode, input: &InputRecord) -> i64 {
-        node.now_ms
-            .max(input.written_ms.saturating_sub(self.tolerance.skew_ms))
+        let skew_ms = i64::from(!self.timing.trusts_clock) * self.tolerance.skew_ms;
+        node.now_ms.max(input.written_ms.saturating_sub(skew_ms))
     }
 
     /// Adds where `nodes`, which have one position, lead if their next record is processed after a delay, by `by_ms`.
@@ -313,7 +322,15 @@ impl<'a, S: Scenario> Search<'a, S> {
         let Some(input) = nodes.first().and_then(|node| inputs.get(node.position)) else {
             return Ok(());
         };
-        for at_ms in self.delays(input, by_ms) {
+        let delays = self.delays(input, by_ms);
+        // Guesses about earlier records must not crowd out a time that is known.
+        let is_known = delays.are_shown && !delays.times.is_empty();
+        let earliest = if is_known {
+            std::mem::take(reached)
+        } else {
+            Vec::new()
+        };
+        for at_ms in delays.times {
             for node in nodes.iter().filter(|node| node.now_ms < at_ms) {
                 if reached.len() < MAX_NODES
                     && let Ok(after) = self.quietly(node, input, at_ms..=at_ms)?
@@ -321,6 +338,10 @@ impl<'a, S: Scenario> Search<'a, S> {
                     add(reached, after);
                 }
             }
+        }
+        let room = MAX_NODES.saturating_sub(reached.len());
+        for node in earliest.into_iter().take(room) {
+            add(reached, node);
         }
         Ok(())
     }

@@ -138,7 +138,7 @@ impl<S: Scenario> Search<'_, S> {
         let mut reached = Vec::new();
         for from_ms in [input.written_ms]
             .into_iter()
-            .chain(self.delays(input, by_ms))
+            .chain(self.delays(input, by_ms).times)
         {
             let is_delay = from_ms > input.written_ms;
             for node in nodes {
