@@ -399,13 +399,17 @@ fn rules<S: Scenario>() -> S::Rules {
 }
 
 fn verifier<S: Scenario>(forget_after_ms: Option<i64>) -> Verifier<S> {
+    verifier_with(forget_after_ms, TOLERANCE)
+}
+
+fn verifier_with<S: Scenario>(forget_after_ms: Option<i64>, tolerance: Tolerance) -> Verifier<S> {
     let codecs = Codecs::new(Encoder::new(Arc::new(Schema::parse(0, STATE).unwrap()))).unwrap();
     let processor =
         ScenarioProcessor::new(Arc::new(S::new(rules::<S>())), Arc::new(codecs), i64::MAX);
     Verifier::new(
         processor.with_forget_after(forget_after_ms),
         Vec::new(),
-        TOLERANCE,
+        tolerance,
     )
     .unwrap()
 }
@@ -645,6 +649,37 @@ fn the_timestamps_that_agents_set_do_not_matter() {
         let found = run.check(&mut verifier, &states, 0);
         assert!(matches!(found[..], [(3, _)]), "{shift_ms}: {found:#?}");
     }
+}
+
+#[test]
+fn an_object_that_can_have_been_forgotten_at_several_times_is_no_difference() {
+    let mut run = Run::<SiteAttack>::new();
+    run.driver.restart_with_forget_after(FORGET_AFTER_MS);
+    // The object is forgotten at 90 s. Within the skew, that can also have been after the report of c. Then the vote of e
+    // takes the place of c's, and there are as many votes.
+    for (agent_id, written_ms, observed_ms) in [
+        ("a", 0, 0),
+        ("b", 91_000, 0),
+        ("c", 93_000, 93_000),
+        ("d", 93_100, 0),
+        ("e", 93_600, 32_000),
+        ("f", 94_000, 94_000),
+    ] {
+        let report = serde_json::json!({
+            "object_id": SITE, "agent_id": agent_id, "verdict": Clear, "observed_at_ms": START_MS + observed_ms,
+            "sequence": 0, "attack_kind": null, "requests_per_second": null, "detail": null,
+        });
+        run.driver.advance_to(START_MS + written_ms);
+        run.write((100, SITE_ATTACK_REPORT), &report, START_MS + written_ms);
+    }
+    run.driver.advance_to(START_MS + 3_600_000);
+    run.collect();
+    let tolerance = Tolerance {
+        skew_ms: 120_000,
+        ..TOLERANCE
+    };
+    let mut verifier = verifier_with::<SiteAttack>(Some(FORGET_AFTER_MS), tolerance);
+    assert_eq!(run.check(&mut verifier, &run.states, 0), []);
 }
 
 #[test]

@@ -1,6 +1,10 @@
 //! Runs the scenario's processor for one event, on a copy of an object.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    path::Path,
+    sync::Arc,
+};
 
 use common::{
     avro::{Schema, wire},
@@ -46,7 +50,9 @@ pub(super) struct SearchNode {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct SearchKey {
     current: Option<CurrentState>,
-    counted: usize,
+    /// A hash of the votes that count. Their number is not enough: after a deletion, nodes can have begun with different
+    /// reports.
+    counted: u64,
     /// The times at which checks end, because these can depend on when a report was processed.
     check_ends: Vec<i64>,
     /// When the override, the acknowledgement and the silence were set.
@@ -66,10 +72,14 @@ impl SearchNode {
                 .insert(Vec::with_capacity(object.stored_bytes() * 2)),
         );
         node.timer_ms = object.timer_ms;
+        let mut counted = DefaultHasher::new();
         for vote in object.votes.iter() {
             node.newest_ms = node.newest_ms.max(vote.observed_at_ms);
-            node.key.counted += usize::from(vote.counted);
+            if vote.counted {
+                (vote.agent, vote.observed_at_ms).hash(&mut counted);
+            }
         }
+        node.key.counted = counted.finish();
         for (_, check) in object.checks.iter().flat_map(|checks| checks.iter()) {
             node.key.check_ends.push(check.expiry_ms(0));
             // A timer can make this check the agent's vote, or turn the end of its trouble into a vote.
