@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering},
+    time::Instant,
 };
 
 use anyhow::{Context as _, Result, ensure};
@@ -140,8 +141,15 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
         ensure!(statuses.keys().all(is_expected), "{statuses:?}");
         // Each large body is also parsed, with the watchers still connected.
         for (request, expected) in requests.iter().zip([202, 413, 413, 413]) {
-            let look = async || send(request).await;
-            until("the body is parsed", TIMEOUT, look, |status| *status == expected).await?;
+            // `until` would abandon a slow request. That one keeps its memory, so the next one gets 503.
+            let started = Instant::now();
+            loop {
+                let status = tokio::time::timeout(2 * TIMEOUT, send(request)).await.context("no answer")??;
+                if status == expected {
+                    break;
+                }
+                ensure!(started.elapsed() < TIMEOUT, "a large body got {status}, not {expected}");
+            }
         }
         for id in &accepted {
             eventually("the report counts", TIMEOUT, async || api.state(id).await).await?;

@@ -155,8 +155,9 @@ impl Monitor {
         let modules = "modules: { http: { prober: http, http: { preferred_ip_protocol: ip4 } } }";
         let blackbox = start("blackbox", BLACKBOX, modules, &["--timeout-offset=-30"])?;
 
+        // With the default `group_interval`, an alert that was silenced at first would reach the team after five minutes.
         let routes = format!(
-            "route:\n  receiver: team\n  group_by: [alertname]\n  group_wait: 100ms\n  routes:\n{}  \
+            "route:\n  receiver: team\n  group_by: [alertname]\n  group_wait: 100ms\n  group_interval: 1s\n  routes:\n{}  \
              - {{ receiver: nobody, matchers: ['severity =~ \"none|page\"'] }}\n{}\
              receivers:\n- name: nobody\n- {{ name: team, webhook_configs: [{{ url: 'http://{site}/team' }}] }}\n{}",
             paste("alertmanager.yml, first under route.routes", "  ")?,
