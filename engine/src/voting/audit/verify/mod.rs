@@ -232,27 +232,27 @@ impl<S: Scenario> Verifier<S> {
 
     /// The other searches that can explain the states of an object, the fastest first.
     fn retries<'i>(&self, inputs: &'i [InputRecord]) -> Vec<Retry<'i>> {
-        let retry = |inputs, trusts_clock, tries_delays| Retry {
-            inputs,
-            timing: Timing {
-                trusts_clock,
-                tries_delays,
-            },
+        let retry = |inputs, timing| Retry { inputs, timing };
+        let skewed = Timing::default();
+        let exact = Timing {
+            trusts_clock: true,
+            ..skewed
         };
         let (dated, redated) = (Cow::Borrowed(inputs), self.redated(inputs).map(Cow::Owned));
-        let mut retries = Vec::from_iter(redated.clone().map(|inputs| retry(inputs, false, false)));
+        let mut retries = Vec::from_iter(redated.clone().map(|inputs| retry(inputs, skewed)));
         if inputs
             .iter()
             .any(|input| self.machine.is_about_check(input))
         {
-            retries.push(retry(dated.clone(), true, false));
+            retries.push(retry(dated.clone(), exact));
         }
         if inputs
             .iter()
             .any(|input| self.machine.announced_end(input).is_some())
         {
-            retries.extend([true, false].map(|trusts| retry(dated.clone(), trusts, true)));
-            retries.extend(redated.map(|inputs| retry(inputs, false, true)));
+            retries
+                .extend([exact, skewed].map(|timing| retry(dated.clone(), timing.with_delays())));
+            retries.extend(redated.map(|inputs| retry(inputs, skewed.with_delays())));
         }
         retries
     }

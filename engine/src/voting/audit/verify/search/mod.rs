@@ -82,10 +82,17 @@ impl Sweep {
 /// Which times a search tries for a record.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Timing {
-    /// Is no record processed before its timestamp? Otherwise, the clock of the instance may be behind.
+    /// If set, the search tries no time before a record's timestamp. If not, it allows for an instance with a slow clock.
     pub(super) trusts_clock: bool,
-    /// Are later times tried for reports that announce an end? That is much slower.
+    /// If set, the search also tries later times for reports that announce an end. That is much slower.
     pub(super) tries_delays: bool,
+}
+
+impl Timing {
+    pub(super) fn with_delays(mut self) -> Self {
+        self.tries_delays = true;
+        self
+    }
 }
 
 /// A search in the timeline of one object.
