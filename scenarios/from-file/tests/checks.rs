@@ -171,14 +171,19 @@ fn a_clock_that_is_minutes_behind_never_ends_an_alarm() {
 #[test]
 fn a_repeated_report_does_not_bring_back_trouble_that_has_ended() {
     let rules = include_str!("../site-down.toml").replace("24h", "10s");
-    // Each agent may have an older check that outlasts the trouble.
-    for (other_ms, repeat_ms) in [(0, 2 * MINUTE), (HOUR, 2 * MINUTE), (MINUTE, 14 * MINUTE)] {
+    // Each agent has a second check. It is older, or has the trouble's time and falls silent together with it.
+    for (age_ms, other_ms, repeat_ms) in [
+        (1, 0, 2 * MINUTE),
+        (1, HOUR, 2 * MINUTE),
+        (1, MINUTE, 14 * MINUTE),
+        (0, 40_000, 2 * MINUTE),
+    ] {
         let scenario = FromFile::new(File::parse(&rules).unwrap().into());
         let mut site = Site(TestDriver::new(scenario, T0));
         let trouble = check("probe").valid_until(T0 + 30_000);
         for agent in ["a", "b"] {
-            let other = check("other").valid_until(T0 + other_ms);
-            site.send_at(agent, "UP", &other, T0 - 1);
+            let other = check("second").valid_until(T0 + other_ms);
+            site.send_at(agent, "UP", &other, T0 - age_ms);
             site.send_at(agent, "DOWN", &trouble, T0);
         }
         assert_eq!(site.state().verdict, "DOWN");
