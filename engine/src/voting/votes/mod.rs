@@ -95,6 +95,8 @@ const ENTRY_BYTES: usize = 4;
 /// Upper limit for the offsets in the index, which have three bytes.
 const MAX_BYTES: usize = 1 << 24;
 const _: () = assert!(MAX_VOTES_BYTES < MAX_BYTES);
+/// Only an object with at least this number of votes gets spare capacity when it grows.
+const SPARE_FROM_VOTES: usize = 4;
 
 /// The latest report of each agent, by agent id.
 #[derive(Debug, Default)]
@@ -383,10 +385,13 @@ impl Votes {
     }
 
     /// Reallocates the buffer with room for one more vote of `more` bytes, and with spare capacity for half as many
-    /// votes as it has now.
+    /// votes as it has now. An object with few votes gets none: most never get another agent.
     fn reserve(&mut self, more: usize) {
         let (index, stored) = (&self.bytes[..self.len() * ENTRY_BYTES], self.stored());
-        let half = self.len() / 2;
+        let half = match self.len() {
+            ..SPARE_FROM_VOTES => 0,
+            len => len / 2,
+        };
         let capacity = self.len() + 1 + half;
         let spare = (half * more).min(stored.len() / 2);
         let mut bytes = Vec::with_capacity(capacity * ENTRY_BYTES + stored.len() + more + spare);

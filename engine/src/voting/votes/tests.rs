@@ -53,9 +53,13 @@ fn spare_capacity_is_limited() {
         votes.put(votes.find(&agent), &opinion, 0, true, &report);
         (votes.heap_bytes(), votes.stored_bytes())
     };
-    let mut taken: Vec<usize> = (0..10).map(|agent| put(agent, 20).0).collect();
+    for agent in 0..4 {
+        let (taken, stored) = put(agent, 20);
+        assert_eq!(taken, stored + (agent + 1) * ENTRY_BYTES);
+    }
+    let mut taken: Vec<usize> = (4..10).map(|agent| put(agent, 20).0).collect();
     taken.dedup();
-    assert_eq!(taken.len(), 5, "{taken:?}");
+    assert_eq!(taken.len(), 2, "{taken:?}");
     for agent in 10..100 {
         put(agent, 20);
     }

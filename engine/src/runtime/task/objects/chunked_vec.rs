@@ -2,10 +2,10 @@
 
 use std::ops::{Index, IndexMut};
 
-/// Number of elements in a chunk.
-const CHUNK: u32 = 256;
+/// Maximum size of a chunk, in bytes. mimalloc rounds a larger allocation up to a multiple of this size.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// A vector in chunks of [`CHUNK`] elements. All chunks except the last are full.
+/// A vector in chunks of equal size. All chunks except the last are full.
 #[derive(Debug)]
 pub(super) struct ChunkedVec<T> {
     chunks: Vec<Vec<T>>,
@@ -13,6 +13,12 @@ pub(super) struct ChunkedVec<T> {
 }
 
 impl<T> ChunkedVec<T> {
+    /// Number of elements in a chunk.
+    const CHUNK: usize = match CHUNK_BYTES / size_of::<T>() {
+        0 => 1,
+        elements => elements,
+    };
+
     pub(super) fn new() -> Self {
         Self {
             chunks: Vec::new(),
@@ -29,9 +35,9 @@ impl<T> ChunkedVec<T> {
     }
 
     pub(super) fn push(&mut self, entry: T) {
-        let (chunk, offset) = at(self.len);
+        let (chunk, offset) = Self::at(self.len);
         if offset == 0 {
-            self.chunks.push(Vec::with_capacity(CHUNK as usize));
+            self.chunks.push(Vec::with_capacity(Self::CHUNK));
         }
         self.chunks[chunk].push(entry);
         self.len += 1;
@@ -54,27 +60,27 @@ impl<T> ChunkedVec<T> {
     pub(super) fn clear(&mut self) {
         *self = Self::new();
     }
+
+    /// Returns the number of the chunk that has the element, and the element's index in that chunk.
+    fn at(index: u32) -> (usize, usize) {
+        (index as usize / Self::CHUNK, index as usize % Self::CHUNK)
+    }
 }
 
 impl<T> Index<u32> for ChunkedVec<T> {
     type Output = T;
 
     fn index(&self, index: u32) -> &T {
-        let (chunk, offset) = at(index);
+        let (chunk, offset) = Self::at(index);
         &self.chunks[chunk][offset]
     }
 }
 
 impl<T> IndexMut<u32> for ChunkedVec<T> {
     fn index_mut(&mut self, index: u32) -> &mut T {
-        let (chunk, offset) = at(index);
+        let (chunk, offset) = Self::at(index);
         &mut self.chunks[chunk][offset]
     }
-}
-
-/// Returns the number of the chunk that has the element, and the element's index in that chunk.
-fn at(index: u32) -> (usize, usize) {
-    ((index / CHUNK) as usize, (index % CHUNK) as usize)
 }
 
 #[cfg(test)]
@@ -83,14 +89,35 @@ mod tests {
 
     use super::*;
 
+    /// An element that is large enough for a few hundred steps to cross the borders of chunks.
+    type Element = [usize; 36];
+    const CHUNK: usize = ChunkedVec::<Element>::CHUNK;
+
+    #[test]
+    fn a_chunk_fills_a_block_of_the_allocator() {
+        fn assert_fills<const SIZE: usize>() {
+            let mut entries = ChunkedVec::new();
+            entries.push([0_u8; SIZE]);
+            let bytes = entries.chunks[0].capacity() * SIZE;
+            assert!(
+                bytes <= 64 << 10 && bytes + SIZE > 64 << 10,
+                "{SIZE}: {bytes}"
+            );
+        }
+        assert_fills::<288>();
+        assert_fills::<256>();
+        assert_fills::<40>();
+        assert_eq!(ChunkedVec::<[u8; 100_000]>::CHUNK, 1);
+    }
+
     proptest! {
         #[test]
-        fn behaves_like_a_vec(steps in proptest::collection::vec(any::<Option<u16>>(), 0..3 * CHUNK as usize)) {
-            let (mut entries, mut list) = (ChunkedVec::new(), Vec::new());
+        fn behaves_like_a_vec(steps in proptest::collection::vec(any::<Option<u16>>(), 0..3 * CHUNK)) {
+            let (mut entries, mut list) = (ChunkedVec::<Element>::new(), Vec::new());
             // Start with a partly filled chunk, so that the steps below cross chunk borders in both directions.
             for number in 0..156 {
-                entries.push(number);
-                list.push(number);
+                entries.push([number; 36]);
+                list.push([number; 36]);
             }
             for (number, step) in steps.into_iter().enumerate() {
                 match step {
@@ -100,12 +127,12 @@ mod tests {
                         prop_assert_eq!(removed, Some(list.swap_remove(index)));
                     }
                     _ => {
-                        entries.push(number);
-                        list.push(number);
+                        entries.push([number; 36]);
+                        list.push([number; 36]);
                     }
                 }
                 prop_assert_eq!(entries.len() as usize, list.len());
-                prop_assert_eq!(entries.chunks.len(), list.len().div_ceil(CHUNK as usize));
+                prop_assert_eq!(entries.chunks.len(), list.len().div_ceil(CHUNK));
             }
             for (index, number) in (0..).zip(&list) {
                 prop_assert_eq!(&entries[index], number);
