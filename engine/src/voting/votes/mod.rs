@@ -385,7 +385,7 @@ impl Votes {
     }
 
     /// Reallocates the buffer with room for one more vote of `more` bytes, and with spare capacity for half as many
-    /// votes as it has now. An object with few votes gets none: most never get another agent.
+    /// votes as it has now. An object with few votes gets none, because they are cheap to copy.
     fn reserve(&mut self, more: usize) {
         let (index, stored) = (&self.bytes[..self.len() * ENTRY_BYTES], self.stored());
         let half = match self.len() {

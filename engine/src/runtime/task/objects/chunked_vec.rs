@@ -89,9 +89,7 @@ mod tests {
 
     use super::*;
 
-    /// An element that is large enough for a few hundred steps to cross the borders of chunks.
-    type Element = [usize; 36];
-    const CHUNK: usize = ChunkedVec::<Element>::CHUNK;
+    const CHUNK: usize = ChunkedVec::<usize>::CHUNK;
 
     #[test]
     fn a_chunk_fills_a_block_of_the_allocator() {
@@ -112,12 +110,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_like_a_vec(steps in proptest::collection::vec(any::<Option<u16>>(), 0..3 * CHUNK)) {
-            let (mut entries, mut list) = (ChunkedVec::<Element>::new(), Vec::new());
-            // Start with a partly filled chunk, so that the steps below cross chunk borders in both directions.
-            for number in 0..156 {
-                entries.push([number; 36]);
-                list.push([number; 36]);
+        fn behaves_like_a_vec(steps in proptest::collection::vec(any::<Option<u16>>(), 0..200)) {
+            let (mut entries, mut list) = (ChunkedVec::new(), Vec::new());
+            // Start with an almost full chunk, so that the steps below cross its border in both directions.
+            for number in 0..CHUNK - 2 {
+                entries.push(number);
+                list.push(number);
             }
             for (number, step) in steps.into_iter().enumerate() {
                 match step {
@@ -127,8 +125,8 @@ mod tests {
                         prop_assert_eq!(removed, Some(list.swap_remove(index)));
                     }
                     _ => {
-                        entries.push([number; 36]);
-                        list.push([number; 36]);
+                        entries.push(number);
+                        list.push(number);
                     }
                 }
                 prop_assert_eq!(entries.len() as usize, list.len());
