@@ -18,8 +18,10 @@ const KEPT: usize = 50;
 const OUTLIERS: usize = 3;
 /// A lease covers one and a half times the measured delay, and this time.
 const MARGIN: Duration = Duration::from_millis(100);
-/// Kafka is distant if heartbeats return with this delay.
-const DISTANT: Duration = Duration::from_millis(60);
+/// Kafka is distant if even the fastest heartbeat returns with this delay, which is one round trip.
+const DISTANT: Duration = Duration::from_millis(20);
+/// Kafka also counts as distant if slow heartbeats return with this delay, as with a busy broker or an uneven network.
+const SLOW: Duration = Duration::from_millis(60);
 
 /// How long a lease is valid after its heartbeat was sent. Another instance takes over when it has read
 /// `suspected_after` of its own heartbeats that follow this heartbeat in the topic. The first of them may have been sent
@@ -81,8 +83,10 @@ impl HeartbeatEchoes {
         delays.into_iter().nth_back(OUTLIERS).unwrap_or_default()
     }
 
+    /// Would it delay a takeover to connect its producers only then?
     pub(super) fn is_distant(&self) -> bool {
-        self.delay() >= DISTANT
+        let round_trip = self.delays.iter().min().copied().unwrap_or_default();
+        round_trip >= DISTANT || self.delay() >= SLOW
     }
 
     /// The lowest number of missed heartbeats with which a lease lasts until the next heartbeat has returned.
@@ -125,9 +129,24 @@ pub fn now() -> Duration {
 mod tests {
     use super::*;
 
+    /// The echoes of runs of heartbeats. Each run has its length, and its delay in ms.
+    fn echoes_of(runs: &[(u32, u64)]) -> HeartbeatEchoes {
+        let mut returns = HeartbeatEchoes::new(Duration::ZERO);
+        let mut beat = HeartbeatEcho {
+            sent: Duration::ZERO,
+            suspected_after: 5,
+        };
+        for (count, delay_ms) in runs {
+            for _ in 0..*count {
+                beat.sent += HEARTBEAT_INTERVAL;
+                returns.add(beat, beat.sent + Duration::from_millis(*delay_ms));
+            }
+        }
+        returns
+    }
+
     #[test]
     fn the_lease_grows_with_lasting_delays_only() {
-        // Runs of heartbeats, each with its length and its delay in ms.
         let cases: [(&[(u32, u64)], u32); 7] = [
             (&[(60, 5)], 4),
             (&[(60, 200)], 4),
@@ -138,19 +157,27 @@ mod tests {
             (&[(60, 30_000)], MAX_SUSPECTED_AFTER),
         ];
         for (runs, expected) in cases {
-            let mut returns = HeartbeatEchoes::new(Duration::ZERO);
-            let mut beat = HeartbeatEcho {
-                sent: Duration::ZERO,
-                suspected_after: 5,
-            };
-            for (count, delay_ms) in runs {
-                for _ in 0..*count {
-                    beat.sent += HEARTBEAT_INTERVAL;
-                    returns.add(beat, beat.sent + Duration::from_millis(*delay_ms));
-                }
-            }
+            let returns = echoes_of(runs);
             assert_eq!(returns.suspected_after(), expected, "{runs:?}");
-            assert_eq!(returns.lease_ends(), beat.sent + 3 * HEARTBEAT_INTERVAL);
+            let beats: u32 = runs.iter().map(|(count, _)| count).sum();
+            assert_eq!(returns.lease_ends(), (beats + 3) * HEARTBEAT_INTERVAL);
+        }
+    }
+
+    #[test]
+    fn a_steady_round_trip_is_distant_but_a_somewhat_busy_broker_is_not() {
+        let cases: [(&[(u32, u64)], bool); 8] = [
+            (&[], false),
+            (&[(60, 12)], false),
+            (&[(60, 22)], true),
+            (&[(60, 52)], true),
+            (&[(60, 52), (1, 3)], false),
+            (&[(20, 3), (40, 52)], false),
+            (&[(60, 3), (4, 70)], true),
+            (&[(60, 3), (3, 30_000)], false),
+        ];
+        for (runs, expected) in cases {
+            assert_eq!(echoes_of(runs).is_distant(), expected, "{runs:?}");
         }
     }
 
