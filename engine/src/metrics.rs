@@ -46,6 +46,8 @@ metrics! {
     TIMERS_FIRED = Counter "shared_state_timers_fired_total",
         "Timers that came due",
         formerly("timers_fired_total");
+    TIMER_PANICS = Counter "shared_state_timer_panics_total",
+        "Timers at which the code of the scenario or the service has panicked";
     COMMITS = Counter "shared_state_commits_total",
         "Transactions, by outcome: committed, aborted, lost (the outcome is unknown) or failed",
         formerly("commits_total");

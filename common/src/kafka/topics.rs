@@ -39,11 +39,12 @@ const CLEANUP_POLICY: &str = "cleanup.policy";
 const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 const RETENTION_MS: &str = "retention.ms";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// Settings that a new topic does without if the brokers refuse them, the least important first.
 const OPTIONAL: [&str; 6] = [
-    "message.timestamp.type",
+    TIMESTAMP_TYPE,
     SMALL_SEGMENTS.0,
     RETENTION_MS,
     DELETE_RETENTION_MS,
@@ -369,6 +370,16 @@ impl TopicAdmin {
             };
             check_settings(spec, &found)?;
             settings = Some(found);
+            if let Some((_, wanted)) = spec.config.iter().find(|(key, _)| *key == TIMESTAMP_TYPE)
+                && value(&described, TIMESTAMP_TYPE).is_some_and(|is: String| is != *wanted)
+            {
+                tracing::warn!(
+                    "topic {0} has the timestamps of its producers, so an outage can change the states, and `verify` \
+                     cannot check them: run `kafka-configs --alter --entity-type topics --entity-name {0} --add-config \
+                     {TIMESTAMP_TYPE}={wanted}`",
+                    spec.name
+                );
+            }
             if replicas >= 3 && value(&described, MIN_INSYNC_REPLICAS) == Some(1) {
                 tracing::warn!(
                     topic = spec.name,

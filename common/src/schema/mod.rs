@@ -27,6 +27,8 @@ pub use site_attack::{
 
 /// Avro schema of [`State`].
 pub const STATE: &str = include_str!("../../schemas/state.avsc");
+/// Avro schema of the records with which the state service lets time pass on its reports topic.
+pub const TICK: &str = include_str!("../../schemas/tick.avsc");
 /// Avro schema of [`DeadLetter`].
 pub const DEAD_LETTER: &str = include_str!("../../schemas/dead-letter.avsc");
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 
-const ALL: [(&str, &str); 18] = [
+const ALL: [(&str, &str); 19] = [
     ("state", STATE),
     ("incident-event", INCIDENT_EVENT),
     ("incident-message", INCIDENT_MESSAGE),
@@ -23,6 +23,7 @@ const ALL: [(&str, &str); 18] = [
     ("mute-agent", MUTE_AGENT),
     ("unmute-agent", UNMUTE_AGENT),
     ("mutes-in-force", MUTES_IN_FORCE),
+    ("tick", TICK),
     ("dead-letter", DEAD_LETTER),
     ("site-attack-report", SITE_ATTACK_REPORT),
 ];

@@ -92,6 +92,8 @@ use crate::{
 mod histories;
 mod log;
 mod processor;
+#[doc(hidden)]
+pub mod twin;
 
 pub use histories::{Facts, Random, compare};
 pub use processor::ProcessorDriver;
@@ -178,8 +180,7 @@ impl<S: Scenario> TestDriver<S> {
         self.restart_with(move |processor| processor.with_forget_after(Some(forget_after_ms)));
     }
 
-    /// Processes any command of an operator. A command about an agent is also committed, because only then does it reach
-    /// the stored objects.
+    /// Processes any command of an operator. A command about an agent is also committed.
     pub fn command<C: Command>(&mut self, command: &C) {
         let value = self.encode_command(command);
         self.raw(Some(command.object_id().as_bytes()), Some(&value));

@@ -24,6 +24,7 @@ use crate::runtime::{
     },
     task::{
         ProcessOutcome, Schemas, Task, TaskSettings,
+        clock::Tick,
         epoch::{Destination, Output},
         intake::{MAX_RECORD_BYTES, RecordLimits, SourceRecord},
         processor::{Failure, Processor, Value},
@@ -43,9 +44,9 @@ const FIRST_OF_RECORDS: u32 = 1_000;
 /// The methods panic if they are used incorrectly or if the task fails. If a test fails, the history is printed as a
 /// table.
 pub struct ProcessorDriver<P: Processor> {
-    task: Task<P>,
+    pub(crate) task: Task<P>,
     create: Arc<dyn Fn() -> P + Send + Sync>,
-    settings: TaskSettings,
+    pub(super) settings: TaskSettings,
     pub(super) schemas: KnownSchemas,
     /// The schemas that [`Self::record`] has registered.
     of_records: Vec<String>,
@@ -215,8 +216,21 @@ impl<P: Processor> ProcessorDriver<P> {
         self.log.add(now_ms, LogEntry::Advance);
     }
 
-    /// While `holds` is true, timers do not fire, so that records come before timers that are due. In a service, this
-    /// happens when more timers are due than a worker fires at once, for example after a restart.
+    /// Like [`Self::advance_to`], but Kafka is down until `now_ms`, so that no agent can report.
+    pub fn outage_until(&mut self, now_ms: i64) {
+        let clock = &mut self.task.time_mut().clock;
+        clock.now_ms = self.now_ms;
+        clock.tick(Tick {
+            partition: 0,
+            issued_at_ms: self.now_ms,
+            repeats: true,
+        });
+        clock.advance(now_ms);
+        self.advance_to(now_ms);
+    }
+
+    /// While `holds` is true, a due timer fires only before a record that it can affect. In a service, this happens when
+    /// more timers are due than a worker fires at once. Each timer still takes effect at its due time.
     pub fn hold_timers(&mut self, holds: bool) {
         self.holds_timers = holds;
         self.fire();

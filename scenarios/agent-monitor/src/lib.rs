@@ -83,8 +83,16 @@ impl Processor for AgentMonitor {
                 }
             }
             Event::Timer { key, due_ms } => {
+                // After an outage, the agent gets its whole time to report again.
+                let outage = task.last_outage();
+                let again_ms = outage.map(|outage| outage.end.saturating_add(self.silent_after_ms));
                 let agent = task.objects.entry(key)?.get_mut();
                 if let Some(agent) = agent.filter(|agent| agent.timer_ms() == Some(due_ms)) {
+                    if let Some(again_ms) = again_ms.filter(|again_ms| *again_ms > due_ms) {
+                        agent.silent_at_ms = again_ms;
+                        task.timers.set(key, again_ms);
+                        return Ok(());
+                    }
                     agent.is_silent = true;
                     task.outputs.emit(key, Some(&self.alarms.encode(agent)?));
                 }

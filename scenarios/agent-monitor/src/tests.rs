@@ -82,3 +82,28 @@ fn records_without_a_valid_agent_become_dead_letters() {
     let expected = ["unresolvable", "invalid-object-id"];
     assert_eq!(reasons.collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn an_outage_of_kafka_is_not_the_silence_of_an_agent() {
+    let (mut driver, back_ms) = (driver(), T0 + 300_000);
+    report(&mut driver, "shop.example.com", "waf-1");
+    driver.outage_until(back_ms);
+    driver.advance_to(back_ms + SILENT_AFTER_MS - 1);
+    assert!(driver.outputs::<Agent>().is_empty());
+    driver.advance_to(back_ms + SILENT_AFTER_MS);
+    assert_eq!(driver.outputs::<Agent>().len(), 1);
+}
+
+#[test]
+fn a_due_timer_fires_before_the_next_record_of_a_backlog() {
+    let mut driver = driver();
+    report(&mut driver, "shop.example.com", "waf-1");
+    driver.hold_timers(true);
+    driver.advance_to(T0 + 2 * SILENT_AFTER_MS);
+    report(&mut driver, "shop.example.com", "waf-1");
+    let alarms = driver
+        .outputs::<Agent>()
+        .into_iter()
+        .map(|(_, alarm)| alarm.is_some());
+    assert_eq!(Vec::from_iter(alarms), [true, false]);
+}

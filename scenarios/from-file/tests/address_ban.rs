@@ -5,7 +5,7 @@
 use engine::{
     scenario::general::Scenario as _,
     schema::{CheckFields, SetState, Severity},
-    testing::{Random, TestDriver},
+    testing::{Random, TestDriver, twin::Twins},
 };
 use from_file::{File, FromFile};
 use serde_json::json;
@@ -137,4 +137,21 @@ fn neither_agents_nor_operators_ban_what_is_not_safe() {
         );
         assert_eq!(driver.state(id), None);
     }
+}
+
+#[test]
+fn twins_agree() {
+    let scenario = FromFile::new(File::open("address-ban").unwrap().into());
+    let twins = Twins::new(
+        scenario,
+        ["192.0.2.1", "192.0.2.2", "192.0.2.3"],
+        |random, seen| {
+            let report = serde_json::json!({
+                "object_id": seen.object_id, "agent_id": seen.agent_id, "observed_at_ms": seen.at_ms,
+                "verdict": if seen.is_trouble { "BANNED" } else { "ALLOWED" }, "reason": random.pick(&["scan", "login"]),
+            });
+            serde_json::from_value(report).unwrap()
+        },
+    );
+    twins.assert_equal();
 }

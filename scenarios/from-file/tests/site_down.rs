@@ -11,7 +11,7 @@ use engine::{
         majority::{self, KOfN},
     },
     schema::State,
-    testing::{Random, TestDriver, compare},
+    testing::{Random, TestDriver, compare, twin::Twins},
 };
 use from_file::{File, FromFile, Rules};
 use serde::{Deserialize, Serialize};
@@ -252,4 +252,21 @@ fn flags_are_checked_and_a_process_has_one_shape() {
     assert_eq!(FromFile::check(&rules).len(), 1);
     let other = File::parse(include_str!("../site-slow.toml")).unwrap();
     assert!(FromFile::check(&other.into())[0].contains("must have the same"));
+}
+
+#[test]
+fn twins_agree() {
+    let scenario = FromFile::new(File::open("site-down").unwrap().into());
+    let twins = Twins::new(
+        scenario,
+        ["a.example", "b.example", "c.example"],
+        |random, seen| {
+            let report = serde_json::json!({
+                "object_id": seen.object_id, "agent_id": seen.agent_id, "observed_at_ms": seen.at_ms,
+                "verdict": if seen.is_trouble { "DOWN" } else { "UP" }, "latency_ms": random.below(900),
+            });
+            serde_json::from_value(report).unwrap()
+        },
+    );
+    twins.assert_equal();
 }

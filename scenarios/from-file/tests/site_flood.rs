@@ -5,7 +5,7 @@
 use engine::{
     scenario::general::Scenario as _,
     schema::{Phase, State},
-    testing::TestDriver,
+    testing::{TestDriver, twin::Twins},
 };
 use from_file::{File, FromFile};
 use serde_json::json;
@@ -58,4 +58,21 @@ fn a_flood_whose_edges_fall_silent_stays_open() {
         driver.state(SITE).unwrap().incident.unwrap().phase,
         Phase::AgentsSilent
     );
+}
+
+#[test]
+fn twins_agree() {
+    let scenario = FromFile::new(File::open("site-flood").unwrap().into());
+    let twins = Twins::new(
+        scenario,
+        ["a.example", "b.example", "c.example"],
+        |random, seen| {
+            let report = serde_json::json!({
+                "object_id": seen.object_id, "agent_id": seen.agent_id, "observed_at_ms": seen.at_ms,
+                "requests_per_second": random.below(300) + 280 * u64::from(seen.is_trouble),
+            });
+            serde_json::from_value(report).unwrap()
+        },
+    );
+    twins.assert_equal();
 }

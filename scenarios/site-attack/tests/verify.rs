@@ -1,4 +1,4 @@
-//! The verifier accepts all that a task publishes, however late it processes its records, and finds what is changed.
+//! The verifier of single objects accepts all that a task publishes, and finds what is changed.
 
 #![cfg(test)]
 
@@ -98,7 +98,7 @@ impl<S: Scenario> Run<S> {
         }
     }
 
-    /// Runs a random history, with late and repeated reports, all commands, and outages.
+    /// Runs a random history, with late and repeated reports, and all commands.
     /// With `has_checks`, reports are about checks, and idle objects are forgotten.
     fn random(seed: u64, has_checks: bool) -> Self {
         Self::random_with(seed, has_checks, false)
@@ -117,21 +117,7 @@ impl<S: Scenario> Run<S> {
                 written_ms += 400_000;
             }
             written_ms += random.pick(&[0, 1, 700, 3_000, 9_000, 9_000, 25_000, 59_999]);
-            let outage_ms = match (random.below(25), has_checks) {
-                // From an age of a minute on, the end of a check depends on when it was processed.
-                (0, true) => random.pick(&[20_000, 62_000, 200_000, 1_000_000]),
-                (0, false) => random.pick(&[20_000, 200_000]),
-                _ => 0,
-            };
-            // The records of a backlog are not all processed in the same ms.
-            let busy_ms = if has_checks { sequence % 3 } else { 0 };
-            let now_ms = (run.driver.now_ms() + busy_ms)
-                .max(written_ms + outage_ms + random.pick(&[0, 3, 150]));
-            run.driver.hold_timers(outage_ms > 0);
-            run.driver.advance_to(now_ms);
-            // After an outage, a record can come before the timer.
-            run.driver
-                .hold_timers(outage_ms > 0 && random.below(2) == 0);
+            run.driver.advance_to(written_ms);
             if random.below(6) == 0 {
                 verdict = random.pick(&[Clear, UnderAttack]);
             }
@@ -170,7 +156,6 @@ impl<S: Scenario> Run<S> {
                     run.write((100, SITE_ATTACK_REPORT), &report, written_ms);
                 }
             }
-            run.driver.hold_timers(false);
         }
         run.driver.advance_to(run.driver.now_ms() + 600_000);
         run.collect();
@@ -482,64 +467,13 @@ fn a_check_behind_a_more_serious_one_is_no_difference() {
     );
 }
 
-/// Three agents report trouble that holds for `validity_ms`. The service processes it after an outage, and runs for
-/// `then_ms`.
-fn after_an_outage(outage_ms: i64, validity_ms: i64, then_ms: i64) -> Run<SiteAttack> {
-    let mut run = Run::<SiteAttack>::new();
-    for (index, agent_id) in (0..).zip(["a", "b", "c"]) {
-        let at_ms = START_MS + index * 700;
-        run.driver.advance_to(START_MS + outage_ms + index * 3);
-        run.report_check((agent_id, "flood"), UnderAttack, at_ms..at_ms + validity_ms);
-    }
-    run.driver.advance_to(START_MS + outage_ms + then_ms);
-    run.collect();
-    run
-}
-
-#[test]
-fn trouble_that_has_waited_in_kafka_is_no_difference() {
-    let mut verifier = verifier::<SiteAttack>(None);
-    for outage_ms in [59_000, 62_000, 600_000, 899_000, 1_000_000] {
-        for validity_ms in [3_000, 240_000, 1_200_000] {
-            let run = after_an_outage(outage_ms, validity_ms, 3_600_000);
-            for first in 0..run.states.len() {
-                let found = run.check(&mut verifier, &run.states, first);
-                assert_eq!(found, [], "{outage_ms}, {validity_ms}, from state {first}");
-            }
-        }
-    }
-}
-
-#[test]
-fn an_end_that_a_delay_has_postponed_is_not_missing_until_it_is_due() {
-    let mut run = Run::<SiteAttack>::new();
-    // The repeat of a publishes nothing, and comes before the last state. It ends at 440 s, and not at 250 s.
-    for (agent_id, observed_ms, processed_ms) in
-        [("a", 0, 0), ("a", 10_000, 200_000), ("b", 200_000, 200_003)]
-    {
-        let at_ms = START_MS + observed_ms;
-        run.driver.hold_timers(true);
-        run.driver.advance_to(START_MS + processed_ms);
-        run.report_check((agent_id, "flood"), UnderAttack, at_ms..at_ms + 240_000);
-    }
-    run.driver.hold_timers(false);
-    run.driver.advance_to(START_MS + 430_000);
-    run.collect();
-    let (mut verifier, known) = (verifier::<SiteAttack>(None), run.states.clone());
-    assert_eq!(run.check(&mut verifier, &known, 0), []);
-
-    run.driver.advance_to(START_MS + 3_600_000);
-    let found = run.check(&mut verifier, &known, 0);
-    assert!(matches!(&found[..], [(-1, _)]), "{found:#?}");
-}
-
 #[test]
 fn a_report_that_came_just_after_a_newer_one_expired_is_no_difference() {
     let mut run = Run::<SiteAttack>::new();
     run.report_check(("a", "probe"), Clear, START_MS..START_MS + 2_000);
     run.driver.advance_to(START_MS + 2_600);
     run.report_check(("a", "flood"), UnderAttack, START_MS - 5..START_MS + 50_000);
-    run.inputs[1].written_ms = START_MS + 2_595;
+    run.inputs[1].written_ms = START_MS + 2_600;
     for (agent_id, at_ms) in [("b", START_MS + 4_000), ("c", START_MS + 5_000)] {
         run.driver.advance_to(at_ms);
         run.report_check((agent_id, "probe"), Clear, at_ms..at_ms + 30_000);
@@ -576,7 +510,7 @@ fn what_busy_agents_with_slow_clocks_publish_is_right() {
             // Some reports are repeats.
             let back = random.pick(&[0, 0, 0, 0, 0, 0, 0, 0, 9, 40]);
             let report = reports.iter().rev().nth(back).or(reports.last()).unwrap();
-            run.driver.advance_to(written_ms + random.pick(&[2, 5, 40]));
+            run.driver.advance_to(written_ms);
             run.write((108, codec.schema()), report, written_ms);
         }
         run.driver.advance_to(START_MS + 3_600_000);
@@ -585,24 +519,6 @@ fn what_busy_agents_with_slow_clocks_publish_is_right() {
         wrong.extend(found.into_iter().map(|one| (seed, one)));
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
-}
-
-#[test]
-fn an_end_that_no_delay_explains_is_a_difference() {
-    let run = after_an_outage(62_000, 3_000, 3_600_000);
-    let is_end = |state: &PublishedState| matches!(&state.state, Ok(Some(state)) if state.verdict == "CLEAR");
-    let at = run.states.iter().position(is_end).unwrap();
-    // The first report has led to a state, so its time is known. The second cannot have been processed before it.
-    for (agent, shift_ms) in [(0, 1), (0, -1), (1, -4)] {
-        let mut states = run.states.clone();
-        let state = states[at].state.as_mut().unwrap().as_mut().unwrap();
-        state.votes[agent].observed_at_ms += shift_ms;
-        let found = run.check(&mut verifier::<SiteAttack>(None), &states, 0);
-        assert!(
-            matches!(&found[..], [(offset, what)] if *offset == states[at].offset && what.contains("vote")),
-            "{agent}, {shift_ms}: {found:#?}"
-        );
-    }
 }
 
 #[test]

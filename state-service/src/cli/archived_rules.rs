@@ -13,6 +13,7 @@ use common::{
 use engine::voting::agents::mutes::Mutes;
 
 use super::offline::OfflineApp;
+use crate::incidents::rules;
 
 /// The rules that were written since `since_ms`, the last written at the end. If a rule file is archived, the flag `scenario`
 /// has its content, with the name of the file as a comment in the first line.
@@ -84,6 +85,11 @@ fn file_of(flag: &str) -> Option<(&str, &str)> {
 /// Is the content of a rule file among these flags?
 pub(super) fn has_file(flags: &[String]) -> bool {
     flags.iter().any(|flag| file_of(flag).is_some())
+}
+
+/// The [fingerprint](rules::fingerprint) of archived rules.
+pub(super) fn fingerprint(flags: &[String]) -> u64 {
+    rules::fingerprint(flags, flags.iter().find_map(|flag| Some(file_of(flag)?.1)))
 }
 
 /// The flags as on a command line.

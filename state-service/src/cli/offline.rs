@@ -16,12 +16,14 @@ use common::{
     },
     kafka::{
         self,
+        bookmark::Bookmark,
         reader::{self, TopicReader},
         topics::{TopicNames, check_application_id},
     },
     process::{logging, output},
     schema::{DEAD_LETTER, DeadLetter},
 };
+use engine::runtime::kafka::fetch::SourceRecord;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
@@ -119,12 +121,12 @@ impl OfflineApp {
         }))
     }
 
-    /// The partition and offset of each record since `since_ms` whose dead letter is `wanted`.
+    /// The records since `since_ms` whose dead letter is `wanted`.
     pub(crate) fn rejected(
         &self,
         since_ms: i64,
         wanted: impl Fn(&DeadLetter) -> bool,
-    ) -> anyhow::Result<HashSet<(u32, i64)>> {
+    ) -> anyhow::Result<RejectedRecords> {
         let (decoder, mut found) = (Decoder::new(DEAD_LETTER)?, HashSet::new());
         self.open(&self.names.dead_letters)?
             .read(since_ms, |record| {
@@ -132,10 +134,13 @@ impl OfflineApp {
                     .decode(&decoder, &record.value.unwrap_or_default())?
                     .ok()
                     .filter(&wanted);
-                found.extend(letter.map(|letter| (letter.partition.unsigned_abs(), letter.offset)));
+                found.extend(letter.map(|letter| {
+                    let content = fingerprint(letter.key.as_deref(), letter.value.as_deref());
+                    (letter.partition.unsigned_abs(), letter.offset, content)
+                }));
                 Ok(())
             })?;
-        Ok(found)
+        Ok(RejectedRecords(found))
     }
 
     /// The pace for reading about this number of records.
@@ -147,6 +152,26 @@ impl OfflineApp {
             reported: Instant::now(),
         }
     }
+}
+
+/// Records that have become dead letters. Their offsets alone would name other records in a copy of the topic.
+pub(crate) struct RejectedRecords(HashSet<(u32, i64, u64)>);
+
+impl RejectedRecords {
+    pub(crate) fn has(&self, partition: u32, record: &SourceRecord<'_>) -> bool {
+        !self.0.is_empty()
+            && (self.0).contains(&(
+                partition,
+                record.offset,
+                fingerprint(record.key, record.value),
+            ))
+    }
+}
+
+/// A hash of the beginning of a record, because a dead letter lacks the end of a very large one.
+fn fingerprint(key: Option<&[u8]>, value: Option<&[u8]>) -> u64 {
+    let [key, value] = [key, value].map(|part| part.map(|all| &all[..all.len().min(4_096)]));
+    Bookmark::hash(key, value)
 }
 
 /// Keeps the reading below `--max-rate`, and shows its progress.

@@ -112,6 +112,16 @@ impl<S: Scenario> RuleFlags<S> {
     }
 }
 
+/// The fingerprint of the rules with these flags, and with this content of their file. Each commit stores it.
+pub(crate) fn fingerprint(flags: &[String], file: Option<&str>) -> u64 {
+    // The name of the file does not matter.
+    let flags = flags
+        .iter()
+        .filter(|flag| file.is_none() || !flag.starts_with("scenario="));
+    let parts = Vec::from_iter(flags.map(String::as_str).chain(file));
+    xxhash_rust::xxh3::xxh3_64(parts.join("\n").as_bytes())
+}
+
 pub(crate) fn as_ms(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

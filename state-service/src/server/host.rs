@@ -9,7 +9,7 @@ use common::{
     http::access::Access,
     kafka::topics::TopicNames,
     process::shutdown::Shutdown,
-    schema::DeadLetter,
+    schema::{DeadLetter, TICK},
 };
 use engine::runtime::{
     instance::{
@@ -240,9 +240,11 @@ impl<A: Send + Sync + 'static> Host<A> {
             names: self.names.clone(),
             identity,
         };
-        // Start the instance on a thread for blocking work, because it first reads the topics with instances and plans.
         let mut options = settings.options();
         options.archives = layout.archive.is_ok();
+        let tick = registry.register_patiently(&self.names.reports, TICK).await;
+        options.tick_schema_id = Some(tick.id);
+        // Start the instance on a thread for blocking work, because it first reads the topics with instances and plans.
         let start = move || Instance::start_with(instance, options);
         let instance = tokio::task::spawn_blocking(start).await??;
         let cluster = Cluster::new(instance.query(), self.access.clone(), self.stopping.clone());

@@ -81,6 +81,8 @@ async fn prepare<S: Scenario>(
     let registered = async { RegisteredSchemas::register(names, host.registry().await?).await };
     let (schemas, layout) = tokio::try_join!(registered, host.topics(true))?;
     let (registry, dead_letters) = (schemas.registry.clone(), schemas.dead_letters.clone());
+    let rules_id =
+        (flags.as_ref()).map_or(0, |flags| rules::fingerprint(flags, scenario.rule_file()));
     match (&layout.archive, flags) {
         (Err(why), _) => tracing::warn!("{why}"),
         (Ok(()), Some(flags)) => {
@@ -111,7 +113,9 @@ async fn prepare<S: Scenario>(
         )),
         keys,
     };
-    let started = host.start(identity, &layout, &registry, dead_letters, parts.factory());
+    let create = parts.factory();
+    let factory = Arc::new(move |partition| create(partition).with_rules_id(rules_id));
+    let started = host.start(identity, &layout, &registry, dead_letters, factory);
     let (instance, cluster) = started.await?;
     let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
     tasks.spawn(monitor::run(Arc::clone(&app.agents)));

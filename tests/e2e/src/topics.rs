@@ -61,6 +61,11 @@ impl From<kafka::record::TopicRecord> for Record {
 }
 
 impl Record {
+    /// Is this a record with which the service lets time pass on its reports topic?
+    pub fn is_tick(&self) -> bool {
+        self.key.as_deref() == Some(b".")
+    }
+
     /// The key as text; empty if the record has none.
     pub fn key_text(&self) -> String {
         String::from_utf8_lossy(self.key.as_deref().unwrap_or_default()).into_owned()
@@ -252,7 +257,10 @@ impl Topics {
     /// The topic does not exist, or cannot be read within a minute.
     pub async fn read(&self, topic: &str) -> Result<Vec<Record>> {
         let (kafka, topic) = (self.kafka.clone(), topic.to_owned());
-        tokio::task::spawn_blocking(move || read(&kafka, &topic)).await?
+        let mut records = tokio::task::spawn_blocking(move || read(&kafka, &topic)).await??;
+        // How many ticks there are depends on how long the test takes.
+        records.retain(|record| !record.is_tick());
+        Ok(records)
     }
 
     /// Returns all records of the states topic, sorted by partition and offset. The state of a tombstone is `None`.

@@ -97,8 +97,7 @@ impl<P: Processor> ControllerThread<P> {
             drop(sender.send(ControllerMessage::Leadership(change)));
         })?;
         let mut health = InstanceHealth::default();
-        let layout = Arc::clone(&query.layout);
-        let workers = Workers::new(&settings, options, link.client(), layout, report.clone());
+        let workers = Workers::new(&settings, options, link.client(), &query, report.clone());
         let (readable, epochs) = (Arc::clone(&query.tasks), workers.epochs.clone());
         let pulse = health.watch("restorer".into());
         let tasks = LocalStores::start(&settings, readable, epochs, pulse, report.clone())?;

@@ -116,6 +116,9 @@ pub struct InstanceOptions {
     pub open_transaction_limit: Duration,
     /// Do the processors write to the archive topic? Then it must exist.
     pub archives: bool,
+    /// The id of [`common::schema::TICK`] in the registry. Without it, no ticks are written: the timers of a quiet partition
+    /// follow the wall clock, and outages are not detected.
+    pub tick_schema_id: Option<u32>,
 }
 
 impl Default for InstanceOptions {
@@ -125,6 +128,7 @@ impl Default for InstanceOptions {
             // is often a minute.
             open_transaction_limit: Duration::from_mins(2),
             archives: false,
+            tick_schema_id: None,
         }
     }
 }
@@ -168,6 +172,7 @@ impl Instance {
             tasks: Arc::default(),
             lease: Lease::default(),
             layout: Arc::default(),
+            complete: Arc::default(),
             states_id: query::TopicId::default(),
         };
         let limit = settings.stuck_after + MAX_WAIT;

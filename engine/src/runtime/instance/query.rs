@@ -24,7 +24,7 @@ use crate::runtime::{
     },
     restore::RestoreProgress,
     store::Store,
-    worker::commit::CommitBarrier,
+    worker::{commit::CommitBarrier, time::CompleteTimes},
 };
 
 /// A running task of this instance.
@@ -150,6 +150,7 @@ pub struct Query {
     pub(crate) tasks: Arc<RwLock<BTreeMap<u32, LocalTask>>>,
     pub(crate) lease: Lease,
     pub(crate) layout: Arc<AtomicU8>,
+    pub(crate) complete: CompleteTimes,
     pub(crate) states_id: TopicId,
 }
 
@@ -202,6 +203,15 @@ impl Query {
     pub fn local_tasks(&self) -> Vec<LocalTask> {
         let tasks = self.tasks.read();
         tasks.values().cloned().collect()
+    }
+
+    /// The time up to which the committed state of a partition includes all records and timers, in ms since 1970. It is in
+    /// the past while the partition catches up or is held back. `None` if this instance does not run the partition, or has
+    /// not read from it yet.
+    #[must_use]
+    pub fn complete_until_ms(&self, partition: u32) -> Option<i64> {
+        let at_ms = self.complete.lock().get(&partition).copied();
+        at_ms.filter(|_| self.tasks.read().contains_key(&partition))
     }
 
     /// Checks, after `task` was read, that the result is current: this instance still runs the task, its store is not

@@ -34,6 +34,7 @@ impl TestInstance {
             tasks: Arc::default(),
             lease: Default::default(),
             layout: Arc::new(OBJECT_LAYOUT.into()),
+            complete: Arc::new(parking_lot::Mutex::new([(0, i64::MAX)].into())),
             states_id: Default::default(),
         };
         query.lease.set_end(Duration::MAX);
@@ -65,6 +66,11 @@ impl TestInstance {
     /// Acts as if the oldest running release reads objects up to this layout.
     pub fn set_layout(&self, layout: u8) {
         self.query.layout.store(layout, Ordering::Relaxed);
+    }
+
+    /// Sets [`Query::complete_until_ms`]. By default, it is `i64::MAX`.
+    pub fn set_complete_until(&self, at_ms: Option<i64>) {
+        *self.query.complete.lock() = at_ms.map(|at_ms| (0, at_ms)).into_iter().collect();
     }
 
     /// Acts as if Kafka had stopped answering just now.

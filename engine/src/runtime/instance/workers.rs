@@ -12,7 +12,7 @@ use std::{
 use common::kafka;
 
 use super::{
-    ControllerMessage, InstanceOptions, InstanceSettings, health::InstanceHealth,
+    ControllerMessage, InstanceOptions, InstanceSettings, health::InstanceHealth, query::Query,
     tasks::LocalStores,
 };
 use crate::runtime::{
@@ -26,6 +26,7 @@ use crate::runtime::{
     worker::{
         self, WorkerCommand, WorkerSettings,
         commit::{CommitBarrier, CommitSignal, LastOutputs},
+        time::TimeSettings,
         watchdog::Pulse,
     },
 };
@@ -49,6 +50,7 @@ pub(super) struct Workers<P> {
     renewed: BTreeMap<u32, mpsc::Sender<bool>>,
     last_outputs: Arc<LastOutputs>,
     layout: Arc<AtomicU8>,
+    time: TimeSettings,
     stop_now: Arc<AtomicBool>,
     /// Current number of partitions of the source topic. It is larger than [`InstanceSettings::partitions`], the number of
     /// partitions of the state, if an operator has added some.
@@ -64,7 +66,7 @@ impl<P: Processor> Workers<P> {
         settings: &Arc<InstanceSettings<P>>,
         options: InstanceOptions,
         client: Arc<kafka::Consumer>,
-        layout: Arc<AtomicU8>,
+        query: &Query,
         report: mpsc::Sender<ControllerMessage>,
     ) -> Self {
         Self {
@@ -75,7 +77,11 @@ impl<P: Processor> Workers<P> {
             running: BTreeMap::new(),
             renewed: BTreeMap::new(),
             last_outputs: Arc::default(),
-            layout,
+            layout: Arc::clone(&query.layout),
+            time: TimeSettings {
+                tick_schema_id: options.tick_schema_id,
+                complete: Arc::clone(&query.complete),
+            },
             stop_now: Arc::default(),
             source_partitions: settings.partitions,
             epochs: MemoryPool::of(settings.shares.epoch * settings.workers as usize),
@@ -123,7 +129,7 @@ impl<P: Processor> Workers<P> {
             failure: health.of_worker(number).cloned(),
         };
         let report = self.report.clone();
-        let orders = worker::start(settings, move |update| {
+        let orders = worker::start_with(settings, self.time.clone(), move |update| {
             drop(report.send(ControllerMessage::Worker(number, update)));
         })?;
         self.running.insert(
@@ -174,6 +180,7 @@ impl<P: Processor> Workers<P> {
             Ok(SourceChange::Recreated | SourceChange::Copied) => 0,
             _ => offset,
         };
+        self.time.complete.lock().remove(&partition);
         tasks.show(partition, Arc::clone(&store), first, worker.commits.clone());
         self.order(
             partition,

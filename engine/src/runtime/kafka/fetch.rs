@@ -318,6 +318,15 @@ impl<'b> Message<'b> {
         unsafe { fetched(self.0) }
     }
 
+    /// Is the record's timestamp the time at which the brokers stored it?
+    #[inline]
+    pub(crate) fn has_append_time(self) -> bool {
+        let mut kind = rdsys::rd_kafka_timestamp_type_t::RD_KAFKA_TIMESTAMP_NOT_AVAILABLE;
+        // SAFETY: reads a field of a valid message.
+        unsafe { rdsys::rd_kafka_message_timestamp(self.0, &raw mut kind) };
+        kind == rdsys::rd_kafka_timestamp_type_t::RD_KAFKA_TIMESTAMP_LOG_APPEND_TIME
+    }
+
     /// What identifies `record`, which is the content of this message.
     pub(crate) fn bookmark(self, record: &SourceRecord<'_>, now_ms: i64) -> Bookmark {
         Bookmark {

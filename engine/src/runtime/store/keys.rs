@@ -4,7 +4,9 @@
 pub const OBJECT: u8 = b'o';
 /// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
 /// instances can read it (see [`Context::layout`](crate::runtime::task::processor::Context::layout)).
-pub const OBJECT_LAYOUT: u8 = 8;
+pub const OBJECT_LAYOUT: u8 = 9;
+/// The layout of the first release that takes its time from the log, and so understands ticks.
+pub(crate) const CLOCK_LAYOUT: u8 = 9;
 /// The layout of objects from which on they can have an acknowledgement, a silence, evidence and a history.
 pub const UPGRADED_OBJECT_LAYOUT: u8 = 5;
 /// The layout of objects that all releases read.
@@ -14,6 +16,8 @@ pub(crate) const PROCESSOR: u8 = b'p';
 /// Prefix of the rows that hold timers. They are not in the changelog, but derived from the values (see
 /// [`crate::runtime::task::timers`]).
 pub const TIMER: u8 = b't';
+/// Key of the row with the partition's clock. Each commit writes it, after the objects and the processor's row.
+pub(crate) const CLOCK: u8 = b'x';
 /// Key of the row that holds the source offset (see [`Store::source_offset`](super::Store::source_offset)).
 pub const SOURCE: u8 = b'y';
 /// Key of the row that holds a digest of all objects. Sorts after all other keys.

@@ -24,7 +24,7 @@ use common::{
 use crate::{
     metrics::{DEAD_LETTERS, MISROUTED_RECORDS, TIMERS_FIRED},
     runtime::{
-        kafka::{LOOK_AHEAD, headers::Headers},
+        kafka::headers::Headers,
         store::{
             self, Store, StoreError,
             digest::{self, Digest},
@@ -34,17 +34,24 @@ use crate::{
             rows::Rows,
         },
         task::{
+            clock::Tick,
+            clock_row::{ClockRow, Discontinuity},
             epoch::{Destination, Output, Outputs, TaskEpoch},
             intake::{Intake, RecordLimits, SourceRecord},
             objects::Objects,
             positions::SourcePositions,
-            processor::{Context, Event, Failure, Processor, Reason, Record, Rejected, Value as _},
+            processor::{
+                Context, Event, Failure, Processor, Reason, Record, Rejected, TaskRequest,
+                Value as _,
+            },
             revisit::RevisitScan,
-            timers::Timers,
+            timers::{Timer, Timers},
         },
     },
 };
 
+pub(crate) mod clock;
+pub(crate) mod clock_row;
 mod dead_letter;
 pub mod epoch;
 pub mod intake;
@@ -53,10 +60,8 @@ pub mod objects;
 pub(crate) mod positions;
 pub mod processor;
 mod revisit;
+mod time;
 pub mod timers;
-
-/// Maximum number of timers fired in one call, so that records are not delayed when many objects expire together.
-const TIMERS_AT_ONCE: usize = 250;
 
 /// Settings that all tasks of an instance share.
 #[derive(Debug, Clone)]
@@ -108,6 +113,14 @@ pub enum ProcessOutcome {
     NeedsSchema(u32),
 }
 
+/// Why a record must be offered again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecordWait {
+    Schema(u32),
+    /// Timers or a revisit must come first.
+    DueWork,
+}
+
 /// Finds the schema of a record.
 pub trait Schemas {
     /// Returns the schema, or the reason why the registry does not have it. `None` while the lookup is under way.
@@ -139,6 +152,10 @@ pub struct Task<P: Processor> {
     processing: Option<i64>,
     /// Records whose processing has panicked, since the last commit: their offsets, and the messages of the panics.
     panicked: BTreeMap<i64, String>,
+    /// The timer that the processor is working on.
+    firing: Option<Timer>,
+    /// How often each timer has panicked, until a commit has removed it.
+    panicked_timers: BTreeMap<Timer, u8>,
     positions: SourcePositions,
     /// Is the last output a copy of a source record that still lacks its headers?
     has_copy: bool,
@@ -149,12 +166,15 @@ pub struct Task<P: Processor> {
     digests: Digests,
     /// `None` if all rows were offered to [`Processor::needs_revisit`].
     revisit: Option<RevisitScan>,
-    /// Does the revisit begin again when the closed epoch is committed? Only then does the store have all earlier values.
-    revisits_after_commit: bool,
     signature: Option<Signature>,
-    /// Why the processor's row could not be loaded again; [`Self::fire_timers`] then fails.
+    /// Why the processor's row or the clock could not be loaded again; [`Self::fire_timers`] then fails.
     load_error: Option<StoreError>,
-    now_ms: i64,
+    time: ClockRow,
+    /// Was the clock last moved by something other than a timestamp?
+    follows_wall_clock: bool,
+    wall_ms: i64,
+    /// Was a record rejected as being from the future? Then the clock may be behind. The worker clears this.
+    pub(crate) has_future_records: bool,
 }
 
 /// Decides when a digest is written to the changelog.
@@ -209,10 +229,9 @@ impl<P: Processor> Task<P> {
     ) -> Result<Self, StoreError> {
         let rows = store.digest()?;
         load_row(&mut processor, &store)?;
-        Ok(Self {
+        let mut task = Self {
             partition,
             revisit: RevisitScan::at_start(&processor),
-            revisits_after_commit: false,
             signature: None,
             load_error: None,
             processor,
@@ -231,6 +250,8 @@ impl<P: Processor> Task<P> {
             next_offset: None,
             processing: None,
             panicked: BTreeMap::new(),
+            firing: None,
+            panicked_timers: BTreeMap::new(),
             has_copy: false,
             records: 0,
             committed_offset,
@@ -240,8 +261,13 @@ impl<P: Processor> Task<P> {
                 committed: rows,
                 ..Digests::default()
             },
-            now_ms: 0,
-        })
+            time: ClockRow::default(),
+            follows_wall_clock: false,
+            wall_ms: 0,
+            has_future_records: false,
+        };
+        task.load_clock()?;
+        Ok(task)
     }
 
     /// Sets the shared value for [`Context::layout`]. Without this call, it is the newest layout.
@@ -267,6 +293,8 @@ impl<P: Processor> Task<P> {
             );
             self.committed_offset = 0;
         }
+        self.wall_ms = now_ms;
+        self.load_clock()?;
         Ok(self)
     }
 
@@ -325,7 +353,7 @@ impl<P: Processor> Task<P> {
         &mut self.processor
     }
 
-    /// Processes one record.
+    /// Sets the task's clock to `now_ms`, and processes one record. Due timers that can affect the record fire first.
     ///
     /// # Errors
     /// Fails if the store or the processor fails; the task must then be closed.
@@ -336,6 +364,27 @@ impl<P: Processor> Task<P> {
         schemas: &mut impl Schemas,
         now_ms: i64,
     ) -> Result<ProcessOutcome, Failure> {
+        self.time.clock.now_ms = now_ms;
+        loop {
+            match self.offer(record, schemas)? {
+                None => return Ok(ProcessOutcome::Done),
+                Some(RecordWait::Schema(id)) => return Ok(ProcessOutcome::NeedsSchema(id)),
+                Some(RecordWait::DueWork) => while self.fire_due()? {},
+            }
+        }
+    }
+
+    /// Processes one record at the time of the task's clock, unless the record must wait.
+    #[inline(always)]
+    pub(crate) fn offer(
+        &mut self,
+        record: &SourceRecord<'_>,
+        schemas: &mut impl Schemas,
+    ) -> Result<Option<RecordWait>, Failure> {
+        if !P::CATCHES_UP && self.has_due_timers() && self.fire_due()? {
+            return Ok(Some(RecordWait::DueWork));
+        }
+        let now_ms = self.time.clock.now_ms;
         let passed = match intake::inspect(
             record,
             self.partition,
@@ -343,7 +392,7 @@ impl<P: Processor> Task<P> {
             self.settings.limits,
         ) {
             Intake::Process { schema_id, datum } => match self.schema(schema_id, schemas) {
-                None => return Ok(ProcessOutcome::NeedsSchema(schema_id)),
+                None => return Ok(Some(RecordWait::Schema(schema_id))),
                 Some(Ok(())) => match self.panicked.get(&record.offset) {
                     Some(why) => Err(Rejected::new(Reason::Panicked, why.clone()).into()),
                     None => {
@@ -358,20 +407,38 @@ impl<P: Processor> Task<P> {
             },
             Intake::Misrouted { partition } => {
                 self.forward(record, partition);
-                Ok(())
+                Ok(None)
             }
-            Intake::Reject(rejected) => Err(rejected.into()),
+            Intake::Reject(rejected) => match Tick::of(record) {
+                Some(tick) => {
+                    // A tool that copies the topic may have put the ticks of all partitions here.
+                    if tick.partition.cast_unsigned() == self.partition {
+                        self.time.clock.tick(tick);
+                    }
+                    self.pass(record);
+                    return Ok(None);
+                }
+                None => Err(rejected.into()),
+            },
         };
         match passed {
-            Ok(()) => {}
+            Ok(None) => {}
+            Ok(wait) => return Ok(wait),
             Err(Failure::Rejected(rejected)) => {
                 self.reject(record, self.partition, rejected, now_ms)?;
             }
             Err(fatal) => return Err(fatal),
         }
-        self.next_offset = Some(record.offset + 1);
+        self.pass(record);
         self.records += 1;
-        Ok(ProcessOutcome::Done)
+        Ok(None)
+    }
+
+    /// Moves the position past a record of the task's own partition.
+    #[inline(always)]
+    pub(crate) fn pass(&mut self, record: &SourceRecord<'_>) {
+        self.next_offset = Some(record.offset + 1);
+        self.time.record_ms = self.time.clock.now_ms;
     }
 
     /// Notes that the processor has panicked with the message `why`, if that has happened in this task. The record that
@@ -399,6 +466,7 @@ impl<P: Processor> Task<P> {
         } = self.settings;
         match intake::inspect(record, added, partitions, limits) {
             Intake::Misrouted { partition } => self.forward(record, partition),
+            Intake::Reject(_) if Tick::of(record).is_some() => {}
             Intake::Reject(rejected) => self.reject(record, added, rejected, now_ms)?,
             // `inspect` never returns this here, because no key belongs to an added partition.
             Intake::Process { .. } => {}
@@ -431,6 +499,9 @@ impl<P: Processor> Task<P> {
     /// that deleted records are counted once.
     pub(crate) fn skip_to(&mut self, partition: u32, offset: i64) {
         if partition == self.partition {
+            if offset != self.next_offset.unwrap_or(self.time.next_offset) {
+                self.time.note(Discontinuity::LogChanged);
+            }
             self.next_offset = Some(offset);
         } else {
             self.positions.set_added_offset(partition, offset);
@@ -443,6 +514,7 @@ impl<P: Processor> Task<P> {
         self.skip_to(partition, resume.next);
         self.positions.set_bookmark(partition, resume.last);
         if has_changed && partition == self.partition {
+            self.time.note(Discontinuity::LogChanged);
             self.positions.commands.expect_replay();
         }
     }
@@ -470,10 +542,9 @@ impl<P: Processor> Task<P> {
         &mut self,
         record: &SourceRecord<'_>,
         rejected: Rejected,
-        now_ms: i64,
     ) -> Result<(), Failure> {
-        self.reject(record, self.partition, rejected, now_ms)?;
-        self.next_offset = Some(record.offset + 1);
+        self.reject(record, self.partition, rejected, self.time.clock.now_ms)?;
+        self.pass(record);
         self.records += 1;
         Ok(())
     }
@@ -484,7 +555,10 @@ impl<P: Processor> Task<P> {
             return Some(Ok(()));
         }
         let found = schemas.lookup(id)?;
-        Some(found.map(|schema| self.last_schema = Some((id, schema))))
+        Some(found.map(|schema| {
+            self.time.note_schema(id);
+            self.last_schema = Some((id, schema));
+        }))
     }
 
     /// Processes a record under `key`. The processor can choose another key, on this or another partition.
@@ -494,17 +568,19 @@ impl<P: Processor> Task<P> {
         key: &[u8],
         datum: &[u8],
         now_ms: i64,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<RecordWait>, Failure> {
         let Some((_, schema)) = &self.last_schema else {
-            return Ok(());
+            return Ok(None);
         };
+        if !P::CATCHES_UP {
+            self.time.event_ms = now_ms;
+        }
         let event = Event::Record(Record {
             key,
             value: record.value.unwrap_or_default(),
             datum,
             schema,
         });
-        let mut other_key = None;
         let layout = self.layout.load(Ordering::Relaxed);
         let mut context = Context {
             now_ms,
@@ -513,13 +589,20 @@ impl<P: Processor> Task<P> {
             objects: &mut self.objects,
             timers: &mut self.timers,
             outputs: &mut self.outputs,
-            other_key: &mut other_key,
+            request: None,
+            clock: &self.time.clock,
             commands: &mut self.positions.commands,
             signature: &self.signature,
         };
         self.processor.process(event, &mut context)?;
-        let Some(key) = other_key else {
-            return Ok(());
+        let key = match context.request {
+            None | Some(TaskRequest::NoteNewRules) => return Ok(None),
+            Some(TaskRequest::Defer) => return Ok(Some(RecordWait::DueWork)),
+            Some(TaskRequest::Revisit) => {
+                self.revisit = Some(RevisitScan::urgent_first(self.objects.uncommitted_keys()));
+                return Ok(None);
+            }
+            Some(TaskRequest::ProcessUnder(key)) => key,
         };
         let longest = self.settings.limits.object_id_bytes;
         intake::check_key(Some(&key), longest)
@@ -534,7 +617,7 @@ impl<P: Processor> Task<P> {
             key: Some(&key),
             value: record.value,
         });
-        Ok(())
+        Ok(None)
     }
 
     /// Forwards a record that was written to the wrong partition to its own partition, unchanged.
@@ -560,6 +643,7 @@ impl<P: Processor> Task<P> {
         let reason = rejected.reason;
         metrics::counter!(DEAD_LETTERS, "reason" => reason.name()).increment(1);
         if partition == self.partition {
+            self.has_future_records |= reason == Reason::FromTheFuture;
             self.outputs.note_rejected(record.offset, rejected.clone());
         }
         let topic = &self.settings.source_topic;
@@ -578,67 +662,6 @@ impl<P: Processor> Task<P> {
         Ok(())
     }
 
-    /// Fires due timers, a limited number per call. Returns `true` if more may be due.
-    ///
-    /// # Errors
-    /// Fails if the store or the processor fails; the task must then be closed.
-    pub fn fire_timers(&mut self, now_ms: i64) -> Result<bool, Failure> {
-        if let Some(error) = self.load_error.take() {
-            return Err(error.into());
-        }
-        self.now_ms = now_ms;
-        let due = self.timers.take_due(now_ms, TIMERS_AT_ONCE)?;
-        if let Some(upcoming) = self.timers.newly_read() {
-            let due = due.iter().map(|(_, key)| &key[..]);
-            self.objects.preload(due.chain(upcoming))?;
-        }
-        for some in due.chunks(LOOK_AHEAD) {
-            self.objects.prefetch(some.iter().map(|(_, key)| &key[..]));
-            for (due_ms, key) in some {
-                let due_ms = *due_ms;
-                self.process_without_record(Event::Timer { key, due_ms })?;
-            }
-        }
-        self.timers_fired.increment(due.len() as u64);
-        if due.len() < TIMERS_AT_ONCE {
-            self.revisit_some()?;
-        }
-        Ok(self.timers.is_due(now_ms) || self.revisit.is_some())
-    }
-
-    /// Offers the next rows to the processor; see [`Processor::revisits`].
-    fn revisit_some(&mut self) -> Result<(), Failure> {
-        let Some(scan) = self.revisit.take() else {
-            return Ok(());
-        };
-        let keys;
-        (keys, self.revisit) = scan.step(&self.store, &self.processor, self.now_ms)?;
-        keys.iter()
-            .try_for_each(|key| self.process_without_record(Event::Revisit { key }))
-    }
-
-    fn process_without_record(&mut self, event: Event<'_>) -> Result<(), Failure> {
-        let layout = self.layout.load(Ordering::Relaxed);
-        let mut context = Context {
-            now_ms: self.now_ms,
-            upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
-            layout,
-            objects: &mut self.objects,
-            timers: &mut self.timers,
-            outputs: &mut self.outputs,
-            // Only a record can be moved to another key.
-            other_key: &mut None,
-            commands: &mut self.positions.commands,
-            signature: &None,
-        };
-        self.processor.process(event, &mut context)
-    }
-
-    /// A time before which no timer is due, in ms since 1970.
-    pub(crate) fn next_timer_ms(&self) -> i64 {
-        self.timers.next_due_ms()
-    }
-
     /// The number of outputs in the current epoch.
     pub(crate) fn output_count(&self) -> usize {
         self.outputs.len()
@@ -649,15 +672,18 @@ impl<P: Processor> Task<P> {
     pub fn close_epoch(&mut self) -> Option<Arc<TaskEpoch>> {
         let digests = &mut self.digests;
         let mut rows = std::mem::take(&mut self.spare_rows);
-        // Rows must be sorted by key: first objects, then the row of the processor, then source offsets, then the digest.
+        // Rows must be sorted by key: first objects, then the rows of the processor and the clock, then source offsets, then the digest.
         let class_changes = self.objects.close_epoch(&mut digests.rows, &mut rows);
         digests.count(rows.len());
-        if let Some(row) = self.processor.save_row(&mut self.outputs, self.now_ms) {
+        self.processor.settled(self.settled_ms().saturating_sub(1));
+        if let Some(row) = self.processor.save_row(&mut self.outputs, self.wall_ms) {
             rows.push(&[PROCESSOR], Some(&row.bytes));
-            self.revisits_after_commit = row.affects_values;
+        }
+        if !rows.is_empty() || !self.outputs.is_empty() || self.next_offset.is_some() {
+            self.save_clock(&mut rows);
         }
         self.positions.close_epoch(self.next_offset, &mut rows);
-        self.digests.add_to(&mut rows, self.now_ms);
+        self.digests.add_to(&mut rows, self.wall_ms);
         rows.trim();
         self.outputs.trim();
         if rows.is_empty() && self.outputs.is_empty() && self.next_offset.is_none() {
@@ -699,9 +725,8 @@ impl<P: Processor> Task<P> {
             self.panicked = self.panicked.split_off(&self.committed_offset);
         }
         self.positions.committed();
-        if std::mem::take(&mut self.revisits_after_commit) {
-            self.revisit = Some(RevisitScan::urgent_first());
-        }
+        (self.panicked_timers)
+            .retain(|(due_ms, _), _| *due_ms >= self.time.settled_ms.min(self.time.clock.now_ms));
         self.digests.committed = epoch.digest;
         let before = std::mem::replace(&mut self.last_outputs, Arc::clone(&epoch.outputs));
         // If the committer still holds the outputs, their memory cannot be reused, and the next epoch allocates its
@@ -724,8 +749,9 @@ impl<P: Processor> Task<P> {
         self.staged = None;
         self.digests.rows = self.digests.committed;
         self.digests.since_last = None;
-        self.revisits_after_commit = false;
-        self.load_error = load_row(&mut self.processor, &self.store).err();
+        self.last_schema = None;
+        let loaded = load_row(&mut self.processor, &self.store).and_then(|()| self.load_clock());
+        self.load_error = loaded.err();
         self.revisit = RevisitScan::at_start(&self.processor);
     }
 

@@ -3,6 +3,8 @@
 //! A [`Processor`] handles one event at a time. It may change its task's store and timers and emit outputs. It is pure:
 //! no clock, no I/O, no async; the time is an argument. All effects of one event are committed in the same transaction.
 
+use std::ops::Range;
+
 use common::{
     avro::{AvroError, Schema},
     kafka::signature::Signature,
@@ -11,7 +13,9 @@ use serde::Deserialize;
 
 use crate::runtime::{
     store::StoreError,
-    task::{epoch::Outputs, objects::Objects, positions::CommandTimes, timers::Timers},
+    task::{
+        clock::LogClock, epoch::Outputs, objects::Objects, positions::CommandTimes, timers::Timers,
+    },
 };
 
 /// A value in a task's store. It is cached in decoded form and encoded once per commit.
@@ -49,20 +53,25 @@ pub trait Processor: Send + 'static {
     /// The type of the values in the task's store.
     type Value: Value;
 
+    /// Are keys independent, and does the processor fire the due timers of a key itself before each other event of that key?
+    /// Then a record need not wait for the timers of other keys. Such a processor also handles the panics of its timers.
+    #[doc(hidden)]
+    const CATCHES_UP: bool = false;
+
     /// Handles one event.
     ///
     /// # Errors
     /// If a record fails with [`Failure::Rejected`], it is sent to the dead-letter topic, and the task continues with
     /// the next record. A processor must not change anything before it rejects. Any other failure closes the task, and
-    /// so does each failure of a timer event.
+    /// so does each failure of a timer event. A timer that panics twice is skipped.
     fn process(
         &mut self,
         event: Event<'_>,
         context: &mut Context<'_, Self::Value>,
     ) -> Result<(), Failure>;
 
-    /// Must the task read all rows, to find values that were stored under other settings? It asks after its start, and after
-    /// the commit of a [`ProcessorRow`] that says so.
+    /// Must the task read all rows, to find values that were stored under other settings, or that a
+    /// [change](Self::pending_change) has not reached? It asks at its start.
     #[doc(hidden)]
     fn revisits(&self) -> bool {
         false
@@ -74,7 +83,28 @@ pub trait Processor: Send + 'static {
         false
     }
 
-    /// After the commit of a [`ProcessorRow`], must this row be revisited before the others?
+    /// Called when all rows have been read.
+    #[doc(hidden)]
+    fn revisited(&mut self) {}
+
+    /// Set while a change of the whole partition has not reached all values. The range begins at the time of the change.
+    /// Timers from its end on wait for the revisit.
+    #[doc(hidden)]
+    fn pending_change(&self) -> Option<Range<i64>> {
+        None
+    }
+
+    /// Says that no event before `at_ms` will follow.
+    #[doc(hidden)]
+    fn settled(&mut self, _at_ms: i64) {}
+
+    /// A fingerprint of the settings that decide about the outputs; 0 if they are not known. It is stored with each commit.
+    #[doc(hidden)]
+    fn rules_id(&self) -> u64 {
+        0
+    }
+
+    /// After a [change](Self::pending_change), must this row be revisited before the others?
     #[doc(hidden)]
     fn is_urgent(&self, _row: &[u8]) -> bool {
         false
@@ -94,7 +124,7 @@ pub trait Processor: Send + 'static {
     }
 
     /// Returns the processor's row if it has changed since the last call. Called at the end of each epoch, also of an empty
-    /// one. `outputs` are committed with the row.
+    /// one. `outputs` are committed with the row. The time is that of the wall clock.
     #[doc(hidden)]
     fn save_row(&mut self, _outputs: &mut Outputs, _now_ms: i64) -> Option<ProcessorRow> {
         None
@@ -106,8 +136,6 @@ pub trait Processor: Send + 'static {
 #[derive(Debug)]
 pub struct ProcessorRow {
     pub(crate) bytes: Vec<u8>,
-    /// Must all values be [revisited](Processor::revisits) once this row is committed?
-    pub(crate) affects_values: bool,
 }
 
 /// An event for a processor.
@@ -158,7 +186,8 @@ impl<'a> Record<'a> {
 
 /// What a processor may use while it handles an event.
 pub struct Context<'a, V> {
-    /// The current time, in ms since 1970. Processors must not read another clock.
+    /// The time of the event, in ms since 1970: when the brokers stored the record, or when the timer was due. After an
+    /// outage of the service, it is in the past. Processors must not read another clock.
     pub now_ms: i64,
     /// Has the last instance of the first release ended? If not, store nothing that it cannot read: it may take over
     /// the partition.
@@ -171,18 +200,42 @@ pub struct Context<'a, V> {
     pub timers: &'a mut Timers,
     /// Records for the output topic.
     pub outputs: &'a mut Outputs,
-    pub(crate) other_key: &'a mut Option<Vec<u8>>,
+    pub(crate) request: Option<TaskRequest>,
+    pub(crate) clock: &'a LogClock,
     pub(crate) commands: &'a mut CommandTimes,
     /// The signature of the current record, if it has one and the processor needs it.
     pub(crate) signature: &'a Option<Signature>,
 }
 
+/// What a processor asks its task to do after an event.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum TaskRequest {
+    /// See [`Context::process_under`].
+    ProcessUnder(Vec<u8>),
+    /// Offer the record again after the due timers and the revisit.
+    Defer,
+    /// Begin a revisit, because the record has changed the whole partition.
+    Revisit,
+    /// A revisit has adapted a value to new settings, at a time that does not follow from the log.
+    NoteNewRules,
+}
+
 impl<V> Context<'_, V> {
+    /// The last time in which nobody could write to the source partition, in ms since 1970. For a timer that came due in
+    /// that time, its end is after [`Self::now_ms`]. A processor that waits for records should then wait longer.
+    ///
+    /// Outages are detected while the partition has timers. They are remembered for as long as they have lasted, but at
+    /// least for five minutes.
+    #[must_use]
+    pub fn last_outage(&self) -> Option<Range<i64>> {
+        self.clock.outages_at(self.now_ms).next().cloned()
+    }
+
     /// Makes the task process the current record again, under `key`, after the processor has returned. If `key` belongs
     /// to another partition, the record is forwarded to that partition. The processor must not have changed anything
     /// before.
     pub fn process_under(&mut self, key: Vec<u8>) {
-        *self.other_key = Some(key);
+        self.request = Some(TaskRequest::ProcessUnder(key));
     }
 }
 

@@ -5,11 +5,10 @@ use crate::runtime::{
     task::processor::Processor,
 };
 
-/// Maximum number of rows that one step reads, so that records are not delayed.
-const ROWS_AT_ONCE: usize = 500;
-
 /// The position of a scan.
 pub(super) struct RevisitScan {
+    /// The keys whose latest values were not in the store when the scan began. They come first.
+    uncommitted: Vec<Vec<u8>>,
     next_row: Vec<u8>,
     /// Is this the first of two passes, which looks at [urgent](Processor::is_urgent) rows only?
     only_urgent: bool,
@@ -22,40 +21,49 @@ impl RevisitScan {
     }
 
     /// A scan in two passes. Reading a row costs much less than changing it, so the urgent ones are done much sooner.
-    pub(super) fn urgent_first() -> Self {
-        Self::new(true)
+    pub(super) fn urgent_first(uncommitted: Vec<Vec<u8>>) -> Self {
+        Self {
+            uncommitted,
+            ..Self::new(true)
+        }
     }
 
     fn new(only_urgent: bool) -> Self {
         Self {
+            uncommitted: Vec::new(),
             next_row: vec![OBJECT],
             only_urgent,
         }
     }
 
-    /// Reads the next rows. Returns the keys to revisit, and the rest of the scan unless it is complete.
+    /// Reads up to `limit` rows. Returns the keys to revisit, and the rest of the scan unless it is complete.
     pub(super) fn step(
-        self,
+        mut self,
         store: &Store,
         processor: &impl Processor,
         now_ms: i64,
+        limit: usize,
     ) -> Result<(Vec<Vec<u8>>, Option<Self>), StoreError> {
+        if !self.uncommitted.is_empty() {
+            let left = self.uncommitted.len().saturating_sub(limit);
+            return Ok((self.uncommitted.split_off(left), Some(self)));
+        }
         let only_urgent = self.only_urgent;
         let (mut keys, mut rows) = (Vec::new(), 0);
         let mut rest = only_urgent.then(|| Self::new(false));
         store.scan(&self.next_row, |key, row| {
             rows += 1;
-            if rows > ROWS_AT_ONCE {
+            if rows > limit {
                 rest = Some(Self {
                     next_row: key.to_vec(),
-                    only_urgent,
+                    ..Self::new(only_urgent)
                 });
             } else if (!only_urgent || processor.is_urgent(row))
                 && processor.needs_revisit(row, now_ms)
             {
                 keys.push(key[1..].to_vec());
             }
-            rows <= ROWS_AT_ONCE
+            rows <= limit
         })?;
         Ok((keys, rest))
     }

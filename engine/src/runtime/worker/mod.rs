@@ -32,6 +32,7 @@ use crate::{
         },
         task::{
             EpochSize, Task, TaskSettings,
+            clock::Tick,
             epoch::{Epoch, TaskEpoch},
             lookup::SchemaLookup,
             processor::{Failure, Processor},
@@ -54,6 +55,8 @@ mod readiness;
 mod reading;
 mod source;
 mod stall;
+mod ticks;
+pub(crate) mod time;
 mod timer_turns;
 mod waiting;
 pub mod watchdog;
@@ -175,7 +178,7 @@ struct RunningTask<P: Processor> {
     task: Task<P>,
     /// The first bytes of the last value, if they were a frame and no header named a schema.
     last_frame: Option<[u8; common::avro::wire::HEADER_LEN]>,
-    /// Records that wait for a schema, and all records read after them.
+    /// Records that wait for a schema or for timers, and all records read after them.
     waiting: VecDeque<waiting::WaitingRecord>,
     /// When the first record of `waiting` began to wait.
     waiting_since: Option<Instant>,
@@ -189,8 +192,9 @@ struct RunningTask<P: Processor> {
     read: Option<(i64, Instant)>,
     /// How often timers were left over in this epoch, because too many were due at once.
     timer_backlogs: usize,
-    /// Have timers been due ever since the task began at its last commit?
-    is_starting: bool,
+    /// When the task was opened; `None` once it [has started](Self::is_started).
+    starting_since: Option<Instant>,
+    time: time::PartitionTime,
     lag: Lag,
 }
 
@@ -241,6 +245,10 @@ struct Worker<P: Processor> {
     /// While the worker catches up, partitions take turns. Has the turn of a partition ended in this epoch?
     turn_ended: bool,
     timer_turns: timer_turns::TimerTurns,
+    /// `None` if the host has not registered the schema of ticks.
+    ticks: Option<mpsc::Sender<Tick>>,
+    time_checked: Instant,
+    complete: time::CompleteTimes,
     consumed: metrics::Counter,
     report: Reporter,
 }
@@ -293,10 +301,18 @@ pub fn start<P: Processor>(
     settings: WorkerSettings<P>,
     report: impl Fn(WorkerEvent) + Send + 'static,
 ) -> anyhow::Result<mpsc::Sender<WorkerCommand>> {
+    start_with(settings, time::TimeSettings::default(), report)
+}
+
+pub(crate) fn start_with<P: Processor>(
+    settings: WorkerSettings<P>,
+    time: time::TimeSettings,
+    report: impl Fn(WorkerEvent) + Send + 'static,
+) -> anyhow::Result<mpsc::Sender<WorkerCommand>> {
     let (sender, orders) = mpsc::channel();
     spawn_thread("worker", move || {
         let report: Reporter = Rc::new(report);
-        match Worker::connect(settings, Rc::clone(&report)) {
+        match Worker::connect(settings, time, Rc::clone(&report)) {
             Ok(worker) => worker.run(&orders),
             Err(error) => report(WorkerEvent::Ended(Some(format!("{error:#}")))),
         }
@@ -306,7 +322,11 @@ pub fn start<P: Processor>(
 
 impl<P: Processor> Worker<P> {
     /// Connects to Kafka, fences earlier producers with the same transactional id, and starts the committer thread.
-    fn connect(settings: WorkerSettings<P>, report: Reporter) -> anyhow::Result<Self> {
+    fn connect(
+        settings: WorkerSettings<P>,
+        time: time::TimeSettings,
+        report: Reporter,
+    ) -> anyhow::Result<Self> {
         let consumer = settings
             .kafka
             .consumer(&settings.transactional_id, &settings.application_id);
@@ -344,6 +364,9 @@ impl<P: Processor> Worker<P> {
         let (requests, received) = mpsc::sync_channel(1);
         let (done, outcomes) = mpsc::channel();
         spawn_thread("commit", move || committer.run(&received, &done))?;
+        let start_ticks =
+            |id| ticks::start_writer(&settings.kafka, settings.names.reports.clone(), id);
+        let ticks = time.tick_schema_id.map(start_ticks).transpose()?;
         let mut watchdog = Watchdog::default();
         watchdog.watch("committer".into(), settings.commit_pulse.clone());
         report(WorkerEvent::Ready(source.origin()));
@@ -375,6 +398,9 @@ impl<P: Processor> Worker<P> {
             offset_is_missing: false,
             turn_ended: false,
             timer_turns: timer_turns::TimerTurns::default(),
+            ticks,
+            time_checked: Instant::now(),
+            complete: time.complete,
             consumed: metrics::counter!(RECORDS_CONSUMED),
             report,
         })
@@ -481,30 +507,37 @@ impl<P: Processor> Worker<P> {
     }
 
     /// Goes on after a panic in the code of a scenario, or of another processor. One bad report must not stop its
-    /// partition: it is read again from the last commit, and becomes a dead letter.
+    /// partition: it is read again from the last commit, and becomes a dead letter. A bad timer is skipped.
     ///
     /// # Errors
-    /// The panic was not caused by a record, but for example by a timer. Or the commit under way fails.
+    /// The panic was caused neither by a record nor by a timer, or the commit under way fails.
     fn recover(&mut self, panic: &(dyn Any + Send)) -> Result<(), WorkerError> {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
         let why = format!("the code has panicked: {}", text.unwrap_or("no message"));
         let mut tasks = self.tasks.iter_mut();
-        let found = tasks.find_map(|(p, running)| Some((*p, running.task.note_panic(&why)?)));
-        let Some((partition, offset)) = found else {
+        let is_explained = tasks.any(|(partition, running)| {
+            if let Some(offset) = running.task.note_panic(&why) {
+                tracing::error!(partition, offset, "a report becomes a dead letter: {why}");
+            } else if let Some(key) = running.task.note_timer_panic() {
+                tracing::error!(
+                    partition,
+                    key,
+                    "a timer has failed, and is skipped if it fails twice: {why}"
+                );
+            } else {
+                return false;
+            }
+            true
+        });
+        if !is_explained {
             return Err(why.into());
-        };
-        tracing::error!(partition, offset, "a report becomes a dead letter: {why}");
+        }
         while self.committing {
             self.settings.pulse.beat();
             self.await_outcome(Duration::from_secs(1))?;
         }
-        // If the commit under way was aborted, the worker has already rewound.
-        if self.tasks.values().any(|running| running.read.is_some()) {
-            self.rewind()
-        } else {
-            Ok(())
-        }
+        self.rewind()
     }
 
     /// One pass of the loop: handles the outcome of a commit, fires timers, reads records, and closes the epoch if it
@@ -518,6 +551,7 @@ impl<P: Processor> Worker<P> {
         self.check_committer()?;
         self.check_stores()?;
         self.report_readiness()?;
+        self.keep_time(now_ms());
         if self.committing && self.is_full() {
             // Back-pressure: the broker commits more slowly than the worker reads.
             return self.await_outcome(self.poll_timeout());
@@ -525,18 +559,17 @@ impl<P: Processor> Worker<P> {
         self.resume_found()?;
         let before = self.pending().records;
         let now_ms = now_ms();
-        let timers = (self.timer_turns).fire(&mut self.tasks, self.behind, now_ms)?;
-        if timers.may_read {
-            for running in self.tasks.values_mut() {
-                running.process_waiting(&mut self.settings.lookup, now_ms)?;
-            }
-            let patience = if timers.has_more || timers.waits && !self.committing {
-                Duration::ZERO
-            } else {
-                self.poll_timeout()
-            };
-            self.read(now_ms, patience)?;
+        for running in self.tasks.values_mut() {
+            running.start(&mut self.settings.lookup);
+            running.process_waiting(&mut self.settings.lookup, now_ms)?;
         }
+        let timers = (self.timer_turns).fire(&mut self.tasks, self.behind, now_ms)?;
+        let timeout = if timers.has_more || timers.waits && !self.committing {
+            Duration::ZERO
+        } else {
+            self.poll_timeout()
+        };
+        self.read(timeout)?;
         let pending = self.pending();
         self.consumed.increment(pending.records - before);
         self.reservation
@@ -617,11 +650,13 @@ impl<P: Processor> Worker<P> {
         self.turn_ended = false;
         let tasks = self.tasks.values_mut().filter_map(|running| {
             running.timer_backlogs = 0;
+            running.close_time();
             running.task.close_epoch()
         });
         let tasks = Vec::from_iter(tasks);
         if tasks.is_empty() {
             self.told.has_nothing_to_commit();
+            self.publish_times();
             return Ok(());
         }
         self.request(CommitRequest::Commit(Epoch { tasks }))
@@ -685,6 +720,7 @@ impl<P: Processor> Worker<P> {
         match outcome {
             CommitOutcome::Committed => {
                 self.told.committed();
+                self.publish_times();
                 self.timer_turns.committed(self.requested.elapsed());
                 for running in self.tasks.values_mut() {
                     running.task.committed();

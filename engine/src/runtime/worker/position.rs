@@ -80,6 +80,10 @@ impl PositionCheck {
         !self.doubts.is_empty()
     }
 
+    pub(super) fn doubts(&self, partition: u32) -> bool {
+        self.doubts.contains_key(&partition)
+    }
+
     pub(super) fn is_searching(&self, partition: u32) -> bool {
         matches!(self.doubts.get(&partition), Some(Doubt::Searching(..)))
     }

@@ -9,7 +9,7 @@ use rdkafka::error::RDKafkaErrorCode;
 
 use super::{
     INTERVALS_WHILE_BEHIND, Lag, RunningTask, Worker, WorkerError, source::reader_of,
-    waiting::WaitingRecord,
+    time::PartitionTime, waiting::WaitingRecord,
 };
 use crate::runtime::{
     kafka::{
@@ -41,7 +41,8 @@ impl<P: Processor> RunningTask<P> {
             paused: false,
             read: None,
             timer_backlogs: 0,
-            is_starting: true,
+            starting_since: Some(Instant::now()),
+            time: PartitionTime::default(),
             lag: Lag::of(partition),
         }
     }
@@ -55,9 +56,11 @@ impl<P: Processor> RunningTask<P> {
 
 impl<P: Processor> Worker<P> {
     /// Reads and processes one batch of records.
-    pub(super) fn read(&mut self, now_ms: i64, patience: Duration) -> Result<(), WorkerError> {
+    pub(super) fn read(&mut self, timeout: Duration) -> Result<(), WorkerError> {
         let before = self.pending();
-        let batch = self.source.fetcher.next_few(patience, self.batch);
+        let batch = self.source.fetcher.next_few(timeout, self.batch);
+        // Read the wall clock after the records, so that none of them seems to be from the future.
+        let now_ms = super::now_ms();
         let (now, state) = (Instant::now(), self.settings.task.partitions);
         preload(&mut self.tasks, &batch)?;
         // The last processed record. Only the last one of a run from the same partition needs a bookmark.

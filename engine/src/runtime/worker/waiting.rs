@@ -1,6 +1,6 @@
-//! Passes records to a task. A record whose schema is not known yet waits, and so do all later ones of its partition.
+//! Passes records to a task. If a record must wait for its schema or for timers, so do all later ones of its partition.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use common::{
     avro::wire,
@@ -11,17 +11,22 @@ use super::RunningTask;
 use crate::runtime::{
     kafka::{fetch::Message, headers::Headers},
     task::{
-        ProcessOutcome,
+        RecordWait, Schemas as _,
+        clock_row::Discontinuity,
         intake::SourceRecord,
         lookup::SchemaLookup,
         processor::{Failure, Processor, Reason, Rejected},
     },
 };
 
-/// A record that waits for its schema, or for the schema of an earlier record.
+/// A new task waits for at most this time for the schemas of stored records.
+const STORED_SCHEMAS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A record that waits, or comes after one that does.
 pub(super) struct WaitingRecord {
     bookmark: Bookmark,
     timestamp_ms: Option<i64>,
+    has_append_time: bool,
     key: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
     headers: Headers,
@@ -58,7 +63,26 @@ impl<P: Processor> RunningTask<P> {
         self.waiting_since = None;
         (self.waits_for_schema, self.paused) = (false, false);
         self.read = None;
-        self.is_starting = true;
+        self.time.read_until_ms = None;
+    }
+
+    /// May the task process events? First it needs the schemas of stored records, or it could not read their measurements.
+    pub(super) fn is_started(&self) -> bool {
+        self.starting_since.is_none()
+    }
+
+    /// Looks up the schemas that [`Self::is_started`] waits for.
+    pub(super) fn start(&mut self, lookup: &mut SchemaLookup) {
+        let Some(since) = self.starting_since else {
+            return;
+        };
+        let ids = self.task.time().schema_ids.iter();
+        if ids.filter(|id| lookup.lookup(**id).is_none()).count() == 0 {
+            self.starting_since = None;
+        } else if since.elapsed() >= STORED_SCHEMAS_TIMEOUT {
+            self.task.time_mut().note(Discontinuity::MissingSchema);
+            self.starting_since = None;
+        }
     }
 
     /// Takes `record`, the content of `message`. Returns `true` if it was processed in place, so that the caller must set
@@ -74,11 +98,13 @@ impl<P: Processor> RunningTask<P> {
         // Parsing the headers is expensive, so a value with the same frame as the last one is taken at its word.
         let frame = record.value.and_then(<[u8]>::first_chunk).copied();
         if self.waiting.is_empty()
+            && self.is_started()
             && (frame.is_some() && frame == self.last_frame || message.headers().schema().is_none())
         {
             self.last_frame = frame.filter(|frame| frame[0] == wire::MAGIC);
             self.task.set_signature(|| message.header(C_HEADER));
-            if self.task.process(record, lookup, now_ms)? == ProcessOutcome::Done {
+            self.advance(record, message.has_append_time(), now_ms);
+            if self.task.offer(record, lookup)?.is_none() {
                 self.task.keep_headers(|| message.headers());
                 return Ok(true);
             }
@@ -98,6 +124,7 @@ impl<P: Processor> RunningTask<P> {
         let mut waiting = WaitingRecord {
             bookmark: message.bookmark(record, now_ms),
             timestamp_ms: record.timestamp_ms,
+            has_append_time: message.has_append_time(),
             key: record.key.map(<[u8]>::to_vec),
             value: record.value.map(<[u8]>::to_vec),
             headers: message.headers(),
@@ -114,36 +141,59 @@ impl<P: Processor> RunningTask<P> {
         Ok(())
     }
 
-    /// Processes the waiting records, as far as their schemas are known now.
+    /// Processes the waiting records, as far as that is possible now.
     pub(super) fn process_waiting(
         &mut self,
         lookup: &mut SchemaLookup,
         now_ms: i64,
     ) -> Result<(), Failure> {
-        while let Some(waiting) = self.waiting.front_mut() {
-            let Some(framed) = waiting.frame(lookup) else {
-                return Ok(());
-            };
-            let record = SourceRecord {
-                offset: waiting.bookmark.offset,
-                timestamp_ms: waiting.timestamp_ms,
-                key: waiting.key.as_deref(),
-                value: waiting.value.as_deref(),
-            };
-            self.task.set_signature(|| waiting.headers.last(C_HEADER));
-            if let Err(why) = framed {
-                let rejected = Rejected::new(Reason::UnknownSchema, why);
-                self.task.refuse(&record, rejected, now_ms)?;
-            } else if self.task.process(&record, lookup, now_ms)? != ProcessOutcome::Done {
+        while self.is_started()
+            && let Some(mut waiting) = self.waiting.pop_front()
+        {
+            if !self.try_waiting(&mut waiting, lookup, now_ms)? {
+                self.waiting.push_front(waiting);
                 return Ok(());
             }
-            self.task
-                .keep_headers(|| std::mem::take(&mut waiting.headers));
+            self.task.keep_headers(|| waiting.headers);
             self.task.set_bookmark(self.partition, waiting.bookmark);
-            self.waiting.pop_front();
             self.waiting_since = Some(Instant::now());
         }
-        self.waiting_since = None;
+        self.waiting_since.take_if(|_| self.waiting.is_empty());
         Ok(())
+    }
+
+    /// Returns `true` if the record was processed.
+    fn try_waiting(
+        &mut self,
+        waiting: &mut WaitingRecord,
+        lookup: &mut SchemaLookup,
+        now_ms: i64,
+    ) -> Result<bool, Failure> {
+        let Some(framed) = waiting.frame(lookup) else {
+            return Ok(false);
+        };
+        let record = SourceRecord {
+            offset: waiting.bookmark.offset,
+            timestamp_ms: waiting.timestamp_ms,
+            key: waiting.key.as_deref(),
+            value: waiting.value.as_deref(),
+        };
+        // The record keeps the time at which it was read. Otherwise, ever more timers could come before it.
+        self.advance(
+            &record,
+            waiting.has_append_time,
+            waiting.bookmark.read_at_ms.min(now_ms),
+        );
+        self.task.set_signature(|| waiting.headers.last(C_HEADER));
+        if let Err(why) = framed {
+            (self.task).refuse(&record, Rejected::new(Reason::UnknownSchema, why))?;
+            return Ok(true);
+        }
+        let wait = self.task.offer(&record, lookup)?;
+        if wait == Some(RecordWait::DueWork) {
+            // The task is making progress, so the worker stays ready.
+            self.waiting_since = Some(Instant::now());
+        }
+        Ok(wait.is_none())
     }
 }

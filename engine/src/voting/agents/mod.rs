@@ -17,18 +17,37 @@ const ROW_LAYOUT: u8 = 1;
 pub(crate) struct PartitionRow {
     pub(crate) mutes: mutes::Mutes,
     pub(crate) replays: signatures::ReplayGuard,
+    /// Stored after the other fields, where release 0.4 ignores it.
+    #[serde(skip)]
+    pub(crate) progress: MuteProgress,
+}
+
+/// Has the last change of the mutes reached all objects?
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MuteProgress {
+    #[default]
+    Done,
+    /// From the change to the next end of a mute, in ms since 1970.
+    Pending(std::ops::Range<i64>),
+    /// Release 0.4 has written the row.
+    Unknown,
 }
 
 impl PartitionRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![ROW_LAYOUT])
+        postcard::to_extend(&(self, &self.progress), vec![ROW_LAYOUT])
             .unwrap_or_else(|error| unreachable!("a row serialises: {error}"))
     }
 
     pub(crate) fn decode(row: Option<&[u8]>) -> Result<Self, String> {
         match row {
             None => Ok(Self::default()),
-            Some([ROW_LAYOUT, rest @ ..]) => postcard::from_bytes(rest).map_err(|e| e.to_string()),
+            Some([ROW_LAYOUT, rest @ ..]) => {
+                let (row, rest) =
+                    postcard::take_from_bytes::<Self>(rest).map_err(|e| e.to_string())?;
+                let progress = postcard::from_bytes(rest).unwrap_or(MuteProgress::Unknown);
+                Ok(Self { progress, ..row })
+            }
             Some(_) => Err("the row was written by another version of this service".to_owned()),
         }
     }

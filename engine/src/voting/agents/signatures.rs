@@ -2,7 +2,7 @@
 //! the original.
 //!
 //! A copy of a report is harmless while the object has that report or a newer one. So only commands, and reports about deleted
-//! objects, need a guard.
+//! or forgotten objects, need a guard.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -42,7 +42,7 @@ pub struct SigningKeys {
 pub type Keyring = RwLock<SigningKeys>;
 
 #[cold]
-fn refuse(why: impl std::fmt::Display) -> Rejected {
+pub(crate) fn refuse(why: impl std::fmt::Display) -> Rejected {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
     metrics::counter!(SIGNATURE_FAILURES).increment(1);
     let mut logged = LOGGED.lock();

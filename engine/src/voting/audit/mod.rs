@@ -1,4 +1,8 @@
 //! Runs past records through the processor again, for the commands `backtest` and `verify`. Nothing is published.
 
+#[doc(hidden)]
+pub mod changelog;
+#[doc(hidden)]
+pub mod comparison;
 pub mod replay;
 pub mod verify;

@@ -1,22 +1,32 @@
 //! Processes the past records of one partition again, with the code that a service runs. Nothing is published.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::Path,
+    sync::Arc,
+};
 
 use common::{
     avro::{Schema, wire},
-    schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent},
+    schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent, STATE, State},
 };
 
 use crate::{
     runtime::{
         store::{OBJECT, Store, StoreResources, row_key},
         task::{
-            ProcessOutcome, Schemas, Task, TaskSettings, epoch::Destination, intake::SourceRecord,
-            processor::Failure,
+            ProcessOutcome, Schemas, Task, TaskSettings,
+            clock::Tick,
+            clock_row::ClockRow,
+            epoch::{Destination, TaskEpoch},
+            intake::SourceRecord,
+            processor::{Failure, Value as _},
+            timers,
         },
     },
     voting::{
         agents::mutes::Mutes,
+        object::Object,
         processor::{ScenarioProcessor, view},
         scenario::general::Scenario,
     },
@@ -36,11 +46,38 @@ pub struct ReplayEvent {
     pub rejected: u64,
 }
 
+/// A record that the service must have published.
+#[derive(Debug)]
+pub(super) struct ReplayedOutput {
+    pub(super) key: Vec<u8>,
+    /// The clock of the partition when the record was due, in ms since 1970.
+    pub(super) clock_ms: i64,
+    pub(super) value: ReplayedValue,
+}
+
+#[derive(Debug)]
+pub(super) enum ReplayedValue {
+    State(Vec<u8>),
+    /// Has the time and the version of the object's last state.
+    Deletion(Option<(i64, i64)>),
+    IncidentEvent(Vec<u8>),
+}
+
+/// Is this a record that only lets time pass?
+#[doc(hidden)]
+#[must_use]
+pub fn is_tick(record: &SourceRecord<'_>) -> bool {
+    Tick::of(record).is_some()
+}
+
 /// A task whose clock follows its records.
 pub struct Replay<S: Scenario> {
     task: Task<ScenarioProcessor<S>>,
     events: Schema,
-    now_ms: i64,
+    /// If set, it gets all outputs, and `found` gets none.
+    outputs: Option<Vec<ReplayedOutput>>,
+    /// The clock at each output of the current epoch.
+    output_times: Vec<i64>,
     position: i64,
     unchecked: u32,
     /// The object of each open incident, by the id of the incident.
@@ -62,16 +99,42 @@ impl<S: Scenario> Replay<S> {
         partition: u32,
         settings: TaskSettings,
     ) -> Result<Self, Failure> {
+        let replay = Self::resume(processor, partition, settings, &BTreeMap::new(), 0)?;
+        Ok(Self {
+            outputs: None,
+            ..replay
+        })
+    }
+
+    /// Creates a replay that goes on from these rows of a changelog at the source offset `offset`, and keeps its outputs.
+    pub(super) fn resume(
+        processor: ScenarioProcessor<S>,
+        partition: u32,
+        settings: TaskSettings,
+        rows: &BTreeMap<Vec<u8>, Vec<u8>>,
+        offset: i64,
+    ) -> Result<Self, Failure> {
         let store = Store::open(
             &StoreResources::in_memory()?,
             Path::new("/replay"),
             "replay",
             partition,
         )?;
+        for (key, row) in rows {
+            let id = key.strip_prefix(&[OBJECT]);
+            let timer = id.and_then(|id| Some(timers::row_key(Object::<S>::timer_ms(row)?, id)));
+            let timer = timer.as_deref().map(|key| (key, Some(&[][..])));
+            store.apply(
+                [(&key[..], Some(&row[..]))].into_iter().chain(timer),
+                0,
+                None,
+            )?;
+        }
         Ok(Self {
-            task: Task::new(partition, settings, processor, Arc::new(store), 0)?,
+            task: Task::new(partition, settings, processor, Arc::new(store), offset)?,
             events: Schema::parse(0, INCIDENT_EVENT)?,
-            now_ms: 0,
+            outputs: Some(Vec::new()),
+            output_times: Vec::new(),
             position: 0,
             unchecked: 0,
             open: BTreeMap::new(),
@@ -96,16 +159,13 @@ impl<S: Scenario> Replay<S> {
         schemas: &mut impl Schemas,
     ) -> Result<(), Failure> {
         self.advance_to(at_ms)?;
-        if let ProcessOutcome::NeedsSchema(id) = self.task.process(record, schemas, self.now_ms)? {
+        let now_ms = self.time().clock.now_ms;
+        if let ProcessOutcome::NeedsSchema(id) = self.task.process(record, schemas, now_ms)? {
             return Err(broken(format!(
                 "the schema registry does not answer for schema {id}"
             )));
         }
-        if self.task.processor_mut().partition.has_new_mutes {
-            // A mute reaches the stored objects after its commit.
-            self.commit()?;
-            while self.task.fire_timers(self.now_ms)? {}
-        }
+        self.advance_to(at_ms)?;
         self.unchecked += 1;
         if self.unchecked >= RECORDS_PER_CHECK {
             self.unchecked = 0;
@@ -116,23 +176,92 @@ impl<S: Scenario> Replay<S> {
         Ok(())
     }
 
-    /// Fires each timer at the time at which it is due.
-    fn advance_to(&mut self, at_ms: i64) -> Result<(), Failure> {
-        let at_ms = at_ms.max(self.now_ms);
-        while self.task.next_timer_ms() <= at_ms {
-            self.now_ms = self.now_ms.max(self.task.next_timer_ms());
-            self.task.fire_timers(self.now_ms)?;
-        }
-        self.now_ms = at_ms;
+    /// Passes a record that the service has refused. Only its time counts.
+    pub(super) fn skip(&mut self, record: &SourceRecord<'_>, at_ms: i64) -> Result<(), Failure> {
+        self.advance_to(at_ms)?;
+        self.task.pass(record);
         Ok(())
+    }
+
+    pub(super) fn time(&self) -> &ClockRow {
+        self.task.time()
+    }
+
+    /// Moves the clock on, and does all that is due.
+    fn advance_to(&mut self, at_ms: i64) -> Result<(), Failure> {
+        self.task.advance(at_ms);
+        while self.task.has_due_work() && self.task.fire_due()? {}
+        (self.output_times).resize(self.task.output_count(), self.task.time().clock.now_ms);
+        Ok(())
+    }
+
+    /// Lets the time pass until `until_ms`, and returns all outputs.
+    pub(super) fn into_outputs(mut self, until_ms: i64) -> Result<Vec<ReplayedOutput>, Failure> {
+        self.advance_to(until_ms)?;
+        self.commit()?;
+        Ok(self.outputs.unwrap_or_default())
+    }
+
+    /// Keeps the outputs of an epoch. Its rows must not be in the store yet.
+    fn keep_outputs(&mut self, epoch: &TaskEpoch) -> Result<(), Failure> {
+        let (states, mut latest) = (Schema::parse(0, STATE)?, HashMap::new());
+        for (output, &clock_ms) in epoch.outputs.iter().zip(&self.output_times) {
+            let key = output.key.unwrap_or_default();
+            let value = match (
+                output.to,
+                output
+                    .value
+                    .map(|value| &value[wire::HEADER_LEN.min(value.len())..]),
+            ) {
+                (Destination::ARCHIVE, Some(datum)) => ReplayedValue::IncidentEvent(datum.to_vec()),
+                (Destination::States, Some(datum)) => {
+                    latest.insert(key, datum);
+                    ReplayedValue::State(datum.to_vec())
+                }
+                (Destination::States, None) => {
+                    let last = match latest.get(key) {
+                        Some(datum) => Some(states.read::<State>(datum)?),
+                        None => self.stored_state(&String::from_utf8_lossy(key))?,
+                    };
+                    ReplayedValue::Deletion(last.map(|last| (last.since_ms, last.version)))
+                }
+                _ => continue,
+            };
+            let key = key.to_vec();
+            (self.outputs.get_or_insert_default()).push(ReplayedOutput {
+                key,
+                clock_ms,
+                value,
+            });
+        }
+        Ok(())
+    }
+
+    fn stored_state(&self, object_id: &str) -> Result<Option<State>, Failure> {
+        let row = self
+            .task
+            .store()
+            .get(&row_key(OBJECT, object_id.as_bytes()))?;
+        view::state::<S>(object_id, &row.unwrap_or_default()).map_err(broken)
     }
 
     fn commit(&mut self) -> Result<(), Failure> {
         let Some(epoch) = self.task.close_epoch() else {
             return Ok(());
         };
+        match self.outputs {
+            Some(_) => self.keep_outputs(&epoch)?,
+            None => self.keep_incidents(&epoch)?,
+        }
+        self.output_times.clear();
         self.position += 1;
         epoch.apply_to(self.task.store(), self.position)?;
+        drop(epoch);
+        self.task.committed();
+        Ok(())
+    }
+
+    fn keep_incidents(&mut self, epoch: &TaskEpoch) -> Result<(), Failure> {
         for output in epoch.outputs.iter() {
             match (output.to, output.value) {
                 (Destination::DeadLetters(_), _) => self.found.rejected += 1,
@@ -154,8 +283,6 @@ impl<S: Scenario> Replay<S> {
                 _ => {}
             }
         }
-        drop(epoch);
-        self.task.committed();
         Ok(())
     }
 
@@ -166,12 +293,8 @@ impl<S: Scenario> Replay<S> {
     pub fn finish(mut self, until_ms: i64) -> Result<ReplayEvent, Failure> {
         self.advance_to(until_ms)?;
         self.commit()?;
-        for object_id in self.open.into_values() {
-            let row = self
-                .task
-                .store()
-                .get(&row_key(OBJECT, object_id.as_bytes()))?;
-            let state = view::state::<S>(&object_id, &row.unwrap_or_default()).map_err(broken)?;
+        for object_id in std::mem::take(&mut self.open).into_values() {
+            let state = self.stored_state(&object_id)?;
             let incident = state.and_then(|state| state.incident);
             self.found
                 .incidents

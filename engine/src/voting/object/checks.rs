@@ -8,7 +8,7 @@ use super::{Object, VotePosition, is_trouble};
 use crate::voting::{
     scenario::general::{Scenario, VoteValue},
     votes::{
-        Decision, MAX_VOTES_BYTES, Opinion,
+        Decision, MAX_VOTES_BYTES, Opinion, StoredVote,
         checks::{AgentChecks, Check, Checks, ChecksExpired, Validity},
     },
 };
@@ -37,8 +37,8 @@ pub(crate) struct CheckApplied {
     pub(crate) is_trouble: Option<bool>,
     /// Does trouble that has come back carry the alarm? Then the outage of the open incident has ended unseen.
     pub(crate) is_new_outage: bool,
-    /// See [`ChecksExpired::extra_calm_ms`].
-    pub(crate) extra_calm_ms: Option<i64>,
+    /// Had the trouble in the report already reached its announced end?
+    pub(crate) has_trouble_ended: bool,
 }
 
 impl<S: Scenario> Object<S> {
@@ -95,6 +95,15 @@ impl<S: Scenario> Object<S> {
             return AgentChecks::after_expired_vote((vote.observed_at_ms, vote.sequence));
         }
         agent.insert(Check {
+            report: vote.report.concat(),
+            ..Self::plain_check(&vote)
+        });
+        agent
+    }
+
+    /// A vote as the check without a name, and without the bytes of its report.
+    pub(super) fn plain_check(vote: &StoredVote<'_>) -> Check {
+        Check {
             id: String::new(),
             observed_at_ms: vote.observed_at_ms,
             sequence: vote.sequence,
@@ -104,32 +113,38 @@ impl<S: Scenario> Object<S> {
             began_at_ms: None,
             validity: Validity::Freshness,
             recurrence: None,
-            report: vote.report.concat(),
-        });
-        agent
+            report: Vec::new(),
+        }
     }
 
-    /// Stores a report that [`Self::admit_check`] has accepted, and updates the vote of its agent.
+    /// Stores a report that [`Self::admit_check`] has accepted, and updates the vote of its agent. The report of an agent
+    /// that `is_excluded` says nothing about the incident.
     pub(crate) fn apply_check(
         &mut self,
         scenario: &S,
         agent_id: &str,
         mut new: Check,
+        is_excluded: bool,
         now_ms: i64,
     ) -> CheckApplied {
         let freshness_ms = scenario.freshness_ms();
         let mut checks = self.checks.take().unwrap_or_default();
         let agent = checks.take(agent_id);
         let mut agent = agent.unwrap_or_else(|| self.first_checks(agent_id));
-        // The timer can be late, and the report must meet the checks as they are now.
-        let before = agent.expire(normal_vote::<S>(), freshness_ms, now_ms);
+        // Trouble that has expired in an outage is not known to have ended.
+        let awaited = self
+            .grace
+            .as_ref()
+            .and_then(|all| all.get(agent_id, &new.id));
+        let old = agent.get(&new.id);
+        let old = old.filter(|old| !old.has_ended()).or(awaited).or(old);
         // Some monitors say when trouble began only in their first report of it.
-        let open = agent.get(&new.id).filter(|old| old.is_trouble);
+        let open = old.filter(|old| old.is_trouble);
         new.began_at_ms = new.began_at_ms.or(open.and_then(|old| old.began_at_ms));
         let incident = self.incident.as_deref();
         let has_recurred = incident
-            .filter(|open| !matches!(open.phase, Phase::Calm | Phase::Fading))
-            .is_some_and(|open| checks.note_recurrence(&agent, &mut new, open, freshness_ms));
+            .filter(|open| !is_excluded && !matches!(open.phase, Phase::Calm | Phase::Fading))
+            .is_some_and(|open| checks.note_recurrence(&agent, old, &mut new, open, freshness_ms));
         let id = new.id.clone();
         agent.insert(new);
         let expired = agent.remove_expired(normal_vote::<S>(), freshness_ms, now_ms);
@@ -146,29 +161,29 @@ impl<S: Scenario> Object<S> {
             expires_at_ms,
             is_trouble,
             is_new_outage,
-            extra_calm_ms: before.extra_calm_ms.max(expired.extra_calm_ms),
+            has_trouble_ended: expired.has_trouble_ended && !is_excluded,
         }
     }
 
     /// Ends and removes the checks whose time has come. Returns the number of agents that have lost their vote, and
-    /// [`ChecksExpired::extra_calm_ms`].
+    /// whether trouble that counted has reached its announced end.
     #[cold]
-    pub(crate) fn expire_checks(&mut self, freshness_ms: i64, now_ms: i64) -> (u64, Option<i64>) {
+    pub(crate) fn expire_checks(&mut self, freshness_ms: i64, now_ms: i64) -> (u64, bool) {
         let mut checks = self.checks.take().unwrap_or_default();
         let due = checks.iter();
         let due = due.filter(|(_, check)| check.expiry_ms(freshness_ms) <= now_ms);
         let due: BTreeSet<String> = due.map(|(agent_id, _)| agent_id.to_owned()).collect();
-        let (mut votes, mut extra_calm_ms) = (0, None);
+        let (mut votes, mut has_trouble_ended) = (0, false);
         for agent_id in due {
             let mut agent = checks.take(&agent_id).unwrap_or_default();
             let expired = agent.expire(normal_vote::<S>(), freshness_ms, now_ms);
+            has_trouble_ended |= expired.has_trouble_ended && !self.is_held(agent_id.as_bytes());
             self.vote_by_checks(&agent_id, &agent, &expired);
             votes += u64::from(agent.checks().is_empty());
-            extra_calm_ms = extra_calm_ms.max(expired.extra_calm_ms);
             checks.put(&agent_id, agent);
         }
         self.checks = Some(checks).filter(|checks| !checks.is_empty());
-        (votes, extra_calm_ms)
+        (votes, has_trouble_ended)
     }
 
     /// Sets the vote of an agent to its most serious check. If it has none left, its last report stays as an expired vote.
@@ -239,7 +254,13 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Like [`Self::set_vote`], for a vote that is given by its index.
-    fn put_vote(&mut self, at: VotePosition, vote: &Opinion<'_, u8>, counted: bool, report: &[u8]) {
+    pub(super) fn put_vote(
+        &mut self,
+        at: VotePosition,
+        vote: &Opinion<'_, u8>,
+        counted: bool,
+        report: &[u8],
+    ) {
         // A vote that only another release knows is stored, but is not in the tally.
         let value = S::Vote::from_index(vote.verdict).filter(|_| counted);
         self.set_vote(at, vote, vote.verdict, value, report);
@@ -252,7 +273,7 @@ fn normal_vote<S: Scenario>() -> Option<u8> {
 }
 
 /// Orders checks: verdicts by their severity and then by their index, and numbers by their value.
-fn seriousness<S: Scenario>(check: &Check) -> (bool, Option<Severity>, u8) {
+pub(super) fn seriousness<S: Scenario>(check: &Check) -> (bool, Option<Severity>, u8) {
     let label = S::Vote::from_index(check.vote).map(VoteValue::label);
     let verdict = label.and_then(|label| S::Verdict::named(&label));
     (

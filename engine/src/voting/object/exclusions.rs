@@ -17,8 +17,6 @@ use crate::voting::{
 
 /// Maximum number of withdrawals in one object.
 const MAX_WITHDRAWALS: usize = 100;
-/// In the `why` of a state, the list of excluded votes begins with this text.
-const NOT_COUNTED: &str = "not counted: ";
 
 /// An operator has discarded a vote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,15 +76,7 @@ impl Exclusions {
         let list = muted.chain(withdrawn).join(", ");
         let list = &list[..list.floor_char_boundary(MAX_WHY_BYTES)];
         let why = why.map_or_else(String::new, |why| why + "; ");
-        format!("{why}{NOT_COUNTED}{list}")
-    }
-}
-
-/// The part of a state's `why` that comes from the scenario.
-pub(crate) fn without_exclusions(why: Option<&str>) -> Option<&str> {
-    match why?.split_once(NOT_COUNTED) {
-        Some((before, _)) => before.strip_suffix("; "),
-        None => why,
+        format!("{why}not counted: {list}")
     }
 }
 
@@ -118,10 +108,15 @@ impl<S: Scenario> Object<S> {
         withdrawn.max(mutes.until_ms(agent_id.as_bytes(), now_ms))
     }
 
+    /// Are the votes of this agent muted or withdrawn at `now_ms`?
+    pub(crate) fn is_excluded(&self, agent_id: &str, mutes: &Mutes, now_ms: i64) -> bool {
+        self.excluded_until_ms(agent_id, mutes, now_ms).is_some()
+    }
+
     /// Call this after a report was stored. Returns `true` if the votes of its agent do not count.
     #[cold]
     pub(crate) fn hold_if_excluded(&mut self, agent_id: &str, mutes: &Mutes, now_ms: i64) -> bool {
-        let is_excluded = self.excluded_until_ms(agent_id, mutes, now_ms).is_some();
+        let is_excluded = self.is_excluded(agent_id, mutes, now_ms);
         if is_excluded && self.position_of(agent_id).ballot.is_some() {
             let all = self.exclusions.get_or_insert_default();
             all.held.insert(agent_id.to_owned());
@@ -147,6 +142,7 @@ impl<S: Scenario> Object<S> {
         let mut held = self.exclusions.iter().flat_map(|all| &all.held);
         held.any(|agent_id| self.excluded_until_ms(agent_id, mutes, now_ms) < self.timer_ms)
             || self.muted_positions(mutes, now_ms).next().is_some()
+            || (self.grace.as_ref()).is_some_and(|grace| grace.awaits_muted(mutes, now_ms))
     }
 
     /// Removes excluded votes from the tally, and adds those whose exclusion has ended.
@@ -158,6 +154,11 @@ impl<S: Scenario> Object<S> {
         now_ms: i64,
     ) -> ExclusionsApplied {
         let (mut applied, mut held) = (ExclusionsApplied::default(), BTreeSet::new());
+        if let Some(grace) = &mut self.grace {
+            applied.has_changed = grace.awaits_muted(mutes, now_ms);
+            applied.has_removed_trouble =
+                grace.exclude(|id| mutes.until_ms(id.as_bytes(), now_ms).is_some());
+        }
         let was_held = self.exclusions.iter().flat_map(|all| &all.held);
         let positions = was_held.filter_map(|agent_id| self.votes.find(agent_id).ok());
         let positions: BTreeSet<usize> = positions
@@ -256,6 +257,8 @@ impl<S: Scenario> Object<S> {
         let all = self.exclusions.get_or_insert_default();
         all.withdrawals
             .insert(agent_id.to_owned(), (withdrawal, order));
-        vote.is_some_and(|vote| is_trouble::<S::Vote>(vote.verdict))
+        let was_awaited =
+            (self.grace.as_mut()).is_some_and(|grace| grace.exclude(|id| id == agent_id));
+        was_awaited || vote.is_some_and(|vote| is_trouble::<S::Vote>(vote.verdict))
     }
 }

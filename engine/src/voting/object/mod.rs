@@ -23,6 +23,7 @@ use super::{
 
 mod checks;
 mod exclusions;
+mod grace;
 pub mod history;
 mod pruning;
 mod row;
@@ -30,7 +31,6 @@ mod stored;
 
 pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES};
 pub use exclusions::Withdrawal;
-pub(crate) use exclusions::without_exclusions;
 pub(crate) use row::{
     class_of_row, has_exclusions, has_incident, is_overridden, split_class, verdict_of_row,
 };
@@ -106,6 +106,8 @@ pub struct Object<S: Scenario> {
     pub(crate) checks: Option<Box<Checks>>,
     /// `None` unless a vote is muted or withdrawn.
     pub(crate) exclusions: Option<Box<exclusions::Exclusions>>,
+    /// `None` unless agents are awaited after an outage.
+    pub(crate) grace: Option<Box<grace::GracePeriod>>,
     tally: S::Tally,
 }
 
@@ -177,6 +179,7 @@ impl<S: Scenario> Default for Object<S> {
             votes: Votes::default(),
             checks: None,
             exclusions: None,
+            grace: None,
             tally: S::Tally::default(),
         }
     }
@@ -293,7 +296,7 @@ impl<S: Scenario> Object<S> {
         expired
     }
 
-    /// The earliest expiry of a vote, a check, the override, the acknowledgement or the silence, in ms since 1970.
+    /// The earliest expiry of a vote, a check, the grace period, the override, the acknowledgement or the silence, in ms since 1970.
     #[must_use]
     pub fn first_expiry_ms(&self, freshness_ms: i64) -> Option<i64> {
         let votes = self.votes.iter();
@@ -311,7 +314,8 @@ impl<S: Scenario> Object<S> {
         let acknowledgement = self.acknowledgement.as_ref();
         let acknowledgement = acknowledgement.and_then(|a| a.expires_at_ms);
         let silence = self.silence.as_ref().map(|s| s.expires_at_ms);
-        let all = [votes, checks, override_, acknowledgement, silence];
+        let grace = self.grace.as_ref().and_then(|grace| grace.first_end_ms());
+        let all = [votes, checks, grace, override_, acknowledgement, silence];
         all.into_iter().flatten().min()
     }
 
@@ -352,9 +356,18 @@ impl<S: Scenario> Object<S> {
         Some(Replaced(self.current.replace(now)))
     }
 
-    /// What the fresh votes decide, whatever an operator has set.
+    /// What the votes decide, whatever an operator has set.
     #[inline(always)]
     pub(crate) fn vote(&self, scenario: &S, now_ms: i64) -> Decision<S::Verdict> {
+        let fresh = self.fresh_vote(scenario, now_ms);
+        match self.grace {
+            None => fresh,
+            Some(_) => self.kept_decision(scenario, fresh, now_ms).unwrap_or(fresh),
+        }
+    }
+
+    #[inline(always)]
+    fn fresh_vote(&self, scenario: &S, now_ms: i64) -> Decision<S::Verdict> {
         match scenario.decide(&self.case(scenario, now_ms)) {
             Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
             Decision::Verdict(verdict) => Decision::Verdict(verdict),
@@ -383,6 +396,12 @@ impl<S: Scenario> Object<S> {
         let current = self.current.as_ref()?;
         if current.basis == Basis::Override {
             return None;
+        }
+        if self.grace.is_some() && self.vote(scenario, now_ms) != self.fresh_vote(scenario, now_ms)
+        {
+            return Some(
+                "kept after an outage, until the agents have had time to report again".to_owned(),
+            );
         }
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
         let mut why = scenario.why(&self.case(scenario, now_ms), verdict);

@@ -2,7 +2,8 @@
 //!
 //! A row has the oldest layout that can hold the object, so that earlier releases can read as many rows as possible. The
 //! tally is not stored, but computed when a row is read. A row with [`CHECKS_LAYOUT`] has the checks, and then a whole
-//! row of an older layout. A row with [`EXCLUSIONS_LAYOUT`] has the exclusions in the same way.
+//! row of an older layout. A row with [`EXCLUSIONS_LAYOUT`] has the exclusions in the same way, and one with
+//! [`CLOCK_LAYOUT`] has sections, each with a tag and a length.
 
 use common::{
     avro::put,
@@ -12,11 +13,11 @@ use serde::de::DeserializeOwned;
 
 use super::{
     CHECKS_LAYOUT, CurrentState, EXCLUSIONS_LAYOUT, INCIDENT_LAYOUT, Object, OverrideRow,
-    exclusions::Exclusions,
+    exclusions::Exclusions, grace::GracePeriod,
 };
 use crate::{
     runtime::{
-        store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT},
+        store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT, keys::CLOCK_LAYOUT},
         task::processor::Value,
     },
     voting::{
@@ -44,6 +45,8 @@ const LAYOUT_WITH_INCIDENT: u8 = INCIDENT_LAYOUT;
 const HAS_FIRST: u8 = 1;
 const HAS_INCIDENT: u8 = 2;
 const HAS_HISTORY: u8 = 4;
+/// The tag of the section with the [`GracePeriod`].
+const GRACE_SECTION: u8 = 1;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -63,6 +66,15 @@ impl<S: Scenario> Value for Object<S> {
         /// Serialising plain data cannot fail.
         fn cannot<T>(error: postcard::Error) -> T {
             unreachable!("a row serialises: {error}")
+        }
+        if let Some(grace) = &self.grace {
+            let mut sections = vec![GRACE_SECTION];
+            packed::put_bytes(
+                &mut sections,
+                &postcard::to_allocvec(grace).unwrap_or_else(cannot),
+            );
+            out.push(CLOCK_LAYOUT);
+            packed::put_bytes(out, &sections);
         }
         if let Some(exclusions) = &self.exclusions {
             out.push(EXCLUSIONS_LAYOUT);
@@ -129,6 +141,7 @@ impl<S: Scenario> Value for Object<S> {
             votes,
             checks,
             exclusions,
+            grace,
         } = read(bytes)?;
         let (mut tally, mut trouble) = (S::Tally::default(), AlarmVotes::default());
         for vote in votes.iter().filter(|vote| vote.counted) {
@@ -155,6 +168,7 @@ impl<S: Scenario> Value for Object<S> {
             votes,
             checks,
             exclusions,
+            grace,
             tally,
         })
     }
@@ -173,6 +187,7 @@ impl<S: Scenario> Value for Object<S> {
             + self.incident_bytes()
             + self.checks_bytes()
             + self.exclusions.as_ref().map_or(0, |all| all.bytes())
+            + self.grace.as_ref().map_or(0, |grace| grace.bytes())
     }
 
     fn stored_bytes(&self) -> usize {
@@ -295,11 +310,12 @@ pub(super) struct ObjectRow {
     pub(super) votes: Votes,
     pub(super) checks: Option<Box<Checks>>,
     pub(super) exclusions: Option<Box<Exclusions>>,
+    grace: Option<Box<GracePeriod>>,
 }
 
 /// Does the object in this row have muted or withdrawn votes?
-pub(crate) fn has_exclusions(row: &[u8]) -> bool {
-    row.first() == Some(&EXCLUSIONS_LAYOUT)
+pub(crate) fn has_exclusions(mut row: &[u8]) -> bool {
+    take_prefix(&mut row, CLOCK_LAYOUT).is_ok() && row.first() == Some(&EXCLUSIONS_LAYOUT)
 }
 
 /// If `row` has this layout, returns the part that the layout puts in front, and advances `row`.
@@ -314,8 +330,9 @@ fn take_prefix<'r>(row: &mut &'r [u8], layout: u8) -> Result<Option<&'r [u8]>, S
     }
 }
 
-/// Skips the exclusions and the checks of a row, and splits what follows into its layout and the rest.
+/// Skips the sections, the exclusions and the checks of a row, and splits what follows into its layout and the rest.
 fn split_layout(mut row: &[u8]) -> Result<(u8, &[u8]), String> {
+    take_prefix(&mut row, CLOCK_LAYOUT)?;
     take_prefix(&mut row, EXCLUSIONS_LAYOUT)?;
     take_prefix(&mut row, CHECKS_LAYOUT)?;
     match row.split_first() {
@@ -359,6 +376,14 @@ fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
 
 pub(super) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let mut front = row;
+    let mut sections = take_prefix(&mut front, CLOCK_LAYOUT)?.unwrap_or_default();
+    let grace = take_prefix(&mut sections, GRACE_SECTION)?;
+    let grace = grace.map(|mut bytes| take(&mut bytes)).transpose()?;
+    if let Some(tag) = sections.first() {
+        return Err(format!(
+            "section {tag} was written by another version of this service"
+        ));
+    }
     let exclusions = take_prefix(&mut front, EXCLUSIONS_LAYOUT)?;
     let exclusions = exclusions.map(|mut bytes| take(&mut bytes)).transpose()?;
     let checks = take_prefix(&mut front, CHECKS_LAYOUT)?
@@ -388,5 +413,6 @@ pub(super) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         votes: Votes::decode(rest)?,
         checks,
         exclusions,
+        grace,
     })
 }

@@ -12,7 +12,7 @@ use super::{ScenarioProcessor, is_for_another_key, same_key, update::ObjectUpdat
 use crate::{
     runtime::task::{
         objects::Objects,
-        processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected},
+        processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected, TaskRequest},
     },
     voting::{
         object::{
@@ -46,6 +46,11 @@ pub(crate) fn process<S: Scenario>(
     let signature = signature.transpose()?;
     if let AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) = command {
         same_key::<S>(record.key, command.object_id())?;
+        // All that was due before must see the earlier mutes.
+        if context.timers.is_due(context.now_ms) || processor.partition.pending().is_some() {
+            context.request = Some(TaskRequest::Defer);
+            return Ok(());
+        }
     } else if is_for_another_key(record.key, command.object_id(), context)? {
         return Ok(());
     }
@@ -66,8 +71,7 @@ pub(crate) fn process<S: Scenario>(
     check_conditions(&conditions, record, context)?;
     match &command {
         AnyCommand::MuteAgent(mute) => check_exclusion(record, mute.expires_at_ms, context.layout)?,
-        // `verify` uses the layout only to say whether incidents begin.
-        AnyCommand::WithdrawVote(vote) if processor.audit.is_none() => {
+        AnyCommand::WithdrawVote(vote) => {
             check_exclusion(record, vote.expires_at_ms, context.layout)?;
         }
         AnyCommand::DeleteObject(_) if signature.is_some() => {
@@ -82,7 +86,10 @@ pub(crate) fn process<S: Scenario>(
         }
         _ => {}
     }
-    processor.partition.apply(&command)?;
+    if let AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) = command {
+        processor.partition.apply(&command, context.now_ms)?;
+        context.request = Some(TaskRequest::Revisit);
+    }
     let (update, objects) = ObjectUpdate::begin(processor, record.key, context);
     let target = Target {
         update,
@@ -230,8 +237,6 @@ impl<S: Scenario> Target<'_, S> {
         if (had_one || acknowledgement.is_some())
             && let Some(object) = entry.get_mut()
         {
-            // An incident whose timer is late must not take the new acknowledgement with it.
-            self.update.end_incident_if_over(object);
             let expires_at_ms = acknowledgement.as_ref().and_then(|a| a.expires_at_ms);
             object.acknowledgement = acknowledgement.map(Box::new);
             self.update.take_incident(object);
@@ -286,10 +291,7 @@ impl<S: Scenario> Target<'_, S> {
         let admitted = entry
             .get()
             .map_or_else(unknown, |one| one.admit_withdrawal(agent_id));
-        // `verify` gets only accepted commands, but may not have read the report of an old vote.
-        if self.update.processor.audit.is_none() {
-            admitted.map_err(|why| Rejected::new(Reason::Refused, why))?;
-        }
+        admitted.map_err(|why| Rejected::new(Reason::Refused, why))?;
         let cut = |text: &Option<String>| text.as_deref().map(|text| shortened(text).to_owned());
         let withdrawal = Withdrawal {
             operator: cut(&command.operator),
@@ -308,7 +310,6 @@ impl<S: Scenario> Target<'_, S> {
             return Ok(());
         };
         self.update.cancel_timer(&object);
-        self.update.end_incident_if_over(&mut object);
         if let Some(incident) = object.incident.take() {
             self.update
                 .end_incident(*incident, Event::Deleted, operator);

@@ -3,15 +3,14 @@
 //! An idle object has a timer for its removal. Objects that became idle under other settings have none, or one that is too
 //! late. The task finds them by [reading all rows](crate::runtime::task::processor::Processor::revisits) once after its start.
 
-use common::schema::Cause;
-
-use super::{ScenarioProcessor, update::ObjectUpdate};
+use super::ScenarioProcessor;
 use crate::{
-    runtime::task::processor::{Context, Failure, Value as _},
+    runtime::task::processor::{Rejected, Value as _},
     voting::{
+        agents::signatures::refuse,
         object::{Object, has_incident, is_overridden, verdict_of_row},
         scenario::general::Scenario,
-        votes::expiry,
+        votes::{Opinion, expiry},
     },
 };
 
@@ -22,7 +21,7 @@ impl<S: Scenario> Object<S> {
         if self.override_.is_some() || self.silence.is_some() || self.incident.is_some() {
             return None;
         }
-        if self.exclusions.as_ref().is_some_and(|all| all.is_pending()) {
+        if self.grace.is_some() || self.exclusions.as_ref().is_some_and(|all| all.is_pending()) {
             return None;
         }
         let mut since_ms = self.current.as_ref()?.since_ms;
@@ -64,49 +63,24 @@ impl<S: Scenario> ScenarioProcessor<S> {
         lacks_something && !has_incident(row) && !is_overridden(row)
     }
 
-    /// Decides about an object again, as if its timer had fired, if it is idle or the mutes have not reached it.
-    pub(crate) fn revisit(
+    /// Refuses a signed report that is old enough for its object to have been forgotten since. A newer report of its agent
+    /// may have been forgotten too, so a copy would undo that.
+    pub(super) fn check_not_forgotten(
         &self,
-        key: &[u8],
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let freshness_ms = self.scenario.freshness_ms();
-        let (mutes, now_ms) = (self.partition.mutes(), context.now_ms);
-        let is_due = |o: &&Object<S>| {
-            o.idle_since_ms(freshness_ms).is_some() || o.lags_behind(mutes, now_ms)
-        };
-        let Some(object) = context.objects.entry(key)?.get().filter(is_due) else {
-            return Ok(());
-        };
-        if let Some(timer_ms) = object.timer_ms {
-            context.timers.cancel(key, timer_ms);
-        }
-        self.wake(key, context)
-    }
-
-    /// Removes an object that has been idle for too long. Otherwise, handles what has expired in it. The object's timer
-    /// must have fired, or have been cancelled.
-    pub(crate) fn wake(
-        &self,
-        key: &[u8],
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let (mut update, objects) = ObjectUpdate::begin(self, key, context);
-        let entry = objects.entry(key)?;
-        let Some(object) = entry.get_mut() else {
-            return Ok(());
-        };
-        let forgets_at_ms = self.forgets_at_ms(object, i64::MIN);
-        if forgets_at_ms.is_some_and(|at_ms| at_ms <= update.now_ms) {
-            self.counters.forgotten.increment(1);
-            entry.remove();
-            update.outputs.emit(key, None);
-            return Ok(());
-        }
-        object.timer_ms = None;
-        update.finish(object, Cause::Expiry, None);
-        if object.is_empty() {
-            entry.remove();
+        object: &Object<S>,
+        opinion: &Opinion<'_, S::Vote>,
+        now_ms: i64,
+    ) -> Result<(), Rejected> {
+        let idle_ms =
+            now_ms.saturating_sub(expiry(opinion.observed_at_ms, self.scenario.freshness_ms()));
+        if self
+            .forget_after_ms
+            .is_some_and(|after_ms| idle_ms >= after_ms)
+            && object.votes.find(opinion.agent_id).is_err()
+        {
+            return Err(refuse(
+                "the report is older than --freshness plus --forget-after, so it may be a copy",
+            ));
         }
         Ok(())
     }

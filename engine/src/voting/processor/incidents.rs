@@ -66,8 +66,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let Some(sight) = self.sight(object, cause) else {
             return;
         };
-        let extra_calm_ms = self.extra_calm_ms.unwrap_or(0);
-        let calm_for_ms = self.processor.calm_for_ms.saturating_add(extra_calm_ms);
+        let calm_for_ms = self.processor.calm_for_ms;
         match (&mut object.incident, sight) {
             (Some(incident), _) => {
                 // The operator has taken a less serious alarm than this one.
@@ -98,7 +97,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             }
             (Some(_), Basis::Override) if agents_say_alarm() => IncidentInput::SetToNormal,
             (Some(_), Basis::Override) => IncidentInput::Normal,
-            (Some(_), _) if cause == Cause::Vote || self.extra_calm_ms.is_some() => {
+            (Some(_), _)
+                if cause == Cause::Vote && !self.is_excluded_report || self.has_trouble_ended =>
+            {
                 IncidentInput::Normal
             }
             (Some(_), _) => IncidentInput::NormalByExpiry,
@@ -114,7 +115,12 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     /// if the checks of the other agents have ended long before.
     #[inline]
     pub(crate) fn has_last_trouble_ended(&self, object: &Object<S>) -> bool {
-        self.extra_calm_ms.is_some() && object.trouble.is_empty()
+        self.has_trouble_ended
+            && object.trouble.is_empty()
+            && !object
+                .grace
+                .as_ref()
+                .is_some_and(|grace| grace.awaits_trouble())
     }
 
     #[cold]

@@ -1,6 +1,6 @@
 //! The processor that runs a scenario: it reads reports and commands, and publishes changes of the state.
 
-use std::{cell::Cell, sync::Arc};
+use std::{cell::Cell, ops::Range, sync::Arc};
 
 use common::{
     avro::{AvroError, Decoder, Encoder, registry::Registry},
@@ -19,10 +19,13 @@ use crate::{
     metrics::{OBJECTS_FORGOTTEN, REPORTS_IGNORED, TRANSITIONS, VOTES_EXPIRED},
     runtime::task::{
         epoch::Outputs,
-        processor::{Context, Event, Failure, Processor, ProcessorRow, Reason, Rejected},
+        processor::{
+            Context, Event, Failure, Processor, ProcessorRow, Reason, Rejected, TaskRequest,
+        },
     },
 };
 
+mod catch_up;
 #[doc(hidden)]
 pub mod census;
 mod commands;
@@ -171,13 +174,12 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) max_validity_ms: i64,
     /// An idle object is removed after this time, in ms.
     pub(crate) forget_after_ms: Option<i64>,
-    /// Set only while published states are verified.
-    pub(crate) audit: Option<Audit>,
+    rules_id: u64,
     /// An incident is over when its object has been normal for this time, in ms.
     pub(crate) calm_for_ms: i64,
     pub(crate) counters: Counters,
-    /// When a late report may be logged again, in ms since 1970.
-    pub(crate) warns_again_ms: Cell<i64>,
+    /// When a late report may be logged again, in ms since 1970: a normal one, and one of trouble.
+    pub(crate) warns_again_ms: [Cell<i64>; 2],
     pub(crate) late: Arc<LateReports>,
     /// When a report was last added to `late`, in ms since 1970.
     pub(crate) late_added_ms: Cell<i64>,
@@ -185,12 +187,6 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) activity: Option<Arc<AgentActivity>>,
     /// `None` if records need no signatures.
     pub(crate) keys: Option<Arc<Keyring>>,
-}
-
-/// What `verify` takes from the next published state, because it depends on the exact times of earlier records.
-pub(crate) struct Audit {
-    /// When the incident of that state began, in ms since 1970.
-    pub(crate) incident_began_ms: Option<i64>,
 }
 
 /// Metrics handles. They are looked up once, because a lookup takes longer than processing a report.
@@ -210,12 +206,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Self {
             forget_after_ms: scenario.forget_after_ms(),
             max_validity_ms: MAX_VALIDITY_MS,
-            audit: None,
+            rules_id: 0,
             scenario,
             codecs,
             max_skew_ms,
             calm_for_ms: CALM_FOR_MS,
-            warns_again_ms: Cell::new(i64::MIN),
+            warns_again_ms: [i64::MIN; 2].map(Cell::new),
             late: Arc::default(),
             late_added_ms: Cell::new(i64::MIN),
             partition: partition::PartitionState::default(),
@@ -279,22 +275,17 @@ impl<S: Scenario> ScenarioProcessor<S> {
 
     /// Does not log reports that are too old to count.
     #[must_use]
-    pub fn without_warnings(self) -> Self {
-        self.warns_again_ms.set(i64::MAX);
+    pub fn without_warnings(mut self) -> Self {
+        self.warns_again_ms = [i64::MAX; 2].map(Cell::new);
         self
     }
 
-    fn timer(
-        &self,
-        key: &[u8],
-        due_ms: i64,
-        context: &mut Context<'_, Object<S>>,
-    ) -> Result<(), Failure> {
-        let object = context.objects.entry(key)?.get();
-        if object.is_some_and(|object| object.timer_ms == Some(due_ms)) {
-            self.wake(key, context)?;
-        }
-        Ok(())
+    /// Sets the fingerprint of the rules, by which `verify` finds those that were in force.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_rules_id(mut self, rules_id: u64) -> Self {
+        self.rules_id = rules_id;
+        self
     }
 }
 
@@ -350,16 +341,26 @@ pub(crate) fn other_spelling<S: Scenario>(key: &[u8], object_id: &str) -> Option
 impl<S: Scenario> Processor for ScenarioProcessor<S> {
     type Value = Object<S>;
 
+    const CATCHES_UP: bool = true;
+
     fn process(
         &mut self,
         event: Event<'_>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         let mut record = match event {
-            Event::Timer { key, due_ms } => return self.timer(key, due_ms, context),
+            Event::Timer { key, due_ms } => return self.catch_up(key, Some(due_ms), context),
             Event::Revisit { key } => return self.revisit(key, context),
             Event::Record(record) => record,
         };
+        let change = self.partition.pending();
+        if change.is_some() || context.timers.is_due(context.now_ms) {
+            if change.is_some_and(|change| change.end <= context.now_ms) {
+                context.request = Some(TaskRequest::Defer);
+                return Ok(());
+            }
+            self.catch_up(record.key, None, context)?;
+        }
         if record.schema.name != self.codecs.report.name() {
             let (schema, datum) = record.schema.branch(record.datum);
             if schema.name != self.codecs.report.name() {
@@ -371,7 +372,23 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     }
 
     fn revisits(&self) -> bool {
-        self.watches_idle_objects() || self.partition.has_had_mutes()
+        self.watches_idle_objects() || !self.partition.is_done()
+    }
+
+    fn revisited(&mut self) {
+        self.partition.set_done();
+    }
+
+    fn pending_change(&self) -> Option<Range<i64>> {
+        self.partition.pending().cloned()
+    }
+
+    fn settled(&mut self, at_ms: i64) {
+        self.partition.remove_expired(at_ms);
+    }
+
+    fn rules_id(&self) -> u64 {
+        self.rules_id
     }
 
     fn needs_revisit(&self, row: &[u8], now_ms: i64) -> bool {

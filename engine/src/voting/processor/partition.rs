@@ -1,8 +1,10 @@
 //! The state of a processor that belongs to no single object: the mutes, and the guard against copied records.
 //!
-//! A mute reaches an object with its next change. Once the mute is committed, the task also
-//! [reads all rows](crate::runtime::task::processor::Processor::revisits) to find the objects that do not change by themselves.
-//! It does so again after each start, because the previous owner may not have finished.
+//! A mute takes effect for all objects at the time of its record. It reaches an object before the object's next event, and the
+//! task [reads all rows](crate::runtime::task::processor::Processor::revisits) to find the others. Until that is done, the next
+//! change of the mutes waits, so an object never lags behind by more than one.
+
+use std::ops::Range;
 
 use common::{
     avro::Encoder,
@@ -15,7 +17,11 @@ use crate::{
         processor::{ProcessorRow, Rejected, Value as _},
     },
     voting::{
-        agents::{PartitionRow, mutes::Mutes, signatures::ReplayGuard},
+        agents::{
+            MuteProgress, PartitionRow,
+            mutes::{Mutes, end_ms},
+            signatures::ReplayGuard,
+        },
         object::{Object, has_exclusions},
         scenario::general::Scenario,
     },
@@ -29,7 +35,7 @@ pub(crate) struct PartitionState {
     row: PartitionRow,
     has_changed: bool,
     /// Has a command changed the mutes since the row was last saved?
-    pub(crate) has_new_mutes: bool,
+    has_new_mutes: bool,
     /// When the mutes were last archived, in ms since 1970.
     archived_ms: i64,
 }
@@ -47,21 +53,45 @@ impl PartitionState {
         &self.row.mutes
     }
 
-    /// For audits, which begin in the middle of the reports topic.
+    /// For a replay that begins in the middle of the reports topic.
     pub(crate) fn set_mutes(&mut self, mutes: &Mutes) {
         if self.row.mutes != *mutes {
             self.row.mutes.clone_from(mutes);
         }
     }
 
-    pub(super) fn has_had_mutes(&self) -> bool {
-        !self.row.mutes.0.key.is_empty()
+    /// See [`MuteProgress::Pending`].
+    #[inline(always)]
+    pub(super) fn pending(&self) -> Option<&Range<i64>> {
+        match &self.row.progress {
+            MuteProgress::Pending(change) => Some(change),
+            _ => None,
+        }
     }
 
-    /// See [`Mutes::apply`].
-    pub(super) fn apply(&mut self, command: &AnyCommand) -> Result<(), Rejected> {
+    /// Have the mutes reached all objects?
+    pub(super) fn is_done(&self) -> bool {
+        self.row.progress == MuteProgress::Done
+    }
+
+    pub(super) fn set_done(&mut self) {
+        self.has_changed |= std::mem::take(&mut self.row.progress) != MuteProgress::Done;
+    }
+
+    /// Applies a command that begins or ends a mute.
+    pub(super) fn apply(&mut self, command: &AnyCommand, now_ms: i64) -> Result<(), Rejected> {
+        self.remove_expired(now_ms);
         self.has_new_mutes |= self.row.mutes.apply(command)?;
+        let next_end_ms = self.mutes().active(now_ms).map(end_ms).min();
+        self.row.progress = MuteProgress::Pending(now_ms..next_end_ms.unwrap_or(i64::MAX));
         Ok(())
+    }
+
+    /// No event before `at_ms` may follow.
+    pub(super) fn remove_expired(&mut self, at_ms: i64) {
+        let before = self.mutes().len();
+        self.row.mutes.remove_expired(at_ms);
+        self.has_changed |= self.mutes().len() < before;
     }
 
     pub(super) fn replays(&self) -> &ReplayGuard {
@@ -75,8 +105,10 @@ impl PartitionState {
 
     /// Have the mutes not reached the object in this row yet?
     pub(super) fn is_ahead_of<S: Scenario>(&self, row: &[u8], now_ms: i64) -> bool {
+        let now_ms = self.pending().map_or(now_ms, |change| change.start);
         // A damaged row counts, so that the task reads it and finds the error.
-        (self.mutes().len() > 0 || has_exclusions(row))
+        !self.is_done()
+            && (self.mutes().len() > 0 || has_exclusions(row))
             && Object::<S>::decode(row).map_or(true, |one| one.lags_behind(self.mutes(), now_ms))
     }
 
@@ -87,9 +119,10 @@ impl PartitionState {
         outputs: &mut Outputs,
         now_ms: i64,
     ) -> Option<ProcessorRow> {
-        let affects_values = std::mem::take(&mut self.has_new_mutes);
-        let is_due = self.mutes().len() > 0 && now_ms - self.archived_ms >= ARCHIVE_INTERVAL_MS;
-        if let Some(archive) = archive.filter(|_| affects_values || is_due) {
+        let has_new_mutes = std::mem::take(&mut self.has_new_mutes);
+        let is_due = self.mutes().active(now_ms).next().is_some()
+            && now_ms - self.archived_ms >= ARCHIVE_INTERVAL_MS;
+        if let Some(archive) = archive.filter(|_| has_new_mutes || is_due) {
             self.archived_ms = now_ms;
             let value = archive.encode(&self.row.mutes.0);
             let value =
@@ -98,12 +131,8 @@ impl PartitionState {
                 out.extend(value);
             });
         }
-        let before = self.mutes().len();
-        self.row.mutes.remove_expired(now_ms);
-        let has_changed = std::mem::take(&mut self.has_changed) || self.mutes().len() < before;
-        (has_changed || affects_values).then(|| ProcessorRow {
+        (std::mem::take(&mut self.has_changed) || has_new_mutes).then(|| ProcessorRow {
             bytes: self.row.encode(),
-            affects_values,
         })
     }
 }

@@ -18,7 +18,7 @@ use crate::{
         scenario::general::{Scenario, VoteValue as _},
         votes::{
             MAX_VOTES_BYTES, Opinion,
-            checks::{Check, MAX_CHECKS, Validity},
+            checks::{Check, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity},
         },
     },
 };
@@ -80,10 +80,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 &new
             }
         };
+        if self.keys.is_some() {
+            self.check_not_forgotten(object, opinion, update.now_ms)?;
+        }
         if (!self.codecs.report.is_same(record.schema) || object.checks.is_some())
             && let Some(fields) = self.check_fields(record, object, opinion, layout)?
         {
-            let check = self.check_of(opinion, fields, record.value, update.now_ms);
+            let check = self.check_of(opinion, fields, record.value, &update);
             return self.report_about_check(&mut update, entry, report, opinion, check);
         }
         let position = match object.check(opinion) {
@@ -106,7 +109,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         let object = entry.get_mut_or(Object::default);
         object.apply(position, opinion, freshness_ms, now_ms, record.value);
-        let is_excluded = self.note_stored(object, opinion, now_ms);
+        let is_excluded = self.note_stored(&mut update, object, opinion, "");
         let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
         if expires_at_ms.is_none() {
@@ -126,15 +129,22 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[inline(always)]
     fn note_stored(
         &self,
+        update: &mut ObjectUpdate<'_, S>,
         object: &mut Object<S>,
         opinion: &Opinion<'_, S::Vote>,
-        now_ms: i64,
+        check_id: &str,
     ) -> bool {
+        let now_ms = update.now_ms;
+        if object.grace.is_some() {
+            object.note_awaited(opinion, check_id);
+        }
         if let Some(activity) = &self.activity {
             activity.heard(opinion.agent_id, opinion.observed_at_ms, now_ms);
         }
         let mutes = self.partition.mutes();
-        object.may_exclude(mutes) && object.hold_if_excluded(opinion.agent_id, mutes, now_ms)
+        update.is_excluded_report =
+            object.may_exclude(mutes) && object.hold_if_excluded(opinion.agent_id, mutes, now_ms);
+        update.is_excluded_report
     }
 
     /// What a report says about its check; `None` if it replaces the vote of its agent instead.
@@ -155,8 +165,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         };
         fields.validate(opinion.observed_at_ms).map_err(invalid)?;
         // An earlier release cannot read a row with checks. While one is running, reports count as they do there.
-        // `verify` uses the layout only to say whether incidents begin.
-        let can_store = layout >= CHECKS_LAYOUT || self.audit.is_some() || object.checks.is_some();
+        let can_store = layout >= CHECKS_LAYOUT || object.checks.is_some();
         let is_check = !fields.is_empty() || object.has_checks_of(opinion.agent_id.as_bytes());
         Ok((can_store && is_check).then_some(fields))
     }
@@ -167,9 +176,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
         opinion: &Opinion<'_, S::Vote>,
         fields: CheckFields,
         report: &[u8],
-        now_ms: i64,
+        update: &ObjectUpdate<'_, S>,
     ) -> Check {
         let (is_trouble, at_ms) = (!opinion.verdict.is_normal(), opinion.observed_at_ms);
+        let now_ms = update.now_ms;
+        let has_waited = (update.clock.outages_at(now_ms))
+            .any(|outage| now_ms - outage.end < SUSPICIOUS_AGE_MS.start);
         Check {
             id: fields.check_id.unwrap_or_default(),
             observed_at_ms: at_ms,
@@ -183,6 +195,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 is_trouble,
                 at_ms,
                 now_ms,
+                has_waited,
                 self.max_validity_ms,
             ),
             recurrence: None,
@@ -218,21 +231,23 @@ impl<S: Scenario> ScenarioProcessor<S> {
             Err(CheckRefusal::ObjectFull) => return Err(full(agent_id).into()),
         }
         let object = entry.get_mut_or(Object::default);
-        let applied = object.apply_check(&self.scenario, agent_id, check, now_ms);
-        let is_excluded = self.note_stored(object, opinion, now_ms);
-        update.extra_calm_ms = applied.extra_calm_ms;
-        let is_new_outage = self.audit.as_ref().map_or(applied.is_new_outage, |audit| {
-            let is_open = object
-                .incident
-                .as_ref()
-                .is_some_and(|old| !old.is_over(now_ms));
-            is_open && audit.incident_began_ms == Some(now_ms)
-        });
+        let is_excluded = object.is_excluded(agent_id, self.partition.mutes(), now_ms);
+        let awaited_id = object.grace.as_ref().map(|_| check.id.clone());
+        let applied = object.apply_check(&self.scenario, agent_id, check, is_excluded, now_ms);
+        self.note_stored(update, object, opinion, &awaited_id.unwrap_or_default());
+        update.has_trouble_ended = applied.has_trouble_ended;
         match applied.is_trouble {
             None => self.count_late(opinion, now_ms),
             Some(_) if is_excluded => {}
-            Some(true) if is_new_outage => update.begin_new_outage(object),
+            Some(true) if applied.is_new_outage => update.begin_new_outage(object),
             Some(true) => self.note_trouble(update, object, applied.position, report, opinion),
+            // The trouble has begun and ended while its report was delayed by an outage.
+            Some(false)
+                if applied.has_trouble_ended
+                    && update.clock.outages_at(now_ms).next().is_some() =>
+            {
+                self.count_late(opinion, now_ms);
+            }
             Some(false) => {}
         }
         if applied.expires_at_ms.is_none() || object.is_overfull() {
@@ -263,7 +278,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[cold]
     fn count_late(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64) {
         self.counters.late.increment(1);
-        // In a backlog, all reports are late. So note at most one in each ms.
+        // After an outage of Kafka, very many reports are late. So note at most one in each ms.
         if self.late_added_ms.replace(now_ms) != now_ms {
             self.late.add(LateReport {
                 agent_id: opinion.agent_id.to_owned(),
@@ -272,14 +287,18 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 at_ms: now_ms,
             });
         }
-        if now_ms >= self.warns_again_ms.get() {
-            self.warns_again_ms.set(now_ms.saturating_add(60_000));
+        // Late reports that say "normal" must not hide the warning about late trouble.
+        let is_trouble = !opinion.verdict.is_normal();
+        let warns_again_ms = &self.warns_again_ms[usize::from(is_trouble)];
+        if now_ms >= warns_again_ms.get() {
+            warns_again_ms.set(now_ms.saturating_add(60_000));
             tracing::warn!(
                 agent_id = opinion.agent_id,
                 object_id = opinion.object_id,
+                is_trouble,
                 age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,
                 "a report is older than --freshness and does not count: the agent's clock is behind, or the report \
-                 has waited in Kafka"
+                 has reached Kafka late"
             );
         }
     }

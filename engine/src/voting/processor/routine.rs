@@ -77,6 +77,7 @@ fn end_ms<S: Scenario>(mut object: Object<S>, scenario: &S) -> Option<i64> {
         let at_ms = object.first_expiry_ms(freshness_ms)?;
         object.expire(freshness_ms, at_ms);
         object.expire_checks(freshness_ms, at_ms);
+        object.end_grace(at_ms);
         object.decide(scenario, Cause::Expiry, at_ms, false);
         if verdict(&object) != first {
             return Some(at_ms);

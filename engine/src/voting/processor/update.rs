@@ -4,7 +4,12 @@ use common::schema::{Cause, Phase};
 
 use super::{ScenarioProcessor, evidence, view};
 use crate::{
-    runtime::task::{epoch::Outputs, objects::Objects, processor::Context, timers::Timers},
+    runtime::{
+        store::keys::CLOCK_LAYOUT,
+        task::{
+            clock::LogClock, epoch::Outputs, objects::Objects, processor::Context, timers::Timers,
+        },
+    },
     voting::{
         object::{INCIDENT_LAYOUT, Object, history::StoredCommand},
         scenario::general::Scenario,
@@ -27,13 +32,17 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) begins_incidents: bool,
     /// The operator's command that changes the object, if any. It becomes part of the object's history.
     pub(crate) command: Option<StoredCommand>,
-    /// Set if trouble has reached the end that its agent announced, or an operator has excluded it: how much longer than usual
-    /// the incident waits for it to come back, in ms.
-    pub(crate) extra_calm_ms: Option<i64>,
+    /// Has trouble just reached the end that its agent announced, or has an operator excluded it?
+    pub(crate) has_trouble_ended: bool,
+    /// Is the change a report whose agent is muted or withdrawn?
+    pub(crate) is_excluded_report: bool,
     /// Has a mute or a withdrawal just removed a vote for trouble?
     pub(crate) has_excluded_trouble: bool,
     /// Has a new outage begun, although the verdict may be the same?
     pub(crate) is_new_outage: bool,
+    /// Can all running instances read a row with a grace period?
+    grants_grace: bool,
+    pub(crate) clock: &'a LogClock,
     timers: &'a mut Timers,
     pub(crate) outputs: &'a mut Outputs,
 }
@@ -53,7 +62,10 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             upgraded: context.upgraded,
             begins_incidents: context.layout >= INCIDENT_LAYOUT,
             command: None,
-            extra_calm_ms: None,
+            has_trouble_ended: false,
+            is_excluded_report: false,
+            grants_grace: context.layout >= CLOCK_LAYOUT,
+            clock: context.clock,
             has_excluded_trouble: false,
             is_new_outage: false,
             timers: &mut *context.timers,
@@ -86,11 +98,15 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let is_due = object.timer_ms.is_none_or(|armed_ms| armed_ms <= now_ms);
         if is_due {
             let freshness_ms = scenario.freshness_ms();
+            if self.grants_grace && self.clock.outages_at(now_ms).next().is_some() {
+                object.await_votes(scenario, self.clock, now_ms);
+            }
+            self.has_trouble_ended |= object.grace.is_some() && object.end_grace(now_ms);
             let mut expired = object.expire(freshness_ms, now_ms);
             if object.checks.is_some() {
-                let (votes, extra_calm_ms) = object.expire_checks(freshness_ms, now_ms);
+                let (votes, has_trouble_ended) = object.expire_checks(freshness_ms, now_ms);
                 expired.votes += votes;
-                self.extra_calm_ms = self.extra_calm_ms.max(extra_calm_ms);
+                self.has_trouble_ended |= has_trouble_ended;
             }
             if expired.votes > 0 {
                 self.processor.counters.expired.increment(expired.votes);
@@ -114,8 +130,12 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             let applied = object.apply_exclusions(mutes, scenario.freshness_ms(), now_ms);
             first_expiry_ms = first_expiry_ms.into_iter().chain(applied.next_ms).min();
             self.has_excluded_trouble |= applied.has_removed_trouble;
-            self.extra_calm_ms = (self.extra_calm_ms).max(self.has_excluded_trouble.then_some(0));
+            self.has_trouble_ended |= self.has_excluded_trouble;
             is_by_mute = applied.has_changed && cause == Cause::Expiry;
+        }
+        if object.grace.is_some() {
+            // A report or an exclusion may have removed the last awaited vote.
+            self.has_trouble_ended |= object.end_grace(now_ms);
         }
         if self.has_last_trouble_ended(object) {
             // The verdict may stay undetermined, but notifiers must learn that the incident ends.
@@ -186,7 +206,8 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     }
 
     /// Sets the object's timer, unless it is due earlier already. A timer that fires too early is set again.
-    fn set_timer(&mut self, object: &mut Object<S>, first_ms: i64) {
+    pub(super) fn set_timer(&mut self, object: &mut Object<S>, first_ms: i64) {
+        let first_ms = first_ms.max(self.now_ms);
         match object.timer_ms {
             Some(timer_ms) if timer_ms <= first_ms => return,
             Some(timer_ms) => self.timers.cancel(self.key, timer_ms),
@@ -205,16 +226,23 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 |measured: Measurement<'_>, _| evidence::raise(&mut object.evidence, measured);
             self.processor.measure_votes(&object.votes, raise);
         }
-        if let Some(current) = &object.current {
-            let (codec, object_id) = (&self.processor.codecs.state, self.object_id());
-            let why = object.why(&self.processor.scenario, self.now_ms);
-            self.outputs.emit_with(self.key, |out| {
-                codec.put_header(out);
-                view::put_state(out, object_id, current, object, why.as_deref());
-            });
-        }
+        self.emit(
+            object,
+            object.why(&self.processor.scenario, self.now_ms).as_deref(),
+        );
         if is_normal || !self.upgraded {
             object.evidence = None;
+        }
+    }
+
+    #[inline]
+    pub(super) fn emit(&mut self, object: &Object<S>, why: Option<&str>) {
+        if let Some(current) = &object.current {
+            let (codec, object_id) = (&self.processor.codecs.state, self.object_id());
+            self.outputs.emit_with(self.key, |out| {
+                codec.put_header(out);
+                view::put_state(out, object_id, current, object, why);
+            });
         }
     }
 

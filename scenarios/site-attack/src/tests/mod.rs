@@ -9,6 +9,7 @@ mod mutes;
 mod operators;
 mod rows;
 mod signatures;
+mod time;
 
 use common::schema::{
     Basis, Cause, SetState, SiteAttackReport, SiteAttackVerdict, UNDETERMINED, Verdict as _,

@@ -209,3 +209,26 @@ fn copies_of_reports_do_not_bring_a_deleted_object_back() {
     topic.vote(UnderAttack);
     assert_eq!(topic.driver.state(SITE).unwrap().verdict, "UNDER_ATTACK");
 }
+
+#[test]
+fn copies_of_long_valid_reports_do_not_bring_a_forgotten_object_back() {
+    let mut topic = Topic::new();
+    require_signatures(&mut topic.driver);
+    topic.driver.restart_with_forget_after(1_000);
+    let codec = common::schema::CheckCodec::new(common::schema::SITE_ATTACK_REPORT).unwrap();
+    topic.driver.register(100, codec.schema());
+    let now_ms = topic.driver.now_ms();
+    let check = common::schema::CheckFields::default().valid_until(now_ms + 86_400_000);
+    for agent in ["a", "b"] {
+        let value = topic
+            .driver
+            .encode(REPORT, &report(agent, UnderAttack, now_ms, 1));
+        topic.sign(agent, SITE, codec.append(&value, &check, 100));
+    }
+    let copies = topic.records.clone();
+    topic.vote(Clear);
+    topic.driver.advance_to(now_ms + 3_600_000);
+    copies.iter().for_each(|copy| topic.write(copy));
+    assert_eq!(topic.driver.state(SITE), None);
+    assert_eq!(topic.driver.dead_letters().len(), 2);
+}

@@ -29,7 +29,7 @@ use engine::{
     scenario::general::Scenario,
     voting::{
         agents::signatures::DETAIL_PREFIX,
-        audit::replay::{Replay, ReplayEvent},
+        audit::replay::{Replay, ReplayEvent, is_tick},
     },
 };
 use tokio::runtime::Handle;
@@ -138,15 +138,15 @@ pub(super) fn topic<S: Scenario>(
             for (fetched, schema) in batch.with_schemas() {
                 match fetched {
                     Fetched::Record(of, record) if of == partition && !is_done => {
-                        if !skipped.is_empty() && skipped.contains(&(partition, record.offset)) {
-                            continue;
-                        }
                         let mut framed = Vec::new();
                         let mut record = record;
                         if let (Some(schema), Some(datum)) = (schema, record.value) {
                             framed.extend(datum);
                             add_frame(&mut framed, schema, &application.registry)?;
                             record.value = Some(&framed);
+                        }
+                        if skipped.has(partition, &record) {
+                            continue;
                         }
                         let mut at_ms = record.timestamp_ms.unwrap_or_default();
                         if !(clock_ms.saturating_sub(MAX_DISORDER_MS)..future_ms).contains(&at_ms) {
@@ -162,7 +162,7 @@ pub(super) fn topic<S: Scenario>(
                                 &mut BlockingLookup(&factory.application.registry),
                             )?;
                         }
-                        read.records += u64::from(!is_done);
+                        read.records += u64::from(!is_done && !is_tick(&record));
                         first_ms = first_ms.min(at_ms);
                     }
                     Fetched::End(end) => is_done |= end.partition == partition,

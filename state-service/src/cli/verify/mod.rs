@@ -1,6 +1,6 @@
-//! The command `verify`: recomputes the published states from the reports, and names each difference.
+//! The command `verify`: recomputes the published states and incidents from the reports, and names each difference.
 
-use std::{ffi::OsString, process::ExitCode, sync::Arc, time::Duration};
+use std::{collections::HashMap, ffi::OsString, process::ExitCode, sync::Arc, time::Duration};
 
 use clap::{CommandFactory as _, Parser};
 use common::{
@@ -14,8 +14,8 @@ use common::{
 use engine::{
     scenario::general::Scenario,
     voting::{
-        audit::verify::{Tolerance, Verifier},
-        processor::Codecs,
+        audit::comparison::ComparisonScope,
+        processor::{Codecs, ScenarioProcessor},
     },
 };
 
@@ -24,18 +24,18 @@ use crate::{
         archived_rules::{self, describe},
         offline::{OfflineApp, OfflineArgs, encoder, time},
     },
-    incidents::rules::RuleFlags,
+    incidents::rules::{self, RuleFlags, as_ms},
 };
 
-mod partition;
 mod summary;
+mod topics;
 
 use summary::VerifySummary;
 
-/// Was every verdict right? Recomputes the published states from the reports, and names each difference
+/// Was every verdict right? Recomputes the published states and incidents from the reports, and names each difference
 ///
 /// The rules come from the incidents topic, to which each instance writes them while it runs. Flags such as --quorum count
-/// only for the time before that. Nothing is written to Kafka. The exit code is 0 without differences, 1 with differences,
+/// only if they are missing there. Nothing is written to Kafka. The exit code is 0 without differences, 1 with differences,
 /// and 2 if the check has failed.
 #[derive(Debug, Parser)]
 #[command(
@@ -47,16 +47,19 @@ struct VerifyConfig<S: Scenario> {
     /// The beginning: how long ago, or a time with its zone
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = common::process::time::moment_from_now)]
     since: i64,
-    /// How late an expiry may be published while its partition is at work
+    /// Has no effect: expiries are checked to the millisecond
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     tolerance: Duration,
-    /// How far the clocks of agents and instances may differ
+    /// How far the clocks of brokers and instances may differ
     #[arg(long, env = "MAX_SKEW", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     max_skew: Duration,
     /// Check this copy of the states topic; it must have the same partitions and timestamps
     #[arg(long, value_name = "TOPIC")]
     states_topic: Option<String>,
-    /// Memory for reports, in MiB; a partition that needs more is read several times
+    /// Check this copy of the incidents topic; it must have the same timestamps
+    #[arg(long, value_name = "TOPIC")]
+    incidents_topic: Option<String>,
+    /// Has no effect: reports are not kept in memory
     #[arg(long, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..))]
     reports_mb: u32,
     #[command(flatten)]
@@ -88,38 +91,54 @@ pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
         .application
         .run(("verify", S::name()), ExitCode::from(2), |application| {
             let mut summary = VerifySummary::new(config.since);
-            let mut check = partition::PartitionCheck {
-                verifier: verifier(&config, &flags, application, &mut summary)?,
+            let names = &application.names;
+            let check = topics::ApplicationCheck {
+                rules: known_rules(&config, &flags, application, &mut summary)?,
                 application,
-                since_ms: config.since,
-                reports_bytes: usize::try_from(config.reports_mb)? << 20,
-                summary: &mut summary,
+                states: config.states_topic.as_ref().unwrap_or(&names.states),
+                incidents: config.incidents_topic.as_ref().unwrap_or(&names.incidents),
+                scope: ComparisonScope {
+                    since_ms: config.since,
+                    skew_ms: as_ms(config.max_skew).min(u32::MAX.into()),
+                },
             };
-            check.all(
-                config
-                    .states_topic
-                    .as_ref()
-                    .unwrap_or(&application.names.states),
-            )?;
-            let code = ExitCode::from(u8::from(summary.has_differences()));
+            check.run(&mut summary)?;
+            let code = ExitCode::from(summary.exit_code());
             output::say(summary.finish());
             Ok(code)
         })
 }
 
-/// Creates the verifier with the rules that were in force, and notes them in `summary`. `flags` are those of `config`.
-fn verifier<S: Scenario>(
-    config: &VerifyConfig<S>,
+/// The rules with which a service may have run.
+struct KnownRules<'c, S: Scenario> {
+    /// By their fingerprint.
+    archived: HashMap<u64, RuleFlags<S>>,
+    /// The fingerprint of the rules that were archived last; 0 if there are none.
+    latest_id: u64,
+    /// The rules of the command, with their fingerprint.
+    own: (u64, &'c RuleFlags<S>),
+    codecs: Arc<Codecs<S>>,
+}
+
+impl<S: Scenario> KnownRules<'_, S> {
+    fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>> {
+        let own = [0, self.own.0].contains(&rules_id).then_some(self.own.1);
+        Some(
+            self.archived
+                .get(&rules_id)
+                .or(own)?
+                .processor(&self.codecs),
+        )
+    }
+}
+
+/// Reads the archived rules, and notes them in `summary`. `flags` are those of `config`.
+fn known_rules<'c, S: Scenario>(
+    config: &'c VerifyConfig<S>,
     flags: &[String],
     application: &OfflineApp,
     summary: &mut VerifySummary,
-) -> anyhow::Result<Verifier<S>> {
-    let ms =
-        |duration: Duration| i64::from(u32::try_from(duration.as_millis()).unwrap_or(u32::MAX));
-    let tolerance = Tolerance {
-        skew_ms: ms(config.max_skew),
-        late_ms: ms(config.tolerance),
-    };
+) -> anyhow::Result<KnownRules<'c, S>> {
     let mut starts = archived_rules::read(application, 0).unwrap_or_else(|error| {
         summary.note(format!(
             "The rules come from the flags, because the archive cannot be read: {error:#}"
@@ -128,10 +147,7 @@ fn verifier<S: Scenario>(
     });
     starts.sort_by_key(|start| start.started_ms);
     starts.dedup_by(|later, earlier| later.flags == earlier.flags);
-    // Changes of the last day before the beginning can still matter.
-    let old = starts.partition_point(|start| start.started_ms < config.since - 86_400_000);
-    starts.drain(..old.saturating_sub(1));
-    let codecs = Arc::new(Codecs::new(encoder(schema::STATE)?)?);
+    let own_id = rules::fingerprint(flags, S::new(config.rules.scenario.clone()).rule_file());
     let flags = describe(flags);
     // These are the first rules that matter.
     let first = starts.partition_point(|start| start.started_ms < config.since);
@@ -144,34 +160,28 @@ fn verifier<S: Scenario>(
             time(start.started_ms)
         ),
     });
-    if first == 0 && !starts.is_empty() {
-        summary.note(format!("Rules before that: {flags}, from the flags"));
-    }
-    let mut known = Vec::new();
+    let mut archived = HashMap::new();
     for (index, start) in starts.iter().enumerate() {
-        // A rule file that an earlier release has not archived can be on another machine, and a flag can be gone.
-        let rules = RuleFlags::<S>::of(&start.flags).inspect_err(|why| {
-            let since = time(start.started_ms);
-            summary.note(format!("The rules of {since} come from the flags ({flags}), because the archived ones cannot be used: {why}"));
-        });
-        let next_ms = starts.get(index + 1).map(|next| next.started_ms);
-        if let Err(why) = &rules
-            && archived_rules::has_file(&start.flags)
-            && next_ms.is_none_or(|next_ms| next_ms > config.since)
-        {
-            let or_later = next_ms.map_or_else(String::new, |next_ms| {
-                format!(", or let --since begin after {} UTC", time(next_ms))
-            });
-            anyhow::bail!(
-                "the rule file of {} cannot be used: {}. Name a file with its verdicts and fields in --scenario{or_later}",
-                time(start.started_ms),
-                printable(why)
-            );
+        let (since, next_ms) = (
+            time(start.started_ms),
+            starts.get(index + 1).map(|next| next.started_ms),
+        );
+        match RuleFlags::<S>::of(&start.flags) {
+            Ok(rules) => drop(archived.insert(archived_rules::fingerprint(&start.flags), rules)),
+            Err(_) if next_ms.is_some_and(|next_ms| next_ms <= config.since) => {}
+            Err(why) if archived_rules::has_file(&start.flags) => {
+                let or_later = next_ms.map_or_else(String::new, |next_ms| {
+                    format!(", or let --since begin after {} UTC", time(next_ms))
+                });
+                anyhow::bail!(
+                    "the rule file of {since} cannot be used: {}. Name a file with its verdicts and fields in --scenario{or_later}",
+                    printable(&why)
+                );
+            }
+            Err(why) => summary.note(format!(
+                "The archived rules of {since} cannot be used: {why}"
+            )),
         }
-        known.push((
-            start.started_ms,
-            rules.as_ref().unwrap_or(&config.rules).processor(&codecs),
-        ));
     }
     for pair in starts
         .windows(2)
@@ -179,13 +189,12 @@ fn verifier<S: Scenario>(
     {
         summary.rules_changed(&pair[0], &pair[1]);
     }
-    // The first rules also count for clocks that are a little behind.
-    if let Some((started_ms, _)) = known.first_mut() {
-        *started_ms -= tolerance.skew_ms;
-    }
-    Ok(Verifier::new(
-        config.rules.processor(&codecs),
-        known,
-        tolerance,
-    )?)
+    let codecs =
+        Codecs::new(encoder(schema::STATE)?)?.with_archive(encoder(schema::INCIDENT_EVENT)?);
+    Ok(KnownRules {
+        archived,
+        latest_id: (starts.last()).map_or(0, |last| archived_rules::fingerprint(&last.flags)),
+        own: (own_id, &config.rules),
+        codecs: Arc::new(codecs.with_registry(application.registry.clone())),
+    })
 }

@@ -3,18 +3,21 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use common::{process::text::printable, schema::RulesInForce};
-use engine::voting::audit::verify::{PublishedState, StateCheck, Unchecked};
+use engine::voting::audit::{
+    changelog::NotChecked,
+    comparison::{Finding, Publication},
+};
 
 use crate::cli::{archived_rules::only_in, offline::time};
 
 /// The results of all objects.
-#[derive(Clone)]
 pub(super) struct VerifySummary {
     since_ms: i64,
     /// Number of records that were read from the reports topic.
     pub(super) reports: u64,
     right: u64,
-    unchecked: BTreeMap<Unchecked, u64>,
+    right_events: u64,
+    unchecked: BTreeMap<NotChecked, u64>,
     notes: Vec<String>,
     /// The time of each difference, and its line.
     differences: Vec<(i64, String)>,
@@ -26,6 +29,7 @@ impl VerifySummary {
             since_ms,
             reports: 0,
             right: 0,
+            right_events: 0,
             unchecked: BTreeMap::new(),
             notes: Vec::new(),
             differences: Vec::new(),
@@ -53,33 +57,21 @@ impl VerifySummary {
         ));
     }
 
-    pub(super) fn add(
-        &mut self,
-        partition: i32,
-        object_id: &str,
-        published: &PublishedState,
-        outcome: StateCheck,
-    ) {
-        match outcome {
-            StateCheck::Right => self.right += 1,
-            StateCheck::Unchecked(why) => *self.unchecked.entry(why).or_default() += 1,
-            StateCheck::Differs(what) => {
-                let line = format!(
-                    "{object_id}  partition {partition}, offset {}: {what}",
-                    published.offset
-                );
-                self.differences.push((published.written_ms, line));
-            }
+    pub(super) fn add<T: Publication>(&mut self, finding: Finding) {
+        match finding {
+            Finding::Right if T::IS_STATE => self.right += 1,
+            Finding::Right => self.right_events += 1,
+            Finding::NotChecked(why) => *self.unchecked.entry(why).or_default() += 1,
+            Finding::Difference(at_ms, line) => self.differences.push((at_ms, line)),
         }
     }
 
-    pub(super) fn missing(&mut self, object_id: &str, at_ms: i64, what: &str) {
-        self.differences
-            .push((at_ms, format!("{object_id}  after its last state: {what}")));
-    }
-
-    pub(super) fn has_differences(&self) -> bool {
-        !self.differences.is_empty()
+    pub(super) fn exit_code(&self) -> u8 {
+        // Without the changelog, these records may as well be wrong.
+        if self.unchecked.contains_key(&NotChecked::NoChangelog) {
+            return 2;
+        }
+        u8::from(!self.differences.is_empty())
     }
 
     pub(super) fn finish(mut self) -> String {
@@ -91,13 +83,13 @@ impl VerifySummary {
         for note in &self.notes {
             _ = writeln!(text, "{}", printable(note));
         }
-        _ = writeln!(text, "\nRight: {} transitions", self.right);
+        _ = writeln!(
+            text,
+            "\nConfirmed events of incidents: {}",
+            self.right_events
+        );
+        _ = writeln!(text, "Right: {} transitions", self.right);
         for (why, count) in &self.unchecked {
-            let why = match why {
-                Unchecked::NoStateBefore => "the state before is compacted away, or cannot be read",
-                Unchecked::EarlierRecord => "they come from records before the beginning",
-                Unchecked::RulesChanged => "the rules were being changed",
-            };
             _ = writeln!(text, "Not checked: {count}, because {why}");
         }
         _ = write!(text, "Differences: {}", self.differences.len());
@@ -117,7 +109,8 @@ mod tests {
     fn texts_from_outside_cannot_control_the_terminal() {
         let mut summary = VerifySummary::new(0);
         summary.note("\u{1b}[31m".to_owned());
-        summary.missing("\u{202e}moc.elpmaxe", 0, "a deletion");
+        summary
+            .add::<common::schema::State>(Finding::Difference(0, "\u{202e}moc.elpmaxe".to_owned()));
         let text = summary.finish();
         assert!(!text.contains(['\u{1b}', '\u{202e}']), "{text}");
     }

@@ -57,6 +57,7 @@ mod signatures;
 mod standbys;
 mod stores;
 mod takeovers;
+mod time;
 mod timers;
 mod tutorial;
 mod verify;

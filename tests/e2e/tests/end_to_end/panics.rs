@@ -145,7 +145,7 @@ async fn a_report_that_makes_the_scenario_panic_becomes_a_dead_letter() -> Resul
     .await
 }
 
-/// No report is to blame, so the worker starts again.
+/// No report is to blame, so the timer gets a second attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_panic_at_a_timer_the_worker_goes_on() -> Result<()> {
     run_test("panic-at-timer", async |app| {

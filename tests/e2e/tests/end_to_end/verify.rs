@@ -30,13 +30,9 @@ async fn vote(
     states: usize,
 ) -> Result<()> {
     for agent in agents {
-        let mut reports = Vec::from_iter(
+        let reports = Vec::from_iter(
             (0..SITES).map(|n| report(&format!("https://Shop-{n}.example/"), agent, verdict, 1)),
         );
-        // The reports of a partition need more than 1 MiB.
-        reports
-            .iter_mut()
-            .for_each(|report| report.detail = Some("x".repeat(9_000)));
         try_join_all(reports.iter().map(|report| topics.report(report))).await?;
     }
     let look = async || Ok(topics.read(&topics.names().states).await?.len());
@@ -136,16 +132,12 @@ async fn all_states_are_right_and_100_damaged_ones_are_named() -> Result<()> {
                 Some(b"?"),
             )
             .await?;
-        let mut counts = BTreeSet::new();
-        for flags in [&[][..], &["--reports-mb", "1"]] {
-            let (code, said) = verify(flags).await?;
-            counts.extend(said.split_once("UTC: ").map(|(_, rest)| rest.to_owned()));
-            ensure!(counts.len() == 1, "{counts:?}");
-            ensure!(
-                code == Some(0) && said.ends_with("Right: 300 transitions\nDifferences: 0\n"),
-                "{said}"
-            );
-        }
+        let (code, said) = verify(&["--reports-mb", "1", "--tolerance", "1s"]).await?;
+        ensure!(
+            code == Some(0)
+                && said.ends_with("incidents: 100\nRight: 300 transitions\nDifferences: 0\n"),
+            "{said}"
+        );
 
         let copy = format!("{}.copy", app.id());
         let damaged = copy_with_damage(app, &topics, &copy).await?;
@@ -199,10 +191,7 @@ async fn all_states_are_right_and_100_damaged_ones_are_named() -> Result<()> {
             .produce(archive, None, Some(b"rules"), Some(&value))
             .await?;
         let (code, said) = verify(&[]).await?;
-        ensure!(
-            code == Some(0) && said.contains("come from the flags"),
-            "{said}"
-        );
+        ensure!(code == Some(0) && said.contains("cannot be used"), "{said}");
 
         let (code, said) = verify(&["--states-topic", "none"]).await?;
         ensure!(
@@ -272,8 +261,7 @@ async fn what_kafka_has_dropped_or_does_not_return_is_no_difference() -> Result<
         }
         let (code, said) = verify(&["--states-topic", &copy]).await?;
         ensure!(
-            code == Some(0)
-                && said.contains("Not checked: 100, because the state before is compacted"),
+            code == Some(0) && said.contains("Not checked: 100, because Kafka has compacted"),
             "{said}"
         );
 
@@ -281,10 +269,7 @@ async fn what_kafka_has_dropped_or_does_not_return_is_no_difference() -> Result<
         let (code, said) = verify(&[]).await?;
         ensure!(
             code == Some(0)
-                && said
-                    .matches("Kafka has deleted its earlier reports")
-                    .count()
-                    == 2,
+                && said.contains("Not checked: 200, because Kafka has deleted their reports"),
             "{said}"
         );
         Ok(())

@@ -181,6 +181,18 @@ impl<V: Value> Objects<V> {
         Ok(self.insert(hash, row, loaded))
     }
 
+    /// The keys of all objects whose latest change may not be in the store yet.
+    pub(crate) fn uncommitted_keys(&self) -> Vec<Vec<u8>> {
+        let touched = self
+            .touched
+            .iter()
+            .map(|(_, at)| &self.entries[*at].key[..]);
+        let staged = self.staged.iter().flat_map(|epoch| epoch.rows.iter());
+        let rows = touched.chain(staged.map(|(key, _)| key));
+        rows.filter_map(|row| Some(row.strip_prefix(&[OBJECT])?.to_vec()))
+            .collect()
+    }
+
     /// Were objects missing in the cache lately? If not, [`Self::preload`] would only cost time.
     pub(crate) fn has_misses(&self) -> bool {
         self.has_admitted || self.admitted_bytes > 0

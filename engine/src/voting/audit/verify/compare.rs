@@ -3,11 +3,14 @@
 use common::schema::State;
 use serde::Serialize;
 
-use crate::voting::object::without_exclusions;
-
 /// Returns one sentence for each field that differs. The evidence and the incident are left out, because they depend on the
 /// exact times at which reports were processed. `since_ms` is the beginning of the check.
-pub(super) fn differences(published: &State, computed: &State, since_ms: i64) -> Vec<String> {
+pub(super) fn differences(
+    published: &State,
+    computed: &State,
+    since_ms: i64,
+    has_exclusions: bool,
+) -> Vec<String> {
     fn differs<T: PartialEq + Serialize>(
         name: &str,
         published: &T,
@@ -27,8 +30,8 @@ pub(super) fn differences(published: &State, computed: &State, since_ms: i64) ->
     let keeps_time = a.verdict_since_ms.is_some_and(|at_ms| {
         at_ms != a.since_ms || a.previous_verdict.as_ref() != Some(&a.verdict)
     });
-    // A withdrawal can be older than all records that were read.
-    let [why, computed_why] = [a, b].map(|state| without_exclusions(state.why.as_deref()));
+    // A withdrawal can be older than all records that were read, and only adds to the end of the reason.
+    let [why, computed_why] = [a, b].map(|state| state.why.as_deref().unwrap_or_default());
     let all = [
         differs("object_id", &a.object_id, &b.object_id),
         differs("scenario", &a.scenario, &b.scenario),
@@ -43,7 +46,8 @@ pub(super) fn differences(published: &State, computed: &State, since_ms: i64) ->
         differs("severity", &a.severity, &b.severity).filter(|_| is_new),
         differs("verdict_since_ms", &a.verdict_since_ms, &b.verdict_since_ms)
             .filter(|_| keeps_time),
-        differs("why", &why, &computed_why).filter(|_| why.is_some()),
+        differs("why", &why, &computed_why)
+            .filter(|_| !has_exclusions && !why.is_empty() && !why.starts_with(computed_why)),
     ];
     let mut found: Vec<String> = all.into_iter().flatten().collect();
     if a.votes != b.votes {

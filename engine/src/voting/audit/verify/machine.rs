@@ -14,7 +14,7 @@ use common::{
 use super::InputRecord;
 use crate::{
     runtime::{
-        store::{OBJECT_LAYOUT, Store, StoreResources, UPGRADED_OBJECT_LAYOUT, memory::MemoryPool},
+        store::{OBJECT_LAYOUT, Store, StoreResources, memory::MemoryPool},
         task::{
             epoch::{Destination, Outputs},
             objects::Objects,
@@ -25,8 +25,8 @@ use crate::{
     voting::{
         agents::mutes::Mutes,
         object::{CurrentState, Object, OverrideRow, verdict_index},
-        processor::{Audit, ScenarioProcessor},
-        scenario::general::{Scenario, VoteValue as _},
+        processor::ScenarioProcessor,
+        scenario::general::Scenario,
         votes::expiry,
     },
 };
@@ -154,14 +154,6 @@ fn copy_incident<S: Scenario>(object: &mut Object<S>, state: &State) {
     object.set_verdict_since(object.verdict_since_ms().unwrap_or(state.since_ms));
 }
 
-/// A report of trouble that says when the trouble ends. Times are in ms since 1970.
-pub(super) struct AnnouncedEnd {
-    pub(super) agent_id: String,
-    pub(super) sequence: i64,
-    pub(super) observed_at_ms: i64,
-    pub(super) until_ms: i64,
-}
-
 /// What an event publishes.
 pub(super) enum EventOutput {
     Nothing,
@@ -176,10 +168,6 @@ struct Next {
     at_ms: i64,
     /// Id of its incident.
     incident: Option<String>,
-    /// When its incident began, in ms since 1970.
-    incident_began_ms: Option<i64>,
-    /// Do incidents begin? They do not while an earlier release is running.
-    has_incidents: bool,
 }
 
 impl Next {
@@ -272,25 +260,6 @@ impl<S: Scenario> Simulator<S> {
         fields.is_ok_and(|fields| !fields.is_empty())
     }
 
-    /// `None` unless the record is a report of trouble with `valid_until_ms`.
-    pub(super) fn announced_end(&self, input: &InputRecord) -> Option<AnnouncedEnd> {
-        let (codecs, datum) = (&self.first.codecs, input.value.get(wire::HEADER_LEN..)?);
-        let until_ms = codecs
-            .checks
-            .read(&input.schema, datum)
-            .ok()?
-            .valid_until_ms?;
-        let mut scratch = Vec::new();
-        let report = codecs.read(&input.schema, datum, &mut scratch).ok()?;
-        let opinion = self.first.scenario.opinion(&report).ok()?;
-        (!opinion.verdict.is_normal()).then(|| AnnouncedEnd {
-            agent_id: opinion.agent_id.to_owned(),
-            sequence: opinion.sequence,
-            observed_at_ms: opinion.observed_at_ms,
-            until_ms,
-        })
-    }
-
     /// See [`Verifier::observed_at_ms`](super::Verifier::observed_at_ms).
     pub(super) fn observed_at_ms(&self, schema: &Schema, value: &[u8]) -> Option<i64> {
         let (rules, datum) = (&self.first, value.get(wire::HEADER_LEN..)?);
@@ -303,8 +272,6 @@ impl<S: Scenario> Simulator<S> {
         self.next = Next {
             at_ms: state.map_or(i64::MAX, |state| state.since_ms),
             incident: state.and_then(|state| Some(state.incident.as_ref()?.id.clone())),
-            incident_began_ms: state.and_then(|state| Some(state.incident.as_ref()?.began_ms)),
-            has_incidents: state.is_none_or(|state| state.incident.is_some()),
         };
     }
 
@@ -359,19 +326,18 @@ impl<S: Scenario> Simulator<S> {
                 })
             },
         );
+        // The search decides when timers fire, so the processor must find none that is due.
+        self.timers.take_due(now_ms, 1)?;
         let mut outputs = Outputs::default();
         let mut context = Context {
             now_ms,
             upgraded: true,
-            layout: if self.next.has_incidents {
-                OBJECT_LAYOUT
-            } else {
-                UPGRADED_OBJECT_LAYOUT
-            },
+            layout: OBJECT_LAYOUT,
             objects: &mut self.objects,
             timers: &mut self.timers,
             outputs: &mut outputs,
-            other_key: &mut None,
+            request: None,
+            clock: &Default::default(),
             commands: &mut Default::default(),
             signature: &None,
         };
@@ -381,9 +347,6 @@ impl<S: Scenario> Simulator<S> {
             .rfind(|(from_ms, _)| *from_ms <= now_ms);
         let processor = rules.map_or(&mut self.first, |(_, rules)| rules);
         processor.partition.set_mutes(mutes);
-        processor.audit = Some(Audit {
-            incident_began_ms: self.next.incident_began_ms,
-        });
         match processor.process(event, &mut context) {
             Ok(()) | Err(Failure::Rejected(_)) => {}
             Err(failure) => return Err(failure),

@@ -1,8 +1,9 @@
-//! Checks the published states of an object against the records about it, with the code that a service runs.
+//! Checks the published states of one object, for programs that were written against releases 0.3 and 0.4. The command `verify`
+//! does not use this module: it replays whole partitions exactly.
 //!
-//! The effect of a record depends on when it was processed, because votes expire. No topic has that time. So this module
-//! searches for times with which the scenario publishes the same states (see `search`). A state that no such times explain
-//! is a difference.
+//! The records of one object do not show the clock of its partition. So this module searches for times with which the scenario
+//! publishes the same states (see `search`), and a state that no such times explain is a difference. Nor do they show
+//! outages, so a verdict that was kept after an outage can be reported as a difference.
 
 use std::{borrow::Cow, ops::Range, sync::Arc};
 
@@ -234,25 +235,14 @@ impl<S: Scenario> Verifier<S> {
     fn retries<'i>(&self, inputs: &'i [InputRecord]) -> Vec<Retry<'i>> {
         let retry = |inputs, timing| Retry { inputs, timing };
         let skewed = Timing::default();
-        let exact = Timing {
-            trusts_clock: true,
-            ..skewed
-        };
+        let exact = Timing { trusts_clock: true };
         let (dated, redated) = (Cow::Borrowed(inputs), self.redated(inputs).map(Cow::Owned));
-        let mut retries = Vec::from_iter(redated.clone().map(|inputs| retry(inputs, skewed)));
+        let mut retries = Vec::from_iter(redated.map(|inputs| retry(inputs, skewed)));
         if inputs
             .iter()
             .any(|input| self.machine.is_about_check(input))
         {
-            retries.push(retry(dated.clone(), exact));
-        }
-        if inputs
-            .iter()
-            .any(|input| self.machine.announced_end(input).is_some())
-        {
-            retries
-                .extend([exact, skewed].map(|timing| retry(dated.clone(), timing.with_delays())));
-            retries.extend(redated.map(|inputs| retry(inputs, skewed.with_delays())));
+            retries.push(retry(dated, exact));
         }
         retries
     }
@@ -367,27 +357,15 @@ impl<S: Scenario> Verifier<S> {
         Ok(stuck.filter(|(at_ms, _)| !self.is_changing(*at_ms)))
     }
 
-    /// Can a report that has waited in Kafka before the last state explain why no other state follows? This search is
-    /// slow, so call it only if [`Self::missing`] has found something.
+    /// Returns `false`: the time for which a report waits in Kafka postpones nothing.
     ///
     /// # Errors
-    /// The scenario fails.
+    /// None.
     pub fn is_postponed(
         &mut self,
-        past: &ObjectTimeline<'_>,
-        partition: &PartitionFacts,
+        _: &ObjectTimeline<'_>,
+        _: &PartitionFacts,
     ) -> Result<bool, Failure> {
-        let inputs = &self.mutes.merged(past.inputs);
-        let retries = self.retries(inputs).into_iter();
-        for retry in retries.filter(|retry| retry.timing.tries_delays) {
-            let inputs = &retry.inputs;
-            let past = &ObjectTimeline { inputs, ..*past };
-            let ends = self.check_once(past, partition, retry.timing)?.ends;
-            let mut search = Search::new(self, past, partition, retry.timing);
-            if !ends.is_empty() && search.follow_to_the_end(ends)?.is_none() {
-                return Ok(true);
-            }
-        }
         Ok(false)
     }
 

@@ -10,8 +10,6 @@ use crate::voting::votes::expiry;
 pub(crate) const SUSPICIOUS_AGE_MS: Range<i64> = 60_000..15 * 60_000;
 /// The longest time that an agent is given to repeat its trouble after a delay, in ms.
 const MAX_GRACE_MS: i64 = 5 * 60_000;
-/// If an end is noticed later than this, in ms, the service was probably not running and may have missed a repeat.
-const LATE_TIMER_MS: i64 = 2_000;
 /// Upper limit for the size of a check without its id and its report, in bytes.
 const CHECK_BYTES: usize = 192;
 
@@ -57,12 +55,14 @@ pub(crate) struct Recurrence {
 }
 
 impl Validity {
-    /// The validity of a report that is processed at `now_ms`. It counts for at most `max_validity_ms`.
+    /// The validity of a report that has arrived at `now_ms`. It counts for at most `max_validity_ms`. If it `has_waited` for
+    /// the end of an outage, its age is no sign of a slow clock.
     pub(crate) fn of(
         valid_until_ms: Option<i64>,
         is_trouble: bool,
         observed_at_ms: i64,
         now_ms: i64,
+        has_waited: bool,
         max_validity_ms: i64,
     ) -> Self {
         let Some(until_ms) = valid_until_ms else {
@@ -75,7 +75,7 @@ impl Validity {
         if !is_trouble || until_ms > limit_ms || is_history {
             return Self::SilentAt(until_ms.min(limit_ms));
         }
-        if SUSPICIOUS_AGE_MS.contains(&age_ms) {
+        if SUSPICIOUS_AGE_MS.contains(&age_ms) && !has_waited {
             return Self::EndsAt(until_ms.max(now_ms + grace_ms(observed_at_ms, until_ms)));
         }
         Self::EndsAt(until_ms)
@@ -94,7 +94,7 @@ impl Check {
     }
 
     /// Has its trouble reached the announced end?
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         matches!(self.validity, Validity::EndedAt(_))
     }
 
@@ -114,19 +114,15 @@ impl Check {
         }
     }
 
-    /// Ends the trouble if its announced end has come. `normal` is the scenario's normal vote.
-    ///
-    /// Returns `None` if nothing has ended. Otherwise, returns how much longer than usual the incident must wait for the
-    /// trouble to come back, in ms.
-    pub(super) fn end_if_due(&mut self, normal: u8, now_ms: i64) -> Option<i64> {
+    /// Ends the trouble if its announced end has come. `normal` is the scenario's normal vote. Returns `true` if so.
+    pub(super) fn end_if_due(&mut self, normal: u8, now_ms: i64) -> bool {
         let at_ms = match self.validity {
             Validity::EndsAt(at_ms) if at_ms <= now_ms => at_ms,
-            _ => return None,
+            _ => return false,
         };
         self.validity = Validity::EndedAt(at_ms);
         (self.vote, self.is_trouble, self.recurrence) = (normal, false, None);
-        let is_late = now_ms - at_ms > LATE_TIMER_MS;
-        Some(i64::from(is_late) * grace_ms(self.observed_at_ms, at_ms))
+        true
     }
 
     /// Upper limit for the size in memory and in a row, in bytes.
@@ -159,7 +155,14 @@ mod tests {
         ];
         for (is_trouble, age, validity, expected) in cases {
             let until_ms = validity.map(|validity: i64| (validity - age) * MINUTE);
-            let found = Validity::of(until_ms, is_trouble, -age * MINUTE, 0, 1_440 * MINUTE);
+            let found = Validity::of(
+                until_ms,
+                is_trouble,
+                -age * MINUTE,
+                0,
+                false,
+                1_440 * MINUTE,
+            );
             assert_eq!(found, expected, "{is_trouble} {age} {validity:?}");
         }
     }

@@ -47,8 +47,8 @@ pub(crate) struct AgentChecks {
 /// What [`AgentChecks::expire`] has done.
 #[derive(Debug, Default)]
 pub(crate) struct ChecksExpired {
-    /// Set if trouble has reached its announced end; see [`Check::end_if_due`].
-    pub(crate) extra_calm_ms: Option<i64>,
+    /// Has trouble reached its announced end?
+    pub(crate) has_trouble_ended: bool,
     /// The newest of the checks that have fallen silent and were removed.
     pub(crate) silent: Option<Check>,
 }
@@ -93,11 +93,12 @@ impl Checks {
         }
     }
 
-    /// Sets [`Check::recurrence`] of `new`, a report of `agent` during `incident`. Returns `true` if its trouble has just
-    /// come back.
+    /// Sets [`Check::recurrence`] of `new`, which `agent` reports after `old` during `incident`. Returns `true` if its
+    /// trouble has just come back.
     pub(crate) fn note_recurrence(
         &mut self,
         agent: &AgentChecks,
+        old: Option<&Check>,
         new: &mut Check,
         incident: &Incident,
         freshness_ms: i64,
@@ -105,7 +106,7 @@ impl Checks {
         let Some(began_ms) = new.began_at_ms.filter(|_| new.is_trouble) else {
             return false;
         };
-        let (lasted_ms, was_end_missed) = match agent.get(&new.id) {
+        let (lasted_ms, was_end_missed) = match old {
             Some(old) if old.is_trouble => {
                 let joins_until_ms = old
                     .observed_at_ms
@@ -247,9 +248,10 @@ impl AgentChecks {
         freshness_ms: i64,
         now_ms: i64,
     ) -> ChecksExpired {
-        let checks = self.checks.iter_mut();
-        let ends = checks.filter_map(|check| check.end_if_due(normal?, now_ms));
-        let extra_calm_ms = ends.max();
+        let mut has_trouble_ended = false;
+        for check in &mut self.checks {
+            has_trouble_ended |= normal.is_some_and(|normal| check.end_if_due(normal, now_ms));
+        }
         let is_silent = |check: &mut Check| check.expiry_ms(freshness_ms) <= now_ms;
         let silent = self.checks.extract_if(.., is_silent);
         let silent = silent.max_by_key(|check| (check.order(), check.has_ended()));
@@ -261,7 +263,7 @@ impl AgentChecks {
             self.removed = self.removed.max(oldest);
         }
         ChecksExpired {
-            extra_calm_ms,
+            has_trouble_ended,
             silent,
         }
     }

@@ -5,21 +5,20 @@
 //! the time that this state has. Several records can fit, so the search follows several nodes at once.
 //!
 //! A report about a check can publish nothing at two times, and yet leave different rows. So the search is repeated with
-//! another [`Timing`] if it fails. For trouble that has waited in Kafka, see `delays`.
-
-use std::ops::RangeInclusive;
+//! another [`Timing`] if it fails.
 
 use common::schema::{Cause, State};
 
-use self::delays::MAX_NODES;
 use super::{
     InputRecord, ObjectTimeline, PartitionFacts, PublishedState, Tolerance, Verifier, compare,
     machine::{EventOutput, SearchNode, Simulator},
     mutes::MuteTimeline,
 };
-use crate::{runtime::task::processor::Failure, voting::scenario::general::Scenario};
+use crate::{
+    runtime::task::processor::Failure,
+    voting::{object::has_exclusions, scenario::general::Scenario},
+};
 
-mod delays;
 mod starts;
 
 /// What the search for one state has found.
@@ -84,15 +83,6 @@ impl Sweep {
 pub(super) struct Timing {
     /// If set, the search tries no time before a record's timestamp. If not, it allows for an instance with a slow clock.
     pub(super) trusts_clock: bool,
-    /// If set, the search also tries later times for reports that announce an end. That is much slower.
-    pub(super) tries_delays: bool,
-}
-
-impl Timing {
-    pub(super) fn with_delays(mut self) -> Self {
-        self.tries_delays = true;
-        self
-    }
 }
 
 /// A search in the timeline of one object.
@@ -205,8 +195,12 @@ impl<'a, S: Scenario> Search<'a, S> {
                             for event in timer.into_iter().chain(input.map(Some)) {
                                 let (after, effect) = self.step(&ready, event, at_ms)?;
                                 if let EventOutput::State(computed) = effect {
-                                    let fields =
-                                        self.differences(state, &computed, event.is_none())?;
+                                    let fields = self.differences(
+                                        state,
+                                        &computed,
+                                        &after,
+                                        event.is_none(),
+                                    )?;
                                     followed.note(fields, || after.with_incident_of::<S>(state))?;
                                 }
                             }
@@ -220,12 +214,11 @@ impl<'a, S: Scenario> Search<'a, S> {
                     }
                 }
                 let Some(input) = input else { continue };
-                match self.quietly(node, input, i64::MIN..=at_ms)? {
+                match self.quietly(node, input, at_ms)? {
                     Ok(after) => add(&mut reached, after),
                     Err(stuck) => followed.stuck = Some(stuck),
                 }
             }
-            self.add_delayed(&mut reached, &nodes, at_ms)?;
         }
         Ok(followed)
     }
@@ -235,6 +228,7 @@ impl<'a, S: Scenario> Search<'a, S> {
         &self,
         published: &State,
         computed: &[u8],
+        after: &SearchNode,
         is_by_timer: bool,
     ) -> Result<Vec<String>, Failure> {
         let mut computed = self.machine.read(computed)?;
@@ -249,6 +243,7 @@ impl<'a, S: Scenario> Search<'a, S> {
             published,
             &computed,
             self.partition.since_ms,
+            after.row.as_deref().is_some_and(has_exclusions),
         ))
     }
 
@@ -290,7 +285,6 @@ impl<'a, S: Scenario> Search<'a, S> {
         self.machine.head_for(None);
         let (mut sweep, mut reached, mut stuck) = (Sweep::new(starts), Vec::new(), None);
         while let Some(nodes) = sweep.next(std::mem::take(&mut reached)) {
-            let mut latest_ms = i64::MIN;
             for node in &nodes {
                 let Some(input) = self.past.inputs.get(node.position) else {
                     match self.wait(node, i64::MAX)? {
@@ -302,13 +296,12 @@ impl<'a, S: Scenario> Search<'a, S> {
                 let Some(by_ms) = self.partition.times.processed_by(input.offset) else {
                     return Ok(None);
                 };
-                latest_ms = by_ms.saturating_add(self.tolerance.skew_ms);
-                match self.quietly(node, input, i64::MIN..=latest_ms)? {
+                let latest_ms = by_ms.saturating_add(self.tolerance.skew_ms);
+                match self.quietly(node, input, latest_ms)? {
                     Ok(after) => add(&mut reached, after),
                     Err(why) => stuck = Some(why),
                 }
             }
-            self.add_delayed(&mut reached, &nodes, latest_ms)?;
         }
         Ok(stuck)
     }
@@ -318,50 +311,14 @@ impl<'a, S: Scenario> Search<'a, S> {
         node.now_ms.max(input.written_ms.saturating_sub(skew_ms))
     }
 
-    /// Adds where `nodes`, which have one position, lead if their next record is processed after a delay, by `by_ms`.
-    fn add_delayed(
-        &mut self,
-        reached: &mut Vec<SearchNode>,
-        nodes: &[SearchNode],
-        by_ms: i64,
-    ) -> Result<(), Failure> {
-        let inputs = self.past.inputs;
-        let Some(input) = nodes.first().and_then(|node| inputs.get(node.position)) else {
-            return Ok(());
-        };
-        let delays = self.delays(input, by_ms);
-        // Guesses about earlier records must not crowd out a time that is known.
-        let is_known = delays.are_shown && !delays.times.is_empty();
-        let earliest = if is_known {
-            std::mem::take(reached)
-        } else {
-            Vec::new()
-        };
-        for at_ms in delays.times {
-            for node in nodes.iter().filter(|node| node.now_ms < at_ms) {
-                if reached.len() < MAX_NODES
-                    && let Ok(after) = self.quietly(node, input, at_ms..=at_ms)?
-                {
-                    add(reached, after);
-                }
-            }
-        }
-        let room = MAX_NODES.saturating_sub(reached.len());
-        for node in earliest.into_iter().take(room) {
-            add(reached, node);
-        }
-        Ok(())
-    }
-
-    /// Processes a record at the earliest of `times` at which it publishes nothing.
+    /// Processes a record at the earliest time until `by_ms` at which it publishes nothing.
     fn quietly(
         &mut self,
         node: &SearchNode,
         input: &InputRecord,
-        times: RangeInclusive<i64>,
+        by_ms: i64,
     ) -> Result<Quiet, Failure> {
-        let (from_ms, by_ms) = times.into_inner();
-        let (mut now_ms, mut instead) = (self.earliest_ms(node, input).max(from_ms), None);
+        let (mut now_ms, mut instead) = (self.earliest_ms(node, input), None);
         let mut ready = node.clone();
         loop {
             ready = match self.wait(&ready, now_ms)? {

@@ -2,7 +2,7 @@
 
 use common::schema::State;
 
-use super::{EventOutput, InputRecord, PublishedState, Search, SearchNode, add, delays::MAX_NODES};
+use super::{EventOutput, InputRecord, PublishedState, Search, SearchNode};
 use crate::{runtime::task::processor::Failure, voting::scenario::general::Scenario};
 
 /// Maximum number of positions at which the search begins.
@@ -66,7 +66,7 @@ impl<S: Scenario> Search<'_, S> {
     /// which the object can be as `published` says. Without a state there, the object must not exist.
     fn starts(
         &mut self,
-        node: SearchNode,
+        mut node: SearchNode,
         published: Option<&PublishedState>,
         now_ms: i64,
         until_ms: i64,
@@ -85,72 +85,42 @@ impl<S: Scenario> Search<'_, S> {
             now_ms,
             ..node.clone()
         };
-        let (mut position, mut nodes) = (node.position, vec![node]);
         if has_checks {
-            nodes[0].now_ms = i64::MIN;
+            node.now_ms = i64::MIN;
         }
         loop {
-            for node in &nodes {
-                match published.map_or(&Ok(None), |published| &published.state) {
-                    Ok(Some(state)) if left < MAX_STARTS || starts.is_empty() => {
-                        starts.push(if has_checks {
-                            at(&self.quiet_since(node, state, now_ms)?)
-                        } else {
-                            at(node).with_state::<S>(state)?
-                        });
-                    }
-                    Ok(None) if node.row.is_none() => starts.push(at(node)),
-                    // The object may have been forgotten, so its earlier records do not matter.
-                    Ok(None) if self.machine.forgets() && published.is_some() => {
-                        starts.push(SearchNode {
-                            position,
-                            now_ms,
-                            ..SearchNode::default()
-                        });
-                    }
-                    Err(_) if starts.is_empty() => starts.push(at(node)),
-                    _ => {}
+            match published.map_or(&Ok(None), |published| &published.state) {
+                Ok(Some(state)) if left < MAX_STARTS || starts.is_empty() => {
+                    starts.push(if has_checks {
+                        at(&self.quiet_since(&node, state, now_ms)?)
+                    } else {
+                        at(&node).with_state::<S>(state)?
+                    });
                 }
+                Ok(None) if node.row.is_none() => starts.push(at(&node)),
+                // The object may have been forgotten, so its earlier records do not matter.
+                Ok(None) if self.machine.forgets() && published.is_some() => {
+                    starts.push(SearchNode {
+                        position: node.position,
+                        now_ms,
+                        ..SearchNode::default()
+                    });
+                }
+                Err(_) if starts.is_empty() => starts.push(at(&node)),
+                _ => {}
             }
             if left == 0 {
                 return Ok(starts);
             }
-            let input = &self.past.inputs[position];
-            nodes = if has_checks && input.written_ms < now_ms {
-                self.when_written(&nodes, input, now_ms)?
-            } else {
-                let after = nodes
-                    .iter()
-                    .map(|node| Ok(self.step(node, Some(input), now_ms)?.0));
-                after.collect::<Result<_, Failure>>()?
-            };
-            (position, left) = (position + 1, left - 1);
-        }
-    }
-
-    /// Processes a record when it was written, or after a delay that ends by `by_ms`, whatever it publishes.
-    fn when_written(
-        &mut self,
-        nodes: &[SearchNode],
-        input: &InputRecord,
-        by_ms: i64,
-    ) -> Result<Vec<SearchNode>, Failure> {
-        let mut reached = Vec::new();
-        for from_ms in [input.written_ms]
-            .into_iter()
-            .chain(self.delays(input, by_ms).times)
-        {
-            let is_delay = from_ms > input.written_ms;
-            for node in nodes {
-                if is_delay && (from_ms <= node.now_ms || reached.len() >= MAX_NODES) {
-                    continue;
-                }
-                let at_ms = from_ms.max(node.now_ms);
-                let ready = self.fire_until(node.clone(), at_ms)?;
-                add(&mut reached, self.step(&ready, Some(input), at_ms)?.0);
+            let input = &self.past.inputs[node.position];
+            let mut at_ms = now_ms;
+            if has_checks && input.written_ms < now_ms {
+                at_ms = input.written_ms.max(node.now_ms);
+                node = self.fire_until(node, at_ms)?;
             }
+            node = self.step(&node, Some(input), at_ms)?.0;
+            left -= 1;
         }
-        Ok(reached)
     }
 
     /// `node` as `state` says it was, with the timer fired until `now_ms` for as long as it publishes nothing.

@@ -1,0 +1,177 @@
+//! The clock of a partition, which follows the timestamps of its records. This code is pure, and times are in ms since 1970.
+//!
+//! While a partition has timers, its owner writes a [`Tick`] to it at a fixed interval. So time passes on a quiet partition,
+//! and a long gap between two records shows an outage.
+
+use std::ops::Range;
+
+use common::avro::{put, wire};
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::task::intake::SourceRecord;
+
+/// Time between two regular ticks, in ms.
+pub(crate) const TICK_INTERVAL_MS: i64 = 5_000;
+/// If ticks were announced, a longer gap between two records is an outage; in ms.
+pub(crate) const MAX_GAP_MS: i64 = 2 * TICK_INTERVAL_MS;
+/// An outage is remembered for as long as it has lasted, but at least for this time, in ms.
+const MIN_REMEMBERED_MS: i64 = 5 * 60_000;
+
+/// A record that only lets time pass. Its schema is [`common::schema::TICK`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub(crate) struct Tick {
+    pub(crate) partition: i32,
+    /// The wall clock of the instance that wrote the tick.
+    pub(crate) issued_at_ms: i64,
+    /// Does another tick follow within [`TICK_INTERVAL_MS`]?
+    pub(crate) repeats: bool,
+}
+
+impl Tick {
+    /// No object can have this id.
+    pub(crate) const KEY: &[u8] = b".";
+
+    pub(crate) fn encode(self, schema_id: u32) -> Vec<u8> {
+        let mut value = wire::header(schema_id);
+        put::long(&mut value, self.partition.into());
+        put::long(&mut value, self.issued_at_ms);
+        value.push(self.repeats.into());
+        value
+    }
+
+    /// The tick in a record. The schema is not looked up, so that time passes while the registry is down.
+    #[inline]
+    pub(crate) fn of(record: &SourceRecord<'_>) -> Option<Self> {
+        if record.key != Some(Self::KEY) {
+            return None;
+        }
+        let (_, datum) = wire::split(record.value?).ok()?;
+        // Postcard encodes signed numbers and booleans as Avro does.
+        let (tick, rest) = postcard::take_from_bytes(datum).ok()?;
+        rest.is_empty().then_some(tick)
+    }
+}
+
+/// The time of a partition. It is stored, so a change needs a new layout of the clock's row.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogClock {
+    /// The highest timestamp that was read.
+    pub(crate) now_ms: i64,
+    /// The time of the last tick, if that has announced another one.
+    tick_ms: Option<i64>,
+    /// The recent outages, the oldest first.
+    outages: Vec<Range<i64>>,
+}
+
+impl LogClock {
+    /// Moves on to the timestamp of the next record. An earlier timestamp changes nothing.
+    #[inline(always)]
+    pub(crate) fn advance(&mut self, timestamp_ms: i64) {
+        if timestamp_ms.saturating_sub(self.now_ms) > MAX_GAP_MS && self.expects_tick() {
+            self.outages.push(self.now_ms..timestamp_ms);
+        }
+        self.now_ms = self.now_ms.max(timestamp_ms);
+    }
+
+    /// Call this after [`Self::advance`] if the record is a tick.
+    pub(crate) fn tick(&mut self, tick: Tick) {
+        self.tick_ms = tick.repeats.then_some(self.now_ms);
+    }
+
+    /// Is a tick announced, and not overdue? If records have gone on without ticks, their writers do not need the service,
+    /// so the gaps between these records are no outages.
+    pub(crate) fn expects_tick(&self) -> bool {
+        (self.tick_ms).is_some_and(|tick_ms| self.now_ms.saturating_sub(tick_ms) <= MAX_GAP_MS)
+    }
+
+    /// Begins again at `now_ms`, because the clock was ahead.
+    pub(crate) fn set_back(&mut self, now_ms: i64) {
+        *self = Self {
+            now_ms,
+            ..Self::default()
+        };
+    }
+
+    /// The outages that began before `at_ms` and are still remembered then, the newest first.
+    #[inline]
+    pub(crate) fn outages_at(&self, at_ms: i64) -> impl Iterator<Item = &Range<i64>> {
+        let all = self.outages.iter().rev();
+        all.filter(move |outage| outage.start < at_ms && at_ms < remembered_until_ms(outage))
+    }
+
+    /// Removes the outages that [`Self::outages_at`] does not return from `at_ms` on.
+    pub(crate) fn forget_outages(&mut self, at_ms: i64) {
+        (self.outages).retain(|outage| at_ms < remembered_until_ms(outage));
+    }
+}
+
+/// From this time on, an outage has no effect.
+pub(crate) fn remembered_until_ms(outage: &Range<i64>) -> i64 {
+    let length_ms = outage.end.saturating_sub(outage.start);
+    outage.end.saturating_add(length_ms.max(MIN_REMEMBERED_MS))
+}
+
+#[cfg(test)]
+mod tests {
+    use common::{avro::Schema, schema::TICK};
+
+    use super::*;
+
+    const FIRST: Tick = Tick {
+        partition: 300,
+        issued_at_ms: 1_700_000_000_000,
+        repeats: true,
+    };
+
+    #[test]
+    fn a_gap_is_an_outage_only_if_a_tick_was_announced() {
+        // Each record has its time in seconds, and a tick also has `repeats`.
+        type Case<'a> = (&'a [(i64, Option<bool>)], &'a [(i64, i64)]);
+        let cases: [Case<'_>; 7] = [
+            (&[(1, None), (100, None)], &[]),
+            (&[(1, Some(true)), (11, None)], &[]),
+            (&[(1, Some(true)), (3, None), (100, None)], &[(3, 100)]),
+            (&[(1, Some(true)), (6, Some(false)), (100, None)], &[]),
+            (&[(1, Some(true)), (30, None), (60, None)], &[(1, 30)]),
+            (
+                &[(1, Some(true)), (30, Some(true)), (60, None)],
+                &[(30, 60), (1, 30)],
+            ),
+            (&[(50, Some(true)), (0, None), (55, None)], &[]),
+        ];
+        for (records, expected) in cases {
+            let mut clock = LogClock::default();
+            for (seconds, repeats) in records {
+                clock.advance(seconds * 1_000);
+                if let Some(repeats) = *repeats {
+                    clock.tick(Tick { repeats, ..FIRST });
+                }
+            }
+            let found = clock.outages_at(clock.now_ms);
+            let found = Vec::from_iter(found.map(|one| (one.start / 1_000, one.end / 1_000)));
+            assert_eq!(found, expected, "{records:?}");
+            clock.forget_outages(clock.now_ms + MIN_REMEMBERED_MS);
+            assert!(clock.outages.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_tick_fits_its_schema_and_no_other_record_is_one() {
+        let value = FIRST.encode(7);
+        let schema = Schema::parse(7, TICK).unwrap();
+        assert_eq!(schema.read(&value[wire::HEADER_LEN..]).ok(), Some(FIRST));
+        let read = |key, value| {
+            Tick::of(&SourceRecord {
+                offset: 0,
+                timestamp_ms: None,
+                key: Some(key),
+                value: Some(value),
+            })
+        };
+        let longer = [&value[..], &[0]].concat();
+        assert_eq!(read(Tick::KEY, &value), Some(FIRST));
+        assert_eq!(read(b"site", &value), None);
+        assert_eq!(read(Tick::KEY, &longer), None);
+        assert_eq!(read(Tick::KEY, &value[..8]), None);
+    }
+}

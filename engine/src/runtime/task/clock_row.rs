@@ -1,0 +1,88 @@
+//! The row that each commit of a task writes: its clock, and what a replay needs to go on from this commit.
+
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::{
+    store::{Store, StoreError, keys::CLOCK},
+    task::clock::LogClock,
+};
+
+/// First byte of the row.
+const LAYOUT: u8 = 1;
+/// Maximum length of [`ClockRow::schema_ids`].
+const MAX_SCHEMAS: usize = 32;
+
+/// Why the results of a commit do not follow from the previous commit and the records in between.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Discontinuity {
+    /// The timestamps of the records could not be used.
+    WallClock,
+    /// An instance of a release without ticks was running.
+    EarlierRelease,
+    /// The source topic has lost records, or was replaced.
+    LogChanged,
+    /// Stored values were adapted to other settings.
+    RulesChanged,
+    /// The registry did not return the schemas of stored records in time.
+    MissingSchema,
+}
+
+/// Times are in ms since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClockRow {
+    pub(crate) clock: LogClock,
+    /// The time of the last processed record. The clock is further on while the next record waits.
+    pub(crate) record_ms: i64,
+    /// The time of the processor's last event, unless it [fires timers itself](super::processor::Processor::CATCHES_UP).
+    pub(crate) event_ms: i64,
+    /// All that was due before this time is done, for all keys.
+    pub(crate) settled_ms: i64,
+    /// The next offset of the source partition.
+    pub(crate) next_offset: i64,
+    /// The digest of all objects.
+    pub(crate) digest: u64,
+    /// The schemas of recent records. A processor that stores records needs them after a takeover.
+    pub(crate) schema_ids: Vec<u32>,
+    /// The wall clock when the partition's first task started. Earlier outputs are from before a reset.
+    pub(crate) created_ms: i64,
+    /// See [`Processor::rules_id`](super::processor::Processor::rules_id).
+    pub(crate) rules_id: u64,
+    /// Has the partition ever had another `rules_id`?
+    pub(crate) has_had_other_rules: bool,
+    /// The number of discontinuities so far, and the last one.
+    pub(crate) discontinuities: Option<(u64, Discontinuity)>,
+}
+
+impl ClockRow {
+    /// The committed row; `None` if the store is new, or only earlier releases have written it.
+    pub(super) fn read(store: &Store) -> Result<Option<Self>, StoreError> {
+        let row = store.get(&[CLOCK])?.map(|row| Self::decode(&row));
+        row.transpose().map_err(|why| store.corrupt(&[CLOCK], why))
+    }
+
+    pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
+        match row {
+            [LAYOUT, rest @ ..] => postcard::from_bytes(rest).map_err(|e| e.to_string()),
+            _ => Err("the row was written by another version of this service".to_owned()),
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.push(LAYOUT);
+        *out = postcard::to_extend(self, std::mem::take(out))
+            .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
+    }
+
+    pub(crate) fn note(&mut self, why: Discontinuity) {
+        let before = self.discontinuities.map_or(0, |(count, _)| count);
+        self.discontinuities = Some((before + 1, why));
+    }
+
+    pub(super) fn note_schema(&mut self, id: u32) {
+        self.schema_ids.retain(|known| *known != id);
+        if self.schema_ids.len() == MAX_SCHEMAS {
+            self.schema_ids.remove(0);
+        }
+        self.schema_ids.push(id);
+    }
+}

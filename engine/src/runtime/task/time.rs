@@ -1,0 +1,288 @@
+//! How time passes in a task: its clock moves on, and timers and revisits follow in the background.
+
+use std::sync::atomic::Ordering;
+
+use super::{
+    Task,
+    clock_row::{ClockRow, Discontinuity},
+    processor::{Context, Event, Failure, Processor, TaskRequest},
+};
+use crate::{
+    metrics::TIMER_PANICS,
+    runtime::{
+        kafka::LOOK_AHEAD,
+        store::{
+            self, StoreError,
+            keys::{CLOCK, CLOCK_LAYOUT},
+            rows::Rows,
+        },
+    },
+};
+
+/// Maximum number of timers fired in one call, so that records are not delayed when many objects expire together.
+const TIMERS_AT_ONCE: usize = 250;
+/// A timer that has panicked this often is skipped.
+const TIMER_ATTEMPTS: u8 = 2;
+
+impl<P: Processor> Task<P> {
+    /// Continues with the committed clock.
+    pub(super) fn load_clock(&mut self) -> Result<(), StoreError> {
+        let (stored, rules_id) = (ClockRow::read(&self.store)?, self.processor.rules_id());
+        self.time = stored.unwrap_or_else(|| ClockRow {
+            rules_id,
+            created_ms: self.wall_ms,
+            ..ClockRow::default()
+        });
+        let time = &mut self.time;
+        time.has_had_other_rules |= std::mem::replace(&mut time.rules_id, rules_id) != rules_id;
+        let stored_offset = self.store.source_offset()?;
+        if time.digest != self.digests.committed
+            || stored_offset.is_some_and(|offset| offset != time.next_offset)
+        {
+            // An earlier release has committed since. It worked by the wall clock, which its bookmark has.
+            let last = self.positions.bookmark(self.partition)?;
+            let read_ms = last.map_or(self.wall_ms, |last| last.read_at_ms);
+            time.clock.set_back(read_ms.max(time.clock.now_ms));
+            time.note(Discontinuity::EarlierRelease);
+        } else if self.committed_offset != time.next_offset {
+            time.note(Discontinuity::LogChanged);
+        }
+        Ok(())
+    }
+
+    /// Adds the row of the clock to an epoch.
+    pub(super) fn save_clock(&mut self, rows: &mut Rows) {
+        self.time.settled_ms = self.settled_ms();
+        let time = &mut self.time;
+        time.clock.forget_outages(time.settled_ms.saturating_sub(1));
+        time.next_offset = self.next_offset.unwrap_or(self.committed_offset);
+        time.digest = self.digests.rows;
+        if self.layout.load(Ordering::Relaxed) < CLOCK_LAYOUT {
+            time.note(Discontinuity::EarlierRelease);
+        } else if self.follows_wall_clock {
+            time.note(Discontinuity::WallClock);
+        }
+        rows.push_with(&[CLOCK], |out| time.encode(out));
+    }
+
+    pub(crate) fn time(&self) -> &ClockRow {
+        &self.time
+    }
+
+    pub(crate) fn time_mut(&mut self) -> &mut ClockRow {
+        &mut self.time
+    }
+
+    /// Moves the clock on to the timestamp of the record that is offered next.
+    #[inline(always)]
+    pub(crate) fn advance(&mut self, timestamp_ms: i64) {
+        self.follows_wall_clock = false;
+        self.time.clock.advance(timestamp_ms);
+    }
+
+    /// Moves the clock on to a time that is not in the log.
+    pub(crate) fn advance_by_wall_clock(&mut self, wall_ms: i64) {
+        self.follows_wall_clock = true;
+        self.time.note(Discontinuity::WallClock);
+        self.time.clock.advance(wall_ms);
+    }
+
+    /// The wall clock decides only when digests and other repeated records are written.
+    pub(crate) fn set_wall_clock(&mut self, wall_ms: i64) {
+        self.wall_ms = wall_ms;
+    }
+
+    /// A time before which no timer is due, in ms since 1970.
+    pub(crate) fn next_timer_ms(&self) -> i64 {
+        self.timers.next_due_ms()
+    }
+
+    /// May a timer be due by the task's clock?
+    pub(crate) fn has_due_timers(&self) -> bool {
+        self.timers.is_due(self.time.clock.now_ms)
+    }
+
+    /// Has [`Self::fire_due`] anything to do?
+    pub(crate) fn has_due_work(&self) -> bool {
+        self.has_due_timers() || self.revisit.is_some()
+    }
+
+    /// See [`ClockRow::settled_ms`].
+    pub(super) fn settled_ms(&self) -> i64 {
+        let change = self.processor.pending_change();
+        (self.time.clock.now_ms.saturating_add(1))
+            .min(self.next_timer_ms())
+            .min(change.map_or(i64::MAX, |change| change.start))
+    }
+
+    /// Sets the task's clock to `now_ms`, and fires due timers, a limited number per call. Each timer takes effect at its
+    /// due time. Returns `true` if more may be due.
+    ///
+    /// # Errors
+    /// Fails if the store or the processor fails; the task must then be closed.
+    pub fn fire_timers(&mut self, now_ms: i64) -> Result<bool, Failure> {
+        (self.time.clock.now_ms, self.wall_ms) = (now_ms, now_ms);
+        self.fire_due()
+    }
+
+    /// Like [`Self::fire_timers`], by the task's own clock.
+    pub(crate) fn fire_due(&mut self) -> Result<bool, Failure> {
+        self.fire_some(TIMERS_AT_ONCE)
+    }
+
+    /// Fires up to `limit` timers. If fewer are due, goes on with the revisit.
+    pub(crate) fn fire_some(&mut self, limit: usize) -> Result<bool, Failure> {
+        if let Some(error) = self.load_error.take() {
+            return Err(error.into());
+        }
+        let change = self.processor.pending_change();
+        let until_ms = change.map_or(i64::MAX, |change| change.end - 1);
+        let until_ms = until_ms.min(self.time.clock.now_ms);
+        let mut fired = 0;
+        if P::CATCHES_UP {
+            fired = self.fire_batch(until_ms, limit)?;
+        } else {
+            // A timer can set or cancel the timers of other keys, so only those of one moment are taken together.
+            while fired < limit && self.timers.is_due(until_ms) {
+                let moment_ms = self.next_timer_ms().max(0).min(until_ms);
+                fired += match self.fire_batch(moment_ms, limit - fired)? {
+                    // The batch has read the rows of a restored table instead.
+                    0 if self.timers.is_due(moment_ms) => limit,
+                    count => count.max(1),
+                };
+            }
+        }
+        if fired < limit {
+            // Reading a row costs less than firing a timer.
+            self.revisit_some(until_ms, 2 * limit)?;
+        }
+        Ok(self.has_due_work())
+    }
+
+    /// Returns the number of timers that have fired.
+    fn fire_batch(&mut self, until_ms: i64, limit: usize) -> Result<usize, Failure> {
+        let due = self.timers.take_due(until_ms, limit)?;
+        if let Some(upcoming) = self.timers.newly_read() {
+            let due = due.iter().map(|(_, key)| &key[..]);
+            self.objects.preload(due.chain(upcoming))?;
+        }
+        for some in due.chunks(LOOK_AHEAD) {
+            self.objects.prefetch(some.iter().map(|(_, key)| &key[..]));
+            for timer in some {
+                let (due_ms, key) = (timer.0, &timer.1[..]);
+                if P::CATCHES_UP {
+                    self.process_without_record(Event::Timer { key, due_ms }, due_ms)?;
+                } else if self.panicked_timers.get(timer) < Some(&TIMER_ATTEMPTS) {
+                    // A timer that was set for the past must not turn the time back.
+                    let now_ms = self.time.event_ms.min(self.time.clock.now_ms).max(due_ms);
+                    (self.time.event_ms, self.firing) = (now_ms, Some(timer.clone()));
+                    self.process_without_record(Event::Timer { key, due_ms }, now_ms)?;
+                    self.firing = None;
+                }
+            }
+        }
+        self.timers_fired.increment(due.len() as u64);
+        Ok(due.len())
+    }
+
+    /// Like [`Self::note_panic`], for a timer. Returns its key.
+    pub(crate) fn note_timer_panic(&mut self) -> Option<String> {
+        let timer = self.firing.take()?;
+        let key = String::from_utf8_lossy(&timer.1).into_owned();
+        metrics::counter!(TIMER_PANICS).increment(1);
+        *self.panicked_timers.entry(timer).or_default() += 1;
+        Some(key)
+    }
+
+    /// Offers the next `rows` rows to the processor; see [`Processor::revisits`].
+    fn revisit_some(&mut self, now_ms: i64, rows: usize) -> Result<(), Failure> {
+        let Some(scan) = self.revisit.take() else {
+            return Ok(());
+        };
+        let keys;
+        (keys, self.revisit) = scan.step(&self.store, &self.processor, now_ms, rows)?;
+        for key in &keys {
+            self.process_without_record(Event::Revisit { key }, now_ms)?;
+        }
+        if self.revisit.is_none() {
+            self.processor.revisited();
+        }
+        Ok(())
+    }
+
+    fn process_without_record(&mut self, event: Event<'_>, now_ms: i64) -> Result<(), Failure> {
+        let layout = self.layout.load(Ordering::Relaxed);
+        let mut context = Context {
+            now_ms,
+            upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
+            layout,
+            objects: &mut self.objects,
+            timers: &mut self.timers,
+            outputs: &mut self.outputs,
+            request: None,
+            commands: &mut self.positions.commands,
+            signature: &None,
+            clock: &self.time.clock,
+        };
+        self.processor.process(event, &mut context)?;
+        if context.request == Some(TaskRequest::NoteNewRules) {
+            self.time.note(Discontinuity::RulesChanged);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{runtime::service::JsonValue, testing::ProcessorDriver};
+
+    /// Sets a timer for each record, and publishes the time at which it fires.
+    struct Fragile;
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Due {
+        due_ms: i64,
+    }
+
+    impl JsonValue for Due {}
+
+    impl Processor for Fragile {
+        type Value = Due;
+
+        fn process(
+            &mut self,
+            event: Event<'_>,
+            task: &mut Context<'_, Due>,
+        ) -> Result<(), Failure> {
+            match event {
+                Event::Record(record) => task.timers.set(record.key, record.read::<Due>()?.due_ms),
+                Event::Timer { key: b"bad", .. } | Event::Revisit { .. } => panic!("a bad timer"),
+                Event::Timer { key, .. } => task
+                    .outputs
+                    .emit(key, Some(task.now_ms.to_string().as_bytes())),
+            }
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn timers_fire_at_their_times_and_one_that_panics_is_skipped() {
+        let schema =
+            r#"{"type": "record", "name": "Due", "fields": [{"name": "due_ms", "type": "long"}]}"#;
+        let mut driver = ProcessorDriver::of_processor(|| Fragile, 10);
+        for (key, due_ms) in [("before", 20), ("bad", 30), ("after", 40), ("past", 5)] {
+            driver.record(key, schema, &Due { due_ms });
+        }
+        driver.commit();
+        let task = &mut driver.task;
+        for _ in 0..TIMER_ATTEMPTS {
+            assert!(common::process::panics::catch(|| task.fire_timers(99)).is_err());
+            assert_eq!(task.note_timer_panic().as_deref(), Some("bad"));
+            task.abandon();
+        }
+        assert!(!task.fire_timers(99).unwrap());
+        let times = task.outputs.iter().filter_map(|output| output.value);
+        assert_eq!(Vec::from_iter(times), [b"10", b"20", b"40"]);
+    }
+}

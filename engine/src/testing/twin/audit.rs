@@ -1,0 +1,171 @@
+//! Runs the replay and the comparison of `verify` on the topics of a twin.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use anyhow::ensure;
+use common::{
+    avro::Schema,
+    kafka::record::TopicRecord,
+    schema::{IncidentEvent, State},
+};
+use itertools::Itertools as _;
+
+use super::{
+    Twins,
+    run::{CHANGELOG, INCIDENTS, STATES},
+};
+use crate::{
+    runtime::{store::keys::CLOCK, task::Schemas},
+    testing::Random,
+    voting::{
+        audit::{
+            changelog::{ChangelogReplay, ReplayInput, ReplayedPartition},
+            comparison::{ComparisonScope, Finding, Publication, PublishedRecords},
+        },
+        processor::ScenarioProcessor,
+        scenario::general::Scenario,
+    },
+};
+
+struct TwinReports<'t, S: Scenario> {
+    twins: &'t Twins<S>,
+    log: &'t [TopicRecord],
+    /// The first offset that the retention has left.
+    first: i64,
+    next: usize,
+}
+
+impl<S: Scenario> Schemas for TwinReports<'_, S> {
+    fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>> {
+        self.twins.driver.schemas.0.known(id).map(Ok)
+    }
+}
+
+impl<S: Scenario> ReplayInput<S> for TwinReports<'_, S> {
+    fn seek(&mut self, offset: i64) -> anyhow::Result<bool> {
+        self.next = offset.try_into()?;
+        Ok(offset >= self.first)
+    }
+
+    fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, bool)>> {
+        let record = self.log.get(self.next).filter(|record| record.offset < end);
+        self.next += usize::from(record.is_some());
+        Ok(record.map(|record| (record.clone(), false)))
+    }
+
+    fn processor(&self, _: u64) -> Option<ScenarioProcessor<S>> {
+        Some(self.twins.driver.processor())
+    }
+}
+
+impl<S: Scenario> Twins<S> {
+    pub(super) fn audit(
+        &self,
+        log: &[TopicRecord],
+        records: &[TopicRecord],
+        random: &mut Random,
+    ) -> anyhow::Result<()> {
+        let commits = records
+            .iter()
+            .positions(|one| one.topic == CHANGELOG && one.key.as_deref() == Some(&[CLOCK]));
+        let commits = Vec::from_iter(commits);
+        // Half of the audits run beside the service, after retention and compaction.
+        let is_whole = random.below(2) == 0;
+        let (first, end) = match is_whole {
+            true => (0, records.len()),
+            false => (
+                random.pick(&[0, 1, 50]),
+                random.pick(&commits[commits.len() / 2..]) + 1,
+            ),
+        };
+        let compacted = if is_whole {
+            0
+        } else {
+            random.below(end as u64).try_into()?
+        };
+        let (old, new) = records[..end].split_at(compacted);
+        let mut keys = BTreeSet::new();
+        let old = old
+            .iter()
+            .rev()
+            .filter(|one| one.topic == INCIDENTS || keys.insert((&one.topic, &one.key)));
+        let kept = Vec::from_iter(old.collect_vec().into_iter().rev().chain(new).cloned());
+        let whole_since_ms = if is_whole {
+            0
+        } else {
+            new[0].timestamp_ms.unwrap_or_default()
+        };
+
+        let mut reports = TwinReports {
+            twins: self,
+            log,
+            first,
+            next: 0,
+        };
+        let mut replay = ChangelogReplay::new(&mut reports, 0, self.driver.settings.clone(), 0);
+        for record in kept.iter().filter(|record| record.topic == CHANGELOG) {
+            replay.add(record.clone())?;
+        }
+        let replayed = replay.finish()?;
+        let mut published = kept;
+        published.retain(|record| [STATES, INCIDENTS].contains(&&*record.topic));
+        let findings = |published: &[TopicRecord]| {
+            let mut found = self.findings::<State>(&replayed, STATES, published, whole_since_ms)?;
+            found.extend(self.findings::<IncidentEvent>(&replayed, INCIDENTS, published, 0)?);
+            anyhow::Ok(found)
+        };
+        let is_difference = |found: &Finding| matches!(found, Finding::Difference(..));
+        let found = findings(&published)?;
+        let wrong = found
+            .iter()
+            .find(|one| is_difference(one) || is_whole && **one != Finding::Right);
+        ensure!(wrong.is_none(), "verify finds {wrong:?}");
+        if is_whole {
+            ensure!(found.len() == published.len(), "verify leaves records out");
+            let at = usize::try_from(random.below(published.len() as u64))?;
+            match (random.below(3), &mut published[at].value) {
+                (0, Some(value)) => value.truncate(value.len() / 2),
+                (1, _) => published.insert(at, published[at].clone()),
+                _ => drop(published.remove(at)),
+            }
+            ensure!(
+                findings(&published)?.iter().any(is_difference),
+                "verify misses a mistake in record {at}"
+            );
+        }
+        Ok(())
+    }
+
+    fn findings<T: Publication>(
+        &self,
+        replayed: &ReplayedPartition,
+        topic: &str,
+        records: &[TopicRecord],
+        whole_since_ms: i64,
+    ) -> anyhow::Result<Vec<Finding>> {
+        let records = records
+            .iter()
+            .filter(|record| record.topic == topic)
+            .cloned();
+        let by_key = records.into_group_map_by(|record| record.key.clone().unwrap_or_default());
+        let published = PublishedRecords {
+            by_key: by_key.into_iter().collect(),
+            ends: vec![i64::MAX],
+            whole_since_ms,
+        };
+        let (scope, mut found) = (
+            ComparisonScope {
+                since_ms: 0,
+                skew_ms: 1,
+            },
+            Vec::new(),
+        );
+        replayed.compare::<T>(
+            &published,
+            scope,
+            |value| Ok(self.decode(value)),
+            |one| found.push(one),
+        )?;
+        Ok(found)
+    }
+}

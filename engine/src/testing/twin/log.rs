@@ -1,0 +1,132 @@
+//! Random logs with all features together.
+
+use common::{
+    kafka::record::TopicRecord,
+    schema::{
+        CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence, DeleteObject, MuteAgent,
+        SetAcknowledgement, SetSilence, SetState, UnmuteAgent, Verdict as _, WithdrawVote,
+    },
+};
+
+use super::{Observation, Twins};
+use crate::{
+    runtime::task::clock::Tick,
+    testing::{REPORT, REPORT_WITH_CHECK, Random},
+    voting::scenario::general::Scenario,
+};
+
+const RECORDS: i64 = 200;
+const AGENTS: [&str; 4] = ["a", "b", "c", "d"];
+
+impl<S: Scenario> Twins<S> {
+    pub(super) fn random_log(&self, random: &mut Random) -> Vec<TopicRecord> {
+        // Most times are multiples of one step, so that records and timers often fall on the same ms.
+        let step_ms = self.driver.processor().scenario.freshness_ms() / 60;
+        let (mut now_ms, mut trouble_since) = (1_800_000_000_000, [None; 3]);
+        let (checks, commands) = (random.pick(&[0, 3, 10]), random.pick(&[1, 4, 8]));
+        let record = |offset| {
+            now_ms += match random.below(25) {
+                0 => step_ms * random.pick(&[30, 60, 100, 400]),
+                1 => 1,
+                _ => step_ms * random.pick(&[0, 0, 1, 1, 2, 5]),
+            };
+            let index = random.pick(&[0, 0, 0, 1, 1, 2]);
+            let object_id = self.objects[index];
+            if random.below(8) == 0 {
+                trouble_since[index] = random.pick(&[None, Some(now_ms)]);
+            }
+            let end_ms = now_ms + step_ms * random.pick(&[-1, 0, 1, 5, 20, 60, 200]);
+            let (key, value) = match random.below(30) {
+                0..4 => {
+                    let repeats = random.below(8) > 0;
+                    (
+                        Tick::KEY,
+                        Tick {
+                            partition: 0,
+                            issued_at_ms: now_ms,
+                            repeats,
+                        }
+                        .encode(0),
+                    )
+                }
+                kind if kind < 4 + commands => (
+                    object_id.as_bytes(),
+                    self.command(random, object_id, now_ms, end_ms),
+                ),
+                _ => {
+                    let seen = Observation {
+                        object_id,
+                        agent_id: random.pick(&AGENTS),
+                        at_ms: now_ms
+                            - match random.below(8) {
+                                0 => random.pick(&[
+                                    -3_600_000,
+                                    -4_000,
+                                    70_000,
+                                    30 * step_ms,
+                                    60 * step_ms,
+                                ]),
+                                _ => 0,
+                            },
+                        is_trouble: trouble_since[index].is_some() != (random.below(8) == 0),
+                    };
+                    let mut value = self.driver.encode(REPORT, &(self.report)(random, seen));
+                    if random.below(10) < checks {
+                        let mut check =
+                            CheckFields::named(random.pick(&["", "probe", "certificate"]));
+                        check.began_at_ms = random.pick(&[None, trouble_since[index]]);
+                        check.valid_until_ms = random.pick(&[None, Some(end_ms)]);
+                        value = (self.driver.processor().codecs.checks).append(
+                            &value,
+                            &check,
+                            REPORT_WITH_CHECK,
+                        );
+                    }
+                    (object_id.as_bytes(), value)
+                }
+            };
+            TopicRecord {
+                topic: "reports".to_owned(),
+                partition: 0,
+                offset,
+                // Another broker has become the leader, or has lost its time.
+                timestamp_ms: Some(match random.below(50) {
+                    0 => random.pick(&[0, now_ms - 700]),
+                    _ => now_ms,
+                }),
+                key: Some(key.to_vec()),
+                value: Some(value),
+            }
+        };
+        (0..RECORDS).map(record).collect()
+    }
+
+    fn command(
+        &self,
+        random: &mut Random,
+        object_id: &str,
+        issued_at_ms: i64,
+        end_ms: i64,
+    ) -> Vec<u8> {
+        let (object_id, agent_id) = (object_id.to_owned(), random.pick(&AGENTS).to_owned());
+        let (note, expires_at_ms) = (None, random.pick(&[None, Some(end_ms), Some(end_ms)]));
+        let verdict = random.pick(S::Verdict::all()).name().to_owned();
+        macro_rules! encode {
+            ($command:ident: $($fields:tt)*) => {
+                self.driver.encode_command(&$command { operator: None, issued_at_ms, $($fields)* })
+            };
+        }
+        match random.below(16) {
+            0 => encode!(SetState: object_id, verdict, note, expires_at_ms),
+            1 | 2 => encode!(ClearOverride: object_id),
+            3 | 4 => encode!(SetAcknowledgement: object_id, note, expires_at_ms),
+            5 => encode!(ClearAcknowledgement: object_id),
+            6 => encode!(SetSilence: object_id, note, expires_at_ms: end_ms),
+            7 => encode!(ClearSilence: object_id),
+            8 => encode!(DeleteObject: object_id),
+            9 => encode!(WithdrawVote: object_id, agent_id, note, expires_at_ms),
+            10..13 => encode!(MuteAgent: key: object_id, agent_id, note, expires_at_ms),
+            _ => encode!(UnmuteAgent: key: object_id, agent_id),
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The grace period after an outage, in which agents could not report.
+//!
+//! Votes expire as usual, so an expired vote never counts. But the object remembers the votes that it has lost to the outage.
+//! Until their agents have had time to report again, it keeps its verdict, unless these votes would make no difference.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use common::schema::Basis;
+use serde::{Deserialize, Serialize};
+
+use super::{Object, checks::seriousness, verdict_at};
+use crate::{
+    runtime::task::clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
+    voting::{
+        agents::mutes::Mutes,
+        scenario::general::{Case, Scenario, VoteValue as _},
+        votes::{
+            Decision, MAX_VOTES_BYTES, Opinion,
+            checks::{Check, Validity, grace_ms},
+        },
+    },
+};
+
+/// Maximum size of the awaited votes of an object, in bytes. It is enough for some thousand votes.
+const MAX_BYTES: usize = MAX_VOTES_BYTES / 8;
+
+/// The votes that an object has lost to an outage. Stored rows contain this type, so a change needs a new section.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct GracePeriod {
+    /// By agent and check.
+    awaited: BTreeMap<(String, String), AwaitedVote>,
+    /// Has trouble with an announced end not been repeated in time?
+    has_trouble_ended: bool,
+}
+
+/// Times are in ms since 1970.
+#[derive(Debug, Serialize, Deserialize)]
+struct AwaitedVote {
+    /// The last report, without its bytes.
+    check: Check,
+    /// The end of the outage.
+    resumed_ms: i64,
+    /// The end of the wait.
+    until_ms: i64,
+}
+
+impl GracePeriod {
+    /// Upper limit for the size in memory and in a row, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let all = self.awaited.iter();
+        all.map(|((agent_id, _), vote)| bytes(agent_id, &vote.check))
+            .sum()
+    }
+
+    pub(super) fn first_end_ms(&self) -> Option<i64> {
+        self.awaited.values().map(|vote| vote.until_ms).min()
+    }
+
+    /// The last report about a check before the outage, if it is awaited.
+    pub(super) fn get(&self, agent_id: &str, check_id: &str) -> Option<&Check> {
+        let key = (agent_id.to_owned(), check_id.to_owned());
+        Some(&self.awaited.get(&key)?.check)
+    }
+
+    pub(crate) fn awaits_trouble(&self) -> bool {
+        self.awaited.values().any(|vote| vote.check.is_trouble)
+    }
+
+    pub(super) fn awaits_muted(&self, mutes: &Mutes, now_ms: i64) -> bool {
+        (self.awaited.keys()).any(|(agent, _)| mutes.until_ms(agent.as_bytes(), now_ms).is_some())
+    }
+
+    /// Stops waiting for some agents. Returns `true` if one of them had voted for trouble.
+    pub(super) fn exclude(&mut self, is_excluded: impl Fn(&str) -> bool) -> bool {
+        let removed = self
+            .awaited
+            .extract_if(.., |(agent, _), _| is_excluded(agent));
+        removed.filter(|(_, vote)| vote.check.is_trouble).count() > 0
+    }
+}
+
+fn bytes(agent_id: &str, check: &Check) -> usize {
+    agent_id.len() + check.id.len() + check.bytes()
+}
+
+/// Until when a vote is awaited: after the outage, its agent gets as much time as the vote was valid for.
+fn until_ms(check: &Check, outage: &Range<i64>, freshness_ms: i64) -> i64 {
+    let valid_ms = match check.validity {
+        Validity::EndsAt(end_ms) => grace_ms(check.observed_at_ms, end_ms),
+        _ => (check.expiry_ms(freshness_ms)).saturating_sub(check.voted_at_ms()),
+    };
+    (outage.end.saturating_add(valid_ms)).min(remembered_until_ms(outage))
+}
+
+impl<S: Scenario> Object<S> {
+    /// Begins to wait for the votes that expire now because of an outage. Call this before they are removed.
+    #[cold]
+    pub(crate) fn await_votes(&mut self, scenario: &S, clock: &LogClock, now_ms: i64) {
+        let freshness_ms = scenario.freshness_ms();
+        let mut grace = self.grace.take().unwrap_or_default();
+        // Another outage may have cut the grace period short.
+        for vote in grace.awaited.values_mut() {
+            if let Some(outage) = clock
+                .outages_at(now_ms)
+                .find(|one| one.end > vote.resumed_ms)
+            {
+                vote.resumed_ms = outage.end;
+                vote.until_ms = vote
+                    .until_ms
+                    .max(until_ms(&vote.check, outage, freshness_ms));
+            }
+        }
+        // If the decision depends on the time, votes lose their effect before they expire.
+        let is_fading = scenario.decides_every_ms().is_some();
+        let mut size = grace.bytes();
+        for (agent_id, check) in self.counted_checks() {
+            let is_lost = is_fading || check.expiry_ms(freshness_ms) <= now_ms;
+            // The clock of the agent may be a little ahead.
+            let is_later = |outage: &&Range<i64>| check.observed_at_ms < outage.start + MAX_GAP_MS;
+            let outages = clock.outages_at(now_ms).filter(is_later);
+            let ends = outages.map(|outage| (until_ms(&check, outage, freshness_ms), outage.end));
+            let Some((until_ms, resumed_ms)) = ends.max() else {
+                continue;
+            };
+            let more = bytes(agent_id, &check);
+            if is_lost && !check.has_ended() && until_ms > now_ms && size + more <= MAX_BYTES {
+                let key = (agent_id.to_owned(), check.id.clone());
+                grace.awaited.entry(key).or_insert_with(|| {
+                    size += more;
+                    AwaitedVote {
+                        check,
+                        resumed_ms,
+                        until_ms,
+                    }
+                });
+            }
+        }
+        self.grace = Some(grace);
+    }
+
+    /// The checks of all agents whose vote counts, without the bytes of their reports. A plain vote is a check without a name.
+    fn counted_checks(&self) -> Vec<(&str, Check)> {
+        let mut all = Vec::new();
+        for vote in self.votes.iter().filter(|vote| vote.counted) {
+            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+            match self.checks.as_ref().and_then(|all| all.of(vote.agent)) {
+                None => all.push((agent_id, Self::plain_check(&vote))),
+                Some(agent) => all.extend(agent.checks().iter().map(|check| {
+                    let (id, report) = (check.id.clone(), Vec::new());
+                    (
+                        agent_id,
+                        Check {
+                            id,
+                            report,
+                            ..*check
+                        },
+                    )
+                })),
+            }
+        }
+        all
+    }
+
+    /// Call this when a report was stored. A report from the time of the outage does not end the wait, because it has waited
+    /// at its agent, and newer ones are about to follow.
+    #[cold]
+    pub(crate) fn note_awaited(&mut self, opinion: &Opinion<'_, S::Vote>, check_id: &str) {
+        let Some(grace) = &mut self.grace else { return };
+        let key = (opinion.agent_id.to_owned(), check_id.to_owned());
+        match grace.awaited.get_mut(&key) {
+            Some(vote) if opinion.observed_at_ms < vote.resumed_ms => {
+                (vote.check.vote, vote.check.weight) = (opinion.verdict.to_index(), opinion.weight);
+                vote.check.is_trouble = !opinion.verdict.is_normal();
+            }
+            _ => drop(grace.awaited.remove(&key)),
+        }
+    }
+
+    /// Stops waiting for the votes whose time is up. Returns `true` if trouble has turned out to have ended as announced.
+    #[cold]
+    pub(crate) fn end_grace(&mut self, now_ms: i64) -> bool {
+        let Some(grace) = &mut self.grace else {
+            return false;
+        };
+        for (_, vote) in grace
+            .awaited
+            .extract_if(.., |_, vote| vote.until_ms <= now_ms)
+        {
+            grace.has_trouble_ended |= matches!(vote.check.validity, Validity::EndsAt(_));
+        }
+        let has_trouble_ended = grace.has_trouble_ended;
+        self.grace.take_if(|grace| grace.awaited.is_empty());
+        has_trouble_ended
+    }
+
+    /// The present decision, if it stays although the fresh votes decide for `fresh`.
+    #[cold]
+    pub(super) fn kept_decision(
+        &self,
+        scenario: &S,
+        fresh: Decision<S::Verdict>,
+        now_ms: i64,
+    ) -> Option<Decision<S::Verdict>> {
+        let (grace, current) = (self.grace.as_ref()?, self.current.as_ref()?);
+        let present = match current.basis {
+            Basis::Votes => Decision::Verdict(verdict_at(current.verdict?)?),
+            Basis::Tie => Decision::Tie,
+            Basis::NoQuorum => Decision::NoQuorum,
+            _ => return None,
+        };
+        if present == fresh || grace.awaited.is_empty() {
+            return None;
+        }
+        // Decide as if the awaited votes had been repeated now. The most serious check of an agent comes last.
+        let counted = self.counted_checks();
+        let counted = counted
+            .iter()
+            .map(|(id, check)| (*id, check, check.voted_at_ms()));
+        let awaited = grace
+            .awaited
+            .iter()
+            .map(|((id, _), vote)| (&**id, &vote.check, now_ms));
+        let mut all = Vec::from_iter(counted.chain(awaited));
+        all.sort_by_cached_key(|(agent_id, check, at_ms)| {
+            (*agent_id, seriousness::<S>(check), *at_ms)
+        });
+        let mut imagined = Self::default();
+        for (agent_id, check, at_ms) in all {
+            let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
+            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &[]);
+        }
+        let case = Case {
+            tally: &imagined.tally,
+            votes: &imagined.votes,
+            ..self.case(scenario, now_ms)
+        };
+        (scenario.decide(&case) != fresh).then_some(present)
+    }
+}

@@ -1,0 +1,151 @@
+//! Brings an object up to date: applies a new mute and fires its due timers, each at its own time.
+//!
+//! This is done before each event of the object. So the result does not depend on when the task gets to the object in the
+//! background, and a record need not wait for other objects.
+
+use common::{process::panics, schema::Cause};
+
+use super::{ScenarioProcessor, update::ObjectUpdate};
+use crate::{
+    metrics::TIMER_PANICS,
+    runtime::task::processor::{Context, Failure, TaskRequest, Value as _},
+    voting::{object::Object, scenario::general::Scenario},
+};
+
+impl<S: Scenario> ScenarioProcessor<S> {
+    /// Does all that is due for the object `key` by the time of `context`. `fired_ms` is the time of a timer that the task has
+    /// already removed.
+    #[inline(never)]
+    pub(super) fn catch_up(
+        &self,
+        key: &[u8],
+        mut fired_ms: Option<i64>,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        // All earlier timers have fired before the mute.
+        let mut mute_ms = self.partition.pending().map(|change| change.start);
+        while let Some(object) = context.objects.entry(key)?.get() {
+            let mutes = self.partition.mutes();
+            let muted_ms = mute_ms
+                .take()
+                .filter(|at_ms| object.lags_behind(mutes, *at_ms));
+            let due_ms = object.timer_ms.filter(|due_ms| *due_ms <= context.now_ms);
+            let Some(at_ms) = muted_ms.or(due_ms) else {
+                break;
+            };
+            let removed_ms = fired_ms.take();
+            if let Some(timer_ms) = object.timer_ms.filter(|at_ms| Some(*at_ms) != removed_ms) {
+                context.timers.cancel(key, timer_ms);
+            }
+            self.wake(key, at_ms, context)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::catch_up`]. Also decides again about an object that was stored under other settings, or that the mute of
+    /// an earlier release has not reached.
+    pub(super) fn revisit(
+        &self,
+        key: &[u8],
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        self.catch_up(key, None, context)?;
+        let (Some(object), now_ms) = (context.objects.entry(key)?.get(), context.now_ms) else {
+            return Ok(());
+        };
+        let is_neglected = self.watches_idle_objects()
+            && object.idle_since_ms(self.scenario.freshness_ms()).is_some()
+            && {
+                let mut row = Vec::new();
+                object.encode(&mut row);
+                self.is_neglected(&row, now_ms)
+            };
+        if is_neglected || object.lags_behind(self.partition.mutes(), now_ms) {
+            let before = (object.timer_ms, object.current.clone());
+            if let Some(timer_ms) = object.timer_ms {
+                context.timers.cancel(key, timer_ms);
+            }
+            self.wake(key, now_ms, context)?;
+            let after = context.objects.entry(key)?.get();
+            if !is_neglected || after.map(|one| (one.timer_ms, one.current.clone())) != Some(before)
+            {
+                context.request = Some(TaskRequest::NoteNewRules);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes an object that has been idle for too long at `at_ms`. Otherwise, handles what has expired in it. The object's
+    /// timer must have fired, or have been cancelled.
+    fn wake(
+        &self,
+        key: &[u8],
+        at_ms: i64,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        let (mut update, objects) = ObjectUpdate::begin(self, key, context);
+        update.now_ms = at_ms;
+        let entry = objects.entry(key)?;
+        let Some(object) = entry.get_mut() else {
+            return Ok(());
+        };
+        if (self.forgets_at_ms(object, i64::MIN)).is_some_and(|forgets_ms| forgets_ms <= at_ms) {
+            self.counters.forgotten.increment(1);
+            entry.remove();
+            update.outputs.emit(key, None);
+            return Ok(());
+        }
+        object.timer_ms = None;
+        // A panic can have a cause that passes, so there is a second attempt.
+        if !update.try_finish(object)? && !update.try_finish(object)? {
+            update.skip_timer(object);
+        }
+        if object.is_empty() {
+            entry.remove();
+        }
+        Ok(())
+    }
+}
+
+impl<S: Scenario> ObjectUpdate<'_, S> {
+    /// Handles what has expired. Returns `false` if the scenario has panicked.
+    fn try_finish(&mut self, object: &mut Object<S>) -> Result<bool, Failure> {
+        let version = object.current.as_ref().map(|current| current.version);
+        if panics::catch(|| self.finish(object, Cause::Expiry, None)).is_ok() {
+            return Ok(true);
+        }
+        metrics::counter!(TIMER_PANICS).increment(1);
+        // The panic may have interrupted a change of the tally, so count the votes again.
+        let mut row = Vec::new();
+        object.encode(&mut row);
+        *object = Object::decode(&row).map_err(Failure::Broken)?;
+        if object.current.as_ref().map(|current| current.version) != version {
+            self.emit(object, None);
+        }
+        Ok(false)
+    }
+
+    /// Leaves the object as it is until its next expiry.
+    #[cold]
+    fn skip_timer(&mut self, object: &mut Object<S>) {
+        tracing::error!(
+            object_id = self.object_id(),
+            "the scenario has panicked at a timer; the object keeps its verdict until its next report or expiry"
+        );
+        let expiry_ms = object.first_expiry_ms(self.processor.scenario.freshness_ms());
+        let over_ms = object.incident.as_ref().and_then(|open| open.over_ms);
+        let times = [
+            expiry_ms,
+            over_ms,
+            self.processor.forgets_at_ms(object, self.now_ms),
+        ];
+        if let Some(next_ms) = times
+            .into_iter()
+            .flatten()
+            .filter(|at| *at > self.now_ms)
+            .min()
+        {
+            self.set_timer(object, next_ms);
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Tests that time comes from the reports topic: an outage delays the states, and does not change them.
+
+use anyhow::{Context as _, Result, ensure};
+use common::schema::{
+    SiteAttackVerdict::{self, Clear, UnderAttack},
+    State,
+};
+use e2e::{Application, TIMEOUT, Topics, eventually, run_test, until};
+
+use crate::report;
+
+const SITE: &str = "shop.example.com";
+
+/// Lets two agents report. Returns when the broker has stored the second report, in ms since 1970.
+async fn vote(topics: &Topics, verdict: SiteAttackVerdict) -> Result<i64> {
+    for agent in ["a", "b"] {
+        topics.report(&report(SITE, agent, verdict, 1)).await?;
+    }
+    last_timestamp_ms(topics, &topics.names().reports).await
+}
+
+async fn last_timestamp_ms(topics: &Topics, topic: &str) -> Result<i64> {
+    let last = topics.read(topic).await?.pop();
+    last.and_then(|last| last.timestamp_ms).context("no record")
+}
+
+/// Waits until the site has published this number of states, and returns them.
+async fn states(topics: &Topics, count: usize) -> Result<Vec<State>> {
+    let look = async || {
+        Ok(Vec::from_iter(
+            topics.states_of(SITE).await?.into_iter().flatten(),
+        ))
+    };
+    until("the states are published", TIMEOUT, look, |all| {
+        all.len() >= count
+    })
+    .await
+}
+
+async fn verify(app: &Application) -> Result<String> {
+    let (code, said) = app.command("state-service", &["verify"]).await?;
+    ensure!(code == Some(0), "{said}");
+    Ok(said)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_attack_during_an_outage_has_its_real_times_as_in_verify_and_backtest() -> Result<()> {
+    run_test("time-backlog", async |app| {
+        let flags = [
+            ("partitions", "1"),
+            ("freshness", "5s"),
+            ("incident-ends-after", "1s"),
+        ];
+        let mut service = app.state_service("a", &flags)?;
+        service.ready().await?;
+        ensure!(service.terminate().await? == 0);
+        let topics = app.topics()?;
+        let began_ms = vote(&topics, UnderAttack).await?;
+        let ended_ms = vote(&topics, Clear).await?;
+        let look = async || vote(&topics, Clear).await;
+        until(
+            "the attack is older than the freshness",
+            TIMEOUT,
+            look,
+            |at_ms| *at_ms > ended_ms + 5_000,
+        )
+        .await?;
+
+        service.restart().await?;
+        let all = states(&topics, 4).await?;
+        let incident = all[3].incident.as_ref().context("no incident")?;
+        ensure!(
+            (incident.began_ms, incident.ended_ms) == (began_ms, Some(ended_ms)),
+            "{all:?}"
+        );
+        eventually(
+            "verify confirms the beginning and the end",
+            TIMEOUT,
+            async || {
+                let said = verify(app).await?;
+                ensure!(
+                    said.contains("incidents: 2\n") && !said.contains("Not checked"),
+                    "{said}"
+                );
+                Ok(())
+            },
+        )
+        .await?;
+        let (_, said) = app
+            .command("state-service", &["backtest", "--json"])
+            .await?;
+        ensure!(
+            said.contains(&began_ms.to_string()) && said.contains(&ended_ms.to_string()),
+            "{said}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_an_outage_agents_get_time_to_report_again() -> Result<()> {
+    run_test("time-grace", async |app| {
+        let mut service = app.state_service("a", &[("partitions", "1"), ("freshness", "8s")])?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        let (reports, other) = (&topics.names().reports, format!("{}.other", app.id()));
+        vote(&topics, UnderAttack).await?;
+        let look = async || Ok(topics.ends(reports).await?[&0]);
+        until("a tick is written", TIMEOUT, look, |end| *end > 2).await?;
+        service.kill().await?;
+
+        topics.create(&other, 1).await?;
+        let time_ms = async || {
+            topics.produce(&other, None, Some(b"time"), None).await?;
+            last_timestamp_ms(&topics, &other).await
+        };
+        let killed_ms = time_ms().await?;
+        let back_ms = until("it is an outage", TIMEOUT, time_ms, |at_ms| {
+            *at_ms > killed_ms + 10_000
+        })
+        .await?;
+        service.restart().await?;
+        let all = states(&topics, 3).await?;
+        ensure!(
+            all[2].verdict == "UNDETERMINED" && all[2].since_ms >= back_ms + 8_000,
+            "{back_ms}: {all:?}"
+        );
+        let said = verify(app).await?;
+        ensure!(
+            said.ends_with("Right: 3 transitions\nDifferences: 0\n"),
+            "{said}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_partition_with_timers_gets_ticks_and_its_votes_expire_in_time() -> Result<()> {
+    run_test("time-quiet", async |app| {
+        let service = app.state_service("a", &[("partitions", "2"), ("freshness", "6s")])?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        vote(&topics, Clear).await?;
+        let all = states(&topics, 3).await?;
+        let due_ms = all[1].votes[0].observed_at_ms + 6_000;
+        let late_ms = last_timestamp_ms(&topics, &topics.names().states).await? - due_ms;
+        ensure!(
+            all[2].since_ms == due_ms && late_ms <= 1_000,
+            "{late_ms} ms late: {all:?}"
+        );
+        let ends = topics.ends(&topics.names().reports).await?;
+        ensure!(ends.values().any(|end| *end == 0), "{ends:?}");
+        ensure!(topics.dead_letters().await?.is_empty());
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timestamps_of_producers_harm_nothing_and_the_start_says_how_to_switch() -> Result<()> {
+    run_test("time-producers", async |app| {
+        let topics = app.topics()?;
+        let reports = &topics.names().reports;
+        topics.create(reports, 1).await?;
+        let settings = [("cleanup.policy", "delete"), ("retention.ms", "-1")];
+        topics.configure(reports, &settings).await?;
+        let service = app.state_service("a", &[("freshness", "6s")])?;
+        service.ready().await?;
+        let log = std::fs::read_to_string(app.folder().join("a.log"))?;
+        ensure!(
+            log.contains("--add-config message.timestamp.type=LogAppendTime"),
+            "{log}"
+        );
+
+        let now_ms = vote(&topics, UnderAttack).await?;
+        let kafka = common::kafka::KafkaArgs {
+            bootstrap_servers: app.bootstrap().to_owned(),
+            kafka: Vec::new(),
+        };
+        let writer = common::kafka::RecordWriter::new(&kafka.producer("odd-clock"))?;
+        for at_ms in [1, now_ms + 1_800_000] {
+            let record = rdkafka::producer::FutureRecord::to(reports).key("other.example");
+            writer.write(record.payload("?").timestamp(at_ms)).await?;
+        }
+        vote(&topics, Clear).await?;
+        let verdicts = Vec::from_iter(states(&topics, 5).await?.into_iter().map(|one| one.verdict));
+        ensure!(
+            verdicts[1..] == ["UNDER_ATTACK", "UNDETERMINED", "CLEAR", "UNDETERMINED"],
+            "{verdicts:?}"
+        );
+        let said = verify(app).await?;
+        ensure!(
+            said.contains("no usable timestamps of the brokers"),
+            "{said}"
+        );
+        Ok(())
+    })
+    .await
+}
