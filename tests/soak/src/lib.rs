@@ -23,6 +23,7 @@ pub mod random;
 pub mod report;
 pub mod soak;
 pub mod tail;
+mod verify;
 pub mod world;
 pub mod writer;
 

@@ -22,8 +22,8 @@
 //!   so it requires this only of objects that never were UNDER_ATTACK.
 //!
 //! The model has two preconditions. All reports of an agent about an object must count for the same length of time,
-//! because the service also refuses a report that is older than an expired check of its agent. And the service must
-//! notice an announced end within one freshness, because the model cannot tell when it did.
+//! because the service also refuses a report that is older than an expired check of its agent. And a report must
+//! arrive before one freshness has passed after its announced end.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -377,7 +377,7 @@ impl Object {
     }
 
     /// Stores a report. Returns `false` if its check already has the same or a newer one.
-    fn hear(&mut self, new: Heard) -> bool {
+    pub fn hear(&mut self, new: Heard) -> bool {
         let rate = new.rate;
         match self
             .checks
@@ -439,19 +439,6 @@ impl Rules {
             rate: rate.filter(|_| is_attack),
             bytes: Arc::clone(bytes),
         }
-    }
-
-    /// The times at which `change` can begin to have another effect on `object`, because a vote or an override expires.
-    pub fn turning_points(&self, object: Option<&Object>, change: &Change) -> Vec<i64> {
-        let mut moments: Vec<i64> = object.into_iter().flat_map(Object::expiries).collect();
-        match change {
-            Change::Report(report, check, bytes) => {
-                moments.extend(self.heard(report, check, bytes).turning_points());
-            }
-            Change::Set(command) => moments.extend(command.expires_at_ms),
-            Change::Clear | Change::Delete => {}
-        }
-        moments
     }
 
     /// Applies `change` to the object `id` at the time `at_ms`. All expiries before that must already be published.

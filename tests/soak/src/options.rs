@@ -57,6 +57,9 @@ pub struct Options {
     /// Time between two checks
     #[arg(long, env = "SOAK_ROUND", value_name = "DURATION", default_value = "45s", value_parser = humantime::parse_duration)]
     pub round: Duration,
+    /// Before every fifth round, stop all instances or all brokers for this time, in turns
+    #[arg(long, env = "SOAK_OUTAGE", value_name = "DURATION", default_value = "20s", value_parser = humantime::parse_duration)]
+    pub outage: Duration,
     /// Print the first N planned faults, and exit
     #[arg(long, env = "SOAK_PLAN", value_name = "N")]
     pub plan: Option<usize>,
@@ -116,6 +119,8 @@ impl Options {
         add("rate", self.rate.to_string(), default.rate.to_string());
         let round = |options: &Self| humantime::format_duration(options.round).to_string();
         add("round", round(self), round(&default));
+        let outage = |options: &Self| format!("{}s", options.outage.as_secs());
+        add("outage", outage(self), outage(&default));
         command
     }
 }

@@ -17,6 +17,7 @@ use crate::options::Options;
 use crate::plan::Plan;
 use crate::report::{self, Report};
 use crate::world::World;
+use crate::{faults::outage, verify};
 
 /// Time limit for processing all written records after the faults are over.
 const REST: Duration = Duration::from_secs(60);
@@ -78,6 +79,10 @@ impl Run {
         while spent < length && self.findings.is_empty() {
             let left = (length - spent).min(options.round);
             self.world.writer.go();
+            if self.report.rounds % 5 == 1 {
+                outage::act(&self.world, self.report.rounds % 10 == 1, options.outage).await?;
+                spent += options.outage;
+            }
             spent += self
                 .break_things(&mut plan, left, usize::from(options.overlap))
                 .await?;
@@ -187,7 +192,7 @@ impl Run {
             took.as_secs_f64()
         );
         println!(
-            "{unknown} of {with_ends} objects with announced ends are left to verify, because an end fell into an outage"
+            "{unknown} of {with_ends} objects with announced ends are left to verify, because a report came long after its end"
         );
         Ok(())
     }
@@ -250,7 +255,7 @@ impl Run {
             findings.push(Finding::new(Class::Wrong, "healing", what));
         }
         self.found(findings);
-        let verified = self.world.verify().await?;
+        let verified = verify::run(&self.world.app).await?;
         self.found(verified);
         let states = self.world.state_dirs()?;
         let mut checker = self.checker.take().context("the checker is at work")?;

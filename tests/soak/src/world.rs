@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use test_servers::{Kafka, KafkaOptions, Registry};
 
 use crate::checker::source::{Limits, Reader};
-use crate::checker::{Checker, Class, Finding, Place};
+use crate::checker::{Checker, Place};
 use crate::generator::{HEAVY, History, Schemas, Shape, bad};
 use crate::instance::Instance;
 use crate::model::Rules;
@@ -176,22 +176,6 @@ impl World {
         Err(last)
     }
 
-    /// Runs `state-service verify` as a user would. It must find each transition right.
-    ///
-    /// # Errors
-    /// The program cannot be started.
-    pub async fn verify(&self) -> Result<Vec<Finding>> {
-        let (code, said) = self
-            .app
-            .command("state-service", &["verify", "--since", "7d"])
-            .await?;
-        println!("verify: {said}");
-        let is_right = code == Some(0) && !said.contains("Not checked");
-        Ok(Vec::from_iter(
-            (!is_right).then(|| Finding::new(Class::Wrong, "verify", said)),
-        ))
-    }
-
     /// The state folders of all instances, including those that joined later.
     ///
     /// # Errors
@@ -288,7 +272,10 @@ async fn create_topics(client: &KafkaArgs, app: &Application, partitions: u32) -
         config: if compact { vec![NEVER] } else { Vec::new() },
     };
     let specs = [
-        spec(&names.reports, false),
+        TopicSpec {
+            config: vec![("message.timestamp.type", "LogAppendTime")],
+            ..spec(&names.reports, false)
+        },
         spec(&names.states, true),
         spec(&names.changelog, true),
         spec(&names.dead_letters, false),

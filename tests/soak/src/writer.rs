@@ -20,7 +20,7 @@ use crate::probes::{self, Probes};
 
 /// A record is given up if the brokers do not acknowledge it within this time. It is then unknown whether it was
 /// written.
-const PATIENCE: Duration = Duration::from_mins(2);
+const PATIENCE: Duration = Duration::from_mins(10);
 
 /// Remembers what the brokers answer for each record.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use common::schema::DeadLetter;
 use e2e::topics::Record;
 
-use super::{Class, Finding, clock::Anchor, source::Judged};
+use super::{Class, Finding, source::Judged};
 
 const CHECK: &str = "dead letters";
 
@@ -31,19 +31,6 @@ impl DeadLetters {
     /// Was the record at this place rejected?
     pub fn rejected(&self, place: Place) -> bool {
         self.0.contains_key(&place)
-    }
-
-    /// When the rejected records of a partition were processed. Their dead letters contain the time.
-    pub fn anchors(&self, partition: i32) -> Vec<Anchor> {
-        let of_partition = self.0.range((partition, i64::MIN)..=(partition, i64::MAX));
-        of_partition
-            .filter_map(|((_, offset), letters)| {
-                Some(Anchor {
-                    offset: *offset,
-                    at_ms: letters.first()?.failed_at_ms,
-                })
-            })
-            .collect()
     }
 
     /// Compares the dead letters with `records`. These must be all records of the same round.

@@ -1,8 +1,7 @@
 //! Checks that the reports topic has each acknowledged record of the soak exactly once. If the soak wrote a record to a
 //! wrong partition, the record must also be on the right one, because the service forwards it.
 //!
-//! When a broker is killed, even an idempotent producer can write a record twice. Both copies then have the same
-//! timestamp, while a forwarded record has a new one. Such copies are counted, but are not findings.
+//! When a broker is killed, even an idempotent producer can write a record twice. Such copies are counted, but are not findings.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -40,8 +39,8 @@ pub struct Ledger {
     /// For records that were written to a wrong partition, by their hash: how often the soak wrote them, and how often
     /// the service forwarded them.
     misrouted: HashMap<u64, (usize, usize)>,
-    /// Partition, hash and timestamp of the records that were found.
-    seen: HashSet<(i32, u64, Option<i64>)>,
+    /// Partition and hash of the records that were found.
+    seen: HashSet<(i32, u64)>,
     twins: u64,
 }
 
@@ -66,14 +65,13 @@ impl Ledger {
     pub fn check(&mut self, topic: &str, records: &[(Record, Judged)]) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut strangers = Vec::new();
-        for (record, judged) in records {
+        for (record, judged) in records.iter().filter(|(record, _)| !record.is_tick()) {
             let content = content(record.key.as_deref(), record.value.as_deref());
             let at = (record.partition, record.offset);
             let place = format!("{topic} partition {} offset {}", at.0, at.1);
             match self.written.remove(&at) {
                 Some(written) if written == content => {
-                    self.seen
-                        .insert((record.partition, content, record.timestamp_ms));
+                    self.seen.insert((record.partition, content));
                     if matches!(judged, Judged::Misrouted(_)) {
                         self.misrouted.entry(content).or_default().0 += 1;
                     }
@@ -86,11 +84,18 @@ impl Ledger {
                         record.key_text()
                     ),
                 )),
-                None => strangers.push((content, place, record)),
+                None => strangers.push((
+                    content,
+                    place,
+                    record,
+                    matches!(judged, Judged::Misrouted(_)),
+                )),
             }
         }
-        for (content, place, record) in strangers {
-            findings.extend(self.stranger(content, &place, record));
+        // A copy on the wrong partition must be known before its forwarded record.
+        strangers.sort_by_key(|(.., is_misrouted)| !is_misrouted);
+        for (content, place, record, is_misrouted) in strangers {
+            findings.extend(self.stranger(content, &place, record, is_misrouted));
         }
         for ((partition, offset), _) in self.written.drain() {
             let what = format!("{topic} partition {partition} offset {offset} was acknowledged");
@@ -104,11 +109,21 @@ impl Ledger {
     }
 
     /// Checks a record at an offset for which the soak's producer got no acknowledgement.
-    fn stranger(&mut self, content: u64, place: &str, record: &Record) -> Option<Finding> {
-        let twin = (record.partition, content, record.timestamp_ms);
-        if record.timestamp_ms.is_some() && self.seen.contains(&twin) {
+    fn stranger(
+        &mut self,
+        content: u64,
+        place: &str,
+        record: &Record,
+        is_misrouted: bool,
+    ) -> Option<Finding> {
+        let is_forwarded = !is_misrouted
+            && self
+                .misrouted
+                .get(&content)
+                .is_some_and(|(owed, sent)| sent < owed);
+        if !is_forwarded && self.seen.contains(&(record.partition, content)) {
             self.twins += 1;
-            if let Some((owed, _)) = self.misrouted.get_mut(&content) {
+            if let Some((owed, _)) = self.misrouted.get_mut(&content).filter(|_| is_misrouted) {
                 *owed += 1;
             }
             return None;

@@ -43,15 +43,18 @@ impl Checker {
         let mut rest = Rest::default();
         loop {
             let new = self.source.advance()?;
-            if rest.is_at_rest(new.len()) {
-                source.sort_by_key(|(record, _)| (record.partition, record.offset));
-                return Ok((source, Vec::new()));
-            }
+            // The service goes on writing ticks.
+            let is_at_rest = rest.is_at_rest(new.iter().filter(|one| !one.is_tick()).count());
             for record in new {
-                let end = self.source_ends.entry(record.partition).or_default();
-                *end = (*end).max(record.offset + 1);
+                if !record.is_tick() {
+                    self.source_ends.insert(record.partition, record.offset + 1);
+                }
                 let judged = self.reader.judge(&record)?;
                 source.push((record, judged));
+            }
+            if is_at_rest {
+                source.sort_by_key(|(record, _)| (record.partition, record.offset));
+                return Ok((source, Vec::new()));
             }
             let behind = match self.behind() {
                 // While brokers restart, the group can get another coordinator. So errors are expected until the
@@ -103,7 +106,7 @@ impl Checker {
             };
             let end = self.source_ends.get(&element.partition());
             let end = end.copied().unwrap_or(0);
-            if offset != end {
+            if offset < end {
                 behind.push((element.partition(), offset, end));
             }
         }

@@ -26,6 +26,8 @@ use crate::model::Change;
 /// What the service must do with a record.
 #[derive(Clone, Debug)]
 pub enum Judged {
+    /// The service has written the record itself, to let time pass.
+    Tick,
     /// The service must forward the record to this partition, which is the right one for its key.
     Misrouted(u32),
     /// The service must reject the record. The dead letter must have this reason.
@@ -89,6 +91,9 @@ impl Reader {
     /// # Errors
     /// The registry does not answer.
     pub fn judge(&mut self, record: &Record) -> Result<Judged> {
+        if record.is_tick() {
+            return Ok(Judged::Tick);
+        }
         // A missing key is as invalid as an empty one.
         let key = record.key.as_deref().unwrap_or_default();
         let Ok(id) = std::str::from_utf8(key) else {

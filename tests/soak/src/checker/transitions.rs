@@ -7,7 +7,7 @@ use e2e::topics::Record;
 
 use super::{
     Class, Finding,
-    clock::{Anchor, Clock},
+    clock::Clock,
     dead_letters::DeadLetters,
     source::Judged,
     timeline::{Input, Output, Timeline, Unexplained, World},
@@ -25,15 +25,13 @@ pub struct Transitions {
     rules: Rules,
     timelines: BTreeMap<String, (i32, Timeline)>,
     clocks: HashMap<i32, Clock>,
-    /// The time of the newest state in each partition, in ms since 1970.
-    last_ms: HashMap<i32, i64>,
     /// Objects with a finding. They are not checked further, because the first difference would cause others.
     broken: HashSet<String>,
-    /// The objects with announced ends. The value is `true` if an end fell into an outage of the object's partition. Such
-    /// an object is not checked further, because the model cannot know when the service noticed the end.
+    /// The objects with announced ends. The value is `true` if a report arrived long after its end. The model does not
+    /// cover that, so such an object is not checked further.
     with_ends: HashMap<String, bool>,
-    /// The announced ends that the service can still notice in time: the object, its partition, and the time of the end.
-    ends: Vec<(String, i32, i64)>,
+    /// The longest time by which an expiry was published late, in ms.
+    late_ms: i64,
     expiries: u64,
 }
 
@@ -58,10 +56,9 @@ impl Transitions {
             rules,
             timelines: BTreeMap::new(),
             clocks: HashMap::new(),
-            last_ms: HashMap::new(),
             broken: HashSet::new(),
             with_ends: HashMap::new(),
-            ends: Vec::new(),
+            late_ms: 0,
             expiries: 0,
         }
     }
@@ -86,7 +83,7 @@ impl Transitions {
         self.broken.contains(id) || self.with_ends.get(id) == Some(&true)
     }
 
-    /// Number of objects with announced ends, and how many of them are no longer checked because of an outage.
+    /// Number of objects with announced ends, and how many of them are no longer checked because of a late report.
     pub fn with_ends(&self) -> (usize, usize) {
         let unknown = self.with_ends.values().filter(|is_unknown| **is_unknown);
         (self.with_ends.len(), unknown.count())
@@ -94,15 +91,12 @@ impl Transitions {
 
     /// Number of expiries that were published, and the longest time by which one was late, in ms.
     pub fn expiries(&self) -> (u64, i64) {
-        let timelines = self.timelines.values();
-        let late_ms = timelines.map(|(_, timeline)| timeline.late_ms()).max();
-        (self.expiries, late_ms.unwrap_or(0))
+        (self.expiries, self.late_ms)
     }
 
     /// Checks the new records. An expiry that was due more than `grace_ms` ago and is not published counts as lost.
     pub fn check(&mut self, topic: &str, stretch: &Stretch<'_>, grace_ms: i64) -> Vec<Finding> {
-        let mut findings = self.order(topic, stretch.outputs);
-        findings.extend(self.times(stretch));
+        let mut findings = Vec::new();
         let mut work: BTreeMap<String, (i32, Vec<Input>, Vec<Output>)> = BTreeMap::new();
         for (id, (partition, _)) in &self.timelines {
             work.insert(id.clone(), (*partition, Vec::new(), Vec::new()));
@@ -111,14 +105,26 @@ impl Transitions {
             let Some((id, input)) = self.input(stretch, record, judged) else {
                 continue;
             };
-            self.note_end(&id, record.partition, &input);
+            if matches!(judged, Judged::GoodFrom(from_ms, ..) if input.at_ms < *from_ms) {
+                let what = format!(
+                    "{id}: the report at offset {} is from the future, but was accepted",
+                    record.offset
+                );
+                findings.push(Finding::new(Class::Wrong, CHECK, what));
+            }
+            self.note_end(&id, &input);
             let slot = work
                 .entry(id)
                 .or_insert_with(|| (record.partition, vec![], vec![]));
             slot.1.push(input);
         }
-        self.find_late_ends(stretch.until_ms);
         for (record, state) in stretch.outputs {
+            if let Some(state) = state.as_ref().filter(|state| state.cause == Cause::Expiry) {
+                self.expiries += 1;
+                self.late_ms = self
+                    .late_ms
+                    .max(record.timestamp_ms.unwrap_or(0) - state.since_ms);
+            }
             let slot = work.entry(record.key_text());
             let slot = slot.or_insert_with(|| (record.partition, vec![], vec![]));
             if slot.0 != record.partition {
@@ -153,61 +159,39 @@ impl Transitions {
     }
 
     /// Remembers the end that a report announces, if it does.
-    fn note_end(&mut self, id: &str, partition: i32, input: &Input) {
+    fn note_end(&mut self, id: &str, input: &Input) {
         if let Change::Report(report, check, bytes) = &input.change
             && let Some(end_ms) = self.rules.heard(report, check, bytes).end_ms
         {
-            let may_be_late = input.to_ms >= end_ms + self.rules.freshness_ms;
-            *self.with_ends.entry(id.to_owned()).or_default() |= may_be_late;
-            self.ends.push((id.to_owned(), partition, end_ms));
-        }
-    }
-
-    /// Gives up the objects whose partition is not known to have run within one freshness after an announced end.
-    fn find_late_ends(&mut self, until_ms: i64) {
-        let freshness_ms = self.rules.freshness_ms;
-        let past = self
-            .ends
-            .extract_if(.., |(_, _, end_ms)| *end_ms + freshness_ms <= until_ms);
-        for (id, partition, end_ms) in past {
-            let clock = self.clocks.get(&partition);
-            if clock
-                .and_then(|clock| clock.processed_within(end_ms, end_ms + freshness_ms))
-                .is_none()
-            {
-                self.with_ends.insert(id, true);
-            }
+            let is_late = input.at_ms >= end_ms + self.rules.freshness_ms;
+            *self.with_ends.entry(id.to_owned()).or_default() |= is_late;
         }
     }
 
     /// Converts a record to the input of an object's timeline. Returns `None` if the record became a dead letter or is
     /// on the wrong partition.
     fn input(
-        &self,
+        &mut self,
         stretch: &Stretch<'_>,
         record: &Record,
         judged: &Judged,
     ) -> Option<(String, Input)> {
-        let clock = self.clocks.get(&record.partition);
-        let (mut from_ms, to_ms) = clock.map_or((0, stretch.until_ms), |clock| {
-            clock.window(record.offset, stretch.until_ms)
-        });
+        let clock = self.clocks.entry(record.partition).or_default();
+        let at_ms = clock.advance(record.timestamp_ms?, self.rules.max_validity_ms);
         let (id, change) = match judged {
-            Judged::Misrouted(_) | Judged::Bad(_) => return None,
+            Judged::Tick | Judged::Misrouted(_) | Judged::Bad(_) => return None,
             Judged::Good(id, change) => (id, change),
-            Judged::GoodFrom(accepted_ms, id, change) => {
+            Judged::GoodFrom(_, id, change) => {
                 if stretch.rejected.rejected((record.partition, record.offset)) {
                     return None;
                 }
-                from_ms = from_ms.max(*accepted_ms);
                 (id, change)
             }
         };
         let input = Input {
             offset: record.offset,
             change: change.clone(),
-            from_ms,
-            to_ms,
+            at_ms,
         };
         Some((id.clone(), input))
     }
@@ -234,73 +218,5 @@ impl Transitions {
         let (_, timeline) = timeline.or_insert_with(|| (partition, Timeline::new(id)));
         let advanced = timeline.advance(&world, inputs, outputs).err();
         advanced.or_else(|| timeline.overdue(&world, stretch.complete_ms, grace_ms))
-    }
-
-    /// Checks that the states in each partition are ordered by their times.
-    fn order(&mut self, topic: &str, outputs: &[Published]) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        for (record, state) in outputs {
-            let Some(state) = state else { continue };
-            let last_ms = self.last_ms.entry(record.partition).or_insert(0);
-            if state.since_ms < *last_ms {
-                let what = format!(
-                    "{topic} partition {} offset {}: a transition of {} made at {} stands behind one made at {last_ms}",
-                    record.partition, record.offset, state.object_id, state.since_ms
-                );
-                findings.push(Finding::new(Class::Wrong, CHECK, what).at(state.since_ms));
-            }
-            *last_ms = (*last_ms).max(state.since_ms);
-            if state.cause == Cause::Expiry {
-                self.expiries += 1;
-            }
-        }
-        findings
-    }
-
-    /// Collects the records whose processing time is known, for [`Clock`].
-    fn times(&mut self, stretch: &Stretch<'_>) -> Vec<Finding> {
-        // A state that was set by a command contains the note of the command. The notes are unique, so they show which
-        // command it was, and the state shows when that was processed.
-        let mut commands: HashMap<(&str, &str), Option<(i32, i64)>> = HashMap::new();
-        for (record, judged) in stretch.source {
-            if let Judged::Good(id, Change::Set(command)) = judged
-                && let Some(note) = &command.note
-            {
-                let known = commands.entry((id, note));
-                known
-                    .and_modify(|place| *place = None)
-                    .or_insert(Some((record.partition, record.offset)));
-            }
-        }
-        let mut anchors: BTreeMap<i32, Vec<Anchor>> = BTreeMap::new();
-        for (record, _) in stretch.source {
-            let partition = record.partition;
-            let rejected = || stretch.rejected.anchors(partition);
-            anchors.entry(partition).or_insert_with(rejected);
-        }
-        for (_, state) in stretch.outputs {
-            if let Some(state) = state
-                && state.cause == Cause::Override
-                && let Some(note) = state.override_.as_ref().and_then(|o| o.note.as_deref())
-                && let Some(Some((partition, offset))) =
-                    commands.get(&(state.object_id.as_str(), note))
-            {
-                anchors.entry(*partition).or_default().push(Anchor {
-                    offset: *offset,
-                    at_ms: state.since_ms,
-                });
-            }
-        }
-        let mut findings = Vec::new();
-        for (partition, anchors) in anchors {
-            if let Err((a, b)) = self.clocks.entry(partition).or_default().add(anchors) {
-                let what = format!(
-                    "source partition {partition} was not processed in order: offset {} at {}, offset {} at {}",
-                    a.offset, a.at_ms, b.offset, b.at_ms
-                );
-                findings.push(Finding::new(Class::Wrong, CHECK, what).at(b.at_ms));
-            }
-        }
-        findings
     }
 }

@@ -81,7 +81,7 @@ async fn kill_leader(world: &World, kafka: &Kafka, step: &Step) -> Result<Told> 
 }
 
 /// Waits until all replicas of all topics are in sync. Only then can another broker be stopped without a loss.
-async fn in_sync(world: &World) -> Result<()> {
+pub(super) async fn in_sync(world: &World) -> Result<()> {
     let look = async || {
         ask(world, |metadata| {
             for topic in metadata.topics() {

@@ -1,6 +1,6 @@
 //! The fault in which a partition of the reports topic loses its end, and new records get the offsets of processed ones.
 //!
-//! The lost records change nothing, so the model need not know them. It shows whether each new record counts, and whether
+//! The lost records only let time pass, so the model need not know them. It shows whether each new record counts, and whether
 //! an old one counts again.
 
 use std::fs;
@@ -67,8 +67,9 @@ async fn processed(world: &World, topics: &Topics) -> Result<()> {
     let look = async || {
         let committed = topics.committed(world.app.id(), &topic).await?;
         let records = topics.read(&topic).await?;
-        let ends = records.iter().map(|r| (r.partition, r.offset + 1));
-        ensure!(committed == ends.collect(), "{committed:?}");
+        let is_committed =
+            |one: &e2e::topics::Record| committed.get(&one.partition) > Some(&one.offset);
+        ensure!(records.iter().all(is_committed), "{committed:?}");
         Ok(())
     };
     eventually("all records are processed", TIMEOUT * 3, look).await

@@ -8,6 +8,7 @@ pub mod disk;
 pub mod inject;
 mod log_cut;
 mod network;
+pub(crate) mod outage;
 mod process;
 
 use std::fmt;

@@ -22,7 +22,7 @@ impl Timeline {
             published.map_or(0, |p| p.version)
         };
         let effect = input.map(|input| {
-            let from_ms = place.now_ms.max(input.from_ms);
+            let from_ms = place.now_ms.max(input.at_ms);
             let mut object = place.object.clone();
             let rules = world.rules;
             rules.apply(&mut object, &self.id, &input.change, from_ms)
@@ -31,7 +31,7 @@ impl Timeline {
             .object
             .as_ref()
             .and_then(|object| object.unsettled_from(world.rules, place.now_ms))
-            .filter(|due_ms| input.is_none_or(|input| *due_ms <= input.from_ms));
+            .filter(|due_ms| input.is_none_or(|input| *due_ms <= input.at_ms));
         let missing = due_ms.is_some() || matches!(effect, Some(Effect::Transition(_)));
         // If the last explained output is a tombstone, the object was deleted.
         let last = place.used.checked_sub(1).and_then(|i| outputs.get(i));
@@ -66,13 +66,12 @@ impl Timeline {
         let mut what = format!("object {}: ", self.id);
         match input {
             Some(input) => {
-                let from_ms = place.now_ms.max(input.from_ms);
+                let from_ms = place.now_ms.max(input.at_ms);
                 what += &format!(
-                    "the source record at offset {}, {:?}, processed between {from_ms} and {}, should have had the \
+                    "the source record at offset {}, {:?}, processed at {from_ms}, should have had the \
                      effect {effect:?}",
                     input.offset,
                     Short(&input.change),
-                    input.to_ms
                 );
             }
             None => what += "all source records are accounted for",
@@ -94,7 +93,7 @@ impl Timeline {
         Unexplained {
             class,
             what,
-            at_ms: at_ms.or(input.map(|input| input.to_ms)),
+            at_ms: at_ms.or(input.map(|input| input.at_ms)),
         }
     }
 

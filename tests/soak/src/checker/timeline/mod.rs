@@ -1,20 +1,19 @@
 //! Checks the published states of one object against the records that were written about it.
 //!
-//! The effect of a record depends on when it was processed, because votes expire. Most records do not show that time.
-//! So the checker searches for processing times with which the model publishes exactly the states that were published.
-//! [`Clock`] limits the possible times.
+//! Each record and each expiry has an exact time. But the model does not know when an object with an incident is forgotten,
+//! or how long a verdict is kept after an outage. So the checker searches for a way in which the model publishes exactly the
+//! states that were published.
 //!
 //! The inputs are the records about the object, and the outputs are its published states. The search consumes both in
 //! order. From each place in them, there are four possible steps:
 //!
 //! - consume an input that publishes nothing,
-//! - consume an input that publishes the next output, at the time stated in that output,
-//! - consume an output that an expiry has published, at the time stated in that output,
+//! - consume an input that publishes the next output,
+//! - consume an output that an expiry has published,
 //! - consume the tombstone of an object that was forgotten, at the earliest time at which that is allowed.
 //!
 //! If two searches reach the same place with the same state of the object, only the one with the earlier time is
-//! continued, because it allows all steps of the other. An expiry must be published before the partition processes a
-//! later record, because a task fires the due timers first.
+//! continued, because it allows all steps of the other.
 //!
 //! Several explanations can remain. For example, the states do not show whether an expired report came before or after
 //! its object was forgotten. The timeline keeps all of them.
@@ -35,10 +34,8 @@ pub struct Input {
     pub offset: i64,
     /// What the record changes about the object.
     pub change: Change,
-    /// Earliest time at which the record can have been processed, in ms since 1970.
-    pub from_ms: i64,
-    /// Latest time at which the record can have been processed, in ms since 1970.
-    pub to_ms: i64,
+    /// The clock of the partition at this record, in ms since 1970.
+    pub at_ms: i64,
 }
 
 /// A record of the states topic about the object.
@@ -69,15 +66,13 @@ struct Place {
     /// Time of the last step, in ms since 1970. All later steps have this time or a later one.
     now_ms: i64,
     object: Option<Object>,
-    /// The longest time by which an expiry was published late, in ms.
-    late_ms: i64,
 }
 
 /// What the search must know about the service.
 pub struct World<'w> {
     /// Rules of the vote.
     pub rules: &'w Rules,
-    /// Known processing times of records in the object's partition.
+    /// The clock of the object's partition.
     pub clock: &'w Clock,
     /// All outputs were published before this time, in ms since 1970.
     pub until_ms: i64,
@@ -112,11 +107,6 @@ impl Timeline {
     /// The object by each explanation. All have the same published state, but their expired reports can differ.
     pub fn possible_objects(&self) -> impl Iterator<Item = &Object> {
         self.ends.iter().filter_map(|end| end.object.as_ref())
-    }
-
-    /// The longest time by which an expiry was published late, in ms.
-    pub fn late_ms(&self) -> i64 {
-        self.ends[0].late_ms
     }
 
     /// Explains the published states `outputs` by the records `inputs`. `outputs` must contain everything that was
@@ -172,8 +162,8 @@ impl Timeline {
         Ok(())
     }
 
-    /// Finds an expiry that should have been published. It was due before the partition processed a later record, or
-    /// more than `grace_ms` before `until_ms`. This must be so by every explanation.
+    /// Finds an expiry that should have been published. It was due more than `grace_ms` before `until_ms`, by every
+    /// explanation.
     pub fn overdue(&self, world: &World<'_>, until_ms: i64, grace_ms: i64) -> Option<Unexplained> {
         let ends = self.ends.iter();
         let all = ends.map(|end| self.overdue_at(world, end, until_ms, grace_ms));
@@ -188,20 +178,14 @@ impl Timeline {
         until_ms: i64,
         grace_ms: i64,
     ) -> Option<Unexplained> {
-        let object = end.object.as_ref()?;
-        let Some(due_ms) = object.unsettled_from(world.rules, end.now_ms) else {
+        let Some(due_ms) = Self::due_ms(world, end) else {
             return self.unforgotten(world, end, until_ms - grace_ms);
         };
-        let late = if due_ms.saturating_add(grace_ms) <= until_ms {
-            format!("{} ms ago", until_ms - due_ms)
-        } else {
-            let seen_ms = self.skipped(world, end, until_ms)?;
-            format!("and the partition processed something at {seen_ms}")
-        };
-        Some(Unexplained {
+        let late_ms = until_ms - due_ms;
+        (late_ms >= grace_ms).then(|| Unexplained {
             class: Class::Lost,
             what: format!(
-                "object {}: an expiry was due at {due_ms}, {late}, and no transition tells of it; {}",
+                "object {}: an expiry was due at {due_ms}, {late_ms} ms ago, and no transition tells of it; {}",
                 self.id,
                 Self::describe(end, due_ms)
             ),
@@ -212,9 +196,10 @@ impl Timeline {
     /// Complains if an idle object should have been forgotten before `until_ms`.
     fn unforgotten(&self, world: &World<'_>, end: &Place, until_ms: i64) -> Option<Unexplained> {
         let object = end.object.as_ref()?;
-        // The time counts from when the service has noticed that the object is idle.
-        let noticed_ms = world.clock.processed_within(object.idle_ms()?, until_ms)?;
-        let due_ms = noticed_ms + world.rules.forget_after_ms?;
+        let due_ms = world
+            .clock
+            .after_grace_ms(object.idle_ms()?.max(end.now_ms))
+            + world.rules.forget_after_ms?;
         (due_ms < until_ms).then(|| Unexplained {
             class: Class::Lost,
             what: format!(
@@ -234,7 +219,6 @@ impl Timeline {
             used: place.used + 1,
             now_ms: at_ms,
             object: None,
-            late_ms: place.late_ms,
         })
     }
 
@@ -248,24 +232,22 @@ impl Timeline {
             return None;
         }
         let mut object = place.object.clone()?;
-        let due_ms = object.unsettled_from(world.rules, place.now_ms);
         let effect = match object.expire(world.rules, &self.id, at_ms) {
             Effect::Silent => object.repeat(world.rules, &self.id, state),
             effect => effect,
         };
         let same =
             matches!(&effect, Effect::Transition(expected) if object.explains(expected, state));
-        (same && self.skipped(world, place, at_ms).is_none()).then_some(Place {
+        (same && Self::due_ms(world, place).is_none_or(|due_ms| at_ms <= due_ms)).then_some(Place {
             used: place.used + 1,
             now_ms: at_ms,
             object: Some(object),
-            late_ms: place.late_ms.max(at_ms - due_ms.unwrap_or(at_ms)),
         })
     }
 
-    /// Assumes that nothing was published because of this record. Returns the earliest time at which that is possible.
+    /// Assumes that nothing was published because of this record.
     fn silent(&self, world: &World<'_>, place: &Place, input: &Input) -> Option<Place> {
-        self.at_some_moment(world, place, input, &Effect::Silent)
+        self.at(world, place, input, &Effect::Silent)
     }
 
     /// Assumes that the next published state was published because of this record.
@@ -277,62 +259,45 @@ impl Timeline {
         outputs: &[Output],
     ) -> Option<Place> {
         let mut later = match &outputs.get(place.used)?.state {
-            None => self.at_some_moment(world, place, input, &Effect::Tombstone)?,
+            None => self.at(world, place, input, &Effect::Tombstone)?,
             Some(state) => {
-                let at_ms = state.since_ms;
-                if at_ms < place.now_ms.max(input.from_ms) || at_ms > input.to_ms {
-                    return None;
-                }
                 let wanted = Effect::Transition(Box::new(state.clone()));
-                self.at(world, place, input, at_ms, &wanted)?
+                self.at(world, place, input, &wanted)?
             }
         };
         later.used += 1;
         Some(later)
     }
 
-    /// Applies the record at the earliest possible time at which it has the effect `wanted`.
-    fn at_some_moment(
-        &self,
-        world: &World<'_>,
-        place: &Place,
-        input: &Input,
-        wanted: &Effect,
-    ) -> Option<Place> {
-        let from_ms = place.now_ms.max(input.from_ms);
-        if from_ms > input.to_ms {
-            return None;
-        }
-        if let Some(later) = self.at(world, place, input, from_ms, wanted) {
-            return Some(later);
-        }
-        // The effect changes only at these times, so it is enough to try them.
-        let object = place.object.as_ref();
-        let mut moments = world.rules.turning_points(object, &input.change);
-        moments.retain(|at| *at > from_ms && *at <= input.to_ms);
-        moments.sort_unstable();
-        let mut tries = moments.into_iter();
-        tries.find_map(|at_ms| self.at(world, place, input, at_ms, wanted))
-    }
-
-    /// Applies the record at the time `at_ms`. Returns `None` if the effect is not `wanted`, or if an expiry must be
-    /// published first.
+    /// Applies the record. Returns `None` if the effect is not `wanted`, or if an expiry must be published first.
     fn at(
         &self,
         world: &World<'_>,
         place: &Place,
         input: &Input,
-        at_ms: i64,
         wanted: &Effect,
     ) -> Option<Place> {
-        let settled = |object: &Object| object.settled(world.rules, at_ms);
-        if !place.object.as_ref().is_none_or(settled) {
+        let at_ms = input.at_ms;
+        if at_ms < place.now_ms || Self::due_ms(world, place).is_some_and(|due_ms| due_ms <= at_ms)
+        {
             return None;
         }
         let mut object = place.object.clone();
-        let mut effect = world
-            .rules
-            .apply(&mut object, &self.id, &input.change, at_ms);
+        let is_kept = *wanted == Effect::Silent && world.clock.after_grace_ms(at_ms) > at_ms;
+        let mut effect = match (&mut object, &input.change) {
+            (Some(object), Change::Report(report, check, bytes)) if is_kept => {
+                object.hear(world.rules.heard(report, check, bytes));
+                Effect::Silent
+            }
+            (Some(object), Change::Set(command))
+                if is_kept
+                    && object.override_().is_none()
+                    && command.expires_at_ms.is_some_and(|end_ms| end_ms <= at_ms) =>
+            {
+                Effect::Silent
+            }
+            (object, change) => world.rules.apply(object, &self.id, change, at_ms),
+        };
         if let (Effect::Silent, Effect::Transition(found), Some(object)) =
             (&effect, wanted, &mut object)
         {
@@ -344,32 +309,21 @@ impl Timeline {
             }
             _ => effect == *wanted,
         };
-        if !same || self.skipped(world, place, at_ms).is_some() {
-            return None;
-        }
-        Some(Place {
+        same.then_some(Place {
             used: place.used,
             now_ms: at_ms,
             object,
-            late_ms: place.late_ms,
         })
     }
 
-    /// Looks for a time between `place` and `to_ms` at which the partition processed a record although an expiry of
-    /// this object was due.
-    fn skipped(&self, world: &World<'_>, place: &Place, to_ms: i64) -> Option<i64> {
-        let object = place.object.as_ref()?;
-        let mut from_ms = place.now_ms;
+    /// The latest time at which the next expiry must be published.
+    fn due_ms(world: &World<'_>, place: &Place) -> Option<i64> {
+        let (object, mut from_ms) = (place.object.as_ref()?, place.now_ms);
         while let Some(due_ms) = object.unsettled_from(world.rules, from_ms) {
-            if due_ms >= to_ms {
-                return None;
+            from_ms = world.clock.after_grace_ms(due_ms);
+            if from_ms == due_ms || object.override_().is_some() {
+                return Some(due_ms);
             }
-            let expiries = object.expiries().filter(|at| *at > due_ms);
-            let until_ms = expiries.min().unwrap_or(to_ms).min(to_ms);
-            if let Some(seen_ms) = world.clock.processed_within(due_ms, until_ms) {
-                return Some(seen_ms);
-            }
-            from_ms = until_ms;
         }
         None
     }

@@ -10,7 +10,6 @@ use engine::testing::TestDriver;
 use proptest::prelude::*;
 use site_attack::SiteAttack;
 
-use super::super::clock::Anchor;
 use super::*;
 use crate::{model::kind_of, random::Random};
 
@@ -42,8 +41,6 @@ fn driver() -> TestDriver<SiteAttack> {
 struct History {
     inputs: BTreeMap<String, Vec<Input>>,
     outputs: BTreeMap<String, Vec<Output>>,
-    /// When each record was processed, in ms since 1970. The index is the offset.
-    times: Vec<i64>,
     end_ms: i64,
     /// Has the engine run with `--forget-after`?
     forgets: bool,
@@ -56,7 +53,7 @@ fn history(seed: u64, records: usize, forgets: bool) -> History {
     if forgets {
         driver.restart_with_forget_after(FORGET_AFTER_MS);
     }
-    let (mut inputs, mut times) = (BTreeMap::<String, Vec<Input>>::new(), Vec::new());
+    let mut inputs = BTreeMap::<String, Vec<Input>>::new();
     let mut outputs = BTreeMap::<String, Vec<Output>>::new();
     let mut published = 0;
     let mut collect = |driver: &mut TestDriver<SiteAttack>| {
@@ -97,12 +94,10 @@ fn history(seed: u64, records: usize, forgets: bool) -> History {
             }
         };
         feed(&mut driver, &id, &change);
-        times.push(at_ms);
         inputs.entry(id).or_default().push(Input {
             offset: i64::try_from(offset).unwrap(),
             change,
-            from_ms: 0,
-            to_ms: 0,
+            at_ms,
         });
     }
     let end_ms = driver.now_ms() + 200;
@@ -111,7 +106,6 @@ fn history(seed: u64, records: usize, forgets: bool) -> History {
     History {
         inputs,
         outputs,
-        times,
         end_ms,
         forgets,
     }
@@ -159,18 +153,9 @@ fn feed(driver: &mut TestDriver<SiteAttack>, id: &str, change: &Change) {
     }
 }
 
-/// Lets the checker explain a history. It learns the processing times of `known` percent of the records.
-fn check(history: &History, seed: u64, known: u64) -> Result<(), Unexplained> {
-    let mut random = Random::of(seed, "anchors");
-    let mut anchors = Vec::new();
-    for (offset, at_ms) in (0i64..).zip(&history.times) {
-        if random.percent(known) {
-            let at_ms = *at_ms;
-            anchors.push(Anchor { offset, at_ms });
-        }
-    }
-    let mut clock = Clock::default();
-    clock.add(anchors).expect("times grow");
+/// Lets the checker explain a history.
+fn check(history: &History) -> Result<(), Unexplained> {
+    let clock = Clock::default();
     let rules = rules(history.forgets);
     let world = World {
         rules: &rules,
@@ -180,10 +165,7 @@ fn check(history: &History, seed: u64, known: u64) -> Result<(), Unexplained> {
     let nothing = Vec::new();
     let ids = history.inputs.keys().chain(history.outputs.keys());
     for id in ids {
-        let mut inputs = history.inputs.get(id).cloned().unwrap_or_default();
-        for input in &mut inputs {
-            (input.from_ms, input.to_ms) = clock.window(input.offset, history.end_ms);
-        }
+        let inputs = history.inputs.get(id).cloned().unwrap_or_default();
         let mut timeline = Timeline::new(id);
         timeline.advance(&world, &inputs, history.outputs.get(id).unwrap_or(&nothing))?;
         if let Some(overdue) = timeline.overdue(&world, history.end_ms, 0) {
@@ -196,16 +178,16 @@ fn check(history: &History, seed: u64, known: u64) -> Result<(), Unexplained> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// A history of the engine must be explained, however many processing times the checker knows.
+    /// A history of the engine must be explained.
     #[test]
-    fn whatever_the_task_publishes_is_explained(seed: u64, known in 0u64..=100, forgets: bool) {
+    fn whatever_the_task_publishes_is_explained(seed: u64, forgets: bool) {
         let history = history(seed, 60, forgets);
-        if let Err(unexplained) = check(&history, seed, known) {
+        if let Err(unexplained) = check(&history) {
             panic!("{unexplained:?}");
         }
     }
 
-    /// If the checker knows all processing times, it must reject a history in which a published state is missing,
+    /// The checker must reject a history in which a published state is missing,
     /// repeated or changed, and must name the right class of finding.
     #[test]
     fn a_history_that_was_tampered_with_is_not_explained(seed: u64, place: prop::sample::Index, kind in 0u8..7) {
@@ -218,7 +200,7 @@ proptest! {
             Some(expected) => expected,
             None => return Ok(()),
         };
-        let found = check(&history, seed, 100);
+        let found = check(&history);
         let found = found.expect_err("it must not be explained");
         if let Some(expected) = expected {
             prop_assert_eq!(found.class, expected, "{}", found.what);
@@ -253,8 +235,7 @@ fn tamper(outputs: &mut Vec<Output>, at: usize, kind: u8) -> Option<Option<Class
         }
         3 => {
             let state = outputs[at].state.as_mut()?;
-            // Only an earlier time is always wrong: an expiry may also be published later.
-            state.since_ms -= 2 * FRESHNESS_MS;
+            state.since_ms += 1;
             Some(None)
         }
         4 => {
@@ -286,9 +267,9 @@ fn tamper(outputs: &mut Vec<Output>, at: usize, kind: u8) -> Option<Option<Class
 fn objects_that_are_forgotten_without_the_setting_or_kept_despite_it_are_found() {
     let mut history = history(0, 400, true);
     history.forgets = false;
-    assert!(check(&history, 0, 100).is_err());
+    assert!(check(&history).is_err());
 
-    let (rules, mut clock) = (rules(true), Clock::default());
+    let (rules, clock) = (rules(true), Clock::default());
     let report = SiteAttackReport {
         observed_at_ms: START_MS,
         ..report(&mut Random::new(0), "a", START_MS)
@@ -297,7 +278,6 @@ fn objects_that_are_forgotten_without_the_setting_or_kept_despite_it_are_found()
     let change = Change::Report(report, CheckFields::default(), Vec::new().into());
     rules.apply(&mut timeline.ends[0].object, "a", &change, START_MS);
     let at_ms = START_MS + FRESHNESS_MS;
-    clock.add(vec![Anchor { offset: 1, at_ms }]).unwrap();
     let due_ms = at_ms + FORGET_AFTER_MS;
     let world = World {
         rules: &rules,
@@ -311,55 +291,6 @@ fn objects_that_are_forgotten_without_the_setting_or_kept_despite_it_are_found()
             .map(|found| found.class),
         Some(Class::Lost)
     );
-}
-
-/// After an outage, expired reports are processed, and the object can be forgotten between any two of them.
-#[test]
-fn an_expired_report_can_have_come_before_or_after_its_object_was_forgotten() {
-    let mut driver = driver();
-    driver.restart_with_forget_after(FORGET_AFTER_MS);
-    let (mut inputs, end_ms) = (Vec::new(), START_MS + FORGET_AFTER_MS);
-    for (offset, agent, age_ms, at_ms) in [
-        (0, "a0", 5_000, START_MS),
-        (1, "a1", 5_000, START_MS),
-        (2, "a1", 5_001, end_ms),
-    ] {
-        let report = SiteAttackReport {
-            agent_id: agent.to_owned(),
-            verdict: SiteAttackVerdict::Clear,
-            observed_at_ms: START_MS - age_ms,
-            ..report(&mut Random::new(0), "a", START_MS)
-        };
-        let change = Change::Report(report, CheckFields::default(), Vec::new().into());
-        driver.advance_to(at_ms);
-        feed(&mut driver, "a", &change);
-        inputs.push(Input {
-            offset,
-            change,
-            from_ms: START_MS,
-            to_ms: end_ms,
-        });
-    }
-    let outputs = (0..).zip(driver.transitions());
-    let outputs: Vec<_> = outputs
-        .map(|(offset, (_, state))| Output { offset, state })
-        .collect();
-    let (rules, clock) = (rules(true), Clock::default());
-    let world = World {
-        rules: &rules,
-        clock: &clock,
-        until_ms: end_ms,
-    };
-    let mut timeline = Timeline::new("a");
-    timeline.advance(&world, &inputs, &outputs).unwrap();
-    // A round without records must not drop an explanation.
-    timeline.advance(&world, &[], &[]).unwrap();
-
-    let age_ms =
-        |object: &Object| START_MS - object.agents().next().unwrap()[0].vote.observed_at_ms;
-    let mut ages_ms: Vec<_> = timeline.possible_objects().map(age_ms).collect();
-    ages_ms.sort_unstable();
-    assert_eq!(ages_ms, [5_000, 5_001]);
 }
 
 #[test]
