@@ -30,6 +30,8 @@ pub(super) struct TemplateData {
     application_id: String,
     pub(super) subject: String,
     is_reminder: bool,
+    /// See [`Notice::is_late`].
+    is_late: bool,
     /// The objects by verdict, the most serious first.
     groups: Vec<Group>,
     /// The object, if the notice has only one.
@@ -161,6 +163,7 @@ impl TemplateData {
             application_id: config.application_id.clone(),
             subject: subject(notice, &groups),
             is_reminder: notice.is_reminder,
+            is_late: notice.is_late,
             guides: guides(&objects),
             left_out: notice.left_out,
             single: objects.into_iter().exactly_one().ok().cloned(),

@@ -1,4 +1,4 @@
-//! Polls the state service for its expected agents. This runs in a task, so that a slow service delays no notice.
+//! Polls the state service for its expected agents and its lag. This runs in a task, so that a slow service delays no notice.
 
 use std::time::Duration;
 

@@ -199,7 +199,7 @@ impl<'a> StatesFeed<'a> {
         state: State,
         policy: &mut NotificationPolicy,
     ) -> &'static str {
-        let (object_id, now_ms) = (state.object_id.clone(), now_ms());
+        let (object_id, since_ms, now_ms) = (state.object_id.clone(), state.since_ms, now_ms());
         let is_first = state.previous_verdict.as_ref() != Some(&state.verdict)
             && state.incident.iter().all(|open| open.pause_count == 0);
         let mailed = self.past.as_ref().map(|past| past.get(&record.partition));
@@ -212,6 +212,8 @@ impl<'a> StatesFeed<'a> {
             }
             Some(was_mailed) => policy.past_state(state, was_mailed.is_some(), now_ms),
         }
+        let published_ms = record.timestamp_ms.unwrap_or(since_ms);
+        policy.published(&object_id, since_ms, published_ms, now_ms);
         if is_first && policy.is_unrouted(&object_id) {
             tracing::warn!(object_id, "no route reports this alarm to any recipient");
             counter!(metrics::ALARMS_UNHEARD).increment(1);

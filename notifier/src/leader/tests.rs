@@ -117,7 +117,10 @@ impl Fixture {
         let schema = self.registry.remember(1, STATE).unwrap();
         let value = Encoder::new(schema).encode(&state).unwrap();
         let record = FutureRecord::to("a.states").key(&state.object_id);
-        let record = record.payload(&value).partition(partition);
+        let record = record
+            .payload(&value)
+            .partition(partition)
+            .timestamp(state.since_ms);
         let writer = kafka::RecordWriter::new(&self.config.kafka.producer("test")).unwrap();
         writer.write(record).await.unwrap();
     }

@@ -23,6 +23,8 @@ pub(crate) struct AgentList {
     pub agents: Vec<AgentStatus>,
     pub truncated: bool,
     pub partial: bool,
+    /// How far the slowest partition is behind, in ms; `None` if the service does not know it, or is an earlier release.
+    pub behind_ms: Option<i64>,
 }
 
 /// An agent in an [`AgentList`]. Times are in ms since 1970.
@@ -75,6 +77,9 @@ fn is_warning(verdict: &str) -> bool {
 impl NotificationPolicy {
     /// Takes the list of expected agents. Returns the ids of those with a new warning that no route reports.
     pub(crate) fn agents(&mut self, mut list: AgentList, now_ms: i64) -> Vec<String> {
+        if let Some(lag_ms) = list.behind_ms {
+            self.service_is_behind_by(lag_ms, now_ms);
+        }
         // An agent that a complete list lacks is no longer expected.
         if !list.truncated && !list.partial {
             for known in self.objects.values().flat_map(|o| &o.tracked.agent) {

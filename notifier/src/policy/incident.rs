@@ -12,7 +12,7 @@ use common::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Timing, agents::AgentStatus};
+use super::{Timing, agents::AgentStatus, catch_up::CatchUpHold};
 use crate::routing::Level;
 
 /// Maximum number of votes of a state that are kept. Messages show no more.
@@ -45,6 +45,12 @@ pub(crate) struct TrackedIncident {
     /// If the object stands for an expected agent: its status when the verdict last changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<Box<AgentStatus>>,
+    /// Set while the latest state may be a stage of a replay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<CatchUpHold>,
+    /// Has the object been on hold, without an alarm after that?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replayed: bool,
 }
 
 impl TrackedIncident {
@@ -68,6 +74,8 @@ impl TrackedIncident {
             unattended_ms: now_ms,
             evidence: None,
             agent: None,
+            hold: None,
+            is_replayed: false,
         };
         tracked.update(state, timing, now_ms);
         tracked

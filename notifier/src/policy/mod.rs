@@ -5,6 +5,7 @@
 //! | module | question |
 //! |---|---|
 //! | [`agents`] | Which expected agent is silent or disagrees? |
+//! | [`catch_up`] | Which objects are on hold, because the state service replays a backlog? |
 //! | [`incident`] | What is the latest state of an object, and its incident? |
 //! | [`pending`] | What was a recipient last sent about the object, and which update does it still need? |
 //! | [`pager`] | Which event does a pager need about the object? |
@@ -24,6 +25,7 @@ use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod agents;
+mod catch_up;
 pub(crate) mod incident;
 pub(crate) mod notice;
 mod pager;
@@ -132,6 +134,9 @@ impl TrackedObject {
 
     /// Computes the pending update of each recipient. Must follow each change of the object or of the routes.
     fn compare(&mut self, routes: &Routes, timing: Timing) {
+        let tracked = &mut self.tracked;
+        tracked.is_replayed =
+            tracked.hold.is_some() || tracked.is_replayed && tracked.level() != Level::Alarm;
         let tracked = &self.tracked;
         let mut told: HashMap<Address, NotificationLogEntry> = self.told.drain(..).collect();
         let mut concerned = routes.recipients_of(&tracked.state.object_id);
@@ -215,6 +220,8 @@ pub(crate) struct NotificationPolicy {
     changed_recipients: BTreeSet<Address>,
     /// The time of the last search for notices that are due, in ms since 1970.
     scanned_ms: Option<i64>,
+    /// During a catch-up of the state service: when it counts as ended without further signs of it, in ms since 1970.
+    catch_up_end_ms: Option<i64>,
 }
 
 impl NotificationPolicy {
@@ -268,7 +275,13 @@ impl NotificationPolicy {
             return self.insert(state, Vec::new(), now_ms);
         };
         self.changed_objects.insert(state.object_id.clone());
+        // A notice that would have been due without the hold is owed, so that the summary has its incident.
+        let hold = object.tracked.hold.take();
+        if hold.is_some() {
+            object.compare(&self.routes, self.timing);
+        }
         object.update(state, &self.routes, &self.timing, now_ms);
+        object.tracked.hold = hold;
         object.compare(&self.routes, self.timing);
     }
 
@@ -340,11 +353,15 @@ impl NotificationPolicy {
     ) -> Vec<(Arc<ContactPoint>, Notice)> {
         match self.scanned_ms.map(|scanned_ms| now_ms - scanned_ms) {
             // Stored times can be in the future if the clock was set back, or another machine has written the journal.
-            None | Some(..0) => self.limit_times(now_ms),
+            None | Some(..0) => {
+                self.limit_times(now_ms);
+                self.resume_catch_up(now_ms);
+            }
             Some(0..SCAN_INTERVAL_MS) if !self.has_changed() => return Vec::new(),
             Some(_) => {}
         }
         self.scanned_ms = Some(now_ms);
+        self.release_holds(now_ms);
         self.forget_ended(now_ms);
         let outdated = (self.recipients.iter_mut())
             .filter_map(|(to, recipient)| Some((to.clone(), recipient.give_up(now_ms)?)));
@@ -436,6 +453,7 @@ impl NotificationPolicy {
             |(to, _): &(Address, NotificationLogEntry)| self.recipients[to].sending.is_none();
         let ended = self.objects.extract_if(|_, object| {
             object.is_settled()
+                && object.tracked.hold.is_none()
                 && !object.tracked.is_open(&self.timing, now_ms)
                 && object.told.iter().all(is_idle)
         });
@@ -449,6 +467,7 @@ impl NotificationPolicy {
         for TrackedObject { tracked, told } in self.objects.values_mut().map(AsMut::as_mut) {
             times.extend([&mut tracked.started_ms, &mut tracked.changed_ms]);
             times.push(&mut tracked.unattended_ms);
+            times.extend(tracked.hold.as_mut().map(|hold| &mut hold.since_ms));
             for (_, known) in told {
                 times.extend([&mut known.sent_ms, &mut known.retry_ms]);
             }

@@ -35,6 +35,9 @@ pub(crate) struct Notice {
     pub at_ms: i64,
     /// Is the notice a reminder of incidents that are not acknowledged?
     pub is_reminder: bool,
+    /// Does it report an alarm that began and ended while the state service was behind?
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_late: bool,
     /// All objects of the notice, the most serious, strongest and newest first.
     pub covers: Vec<NoticeEntry>,
     /// The descriptions of the first objects in `covers`. A mail has at most [`MAX_LISTED`].
@@ -288,7 +291,8 @@ impl Notice {
                 .filter(&select_content)
                 .map(|pending| pending.reason);
             let is_silenced = tracked.state.silence.is_some();
-            if reason.is_some() || known.is_open && gets_all && !is_silenced {
+            let is_wanted = reason.is_some() || known.is_open && gets_all && !is_silenced;
+            if is_wanted && tracked.hold.is_none() {
                 let rate = tracked.evidence.as_ref().and_then(|e| e.peak_rate);
                 // Open incidents of objects come before warnings about agents.
                 let is_urgent = tracked.agent.is_none() && tracked.level() != Level::Normal;
@@ -332,6 +336,7 @@ impl Notice {
             // The log and `/readyz` show a pager's rejection. Its events are never given up, so they need no dead letter.
             notice.needs_dead_letter |= kind != RecipientKind::Pager
                 && (rejections == MAX_REJECTIONS || rejections > MAX_REJECTIONS && !cover.is_open);
+            notice.is_late |= tracked.is_replayed && tracked.ended_ms().is_some() && !known.is_open;
             notice.covers.push(cover);
             notice.items.push(item);
         }

@@ -134,6 +134,8 @@ pub(crate) enum Delay {
     Silenced,
     /// An operator has acknowledged the incident, so routes with `after` do not report it.
     Acknowledged,
+    /// The state service is catching up, so the state may be outdated.
+    CatchingUp,
     /// The notice is not due yet, or waits for more alarms to group with.
     TooEarly,
     /// The recipient has just had a notice, and this update can wait for `--group-interval`.
@@ -150,7 +152,7 @@ pub(super) type Update = (NotifyReason, Result<i64, Delay>);
 pub(crate) struct Pending {
     /// Why the update is needed.
     pub reason: NotifyReason,
-    /// When the notice is due in ms since 1970, or what an operator has done to hold it back.
+    /// When the notice is due in ms since 1970, or what holds it back.
     pub due: Result<i64, Delay>,
     /// Until this time in ms since 1970, the notice waits for other alarms, because this one may be the first of many.
     pub fresh_until_ms: i64,
@@ -232,6 +234,7 @@ impl<'a> RecipientCase<'a> {
             (reason, None) if tracked.state.silence.is_some() => (reason?.0, Err(Delay::Silenced)),
             (reason, None) => reason?,
         };
+        let due = tracked.hold.map_or(due, |_| Err(Delay::CatchingUp));
         let fresh_ms = if known.is_owed {
             tracked.changed_ms
         } else {
@@ -335,7 +338,12 @@ impl<'a> RecipientCase<'a> {
         let (tracked, known, normal) = (self.tracked, self.known, self.normal_verdict());
         if known.awaits_resolution() {
             let is_untold = !known.is_open && tracked.last_alarm.is_some();
-            let reason = if is_untold {
+            // A paused alarm is sent as a firing alert, which must not happen for an alarm of the past.
+            let gets_alerts = matches!(
+                self.kind,
+                RecipientKind::Webhook | RecipientKind::Alertmanager
+            );
+            let reason = if is_untold && !(tracked.is_replayed && gets_alerts) {
                 NotifyReason::Paused
             } else {
                 NotifyReason::Resolved

@@ -303,6 +303,16 @@ fn a_reminder_has_the_present_rate_and_no_old_votes() {
 }
 
 #[test]
+fn a_late_notice_says_so_and_has_the_time_of_each_object() {
+    let text = written(&Notice {
+        is_late: true,
+        ..large_storm()
+    });
+    assert_eq!(text.matches("Reported late").count(), 2, "{text}");
+    assert!(text.contains("  shop-1.example.com, since "), "{text}");
+}
+
+#[test]
 fn mails_are_as_checked_in() {
     let cases = [
         ("under-attack", notice(vec![state()])),

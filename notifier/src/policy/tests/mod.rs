@@ -8,6 +8,7 @@ use crate::routing::routes;
 
 mod agents;
 mod attention;
+mod catch_up;
 mod flapping;
 mod histories;
 mod incidents;

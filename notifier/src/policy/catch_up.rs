@@ -1,0 +1,111 @@
+//! Holds notices back while the state service catches up with a backlog.
+//!
+//! The service then publishes past states, and each may be outdated by the next one a moment later. So an object with a
+//! late state is on hold: its states are tracked as usual, but no recipient is notified. When the catch-up ends, all
+//! objects are released together, which makes one notice.
+
+use serde::{Deserialize, Serialize};
+
+use super::NotificationPolicy;
+use crate::routing::Level;
+
+/// A state is late, and the service is behind, from this lag on. A takeover is shorter.
+const MIN_LAG_MS: i64 = 5_000;
+/// The catch-up counts as ended after this time without a sign of it. Longer than the time between two polls of the service.
+const MIN_QUIET_MS: i64 = 5_000;
+/// A long backlog has longer gaps between its states, so the quiet time grows by the lag divided by this number.
+const LAG_PER_QUIET: i64 = 30;
+const MAX_QUIET_MS: i64 = 30_000;
+/// After the service says that it has caught up, its last states get this time to arrive.
+const IN_TRANSIT_MS: i64 = 2_000;
+/// No object is on hold for longer, because an overloaded service may never catch up.
+const MAX_HOLD_MS: i64 = 10 * 60_000;
+
+/// Why an object is on hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CatchUpHold {
+    /// When its first late state was read, in ms since 1970.
+    pub since_ms: i64,
+    /// How long after its own time that state was published.
+    lag_ms: i64,
+}
+
+impl CatchUpHold {
+    /// How long a catch-up with this lag may go on without another late state.
+    fn quiet_ms(self) -> i64 {
+        (MIN_QUIET_MS + self.lag_ms / LAG_PER_QUIET).min(MAX_QUIET_MS)
+    }
+
+    /// Must the object be released although the catch-up goes on? A hold at most doubles the delay of an open alarm.
+    fn is_expired(self, has_ended: bool, now_ms: i64) -> bool {
+        let held_ms = now_ms.saturating_sub(self.since_ms);
+        held_ms >= MAX_HOLD_MS || !has_ended && held_ms >= self.lag_ms
+    }
+}
+
+impl NotificationPolicy {
+    /// Call this after each state from the states topic, with its `since_ms` and the timestamp of its record.
+    pub(crate) fn published(
+        &mut self,
+        object_id: &str,
+        since_ms: i64,
+        published_ms: i64,
+        now_ms: i64,
+    ) {
+        let lag_ms = published_ms.saturating_sub(since_ms);
+        // After its own outage, the notifier can read the states of a catch-up that has ended long ago.
+        let is_late = lag_ms >= MIN_LAG_MS && now_ms.saturating_sub(published_ms) < MAX_HOLD_MS;
+        let hold = is_late.then_some(CatchUpHold {
+            since_ms: now_ms,
+            lag_ms,
+        });
+        let end_ms = hold.map(|hold| now_ms + hold.quiet_ms());
+        self.catch_up_end_ms = self.catch_up_end_ms.max(end_ms);
+        let Some(object) = self.objects.get_mut(object_id) else {
+            return;
+        };
+        let is_present_alarm = !is_late && object.tracked.level() == Level::Alarm;
+        let hold = object.tracked.hold.or(hold).filter(|_| !is_present_alarm);
+        if hold != object.tracked.hold {
+            object.tracked.hold = hold;
+            object.compare(&self.routes, self.timing);
+            self.changed_objects.insert(object_id.to_owned());
+        }
+    }
+
+    /// Takes the service's own answer to how far its slowest partition is behind.
+    pub(super) fn service_is_behind_by(&mut self, lag_ms: i64, now_ms: i64) {
+        self.catch_up_end_ms = self.catch_up_end_ms.map(|end_ms| match lag_ms {
+            MIN_LAG_MS.. => end_ms.max(now_ms + MIN_QUIET_MS),
+            _ => end_ms.min(now_ms + IN_TRANSIT_MS),
+        });
+    }
+
+    /// Begins the quiet time again, after a start of the notifier or after its clock was set back.
+    pub(super) fn resume_catch_up(&mut self, now_ms: i64) {
+        let holds = self
+            .objects
+            .values()
+            .filter_map(|object| object.tracked.hold);
+        self.catch_up_end_ms = holds.map(|hold| now_ms + hold.quiet_ms()).max();
+    }
+
+    /// Ends the holds that have expired, or all of them if the catch-up has ended.
+    pub(super) fn release_holds(&mut self, now_ms: i64) {
+        let Some(end_ms) = self.catch_up_end_ms else {
+            return;
+        };
+        let has_caught_up = end_ms <= now_ms;
+        for (object_id, object) in &mut self.objects {
+            let has_ended = object.tracked.ended_ms().is_some();
+            let ends = |hold: &mut CatchUpHold| has_caught_up || hold.is_expired(has_ended, now_ms);
+            if object.tracked.hold.take_if(ends).is_some() {
+                object.compare(&self.routes, self.timing);
+                self.changed_objects.insert(object_id.clone());
+            }
+        }
+        if has_caught_up {
+            self.catch_up_end_ms = None;
+        }
+    }
+}
