@@ -257,3 +257,21 @@ tests:
       - eval_time: 15m
         alertname: SharedStateSignatureFailures
         exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - series: 'shared_state_behind_seconds{instance="stuck"}'
+        values: 0+60x6
+      - series: 'shared_state_behind_seconds{instance="catches-up"}'
+        values: 0 3600 2400 1200 1 1 1
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: SharedStateBehind
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: SharedStateBehind
+        exp_alerts:
+          - exp_labels: { severity: page, instance: stuck }
+            exp_annotations:
+              summary: The state of stuck is 6m 0s behind
+              description: Reports wait in Kafka, so alarms are late and /v1/list answers 503. Look for overload or an open transaction.

@@ -20,6 +20,14 @@ groups:
           summary: Reports of partition {{ $labels.partition }} wait for more than 5 minutes
           description: The instances receive more reports than they process, or a partition stands still.
 
+      - alert: SharedStateBehind
+        expr: shared_state_behind_seconds > 10
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: The state of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind
+          description: Reports wait in Kafka, so alarms are late and /v1/list answers 503. Look for overload or an open transaction.
+
       - alert: SharedStatePartitionStandsStill
         # With few reports, the lag needs hours to become large. But it never shrinks.
         expr: |

@@ -206,11 +206,11 @@ function draw() {
 
 /** Draws the icon, the title and the headline. */
 function drawStatus() {
-  const { summary: { scenario, severities, routine, late }, counts, rows, notices, cluster, agents, alarms, watch } = page;
+  const { summary: { scenario, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, alarms, watch } = page;
   // The counts of verdicts that are not watched are some seconds old. So they can lack the objects whose alarms have ended.
   const isCounted = Object.values(counts).some(Boolean) || !Object.values(page.summary.objects).some(Boolean);
   const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && agents !== undefined && isCounted && !trouble;
-  const now = status({ scenario, severities, routine, late, counts, rows, notices, cluster, agents, unread: alarms.error, isLost: isLost(), isComplete });
+  const now = status({ scenario, severities, routine, late, behindMs, counts, rows, notices, cluster, agents, unread: alarms.error, isLost: isLost(), isComplete });
   document.title = now.title;
   const icon = `page/${now.icon}.svg`;
   if (element("icon").getAttribute("href") !== icon) element("icon").setAttribute("href", icon);
@@ -340,7 +340,7 @@ async function readSummary() {
     const { body } = await ask("v1/summary?stale=1d&partial=true");
     const by = (field) => Object.fromEntries(body.verdicts.map((one) => [one.verdict, one[field]]));
     unit.text = body.unit ?? "/s";
-    page.summary = { scenario: body.scenario, objects: by("objects"), severities: by("severity"), late: body.late ?? [], idle: body.idle ?? 0 };
+    page.summary = { scenario: body.scenario, objects: by("objects"), severities: by("severity"), late: body.late ?? [], idle: body.idle ?? 0, behindMs: body.behind_ms };
     page.summary.routine = body.verdicts.filter((one) => one.routine).map(({ verdict }) => verdict);
     page.watch.severities = page.summary.severities;
     const watched = body.verdicts.filter(({ verdict, severity, objects }) => {

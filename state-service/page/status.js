@@ -23,7 +23,7 @@ function mailTrouble(notices) {
 }
 
 /** All reasons not to be calm, the worst first. */
-function reasons({ counts, severities, routine = [], rows, late = [], notices, cluster, agents = [], unread }) {
+function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], unread }) {
   const found = [];
   const add = (name, look, title, text, more) => found.push({ name, look, title, text, ...more });
   const rank = (verdict) => looks(severities[verdict]).rank;
@@ -42,6 +42,10 @@ function reasons({ counts, severities, routine = [], rows, late = [], notices, c
   hidden("overruled", "warning", (_, row) => `set to ${words(row.verdict)} against the agents`,
     (n, alarm, row) => `${are(n)} set to ${words(row.verdict)}, but ${their(n)} agents say ${alarm}`);
 
+  if (behindMs) {
+    const detail = "Reports wait in Kafka, so the page shows the past.";
+    add("behind", "warning", `${duration(behindMs)} behind`, `The state is ${duration(behindMs)} behind`, { detail });
+  }
   // This comes before "Nobody reports", because it can be the cause of that.
   if (late.length) {
     const [{ agent_id, age_ms }] = late.toSorted((a, b) => b.age_ms - a.age_ms);
@@ -92,6 +96,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], notices, c
  * - `scenario`, `counts` and `severities` by verdict, and the `rows` of all objects that need attention
  * - `routine`: the verdicts that are findings, but need no person
  * - `late`: the last reports that were too old to count
+ * - `behindMs`: how far the state is behind the present, unless it is current
  * - `notices` and `cluster`: the answers of the API, or null
  * - `agents`: those of GET /v1/agents
  * - `unread`: why open incidents cannot be read
@@ -102,7 +107,7 @@ export function status(facts) {
   // Incomplete counts can prove an alarm, but not that nobody reports.
   const known = reasons(facts).filter(({ name }) => isComplete || name !== "nobody");
   // While the service does not answer, other requests fail too. That says nothing about mails or incidents.
-  const all = known.filter(({ name }) => !isLost || !["mails", "unread"].includes(name));
+  const all = known.filter(({ name }) => !isLost || !["mails", "unread", "behind"].includes(name));
   const calm = isComplete && !isLost
     ? { look: "normal", title: scenario, text: "All is calm" }
     : { look: "lost", title: scenario, text: isLost ? "The present state is not known" : "Reading…" };

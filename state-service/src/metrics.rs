@@ -12,6 +12,7 @@ pub(crate) const HTTP_REQUESTS: &str = "shared_state_http_requests_total";
 pub(crate) const WATCHERS: &str = "shared_state_watchers";
 pub(crate) const OBJECTS: &str = "shared_state_objects";
 pub(crate) const IDLE_OBJECTS: &str = "shared_state_idle_objects";
+pub(crate) const BEHIND: &str = "shared_state_behind_seconds";
 pub(crate) const AGENT_SILENT: &str = "shared_state_agent_silent";
 pub(crate) const AGENT_DISAGREES: &str = "shared_state_agent_disagrees";
 const BUILD_INFO: &str = "shared_state_build_info";
@@ -27,6 +28,11 @@ pub const METRICS: &[Metric] = &[
         IDLE_OBJECTS,
         MetricKind::Gauge,
         "Objects on the partitions of this instance that have no fresh vote and stay, because --forget-after is not set",
+    ),
+    Metric::new(
+        BEHIND,
+        MetricKind::Gauge,
+        "How far the state of this instance's slowest partition is behind the present",
     ),
     Metric::new(
         AGENT_SILENT,

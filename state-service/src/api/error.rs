@@ -17,7 +17,9 @@ impl From<ClusterError> for Problem {
                 return Self::unavailable(why).after(seconds_left);
             }
             ClusterError::Internal(cause) => return Self::internal(&cause),
-            ClusterError::LeaseExpired | ClusterError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+            ClusterError::LeaseExpired | ClusterError::Behind(_) | ClusterError::Stopping => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             ClusterError::NotApplied(_) => StatusCode::GATEWAY_TIMEOUT,
             ClusterError::OtherPartition(_) => StatusCode::BAD_REQUEST,
         };

@@ -8,7 +8,7 @@ use engine::runtime::instance::query::ClusterView;
 use serde::{Deserialize, Serialize};
 
 use super::{context::ApiContext, error::ApiResult};
-use crate::cluster::ClusterError;
+use crate::cluster::{ClusterError, lag};
 
 /// GET /livez: status 200 if no thread of the process is stuck. Otherwise, the process should be restarted.
 pub(super) async fn live<A>(State(context): State<ApiContext<A>>) -> ApiResult<&'static str> {
@@ -60,6 +60,8 @@ pub(super) struct ClusterAnswer {
     view: ClusterView,
     /// Id of each instance that does not answer at its advertised address, with the reason.
     unreachable: BTreeMap<String, String>,
+    /// How far the state is behind the present, for each partition that runs on this instance.
+    behind_ms: BTreeMap<u32, i64>,
 }
 
 /// GET /v1/cluster: the instances and partitions of the application.
@@ -69,5 +71,10 @@ pub(super) async fn cluster<A>(
     let cluster = context.cluster()?;
     let view = cluster.query.view().borrow().clone();
     let unreachable = cluster.peers.unreachable();
-    Ok(Json(ClusterAnswer { view, unreachable }))
+    let behind_ms = lag::behind_ms(&cluster.query, &cluster.query.local_tasks());
+    Ok(Json(ClusterAnswer {
+        view,
+        unreachable,
+        behind_ms,
+    }))
 }

@@ -46,7 +46,7 @@ pub(crate) struct Gathered<T> {
 }
 
 /// Reads something from all partitions: from the stores of this instance with `read`, and from other instances by a
-/// request with the same `path`.
+/// request with the same `path`. If `read` fails with [`ClusterError::Behind`], it is retried as for a moving partition.
 ///
 /// # Errors
 /// A partition has no owner for too long, or its owner cannot be reached. With [`ReadTolerance::partial`], only if that is so
@@ -121,7 +121,10 @@ pub(crate) async fn gather<T: DeserializeOwned>(
         let is_over = Instant::now() >= deadline;
         // Reading the stores is expensive. So do it only after all other instances have answered, or at the deadline.
         let part = if !mine.is_empty() && (is_over || have_all_answered) {
-            read_current(cluster, tasks, stale, &read)?
+            match read_current(cluster, tasks, stale, &read) {
+                Err(ClusterError::Behind(_)) if !is_over => None,
+                part => part?,
+            }
         } else {
             None
         };
@@ -137,7 +140,9 @@ pub(crate) async fn gather<T: DeserializeOwned>(
         }
         if is_over {
             return Err(if cluster.query.is_connected() {
-                ClusterError::unavailable("some objects are moving to other instances")
+                ClusterError::unavailable(
+                    "some objects are moving to other instances, or their state is behind",
+                )
             } else {
                 ClusterError::LeaseExpired
             });

@@ -20,12 +20,14 @@ use serde::de::DeserializeOwned;
 pub(crate) mod batches;
 pub(crate) mod client;
 pub(crate) mod gather;
+pub(crate) mod lag;
 mod peers;
 pub(crate) mod position;
 pub(crate) mod read;
 
 use batches::ReadBatcher;
 use client::{HANDED_OVER, OUTCOME, PARTITIONS, PeerClient, root_cause};
+use lag::LagTracker;
 use peers::Peers;
 use position::RecordPosition;
 
@@ -52,6 +54,8 @@ pub(crate) enum ClusterError {
          minute older"
     )]
     LeaseExpired,
+    #[error("the state of partition {0} is behind; /v1/summary says how far")]
+    Behind(u32),
     #[error("this instance is stopping")]
     Stopping,
     #[error("position {0} has not been applied in time")]
@@ -81,6 +85,7 @@ pub(crate) struct Cluster {
     pub(crate) query: Query,
     pub(crate) client: Arc<PeerClient>,
     pub(crate) peers: Peers,
+    pub(crate) lag: Arc<LagTracker>,
     batcher: Arc<ReadBatcher>,
     /// Cancelled when this instance begins to stop.
     stopping: Shutdown,
@@ -120,14 +125,16 @@ impl RemoteAnswer {
 }
 
 impl Cluster {
-    /// `access` has the token for requests to other instances.
+    /// `access` has the token for requests to other instances. Must be called in a tokio runtime.
     pub(crate) fn new(query: Query, access: Access, stopping: Shutdown) -> Self {
         let client = Arc::new(PeerClient::new(access));
+        let lag = LagTracker::start(query.clone(), &stopping);
         Self {
             query,
             batcher: ReadBatcher::new(Arc::clone(&client)),
             client,
             peers: Peers::default(),
+            lag,
             stopping,
         }
     }

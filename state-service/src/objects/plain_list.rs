@@ -1,4 +1,5 @@
 //! The list for firewalls: the ids of all objects with a verdict, one on each line. It is whole, or there is none.
+//! There is none during a replay either, because firewalls would enforce the past.
 //!
 //! The stores keep a digest of the ids with each verdict, so the tag of a list is known without reading a row. An instance
 //! builds one list at a time, and keeps the last one.
@@ -154,11 +155,15 @@ impl<S: Scenario> ObjectService<S> {
                 .append_pair("ids", &with_ids.to_string())
                 .finish();
         let read = |tasks: &[LocalTask]| {
+            let check_lag = || self.cluster.lag.check(&self.cluster.query, tasks, stale);
+            check_lag()?;
             let part = if with_ids {
                 read_ids::<S>(tasks, verdicts)
             } else {
                 read_digest::<S>(tasks, verdicts)
             };
+            // A replay can have begun during the read.
+            check_lag()?;
             part.map_err(ClusterError::internal)
         };
         let tolerance = ReadTolerance {

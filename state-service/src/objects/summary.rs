@@ -20,6 +20,7 @@ use super::{ObjectResult, ObjectService};
 use crate::cluster::{
     ClusterError,
     gather::{GatherScope, ReadTolerance, gather},
+    lag::{self, MAX_LAG_MS},
 };
 
 /// The number of objects with each verdict.
@@ -40,6 +41,9 @@ pub(crate) struct Summary {
     /// The agents whose reports have just come too late to count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     late: Vec<LateReport>,
+    /// How far the slowest partition is behind the present, if that is more than 10 s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    behind_ms: Option<i64>,
     /// Are objects missing, because they cannot be read at the moment?
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     partial: bool,
@@ -87,7 +91,12 @@ impl ObjectCounts {
         Ok(Self { by_verdict, idle })
     }
 
-    fn summary<S: Scenario>(&self, late: &LateReports, partial: bool) -> Summary {
+    fn summary<S: Scenario>(
+        &self,
+        late: &LateReports,
+        behind_ms: Option<i64>,
+        partial: bool,
+    ) -> Summary {
         let count = |verdict: &'static str| VerdictCount {
             verdict: verdict.to_owned(),
             severity: S::Verdict::named(verdict).map(S::Verdict::severity),
@@ -101,6 +110,7 @@ impl ObjectCounts {
             verdicts: view::verdicts::<S>().map(count).collect(),
             idle: self.idle,
             late: late.recent(now_ms()),
+            behind_ms: behind_ms.filter(|ms| *ms > MAX_LAG_MS),
             partial,
         }
     }
@@ -116,9 +126,15 @@ impl<S: Scenario> ObjectService<S> {
         let path = format!("/v1/summary?stale={}ms", tolerance.stale.as_millis());
         let count =
             |tasks: &[LocalTask]| ObjectCounts::of::<S>(tasks).map_err(ClusterError::internal);
-        let read = |tasks: &[LocalTask]| Ok(count(tasks)?.summary::<S>(&self.late, false));
+        let read = |tasks: &[LocalTask]| {
+            let behind_ms = lag::behind_ms(&self.cluster.query, tasks)
+                .into_values()
+                .max();
+            Ok(count(tasks)?.summary::<S>(&self.late, behind_ms, false))
+        };
         let found = gather(&self.cluster, scope, &path, tolerance, read).await?;
         let (mut total, late) = (count(&[])?, LateReports::default());
+        let behind_ms = found.parts.iter().filter_map(|part| part.behind_ms).max();
         for part in found.parts {
             part.late.into_iter().for_each(|report| late.add(report));
             total.idle += part.idle;
@@ -128,6 +144,6 @@ impl<S: Scenario> ObjectService<S> {
                 }
             }
         }
-        Ok(total.summary::<S>(&late, found.is_partial))
+        Ok(total.summary::<S>(&late, behind_ms, found.is_partial))
     }
 }

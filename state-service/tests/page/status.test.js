@@ -29,6 +29,7 @@ test("the worst reason decides the icon and the title", () => {
     [{ counts: { UNDETERMINED: 9 } }, "warning", "Nobody reports"],
     [{ counts: { CLEAR: 0 } }, "warning", "Nobody reports"],
     [{ late: [{ agent_id: "waf-1", age_ms: 7_200_000 }] }, "warning", "Reports come too late"],
+    [{ behindMs: 300_000 }, "warning", "5 min behind"],
     [{ rows: [row("overruled")] }, "warning", "(1) set to clear against the agents"],
     [{ rows: [row("overruled"), row("silent")] }, "alarm", "(1) under attack, agents silent"],
     [{ counts: { UNDER_ATTACK: 2 } }, "alarm", "(2) under attack"],

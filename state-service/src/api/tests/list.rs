@@ -73,3 +73,24 @@ async fn a_list_that_cannot_be_whole_is_an_error() {
     drop(memory);
     assert_eq!(list(&app, OTHER, "", "").await.2, "shop.example\n");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stage_of_a_replay_is_no_list() {
+    let app = TestApp::start(&[]).await;
+    app.vote("shop.example", "UNDER_ATTACK").await;
+    let (_, tag, _) = list(&app, OTHER, "", "").await;
+    app.instances[OWNER].set_complete_until(Some(1));
+    let refused = async |instance, query: &str| {
+        let request = app.request(instance, &format!("GET /v1/list{query}"));
+        let answer = request.header("if-none-match", &tag).send().await.unwrap();
+        assert_eq!(answer.status(), 503);
+        assert!(answer.text().await.unwrap().contains("behind"));
+    };
+    tokio::join!(
+        refused(OWNER, ""),
+        refused(OTHER, ""),
+        refused(OTHER, "?stale=100years")
+    );
+    app.instances[OWNER].set_complete_until(Some(i64::MAX));
+    assert_eq!(list(&app, OTHER, "", &tag).await.0, 304);
+}
