@@ -10,6 +10,9 @@ use common::{
 use engine::voting::{agents::activity::Activity, processor::census::Census};
 use serde::{Deserialize, Serialize};
 
+use super::silence::AgentSilences;
+use crate::cluster::lag::MAX_LAG_MS;
+
 /// After an outage of Kafka or of an instance, agents get at most this time to be heard again, in ms.
 const RECONNECT_MS: i64 = 60_000;
 /// Maximum length of [`AgentList::unknown_senders`].
@@ -33,6 +36,8 @@ pub(crate) struct AgentList {
     unknown_senders: Vec<Fault>,
     /// When the oldest count of votes began; null while some partition has none.
     counted_at_ms: Option<i64>,
+    /// How far the slowest partition is behind the present; null if that is not known at the moment.
+    behind_ms: Option<i64>,
     /// Are agents left out, because there are too many?
     truncated: bool,
     /// Is the answer of an instance or a partition missing?
@@ -50,7 +55,7 @@ pub(crate) struct Agent {
     /// Null if that is not known at the moment.
     pub(crate) disagrees: Option<bool>,
     pub(crate) last_heard_ms: Option<i64>,
-    /// The time in its last report, minus the time at which that was processed.
+    /// The time in its last report, minus the time at which Kafka received that.
     clock_offset_ms: Option<i64>,
     fresh_votes: u64,
     muted_votes: u64,
@@ -100,6 +105,14 @@ pub(crate) struct InstanceAgents {
     started_ms: i64,
     /// When the instance was last unable to process reports.
     interrupted_ms: i64,
+    /// The time up to which all its partitions have processed their reports; `None` if that is not known.
+    #[serde(default = "never_behind")]
+    complete_until_ms: Option<i64>,
+}
+
+/// Instances of earlier releases go by the wall clock.
+fn never_behind() -> Option<i64> {
+    Some(i64::MAX)
 }
 
 impl Agent {
@@ -139,6 +152,7 @@ impl InstanceAgents {
             is_truncated: false,
             started_ms,
             interrupted_ms,
+            complete_until_ms: Some(now_ms),
         }
     }
 
@@ -190,6 +204,11 @@ impl InstanceAgents {
         }
     }
 
+    /// Takes the time up to which a partition has processed its reports.
+    pub(super) fn add_progress(&mut self, complete_until_ms: Option<i64>) {
+        self.complete_until_ms = self.complete_until_ms.min(complete_until_ms);
+    }
+
     pub(super) fn add_activity(&mut self, all: &RecentNames<Activity>, now_ms: i64) {
         self.is_truncated |= all.is_truncated(now_ms);
         for (agent_id, activity) in all.iter(now_ms) {
@@ -231,16 +250,29 @@ impl InstanceAgents {
         // Instances remember what the others have heard, so the oldest one knows the most.
         self.started_ms = self.started_ms.min(other.started_ms);
         self.interrupted_ms = self.interrupted_ms.max(other.interrupted_ms);
+        self.add_progress(other.complete_until_ms);
         self
     }
 
-    /// `None` if the agent may have spoken while no instance could hear it, or before all of them were restarted.
-    fn is_silent(&self, last_heard_ms: Option<i64>, limit_ms: i64, now_ms: i64) -> Option<bool> {
-        if last_heard_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) <= limit_ms) {
+    /// `None` if the agent may have spoken while no instance could hear it, or if its reports may be waiting in Kafka.
+    fn is_silent(
+        &self,
+        agent: &Agent,
+        silences: &AgentSilences,
+        limit_ms: i64,
+        now_ms: i64,
+    ) -> Option<bool> {
+        let heard_ms = agent.last_heard_ms.unwrap_or(i64::MIN);
+        if now_ms.saturating_sub(heard_ms) <= limit_ms {
             return Some(false);
         }
-        let has_listened = now_ms - self.started_ms > limit_ms
-            && now_ms - self.interrupted_ms > limit_ms.min(RECONNECT_MS);
+        let since_ms = silences
+            .since_ms(&agent.agent_id)
+            .unwrap_or(self.started_ms);
+        let until_ms = self.complete_until_ms?;
+        let resumed_ms = self.started_ms.max(self.interrupted_ms);
+        let has_listened = until_ms.saturating_sub(since_ms.max(heard_ms)) > limit_ms
+            && until_ms.saturating_sub(resumed_ms) > limit_ms.min(RECONNECT_MS);
         has_listened.then_some(true)
     }
 
@@ -278,6 +310,7 @@ impl AgentList {
         parts: Vec<Option<InstanceAgents>>,
         partitions: u32,
         rules: &AgentRules,
+        silences: &AgentSilences,
         now_ms: i64,
     ) -> Self {
         let lacks_instance = parts.iter().any(Option::is_none);
@@ -287,6 +320,9 @@ impl AgentList {
             .flatten()
             .fold(nothing, InstanceAgents::merge);
         let partial = lacks_instance || all.partitions.len() < partitions as usize;
+        let behind_ms = all.complete_until_ms.map(|ms| now_ms.saturating_sub(ms));
+        // In a past state, an agent can be alone only because the reports of the others still wait.
+        let is_current = behind_ms.is_some_and(|ms| ms <= MAX_LAG_MS);
         for (agent_id, limit_ms) in &rules.max_silence_ms {
             all.agent(agent_id).max_silence_ms = Some(*limit_ms);
         }
@@ -301,10 +337,10 @@ impl AgentList {
                 room = left;
             }
             let disagrees = agent.alone_for_long >= rules.disagrees_at;
-            agent.disagrees =
-                (disagrees || !partial && all.counted_at_ms.is_some()).then_some(disagrees);
+            let is_counted = disagrees || !partial && all.counted_at_ms.is_some();
+            agent.disagrees = (is_current && is_counted).then_some(disagrees);
             agent.silent = agent.max_silence_ms.map_or(Some(false), |limit_ms| {
-                let silent = all.is_silent(agent.last_heard_ms, limit_ms, now_ms);
+                let silent = all.is_silent(&agent, silences, limit_ms, now_ms);
                 silent.filter(|silent| !(*silent && partial))
             });
             if let Some(mute) = &mut agent.mute {
@@ -320,6 +356,8 @@ impl AgentList {
             agents,
             unknown_senders: all.unknown_senders,
             counted_at_ms: all.counted_at_ms,
+            // A missing partition could be further behind than the others.
+            behind_ms: behind_ms.filter(|_| !partial || !is_current),
             truncated: all.is_truncated,
             partial,
         }

@@ -1,7 +1,7 @@
 //! The agents of an application: what is known about each, which ones need attention, and their mutes.
 //!
 //! Each instance knows the votes on its partitions ([`counting`]), and the requests that it has received ([`senders`]).
-//! [`list`] adds up what the instances know.
+//! [`list`] adds up what the instances know. The [`silence`] of expected agents survives restarts in a [`checkpoint`].
 
 use std::{
     collections::BTreeMap,
@@ -25,19 +25,23 @@ use engine::{
     },
 };
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 
 use crate::{
     cluster::ClusterError,
     objects::{ObjectError, ObjectResult, ObjectService},
 };
 
+pub(crate) mod checkpoint;
 pub(crate) mod counting;
 pub(crate) mod keys;
 pub(crate) mod list;
 pub(crate) mod monitor;
 pub(crate) mod senders;
+mod silence;
 
 use list::{AgentList, AgentRules, InstanceAgents};
+use silence::AgentSilences;
 
 /// Path at which an instance answers with its [`InstanceAgents`].
 pub(crate) const INTERNAL_PATH: &str = "/v1/internal/agents";
@@ -54,6 +58,8 @@ pub(crate) struct AgentService<S: Scenario> {
     started_ms: i64,
     /// When this instance was last unable to process reports, in ms since 1970.
     interrupted_ms: AtomicI64,
+    /// Empty until the checkpoint is read.
+    silences: Mutex<AgentSilences>,
 }
 
 impl<S: Scenario> AgentService<S> {
@@ -77,6 +83,7 @@ impl<S: Scenario> AgentService<S> {
             rules,
             started_ms: now_ms(),
             interrupted_ms: AtomicI64::new(0),
+            silences: Mutex::default(),
         }
     }
 
@@ -89,7 +96,13 @@ impl<S: Scenario> AgentService<S> {
             tokio::join!(self.of_instance(only_expected), cluster.ask_others(&path));
         parts.push(Some(own?));
         let partitions = cluster.query.view().borrow().partitions;
-        Ok(AgentList::of(parts, partitions, &self.rules, now_ms()))
+        Ok(AgentList::of(
+            parts,
+            partitions,
+            &self.rules,
+            &self.silences.lock(),
+            now_ms(),
+        ))
     }
 
     /// What this instance knows.
@@ -109,10 +122,15 @@ impl<S: Scenario> AgentService<S> {
             if query.is_current(&task, Duration::ZERO) {
                 let census = self.counter.latest(task.partition);
                 known.add_partition(task.partition, census.as_deref(), mutes.active(now_ms));
+                known.add_progress(query.complete_until_ms(task.partition));
             }
         }
         known.add_activity(&self.activity.agents(), now_ms);
         self.senders.add_to(&mut known, now_ms);
+        for (agent_id, silence) in self.silences.lock().to_stored(now_ms) {
+            let agent = known.agent(&agent_id);
+            agent.last_heard_ms = agent.last_heard_ms.max(silence.last_heard_ms);
+        }
         if only_expected {
             known.keep_only(expected);
         }

@@ -19,14 +19,21 @@ const INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn run<S: Scenario>(service: Arc<AgentService<S>>) {
     let query = &service.objects.cluster.query;
     let mut raised = BTreeSet::new();
+    let mut checked_ms = now_ms();
     while !service.rules.max_silence_ms.is_empty() {
+        let previous_ms = std::mem::replace(&mut checked_ms, now_ms());
+        if !query.is_connected() {
+            service.silences.lock().outage(previous_ms, checked_ms);
+        }
         if !query.is_connected() || query.view().borrow().not_ready.is_some() {
-            service.interrupted_ms.store(now_ms(), Ordering::Relaxed);
+            service.interrupted_ms.store(checked_ms, Ordering::Relaxed);
         }
         let agents = service.list(true).await.unwrap_or_default().agents;
         for agent in agents.iter().filter(|one| one.max_silence_ms.is_some()) {
             let agent_id = &agent.agent_id;
-            (service.senders).remember(agent_id, agent.last_heard_ms, now_ms());
+            if let Some(at_ms) = agent.last_heard_ms {
+                service.silences.lock().heard(agent_id, at_ms);
+            }
             for (metric, is, problem) in [
                 (AGENT_SILENT, agent.silent, "is silent"),
                 (

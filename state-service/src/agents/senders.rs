@@ -208,13 +208,6 @@ impl SenderLog {
         }
     }
 
-    /// Notes when another instance has heard an agent, so that this is not lost when that instance ends.
-    pub(super) fn remember(&self, agent: &str, heard_ms: Option<i64>, now_ms: i64) {
-        if let Some(known) = self.agents.lock().0.entry(agent, now_ms) {
-            known.heard_ms = known.heard_ms.max(heard_ms);
-        }
-    }
-
     pub(super) fn add_to(&self, all: &mut InstanceAgents, now_ms: i64) {
         let (addresses, _) = &*self.by_address.lock();
         let refusals = addresses.iter(now_ms).filter_map(|(_, last)| last.clone());

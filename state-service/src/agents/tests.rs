@@ -11,6 +11,7 @@ use site_attack::SiteAttackBy;
 use super::*;
 
 const T0: i64 = 1_700_000_000_000;
+const MINUTE: i64 = 60_000;
 const FRESHNESS_MS: i64 = 60_000;
 const AGENTS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
@@ -83,7 +84,15 @@ fn a_fleet_with_two_faults(seed: u64) {
         known.add_partition(0, Some(&census), [].into_iter());
         known.add_activity(&activity.agents(), now_ms);
         named.clear();
-        for agent in AgentList::of(vec![Some(known)], 1, &rules, now_ms).agents {
+        for agent in AgentList::of(
+            vec![Some(known)],
+            1,
+            &rules,
+            &AgentSilences::default(),
+            now_ms,
+        )
+        .agents
+        {
             for (is, expected) in [(agent.silent, silent), (agent.disagrees, noisy)] {
                 assert!(
                     is != Some(true) || is_broken && agent.agent_id == expected,
@@ -105,7 +114,6 @@ fn faulty_agents_are_named_within_two_freshness_and_honest_ones_never() {
 
 #[test]
 fn silence_is_claimed_only_if_the_instances_could_have_heard_the_agent() {
-    const MINUTE: i64 = 60_000;
     // How many minutes ago the agent was heard, the instances started, and processing was interrupted. The limit is 5.
     let cases = [
         (Some(5), 60, 60, true, Some(false)),
@@ -123,12 +131,87 @@ fn silence_is_claimed_only_if_the_instances_could_have_heard_the_agent() {
         known.add_partition(0, None, [].into_iter());
         // A new instance does not delay the answer.
         let other = has_all.then(|| InstanceAgents::new(T0, 0, T0));
-        let list = AgentList::of(vec![Some(known), other], 1, &rules(&["a"], 5 * MINUTE), T0);
+        let list = AgentList::of(
+            vec![Some(known), other],
+            1,
+            &rules(&["a"], 5 * MINUTE),
+            &AgentSilences::default(),
+            T0,
+        );
         assert_eq!(
             (list.agents[0].silent, list.agents[0].disagrees),
             (expected, None),
             "{case:?}"
         );
+    }
+}
+
+#[test]
+fn silence_is_judged_by_the_time_of_the_slowest_partition() {
+    // How many minutes ago the agent was heard, and how many a partition is behind. The limit is 5.
+    for case @ (heard, behind, expected) in [
+        (10, Some(0), Some(true)),
+        (10, Some(4), Some(true)),
+        (10, Some(6), None),
+        (10, None, None),
+        (1, Some(6), Some(false)),
+    ] {
+        let [mut known, mut slow] = [(); 2].map(|()| InstanceAgents::new(0, 0, T0));
+        known.agent("a").last_heard_ms = Some(T0 - heard * MINUTE);
+        slow.add_progress(behind.map(|minutes| T0 - minutes * MINUTE));
+        let mut of_old_release = serde_json::to_value(known).unwrap();
+        of_old_release
+            .as_object_mut()
+            .unwrap()
+            .remove("complete_until_ms");
+        let parts = [of_old_release, serde_json::to_value(slow).unwrap()];
+        let parts = parts.map(|part| serde_json::from_value(part).unwrap());
+        let list = AgentList::of(
+            parts.into(),
+            0,
+            &rules(&["a"], 5 * MINUTE),
+            &AgentSilences::default(),
+            T0,
+        );
+        assert_eq!(list.agents[0].silent, expected, "{case:?}");
+        assert_eq!(
+            list.agents[0].disagrees.is_some(),
+            behind == Some(0),
+            "{case:?}"
+        );
+    }
+}
+
+#[test]
+fn an_outage_neither_counts_as_silence_nor_starts_it_anew() {
+    let (rules, at) = (rules(&["a"], 60 * MINUTE), |minute: i64| {
+        T0 + minute * MINUTE
+    });
+    let resume =
+        |stored, minute| AgentSilences::resume(rules.max_silence_ms.keys(), &stored, at(minute));
+    // The minute at which the agent is heard, the outage, and the first minute at which the agent is silent.
+    for case @ (heard, from, until, expected) in [
+        (Some(10), 50, 51, 72),
+        (Some(10), 50, 500, 521),
+        (None, 50, 51, 62),
+        (Some(10), 90, 100, 102),
+    ] {
+        let mut running = resume(BTreeMap::new(), 0);
+        if let Some(minute) = heard {
+            running.heard("a", at(minute));
+        }
+        let restarted = resume(running.to_stored(at(from)), until);
+        running.outage(at(from), at(until));
+        for (silences, started_ms, interrupted_ms) in
+            [(running, T0, at(until)), (restarted, at(until), 0)]
+        {
+            let first = (until..1_000).find(|minute| {
+                let known = InstanceAgents::new(started_ms, interrupted_ms, at(*minute));
+                let list = AgentList::of(vec![Some(known)], 0, &rules, &silences, at(*minute));
+                list.agents[0].silent == Some(true)
+            });
+            assert_eq!(first, Some(expected), "{case:?}");
+        }
     }
 }
 
@@ -144,7 +227,13 @@ fn a_muted_agent_needs_no_attention_and_an_incomplete_mute_is_shown() {
     let mut known = InstanceAgents::new(0, 0, T0);
     known.add_partition(0, None, [&mute].into_iter());
     known.add_partition(1, None, [].into_iter());
-    let list = AgentList::of(vec![Some(known)], 2, &rules(&["a"], 1_000), T0);
+    let list = AgentList::of(
+        vec![Some(known)],
+        2,
+        &rules(&["a"], 1_000),
+        &AgentSilences::default(),
+        T0,
+    );
     let agent = serde_json::to_value(&list.agents[0]).unwrap();
     assert_eq!([&agent["silent"], &agent["mute"]["partial"]], [false, true]);
 }

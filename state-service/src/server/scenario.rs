@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 use super::{host::Host, object_gauges, schemas::RegisteredSchemas, topics::TopicLayout};
 use crate::{
-    agents::{AgentService, keys::KeyFiles, monitor, senders::SenderLog},
+    agents::{AgentService, checkpoint, keys::KeyFiles, monitor, senders::SenderLog},
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
     config::Config,
@@ -119,6 +119,11 @@ async fn prepare<S: Scenario>(
     let (instance, cluster) = started.await?;
     let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
     tasks.spawn(monitor::run(Arc::clone(&app.agents)));
+    tasks.spawn(checkpoint::run(
+        Arc::clone(&app.agents),
+        config.kafka.clone(),
+        host.application_id.clone(),
+    ));
     host.started(&cluster, Arc::new(app));
     Ok((instance, cluster))
 }

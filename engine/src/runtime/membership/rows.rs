@@ -138,7 +138,9 @@ pub struct PossibleWriter {
 
 impl InstanceRow {
     /// The row of a process that has just started.
-    pub(crate) fn first(incarnation: &str, transactional_ids: Vec<String>) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first(incarnation: &str, transactional_ids: Vec<String>) -> Self {
         Self {
             version: VERSION,
             incarnation: incarnation.to_owned(),

@@ -59,7 +59,10 @@ impl AgentActivity {
 
     #[inline(never)]
     fn note(&self, agent_id: &str, observed_at_ms: i64, now_ms: i64) {
-        if let Some(agent) = self.agents().entry(agent_id, now_ms) {
+        // Each partition has its own clock, and one that catches up must not set the time back.
+        if let Some(agent) = self.agents().entry(agent_id, now_ms)
+            && agent.heard.is_none_or(|(at_ms, _)| at_ms <= now_ms)
+        {
             agent.heard = Some((now_ms, observed_at_ms.saturating_sub(now_ms)));
         }
     }

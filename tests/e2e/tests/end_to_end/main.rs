@@ -12,6 +12,7 @@ mod bad_input;
 mod bans;
 mod brokers;
 mod busy;
+mod catching_up;
 mod changelog;
 mod checks;
 mod clients;

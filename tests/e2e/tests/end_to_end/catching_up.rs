@@ -1,0 +1,165 @@
+//! Tests what the API and the notifier say when reports wait, and what is known of expected agents after an outage.
+
+use anyhow::{Result, ensure};
+use common::schema::SiteAttackVerdict::{Clear, UnderAttack};
+use e2e::{TIMEOUT, api::Api, eventually, run_test};
+use rdkafka::producer::Producer as _;
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+use test_servers::{MailCatcher, MailOptions};
+
+use crate::{changelog::transaction, report, stores::CALL};
+
+async fn get(api: &Api, path: &str) -> Result<Value> {
+    api.request(Method::GET, path, None).await?.json()
+}
+
+/// Waits until the answer at `path` is as wanted, and returns it.
+async fn wait_for(api: &Api, path: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
+    eventually(path, TIMEOUT, async || {
+        let answer = get(api, path).await?;
+        ensure!(is_wanted(&answer), "{answer}");
+        Ok(answer)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_reports_are_shown_stop_the_list_and_make_no_agent_silent() -> Result<()> {
+    run_test("behind", async |app| {
+        let flags = [
+            ("partitions", "1"),
+            ("freshness", "1h"),
+            ("expect-agent", "x=10s"),
+        ];
+        let owner = app.state_service("a", &flags)?;
+        owner.ready().await?;
+        let other = app.state_service("b", &flags)?;
+        other.ready().await?;
+        let (apis, topics) = ([owner.api().await?, other.api().await?], app.topics()?);
+        for agent in ["x", "y"] {
+            topics
+                .report(&report("shop.example", agent, UnderAttack, 1))
+                .await?;
+        }
+        wait_for(&apis[1], "/v1/list", |list| list == "shop.example\n").await?;
+
+        let open = transaction(app, &app.names().reports, 1)?;
+        for agent in ["x", "y"] {
+            topics
+                .report(&report("blog.example", agent, UnderAttack, 1))
+                .await?;
+        }
+        for api in &apis {
+            wait_for(api, "/v1/summary", |summary| summary["behind_ms"].is_i64()).await?;
+            let list = api.request(Method::GET, "/v1/list", None).await?;
+            ensure!(list.status == StatusCode::SERVICE_UNAVAILABLE, "{list:?}");
+            ensure!(get(api, "/v1/list?stale=1h").await? == "shop.example\n");
+            let agents = get(api, "/v1/agents?expected=true").await?;
+            ensure!(agents["behind_ms"].as_i64() > Some(10_000), "{agents}");
+            ensure!(agents["agents"][0]["silent"].is_null(), "{agents}");
+        }
+        let cluster = get(&apis[0], "/v1/cluster").await?;
+        ensure!(
+            cluster["behind_ms"]["0"].as_i64() > Some(10_000),
+            "{cluster}"
+        );
+        ensure!(
+            owner
+                .metrics()
+                .await?
+                .sum("shared_state_behind_seconds", &[])
+                > 10.0
+        );
+
+        open.abort_transaction(CALL)?;
+        for api in &apis {
+            wait_for(api, "/v1/list", |list| {
+                list == "blog.example\nshop.example\n"
+            })
+            .await?;
+            wait_for(api, "/v1/summary", |summary| summary["behind_ms"].is_null()).await?;
+            wait_for(api, "/v1/agents", |list| {
+                list["agents"][0]["silent"] == true
+            })
+            .await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_heartbeat_survives_the_loss_of_all_instances_and_disks() -> Result<()> {
+    run_test("last-heard", async |app| {
+        let flags = [("partitions", "1"), ("expect-agent", "cron=1d")];
+        let mut first = app.state_service("a", &flags)?;
+        first.ready().await?;
+        let (api, topics) = (first.api().await?, app.topics()?);
+        api.request(Method::POST, "/v1/reports?agent=cron", Some(&json!([])))
+            .await?;
+        let heard = get(&api, "/v1/agents").await?["agents"][0]["last_heard_ms"].take();
+        ensure!(heard.is_i64());
+        eventually("the heartbeat is stored", TIMEOUT, async || {
+            let records = topics.read(&app.names().instances).await?;
+            let values = records.iter().filter_map(|record| record.value.as_deref());
+            let mut rows = values.flat_map(serde_json::from_slice::<Value>);
+            ensure!(rows.any(|row| row["expected_agents"]["cron"]["last_heard_ms"] == heard));
+            Ok(())
+        })
+        .await?;
+        first.kill().await?;
+        std::fs::remove_dir_all(app.state_dir("a"))?;
+
+        first.restart().await?;
+        first.ready().await?;
+        let api = first.api().await?;
+        let list = wait_for(&api, "/v1/agents", |list| {
+            list["agents"][0]["last_heard_ms"] == heard
+        })
+        .await?;
+        ensure!(list["agents"][0]["silent"] == false, "{list}");
+        ensure!(api.cluster().await?.instances.len() == 1);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attacks_that_have_waited_in_kafka_are_one_mail() -> Result<()> {
+    run_test("late-mail", async |app| {
+        let service = app.state_service("a", &[("partitions", "1"), ("freshness", "1h")])?;
+        service.ready().await?;
+        let (api, topics) = (service.api().await?, app.topics()?);
+        let catcher = MailCatcher::start(MailOptions::default()).await?;
+        let smtp = format!("smtp://{}", catcher.address());
+        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
+        let _notifier = app.notifier("notifier", &smtp, routes, &[("service-url", api.url())])?;
+        let vote = async |sites: &[&str], verdict, sequence| {
+            for site in sites {
+                for agent in ["x", "y"] {
+                    topics
+                        .report(&report(site, agent, verdict, sequence))
+                        .await?;
+                }
+            }
+            anyhow::Ok(())
+        };
+        // This mail shows that the notifier has started.
+        vote(&["wiki.example"], UnderAttack, 1).await?;
+        catcher.wait_for_count(1, TIMEOUT).await?;
+
+        let open = transaction(app, &app.names().reports, 1)?;
+        let sites = ["shop.example", "blog.example"];
+        vote(&sites, UnderAttack, 1).await?;
+        wait_for(&api, "/v1/summary", |summary| summary["behind_ms"].is_i64()).await?;
+        vote(&sites, Clear, 2).await?;
+        open.abort_transaction(CALL)?;
+        let mails = catcher.wait_for_count(2, TIMEOUT).await?;
+        let (subject, text) = (mails[1].subject(), mails[1].text());
+        ensure!(subject.starts_with("CLEAR 2 objects"), "{subject}");
+        ensure!(text.starts_with("Reported late"), "{text}");
+        Ok(())
+    })
+    .await
+}
