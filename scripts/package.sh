@@ -20,8 +20,7 @@ die() { echo "package: $*" >&2; exit 1; }
 command -v dpkg-shlibdeps >/dev/null || die "dpkg-shlibdeps is missing: apt-get install dpkg-dev"
 target=$(cargo metadata --no-deps --locked --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 # apt upgrades only to a higher version. Between releases, the time of the commit makes it rise.
-version=$(sed -n 's/^## \([0-9][0-9.]*\) .*/\1/p' CHANGELOG.md | sed -n 1p)
-if grep -qx '## Unreleased' CHANGELOG.md; then version+=+$(git log -1 --format=%ct 2>/dev/null || date +%s); fi
+version=$(sed -n 's/^pub const RELEASE: &str = "\(.*\)";/\1/p' common/src/lib.rs)+$(git log -1 --format=%ct 2>/dev/null || date +%s)
 PATH=$PATH:$target/tools/bin
 command -v cargo-deb >/dev/null || cargo install --locked --debug --no-default-features --root "$target/tools" cargo-deb@3.8.0
 

@@ -34,7 +34,7 @@ pub mod waves;
 #[derive(Debug, Parser)]
 #[command(
     name = "agent-sim",
-    version,
+    version = common::RELEASE,
     after_help = "\
 Examples:
   agent-sim simulate --agents 5 --objects 20 --duration 2m

@@ -32,7 +32,7 @@ use crate::connection;
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "agent-sim record",
-    version,
+    version = common::RELEASE,
     after_help = "Example: agent-sim record night.ndjson.gz --since 12h"
 )]
 pub struct Config {

@@ -42,7 +42,7 @@ const MAX_UNKNOWN_FIELDS: usize = 20;
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "agent-sim replay",
-    version,
+    version = common::RELEASE,
     after_help = "\
 Examples:
   The shipped wave, ten times faster than it was recorded:

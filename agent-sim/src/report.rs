@@ -26,7 +26,7 @@ use crate::{
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "agent-sim report",
-    version,
+    version = common::RELEASE,
     after_help = "\
 Examples:
   Two agents see an attack, which is a quorum by default:

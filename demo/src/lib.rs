@@ -30,7 +30,7 @@ use narrator::Narrator;
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "demo",
-    version,
+    version = common::RELEASE,
     after_help = "\
 Examples:
   The story, then try it yourself until Ctrl-C:

@@ -53,5 +53,5 @@ pub(crate) fn define(application_id: &str) {
     recorder.start_at_zero(RECORDS, "outcome", outcomes);
     recorder.start_at_zero(MAIL_RETRIES, "kind", ["retry", "unknown"]);
     recorder.start_at_zero(UNDECODABLE, "reason", common::kafka::record::REASONS);
-    metrics::gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION"), "application" => application_id.to_owned()).set(1);
+    metrics::gauge!(BUILD_INFO, "version" => common::RELEASE, "application" => application_id.to_owned()).set(1);
 }

@@ -108,7 +108,7 @@ export class ClusterView {
       h("section", { "aria-label": "Changes" }, h("h2", {}, "Changes"),
         this.#changes.length ? h("ol", { class: "past" }, this.#changes.map(({ text, ms }) => h("li", {}, time(ms, "second"), h("span", {}, text))))
           : h("p", { class: "quiet" }, "None since this view was opened.")),
-      h("p", { class: "quiet" }, `Answered by ${view.instance}, plan ${view.plan}, application ${view.application_id}.`),
+      h("p", { class: "quiet" }, `Answered by ${view.instance}, version ${view.version ?? "0.4 or older"}, plan ${view.plan}, application ${view.application_id}.`),
     ].filter(Boolean));
   }
 

@@ -67,7 +67,7 @@ pub const METRICS: &[Metric] = &[
 pub(crate) fn define(metrics: &Metrics, scenario: &'static str, application_id: &str) {
     metrics.define(METRICS);
     metrics::gauge!(WATCHERS).set(0.0);
-    metrics::gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION"), "scenario" => scenario, "application" => application_id.to_owned())
+    metrics::gauge!(BUILD_INFO, "version" => common::RELEASE, "scenario" => scenario, "application" => application_id.to_owned())
         .set(1);
 }
 

@@ -28,7 +28,7 @@ use crate::{
 /// Every flag can also be set by its environment variable, or in a TOML file under its own name (`partitions = 4`). A flag
 /// wins over the environment, the environment over the file.
 #[derive(Debug, Clone, Parser)]
-#[command(name = program(), version)]
+#[command(name = program(), version = common::RELEASE)]
 // clap names a group after its struct. Without this, a service with a settings struct `Config` would have the same
 // group twice.
 #[group(skip)]

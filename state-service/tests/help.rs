@@ -49,7 +49,10 @@ fn help_names_the_program_that_runs() {
             assert!(!help.contains(other), "{help}");
         }
     }
-    assert!(help("/usr/bin/link-health", &["--version"]).starts_with("link-health "));
+    assert_eq!(
+        help("/usr/bin/link-health", &["--version"]),
+        format!("link-health {}\n", common::RELEASE)
+    );
 }
 
 #[test]

@@ -34,7 +34,7 @@ use smtp::SmtpArgs;
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "notifier",
-    version,
+    version = common::RELEASE,
     after_help = "\
 Examples:
   Everything to one person, through the mail server on this machine:

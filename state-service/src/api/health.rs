@@ -58,6 +58,8 @@ pub(super) async fn metrics<A>(State(context): State<ApiContext<A>>) -> String {
 pub(super) struct ClusterAnswer {
     #[serde(flatten)]
     view: ClusterView,
+    /// The release of the instance that answers.
+    version: &'static str,
     /// Id of each instance that does not answer at its advertised address, with the reason.
     unreachable: BTreeMap<String, String>,
     /// How far the state is behind the present, for each partition that runs on this instance.
@@ -74,6 +76,7 @@ pub(super) async fn cluster<A>(
     let behind_ms = lag::behind_ms(&cluster.query, &cluster.query.local_tasks());
     Ok(Json(ClusterAnswer {
         view,
+        version: common::RELEASE,
         unreachable,
         behind_ms,
     }))

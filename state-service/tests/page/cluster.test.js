@@ -8,7 +8,7 @@ test("the view shows how far a takeover is, which standby is behind, and which m
   const restore = { remaining: 1_000, records_per_second: 500, seconds_left: 2 };
   const task = { partition: 0, owner: "a", running: false, standbys: [{ instance: "b", lag: 42 }] };
   const instances = [{ id: "a", present: true, restores: { 0: restore } }, { id: "b", present: true, restores: {} }];
-  answers.set("GET /v1/cluster", [200, { instances, tasks: [task], strangers: [] }]);
+  answers.set("GET /v1/cluster", [200, { instances, tasks: [task], strangers: [], version: "1.2.3" }]);
   const [view] = new ClusterView({ query: () => "" }).elements;
   const shows = async (label, text) => {
     await pass(1_000);
@@ -16,6 +16,7 @@ test("the view shows how far a takeover is, which standby is behind, and which m
   };
 
   await shows("Instance a", / 0 %, 2 s/);
+  assert.match(view.textContent, /version 1\.2\.3/);
   restore.remaining = 250;
   await shows("Instance a", / 75 %, 2 s/);
   await shows("Instance b", /−42/);

@@ -193,7 +193,7 @@ impl Lab {
         let (_, librdkafka) = rdkafka::util::get_rdkafka_version();
         let files = self.peer.files();
         let versions = [
-            ("shared-state", env!("CARGO_PKG_VERSION").to_owned()),
+            ("shared-state", common::RELEASE.to_owned()),
             ("Kafka Streams", streams::VERSION.to_owned()),
             ("Kafka", files.kafka_version().to_owned()),
             ("Java", java_version(&files.java)),

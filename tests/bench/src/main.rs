@@ -16,7 +16,7 @@ use clap::{Parser, Subcommand};
 /// Kafka and the schema registry are started for it, unless KAFKA_BOOTSTRAP and SCHEMA_REGISTRY_URL name
 /// some. The peer has to be built once: mvn package in tests/bench/kafka-streams.
 #[derive(Debug, Parser)]
-#[command(name = "bench", version)]
+#[command(name = "bench", version = common::RELEASE)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

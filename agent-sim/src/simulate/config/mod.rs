@@ -23,7 +23,7 @@ use crate::{
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "agent-sim simulate",
-    version,
+    version = common::RELEASE,
     after_help = "\
 Examples:
   Twenty sites, one of them under attack for half of the time, until Ctrl-C:

@@ -242,7 +242,7 @@ fn document(operations: &[OperationDoc], schemas: &[&str]) -> Value {
     }
     json!({
         "openapi": "3.1.0",
-        "info": {"title": "shared-state", "version": env!("CARGO_PKG_VERSION")},
+        "info": {"title": "shared-state", "version": common::RELEASE},
         // The login is needed only with an access file.
         "security": [{}, {"password": []}, {"token": []}],
         "paths": paths,

@@ -164,3 +164,9 @@ async fn an_incident_has_a_timeline() {
     let markdown = markdown.send().await.unwrap().text().await.unwrap();
     assert!(markdown.contains("deleted the object"), "{markdown}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_names_its_release() {
+    let app = TestApp::start(&[]).await;
+    assert_eq!(app.get("/v1/cluster").await["version"], common::RELEASE);
+}
