@@ -66,8 +66,8 @@ impl KOfN {
         mistakes
     }
 
-    /// Returns the most serious alarm that has the votes that it needs. If there is none, the majority decides among the
-    /// verdicts that need no fixed number.
+    /// Returns the most serious alarm that has the votes that it needs, unless the majority is for a more serious
+    /// verdict that needs no fixed number. Without such an alarm, the majority decides among the verdicts that need none.
     #[must_use]
     #[inline]
     pub fn decide<V: Verdict>(&self, count: &Count<V>) -> Decision<V> {
@@ -96,7 +96,14 @@ impl KOfN {
             }
         }
         match (reached, leading) {
-            (Some(alarm), _) => Decision::Verdict(alarm),
+            (Some(alarm), _) => match self.rules.decide(count) {
+                Decision::Verdict(majority)
+                    if majority.severity() > alarm.severity() && self.needs(majority).is_none() =>
+                {
+                    Decision::Verdict(majority)
+                }
+                _ => Decision::Verdict(alarm),
+            },
             (None, Some(leading)) if count.votes() >= self.quorum => leading,
             (None, None) if self.quorum == 0 => Decision::normal(),
             _ => Decision::NoQuorum,
@@ -113,6 +120,10 @@ impl KOfN {
         let mut verdicts = verdict.iter().chain(V::all()).copied();
         let alarm = verdicts.find(|v| self.needs(*v).is_some() && support(count, *v) > 0)?;
         let (has, needs) = (support(count, alarm), self.needs(alarm)?);
+        if has >= needs && verdict.is_some_and(|verdict| verdict.severity() > alarm.severity()) {
+            // The majority has decided, so the votes for the milder alarm explain nothing.
+            return None;
+        }
         let votes = if has == 1 { "vote" } else { "votes" };
         Some(format!(
             "{has} {votes} for {}, {needs} needed",
@@ -213,6 +224,29 @@ mod tests {
             (2, "DOWN=2", [1, 0, 0], NoQuorum, None),
             (2, "DOWN=2", [1, 2, 0], Is(Site::Slow), None),
             (2, "DOWN=2", [1, 1, 0], Tie, None),
+            (2, "SLOW=2", [0, 0, 5], Is(Site::Down), None),
+            (2, "SLOW=2", [1, 2, 3], Is(Site::Down), None),
+            (
+                2,
+                "SLOW=2",
+                [0, 4, 1],
+                Is(Site::Slow),
+                Some("5 votes for SLOW, 2 needed"),
+            ),
+            (
+                3,
+                "SLOW=2",
+                [0, 0, 2],
+                Is(Site::Slow),
+                Some("2 votes for SLOW, 2 needed"),
+            ),
+            (
+                2,
+                "SLOW=2,DOWN=4",
+                [0, 0, 3],
+                Is(Site::Slow),
+                Some("3 votes for SLOW, 2 needed"),
+            ),
             (
                 1,
                 "DOWN=2,SLOW=2",
