@@ -75,10 +75,10 @@ pub struct Config {
     #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     pub began: Option<i64>,
     /// How long the report holds after its observation; an attack ends then. Default: the freshness of votes
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = common::process::time::parse_duration)]
     pub valid_for: Option<Duration>,
     /// How long to retry
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = common::process::time::parse_duration)]
     pub timeout: Duration,
     /// Where the report is sent
     #[command(flatten)]

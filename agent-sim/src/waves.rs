@@ -32,7 +32,8 @@ impl FromStr for Attack {
             );
         }
         let time = |text: &str| {
-            humantime::parse_duration(text).map_err(|e| format!("{text:?} is no duration: {e}"))
+            common::process::time::parse_duration(text)
+                .map_err(|e| format!("{text:?} is no duration: {e}"))
         };
         let (from, to) = match times.map(|times| times.split_once("..").unwrap_or((times, ""))) {
             None => (Duration::ZERO, None),

@@ -55,13 +55,13 @@ pub struct Config<S: Scenario> {
     pub advertise: Option<String>,
     /// After SIGTERM, accept connections for this time, because load balancers learn late of the stop; the only instance
     /// ends at once
-    #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration)]
     pub accept_after_stop: Duration,
     /// How far an agent's clock may be ahead; later reports become dead letters
-    #[arg(long, env = "MAX_SKEW", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "MAX_SKEW", value_name = "DURATION", default_value = "10s", value_parser = common::process::time::parse_duration)]
     pub max_skew: Duration,
     /// An incident is over when its object has been normal for this time; a shorter pause belongs to the incident
-    #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration)]
     pub incident_ends_after: Duration,
     /// A report with valid_until_ms counts for at most this time
     #[arg(long, env = "MAX_VALIDITY", value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
@@ -141,7 +141,7 @@ pub struct Common {
     pub advertise: Option<String>,
     /// After SIGTERM, accept connections for this time, because load balancers learn late of the stop; the only instance
     /// ends at once
-    #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration)]
     pub accept_after_stop: Duration,
     /// Who may do what
     #[command(flatten)]
@@ -260,14 +260,15 @@ impl Common {
 
 /// Parses a value of `--expect-agent`.
 fn parse_expected(text: &str) -> anyhow::Result<(String, Duration)> {
-    let parts = text
-        .rsplit_once('=')
-        .map(|(agent, limit)| (agent.trim(), limit.trim()));
-    match parts {
+    match common::process::config::split_amount(text) {
         Some((agent, limit)) if (1..=MAX_NAME_BYTES).contains(&agent.len()) => {
-            Ok((agent.to_owned(), parse_lifetime(limit)?))
+            let limit = common::process::time::parse_duration(limit)?;
+            anyhow::ensure!(limit.as_secs() >= 1, "must be at least 1s");
+            Ok((agent.to_owned(), limit))
         }
-        _ => anyhow::bail!("write the agent and its longest silence, for example waf-1=5m"),
+        _ => anyhow::bail!(
+            "write each agent and its longest silence, with commas: waf-1=5m,waf-2=5m"
+        ),
     }
 }
 

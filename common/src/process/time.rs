@@ -25,6 +25,20 @@ pub fn other_unit(time: i64) -> Option<&'static str> {
     }
 }
 
+/// Parses a duration, such as `90s` or `1h 30m`, for a setting where minutes are more likely than months.
+///
+/// # Errors
+/// The text is not a duration, or has the unit `M`, which `humantime` would read as months.
+#[doc(hidden)]
+pub fn parse_duration(text: &str) -> anyhow::Result<std::time::Duration> {
+    let mut units = text.split(|c: char| !c.is_alphabetic());
+    anyhow::ensure!(
+        units.all(|unit| unit != "M"),
+        "the unit M is ambiguous: write m for minutes, or months"
+    );
+    Ok(humantime::parse_duration(text)?)
+}
+
 /// Reads a time as people write it: how long before `now_ms`, a date with its zone, or ms since 1970.
 ///
 /// # Errors
@@ -104,6 +118,23 @@ mod tests {
         ];
         for (time, expected) in cases {
             assert_eq!(other_unit(time), expected, "{time}");
+        }
+    }
+
+    #[test]
+    fn a_capital_m_is_neither_minutes_nor_months() {
+        for (text, seconds) in [
+            ("5m", Some(300)),
+            ("1month", Some(2_630_016)),
+            ("5M", None),
+            ("1h 5 M", None),
+            ("5M30s", None),
+        ] {
+            assert_eq!(
+                parse_duration(text).ok().map(|time| time.as_secs()),
+                seconds,
+                "{text}"
+            );
         }
     }
 }

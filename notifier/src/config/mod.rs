@@ -153,24 +153,24 @@ pub struct Config {
     pub webhook_ca_file: Option<PathBuf>,
     /// The first mail about an incident waits until no other one has begun for this time, so that a
     /// storm is one mail; at most five times as long
-    #[arg(long, env = "NOTIFIER_GROUP_WAIT", value_name = "DURATION", default_value = "3s", value_parser = humantime::parse_duration, help_heading = "Mail")]
+    #[arg(long, env = "NOTIFIER_GROUP_WAIT", value_name = "DURATION", default_value = "3s", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub group_wait: Duration,
     /// Time after a mail until a recipient gets milder news and ends. New attacks wait for it only if
     /// the recipient has had three mails in ten minutes, and they are fewer than the last ones
-    #[arg(long, env = "NOTIFIER_GROUP_INTERVAL", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration, help_heading = "Mail")]
+    #[arg(long, env = "NOTIFIER_GROUP_INTERVAL", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub group_interval: Duration,
     /// How long an object must be normal before a mail tells the end of its incident; an object that
     /// changes more often is one incident. Default: --incident-ends-after of the state service
-    #[arg(long, env = "NOTIFIER_KEEP_FIRING_FOR", value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = "Mail")]
+    #[arg(long, env = "NOTIFIER_KEEP_FIRING_FOR", value_name = "DURATION", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub keep_firing_for: Option<Duration>,
     /// Time between reminders of incidents that nobody has acknowledged; 0s for none
-    #[arg(long, env = "NOTIFIER_REPEAT_INTERVAL", value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration, help_heading = "Mail")]
+    #[arg(long, env = "NOTIFIER_REPEAT_INTERVAL", value_name = "DURATION", default_value = "1h", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub repeat_interval: Duration,
     /// Pause before a mail that was not accepted is sent again; doubles with each attempt
-    #[arg(long, env = "NOTIFIER_RETRY_PAUSE", value_name = "DURATION", default_value = "1s", value_parser = humantime::parse_duration, help_heading = "Mail")]
+    #[arg(long, env = "NOTIFIER_RETRY_PAUSE", value_name = "DURATION", default_value = "1s", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub retry_pause: Duration,
     /// Longest pause between two attempts
-    #[arg(long, env = "NOTIFIER_RETRY_PAUSE_MAX", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration, help_heading = "Mail")]
+    #[arg(long, env = "NOTIFIER_RETRY_PAUSE_MAX", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub retry_pause_max: Duration,
     /// Replication factor of the notifier's topics when they are created; -1 is the brokers' default
     #[arg(

@@ -65,7 +65,7 @@ pub struct SmtpArgs {
     pub smtp_hello: Option<ClientId>,
     /// Timeout for the answer to each command; some servers delay their answers on purpose. After the
     /// content of a mail, the server has at least 10 minutes (RFC 5321)
-    #[arg(long, env = "SMTP_TIMEOUT", value_name = "DURATION", default_value = "5m", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "SMTP_TIMEOUT", value_name = "DURATION", default_value = "5m", value_parser = common::process::time::parse_duration)]
     pub smtp_timeout: Duration,
     /// Maximum number of concurrent connections; Exchange Online allows 3
     #[arg(long, env = "SMTP_CONNECTIONS", value_name = "N", default_value_t = 3)]

@@ -32,7 +32,7 @@ pub struct Rules {
     #[arg(long, env = "SCENARIO", value_name = "FILE", value_parser = |name: &str| File::open(name).map(Arc::new).map_err(|mistakes| mistakes.join("; ")))]
     pub scenario: Arc<File>,
     /// How long a report counts; default: as in the scenario's file
-    #[arg(long, env = "FRESHNESS", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "FRESHNESS", value_name = "DURATION", value_parser = common::process::time::parse_duration)]
     pub freshness: Option<Duration>,
     /// Minimum number of fresh votes for a verdict; default: as in the scenario's file
     #[arg(long, env = "QUORUM", value_name = "VOTES")]

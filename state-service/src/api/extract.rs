@@ -207,7 +207,7 @@ fn wait(text: Option<String>) -> ApiResult<Option<Duration>> {
 /// Parses a duration such as `5s` in the query parameter `name`.
 fn duration(name: &str, text: Option<String>) -> ApiResult<Option<Duration>> {
     let parse = |text: String| {
-        humantime::parse_duration(&text).map_err(|e| {
+        common::process::time::parse_duration(&text).map_err(|e| {
             Problem::bad_request(format!("{name}={text}: {e}; write it as 5s or 500ms"))
         })
     };

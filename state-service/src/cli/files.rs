@@ -25,12 +25,16 @@ pub fn main_with_files<S: Scenario>() -> ExitCode {
     let run = || {
         if invocation.command == Some(CliCommand::Check) {
             let CheckArgs { file } = CheckArgs::parse_from(invocation.args);
-            output::say(File::open(&file.to_string_lossy())?.describe());
+            output::say(match file.to_string_lossy() {
+                name if name == S::name() => format!("{name} is built in; --help lists its rules"),
+                name => File::open(&name)?.describe(),
+            });
             return Ok(ExitCode::SUCCESS);
         }
         // The scenario decides which settings exist, so it must be known before they are read.
         let name = common::process::config::peek(&invocation.args, "scenario", "SCENARIO");
         let Some(name) = name.filter(|name| name != S::name()) else {
+            common::process::config::accept_peeked("scenario");
             return Ok(invocation.run::<S>());
         };
         File::open(&name)?.adopt().map_err(|why| vec![why])?;

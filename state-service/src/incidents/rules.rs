@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_mins(1);
 #[group(skip)]
 pub(crate) struct RuleFlags<S: Scenario> {
     /// An incident is over when its object has been normal for this time
-    #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration)]
     incident_ends_after: Duration,
     /// A report with valid_until_ms counts for at most this time
     #[arg(long, env = "MAX_VALIDITY", value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]

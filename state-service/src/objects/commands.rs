@@ -94,7 +94,7 @@ pub(crate) fn expiry(expires_in: Option<String>, now_ms: i64) -> ObjectResult<Op
         return Ok(None);
     };
     let malformed = |why: &str| ObjectError::Malformed(format!("expires_in={text:?}: {why}"));
-    let lasts = humantime::parse_duration(&text);
+    let lasts = common::process::time::parse_duration(&text);
     let lasts = lasts.map_err(|error| malformed(&format!("{error}; write it as 15m or 2h")))?;
     let lasts = i64::try_from(lasts.as_millis()).ok();
     let lasts = lasts.filter(|ms| (1..=MAX_DURATION_MS).contains(ms));

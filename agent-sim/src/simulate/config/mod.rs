@@ -71,7 +71,7 @@ pub struct Config {
     )]
     pub silent: Share,
     /// When they fall silent, since the start
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration, help_heading = "Fleet")]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = common::process::time::parse_duration, help_heading = "Fleet")]
     pub silent_after: Duration,
     /// Number of agents (3, or 25%) that report the opposite of what they see
     #[arg(
@@ -103,13 +103,13 @@ pub struct Config {
     #[arg(long, value_name = "N", default_value_t = 1, help_heading = "Attacks")]
     pub attacked: usize,
     /// How long a wave lasts
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration, help_heading = "Attacks")]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = common::process::time::parse_duration, help_heading = "Attacks")]
     pub wave: Duration,
     /// Pause before each wave, the first included
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration, help_heading = "Attacks")]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = common::process::time::parse_duration, help_heading = "Attacks")]
     pub pause: Duration,
     /// Time from the first agent that notices a change to the last one
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration, help_heading = "Attacks")]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration, help_heading = "Attacks")]
     pub ramp_up: Duration,
 
     /// Reports a second of all agents together, or `max`. Each agent reports on each object every (agents × objects / rate)
@@ -131,7 +131,7 @@ pub struct Config {
     #[arg(long, value_name = "N", help_heading = "Traffic")]
     pub count: Option<u64>,
     /// Stop after this time
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = "Traffic")]
+    #[arg(long, value_name = "DURATION", value_parser = common::process::time::parse_duration, help_heading = "Traffic")]
     pub duration: Option<Duration>,
     /// Seed of all random decisions
     #[arg(long, value_name = "N", default_value_t = 1, help_heading = "Traffic")]

@@ -17,6 +17,20 @@ pub(super) fn split(text: &str, separator: char, is_valid: impl Fn(&str) -> bool
     items.map(|item| unquoted(item, separator)).collect()
 }
 
+/// Splits an item such as `waf-1=5m` into a name and an amount, without the spaces around them. The name may contain `=`.
+///
+/// Returns `None` if there is no `=`, or if the text is several items with a wrong separator, such as `a=5m b=5m`.
+#[doc(hidden)]
+#[must_use]
+pub fn split_amount(item: &str) -> Option<(&str, &str)> {
+    let (name, amount) = item.rsplit_once('=')?;
+    let has_another = name.split('=').skip(1).map(str::trim).any(|part| {
+        part.starts_with(|c: char| c.is_ascii_digit())
+            && part.contains(|c: char| c.is_whitespace() || ",;".contains(c))
+    });
+    (!has_another).then(|| (name.trim(), amount.trim()))
+}
+
 /// Removes the quotes around an item. In an item such as `key="value"`, removes those around the value, but only if the
 /// value contains the separator.
 fn unquoted(item: &str, separator: char) -> String {
@@ -62,5 +76,20 @@ mod tests {
         let names = "\"Desk, Shops\" <a@example.com>, b@example.com";
         let items = split(names, ',', |item| !item.starts_with('"'));
         assert_eq!(items, ["\"Desk, Shops\" <a@example.com>", " b@example.com"]);
+    }
+
+    #[test]
+    fn several_items_are_not_one_long_name() {
+        for (item, name) in [
+            (" berlin = 5m", Some("berlin")),
+            ("New York=5m", Some("New York")),
+            ("rack=7=5m", Some("rack=7")),
+            ("berlin=5m paris=5m", None),
+            ("berlin = 5m;paris=5m", None),
+            ("berlin=5m\nparis=5m", None),
+            ("berlin", None),
+        ] {
+            assert_eq!(split_amount(item), name.map(|name| (name, "5m")), "{item}");
+        }
     }
 }

@@ -23,7 +23,8 @@ mod peek;
 pub mod secret;
 mod variables;
 
-pub use peek::peek;
+pub use list::split_amount;
+pub use peek::{accept_peeked, peek};
 
 /// Checks that clap cannot do, such as those that compare several settings.
 pub trait Validate {
@@ -125,13 +126,15 @@ fn matches<T: Parser>(
     args: Vec<OsString>,
     whole: Option<&Command>,
 ) -> Result<ArgMatches, ConfigError> {
-    let asked = T::command().try_get_matches_from(&args).err();
+    let asked = peek::with_peeked(T::command())
+        .try_get_matches_from(&args)
+        .err();
     let is_help =
         |e: &clap::Error| matches!(e.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
     if let Some(help) = asked.filter(is_help) {
         return Err(ConfigError::Clap(help));
     }
-    let mut command = T::command().mut_args(|arg| match environment(&arg) {
+    let mut command = peek::with_peeked(T::command()).mut_args(|arg| match environment(&arg) {
         Some(_) => arg,
         None => arg.env(None::<&'static str>),
     });

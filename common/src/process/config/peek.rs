@@ -1,8 +1,10 @@
 //! Looks at one setting before all settings are read.
 
-use std::{ffi::OsString, path::Path};
+use std::{ffi::OsString, path::Path, sync::OnceLock};
 
-use clap::Arg;
+use clap::{Arg, Command};
+
+static PEEKED_FLAG: OnceLock<&str> = OnceLock::new();
 
 /// The value of the flag `--{flag}`, of the environment variable `variable`, or of `flag` in the settings file. This is
 /// for a setting that decides which other settings exist. A settings file with mistakes is ignored here.
@@ -19,6 +21,19 @@ pub fn peek(args: &[OsString], flag: &'static str, variable: &'static str) -> Op
         let (_, mut values) = settings.into_iter().find(|(name, _)| name == flag)?;
         values.pop()
     })
+}
+
+/// Lets all commands of this process accept and ignore `flag`, because `main` has acted on it after [`peek`].
+#[doc(hidden)]
+pub fn accept_peeked(flag: &'static str) {
+    PEEKED_FLAG.get_or_init(|| flag);
+}
+
+pub(super) fn with_peeked(command: Command) -> Command {
+    let missing = PEEKED_FLAG
+        .get()
+        .filter(|flag| super::find(&command, flag).is_none());
+    command.args(missing.map(|flag| Arg::new(flag).long(flag).hide(true)))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::voting::votes::{Decision, Opinion, Tally};
 #[group(skip)]
 pub struct Rules {
     /// How long a report counts; the vote of an agent that is silent for longer expires
-    #[arg(long, env = "FRESHNESS", value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "FRESHNESS", value_name = "DURATION", default_value = "60s", value_parser = common::process::time::parse_duration)]
     pub freshness: Duration,
     /// Minimum number of fresh votes for a verdict; with fewer, the state is UNDETERMINED. With 0, an object without votes
     /// is normal, so silence ends an alarm
@@ -153,9 +153,8 @@ impl<V: Verdict> Tally<V> for Count<V> {
 /// # Errors
 /// Says how to write the value.
 pub fn parse_weight(text: &str) -> Result<(String, u32), String> {
-    let (agent, weight) = text
-        .rsplit_once('=')
-        .ok_or("write agent=weight, for example waf-1=3")?;
+    let (agent, weight) = common::process::config::split_amount(text)
+        .ok_or("write agent=weight, for example waf-1=3,waf-2=2")?;
     let weight = weight
         .parse()
         .map_err(|e| format!("weight {weight:?}: {e}"))?;

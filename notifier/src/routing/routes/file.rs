@@ -142,7 +142,7 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
     let recipients = by_address(parse_all(&raw.recipients, |why| wrong("recipients", why)));
     let transitions = raw.transitions.as_ref();
     let transitions = transitions.map(|texts| parse_all(texts, |why| wrong("transitions", why)));
-    let after = humantime::parse_duration(raw.after.as_deref().unwrap_or("0s"));
+    let after = common::process::time::parse_duration(raw.after.as_deref().unwrap_or("0s"));
     let after = after.map_err(|e| wrong("after", format!("{e}; write it as 15m or 2h")));
     for (what, text) in [("runbook", &raw.runbook), ("contact", &raw.contact)] {
         if text

@@ -368,7 +368,8 @@ impl Written {
         let mut votes = KOfN::default();
         votes.rules.quorum = self.quorum.unwrap_or(votes.quorum);
         if let Some(text) = &self.freshness {
-            let freshness = humantime::parse_duration(text.get_ref()).unwrap_or_default();
+            let freshness =
+                common::process::time::parse_duration(text.get_ref()).unwrap_or_default();
             mistakes.unless(
                 freshness.as_millis() > 0,
                 text.span(),

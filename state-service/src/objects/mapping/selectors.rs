@@ -231,7 +231,7 @@ impl Selectors {
             return Ok(None);
         };
         let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
-        let duration = humantime::parse_duration(&format!("{text}{unit}")).ok();
+        let duration = common::process::time::parse_duration(&format!("{text}{unit}")).ok();
         let ms = duration.and_then(|duration| duration.as_millis().try_into().ok());
         ms.map(Some)
             .ok_or_else(|| format!("{text:?} at {self} is not a duration"))

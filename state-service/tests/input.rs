@@ -1,0 +1,62 @@
+//! Runs the program with settings and recordings that it could misread. No test here needs a server.
+
+#![cfg(test)]
+
+use std::{fs, process::Command};
+
+/// Returns the exit code and the output. The program runs in a folder that has `file` under the name `file`.
+fn run(args: &[&str], file: &str) -> (Option<i32>, String) {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("file"), file).unwrap();
+    fs::write(folder.path().join("reports"), report("shop", NOON_MS)).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_state-service"));
+    let output = command
+        .args(args)
+        .env_clear()
+        .current_dir(&folder)
+        .output()
+        .unwrap();
+    (
+        output.status.code(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+const NOON_MS: i64 = 1_769_860_800_000;
+
+fn report(object: &str, at_ms: i64) -> String {
+    let report = serde_json::json!({"object_id": object, "agent_id": "a", "verdict": "UNDER_ATTACK", "observed_at_ms": at_ms, "sequence": 1});
+    format!("{report}\n")
+}
+
+#[test]
+fn ambiguous_settings_are_refused() {
+    for (flag, why) in [
+        ("--expect-agent=berlin=5M", "m for minutes"),
+        ("--freshness=5M", "m for minutes"),
+        ("--expect-agent=berlin=5m paris=5m", "with commas"),
+        ("--weight=berlin=2 paris=2", "write agent=weight"),
+    ] {
+        // The second mistake keeps the service from starting if the first one is overlooked.
+        let (code, said) = run(&[flag, "--quorum=many"], "");
+        assert!(code == Some(2) && said.contains(why), "{flag}: {said}");
+    }
+}
+
+#[test]
+fn the_built_in_scenario_can_be_named() {
+    for args in [
+        &[
+            "backtest",
+            "--recording=reports",
+            "--scenario",
+            "site-attack",
+        ][..],
+        &["backtest", "--recording=reports", "--config=file"],
+        &["--scenario=site-attack", "--version"],
+        &["check", "site-attack"],
+    ] {
+        let (code, said) = run(args, "scenario = 'site-attack'");
+        assert_eq!(code, Some(0), "{args:?}: {said}");
+    }
+}
