@@ -60,3 +60,30 @@ fn the_built_in_scenario_can_be_named() {
         assert_eq!(code, Some(0), "{args:?}: {said}");
     }
 }
+
+#[test]
+fn a_backtest_has_the_limits_of_the_service() {
+    let backtest = |flag, reports: String| {
+        run(
+            &["backtest", "--recording=file", "--quorum=1", flag],
+            &reports,
+        )
+    };
+    for at_ms in [i64::MAX, i64::MAX - 1, i64::MIN] {
+        let (code, said) = backtest("--json", report("shop", NOON_MS) + &report("shop", at_ms));
+        assert!(
+            code == Some(1) && said.contains("line 2: the time"),
+            "{said}"
+        );
+    }
+    let (code, said) = backtest("--until=9223372036854775807", report("shop", NOON_MS));
+    assert_eq!(code, Some(0), "{said}");
+    for (length, counts) in [(512, true), (513, false)] {
+        let id = "x".repeat(length);
+        let (_, said) = backtest(
+            "--json",
+            report(&id, NOON_MS) + &report("shop", NOON_MS + 1_000),
+        );
+        assert_eq!(said.contains(&id), counts, "{said}");
+    }
+}

@@ -1,21 +1,43 @@
 //! Reads recordings: reports as JSON, one on each line. A recording may also be a JSON array, in UTF-16, or compressed with
 //! gzip.
 
-use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read as _};
+use std::{
+    collections::VecDeque,
+    io::{self, BufRead, BufReader, ErrorKind, Read},
+};
 
 use flate2::bufread::MultiGzDecoder;
 use serde_json::{Map, Value};
 
 use crate::process::text;
 
-/// The lines of a recording, for [`parse_line`].
+/// Maximum length of a report as JSON. That is twice the size of the largest record that Kafka accepts by default.
+const MAX_LINE_BYTES: usize = 2 << 20;
+
+type Input = Box<dyn BufRead + Send>;
+
+/// The lines of a recording, for [`parse_line`]. Only one is in memory at a time, and a line that is too long for
+/// [`parse_line`] is truncated.
 ///
 /// # Errors
 /// The recording cannot be read, or has a form that is not supported.
 pub fn open(
     from: Box<dyn BufRead + Send>,
 ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
-    Ok(as_lines(from)?.split(b'\n'))
+    let (mut from, mut is_truncated) = (as_lines(from)?, false);
+    let mut next = move || {
+        if is_truncated {
+            from.skip_until(b'\n')?;
+        }
+        let mut line = Vec::new();
+        let length = (&mut from)
+            .take(MAX_LINE_BYTES as u64 + 1)
+            .read_until(b'\n', &mut line)?;
+        line.pop_if(|last| *last == b'\n');
+        is_truncated = line.len() > MAX_LINE_BYTES;
+        Ok((length > 0).then_some(line))
+    };
+    Ok(std::iter::from_fn(move || next().transpose()))
 }
 
 /// The fields of the report on a line; `None` if the line is blank.
@@ -23,6 +45,11 @@ pub fn open(
 /// # Errors
 /// Says what is wrong, and in which column.
 pub fn parse_line(line: &[u8]) -> Result<Option<Map<String, Value>>, String> {
+    if line.len() > MAX_LINE_BYTES {
+        return Err(format!(
+            "longer than {MAX_LINE_BYTES} bytes: each line must have one report"
+        ));
+    }
     // Refuse other encodings than UTF-8: guessing could change the names of sites.
     let line = str::from_utf8(line).map_err(|_| "not UTF-8: save the file as UTF-8")?;
     // Files that were joined can have a byte-order mark at the beginning of each part.
@@ -37,8 +64,7 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Map<String, Value>>, String> {
 }
 
 /// Makes lines of JSON in UTF-8 from a recording in any form.
-fn as_lines(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + Send>> {
-    let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
+fn as_lines(mut from: Input) -> io::Result<Input> {
     match from.fill_buf()? {
         [0x1f, 0x8b, ..] => from = Box::new(BufReader::new(MultiGzDecoder::new(from))),
         [b'P', b'K', 3, 4, ..]
@@ -46,7 +72,7 @@ fn as_lines(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + S
         | [0xfd, b'7', b'z', ..]
         | [b'B', b'Z', b'h', ..] => {
             return Err(invalid(
-                "it is compressed, but not with gzip: unpack it first".to_owned(),
+                "it is compressed, but not with gzip: unpack it first",
             ));
         }
         _ => {}
@@ -60,40 +86,111 @@ fn as_lines(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + S
     {
         return Ok(from);
     }
-    let reports: Vec<Value> = serde_json::from_reader(from)
-        .map_err(|e| invalid(format!("it is not a whole JSON array: {e}")))?;
-    let lines: String = reports
-        .iter()
-        .map(|report| report.to_string() + "\n")
-        .collect();
-    Ok(Box::new(Cursor::new(lines)))
+    from.skip_until(b'[')?;
+    Ok(Box::new(BufReader::new(ArrayAsLines {
+        from,
+        depth: 1,
+        in_string: false,
+        is_escaped: false,
+    })))
+}
+
+fn invalid(why: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, why)
+}
+
+/// Puts each element of a JSON array on a line of its own. `from` begins after the opening bracket.
+struct ArrayAsLines {
+    from: Input,
+    /// Number of open brackets and braces.
+    depth: u64,
+    in_string: bool,
+    is_escaped: bool,
+}
+
+impl Read for ArrayAsLines {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.from.read(buffer)?;
+        if length == 0 && self.depth > 0 {
+            return Err(invalid("it is not a whole JSON array: the end is missing"));
+        }
+        for byte in &mut buffer[..length] {
+            match *byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' if self.in_string => self.is_escaped = true,
+                _ if self.in_string => self.in_string = *byte != b'"',
+                _ if byte.is_ascii_whitespace() => *byte = b' ',
+                _ if self.depth == 0 => return Err(invalid("there is text after the JSON array")),
+                b'"' => self.in_string = true,
+                b',' if self.depth == 1 => *byte = b'\n',
+                b']' if self.depth == 1 => (self.depth, *byte) = (0, b' '),
+                b'[' | b'{' => self.depth += 1,
+                b']' | b'}' => self.depth -= 1,
+                _ => {}
+            }
+        }
+        Ok(length)
+    }
 }
 
 /// Removes a byte-order mark, and converts UTF-16 to UTF-8. Windows PowerShell writes UTF-16 when output is redirected
 /// to a file.
-fn in_utf8(mut from: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + Send>> {
+fn in_utf8(mut from: Input) -> io::Result<Input> {
     const MARK: &[u8] = "\u{feff}".as_bytes();
     let start = from.fill_buf()?;
-    if start.starts_with(MARK) {
+    if text::is_utf16(start) {
+        let unit = match start {
+            [0xfe | 0, ..] => u16::from_be_bytes,
+            _ => u16::from_le_bytes,
+        };
+        from = Box::new(BufReader::new(Utf16AsUtf8 {
+            from,
+            unit,
+            decoded: VecDeque::new(),
+        }));
+    }
+    if from.fill_buf()?.starts_with(MARK) {
         from.consume(MARK.len());
-    } else if text::is_utf16(start) {
-        let mut bytes = Vec::new();
-        from.read_to_end(&mut bytes)?;
-        let text =
-            text::decode(bytes).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?;
-        return Ok(Box::new(Cursor::new(text)));
     }
     Ok(from)
 }
 
+struct Utf16AsUtf8 {
+    from: Input,
+    unit: fn([u8; 2]) -> u16,
+    decoded: VecDeque<u8>,
+}
+
+impl Read for Utf16AsUtf8 {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.decoded.is_empty() {
+            let mut bytes = Vec::new();
+            (&mut self.from).take(8_192).read_to_end(&mut bytes)?;
+            // Do not split a surrogate pair.
+            if let Some(0xd800..0xdc00) = bytes.last_chunk().copied().map(self.unit) {
+                (&mut self.from).take(2).read_to_end(&mut bytes)?;
+            }
+            let text = text::utf16(&bytes, self.unit).map_err(|why| invalid(&why))?;
+            self.decoded = text.into_bytes().into();
+        }
+        self.decoded.read(buffer)
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::io::Cursor;
+
     use super::*;
 
     fn read(bytes: &[u8]) -> Result<Vec<Map<String, Value>>, String> {
         let lines = open(Box::new(Cursor::new(bytes.to_vec()))).map_err(|e| e.to_string())?;
         lines
-            .filter_map(|line| parse_line(&line.unwrap()).transpose())
+            .filter_map(|line| {
+                line.map_err(|e| e.to_string())
+                    .and_then(|line| parse_line(&line))
+                    .transpose()
+            })
             .collect()
     }
 
@@ -122,5 +219,33 @@ mod tests {
             let error = read(refused).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
+    }
+
+    #[test]
+    fn a_long_line_is_refused_in_each_form_and_the_next_one_is_read() {
+        let long = format!("{{\"a\": \"{}\"}}", "€".repeat(MAX_LINE_BYTES / 2));
+        let (plain, array) = (format!("{long}\n{{}}"), format!("[{long}, {{}}]"));
+        let utf16 = plain.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for bytes in [plain.into_bytes(), array.into_bytes(), utf16] {
+            let lines: Vec<_> = open(Box::new(Cursor::new(bytes)))
+                .unwrap()
+                .flatten()
+                .collect();
+            assert_eq!((lines.len(), lines[0].len()), (2, MAX_LINE_BYTES + 1));
+            assert!(parse_line(&lines[0]).unwrap_err().contains("longer than"));
+            assert_eq!(parse_line(&lines[1]), Ok(Some(Map::new())));
+        }
+    }
+
+    #[test]
+    fn brackets_in_texts_and_surrogate_pairs_survive() {
+        let report =
+            serde_json::json!({"a": "\\\"],}\n\\", "b": [{}, [1, 2]], "c": "x😀".repeat(5_000)});
+        let array = format!("\u{feff}[{report:#},\r\n{report}]\n");
+        let utf16: Vec<u8> = array.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(
+            read(&utf16),
+            Ok(vec![report.as_object().unwrap().clone(); 2])
+        );
     }
 }

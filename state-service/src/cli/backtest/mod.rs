@@ -70,6 +70,17 @@ struct BacktestConfig<S: Scenario> {
     /// A flag with which the service runs today, such as quorum=3; repeatable
     #[arg(long, value_name = "FLAG=VALUE")]
     today: Vec<String>,
+    /// As in the service: reports with a longer object id do not count
+    #[arg(
+        long,
+        env = "MAX_OBJECT_ID_BYTES",
+        value_name = "BYTES",
+        default_value_t = 512
+    )]
+    max_object_id_bytes: usize,
+    /// As in the service: larger records do not count
+    #[arg(long, env = "MAX_RECORD_BYTES", value_name = "BYTES", default_value_t = MAX_RECORD_BYTES)]
+    max_record_bytes: usize,
     /// Print all incidents as JSON
     #[arg(long)]
     json: bool,
@@ -187,6 +198,10 @@ fn run<S: Scenario>(
         rules: configs.each_ref().map(|config| &config.rules),
         codecs: Arc::new(codecs.with_registry(application.registry.clone())),
         application,
+        limits: RecordLimits {
+            object_id_bytes: config.max_object_id_bytes,
+            record_bytes: config.max_record_bytes,
+        },
     };
     let read = match &config.recording {
         Some(path) => sources::recording(&factory, path, config.since, config.until)
@@ -196,7 +211,7 @@ fn run<S: Scenario>(
                 .until
                 .unwrap_or(i64::MAX)
                 .min(common::process::time::now_ms());
-            let since_ms = config.since.unwrap_or(until_ms - 86_400_000);
+            let since_ms = config.since.unwrap_or(until_ms.saturating_sub(86_400_000));
             let from_ms = warm_up::begin_ms(&factory, since_ms, config.warm_up)?;
             sources::topic(&factory, from_ms, since_ms..until_ms)?
         }
@@ -222,6 +237,7 @@ struct ReplayFactory<'b, S: Scenario> {
     rules: [&'b RuleFlags<S>; 2],
     codecs: Arc<Codecs<S>>,
     application: &'b OfflineApp,
+    limits: RecordLimits,
 }
 
 impl<S: Scenario> ReplayFactory<'_, S> {
@@ -240,10 +256,7 @@ impl<S: Scenario> ReplayFactory<'_, S> {
             let settings = task::TaskSettings {
                 source_topic: self.application.names.reports.as_str().into(),
                 partitions,
-                limits: RecordLimits {
-                    object_id_bytes: usize::MAX,
-                    record_bytes: MAX_RECORD_BYTES,
-                },
+                limits: self.limits,
                 dead_letters: encoder(schema::DEAD_LETTER)?,
                 objects: MemoryPool::of(OBJECTS_BYTES),
             };

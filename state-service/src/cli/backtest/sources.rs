@@ -46,6 +46,8 @@ const BATCH: usize = 1_000;
 const MAX_DISORDER_MS: i64 = 60_000;
 /// Memory for sorting a recording, in bytes. It holds about four million reports.
 const SORT_BYTES: usize = 512 << 20;
+/// The beginning of the year 2100. A recording has no clock that `--max-skew` could refer to, so this limits its times.
+const MAX_TIME_MS: i64 = 4_102_444_800_000;
 
 /// What was read, and what today's rules and the new ones have made of it.
 #[derive(Debug, Default)]
@@ -237,6 +239,10 @@ pub(super) fn recording<S: Scenario>(
                     "the time {observed_at_ms} seems to be in {unit}: it must be in milliseconds"
                 );
             }
+            ensure!(
+                (0..MAX_TIME_MS).contains(&observed_at_ms),
+                "the time {observed_at_ms} is not between 1970 and 2100"
+            );
             if until_ms.is_some_and(|until_ms| observed_at_ms > until_ms) {
                 return Ok(());
             }
@@ -253,7 +259,8 @@ pub(super) fn recording<S: Scenario>(
     }
     replay(&mut sorter, true)?;
     ensure!(records > 0, "the recording has no reports of this time");
-    let time = since_ms.unwrap_or(first_ms).max(first_ms)..until_ms.unwrap_or(last_ms);
+    let time =
+        since_ms.unwrap_or(first_ms).max(first_ms)..until_ms.unwrap_or(last_ms).min(MAX_TIME_MS);
     let mut read = ReplayResult {
         time,
         records,
