@@ -39,9 +39,11 @@ impl From<ObjectError> for Problem {
             E::VersionChanged(_) => StatusCode::PRECONDITION_FAILED,
             E::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             E::Invalid(_) | E::DeadLetter { .. } => StatusCode::UNPROCESSABLE_ENTITY,
-            E::NotConfirmed | E::TooLargeForTopic | E::Overloaded | E::EarlierRelease => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            E::NotConfirmed
+            | E::TooLargeForTopic
+            | E::Overloaded
+            | E::ChecksNotRegistered
+            | E::EarlierRelease => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())
     }

@@ -88,6 +88,10 @@ pub(crate) enum ObjectError {
     TooLargeForTopic,
     #[error("other requests use all memory for HTTP: try again, or raise --memory-mb")]
     Overloaded,
+    #[error(
+        "the schema registry has not yet accepted the schema with check_id, began_at_ms and valid_until_ms: try again, or see the log of the service"
+    )]
+    ChecksNotRegistered,
     #[error("{EARLIER_RELEASE}")]
     EarlierRelease,
     #[error(transparent)]

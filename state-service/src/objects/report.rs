@@ -18,8 +18,6 @@ use super::{ObjectError, ObjectResult, ObjectService, fields::Fields, login::Log
 
 /// The names of the fields of [`CheckFields`].
 const CHECK_FIELDS: [&str; 3] = ["check_id", "began_at_ms", "valid_until_ms"];
-const CHECKS_NOT_REGISTERED: &str = "the report counts without check_id, began_at_ms and valid_until_ms, because the \
-    schema registry has not accepted the schema with these fields: see the log of the service";
 
 /// Encodes the reports of a scenario.
 pub(crate) struct ReportEncoder<S: Scenario> {
@@ -64,12 +62,9 @@ impl<S: Scenario> ReportEncoder<S> {
         check
             .validate(observed_at_ms)
             .map_err(ObjectError::invalid)?;
-        let mut warning = None;
         if !check.is_empty() {
-            match checks_schema_id {
-                Some(id) => value = self.codecs.checks().append(&value, &check, id),
-                None => warning = Some(CHECKS_NOT_REGISTERED.to_owned()),
-            }
+            let id = checks_schema_id.ok_or(ObjectError::ChecksNotRegistered)?;
+            value = self.codecs.checks().append(&value, &check, id);
         }
         Ok(EncodedReport {
             object,
@@ -77,7 +72,7 @@ impl<S: Scenario> ReportEncoder<S> {
             observed_at_ms,
             check,
             value,
-            warning,
+            warning: None,
         })
     }
 }
@@ -142,16 +137,14 @@ impl<S: Scenario> ObjectService<S> {
             .map_err(|rejected| ObjectError::Invalid(rejected.detail))?;
         self.writer.check_size(&report.value)?;
         let age_ms = now_ms().saturating_sub(observed_at_ms);
-        report.warning = report
-            .warning
-            .or_else(|| match report.check.valid_until_ms {
-                None => too_old(age_ms, self.encoder.scenario.freshness_ms()),
-                Some(until_ms) => doubtful_validity(
-                    age_ms,
-                    until_ms.saturating_sub(observed_at_ms),
-                    self.max_validity_ms,
-                ),
-            });
+        report.warning = match report.check.valid_until_ms {
+            None => too_old(age_ms, self.encoder.scenario.freshness_ms()),
+            Some(until_ms) => doubtful_validity(
+                age_ms,
+                until_ms.saturating_sub(observed_at_ms),
+                self.max_validity_ms,
+            ),
+        };
         Ok(report)
     }
 }
@@ -274,5 +267,33 @@ mod tests {
                 .unwrap_err()
                 .contains("agent_id")
         );
+    }
+
+    #[test]
+    fn a_check_is_refused_until_its_schema_is_registered() {
+        use site_attack::SiteAttack;
+
+        let schema = |text| Arc::new(common::avro::Schema::parse(1, text).unwrap());
+        let encoder = ReportEncoder::<SiteAttack> {
+            scenario: Arc::new(SiteAttack::new(Default::default())),
+            codecs: Arc::new(Codecs::new(Encoder::new(schema(common::schema::STATE))).unwrap()),
+            reports: Encoder::new(schema(SiteAttack::report_schema())),
+        };
+        let error = |name: &str, value: &Value, schema_id| {
+            let report = json!({"object_id": "shop", "agent_id": "a", "verdict": "UNDER_ATTACK", "observed_at_ms": 7, "sequence": 1, name: value});
+            let fields = report.as_object().unwrap().clone().into();
+            encoder.encode(fields, |_| true, schema_id).err()
+        };
+        assert_eq!(error("detail", &json!("no check"), None), None);
+        for (name, value) in CHECK_FIELDS
+            .into_iter()
+            .zip([json!("ping"), json!(5), json!(9)])
+        {
+            assert_eq!(
+                error(name, &value, None),
+                Some(ObjectError::ChecksNotRegistered)
+            );
+            assert_eq!(error(name, &value, Some(2)), None);
+        }
     }
 }

@@ -17,7 +17,7 @@ use common::{
 use engine::{scenario::general::Scenario, voting::processor::Codecs};
 use futures_util::future::join_all;
 
-/// Time between two attempts to register the schema of reports with checks.
+/// Longest time between two attempts to register the schema of reports with checks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Creates the client of the schema registry. This is done on another thread, because loading the system's certificates
@@ -124,13 +124,15 @@ async fn register_checks(
     tracing::warn!(
         %error,
         schema = codec.schema(),
-        "reports by HTTP lose check_id, began_at_ms and valid_until_ms until this schema is registered, retrying"
+        "reports by HTTP with check_id, began_at_ms or valid_until_ms get status 503 until this schema is registered, retrying"
     );
     let id = Arc::new(OnceLock::new());
     let wanted = Arc::downgrade(&id);
     tokio::spawn(async move {
+        let mut pause = retry_interval / 128;
         while wanted.upgrade().is_some_and(|id| id.get().is_none()) {
-            tokio::time::sleep(retry_interval).await;
+            tokio::time::sleep(pause).await;
+            pause = retry_interval.min(pause * 2);
             let registered = registry.register(&topic, codec.schema()).await;
             if let (Ok(schema), Some(id)) = (registered, wanted.upgrade()) {
                 tracing::info!("the schema of reports with checks is registered");
