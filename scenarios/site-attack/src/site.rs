@@ -7,8 +7,10 @@ use idna::AsciiDenyList;
 /// The canonical spelling of a site: its host name in lower case, without a final dot, and international names in ASCII
 /// (Punycode). `http://`, `https://`, the ports 80 and 443, and a slash at the end are removed. Another port is another site.
 ///
-/// An IPv6 address is written as in RFC 5952. A URL with a path, or with another scheme, keeps its scheme and its path, but
-/// its host gets the same spelling. The login of a URL is always removed. All other ids stay as they are.
+/// An IPv6 address is written as in RFC 5952. A URL with a path, or with another scheme, keeps its path, and its scheme unless
+/// that is `http://`, which monitors assume if a target has none. Its host gets the same spelling.
+///
+/// The login of a URL is always removed. All other ids stay as they are.
 #[must_use]
 pub fn canonical(object_id: &str) -> Cow<'_, str> {
     host(object_id)
@@ -55,7 +57,7 @@ fn url(text: &str) -> Option<Cow<'_, str>> {
     let is_web = ["", "http://", "https://"].contains(&scheme.as_str());
     let port = port.filter(|port| !is_web || ![80, 443].contains(port));
     let path = if path == "/" { "" } else { path };
-    let scheme = if is_web && path.is_empty() {
+    let scheme = if scheme == "http://" || is_web && path.is_empty() {
         ""
     } else {
         &scheme
@@ -93,6 +95,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::canonical;
+
+    #[test]
+    fn a_target_is_the_same_with_and_without_http() {
+        for target in [
+            "shop.example/health",
+            "shop.example:8080/a?b",
+            "[2001:db8::7]/a",
+            "intranet/a",
+        ] {
+            assert_eq!(canonical(target), target);
+            assert_eq!(canonical(&format!("http://{target}")), target);
+        }
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2_000))]

@@ -181,6 +181,10 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
             Ok(glob) => drop(objects.add(glob)),
             Err(error) => wrong("objects", error.to_string()),
         }
+        // The state service removes `http://` from the id of a site.
+        if let Some(Ok(glob)) = text.strip_prefix("http://").map(glob) {
+            objects.add(glob);
+        }
         if let Some(Ok(glob)) = host_name(text, AsciiDenyList::EMPTY).as_deref().map(glob) {
             hosts.add(glob);
         }

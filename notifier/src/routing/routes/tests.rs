@@ -193,6 +193,7 @@ fn patterns_match_a_host_name_in_any_spelling() {
         ("[Z-a]", "Z", true),
         ("shop.example.com", "shop.example.org", false),
         (" shop.example.com ", "shop.example.com", true),
+        ("http://shop.example/*", "shop.example/health", true),
         ("FRA-*", "fra-ams", true),
         ("https://*.example.com/", "shop.example.com", true),
         ("shop.example.com:443", "shop.example.com", true),

@@ -189,3 +189,25 @@ async fn a_login_speaks_for_its_agents_and_other_senders_are_one_vote() {
         json!([[], [], ["berlin", "paris"]])
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_servers_with_one_label_get_a_warning() {
+    let app = TestApp::start(&[]).await;
+    let warning = "both report as agent";
+    for (url, warns) in [
+        ("http://berlin.example/graph?a", false),
+        ("http://berlin.example/graph?b", false),
+        ("http://paris.example/graph?a", true),
+    ] {
+        let mut alert = alert(json!({"instance": "shop.example", "prometheus": "k8s"}));
+        alert["generatorURL"] = url.into();
+        let answer = app.call("POST /api/v2/alerts", json!([alert])).await.body;
+        assert_eq!(answer.to_string().contains(warning), warns, "{answer}");
+    }
+    let all = app.get("/v1/agents").await;
+    assert!(
+        agent(&all, "k8s")["last_warning"]
+            .to_string()
+            .contains(warning)
+    );
+}

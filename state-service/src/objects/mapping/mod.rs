@@ -6,7 +6,10 @@ use std::{
     path::PathBuf,
 };
 
-use common::schema::{Severity, Verdict};
+use common::{
+    process::recent::RecentNames,
+    schema::{Severity, Verdict},
+};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -56,6 +59,8 @@ pub(crate) struct Mapping {
     #[serde(default)]
     agent: Selectors,
     #[serde(default)]
+    server: Selectors,
+    #[serde(default)]
     check: Selectors,
     time: Option<Selectors>,
     #[serde(default)]
@@ -94,6 +99,8 @@ pub(crate) struct Mappings {
     types: HashMap<String, String>,
     /// The alerts of mappings with `expires`.
     alerts: Mutex<AlertMemory>,
+    /// The server that each agent's last vote came from, for mappings with `server`.
+    servers: Mutex<RecentNames<String>>,
     hasher: RandomState,
 }
 
@@ -122,6 +129,7 @@ impl Mappings {
                 .map(typed)
                 .collect(),
             alerts: Mutex::default(),
+            servers: Mutex::default(),
             hasher: RandomState::new(),
         };
         let shipped = SHIPPED

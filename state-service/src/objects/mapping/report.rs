@@ -76,6 +76,8 @@ enum WarningCause {
     Clock(i64),
     /// The expression of a field has failed.
     Field(String),
+    /// These two servers have voted under the agent's name.
+    SharedName([String; 2]),
 }
 
 impl MonitorWarning {
@@ -98,6 +100,11 @@ impl fmt::Display for MonitorWarning {
                 "the clock of {agent:?} is at least {} {}: synchronise it",
                 humantime::format_duration(Duration::from_secs(ms.unsigned_abs() / 1_000)),
                 if *ms > 0 { "ahead" } else { "behind" }
+            ),
+            WarningCause::SharedName([one, other]) => write!(
+                f,
+                "the servers {one:?} and {other:?} both report as agent {agent:?}, so they are one vote: unless they are \
+                 replicas, give each its own login or label `agent`"
             ),
             WarningCause::Field(why) => write!(f, "a report of {agent:?} lacks a field: {why}"),
         }
@@ -156,7 +163,12 @@ impl Mappings {
             let agent = mapping.agent_of(&sender, request);
             let vote = self.vote(mapping, &item, &agent, request, &mut warn);
             match (&vote, &agent) {
-                (Ok(Some(_)), Ok(agent)) => speakers.add(agent, sender.ok().flatten()),
+                (Ok(Some(_)), Ok(agent)) => {
+                    if let Some(servers) = self.change_of_server(mapping, &item, agent, request) {
+                        warn(agent, WarningCause::SharedName(servers));
+                    }
+                    speakers.add(agent, sender.ok().flatten());
+                }
                 (Ok(None), Ok(agent)) => speakers.add(agent, None),
                 _ => {}
             }
@@ -182,6 +194,32 @@ impl Mappings {
             warnings,
             speakers,
         }
+    }
+
+    /// Notes which server an item comes from. Returns the agent's previous server and this one if they differ.
+    fn change_of_server(
+        &self,
+        mapping: &Mapping,
+        item: &BodyItem<'_>,
+        agent: &str,
+        request: &HookRequest<'_>,
+    ) -> Option<[String; 2]> {
+        if request
+            .login
+            .is_some_and(|login| !login.may_report_as(agent))
+        {
+            return None;
+        }
+        let text = without_logins(&mapping.server.text(item).ok()??);
+        let server = match text.split_once("://") {
+            Some((_, rest)) => rest.split(['/', '?', '#']).next()?,
+            None => &text,
+        };
+        let server = &server[..server.floor_char_boundary(MAX_TEXT_BYTES)];
+        let mut servers = self.servers.lock();
+        let previous =
+            std::mem::replace(servers.entry(agent, request.arrived_ms)?, server.to_owned());
+        (!previous.is_empty() && previous != server).then(|| [previous, server.to_owned()])
     }
 
     fn vote(
