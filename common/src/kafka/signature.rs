@@ -6,7 +6,8 @@
 use std::{ffi::CStr, fmt, path::Path};
 
 use anyhow::Context as _;
-use openssl::sha::{Sha256, sha256};
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use sha2::Sha256;
 
 use crate::process::config::secret::{self, Secret};
 
@@ -22,12 +23,9 @@ pub const MIN_KEY_BYTES: usize = 16;
 pub type Signature = [u8; 32];
 
 /// A key for the records of one application.
-// The two hashes of HMAC (RFC 2104), up to where the value begins. OpenSSL's own HMAC would allocate for each record.
+// OpenSSL's HMAC would allocate for each record.
 #[derive(Clone)]
-pub struct SigningKey {
-    inner: Sha256,
-    outer: Sha256,
-}
+pub struct SigningKey(Hmac<Sha256>);
 
 impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,33 +37,30 @@ impl SigningKey {
     /// The key is the text of `secret`, in UTF-8.
     #[must_use]
     pub fn new(secret: &Secret, application_id: &str) -> Self {
-        let (text, mut block) = (secret.expose().as_bytes(), [0; 64]);
-        match block.get_mut(..text.len()) {
-            Some(start) => start.copy_from_slice(text),
-            None => block[..32].copy_from_slice(&sha256(text)),
-        }
-        let [mut inner, outer] = [0x36, 0x5c].map(|pad| {
-            let mut hash = Sha256::new();
-            hash.update(&block.map(|byte| byte ^ pad));
-            hash
-        });
-        inner.update(format!("{application_id}:").as_bytes());
-        Self { inner, outer }
+        let hmac = Hmac::new_from_slice(secret.expose().as_bytes());
+        let hmac: Hmac<Sha256> = hmac.expect("HMAC takes keys of any length");
+        Self(hmac.chain_update(application_id).chain_update(":"))
     }
 
     /// Signs the value of a record, including its frame with the schema id.
     #[must_use]
     pub fn sign(&self, value: &[u8]) -> Signature {
-        let (mut inner, mut outer) = (self.inner.clone(), self.outer.clone());
-        inner.update(value);
-        outer.update(&inner.finish());
-        outer.finish()
+        self.0
+            .clone()
+            .chain_update(value)
+            .finalize()
+            .into_bytes()
+            .into()
     }
 
     /// Was `value` signed with this key? The time of the comparison does not depend on how much of `signature` is right.
     #[must_use]
     pub fn has_signed(&self, value: &[u8], signature: &Signature) -> bool {
-        openssl::memcmp::eq(&self.sign(value), signature)
+        self.0
+            .clone()
+            .chain_update(value)
+            .verify_slice(signature)
+            .is_ok()
     }
 }
 

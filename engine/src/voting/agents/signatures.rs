@@ -9,7 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::kafka::signature::{Signature, SigningKey};
+use common::{
+    kafka::signature::{Signature, SigningKey},
+    schema::DeadLetter,
+};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -40,6 +43,32 @@ pub struct SigningKeys {
 
 /// The keys of a running instance, which are replaced when their files change.
 pub type Keyring = RwLock<SigningKeys>;
+
+/// Which check has made a record a dead letter. A replay has neither the clock nor the keys, so it cannot repeat all checks.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailedCheck {
+    /// The record was too far in the future.
+    Clock,
+    /// Its signature was missing, wrong or copied.
+    Signature,
+    /// The record itself, or the state of its object, was the reason.
+    Content,
+}
+
+impl From<&DeadLetter> for FailedCheck {
+    fn from(letter: &DeadLetter) -> Self {
+        match Reason::ALL
+            .into_iter()
+            .find(|reason| reason.name() == letter.reason)
+        {
+            Some(Reason::FromTheFuture) => Self::Clock,
+            // Stored dead letters have no reason of their own for signatures, so the prefix is part of their format.
+            Some(Reason::Refused) if letter.detail.starts_with(DETAIL_PREFIX) => Self::Signature,
+            _ => Self::Content,
+        }
+    }
+}
 
 #[cold]
 pub(crate) fn refuse(why: impl std::fmt::Display) -> Rejected {

@@ -24,11 +24,11 @@ use common::{
 use engine::{
     runtime::{
         kafka::fetch::{Fetched, Fetcher, SourceRecord},
-        task::{Schemas, processor::Reason},
+        task::Schemas,
     },
     scenario::general::Scenario,
     voting::{
-        agents::signatures::DETAIL_PREFIX,
+        agents::signatures::FailedCheck,
         audit::replay::{Replay, ReplayEvent, is_tick},
     },
 };
@@ -98,7 +98,7 @@ pub(super) fn topic<S: Scenario>(
     // The timestamp of a record whose agent's clock was ahead would move the clock of the replay. And the replay has no keys
     // to check signatures.
     let skipped = application.rejected(from_ms, |letter| {
-        letter.reason == Reason::FromTheFuture.name() || letter.detail.starts_with(DETAIL_PREFIX)
+        FailedCheck::from(letter) != FailedCheck::Content
     })?;
     // The line about today's rules says if the archive cannot be read.
     let mutes = archived_rules::mutes_at(application, from_ms, u32::try_from(partitions)?)
