@@ -117,19 +117,24 @@ fn imports_point_down() {
 
 #[test]
 fn the_runtime_knows_no_votes() {
+    // The variant `Destination::Incidents` is public, so it keeps its name.
+    const EXCEPTIONS: [&str; 2] = [
+        "runtime::task::epoch: Incidents,",
+        "runtime::task::epoch: pub const ARCHIVE: Self = Self::Incidents;",
+    ];
+    let mut found = Vec::new();
     for (module, code) in modules("engine") {
-        // The variant `Destination::Incidents` is public, so it keeps its name.
-        let code = code
-            .replace("    Incidents,", "")
-            .replace("= Self::Incidents;", "")
-            .to_lowercase();
-        for word in ["vote", "voting", "incident"] {
-            assert!(
-                !is_within(&module, "runtime") || !code.contains(word),
-                "{module}: {word}"
-            );
+        for line in code.lines().filter(|_| is_within(&module, "runtime")) {
+            let lower = line.to_lowercase();
+            if ["vote", "voting", "incident"]
+                .iter()
+                .any(|word| lower.contains(word))
+            {
+                found.push(format!("{module}: {}", line.trim()));
+            }
         }
     }
+    assert_eq!(found, EXCEPTIONS);
 }
 
 /// If the methods of a struct are in many files, any of these files may change any field.
