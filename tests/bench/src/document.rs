@@ -1,10 +1,10 @@
 //! Writes `docs/explanations/performance.md`, its appendix and its charts from the results of a run.
 //!
-//! The texts are in the folder `document`. Placeholders such as `{{machine}}` are replaced by results. The others are
-//! `software`, `run`, `targets`, `missed` (how many targets are not met), `settings`, `table WORK`, `plots WORK`, `page`
-//! (the size of the web page), `flames` (links to the flame graphs), `median WORK; CASE; SYSTEM; METRIC`, and
-//! `compare WORK; CASE; METRIC`.
+//! The texts are in the folder `document`. These placeholders are replaced by results: `{{software}}`, `machines`,
+//! `table WORK; METRIC; …`, `plots WORK`, `page` (the size of the web page), `flames` (links to the flame graphs),
+//! `median WORK; CASE; SYSTEM; METRIC`, and `compare WORK; CASE; METRIC`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
@@ -15,10 +15,9 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use crate::plots::PLOTS;
-use crate::report::Spread;
-use crate::results::{METRICS, Results};
-use crate::systems::{OURS, STREAMS};
-use crate::targets;
+use crate::report::{Spread, Table};
+use crate::results::{METRICS, Metric, Results};
+use crate::systems::{BEFORE, OURS, STREAMS};
 
 /// The text of the document with placeholders for the results.
 const SUMMARY: &str = include_str!("document/summary.md");
@@ -38,6 +37,11 @@ pub const FLAMES: [(&str, &str); 2] = [("flame-ours.svg", OURS), ("flame-streams
 /// # Errors
 /// A file cannot be written.
 pub fn write(results: &Results, folder: &Path) -> Result<()> {
+    // Only the output of `bench run` compares releases.
+    let results = &mut results.clone();
+    results
+        .measurements
+        .retain(|run| !run.variant.contains(BEFORE));
     let plots = folder.join(NAME);
     fs::create_dir_all(&plots).with_context(|| format!("cannot make {}", plots.display()))?;
     let mut drawn = Vec::new();
@@ -73,23 +77,20 @@ fn fill(template: &str, part: impl Fn(&str) -> Result<String>) -> Result<String>
 fn part(results: &Results, drawn: &[&str], name: &str) -> Result<String> {
     let (kind, of) = name.split_once(' ').unwrap_or((name, ""));
     Ok(match kind {
-        "machine" => machine(results),
+        "machines" => machines(results),
         "software" => list(
             results
                 .software
                 .iter()
+                .filter(|(name, _)| *name != OURS)
                 .map(|(name, v)| format!("{name} {v}")),
         ),
-        "run" => about(results),
-        "targets" => targets::table(results).text(),
-        "missed" => missed(results),
         "median" => {
             let [work, case, system, metric] = arguments(of)?;
             median(results, (work, case, system), metric)?
         }
         "compare" => compare(results, arguments(of)?)?,
-        "settings" => settings(results),
-        "table" => table(results, of),
+        "table" => table(results, of)?,
         "plots" => plots(drawn, of),
         "page" => page()?,
         _ => bail!("the template asks for {name}, which does not exist"),
@@ -104,9 +105,7 @@ fn arguments<const N: usize>(text: &str) -> Result<[&str; N]> {
 
 /// The median of a metric, in the unit and with the digits of its column in the appendix.
 fn median(results: &Results, (work, case, system): (&str, &str, &str), id: &str) -> Result<String> {
-    let metric = METRICS.iter().find(|metric| metric.id == id);
-    let metric =
-        metric.with_context(|| format!("the template asks for the unknown metric {id}"))?;
+    let metric = metric(id)?;
     Ok(results.median(work, case, system, id).map_or_else(
         || NOT_MEASURED.to_owned(),
         |median| format!("{:.*}", metric.digits, median / metric.unit),
@@ -128,63 +127,73 @@ fn compare(results: &Results, [work, case, metric]: [&str; 3]) -> Result<String>
     Ok(format!("{} | {} | {ratio}", of(OURS)?, of(STREAMS)?))
 }
 
-fn missed(results: &Results) -> String {
-    let missed = targets::TARGETS.iter().filter(|target| {
-        let numbers = target.numbers(results);
-        numbers.is_some_and(|numbers| !target.bound.keeps(numbers.median))
-    });
-    format!("{} of {}", missed.count(), targets::TARGETS.len())
+fn metric(id: &str) -> Result<&'static Metric> {
+    let metric = METRICS.iter().find(|metric| metric.id == id);
+    metric.with_context(|| format!("the template asks for the unknown metric {id}"))
 }
 
 fn list(parts: impl Iterator<Item = String>) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-fn machine(results: &Results) -> String {
-    let machine = &results.machine;
-    let gib = machine.memory_mib as f64 / 1024.0;
-    format!(
-        "{} cores of an {}, {gib:.0} GiB of memory, Linux {}",
-        machine.cores, machine.processor, machine.system
-    )
-}
-
-fn about(results: &Results) -> String {
-    let (day, rounds, minutes) = (results.day(), results.rounds, results.took_s / 60.0);
-    let mut text = format!("{day}, {rounds} rounds, {minutes:.0} minutes");
-    for (work, run) in &results.later {
-        let _ = write!(text, "; *{work}*: {run}");
+/// A list of the machines, each with the kinds of work that were measured on it.
+fn machines(results: &Results) -> String {
+    let first = format!(
+        "{} cores of an {}",
+        results.machine.cores, results.machine.processor
+    );
+    let mut works: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for work in &results.works {
+        let later = results
+            .later
+            .get(work)
+            .and_then(|run| run.split_once(", on "));
+        works
+            .entry(later.map_or(&first, |(_, machine)| machine))
+            .or_default()
+            .push(work);
+    }
+    let mut text = String::new();
+    for (machine, works) in works {
+        let _ = write!(text, "\n- {machine}: {}", works.join(", "));
     }
     if (results.scale - 1.0).abs() > 1e-9 {
         let _ = write!(
             text,
-            " — **a trial at {} of the sizes that are named**",
+            "\n- **a trial at {} of the sizes that are named**",
             results.scale
         );
     }
     if !results.failures.is_empty() {
-        let _ = write!(text, " — **{} runs failed**", results.failures.len());
+        let _ = write!(text, "\n- **{} runs failed**", results.failures.len());
     }
     text
 }
 
-fn settings(results: &Results) -> String {
-    let variants = results.settings.iter();
-    let set = variants.filter(|(_, settings)| !settings.is_empty());
-    let lines = set.map(|(variant, settings)| {
-        let settings = settings
-            .iter()
-            .map(|(name, value)| format!("`{name}={value}`"));
-        format!("- {variant}: {}\n", list(settings))
-    });
-    lines.collect()
-}
-
-fn table(results: &Results, work: &str) -> String {
+/// The medians of some metrics. `arguments` are the kind of work and the ids of the metrics. A case is named in its first row.
+fn table(results: &Results, arguments: &str) -> Result<String> {
+    let mut arguments = arguments.split("; ");
+    let work = arguments.next().unwrap_or_default();
+    let metrics = arguments.map(metric).collect::<Result<Vec<_>>>()?;
     if results.cases(work).is_empty() {
-        return missing();
+        return Ok(missing());
     }
-    results.table(work).text()
+    let mut headings = vec!["case", "system"];
+    headings.extend(metrics.iter().map(|metric| metric.heading));
+    let mut table = Table::new(&headings);
+    for case in results.cases(work) {
+        let mut label = case.to_owned();
+        for system in results.variants(work, case) {
+            let mut row = vec![std::mem::take(&mut label), system.to_owned()];
+            for metric in &metrics {
+                row.push(
+                    median(results, (work, case, system), metric.id)?.replace(NOT_MEASURED, ""),
+                );
+            }
+            table.row(row);
+        }
+    }
+    Ok(table.text())
 }
 
 /// The size of all files of the web page, as the state service sends them: each one compressed.
@@ -281,5 +290,12 @@ mod tests {
         for name in ["typo", "compare drain; few", "compare drain; few; typo"] {
             assert!(part(&results, &[], name).is_err(), "{name}");
         }
+    }
+
+    #[test]
+    fn the_published_appendix_is_short_and_has_one_release() {
+        let text = include_str!("../../../docs/explanations/performance-appendix.md");
+        assert!(text.split_whitespace().count() <= 3_000);
+        assert!(!text.contains(BEFORE));
     }
 }
