@@ -35,6 +35,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     find . -name '*.rs' -not -path './target/*' -exec touch {} + \
  && cargo build --locked --profile "$PROFILE" -p state-service -p notifier -p agent-sim \
+ && scripts/notices.sh state-service notifier agent-sim >/NOTICES \
  && mkdir /programs && for program in state-service notifier agent-sim; do cp "target/$PROFILE/$program" /programs; done
 
 # The programs of further scenarios. The other programs are named, too, so that cargo selects the same features and
@@ -43,6 +44,7 @@ FROM build AS build-scenarios
 ARG SCENARIOS="link-health threat-level agent-monitor"
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     cargo build --locked --profile "$PROFILE" -p state-service -p notifier -p agent-sim $(printf ' -p %s' $SCENARIOS) \
+ && scripts/notices.sh $SCENARIOS >/NOTICES \
  && mkdir /scenarios && for program in $SCENARIOS; do cp "target/$PROFILE/$program" /scenarios; done
 
 # Passes connections on to whatever `state-service` resolves to.
@@ -64,6 +66,7 @@ RUN apt-get update \
  && install -d -o shared-state -g 0 -m 775 /var/lib/shared-state
 COPY scripts/http-ok.sh /usr/local/bin/http-ok
 COPY --from=libraries /opt/shared-state /opt/shared-state
+COPY --from=build /src/LICENSE /NOTICES /usr/share/shared-state/
 USER 10001:10001
 WORKDIR /var/lib/shared-state
 ENV HOME=/var/lib/shared-state
@@ -91,6 +94,7 @@ COPY --from=build /programs/state-service /programs/notifier /usr/local/bin/
 # The command names the program, such as link-health.
 FROM runtime AS scenarios
 COPY --from=build-scenarios /scenarios/ /usr/local/bin/
+COPY --from=build-scenarios /NOTICES /usr/share/shared-state/
 ENV LISTEN=[::]:8080 STATE_DIR=/var/lib/shared-state
 EXPOSE 8080
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD http-ok "$LISTEN" /readyz

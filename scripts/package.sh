@@ -36,6 +36,7 @@ trap 'rm -rf "$work"' EXIT
 mkdir -p "$work/lib" "$work/bin" "$target/debian"
 cp deploy/systemd/*.service LICENSE "$work"
 touch "$work/lib.rs"
+scripts/notices.sh "${!packages[@]}" >"$work/NOTICES"
 
 for program in "${!packages[@]}"; do
   [ -x "$programs/$program" ] || die "$programs/$program is missing"
@@ -83,7 +84,7 @@ if [ -e "${libraries[0]}" ]; then
 fi
 make_package shared-state-common "shared-state: the user and the settings of all programs" "passwd, procps, ca-certificates$needed" <<END
 maintainer-scripts = "$PWD/deploy/debian"
-assets = [["$PWD/deploy/systemd/etc/environment", "etc/shared-state/", "644"], $assets]
+assets = [["$PWD/deploy/systemd/etc/environment", "etc/shared-state/", "644"], ["NOTICES", "usr/share/shared-state/", "644"], $assets]
 END
 
 for program in "${!packages[@]}"; do
