@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Creates the pictures in docs/guides/page.md: the real page in Chromium, with real servers. Needs chromium and chromium-driver.
+# Creates the pictures in docs/guides/page.md: the real page in Chromium, with real servers.
 # The pictures have the font of the package fonts-inter, if it is installed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[ -x /usr/bin/chromedriver ] || { echo "install it first: apt-get install chromium chromium-driver" >&2; exit 1; }
+PATH=$PATH:$(scripts/unpack.sh chromium chromedriver)
 PICTURES=$(mktemp -d)
 export PICTURES
 trap 'rm -rf "$PICTURES"' EXIT

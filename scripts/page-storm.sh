@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Measures the page with 100,000 objects, of which 1,000 are attacked: the time until the first screen and until a
-# transition shows, and the page's memory during an hour of storm. Needs chromium and chromium-driver.
+# transition shows, and the page's memory during an hour of storm.
 #
 #   scripts/page-storm.sh [MINUTES] [--release]    sends the events of the hour within MINUTES
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[ -x /usr/bin/chromedriver ] || { echo "install it first: apt-get install chromium chromium-driver" >&2; exit 1; }
+PATH=$PATH:$(scripts/unpack.sh chromium chromedriver)
 export STORM_MINUTES=${1:-60}
 flags=(--locked --workspace "${@:2}")
 cargo build "${flags[@]}" --bins

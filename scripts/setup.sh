@@ -82,7 +82,6 @@ check() {
   fi
   if [ -n "$node" ]; then
     has_node || need "Node.js 18 or newer (tests of the page)" nodejs
-    have shellcheck || need "ShellCheck (lints of scripts)" shellcheck
   fi
   if [ -n "$npm" ]; then
     have npm || need "npm (installs the linters of JavaScript)" npm
@@ -92,6 +91,8 @@ check() {
   fi
   if [ -n "$tests" ]; then
     has_valgrind || need "valgrind (tests count instructions)" valgrind
+    have javac || need "a JDK (tests with Java clients)" default-jdk-headless
+    /usr/bin/python3 -c 'import requests' 2>/dev/null || need "Python's requests (a test of that client)" python3-requests
   fi
 }
 

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Checks a change, with the fastest checks first. Stops at the first one that fails, and then prints how long each took.
 #
-#   scripts/test.sh        format, lints, all unit tests, and the end-to-end tests that show each promise of docs/explanations/reliability.md
-#   scripts/test.sh all    also every other end-to-end test, the test servers' own tests, the promises on an older Kafka, counted
-#                          instructions, and random faults
+#   scripts/test.sh        format, lints, unit and doc tests, and an end-to-end test for each promise of
+#                          docs/explanations/reliability.md, the page, the list for firewalls and the tutorial
+#   scripts/test.sh all    also every other end-to-end test, the test servers' own tests, the promises on an older Kafka and with
+#                          the libraries for production, counted instructions, and random faults
 set -euo pipefail
 cd "$(dirname "$0")/.."
 if [ "${BASH_VERSINFO[0]}" -lt 4 ]; then echo "this needs bash 4 or later; on macOS: brew install bash" >&2; exit 1; fi
@@ -65,11 +66,16 @@ mapfile -t end_to_end < <(test_targets tests/e2e)
 
 # The manual names a test for each promise.
 mapfile -t promises < <(sed -n '/^## What is guaranteed/,/^## How/p' docs/explanations/reliability.md | grep -o '`[a-z_]*::[a-z0-9_:]*`' | tr -d '`' | sort -u)
-test_promises() {
+smoke_tests=(
+  page::units::a_latency_has_its_unit_and_a_verdict_its_reason
+  bans::a_new_protected_network_leaves_the_list_and_a_route_gets_the_bans
+  tutorial::the_commands_of_the_tutorial_print_what_it_shows
+)
+test_promises() { # arguments: further tests
   local known unknown
   known=$(cargo test --locked --workspace --test=end_to_end -- --list | sed -n 's/: test$//p')
-  unknown=$(printf '%s\n' "${promises[@]}" | grep -vxF "$known") && { echo "docs/explanations/reliability.md names a test that does not exist: $unknown"; return 1; }
-  "$target/debug/test-servers" exec -- cargo test --locked --workspace --test=end_to_end -- --exact "${promises[@]}"
+  unknown=$(printf '%s\n' "${promises[@]}" "$@" | grep -vxF "$known") && { echo "docs/explanations/reliability.md or this script names a test that does not exist: $unknown"; return 1; }
+  "$target/debug/test-servers" exec -- cargo test --locked --workspace --test=end_to_end -- --exact "${promises[@]}" "$@"
 }
 
 test_promises_on_older_kafka() (
@@ -79,84 +85,26 @@ test_promises_on_older_kafka() (
   test_promises
 )
 
-install_postfix() { # for one of the end-to-end tests; needs Debian and root
-  if [ -x /usr/sbin/postfix ] && [ -x /usr/sbin/saslpasswd2 ]; then return; fi
-  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    # Without a configuration, Debian does not start a mail server on this machine.
-    echo "postfix postfix/main_mailer_type select No configuration" | debconf-set-selections
-    apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-      postfix sasl2-bin libsasl2-modules >/dev/null && return
-  fi
-  echo "Postfix cannot be installed here. The test about it will fail."
-}
+test_promises_with_compiled_libraries() (
+  if grep -q ROCKSDB_STATIC .cargo/config.toml; then echo "all stages have used them" && return; fi
+  # With the same flags for rustc, only the crates that depend on the libraries are compiled again.
+  flags=$(sed '/^$/q' .cargo/config.toml)
+  trap scripts/setup.sh EXIT
+  ROCKSDB_COMPILE=1 scripts/setup.sh && echo "$flags" >>.cargo/config.toml &&
+    cargo build --locked --workspace --bins &&
+    ! ldd "$target/debug/state-service" | grep -E 'librocksdb|librdkafka' &&
+    test_promises
+)
 
-install_receivers() { # for the tests with Dovecot and ntfy; needs Debian and root, and micromamba unless ntfy is installed
+unpack() { PATH=$PATH:$(scripts/unpack.sh "$@"); }
+
+fetch_ntfy() { # Debian 12 has no package of it
   PATH=$PATH:$target/ntfy/bin
   command -v ntfy >/dev/null || micromamba create -y -q -p "$target/ntfy" -c conda-forge ntfy ||
     echo "ntfy cannot be installed here. The test with it will fail."
-  if [ -x /usr/lib/dovecot/submission ]; then return; fi
-  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    # Debian would start a server that listens on all addresses. The test starts its own.
-    mkdir -p /etc/systemd/system
-    for unit in dovecot.service dovecot.socket; do ln -sf /dev/null "/etc/systemd/system/$unit"; done
-    apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-      dovecot-submissiond >/dev/null && return
-  fi
-  echo "Dovecot cannot be installed here. The test with it will fail."
 }
 
-install_monitors() { # for the tests with real monitors; needs Debian and root
-  local program missing=()
-  for program in prometheus prometheus-alertmanager prometheus-blackbox-exporter; do
-    [ -x "/usr/bin/$program" ] || missing+=("$program")
-  done
-  if [ ${#missing[@]} = 0 ]; then return; fi
-  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    # Debian would start servers that listen on all addresses. The tests start their own.
-    mkdir -p /etc/systemd/system
-    for program in "${missing[@]}"; do ln -sf /dev/null "/etc/systemd/system/$program.service"; done
-    apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-      "${missing[@]}" >/dev/null && return
-  fi
-  echo "${missing[*]} cannot be installed here. The tests with them will fail."
-}
-
-install_chromium() { # for the tests about the page; needs Debian and root
-  if [ -x /usr/bin/chromium ] && [ -x /usr/bin/chromedriver ]; then return; fi
-  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-      chromium chromium-driver >/dev/null && return
-  fi
-  echo "Chromium cannot be installed here. The tests about the page will fail."
-}
-
-install_clients() { # for the test with real clients; needs Debian and root
-  local missing=()
-  /usr/bin/python3 -c 'import requests' 2>/dev/null || missing+=(python3-requests)
-  command -v javac >/dev/null || missing+=(default-jdk-headless)
-  if [ ${#missing[@]} = 0 ]; then return; fi
-  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-      "${missing[@]}" >/dev/null && return
-  fi
-  echo "${missing[*]} cannot be installed here. The test with these clients will fail."
-}
-
-unpack_edges() { # for the tests with proxies, detectors and a firewall; needs Debian
-  # The packages are only unpacked. Their installation would start servers, change the firewall, and register with a vendor.
-  local folder=$target/edges entry package
-  PATH=$PATH:$folder/usr/bin:$folder/usr/sbin
-  for entry in caddy:caddy nginx:nginx crowdsec:crowdsec fail2ban-server:fail2ban nft:nftables; do
-    package=${entry#*:}
-    command -v "${entry%:*}" >/dev/null || (
-      mkdir -p "$folder" && cd "$folder" &&
-        { apt-get download -qq "$package" || { apt-get update -qq && apt-get download -qq "$package"; }; } &&
-        dpkg-deb --extract "$package"_*.deb . && rm "$package"_*.deb
-    ) || echo "$package cannot be downloaded here. The test with it will fail."
-  done
-  nft --version >/dev/null 2>&1 || apt-get install -y -qq --no-install-recommends libnftables1 >/dev/null ||
-    echo "The library of nftables cannot be installed here. The test with it will fail."
-}
+check_notices() { scripts/notices.sh state-service notifier agent-sim | grep 'GNU LESSER GENERAL PUBLIC LICENSE'; }
 
 try_new_scenario() { # a scenario from the template must work unchanged, in this workspace and outside of it
   local tests
@@ -189,28 +137,27 @@ stage "format" cargo fmt --all --check
 stage "lints of JavaScript, Python and shell" scripts/lint/run.sh
 stage "the modules of the page" node --test state-service/tests/page/*.test.js
 stage "the workspace without its code" try_skeleton
-stage "lints and build" cargo build --locked --workspace --all-targets
+stage "lints and build" cargo build --locked --workspace --all-targets --test=end_to_end
 # Many of these tests wait for a server or a timeout, so one thread for each core would leave the cores idle half of the time.
 threads=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN)))}
-stage "unit, property and golden tests" env RUST_TEST_THREADS="$threads" cargo test --locked --workspace --lib --bins "${without_servers[@]}"
-stage "Prometheus and Alertmanager for some tests" install_monitors
+# The crates tests/*-release have copies of the example scenarios. Their slow property tests repeat those of the originals.
+repeated=(--skip={template::tests::the_majority,link_health::tests::the_median,threat_level::tests::the_mean}_decides_in_random_histories)
+if [ "$all" = all ]; then repeated=(); fi
+stage "unit, property and golden tests" env RUST_TEST_THREADS="$threads" cargo test --locked --workspace --lib --bins "${without_servers[@]}" -- "${repeated[@]}"
+stage "doc tests" cargo test --locked --workspace --doc
+stage "Prometheus, Alertmanager and Chromium" unpack prometheus{,-alertmanager,-blackbox-exporter} promtool chromium chromedriver
 if [ "$all" != all ]; then
-  stage "a test for each promise, on real servers" test_promises
+  stage "promises, page, list and tutorial, on real servers" test_promises "${smoke_tests[@]}"
   exit
 fi
-PROMTOOL=$(scripts/promtool.sh)
-export PROMTOOL
-stage "alert rules" "$PROMTOOL" test rules examples/monitoring/alerts.test.yml
+stage "alert rules" promtool test rules examples/monitoring/alerts.test.yml
+stage "licences of dependencies" check_notices
 stage "the linters' own tests" scripts/lint/test.sh
 stage "agents that fail, with 100 seeds" env FLEET_SEEDS=100 cargo test --locked --workspace --lib agents::tests::faulty
-stage "doc tests" cargo test --locked --workspace --doc
 stage "a new scenario" try_new_scenario
 stage "the test servers' own tests" cargo test --locked --workspace "${of_servers[@]}"
-stage "Postfix for a test" install_postfix
-stage "Dovecot and ntfy for two tests" install_receivers
-stage "Chromium for some tests" install_chromium
-stage "Python requests and Java for a test" install_clients
-stage "Caddy, nginx, CrowdSec, fail2ban and nftables" unpack_edges
+stage "mail servers, proxies, detectors and a firewall" unpack postfix saslpasswd2 dovecot caddy nginx crowdsec cscli fail2ban-server nft
+stage "ntfy" fetch_ntfy
 stage "all end-to-end tests, on real servers" "$target/debug/test-servers" exec -- cargo test --locked --workspace "${end_to_end[@]}"
 stage "a test for each promise, on Kafka 3.7" test_promises_on_older_kafka
 if [ "$(uname -sm)" = "Linux x86_64" ]; then
@@ -222,3 +169,4 @@ stage "a cluster that is broken at random for 3 minutes" "$target/debug/soak" --
 # The stages above select the whole workspace, whose tests turn on more features of dependencies than users get.
 stage "the programs, as make demo builds them" cargo build --locked -p demo -p state-service -p notifier -p agent-sim \
   --no-default-features --features state-service/site-attack
+stage "the promises, with the libraries for production" test_promises_with_compiled_libraries

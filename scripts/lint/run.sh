@@ -79,7 +79,10 @@ lint_python() {
   done
 }
 
-if [ ${#shell[@]} != 0 ]; then shellcheck "${shell[@]}"; fi
+if [ ${#shell[@]} != 0 ]; then
+  PATH=$PATH:$("$here/../unpack.sh" shellcheck)
+  shellcheck "${shell[@]}"
+fi
 if [ ${#javascript[@]} != 0 ]; then lint_javascript "${javascript[@]}"; fi
 if [ ${#python[@]} != 0 ]; then lint_python "${python[@]}"; fi
 echo "lint: ${#javascript[@]} JavaScript, ${#python[@]} Python and ${#shell[@]} shell files pass"

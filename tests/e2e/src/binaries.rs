@@ -53,6 +53,23 @@ fn folder_of(program: &Path) -> Option<&Path> {
     Some(folder)
 }
 
+/// Finds another project's program in `PATH`. Returns the folder into which its Debian package is installed or unpacked, and
+/// the program.
+///
+/// # Errors
+/// There is no such program.
+pub fn installed(program: &str) -> Result<(PathBuf, PathBuf)> {
+    let folders = env::var_os("PATH").unwrap_or_default();
+    let found = env::split_paths(&folders)
+        .map(|folder| folder.join(program))
+        .find(|path| path.is_file());
+    let found = found.with_context(|| {
+        format!("this test needs {program}: PATH=$PATH:$(scripts/unpack.sh {program})")
+    })?;
+    let root = found.ancestors().nth(3).unwrap_or(Path::new("/"));
+    Ok((root.to_owned(), found))
+}
+
 /// Checks that a program which a test needs is installed, by running `command`.
 ///
 /// # Errors

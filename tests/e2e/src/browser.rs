@@ -1,16 +1,12 @@
 //! A browser for tests of the page: Chromium, driven by `chromedriver` with the WebDriver protocol (JSON over HTTP).
 
-use std::path::PathBuf;
-
 use anyhow::{Context as _, Result, ensure};
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use test_servers::process::{Process, Program};
 
 use crate::runner::{TIMEOUT, eventually};
-use crate::{Application, Log, api};
-
-const DRIVER: &str = "/usr/bin/chromedriver";
+use crate::{Application, Log, api, installed};
 
 /// A running browser with one window. Dropping it ends the browser.
 #[derive(Debug)]
@@ -27,12 +23,11 @@ impl Browser {
     /// # Errors
     /// The browser does not start.
     pub async fn open(app: &Application, size: (u32, u32), arguments: &[&str]) -> Result<Self> {
-        crate::require(&[DRIVER, "--version"], "chromium chromium-driver")?;
         let log = Log::at(app.folder().join("browser.log"));
         let folder = app.folder().display().to_string();
         let driver = Process::start(Program {
             name: "chromedriver".to_owned(),
-            executable: PathBuf::from(DRIVER),
+            executable: installed("chromedriver")?.1,
             arguments: vec!["--port=0".to_owned()],
             // The browser's profile is a temporary folder.
             environment: vec![("TMPDIR".to_owned(), folder)],
@@ -67,7 +62,7 @@ impl Browser {
             &window,
         ];
         let all = [&usual[..], arguments].concat();
-        let options = json!({"args": all});
+        let options = json!({"args": all, "binary": installed("chromium")?.1});
         let wanted = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": options}}});
         let session = browser.ask(Method::POST, "", Some(&wanted)).await?;
         let id = session["sessionId"].as_str().context("a session")?;

@@ -43,7 +43,7 @@ pub mod topics;
 
 pub use api::Api;
 pub use application::Application;
-pub use binaries::{binary, require};
+pub use binaries::{binary, installed, require};
 pub use browser::Browser;
 pub use log::Log;
 pub use metrics::Metrics;

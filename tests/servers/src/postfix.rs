@@ -26,16 +26,10 @@ pub struct Postfix {
 }
 
 impl Postfix {
-    /// Are the programs `postfix` and `saslpasswd2` installed on this machine? Running them also needs root.
-    pub fn is_installed() -> bool {
-        let programs = ["/usr/sbin/postfix", "/usr/sbin/saslpasswd2"];
-        programs.iter().all(|program| Path::new(program).exists())
-    }
-
     /// Starts Postfix on a free port of 127.0.0.1. It passes accepted mails on to the mail server at `relay`.
     ///
     /// # Errors
-    /// Postfix does not start.
+    /// Postfix does not start. It needs root, and the programs `postfix` and `saslpasswd2`.
     pub async fn start(relay: std::net::SocketAddr) -> Result<Self> {
         let folder = tempfile::Builder::new()
             .prefix("shared-state-postfix-")
@@ -48,12 +42,12 @@ impl Postfix {
             ca_pem: certificate.ca_pem,
         };
         let at = |name: &str| postfix.folder.path().join(name);
-        // Postfix runs some of its programs as the user `postfix`, who needs access to the folder.
+        // Postfix runs some of its programs as its `mail_owner`, who needs access to the folder.
         run("chmod", &["755", &text(postfix.folder.path())]).await?;
         for name in ["queue", "data", "sasl"] {
             fs::create_dir(at(name))?;
         }
-        run("chown", &["postfix", &text(&at("data"))]).await?;
+        run("chown", &["daemon", &text(&at("data"))]).await?;
         fs::write(at("tls.pem"), certificate.key_and_chain)?;
         let database = text(&at("users"));
         let users = format!(
@@ -66,7 +60,7 @@ impl Postfix {
             text(&at("password"))
         );
         run("sh", &["-c", &add]).await?;
-        run("chown", &["postfix", &database]).await?;
+        run("chown", &["daemon", &database]).await?;
         fs::write(at("main.cf"), main_cf(postfix.folder.path(), relay))?;
         fs::write(at("master.cf"), master_cf(postfix.port.number()))?;
         run("postfix", &["-c", &text(postfix.folder.path()), "start"]).await?;
@@ -119,6 +113,8 @@ fn main_cf(folder: &Path, relay: std::net::SocketAddr) -> String {
     let (ip, port) = (relay.ip(), relay.port());
     format!(
         "compatibility_level = 3.6
+mail_owner = daemon
+setgid_group = mail
 queue_directory = {folder}/queue
 data_directory = {folder}/data
 maillog_file = {folder}/log

@@ -358,10 +358,8 @@ async fn a_notifier_starts_although_kafka_goes_away_while_it_makes_its_topic() -
 /// and send the mails when an operator has corrected the settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn postfix_takes_mails_once_its_rules_are_met() -> Result<()> {
-    ensure!(
-        Postfix::is_installed(),
-        "this test needs Postfix: apt-get install postfix sasl2-bin"
-    );
+    e2e::installed("postfix")?;
+    e2e::installed("saslpasswd2")?;
     run_test("postfix", async |app| {
         let service = app.state_service("a", &[])?;
         service.ready().await?;

@@ -1,6 +1,6 @@
 //! Checks that metrics have explanations and are documented, and that the names of the first release still exist.
 
-use std::{collections::BTreeSet, env, io::Write as _, path::Path, process::Stdio};
+use std::{collections::BTreeSet, io::Write as _, path::Path, process::Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use common::schema::SiteAttackVerdict::UnderAttack;
@@ -46,16 +46,13 @@ fn project_file(path: &str) -> Result<String> {
 
 /// Lets promtool check the names and explanations of the metrics.
 fn lint(metrics: &str) -> Result<()> {
-    let promtool = env::var("PROMTOOL").unwrap_or_else(|_| "promtool".to_owned());
-    let mut lint = std::process::Command::new(promtool)
+    let mut lint = std::process::Command::new(e2e::installed("promtool")?.1)
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .context(
-            "promtool does not start: set PROMTOOL to the path that scripts/promtool.sh prints",
-        )?;
+        .context("promtool does not start")?;
     let mut stdin = lint.stdin.take().context("no standard input")?;
     stdin.write_all(metrics.as_bytes())?;
     drop(stdin);

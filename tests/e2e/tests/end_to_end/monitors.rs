@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, sync::Arc, time::Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use common::{now_ms, schema::State};
-use e2e::{Api, Application, TIMEOUT, require, run_test, until};
+use e2e::{Api, Application, TIMEOUT, installed, run_test, until};
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -213,8 +213,8 @@ async fn a_storm_counts_and_faults_of_monitors_are_named() -> Result<()> {
     .await
 }
 
-const PROMETHEUS: &str = "/usr/bin/prometheus";
-const BLACKBOX: &str = "/usr/bin/prometheus-blackbox-exporter";
+const PROMETHEUS: &str = "prometheus";
+const BLACKBOX: &str = "prometheus-blackbox-exporter";
 const PLACES: [&str; 3] = ["berlin", "paris", "rome"];
 /// One place at a time cannot reach this site.
 const CUT_OFF: &str = "cut-off.example.com";
@@ -335,8 +335,8 @@ async fn monitor(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_three_prometheus_servers_must_agree() -> Result<()> {
-    require(&[PROMETHEUS, "--version"], "prometheus")?;
-    require(&[BLACKBOX, "--version"], "prometheus-blackbox-exporter")?;
+    installed(PROMETHEUS)?;
+    installed(BLACKBOX)?;
     run_test("prometheus", async |app| {
         let flags = [("scenario", "site-down"), ("partitions", "1"), ("incident-ends-after", "100ms")];
         let service = app.state_service("a", &flags)?;

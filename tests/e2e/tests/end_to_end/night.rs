@@ -12,7 +12,7 @@ use common::{
         SiteAttackVerdict::{self, Clear, UnderAttack},
     },
 };
-use e2e::{Application, TIMEOUT, require, run_test, until};
+use e2e::{Application, TIMEOUT, installed, run_test, until};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use reqwest::Method;
@@ -22,7 +22,7 @@ use tokio::{process::Command, sync::watch};
 
 use crate::report;
 
-const ALERTMANAGER: &str = "/usr/bin/prometheus-alertmanager";
+const ALERTMANAGER: &str = "prometheus-alertmanager";
 const SITES: usize = 61;
 const ENDS_AFTER: &str = "15s";
 const PAUSE_MS: i64 = 10_000;
@@ -262,7 +262,7 @@ async fn night(app: &Application, says: watch::Sender<(SiteAttackVerdict, usize)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_night_is_four_mails_and_one_page_for_each_site() -> Result<()> {
-    require(&[ALERTMANAGER, "--version"], "prometheus-alertmanager")?;
+    installed(ALERTMANAGER)?;
     run_test("night", async |app| {
         let (says, heard) = watch::channel((Clear, 0));
         tokio::select! {

@@ -157,6 +157,9 @@ async fn a_rejected_alarm_is_delivered_later_and_no_topic_has_the_url() -> Resul
 fn dovecot_conf(folder: &str, port: u16, relay: u16, token: &str) -> String {
     format!(
         "base_dir = {folder}/run
+default_internal_user = daemon
+default_internal_group = daemon
+default_login_user = nobody
 state_dir = {folder}/state
 log_path = {folder}/log
 protocols = submission
@@ -194,11 +197,11 @@ async fn dovecot_takes_a_token_of_real_length_and_says_why_it_refuses_another() 
         let path = folder.path().display().to_string();
         let settings = dovecot_conf(&path, port.number(), catcher.address().port(), &token);
         std::fs::write(folder.path().join("dovecot.conf"), settings)?;
-        let _dovecot = Command::new("/usr/sbin/dovecot")
+        let _dovecot = Command::new(e2e::installed("dovecot")?.1)
             .args(["-F", "-c", &format!("{path}/dovecot.conf")])
             .kill_on_drop(true)
             .spawn()
-            .context("this test needs Dovecot: apt-get install dovecot-submissiond")?;
+            .context("Dovecot does not start")?;
         listens(&port).await?;
         let url = format!("--smtp-url=smtp://127.0.0.1:{}", port.number());
         for (token, code, expected) in [(token, 0, ": 250 "), ("y".repeat(1_500), 1, "\"status\"")]

@@ -4,11 +4,11 @@
 use std::{
     fs,
     os::unix::fs::{PermissionsExt as _, symlink},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::{Application, TIMEOUT, eventually};
+use e2e::{Application, TIMEOUT, eventually, installed};
 use test_servers::{
     port::Port,
     process::{Process, Program},
@@ -31,25 +31,6 @@ pub(super) fn block<'g>(guide: &'g str, comment: &str) -> Result<&'g str> {
     Ok(block
         .with_context(|| format!("the guide has no block {comment:?}"))?
         .0)
-}
-
-/// The folder into which the Debian package of a program is installed or unpacked, and the program.
-fn installed(program: &str) -> Result<(PathBuf, PathBuf)> {
-    let folders = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&folders)
-        .map(|folder| folder.join(program))
-        .find(|path| path.is_file());
-    let found = found.with_context(|| {
-        format!("this test needs Debian's {program}, which `make test-all` unpacks")
-    })?;
-    Ok((
-        found
-            .ancestors()
-            .nth(3)
-            .unwrap_or(Path::new("/"))
-            .to_owned(),
-        found,
-    ))
 }
 
 pub(super) struct Edge {
@@ -337,12 +318,7 @@ api:
         )?;
         self.paste(GUIDE, "/etc/fail2ban/action.d/vote.conf")?;
         self.paste(GUIDE, "/etc/fail2ban/jail.d/vote.local")?;
-        let modules = package.join("usr/lib/python3/dist-packages");
-        let line = format!(
-            "env PYTHONPATH={} /usr/bin/python3 {} -f -c {root}/etc/fail2ban start",
-            modules.display(),
-            server.display()
-        );
+        let line = format!("{} -f -c {root}/etc/fail2ban start", server.display());
         self.run(app, "fail2ban", &line)?;
         self.logs(app, "fail2ban", "Jail 'nginx-botsearch' started")
             .await

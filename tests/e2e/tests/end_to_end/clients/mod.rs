@@ -120,8 +120,8 @@ async fn the_page_is_live_behind_caddy_and_nginx() -> Result<()> {
         async |app, service, browser| {
             let (api, client) = (service.api().await?, client_builder().build()?);
             let mut attacked = 0;
-            for (name, version) in [("caddy", "version"), ("nginx", "-v")] {
-                require(&[name, version], name)?;
+            for name in ["caddy", "nginx"] {
+                e2e::installed(name)?;
                 let port = Port::reserve()?;
                 let _proxy = proxy(app, name, port.number(), api.url())?;
                 let url = format!("http://127.0.0.1:{}", port.number());

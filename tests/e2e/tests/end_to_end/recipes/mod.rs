@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use common::now_ms;
-use e2e::{Api, TIMEOUT, require, run_test, until};
+use e2e::{Api, TIMEOUT, installed, run_test, until};
 use reqwest::{Method, header};
 use serde_json::{Value, json};
 use test_servers::{MailCatcher, MailOptions, mail::Message};
@@ -289,9 +289,9 @@ impl Trial {
 }
 
 async fn play_in_random_order(name: &str, episodes: &[Episode]) -> Result<()> {
-    require(&[PROMETHEUS, "--version"], "prometheus")?;
-    require(&[ALERTMANAGER, "--version"], "prometheus-alertmanager")?;
-    require(&[BLACKBOX, "--version"], "prometheus-blackbox-exporter")?;
+    installed(PROMETHEUS)?;
+    installed(ALERTMANAGER)?;
+    installed(BLACKBOX)?;
     let seed = std::env::var("SEED").map_or_else(|_| Ok(now_ms()), |seed| seed.parse())?;
     let mut episodes: Vec<_> = episodes.iter().copied().enumerate().collect();
     episodes.sort_by_key(|episode| {

@@ -13,9 +13,9 @@ use test_servers::{
 
 use super::site::{BLOG, SHOP};
 
-pub(super) const PROMETHEUS: &str = "/usr/bin/prometheus";
-pub(super) const ALERTMANAGER: &str = "/usr/bin/prometheus-alertmanager";
-pub(super) const BLACKBOX: &str = "/usr/bin/prometheus-blackbox-exporter";
+pub(super) const PROMETHEUS: &str = "prometheus";
+pub(super) const ALERTMANAGER: &str = "prometheus-alertmanager";
+pub(super) const BLACKBOX: &str = "prometheus-blackbox-exporter";
 
 /// The rules beside the manual's `ProbeFailed`.
 const RULES: &str = r#"
