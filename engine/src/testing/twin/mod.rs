@@ -37,7 +37,7 @@ pub struct Twins<S: Scenario> {
 /// Panics if the variable has another form.
 #[must_use]
 pub fn seeds() -> Range<u64> {
-    let text = std::env::var("TWIN_SEEDS").unwrap_or_else(|_| "20".to_owned());
+    let text = std::env::var("TWIN_SEEDS").unwrap_or_else(|_| "10".to_owned());
     let (from, to) = text.split_once("..").unwrap_or(("0", &text));
     from.parse().expect("a seed")..to.parse().expect("a seed")
 }

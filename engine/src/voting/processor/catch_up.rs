@@ -53,7 +53,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let (Some(object), now_ms) = (context.objects.entry(key)?.get(), context.now_ms) else {
             return Ok(());
         };
+        let times = object.timer_ms.zip(self.forgets_at_ms(object, now_ms));
         let is_neglected = self.watches_idle_objects()
+            && times.is_none_or(|(timer_ms, forgets_ms)| timer_ms > forgets_ms)
             && object.idle_since_ms(self.scenario.freshness_ms()).is_some()
             && {
                 let mut row = Vec::new();

@@ -93,9 +93,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         // Before the timer is due, nothing has expired, so only `expires_at_ms` can require an earlier timer.
         let mut first_expiry_ms = expires_at_ms;
         let mut must_publish = self.is_new_outage;
-        let mut active_ms = i64::MIN;
         let mut decides_again_ms = None;
         let is_due = object.timer_ms.is_none_or(|armed_ms| armed_ms <= now_ms);
+        let mut active_ms = if is_due { i64::MIN } else { now_ms };
         if is_due {
             let freshness_ms = scenario.freshness_ms();
             if self.grants_grace && self.clock.outages_at(now_ms).next().is_some() {
@@ -172,7 +172,10 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let decides_again_ms = decides_again_ms.filter(|_| object.is_alarm_by_votes());
         if let Some(first_ms) = first_expiry_ms.or(decides_again_ms) {
             self.set_timer(object, first_ms);
-        } else if is_due && let Some(at_ms) = self.processor.forgets_at_ms(object, active_ms) {
+            active_ms = now_ms;
+        }
+        // An idle object may still have a later timer, for example that of an override which was removed.
+        if let Some(at_ms) = self.processor.forgets_at_ms(object, active_ms) {
             self.set_timer(object, at_ms);
         }
     }
