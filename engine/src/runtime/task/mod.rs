@@ -129,7 +129,7 @@ pub trait Schemas {
 
 /// One source partition with its state.
 pub struct Task<P: Processor> {
-    partition: u32,
+    pub(crate) partition: u32,
     settings: TaskSettings,
     processor: P,
     store: Arc<Store>,

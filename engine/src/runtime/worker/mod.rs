@@ -32,7 +32,6 @@ use crate::{
         },
         task::{
             EpochSize, Task, TaskSettings,
-            clock::Tick,
             epoch::{Epoch, TaskEpoch},
             lookup::SchemaLookup,
             processor::{Failure, Processor},
@@ -245,10 +244,7 @@ struct Worker<P: Processor> {
     /// While the worker catches up, partitions take turns. Has the turn of a partition ended in this epoch?
     turn_ended: bool,
     timer_turns: timer_turns::TimerTurns,
-    /// `None` if the host has not registered the schema of ticks.
-    ticks: Option<mpsc::Sender<Tick>>,
-    time_checked: Instant,
-    complete: time::CompleteTimes,
+    time: time::Timekeeper,
     consumed: metrics::Counter,
     report: Reporter,
 }
@@ -364,9 +360,7 @@ impl<P: Processor> Worker<P> {
         let (requests, received) = mpsc::sync_channel(1);
         let (done, outcomes) = mpsc::channel();
         spawn_thread("commit", move || committer.run(&received, &done))?;
-        let start_ticks =
-            |id| ticks::start_writer(&settings.kafka, settings.names.reports.clone(), id);
-        let ticks = time.tick_schema_id.map(start_ticks).transpose()?;
+        let time = time::Timekeeper::start(time, &settings)?;
         let mut watchdog = Watchdog::default();
         watchdog.watch("committer".into(), settings.commit_pulse.clone());
         report(WorkerEvent::Ready(source.origin()));
@@ -398,9 +392,7 @@ impl<P: Processor> Worker<P> {
             offset_is_missing: false,
             turn_ended: false,
             timer_turns: timer_turns::TimerTurns::default(),
-            ticks,
-            time_checked: Instant::now(),
-            complete: time.complete,
+            time,
             consumed: metrics::counter!(RECORDS_CONSUMED),
             report,
         })
@@ -551,7 +543,8 @@ impl<P: Processor> Worker<P> {
         self.check_committer()?;
         self.check_stores()?;
         self.report_readiness()?;
-        self.keep_time(now_ms());
+        self.time
+            .poll(&mut self.tasks, &self.source, &self.settings, now_ms());
         if self.committing && self.is_full() {
             // Back-pressure: the broker commits more slowly than the worker reads.
             return self.await_outcome(self.poll_timeout());
@@ -650,13 +643,13 @@ impl<P: Processor> Worker<P> {
         self.turn_ended = false;
         let tasks = self.tasks.values_mut().filter_map(|running| {
             running.timer_backlogs = 0;
-            running.close_time();
+            running.time.close_epoch(&running.task);
             running.task.close_epoch()
         });
         let tasks = Vec::from_iter(tasks);
         if tasks.is_empty() {
             self.told.has_nothing_to_commit();
-            self.publish_times();
+            self.time.publish(&self.tasks);
             return Ok(());
         }
         self.request(CommitRequest::Commit(Epoch { tasks }))
@@ -720,7 +713,7 @@ impl<P: Processor> Worker<P> {
         match outcome {
             CommitOutcome::Committed => {
                 self.told.committed();
-                self.publish_times();
+                self.time.publish(&self.tasks);
                 self.timer_turns.committed(self.requested.elapsed());
                 for running in self.tasks.values_mut() {
                     running.task.committed();

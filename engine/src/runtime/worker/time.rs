@@ -3,17 +3,22 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, atomic::Ordering, mpsc},
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 
-use super::{RunningTask, Worker, ticks::TickNeed};
+use super::{
+    RunningTask, WorkerSettings,
+    source::SourceConsumer,
+    ticks::{TickNeed, start_writer},
+};
 use crate::runtime::{
     kafka::offsets::kafka_partition,
     store::keys::CLOCK_LAYOUT,
     task::{
+        Task,
         clock::{MAX_GAP_MS, Tick},
         clock_row::Discontinuity,
         intake::SourceRecord,
@@ -63,29 +68,28 @@ impl PartitionTime {
         }
         (at_ms <= wall_ms + MAX_SKEW_MS && !self.is_broker_behind).then_some(at_ms)
     }
-}
 
-impl<P: Processor> RunningTask<P> {
     /// Moves the task's clock on to the time of `record`.
     #[inline(always)]
     pub(super) fn advance(
         &mut self,
+        task: &mut Task<impl Processor>,
         record: &SourceRecord<'_>,
         has_append_time: bool,
         wall_ms: i64,
     ) {
-        if has_append_time && let Some(at_ms) = self.time.append_time_ms(record, wall_ms) {
-            self.task.advance(at_ms);
-            self.time.read_until_ms = Some(self.task.time().clock.now_ms);
+        if has_append_time && let Some(at_ms) = self.append_time_ms(record, wall_ms) {
+            task.advance(at_ms);
+            self.read_until_ms = Some(task.time().clock.now_ms);
             return;
         }
-        self.task.advance_by_wall_clock(wall_ms);
+        task.advance_by_wall_clock(wall_ms);
         let written_ms = record.timestamp_ms.map(|at_ms| at_ms.min(wall_ms));
-        self.time.read_until_ms = self.time.read_until_ms.max(written_ms);
-        if has_append_time && (wall_ms - self.time.warned_ms).abs() >= WARNING_INTERVAL_MS {
-            self.time.warned_ms = wall_ms;
+        self.read_until_ms = self.read_until_ms.max(written_ms);
+        if has_append_time && (wall_ms - self.warned_ms).abs() >= WARNING_INTERVAL_MS {
+            self.warned_ms = wall_ms;
             tracing::warn!(
-                partition = self.partition,
+                partition = task.partition,
                 timestamp_ms = record.timestamp_ms,
                 "the clocks of the broker and of this instance differ by more than 10 s, so reports count from when they are \
                  processed: synchronise the clocks"
@@ -94,18 +98,18 @@ impl<P: Processor> RunningTask<P> {
     }
 
     /// Notes how far the epoch that is being closed has come.
-    pub(super) fn close_time(&mut self) {
+    pub(super) fn close_epoch(&mut self, task: &Task<impl Processor>) {
         // Before its first search, the task knows nothing about its timers.
-        let timer_ms = Some(self.task.next_timer_ms()).filter(|at_ms| *at_ms > 0);
-        self.time.closed_until_ms = self.time.read_until_ms.min(timer_ms);
+        let timer_ms = Some(task.next_timer_ms()).filter(|at_ms| *at_ms > 0);
+        self.closed_until_ms = self.read_until_ms.min(timer_ms);
     }
 
     /// Sets the clock back if it is in the future, because the wall clock of some owner was ahead.
-    fn correct_clock(&mut self, wall_ms: i64) {
-        let time = self.task.time_mut();
+    fn correct_clock(task: &mut Task<impl Processor>, wall_ms: i64) {
+        let (partition, time) = (task.partition, task.time_mut());
         if time.clock.now_ms > wall_ms + MAX_SKEW_MS {
             tracing::warn!(
-                partition = self.partition,
+                partition,
                 ahead_s = (time.clock.now_ms - wall_ms) / 1_000,
                 "the clock of the partition is ahead of this instance's, and is set back: synchronise the clocks"
             );
@@ -116,16 +120,22 @@ impl<P: Processor> RunningTask<P> {
 
     /// Returns the tick that the partition needs now. Without `has_ticks`, its timers follow the wall clock instead, but
     /// only while no record waits.
-    fn keep_time(&mut self, is_at_end: bool, has_ticks: bool, wall_ms: i64) -> Option<Tick> {
-        let (clock, timer_ms) = (&self.task.time().clock, self.task.next_timer_ms());
+    fn keep_time(
+        &mut self,
+        task: &mut Task<impl Processor>,
+        is_at_end: bool,
+        has_ticks: bool,
+        wall_ms: i64,
+    ) -> Option<Tick> {
+        let (clock, timer_ms) = (&task.time().clock, task.next_timer_ms());
         let need = TickNeed {
             timer_ms,
             clock_ms: clock.now_ms,
             is_at_end,
             is_announced: has_ticks && clock.expects_tick(),
-            doubts_brokers: self.task.has_future_records,
+            doubts_brokers: task.has_future_records,
         };
-        self.time.read_until_ms = Some(match self.time.read_until_ms {
+        self.read_until_ms = Some(match self.read_until_ms {
             // A connection that hangs looks like a quiet partition, but delivers no ticks.
             _ if is_at_end && need.is_announced => wall_ms.min(clock.now_ms + MAX_GAP_MS),
             _ if is_at_end => wall_ms,
@@ -135,40 +145,66 @@ impl<P: Processor> RunningTask<P> {
         });
         if !has_ticks {
             if is_at_end && (timer_ms <= wall_ms || clock.expects_tick()) {
-                self.task.advance_by_wall_clock(wall_ms);
+                task.advance_by_wall_clock(wall_ms);
             }
             return None;
         }
         let tick = Tick {
-            partition: kafka_partition(self.partition),
+            partition: kafka_partition(task.partition),
             issued_at_ms: wall_ms,
-            repeats: need.tick(self.time.last_tick, wall_ms)?,
+            repeats: need.tick(self.last_tick, wall_ms)?,
         };
-        (self.time.last_tick, self.task.has_future_records) = (Some(tick), false);
+        (self.last_tick, task.has_future_records) = (Some(tick), false);
         Some(tick)
     }
 }
 
-impl<P: Processor> Worker<P> {
+/// Keeps the time of all partitions of a worker.
+pub(super) struct Timekeeper {
+    /// `None` if the host has not registered the schema of ticks.
+    ticks: Option<mpsc::Sender<Tick>>,
+    checked: Instant,
+    complete: CompleteTimes,
+}
+
+impl Timekeeper {
+    pub(super) fn start(
+        time: TimeSettings,
+        settings: &WorkerSettings<impl Processor>,
+    ) -> anyhow::Result<Self> {
+        let start = |id| start_writer(&settings.kafka, settings.names.reports.clone(), id);
+        Ok(Self {
+            ticks: time.tick_schema_id.map(start).transpose()?,
+            checked: Instant::now(),
+            complete: time.complete,
+        })
+    }
+
     /// Lets time pass on all partitions. Call this in each pass of the loop.
-    pub(super) fn keep_time(&mut self, wall_ms: i64) {
-        if self.time_checked.elapsed() < CHECK_INTERVAL {
+    pub(super) fn poll<P: Processor>(
+        &mut self,
+        tasks: &mut BTreeMap<u32, RunningTask<P>>,
+        source: &SourceConsumer,
+        settings: &WorkerSettings<P>,
+        wall_ms: i64,
+    ) {
+        if self.checked.elapsed() < CHECK_INTERVAL {
             return;
         }
-        self.time_checked = Instant::now();
+        self.checked = Instant::now();
         // An earlier release would make dead letters of ticks.
-        let is_upgraded = self.settings.layout.load(Ordering::Relaxed) >= CLOCK_LAYOUT;
+        let is_upgraded = settings.layout.load(Ordering::Relaxed) >= CLOCK_LAYOUT;
         let writer = self.ticks.as_ref().filter(|_| is_upgraded);
         let mut after_markers = None;
-        for (partition, running) in &mut self.tasks {
-            running.correct_clock(wall_ms);
+        for (partition, running) in tasks {
+            PartitionTime::correct_clock(&mut running.task, wall_ms);
             if !is_upgraded {
                 running.task.time_mut().note(Discontinuity::EarlierRelease);
             }
-            let fetcher = &self.source.fetcher;
-            let end = fetcher.last_known_end(&self.settings.names.reports, *partition);
+            let fetcher = &source.fetcher;
+            let end = fetcher.last_known_end(&settings.names.reports, *partition);
             let is_known =
-                !self.source.check.doubts(*partition) && running.task.next_timer_ms() > i64::MIN;
+                !source.check.doubts(*partition) && running.task.next_timer_ms() > i64::MIN;
             let Some(end) = end.filter(|_| is_known) else {
                 continue;
             };
@@ -177,7 +213,10 @@ impl<P: Processor> Worker<P> {
                 positions.get(partition) >= Some(&end)
             };
             let is_at_end = is_read && running.waiting.is_empty();
-            let tick = running.keep_time(is_at_end, writer.is_some(), wall_ms);
+            let tick =
+                running
+                    .time
+                    .keep_time(&mut running.task, is_at_end, writer.is_some(), wall_ms);
             if let Some((writer, tick)) = writer.zip(tick) {
                 // The thread runs until the sender is dropped.
                 let _ = writer.send(tick);
@@ -186,8 +225,8 @@ impl<P: Processor> Worker<P> {
     }
 
     /// Call this when the closed epoch is committed, or was empty.
-    pub(super) fn publish_times(&self) {
-        let tasks = self.tasks.iter();
+    pub(super) fn publish(&self, tasks: &BTreeMap<u32, RunningTask<impl Processor>>) {
+        let tasks = tasks.iter();
         let times = tasks.filter_map(|(at, running)| Some((*at, running.time.closed_until_ms?)));
         self.complete.lock().extend(times);
     }

@@ -103,7 +103,8 @@ impl<P: Processor> RunningTask<P> {
         {
             self.last_frame = frame.filter(|frame| frame[0] == wire::MAGIC);
             self.task.set_signature(|| message.header(C_HEADER));
-            self.advance(record, message.has_append_time(), now_ms);
+            self.time
+                .advance(&mut self.task, record, message.has_append_time(), now_ms);
             if self.task.offer(record, lookup)?.is_none() {
                 self.task.keep_headers(|| message.headers());
                 return Ok(true);
@@ -179,7 +180,8 @@ impl<P: Processor> RunningTask<P> {
             value: waiting.value.as_deref(),
         };
         // The record keeps the time at which it was read. Otherwise, ever more timers could come before it.
-        self.advance(
+        self.time.advance(
+            &mut self.task,
             &record,
             waiting.has_append_time,
             waiting.bookmark.read_at_ms.min(now_ms),
