@@ -153,7 +153,9 @@ impl RequiredTopics<'_> {
             return Ok(false);
         };
         let id = self.application_id;
-        let config = self.kafka.consumer(&format!("{id}-admin"), id);
+        let mut config = self.kafka.consumer(&format!("{id}-admin"), id);
+        // Otherwise, Kafka would not answer until the transaction of a killed instance has timed out.
+        config.set("isolation.level", "read_uncommitted");
         let mut reports = TopicPartitionList::new();
         for partition in 0..i32::try_from(partitions)? {
             reports.add_partition(&names.reports, partition);
