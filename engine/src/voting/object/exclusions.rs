@@ -233,11 +233,11 @@ impl<S: Scenario> Object<S> {
 
     /// Says why the vote of an agent cannot be withdrawn.
     pub(crate) fn admit_withdrawal(&self, agent_id: &str) -> Result<(), String> {
-        let others = self
-            .exclusions
-            .iter()
-            .flat_map(|all| all.withdrawals.keys());
-        if others.filter(|id| *id != agent_id).count() >= MAX_WITHDRAWALS {
+        let withdrawals = self.exclusions.as_ref().map(|all| &all.withdrawals);
+        if withdrawals.is_some_and(|all| all.contains_key(agent_id)) {
+            return Ok(());
+        }
+        if withdrawals.is_some_and(|all| all.len() >= MAX_WITHDRAWALS) {
             return Err(format!("an object can have {MAX_WITHDRAWALS} withdrawals"));
         }
         let found = self.votes.find(agent_id).map(drop);

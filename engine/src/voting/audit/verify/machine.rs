@@ -8,7 +8,7 @@ use std::{
 
 use common::{
     avro::{Schema, wire},
-    schema::{CommandDecoder, Phase, STATE, State, Verdict as _},
+    schema::{AnyCommand, CommandDecoder, Phase, STATE, State, Verdict as _},
 };
 
 use super::InputRecord;
@@ -24,7 +24,7 @@ use crate::{
     },
     voting::{
         agents::mutes::Mutes,
-        object::{CurrentState, Object, OverrideRow, verdict_index},
+        object::{CurrentState, Object, OverrideRow, Withdrawal, verdict_index},
         processor::ScenarioProcessor,
         scenario::general::Scenario,
         votes::expiry,
@@ -308,6 +308,9 @@ impl<S: Scenario> Simulator<S> {
             }
             _ => {}
         }
+        if let Some(input) = input {
+            self.withdraw_unread_vote(&mut object, input);
+        }
         if let Some(mut object) = object {
             self.next.end_incident(&mut object);
             self.objects.entry(key)?.get_mut_or(|| object);
@@ -367,6 +370,26 @@ impl<S: Scenario> Simulator<S> {
             })
         });
         Ok((SearchNode::of(object.as_ref(), position, now_ms), effect))
+    }
+
+    /// The service has accepted each input, but the processor refuses to withdraw a vote whose report was not read.
+    fn withdraw_unread_vote(&self, object: &mut Option<Object<S>>, input: &InputRecord) {
+        let datum = input.value.get(wire::HEADER_LEN..).unwrap_or_default();
+        let Ok(Some(AnyCommand::WithdrawVote(command))) =
+            self.commands().decode(&input.schema, datum)
+        else {
+            return;
+        };
+        let object = object.get_or_insert_default();
+        if object.votes.find(&command.agent_id).is_err() {
+            let withdrawal = Withdrawal {
+                operator: command.operator,
+                note: command.note,
+                set_at_ms: command.issued_at_ms,
+                expires_at_ms: command.expires_at_ms,
+            };
+            object.withdraw(&command.agent_id, withdrawal);
+        }
     }
 
     /// Decodes the state in an [`EventOutput`].
