@@ -137,7 +137,8 @@ stage "format" cargo fmt --all --check
 stage "lints of JavaScript, Python and shell" scripts/lint/run.sh
 stage "the modules of the page" node --test state-service/tests/page/*.test.js
 stage "the workspace without its code" try_skeleton
-stage "lints and build" cargo build --locked --workspace --all-targets --test=end_to_end
+stage "lints and build" cargo build --locked --workspace --all-targets
+stage "lints and build of the end-to-end tests" cargo build --locked --workspace --test=end_to_end
 # Many of these tests wait for a server or a timeout, so one thread for each core would leave the cores idle half of the time.
 threads=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN)))}
 # The crates tests/*-release have copies of the example scenarios. Their slow property tests repeat those of the originals.

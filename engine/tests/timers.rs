@@ -179,6 +179,8 @@ impl World {
         };
         let progress = self.task.process(&record, &mut self.schemas, self.now_ms);
         assert_eq!(progress.expect("the task goes on"), ProcessOutcome::Done);
+        // Timers that are due come before a record.
+        self.now.fire(self.now_ms);
         self.offset += 1;
     }
 

@@ -127,17 +127,14 @@ fn an_announced_end_is_an_end_and_expiry_is_silence() {
 }
 
 #[test]
-fn an_end_that_passes_while_the_service_is_stopped_leaves_time_for_a_repeat() {
+fn an_end_that_passes_during_an_outage_leaves_time_for_a_repeat() {
     for stopped_ms in [10 * MINUTE, 2 * DAY] {
         let mut site = Site::new();
         site.send("ab", "DOWN", &check("probe").valid_until(T0 + 4 * MINUTE));
-        site.0.hold_timers(true);
-        site.wait(stopped_ms);
-        site.0.hold_timers(false);
-        let incident = site.incident();
-        assert_eq!(incident.phase, Phase::Calm);
-        assert!(incident.over_ms.unwrap() > site.now() + 4 * MINUTE);
-        site.wait(5 * MINUTE);
+        site.0.outage_until(site.now() + stopped_ms);
+        site.wait(3 * MINUTE);
+        assert_eq!(site.incident().phase, Phase::Alarm);
+        site.wait(15 * MINUTE);
         let state = site.state();
         assert_eq!((&*state.verdict, state.incident), ("UP", None));
     }

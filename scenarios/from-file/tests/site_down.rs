@@ -212,7 +212,7 @@ fn the_file_reads_the_reports_of_the_compiled_scenario() {
 }
 
 #[test]
-fn a_report_can_come_before_a_timer_that_is_due() {
+fn a_timer_that_is_due_comes_before_a_report() {
     let mut driver = TestDriver::new(compiled(), T0);
     driver.report(SITE, &report::<Compiled>(SITE, "a", "UP", T0));
     driver.hold_timers(true);
@@ -223,8 +223,8 @@ fn a_report_can_come_before_a_timer_that_is_due() {
     let state = driver.state(SITE).unwrap();
     assert_eq!(
         (state.version, state.votes.len()),
-        (1, 1),
-        "it was never undetermined"
+        (3, 1),
+        "it was undetermined in between"
     );
 }
 

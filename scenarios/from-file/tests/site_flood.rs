@@ -62,7 +62,11 @@ fn a_flood_whose_edges_fall_silent_stays_open() {
 
 #[test]
 fn twins_agree() {
-    let scenario = FromFile::new(File::open("site-flood").unwrap().into());
+    let scenario = FromFile::new(
+        File::parse(include_str!("../site-flood.toml"))
+            .unwrap()
+            .into(),
+    );
     let twins = Twins::new(
         scenario,
         ["a.example", "b.example", "c.example"],

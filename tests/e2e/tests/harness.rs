@@ -32,7 +32,7 @@ async fn an_instance_lives_dies_and_comes_back() -> Result<()> {
         let reports = &topics.names().reports;
         let ends = topics.ends(reports).await?;
         let look = async || topics.committed(app.id(), reports).await;
-        let all = |at: &std::collections::BTreeMap<_, _>| at.get(&1) == ends.get(&1);
+        let all = |at: &std::collections::BTreeMap<_, _>| at.get(&1) >= ends.get(&1);
         until("all is committed", TIMEOUT, look, all).await?;
 
         a.kill().await?;

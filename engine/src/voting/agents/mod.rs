@@ -61,3 +61,20 @@ pub fn mutes_in(store: &Store) -> anyhow::Result<mutes::Mutes> {
     let row = PartitionRow::decode(store.get(&[PROCESSOR])?.as_deref());
     Ok(row.map_err(anyhow::Error::msg)?.mutes)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_row_of_release_0_4_is_read() {
+        let written = b"\x01\x08agents-0\x80\xa0\xab\xfe\xf9b\x01\x01a\x01\x03ann\x00\x80\xa0\xab\
+            \xfe\xf9b\x01\xd0\xac\xac\xfe\xf9b\x00\x00\x00\x00";
+        let row = PartitionRow::decode(Some(written)).unwrap();
+        assert_eq!(
+            (row.mutes.len(), &row.progress),
+            (1, &MuteProgress::Unknown)
+        );
+        assert!(row.encode().starts_with(written));
+    }
+}

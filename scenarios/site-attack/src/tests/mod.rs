@@ -310,7 +310,7 @@ fn all_spellings_of_a_host_name_are_one_site() {
         ("2001:DB8:0::1", "2001:db8::1"),
         ("https://[2001:DB8:0::1]:443/", "2001:db8::1"),
         ("[2001:DB8:0::1]:5432", "[2001:db8::1]:5432"),
-        ("http://[2001:DB8:0::1]/A", "http://[2001:db8::1]/A"),
+        ("http://[2001:DB8:0::1]/A", "[2001:db8::1]/A"),
         ("2001:DB8::/32", "2001:db8::/32"),
         ("example.com..", "example.com.."),
         ("ftp://shop.example.com", "ftp://shop.example.com"),

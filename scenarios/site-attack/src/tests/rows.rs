@@ -149,9 +149,9 @@ fn acknowledgement_silence_and_evidence_are_stored() {
         );
     }
     assert!(
-        StoredObject::decode(&[9, 0, 0, 0, 0, 0])
+        StoredObject::decode(&[10, 0, 0, 0, 0, 0])
             .unwrap_err()
-            .starts_with("layout 9")
+            .starts_with("layout 10")
     );
 }
 
@@ -263,7 +263,7 @@ const WITH_EXCLUSIONS: &[u8] = b"\x08\x1a\x01\x01a\x01\x01b\x01\x03ann\x00\x80\x
     \x00\x02\x01\x00\x0b\x08\x80\xa0\xab\xfe\xf9b\x00\x02\x01\x00\x17\x00\x00\x00\x00\x01 shop.example.com\x02\x02\
     \x06\x00\x16\x00\x01\x0c\x00h\xe5\xcf\x8b\x01\x01a\x00\x80\xa0\xab\xfe\xf9b\x02\x00\x00\x00\x06\x00\x16\x00\x01\
     \x0c\x00h\xe5\xcf\x8b\x01\x01b\x00\x80\xa0\xab\xfe\xf9b\x02\x00\x00\x00";
-/// The row of its partition, which holds the mute.
+/// The row of its partition, which holds the mute, as release 0.4 wrote it. Today's row has one more byte.
 const PARTITION: &[u8] =
     b"\x01\x08agents-0\x80\xa0\xab\xfe\xf9b\x01\x01a\x01\x03ann\x00\x80\xa0\xab\
     \xfe\xf9b\x01\xd0\xac\xac\xfe\xf9b\x00\x00\x00\x00";
@@ -283,7 +283,7 @@ fn mutes_and_withdrawals_are_stored() {
     ];
     assert_eq!(
         written.map(|row| row.escape_ascii().to_string()),
-        [WITH_EXCLUSIONS, PARTITION].map(|row| row.escape_ascii().to_string())
+        [WITH_EXCLUSIONS, &[PARTITION, &[0]].concat()].map(|row| row.escape_ascii().to_string())
     );
     assert_eq!(
         view::state_with_why(&scenario, SITE, WITH_EXCLUSIONS, T0),

@@ -215,7 +215,7 @@ fn copies_of_long_valid_reports_do_not_bring_a_forgotten_object_back() {
     let mut topic = Topic::new();
     require_signatures(&mut topic.driver);
     topic.driver.restart_with_forget_after(1_000);
-    let codec = common::schema::CheckCodec::new(common::schema::SITE_ATTACK_REPORT).unwrap();
+    let codec = common::schema::CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
     topic.driver.register(100, codec.schema());
     let now_ms = topic.driver.now_ms();
     let check = common::schema::CheckFields::default().valid_until(now_ms + 86_400_000);

@@ -24,7 +24,7 @@ pub(crate) async fn all_committed(app: &Application, patience: Duration) -> Resu
         let committed = topics.committed(app.id(), &reports).await?;
         let behind: i64 = ends
             .iter()
-            .map(|(partition, end)| end - committed.get(partition).copied().unwrap_or(0))
+            .map(|(partition, end)| (end - committed.get(partition).copied().unwrap_or(0)).max(0))
             .sum();
         ensure!(behind == 0, "{behind} records are not committed");
         Ok(())

@@ -64,8 +64,9 @@ async fn the_source_goes_on_where_the_state_ends() -> Result<()> {
         let versions: Vec<_> = states.iter().flatten().map(|state| state.version).collect();
         ensure!(versions == [1, 2, 3, 4], "{versions:?}");
         let committed = topics.committed(app.id(), &topics.names().reports).await?;
-        let processed: i64 = committed.values().sum();
-        ensure!(processed == 4, "{committed:?}");
+        let commands = topics.read(&topics.names().reports).await?;
+        let last = &commands[3];
+        ensure!(committed[&last.partition] > last.offset, "{committed:?}");
         Ok(())
     })
     .await

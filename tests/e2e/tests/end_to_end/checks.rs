@@ -95,8 +95,7 @@ async fn idle_objects_are_named_and_then_forgotten() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reports_count_with_a_warning_if_the_registry_refuses_the_schema_with_checks() -> Result<()>
-{
+async fn only_checks_are_refused_if_the_registry_refuses_their_schema() -> Result<()> {
     run_test("refused", async |app| {
         let topics = app.topics()?;
         let (topic, name) = (
@@ -122,16 +121,13 @@ async fn reports_count_with_a_warning_if_the_registry_refuses_the_schema_with_ch
         let api = service.api().await?;
         let report = json!({"agent_id": "a", "verdict": "UNDER_ATTACK", "check_id": "flood"});
         let path = format!("/v1/objects/{SITE}/reports?wait=30s");
-        let answer: Value = api
-            .request(Method::POST, &path, Some(&report))
-            .await?
-            .json()?;
+        let answer = api.request(Method::POST, &path, Some(&report)).await?;
         ensure!(
-            answer["warning"]
-                .as_str()
-                .is_some_and(|why| why.contains("without check_id")),
-            "{answer}"
+            answer.status == 503 && answer.body["detail"].to_string().contains("check_id"),
+            "{answer:?}"
         );
+        let report = json!({"agent_id": "a", "verdict": "UNDER_ATTACK"});
+        api.request(Method::POST, &path, Some(&report)).await?;
         ensure!(api.state(SITE).await?.verdict == "UNDER_ATTACK");
         ensure!(
             service

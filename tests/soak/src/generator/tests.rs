@@ -80,6 +80,7 @@ fn the_history_holds_everything_and_every_bad_record_is_told() {
         let kind = match unknown {
             true => "unknown-schema".to_owned(),
             false => match reader.judge(&record(write)).unwrap() {
+                Judged::Tick => unreachable!("only the service writes ticks"),
                 Judged::Misrouted(_) => "misrouted".to_owned(),
                 Judged::Bad(reason) => reason.to_owned(),
                 Judged::Good(_, change) => format!("{change:?}")

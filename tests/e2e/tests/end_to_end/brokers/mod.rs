@@ -209,8 +209,12 @@ async fn a_deleted_topic_is_named_until_it_is_there_again() -> Result<()> {
             "{}",
             service.end_of_log()
         );
-        let (code, said) = reset(app, "a", &["--execute"]).await?;
-        ensure!(code == Some(0), "{said}");
+        // If the instance was committing a tick, its transaction must time out first.
+        let look = async || reset(app, "a", &["--execute"]).await;
+        until("the reset works", 4 * TIMEOUT, look, |(code, _)| {
+            *code == Some(0)
+        })
+        .await?;
         service.restart().await?;
         service.ready().await?;
         let api = service.api().await?;

@@ -101,7 +101,9 @@ async fn after_a_cut_the_service_goes_on_where_the_log_was_cut() -> Result<()> {
             known(&service.api().await?, name, new).await?;
             service.ready().await?;
             ensure!(service.log().lines_with("the log was truncated").len() == 1);
-            ensure!(count(&service, "shared_state_truncated_records_total").await? == "10");
+            // Some ticks are lost with the reports.
+            let truncated = count(&service, "shared_state_truncated_records_total").await?;
+            ensure!((10..20).contains(&truncated.parse::<u32>()?), "{truncated}");
         }
         // Exactly the new reports were processed.
         ensure!(count(&service, "shared_state_records_processed_total").await? == "15");
@@ -263,7 +265,10 @@ async fn a_copy_without_the_last_record_waits_for_a_choice_and_repeats_no_comman
         };
         // The time leads to the first report after the two commands.
         let table = choose(quoted[1], "--dry-run").await?;
-        ensure!(table.split_whitespace().last() == Some("2"), "{table}");
+        let first = new.topics()?.read(&new.names().reports).await?[2]
+            .offset
+            .to_string();
+        ensure!(table.split_whitespace().last() == Some(&first), "{table}");
         choose(quoted[2], "--execute").await?;
         known(&api, "after", 5).await?;
         service.ready().await?;
