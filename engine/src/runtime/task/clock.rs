@@ -14,6 +14,8 @@ use crate::runtime::task::intake::SourceRecord;
 pub(crate) const TICK_INTERVAL_MS: i64 = 5_000;
 /// If ticks were announced, a longer gap between two records is an outage; in ms.
 pub(crate) const MAX_GAP_MS: i64 = 2 * TICK_INTERVAL_MS;
+/// While ticks are overdue, records take their place once they have come without a gap for this time, in ms.
+const STEADY_MS: i64 = 3 * MAX_GAP_MS;
 /// An outage is remembered for as long as it has lasted, but at least for this time, in ms.
 const MIN_REMEMBERED_MS: i64 = 5 * 60_000;
 
@@ -59,6 +61,8 @@ pub(crate) struct LogClock {
     pub(crate) now_ms: i64,
     /// The time of the last tick, if that has announced another one.
     tick_ms: Option<i64>,
+    /// The end of the last gap.
+    steady_since_ms: i64,
     /// The recent outages, the oldest first.
     outages: Vec<Range<i64>>,
 }
@@ -67,10 +71,21 @@ impl LogClock {
     /// Moves on to the timestamp of the next record. An earlier timestamp changes nothing.
     #[inline(always)]
     pub(crate) fn advance(&mut self, timestamp_ms: i64) {
-        if timestamp_ms.saturating_sub(self.now_ms) > MAX_GAP_MS && self.expects_tick() {
-            self.outages.push(self.now_ms..timestamp_ms);
+        if timestamp_ms.saturating_sub(self.now_ms) > MAX_GAP_MS {
+            self.note_gap(timestamp_ms);
         }
         self.now_ms = self.now_ms.max(timestamp_ms);
+    }
+
+    /// Kafka often fails after the service has already stopped ticking, so the end of a steady flow of reports is an outage,
+    /// too. The gaps between rare reports are not.
+    #[cold]
+    fn note_gap(&mut self, end_ms: i64) {
+        let was_steady = self.now_ms.saturating_sub(self.steady_since_ms) >= STEADY_MS;
+        if self.expects_tick() || self.tick_ms.is_some() && was_steady {
+            self.outages.push(self.now_ms..end_ms);
+        }
+        self.steady_since_ms = end_ms;
     }
 
     /// Call this after [`Self::advance`] if the record is a tick.
@@ -78,8 +93,7 @@ impl LogClock {
         self.tick_ms = tick.repeats.then_some(self.now_ms);
     }
 
-    /// Is a tick announced, and not overdue? If records have gone on without ticks, their writers do not need the service,
-    /// so the gaps between these records are no outages.
+    /// Is a tick announced, and not overdue?
     pub(crate) fn expects_tick(&self) -> bool {
         (self.tick_ms).is_some_and(|tick_ms| self.now_ms.saturating_sub(tick_ms) <= MAX_GAP_MS)
     }
@@ -127,7 +141,28 @@ mod tests {
     fn a_gap_is_an_outage_only_if_a_tick_was_announced() {
         // Each record has its time in seconds, and a tick also has `repeats`.
         type Case<'a> = (&'a [(i64, Option<bool>)], &'a [(i64, i64)]);
-        let cases: [Case<'_>; 7] = [
+        let cases: [Case<'_>; 9] = [
+            (
+                &[
+                    (1, Some(true)),
+                    (11, None),
+                    (21, None),
+                    (31, None),
+                    (100, None),
+                    (130, None),
+                ],
+                &[(31, 100)],
+            ),
+            (
+                &[
+                    (1, Some(false)),
+                    (11, None),
+                    (21, None),
+                    (31, None),
+                    (100, None),
+                ],
+                &[],
+            ),
             (&[(1, None), (100, None)], &[]),
             (&[(1, Some(true)), (11, None)], &[]),
             (&[(1, Some(true)), (3, None), (100, None)], &[(3, 100)]),
