@@ -59,7 +59,13 @@ impl NotificationPolicy {
             since_ms: now_ms,
             lag_ms,
         });
-        let end_ms = hold.map(|hold| now_ms + hold.quiet_ms());
+        // A catch-up can stall, so a service that reports its lag must say that it has ended.
+        let least_ms = if self.service_reports_lag {
+            MAX_HOLD_MS
+        } else {
+            0
+        };
+        let end_ms = hold.map(|hold| now_ms + hold.quiet_ms().max(least_ms));
         self.catch_up_end_ms = self.catch_up_end_ms.max(end_ms);
         let Some(object) = self.objects.get_mut(object_id) else {
             return;
@@ -75,8 +81,9 @@ impl NotificationPolicy {
 
     /// Takes the service's own answer to how far its slowest partition is behind.
     pub(super) fn service_is_behind_by(&mut self, lag_ms: i64, now_ms: i64) {
+        self.service_reports_lag = true;
         self.catch_up_end_ms = self.catch_up_end_ms.map(|end_ms| match lag_ms {
-            MIN_LAG_MS.. => end_ms.max(now_ms + MIN_QUIET_MS),
+            MIN_LAG_MS.. => now_ms + MAX_HOLD_MS,
             _ => end_ms.min(now_ms + IN_TRANSIT_MS),
         });
     }

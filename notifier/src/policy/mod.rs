@@ -222,6 +222,8 @@ pub(crate) struct NotificationPolicy {
     scanned_ms: Option<i64>,
     /// During a catch-up of the state service: when it counts as ended without further signs of it, in ms since 1970.
     catch_up_end_ms: Option<i64>,
+    /// Has the state service ever said how far it is behind?
+    service_reports_lag: bool,
 }
 
 impl NotificationPolicy {

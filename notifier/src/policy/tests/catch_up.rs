@@ -122,6 +122,21 @@ fn an_open_alarm_waits_for_the_end_of_the_catch_up_but_not_for_ever() {
 }
 
 #[test]
+fn a_service_that_stops_answering_has_not_caught_up() {
+    let mut world = World::new(ALL_KINDS);
+    world.poll_until(10, Some(0));
+    world.until(600);
+    world.replay("shop", ATTACK, 100);
+    world.until(800);
+    world.replay("shop", "CLEAR", 280);
+    world.poll_until(900, Some(0));
+    assert_eq!(world.told(RecipientKind::Person, false), ["shop"]);
+    for kind in ALERTING {
+        assert!(world.told(kind, true).is_empty(), "{:?}", world.log);
+    }
+}
+
+#[test]
 fn an_alarm_of_the_present_ends_the_hold_of_its_object() {
     let mut world = World::new(OPS);
     world.until(600);
