@@ -562,6 +562,7 @@ impl<P: Processor> Task<P> {
     }
 
     /// Processes a record under `key`. The processor can choose another key, on this or another partition.
+    #[inline(always)]
     fn process_record(
         &mut self,
         record: &SourceRecord<'_>,
@@ -595,14 +596,30 @@ impl<P: Processor> Task<P> {
             signature: &self.signature,
         };
         self.processor.process(event, &mut context)?;
-        let key = match context.request {
-            None | Some(TaskRequest::NoteNewRules) => return Ok(None),
-            Some(TaskRequest::Defer) => return Ok(Some(RecordWait::DueWork)),
-            Some(TaskRequest::Revisit) => {
+        match context.request {
+            None => Ok(None),
+            Some(request) => self.handle_request(request, record, datum, now_ms),
+        }
+    }
+
+    /// Does what the processor has asked for while it processed `record`.
+    #[cold]
+    #[inline(never)]
+    fn handle_request(
+        &mut self,
+        request: TaskRequest,
+        record: &SourceRecord<'_>,
+        datum: &[u8],
+        now_ms: i64,
+    ) -> Result<Option<RecordWait>, Failure> {
+        let key = match request {
+            TaskRequest::NoteNewRules => return Ok(None),
+            TaskRequest::Defer => return Ok(Some(RecordWait::DueWork)),
+            TaskRequest::Revisit => {
                 self.revisit = Some(RevisitScan::urgent_first(self.objects.uncommitted_keys()));
                 return Ok(None);
             }
-            Some(TaskRequest::ProcessUnder(key)) => key,
+            TaskRequest::ProcessUnder(key) => key,
         };
         let longest = self.settings.limits.object_id_bytes;
         intake::check_key(Some(&key), longest)

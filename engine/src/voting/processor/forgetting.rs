@@ -17,6 +17,7 @@ use crate::{
 impl<S: Scenario> Object<S> {
     /// Since when the object has had no fresh vote, override, silence or incident, in ms since 1970. `None` if it has one.
     /// The result does not include the time for which an incident or a check stayed open after the last transition.
+    #[inline(never)]
     pub(crate) fn idle_since_ms(&self, freshness_ms: i64) -> Option<i64> {
         if self.override_.is_some() || self.silence.is_some() || self.incident.is_some() {
             return None;
@@ -38,6 +39,7 @@ impl<S: Scenario> Object<S> {
 impl<S: Scenario> ScenarioProcessor<S> {
     /// When an object is removed, in ms since 1970; `None` if it is not idle, or if nothing is forgotten. `active_ms` is a
     /// time until which the object is known to have been in use.
+    #[inline(always)]
     pub(crate) fn forgets_at_ms(&self, object: &Object<S>, active_ms: i64) -> Option<i64> {
         let after_ms = self.forget_after_ms?;
         let since_ms = object.idle_since_ms(self.scenario.freshness_ms())?;

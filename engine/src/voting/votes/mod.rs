@@ -133,7 +133,11 @@ impl Votes {
     pub(crate) fn iter(&self) -> impl Iterator<Item = StoredVote<'_>> {
         let prefix = self.prefix();
         let mut votes = &self.stored()[prefix.len()..];
-        (0..self.len).map(move |_| read(&mut votes, prefix).expect(VALID))
+        // Inlined for the same reason as `head`.
+        (0..self.len).map(
+            #[inline(always)]
+            move |_| read(&mut votes, prefix).expect(VALID),
+        )
     }
 
     /// The head of the vote at this position.
