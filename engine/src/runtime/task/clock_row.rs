@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::{
-    store::{Store, StoreError, keys::CLOCK},
+    store::{
+        Store, StoreError, digest,
+        keys::{CLOCK, PROCESSOR},
+    },
     task::clock::LogClock,
 };
 
@@ -41,6 +44,8 @@ pub(crate) struct ClockRow {
     pub(crate) next_offset: i64,
     /// The digest of all objects.
     pub(crate) digest: u64,
+    /// See [`processor_digest`].
+    pub(crate) processor_digest: u64,
     /// The schemas of recent records. A processor that stores records needs them after a takeover.
     pub(crate) schema_ids: Vec<u32>,
     /// The wall clock when the partition's first task started. Earlier outputs are from before a reset.
@@ -51,6 +56,11 @@ pub(crate) struct ClockRow {
     pub(crate) has_had_other_rules: bool,
     /// The number of discontinuities so far, and the last one.
     pub(crate) discontinuities: Option<(u64, Discontinuity)>,
+}
+
+/// The digest of the processor's own row; 0 if it has none.
+pub(crate) fn processor_digest(row: Option<&[u8]>) -> u64 {
+    row.map_or(0, |row| digest::of_row(&[PROCESSOR], row))
 }
 
 impl ClockRow {

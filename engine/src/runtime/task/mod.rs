@@ -695,6 +695,7 @@ impl<P: Processor> Task<P> {
         self.processor.settled(self.settled_ms().saturating_sub(1));
         if let Some(row) = self.processor.save_row(&mut self.outputs, self.wall_ms) {
             rows.push(&[PROCESSOR], Some(&row.bytes));
+            self.time.processor_digest = clock_row::processor_digest(Some(&row.bytes));
         }
         if !rows.is_empty() || !self.outputs.is_empty() || self.next_offset.is_some() {
             self.save_clock(&mut rows);

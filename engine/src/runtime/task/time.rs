@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::{
     Task,
-    clock_row::{ClockRow, Discontinuity},
+    clock_row::{ClockRow, Discontinuity, processor_digest},
     processor::{Context, Event, Failure, Processor, TaskRequest},
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         kafka::LOOK_AHEAD,
         store::{
             self, StoreError,
-            keys::{CLOCK, CLOCK_LAYOUT},
+            keys::{CLOCK, CLOCK_LAYOUT, PROCESSOR},
             rows::Rows,
         },
     },
@@ -35,6 +35,7 @@ impl<P: Processor> Task<P> {
         });
         let time = &mut self.time;
         time.has_had_other_rules |= std::mem::replace(&mut time.rules_id, rules_id) != rules_id;
+        time.processor_digest = processor_digest(self.store.get(&[PROCESSOR])?.as_deref());
         let stored_offset = self.store.source_offset()?;
         if time.digest != self.digests.committed
             || stored_offset.is_some_and(|offset| offset != time.next_offset)

@@ -169,6 +169,10 @@ impl<S: Scenario> Twins<S> {
             }
         }
         while run.task.fire_due()? {}
+        // As the next tick would, this makes a commit that tells `verify` that no timer is left.
+        if let Some(last) = log.last() {
+            run.task.pass(&source_record(last));
+        }
         run.commit()?;
         run.commit()?;
         run.task.store().scan(&[OBJECT], |key, row| {

@@ -1,6 +1,6 @@
 //! Replays a partition along its changelog, for `verify`.
 //!
-//! Each commit ends with a [`ClockRow`]. The rows until there are a complete state, which the digest in that row proves. A
+//! Each commit ends with a [`ClockRow`]. The rows until there are a complete state, which the digests in that row prove. A
 //! replay begins at such a state, and goes on for as long as the commits say that they follow from the log. After a
 //! discontinuity, another replay begins at the next commit.
 
@@ -17,7 +17,7 @@ use crate::{
         },
         task::{
             Schemas, TaskSettings,
-            clock_row::{ClockRow, Discontinuity},
+            clock_row::{ClockRow, Discontinuity, processor_digest},
             intake::SourceRecord,
         },
     },
@@ -220,8 +220,12 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
         if let Some(why) = self.blocked {
             return Ok(Err(why));
         }
+        // Compaction can have removed rows of this commit, because the next one replaces them.
+        let own_row = self.rows.get(&[PROCESSOR][..]).map(Vec::as_slice);
+        let is_whole =
+            self.digest == last.digest && processor_digest(own_row) == last.processor_digest;
         // The first commit of a compacted changelog stands for many.
-        if self.digest != last.digest || self.rows.is_empty() && next.has_had_other_rules {
+        if !is_whole || self.rows.is_empty() && next.has_had_other_rules {
             return Ok(Err(NotChecked::NoStart));
         }
         let Some(processor) = self.input.processor(next.rules_id) else {

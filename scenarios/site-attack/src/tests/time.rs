@@ -171,6 +171,11 @@ fn twins_agree_if_the_decision_depends_on_the_time() {
 }
 
 #[test]
+fn verify_does_not_begin_where_compaction_has_removed_the_mutes() {
+    SiteAttack::twins().check(2_250).unwrap();
+}
+
+#[test]
 fn twins_differ_by_the_wall_clock() {
     let error = SiteAttack::twins().with_wall_clock().check(1).unwrap_err();
     assert!(error.to_string().contains("publish different"), "{error}");
