@@ -35,7 +35,7 @@ new-scenario: setup ## Create a scenario of your own that works at once: make ne
 soak: setup-servers ## Break a cluster on purpose and check every record (SOAK_ARGS="--minutes 10 --seed 7")
 	@scripts/soak.sh $(SOAK_ARGS)
 
-bench: ## Measure beside Kafka Streams, in about four hours (BENCH_ARGS="--only drain --rounds 3" for a part)
+bench: ## Measure beside Kafka Streams, in under two hours (BENCH_ARGS="--only drain --rounds 3" for a part)
 	@scripts/bench.sh $(BENCH_ARGS)
 
 package: ## Make Debian packages in target/debian (PROGRAMS=FOLDER takes programs that are already built)

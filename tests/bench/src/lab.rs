@@ -19,6 +19,9 @@ use crate::topic;
 /// Number of partitions of the reports topic, if a measurement does not need another one.
 pub const PARTITIONS: u32 = 8;
 
+/// Without this option, the JVM ends idle compiler threads, and their CPU time can no longer be read.
+const KEEP_COMPILERS: &str = "-XX:-UseDynamicNumberOfCompilerThreads";
+
 /// The garbage collector with which the broker's JVM runs.
 #[derive(Clone, Copy, Debug)]
 pub enum Collector {
@@ -66,7 +69,7 @@ impl Lab {
         eprintln!("starting Kafka and the schema registry");
         let servers = Servers::acquire_with(KafkaOptions {
             jvm: Some(
-                ["-Xms1g", "-Xmx1g", "-server", &read]
+                ["-Xms1g", "-Xmx1g", "-server", KEEP_COMPILERS, &read]
                     .map(str::to_owned)
                     .to_vec(),
             ),
@@ -89,6 +92,7 @@ impl Lab {
     }
 
     /// Creates the reports topic of an application, so that reports can be written before an instance starts.
+    /// It has the broker's timestamps, like the topic that the service creates.
     ///
     /// # Errors
     /// The broker refuses to create the topic.
@@ -101,21 +105,31 @@ impl Lab {
     /// # Errors
     /// The broker refuses to create the topic.
     pub async fn source_topic_of(&self, app: &Application, partitions: u32) -> Result<()> {
-        self.topic(&TopicNames::of(app.id()).reports, partitions)
+        let config = vec![("message.timestamp.type", "LogAppendTime")];
+        self.create_topic(&TopicNames::of(app.id()).reports, partitions, config)
             .await
     }
 
-    /// Creates a topic that is not compacted.
+    /// Creates a topic that is not compacted, and has the timestamps of its producers.
     ///
     /// # Errors
     /// The broker refuses to create the topic.
     pub async fn topic(&self, name: &str, partitions: u32) -> Result<()> {
+        self.create_topic(name, partitions, Vec::new()).await
+    }
+
+    async fn create_topic(
+        &self,
+        name: &str,
+        partitions: u32,
+        config: Vec<(&'static str, &'static str)>,
+    ) -> Result<()> {
         let spec = TopicSpec {
             name: name.to_owned(),
             partitions,
             exact: true,
             compact: false,
-            config: Vec::new(),
+            config,
         };
         let client = topic::clients(self.servers.bootstrap()).client("bench");
         topics::ensure(&client, &[spec], -1, Duration::from_secs(30)).await?;

@@ -7,7 +7,7 @@ use bench::lab::Lab;
 use bench::results::Results;
 use bench::run::Run;
 use bench::systems::streams;
-use bench::work::{Work, check, limit, requests, takeover, tune};
+use bench::work::{Work, check, requests, takeover, tune};
 use bench::{document, flame, targets};
 use clap::{Parser, Subcommand};
 
@@ -38,9 +38,6 @@ enum Command {
     Takeover(takeover::Args),
     /// Draws where a drain spends its processor time
     Flame(flame::Args),
-    /// What `run` starts to see what librdkafka alone can do
-    #[command(hide = true)]
-    PassThrough(limit::Args),
     /// What `run` starts to see what axum alone can do
     #[command(hide = true)]
     Bare(requests::BareArgs),
@@ -57,14 +54,14 @@ struct RunArgs {
     /// The state service of an earlier release, to measure beside this one
     #[arg(long, value_name = "PROGRAM")]
     before: Option<PathBuf>,
-    /// How often everything is measured; the systems take turns
-    #[arg(long, default_value_t = 3)]
-    rounds: usize,
+    /// How often everything is measured; by default twice for fleet, drain, takeover and latency, and otherwise once
+    #[arg(long)]
+    rounds: Option<usize>,
     /// Part of the full sizes, for a trial
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
     /// Folder for the document, with a folder `performance` for the rest; by default docs/explanations if all is measured at
-    /// full size in at least three rounds, otherwise target/bench
+    /// full size in at least the default rounds, otherwise target/bench
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
@@ -78,9 +75,10 @@ struct DocumentArgs {
         default_value = "docs/explanations/performance/results.json"
     )]
     from: PathBuf,
-    /// Results of a later run with --only; they replace those of the same kinds of work
+    /// Results of a later run with --only; they replace those of the same kinds of work. Repeat it to combine
+    /// several runs with --match
     #[arg(long, value_name = "FILE")]
-    add: Option<PathBuf>,
+    add: Vec<PathBuf>,
     /// Folder for the document
     #[arg(long, value_name = "DIR", default_value = "docs/explanations")]
     out: PathBuf,
@@ -95,8 +93,6 @@ fn main() -> Result<()> {
         .with_writer(std::io::stderr)
         .init();
     match &cli.command {
-        // The CPU time of this process is measured, so do not start an async runtime.
-        Command::PassThrough(args) => limit::run(args),
         Command::Document(args) => document(args),
         Command::Bare(args) => tokio::runtime::Runtime::new()?.block_on(requests::bare(args)),
         _ => tokio::runtime::Runtime::new()?.block_on(with_servers(&cli)),
@@ -105,8 +101,12 @@ fn main() -> Result<()> {
 
 fn document(args: &DocumentArgs) -> Result<()> {
     let mut results = Results::read(&args.from)?;
-    if let Some(later) = &args.add {
-        results.update(Results::read(later)?)?;
+    if let Some((first, others)) = args.add.split_first() {
+        let mut later = Results::read(first)?;
+        for other in others {
+            later.combine(Results::read(other)?)?;
+        }
+        results.update(later)?;
         results.write(&args.from)?;
     }
     document::write(&results, &args.out)
@@ -120,7 +120,7 @@ async fn with_servers(cli: &Cli) -> Result<()> {
         Command::Tune(args) => tune::run(&lab, args).await,
         Command::Takeover(args) => takeover::run(&lab, args).await,
         Command::Flame(args) => flame::run(&lab, args).await,
-        Command::PassThrough(_) | Command::Bare(_) | Command::Document(_) => Ok(()),
+        Command::Bare(_) | Command::Document(_) => Ok(()),
     };
     lab.close().await?;
     done
@@ -135,10 +135,13 @@ async fn run(lab: &Lab, args: &RunArgs) -> Result<()> {
     let folder = folder(args)?;
     let plots = folder.join("performance");
     std::fs::create_dir_all(&plots).with_context(|| format!("cannot make {}", plots.display()))?;
-    let expected_s: f64 = works.iter().map(|work| work.expected_s(args.rounds)).sum();
+    let rounds = |work: &Work| args.rounds.unwrap_or(work.default_rounds());
+    let expected_s = |work: &Work| work.expected_s(rounds(work), args.before.is_some());
+    let expected_s: f64 = works.iter().map(expected_s).sum();
+    let most_rounds = works.iter().map(rounds).max().unwrap_or(1);
     let names = works.iter().map(|work| work.name().to_owned()).collect();
     let file = plots.join("results.json");
-    let mut run = Run::new(lab, names, args.rounds, args.scale, expected_s, file);
+    let mut run = Run::new(lab, names, most_rounds, args.scale, expected_s, file);
     run.matching.clone_from(&args.matching);
     if let Some(program) = &args.before {
         let path = program.canonicalize();
@@ -146,6 +149,7 @@ async fn run(lab: &Lab, args: &RunArgs) -> Result<()> {
         run.before = Some(path.display().to_string().leak());
     }
     for work in works {
+        run.rounds = rounds(work);
         work.run(&mut run).await?;
     }
     let results = run.results();
@@ -171,7 +175,7 @@ fn folder(args: &RunArgs) -> Result<PathBuf> {
     // Replace the published document only after a complete run.
     let complete = args.only.is_empty()
         && args.matching.is_empty()
-        && args.rounds >= 3
+        && args.rounds.is_none_or(|rounds| rounds >= 2)
         && (args.scale - 1.0).abs() < 1e-9;
     Ok(project.join(if complete {
         "docs/explanations"

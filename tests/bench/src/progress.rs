@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 #[derive(Debug)]
 pub struct Progress {
     bar: Option<ProgressBar>,
-    expected_s: f64,
+    expected_s: Cell<f64>,
     done_s: Cell<f64>,
     started: Instant,
 }
@@ -29,7 +29,7 @@ impl Progress {
         });
         Self {
             bar,
-            expected_s,
+            expected_s: Cell::new(expected_s),
             done_s: Cell::new(0.0),
             started: Instant::now(),
         }
@@ -38,7 +38,7 @@ impl Progress {
     /// Shows what the run is doing now.
     pub fn now(&self, what: &str) {
         let took = self.started.elapsed().as_secs_f64();
-        let left = left(self.expected_s, self.done_s.get(), took);
+        let left = left(self.expected_s.get(), self.done_s.get(), took);
         match &self.bar {
             Some(bar) => bar.set_message(format!("{left}: {what}")),
             None => eprintln!("[{left}] {what}"),
@@ -52,6 +52,14 @@ impl Progress {
             None => eprintln!("{result}"),
         }
         self.passed(expected_s);
+    }
+
+    /// Takes a step that is not run out of the estimate. `expected_s` is its expected duration in seconds.
+    pub fn skip(&self, expected_s: f64) {
+        self.expected_s.set(self.expected_s.get() - expected_s);
+        if let Some(bar) = &self.bar {
+            bar.set_length(whole(self.expected_s.get()));
+        }
     }
 
     /// Notes that a step without a result is done. `expected_s` is its expected duration in seconds.

@@ -79,8 +79,17 @@ pub const METRICS: &[Metric] = &[
         0,
         1.0,
     ),
+    metric("jit_cpu_s_per_million", "own JIT, included", 2, 1.0),
+    metric(
+        "broker_jit_cpu_s_per_million",
+        "broker JIT, excluded",
+        2,
+        1.0,
+    ),
+    metric("from_s", "measured from second", 0, 1.0),
     metric("slowest_write_ms", "slowest write, ms", 0, 1.0),
     metric("p50_ms", "p50, ms", 1, 1.0),
+    metric("p95_ms", "p95, ms", 1, 1.0),
     metric("p99_ms", "p99, ms", 1, 1.0),
     metric("p999_ms", "p99.9, ms", 1, 1.0),
     metric("requests_per_s", "requests/s", 0, 1.0),
@@ -140,6 +149,11 @@ pub struct Measurement {
     pub values: Values,
 }
 
+/// Name of a measurement, as `--match` sees it. The text of a failure begins with it.
+pub(crate) fn step_name(work: &str, case: &str, variant: &str, round: usize) -> String {
+    format!("{work}, {case}, {variant}, round {round}")
+}
+
 /// The results of one `bench run`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Results {
@@ -151,7 +165,7 @@ pub struct Results {
     pub machine: Machine,
     /// Versions of the measured software. The key is its name.
     pub software: BTreeMap<String, String>,
-    /// Number of rounds that were requested.
+    /// Highest number of rounds that were requested for a kind of work.
     pub rounds: usize,
     /// Size of the run compared with a full one: 1 for a full run, less for a trial.
     pub scale: f64,
@@ -164,7 +178,7 @@ pub struct Results {
     pub measurements: Vec<Measurement>,
     /// All failed measurements, each with its reason.
     pub failures: Vec<String>,
-    /// Kinds of work that come from a later run, with its date, rounds and machine.
+    /// Kinds of work that come from a later run, with its date and machine.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub later: BTreeMap<String, String>,
 }
@@ -192,34 +206,55 @@ impl Results {
         fs::rename(&new, path).with_context(what)
     }
 
-    /// Takes over the results of a later run, which has measured only some kinds of work.
+    /// Adds another part of the same run. A step that both parts have is taken from `other`.
     ///
     /// # Errors
-    /// The later run had other sizes, or has failed in part.
-    pub fn update(&mut self, later: Self) -> Result<()> {
+    /// The other part had other sizes, or another processor.
+    pub fn combine(&mut self, other: Self) -> Result<()> {
+        ensure!(
+            (other.scale - self.scale).abs() < 1e-9
+                && other.machine.processor == self.machine.processor,
+            "the runs differ in their scale or processor"
+        );
+        let name = |run: &Measurement| step_name(&run.work, &run.case, &run.variant, run.round);
+        for new in other.measurements {
+            let failed = format!("{} failed", name(&new));
+            self.failures.retain(|text| !text.starts_with(&failed));
+            self.measurements.retain(|old| name(old) != name(&new));
+            if !self.works.contains(&new.work) {
+                self.works.push(new.work.clone());
+            }
+            self.measurements.push(new);
+        }
+        self.rounds = self.rounds.max(other.rounds);
+        self.settings.extend(other.settings);
+        self.failures.extend(other.failures);
+        Ok(())
+    }
+
+    /// Takes over the results and failures of a later run. If that has measured only a part of a kind of work, the rest is
+    /// removed, so that no table mixes releases, methods or machines.
+    ///
+    /// # Errors
+    /// The later run had other sizes.
+    pub fn update(&mut self, mut later: Self) -> Result<()> {
         let is_trial = (later.scale - self.scale).abs() > 1e-9;
         ensure!(!is_trial, "the later run was a trial");
-        ensure!(
-            later.failures.is_empty(),
-            "the later run has failed in part"
-        );
+        later
+            .works
+            .retain(|work| later.measurements.iter().any(|run| run.work == *work));
         let is_new = |work: &str| later.works.iter().any(|new| new == work);
         self.measurements.retain(|run| !is_new(&run.work));
-        // A key begins with the kind of work.
+        // A key or a failure begins with the kind of work.
         let work_of = |key: &str| key.split([',', ':']).next().map(str::to_owned);
         self.settings
             .retain(|key, _| !work_of(key).is_some_and(|work| is_new(&work)));
+        self.failures
+            .retain(|text| !work_of(text).is_some_and(|work| is_new(&work)));
         let Machine {
             cores, processor, ..
         } = &later.machine;
-        let rounds = match later.rounds {
-            1 => "1 round".to_owned(),
-            rounds => format!("{rounds} rounds"),
-        };
-        let run = format!(
-            "{}, {rounds}, on {cores} cores of an {processor}",
-            later.day()
-        );
+        let run = format!("{}, on {cores} cores of an {processor}", later.day());
         for work in &later.works {
             self.later.insert(work.clone(), run.clone());
             if !self.works.contains(work) {
@@ -228,6 +263,7 @@ impl Results {
         }
         self.measurements.extend(later.measurements);
         self.settings.extend(later.settings);
+        self.failures.extend(later.failures);
         Ok(())
     }
 
@@ -393,10 +429,25 @@ mod tests {
         results.update(later.clone()).unwrap();
         assert_eq!(value(&results, "drain"), Some(1.0));
         assert_eq!(value(&results, "requests"), Some(3.0));
-        assert!(results.later["requests"].starts_with("2026-01-02, 1 round, on "));
+        assert!(results.later["requests"].starts_with("2026-01-02, on "));
         assert_eq!(results.works, ["drain", "requests"]);
         later.scale = 0.1;
         assert!(results.update(later).is_err());
+    }
+
+    #[test]
+    fn the_parts_of_a_run_replace_all_older_cases_of_their_work() {
+        let run = |case| sample(&[("fleet", case, "a", &[("cpu_s", 1.0)])]);
+        let (mut results, mut later) = (run("old"), run("first"));
+        for case in ["second", "third"] {
+            later
+                .failures
+                .push(format!("{} failed", step_name("fleet", case, "a", 1)));
+        }
+        later.combine(run("second")).unwrap();
+        results.update(later).unwrap();
+        assert_eq!(results.cases("fleet"), ["first", "second"]);
+        assert_eq!(results.failures, ["fleet, third, a, round 1 failed"]);
     }
 
     #[test]

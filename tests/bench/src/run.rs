@@ -10,14 +10,14 @@ use anyhow::Result;
 use crate::lab::Lab;
 use crate::machine::Machine;
 use crate::progress::Progress;
-use crate::results::{Measurement, Results, Values};
+use crate::results::{Measurement, Results, Values, step_name};
 use crate::systems::{BEFORE, OURS, Variant};
 
 /// A `bench run` that is in progress.
 pub struct Run<'l> {
     /// The servers, and the installed Kafka Streams application.
     pub lab: &'l Lab,
-    /// Number of rounds. Each system is measured once in each.
+    /// Number of rounds of the current kind of work. Each system is measured once in each.
     pub rounds: usize,
     /// The state service of an earlier release, which is measured beside ours.
     pub before: Option<&'static str>,
@@ -116,9 +116,9 @@ impl<'l> Run<'l> {
         seconds: f64,
         measuring: impl Future<Output = Result<Values>>,
     ) -> Result<Option<Values>> {
-        let name = format!("{work}, {case}, {}, round {round}", variant.name);
+        let name = step_name(work, case, &variant.name, round);
         if !self.matching.is_empty() && !self.matching.iter().any(|text| name.contains(text)) {
-            self.progress.passed(seconds);
+            self.progress.skip(seconds);
             return Ok(None);
         }
         self.progress.now(&name);
@@ -158,12 +158,12 @@ impl<'l> Run<'l> {
     }
 }
 
-/// Joins the first four values of a measurement to one line.
+/// Joins the values of a measurement to one line.
 fn headline(values: &Values) -> String {
     let metrics = crate::results::METRICS.iter();
     let found = metrics.filter_map(|metric| {
         let value = values.get(metric.id)? / metric.unit;
         Some(format!("{} {value:.*}", metric.heading, metric.digits))
     });
-    found.take(4).collect::<Vec<_>>().join("; ")
+    found.collect::<Vec<_>>().join("; ")
 }

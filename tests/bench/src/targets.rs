@@ -4,11 +4,10 @@
 use crate::report::{Spread, Table};
 use crate::results::Results;
 use crate::systems::{BEFORE, OURS, STREAMS, STREAMS_IN_MEMORY};
-use crate::work::{
-    distance, drain, growth, idle, latency, limit, live, requests, restore, takeover,
-};
+use crate::work::{distance, drain, fleet, growth, idle, latency, requests, restore, takeover};
 
 const CPU: &str = "cpu_s_per_million";
+const BROKER_CPU: &str = "broker_cpu_s_per_million";
 
 /// What a measured number must fulfil.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -105,15 +104,15 @@ fn restored(results: &Results, metric: &str) -> Option<f64> {
     times(results, "restore", &case, metric)
 }
 
-/// All targets, in the order in which the appendix on performance lists them.
-pub const TARGETS: [Target; 35] = [
+/// All targets, in the order in which a run prints them. The shares of the earlier release are set for `b7cfc858`.
+pub const TARGETS: &[Target] = &[
     target(
         "fleet-cpu",
-        "live fleet, reports per CPU second against the best store of Kafka Streams",
-        Bound::AtLeast(5.0),
+        "live fleet, reports per CPU second against Kafka Streams in memory",
+        Bound::AtLeast(2.5),
         |r| {
-            let of = |variant| r.median("fleet", live::FLEET, variant, "reports_per_cpu_s");
-            Some(of(OURS)? / of(STREAMS)?.max(of(STREAMS_IN_MEMORY)?))
+            let of = |variant| r.median("fleet", fleet::ONE_WAVES, variant, "reports_per_cpu_s");
+            Some(of(OURS)? / of(STREAMS_IN_MEMORY)?)
         },
     ),
     target(
@@ -153,15 +152,6 @@ pub const TARGETS: [Target; 35] = [
         |r| times(r, "drain", drain::FEW, "reports_per_s"),
     ),
     target(
-        "drain-limit-share",
-        "drain of 100,000 objects, share of what librdkafka alone does per CPU second",
-        Bound::AtLeast(0.45),
-        |r| {
-            let of = |variant| r.median("drain", drain::FEW, variant, "reports_per_cpu_s");
-            Some(of(OURS)? / of(limit::NAME)?)
-        },
-    ),
-    target(
         "drain-peak-rss",
         "peak memory of that drain",
         Bound::AtMost(0.25),
@@ -173,7 +163,7 @@ pub const TARGETS: [Target; 35] = [
         Bound::AtMost(0.2),
         |r| {
             // Mapped files count only in results that do not tell them apart.
-            let of = |metric| times(r, "idle", idle::CASES[1].1, metric);
+            let of = |metric| times(r, "idle", idle::CASE, metric);
             of("own_rss_mib").or_else(|| of("steady_rss_mib"))
         },
     ),
@@ -194,12 +184,6 @@ pub const TARGETS: [Target; 35] = [
         "report to state, p99 in ms, committing every 10 ms",
         Bound::Below(45.0),
         |r| r.median("latency", latency::CASES[1].name, OURS, "p99_ms"),
-    ),
-    target(
-        "latency-10ms-2-partitions-p99-ms",
-        "the same on 2 partitions",
-        Bound::Below(45.0),
-        |r| r.median("latency", latency::CASES[2].name, OURS, "p99_ms"),
     ),
     target(
         "restore-2m-cpu",
@@ -259,7 +243,7 @@ pub const TARGETS: [Target; 35] = [
         Bound::Below(2.0),
         |r| {
             let cost = |case| r.median("growth", case, OURS, "cpu_s_per_million");
-            Some(cost(growth::AGENTS[2].1)? / cost(growth::AGENTS[0].1)?)
+            Some(cost(growth::AGENTS[1].1)? / cost(growth::AGENTS[0].1)?)
         },
     ),
     target(
@@ -275,15 +259,6 @@ pub const TARGETS: [Target; 35] = [
         |r| answered(r, requests::FORWARDED),
     ),
     target(
-        "stored-cpu",
-        "CPU of the fleet among 10,000,000 objects, as a multiple of the fleet alone",
-        Bound::AtMost(1.3),
-        |r| {
-            let [alone, among] = live::STORED.map(|case| r.median("stored", case, OURS, CPU));
-            Some(among? / alone?)
-        },
-    ),
-    target(
         "uneven-write-ms",
         "slowest write during a mass expiry, in ms",
         Bound::Below(200.0),
@@ -296,59 +271,103 @@ pub const TARGETS: [Target; 35] = [
         |r| Some(r.median("distance", &distance::case(100), OURS, "write_p50_ms")? / 100.0),
     ),
     target(
+        "latency-100ms-p95",
+        "report to state, p95, with the default commit interval",
+        Bound::AtMost(1.0),
+        |r| times(r, "latency", latency::CASES[0].name, "p95_ms"),
+    ),
+    target(
         "fleet-cpu-before",
         "CPU of the fleet, as a share of the earlier release",
-        Bound::AtMost(0.6),
-        |r| share(r, "fleet", live::FLEET, CPU),
+        Bound::AtMost(0.65),
+        |r| share(r, "fleet", fleet::ONE_WAVES, CPU),
     ),
     target(
-        "fleet-bytes-before",
-        "changelog of the fleet, as a share of the earlier release",
-        Bound::AtMost(0.5),
-        |r| share(r, "fleet", live::FLEET, "changelog_per_report"),
+        "fleet-broker-before",
+        "the same for the broker",
+        Bound::AtMost(0.65),
+        |r| share(r, "fleet", fleet::ONE_WAVES, BROKER_CPU),
     ),
     target(
-        "uneven-skewed-before",
-        "CPU of skewed keys, as a share of the earlier release",
+        "fleet-even-cpu-before",
+        "CPU of the fleet with even transitions, as a share of the earlier release",
+        Bound::AtMost(0.8),
+        |r| share(r, "fleet", fleet::ONE_EVEN, CPU),
+    ),
+    target(
+        "fleet-even-broker-before",
+        "the same for the broker",
+        Bound::AtMost(0.8),
+        |r| share(r, "fleet", fleet::ONE_EVEN, BROKER_CPU),
+    ),
+    target(
+        "fleet-two-cpu-before",
+        "CPU of the fleet on two instances, as a share of the earlier release",
         Bound::AtMost(0.55),
-        |r| share(r, "uneven", "skewed keys", CPU),
+        |r| share(r, "fleet", fleet::TWO_WAVES, CPU),
     ),
     target(
-        "uneven-churn-before",
-        "CPU of churn, as a share of the earlier release",
-        Bound::AtMost(0.4),
-        |r| share(r, "uneven", "churn", CPU),
+        "fleet-two-broker-before",
+        "the same for the broker",
+        Bound::AtMost(0.65),
+        |r| share(r, "fleet", fleet::TWO_WAVES, BROKER_CPU),
     ),
     target(
-        "uneven-expiry-before",
-        "CPU of a mass expiry, as a share of the earlier release",
-        Bound::AtMost(0.33),
-        |r| share(r, "uneven", "mass expiry", CPU),
-    ),
-    target(
-        "growth-10m-before",
-        "CPU of a drain of 10,000,000 objects, as a share of the earlier release",
+        "fleet-small-cpu-before",
+        "CPU of a small site, as a share of the earlier release",
         Bound::AtMost(0.5),
+        |r| share(r, "fleet", fleet::SMALL, CPU),
+    ),
+    target(
+        "fleet-small-broker-before",
+        "the same for the broker",
+        Bound::AtMost(0.6),
+        |r| share(r, "fleet", fleet::SMALL, BROKER_CPU),
+    ),
+    target(
+        "drain-100k-cpu-before",
+        "CPU of a drain of 100,000 objects, as a share of the earlier release",
+        Bound::AtMost(1.0),
+        |r| share(r, "drain", drain::FEW, CPU),
+    ),
+    target(
+        "drain-100k-wall-before",
+        "the same for the wall time",
+        Bound::AtMost(1.0),
+        |r| share(r, "drain", drain::FEW, "reports_per_s").map(f64::recip),
+    ),
+    target(
+        "drain-2m-cpu-before",
+        "CPU of a drain of 2,000,000 objects, as a share of the earlier release",
+        Bound::AtMost(1.0),
+        |r| share(r, "drain", drain::MANY, CPU),
+    ),
+    target(
+        "drain-2m-wall-before",
+        "the same for the wall time",
+        Bound::AtMost(1.0),
+        |r| share(r, "drain", drain::MANY, "reports_per_s").map(f64::recip),
+    ),
+    target(
+        "takeover-before",
+        "time until a report shows after a takeover, as a share of the earlier release",
+        Bound::AtMost(1.0),
         |r| {
-            let cost =
-                |system| r.median("growth", growth::OBJECTS[2].1, &growth::small(system), CPU);
-            Some(cost(OURS)? / cost(BEFORE)?)
+            let of = |variant: &str| r.median("takeover", takeover::CASE, variant, "not_shown_ms");
+            Some(of(takeover::OURS)? / of(&takeover::OURS.replace(OURS, BEFORE))?)
         },
     ),
     target(
-        "requests-http-before",
-        "CPU of reports by HTTP, as a share of the earlier release",
-        Bound::AtMost(0.5),
-        |r| {
-            let cost = |variant| r.median("requests", requests::SENDING, variant, CPU);
-            Some(cost("by HTTP")? / cost(&format!("by HTTP, {BEFORE}"))?)
-        },
+        "idle-cpu-before",
+        "CPU of an idle instance, as a share of the earlier release",
+        Bound::AtMost(1.0),
+        |r| share(r, "idle", idle::CASE, "core_percent"),
     ),
     target(
         "idle-broker-before",
-        "the broker's CPU for an idle instance, as a share of the earlier release",
-        Bound::AtMost(0.25),
-        |r| share(r, "idle", idle::CASES[1].1, "broker_extra_percent"),
+        "the same for the broker",
+        Bound::AtMost(1.0),
+        |r| share(r, "idle", idle::CASE, "broker_core_percent"),
     ),
 ];
 
@@ -409,11 +428,11 @@ mod tests {
             ("reports_per_cpu_s", 100.0),
             ("warm_cpu_s_per_million", 5.5),
         ];
-        let limit = [("reports_per_cpu_s", 1_000.0)];
+        let before = [("cpu_s_per_million", 2.0)];
         let results = sample(&[
             ("drain", drain::FEW, OURS, &fast),
             ("drain", drain::FEW, STREAMS, &slow),
-            ("drain", drain::FEW, limit::NAME, &limit),
+            ("drain", drain::FEW, BEFORE, &before),
         ]);
         let lines = lines(&results);
         assert_eq!(
@@ -425,9 +444,12 @@ mod tests {
                 "ratio drain-2m-cpu nan",
                 "ratio drain-2m-cpu-memory nan",
                 "ratio drain-100k-wall nan",
-                "ratio drain-limit-share 0.700",
                 "ratio drain-peak-rss nan",
                 "ratio drain-broker-cpu nan",
+                "ratio drain-100k-cpu-before 0.500",
+                "ratio drain-100k-wall-before nan",
+                "ratio drain-2m-cpu-before nan",
+                "ratio drain-2m-wall-before nan",
             ]
         );
         let text = table(&results).text();

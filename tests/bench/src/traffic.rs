@@ -1,25 +1,29 @@
 //! Generates reports at a steady rate, as running agents send them. Unlike in a backlog, their votes expire.
 
-use std::time::{Duration, Instant};
-
-use anyhow::Result;
 use common::schema::{SiteAttackReport, SiteAttackVerdict};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of agents. All of them agree.
 const AGENTS: u64 = 3;
-/// The exponent of Zipf's law.
-const SKEW: f64 = 0.99;
+/// Time between two batches of reports, in ms.
+const PAUSE_MS: u64 = 10;
 
 /// Which objects the agents report on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
     /// Each agent goes through this many objects in turn.
     Fleet(u64),
-    /// A few of this many objects get most reports.
-    Skewed(u64),
     /// Each report is about a new object.
     Churn,
+}
+
+/// When attacks begin and end. A hundredth of the objects is attacked at any time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attacks {
+    /// All attacks move to other objects at each full minute, so most commits have no transition.
+    Waves,
+    /// Each attack lasts this many seconds and begins at a time of its own, so transitions are spread evenly.
+    Even(u64),
 }
 
 /// A steady load.
@@ -29,6 +33,8 @@ pub struct Traffic {
     pub keys: Keys,
     /// Number of reports in a second.
     pub rate: u64,
+    /// When objects are attacked.
+    pub attacks: Attacks,
 }
 
 fn hash(number: u64) -> u64 {
@@ -36,25 +42,21 @@ fn hash(number: u64) -> u64 {
 }
 
 impl Traffic {
-    /// The report with this number. In each minute, another hundredth of the objects is attacked.
+    /// The report with this number.
     #[must_use]
-    #[allow(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "a rank is positive and small"
-    )]
     pub fn report(self, number: u64, now_ms: i64) -> SiteAttackReport {
         let agent = number % AGENTS;
         let object = match self.keys {
             // The agents are a third of a turn apart, so that one commit does not merge their reports.
             Keys::Fleet(objects) => (number / AGENTS + agent * objects / AGENTS) % objects,
-            Keys::Skewed(objects) => {
-                let (share, power) = (hash(number) as f64 / u64::MAX as f64, 1.0 - SKEW);
-                (((objects as f64).powf(power) - 1.0) * share + 1.0).powf(1.0 / power) as u64
-            }
             Keys::Churn => number,
         };
-        let is_attacked = (hash(object) % 100 + number / self.rate / 60).is_multiple_of(100);
+        let ms = number * 1_000 / self.rate;
+        let turn = match self.attacks {
+            Attacks::Waves => hash(object) % 100 + ms / 60_000,
+            Attacks::Even(seconds) => (hash(object) / 2 + ms) / (seconds * 1_000),
+        };
+        let is_attacked = turn.is_multiple_of(100);
         SiteAttackReport {
             // Real names do not arrive in their order.
             object_id: format!("site-{:012x}.example.com", hash(object) >> 16),
@@ -72,36 +74,22 @@ impl Traffic {
         }
     }
 
-    /// Passes the reports of these seconds to `send`, in one batch every `pause`. Blocks until the last one is sent.
-    ///
-    /// # Errors
-    /// `send` fails.
-    pub fn play(
+    /// Endless batches of reports, each with the time at which it is observed and due. The load begins at `zero_ms` with
+    /// the report number `first`. Times are in ms since 1970.
+    pub fn batches(
         self,
-        seconds: std::ops::Range<u64>,
-        pause: Duration,
-        mut send: impl FnMut(Vec<SiteAttackReport>) -> Result<()>,
-    ) -> Result<()> {
-        let (began, first, end) = (
-            Instant::now(),
-            seconds.start * self.rate,
-            seconds.end * self.rate,
-        );
-        let (mut next, mut due) = (first, began);
-        while next < end {
-            due += pause;
-            std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            let until =
-                end.min(first + u64::try_from((due - began).as_millis())? * self.rate / 1_000);
-            let now_ms = common::now_ms();
-            send(
-                (next..until)
-                    .map(|number| self.report(number, now_ms))
-                    .collect(),
-            )?;
-            next = until;
-        }
-        Ok(())
+        first: u64,
+        zero_ms: i64,
+    ) -> impl Iterator<Item = (i64, Vec<SiteAttackReport>)> {
+        let end_of = move |batch: u64| first + batch * PAUSE_MS * self.rate / 1_000;
+        (1_u64..).map(move |batch| {
+            let at_ms = zero_ms + (batch * PAUSE_MS).cast_signed();
+            let numbers = end_of(batch - 1)..end_of(batch);
+            (
+                at_ms,
+                numbers.map(|number| self.report(number, at_ms)).collect(),
+            )
+        })
     }
 }
 
@@ -114,9 +102,14 @@ mod tests {
     /// The number of reports about each object among 30,000, the highest first.
     fn counts(keys: Keys) -> Vec<u32> {
         let mut counts = BTreeMap::<String, u32>::new();
+        let traffic = Traffic {
+            keys,
+            rate: 100,
+            attacks: Attacks::Waves,
+        };
         for number in 0..30_000 {
             *counts
-                .entry(Traffic { keys, rate: 100 }.report(number, 0).object_id)
+                .entry(traffic.report(number, 0).object_id)
                 .or_default() += 1;
         }
         let mut counts = Vec::from_iter(counts.into_values());
@@ -125,15 +118,27 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_are_even_skewed_or_new() {
+    fn the_keys_are_even_or_new() {
         assert_eq!(counts(Keys::Fleet(1_000)), [30; 1_000]);
         assert_eq!(counts(Keys::Churn), [1; 30_000]);
-        let skewed = counts(Keys::Skewed(1_000_000));
-        let top: u32 = skewed[..1_000].iter().sum();
-        assert!(
-            (13_000..17_000).contains(&top) && skewed.len() > 10_000,
-            "{top}, {}",
-            skewed.len()
-        );
+    }
+
+    #[test]
+    fn votes_change_after_a_full_minute_or_all_the_time() {
+        // A turn takes 10 s. This lists the turns in which an agent changes a vote.
+        let turns = |attacks| {
+            let traffic = Traffic {
+                keys: Keys::Fleet(5_000),
+                rate: 1_500,
+                attacks,
+            };
+            let changes =
+                |n: u64| traffic.report(n, 0).verdict != traffic.report(n - 15_000, 0).verdict;
+            Vec::from_iter(
+                (4..8_u64).filter(|turn| (turn * 15_000..(turn + 1) * 15_000).any(changes)),
+            )
+        };
+        assert_eq!(turns(Attacks::Waves), [6]);
+        assert_eq!(turns(Attacks::Even(60)), [4, 5, 6, 7]);
     }
 }

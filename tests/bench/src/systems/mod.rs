@@ -1,7 +1,6 @@
 //! Starts and stops instances of the two systems that are compared: shared-state and Kafka Streams.
 
 pub mod ours;
-pub mod postgres;
 pub mod streams;
 
 use std::collections::BTreeMap;
@@ -128,6 +127,15 @@ impl Variant {
             System::Streams => "threads",
         };
         self.with(name, &count.to_string())
+    }
+
+    /// Gives each partition a standby, as shared-state does by default.
+    #[must_use]
+    pub fn with_standby(self) -> Self {
+        match self.system {
+            System::Ours => self.with("num-standby-replicas", "1"),
+            System::Streams => self.with("standby.replicas", "1"),
+        }
     }
 
     /// Number of standbys that each partition has.
@@ -273,6 +281,25 @@ impl Instance {
             Self::Ours(service) => ours::processed(service).await,
             Self::Streams(peer) => Ok(peer.stats().await?.records),
         }
+    }
+
+    /// Number of changelog records that the instance's standbys lack.
+    ///
+    /// # Errors
+    /// The instance does not process exactly `share` partitions, or is not the standby of as many.
+    pub async fn standby_lag(&self, share: u32) -> Result<u64> {
+        let lag = match self {
+            Self::Ours(service) => ours::standby_lag(service, share as usize).await?,
+            Self::Streams(peer) => {
+                let tasks = peer.tasks().await?;
+                ensure!(
+                    tasks.active_tasks == share && tasks.standby_tasks == share,
+                    "{tasks:?}"
+                );
+                tasks.lag
+            }
+        };
+        Ok(lag.max(0).cast_unsigned())
     }
 
     /// Number of changelog records that the instance has read since its start, to restore its stores.

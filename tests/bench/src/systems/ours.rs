@@ -1,6 +1,6 @@
 //! Starts the state service, and reads its metrics.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use e2e::{Application, Service};
 
 use super::Variant;
@@ -27,6 +27,17 @@ pub(super) async fn processed(service: &Service) -> Result<u64> {
     // The conversion is safe, because the metric is a counter.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     Ok(metrics.sum("records_consumed_total", &[]) as u64)
+}
+
+/// See [`super::Instance::standby_lag`].
+pub(super) async fn standby_lag(service: &Service, share: usize) -> Result<i64> {
+    let (cluster, name) = (service.api().await?.cluster().await?, service.name());
+    let tasks = || cluster.tasks.iter();
+    let active = tasks().filter(|task| task.running && task.owner.as_deref() == Some(name));
+    let standbys = tasks().flat_map(|task| &task.standbys);
+    let own = Vec::from_iter(standbys.filter(|standby| standby.instance == name));
+    ensure!(active.count() == share && own.len() == share, "{cluster:?}");
+    Ok(own.iter().filter_map(|standby| standby.lag).sum())
 }
 
 /// Number of changelog records that the service has read, for its own partitions and as a standby.

@@ -16,7 +16,7 @@ use crate::systems::{OURS, System, Variant, ours};
 use crate::topic;
 
 const WORK: &str = "distance";
-const ROUND_TRIPS_MS: [u64; 6] = [0, 10, 50, 100, 150, 250];
+const ROUND_TRIPS_MS: [u64; 4] = [0, 50, 100, 250];
 /// The client sends its reads and writes evenly over this time.
 const MEASURED: Duration = Duration::from_secs(8);
 const READS: usize = 400;
@@ -25,7 +25,7 @@ const WRITES: usize = 32;
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Expected duration of a round in seconds.
-pub(crate) const SECONDS: f64 = 150.0;
+pub(crate) const SECONDS: f64 = 100.0;
 
 /// Measures shared-state at all round trips. A trial leaves out the longer ones: at a scale of 0.1, those above 25 ms.
 ///
@@ -38,7 +38,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
         for ms in ROUND_TRIPS_MS.into_iter().filter(|ms| *ms <= longest_ms) {
             for variant in &run.with_before(&variant) {
                 let measuring = measure(run.lab, variant, Duration::from_millis(ms));
-                run.step((WORK, &case(ms), round), variant, SECONDS / 6.0, measuring)
+                run.step((WORK, &case(ms), round), variant, SECONDS / 4.0, measuring)
                     .await?;
             }
         }

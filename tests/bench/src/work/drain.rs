@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::limit;
-use super::waiting::{all_committed, broker_is_warm, disk_is_quiet};
+use super::waiting::{backlog_committed, broker_is_warm, disk_is_quiet};
 use crate::input::Sender;
 use crate::lab::{Lab, PARTITIONS};
-use crate::load::{Load, Order};
+use crate::load::Load;
 use crate::machine::Usage;
 use crate::report::Spread;
 use crate::results::Values;
@@ -29,15 +28,13 @@ const LOOK: Duration = Duration::from_millis(50);
 
 /// Name of a case in results. Targets refer to it.
 pub const FEW: &str = "100,000 objects";
-/// Name of a case in results. Ten reports of each object come one after another.
-pub const BURSTS: &str = "100,000 objects, bursts of 10";
 /// Name of a case in results. These objects do not fit into the caches.
 pub const MANY: &str = "2,000,000 objects";
 
 /// Expected duration in seconds: first of the preparation, then of each round.
-pub(crate) const SECONDS: (f64, f64) = (150.0, 345.0);
+pub(crate) const SECONDS: (f64, f64) = (80.0, 210.0);
 
-/// Measures both systems in all cases, and also librdkafka alone.
+/// Measures both systems in all cases.
 ///
 /// # Errors
 /// The results cannot be written.
@@ -45,10 +42,6 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     const REPORTS: u64 = 3_000_000;
     let reports = run.scaled(REPORTS);
     let few = Load::uniform(reports, run.objects(100_000), 10);
-    let bursts = Load {
-        order: Order::Bursts(10),
-        ..few.clone()
-    };
     let many = Load::uniform(reports, run.objects(2_000_000), 10);
     run.now("drain: the broker warms up");
     let (lab, ours) = (run.lab, Variant::ours());
@@ -57,23 +50,12 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     for round in 1..=run.rounds {
         for (case, load, streams) in [
             (FEW, &few, Variant::streams()),
-            (BURSTS, &bursts, Variant::streams()),
             (MANY, &many, Variant::streams().uncached()),
         ] {
             let at = ("drain", case, round);
-            let plan = Plan::new(&ours, load);
-            let drained = run.step(at, &ours, 20.0, plan.drain(lab)).await?;
-            // Measure librdkafka directly after shared-state, because the machine can become slower or faster within
-            // minutes.
-            if let (FEW | MANY, Some(drained)) = (case, drained) {
-                for variant in limit::variants() {
-                    let measuring = limit::pass_through(lab, &variant, load, &drained);
-                    run.step(at, &variant, 15.0, measuring).await?;
-                }
-            }
-            for before in &run.with_before(&ours)[1..] {
-                let plan = Plan::new(before, load);
-                run.step(at, before, 20.0, plan.drain(lab)).await?;
+            for variant in &run.with_before(&ours) {
+                let plan = Plan::new(variant, load);
+                run.step(at, variant, 20.0, plan.drain(lab)).await?;
             }
             for (streams, seconds) in [(streams.clone(), 50.0), (streams.in_memory(), 35.0)] {
                 let plan = Plan::new(&streams, load);
@@ -196,7 +178,7 @@ async fn watch(
     let half = reached(instance, before + reports / 2, &mut rss_mib).await?;
     rss_mib.clear();
     reached(instance, before + reports, &mut rss_mib).await?;
-    all_committed(app, TIMEOUT).await?;
+    backlog_committed(app, instance, before + reports, TIMEOUT).await?;
     let ended = Moment::now(instance, before + reports)?;
     let broker = broker.zip(lab.broker().await?);
     rss_mib.push(ended.usage.rss_mib as f64);

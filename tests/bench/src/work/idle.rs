@@ -15,37 +15,31 @@ use crate::topic;
 const SETTLE: Duration = Duration::from_secs(5);
 const MEASURED: Duration = Duration::from_secs(10);
 
-/// Number of partitions, with the name of the case.
-pub const CASES: [(u32, &str); 3] = [
-    (1, "1 partition"),
-    (8, "8 partitions"),
-    (64, "64 partitions"),
-];
+/// Name of the case in results.
+pub const CASE: &str = "8 partitions";
 
 /// Expected duration of a round in seconds.
-pub(crate) const SECONDS: f64 = 210.0;
+pub(crate) const SECONDS: f64 = 70.0;
 
-/// Measures both systems in all cases.
+/// Measures both systems.
 ///
 /// # Errors
 /// The results cannot be written.
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
     for round in 1..=run.rounds {
-        for (partitions, case) in CASES {
-            let ours = run.with_before(&Variant::ours());
-            for variant in ours.into_iter().chain([Variant::streams()]) {
-                let measuring = measure(run.lab, &variant, partitions);
-                run.step(("idle", case, round), &variant, SECONDS / 6.0, measuring)
-                    .await?;
-            }
+        let ours = run.with_before(&Variant::ours());
+        for variant in ours.into_iter().chain([Variant::streams()]) {
+            let measuring = measure(run.lab, &variant);
+            run.step(("idle", CASE, round), &variant, SECONDS / 2.0, measuring)
+                .await?;
         }
     }
     Ok(())
 }
 
-async fn measure(lab: &Lab, variant: &Variant, partitions: u32) -> Result<Values> {
+async fn measure(lab: &Lab, variant: &Variant) -> Result<Values> {
     let app = lab.application("idle")?;
-    lab.source_topic_of(&app, partitions).await?;
+    lab.source_topic(&app).await?;
     let mut instance = variant.start(lab, &app, "a")?;
     instance.ready().await?;
     tokio::time::sleep(SETTLE).await;

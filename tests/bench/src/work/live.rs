@@ -1,166 +1,336 @@
 //! Measures the cost of reports that arrive at a steady rate, with the default settings, so that votes expire.
+//!
+//! Reports flow before, during and after the measurement. So it contains no wait for a last commit, which would depend on
+//! how often a system commits.
 
-use std::cell::Cell;
-use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use e2e::api::Set;
-use tokio::task::block_in_place;
+use e2e::Application;
+use tokio::task::{block_in_place, spawn_blocking};
 
 use super::waiting::{all_committed, disk_is_quiet};
 use crate::input::Sender;
-use crate::lab::Lab;
+use crate::lab::{Lab, PARTITIONS};
 use crate::results::Values;
 use crate::run::Run;
-use crate::systems::postgres::Postgres;
 use crate::systems::{Instance, OURS, STREAMS, System, TIMEOUT, Variant};
-use crate::topic;
-use crate::traffic::{Keys, Traffic};
-
-/// Name of the case of the fleet in results.
-pub const FLEET: &str = "200,000 objects, 3 agents";
-/// Names of the cases of [`stored`] in results.
-pub const STORED: [&str; 2] = ["the fleet alone", "among 10,000,000 objects"];
-/// A busy store is compacted about once in this time, in seconds.
-const COMPACTION_S: u64 = 270;
-/// Expected duration of a round of [`stored`], in seconds.
-pub(crate) const STORED_SECONDS: f64 = 760.0;
+use crate::traffic::{Attacks, Keys, Traffic};
+use crate::{machine, topic};
 
 /// The default freshness of both systems, in seconds.
-const FRESHNESS_S: u64 = 60;
-/// How long a load lasts, in seconds.
-const END_S: u64 = 95;
-/// A system that needs longer than this to commit the last report has not kept up.
-const MAX_LAG: Duration = Duration::from_secs(5);
+pub(super) const FRESHNESS_S: u64 = 60;
+/// This many seconds of a load are sent at once with [`Start::Backdated`].
+const BACKDATED_S: i64 = 40;
+/// A measurement begins only when the system is at most this many seconds behind.
+const CAUGHT_UP_S: u64 = 1;
+/// A system that is more seconds behind at the end has not kept up.
+const MAX_LAG_S: u64 = 5;
+/// Standbys may be this many seconds further behind, because they read only what is committed.
+const STANDBY_DELAY_S: u64 = 2;
+/// Time limit for catching up after the warm-up.
+const CATCH_UP: Duration = Duration::from_secs(40);
 
-/// Expected duration of one measurement in seconds.
-const STEP_SECONDS: f64 = (END_S + 5) as f64;
-/// Expected duration of a round of the fleet, and of the other loads, in seconds.
-pub(crate) const SECONDS: (f64, f64) = (5.0 * STEP_SECONDS, 9.0 * STEP_SECONDS);
+/// Expected duration of a step of shared-state, in seconds.
+pub(super) const OUR_SECONDS: f64 = 62.0;
+/// Expected duration of a step of Kafka Streams, in seconds.
+pub(super) const PEER_SECONDS: f64 = 108.0;
+/// Expected duration of [`warm_broker`], in seconds.
+pub(super) const WARM_UP_SECONDS: f64 = 55.0;
 
-/// The second in which the measurement begins.
-fn warm_s(traffic: Traffic) -> u64 {
-    match traffic.keys {
-        // The timers of a fleet are due together, about every 45 s. The measurement has them once.
-        Keys::Fleet(_) => END_S - 45,
-        Keys::Skewed(_) | Keys::Churn => FRESHNESS_S + 5,
-    }
+pub(super) fn ours() -> Variant {
+    Variant::new(OURS, System::Ours, &[])
 }
 
-fn variants(run: &Run<'_>) -> Vec<Variant> {
-    // Hardly any object gets two reports within one commit, so the record cache would only cost time.
-    let streams = Variant::new(STREAMS, System::Streams, &[]).uncached();
-    let mut all = run.with_before(&Variant::new(OURS, System::Ours, &[]));
-    all.extend([streams.clone().in_memory(), streams]);
+/// Hardly any object gets two reports within one commit, so the record cache would only cost time.
+pub(super) fn streams() -> Variant {
+    Variant::new(STREAMS, System::Streams, &[]).uncached()
+}
+
+/// shared-state, the earlier release if there is one, and Kafka Streams with its store in memory.
+pub(super) fn variants(run: &Run<'_>) -> Vec<Variant> {
+    let mut all = run.with_before(&ours());
+    all.push(streams().in_memory());
     all
 }
 
-/// Measures a fleet of agents that report on all their objects every 19 s.
-///
-/// # Errors
-/// The results cannot be written.
-pub async fn fleet(run: &mut Run<'_>) -> Result<()> {
-    let (objects, rate) = (run.scaled(200_000), run.scaled(31_000));
-    let part = |part: u64| Traffic {
-        keys: Keys::Fleet(objects / part),
-        rate: rate / part,
+/// Lets the broker's JVM compile its code, so that the first system does not meet a slower broker than the others. With
+/// frequent commits, the broker gets the requests of several steps in the time of one.
+pub(super) async fn warm_broker(run: &Run<'_>) {
+    run.now("the broker warms up");
+    let load = LiveLoad {
+        start: Start::Live,
+        from_s: 1,
+        ..LiveLoad::new(Keys::Churn, run.scaled(5_000), Attacks::Waves, 2)
     };
-    for round in 1..=run.rounds {
-        for variant in variants(run) {
-            let measuring = steady(run.lab, &variant, part(1));
-            run.step(("fleet", FLEET, round), &variant, STEP_SECONDS, measuring)
-                .await?;
-        }
-        // One connection cannot take the whole fleet.
-        for (name, traffic, batch) in [
-            ("PostgreSQL, batches", part(3), usize::MAX),
-            ("PostgreSQL, single reports", part(60), 1),
-        ] {
-            let variant = Variant::new(name, System::Ours, &[]);
-            run.step(
-                ("fleet", FLEET, round),
-                &variant,
-                STEP_SECONDS,
-                database(traffic, batch),
-            )
-            .await?;
-        }
+    let variant = ours().with_standby().committing_every_ms(10);
+    if let Err(error) = load.measure(run.lab, &variant).await {
+        // A real problem will also show in the measurements.
+        tracing::error!("the warm-up failed: {error:#}");
     }
-    Ok(())
+    run.passed(WARM_UP_SECONDS);
 }
 
-/// Measures skewed keys, ids that come once, and votes that all expire at the same time.
-///
-/// # Errors
-/// The results cannot be written.
-pub async fn uneven(run: &mut Run<'_>) -> Result<()> {
-    let skewed = Traffic {
-        keys: Keys::Skewed(run.scaled(2_000_000)),
-        rate: run.scaled(15_000),
-    };
-    let churn = Traffic {
-        keys: Keys::Churn,
-        rate: run.scaled(8_000),
-    };
-    for round in 1..=run.rounds {
-        for (case, traffic) in [("skewed keys", skewed), ("churn", churn)] {
-            for variant in variants(run) {
-                let measuring = steady(run.lab, &variant, traffic);
-                run.step(("uneven", case, round), &variant, STEP_SECONDS, measuring)
-                    .await?;
+/// How a system gets the state in which it is measured.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Start {
+    /// All reports are sent in real time.
+    Live,
+    /// The first reports are sent at once, with the times at which they would have been observed.
+    Backdated,
+    /// All votes of a fleet are stored before the load begins; see [`fill`].
+    Filled { objects: u64, freshness_s: u64 },
+}
+
+/// A steady load, and the part of it that is measured.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LiveLoad {
+    pub(super) traffic: Traffic,
+    /// One, or two that are each other's standby.
+    pub(super) instances: usize,
+    pub(super) start: Start,
+    /// The second of the load in which the measurement begins, unless the system is still behind.
+    pub(super) from_s: u64,
+    pub(super) measured_s: u64,
+}
+
+impl LiveLoad {
+    pub(super) fn new(keys: Keys, rate: u64, attacks: Attacks, instances: usize) -> Self {
+        Self {
+            traffic: Traffic {
+                keys,
+                rate,
+                attacks,
+            },
+            instances,
+            start: Start::Backdated,
+            from_s: 50,
+            // The timers of a fleet are due together, about every 45 s. The measurement has them once.
+            measured_s: 45,
+        }
+    }
+
+    /// Measures one system, and stores its values.
+    pub(super) async fn step(
+        mut self,
+        run: &mut Run<'_>,
+        at: (&str, &str, usize),
+        mut variant: Variant,
+    ) -> Result<()> {
+        if self.instances > 1 {
+            variant = variant.with_standby();
+        }
+        let seconds = match variant.system {
+            System::Ours => OUR_SECONDS,
+            System::Streams => {
+                // The JVM needs this time to compile its code.
+                self.start = Start::Live;
+                PEER_SECONDS
+            }
+        };
+        let measuring = self.measure(run.lab, &variant);
+        run.step(at, &variant, seconds, measuring).await?;
+        Ok(())
+    }
+
+    pub(super) async fn measure(self, lab: &Lab, variant: &Variant) -> Result<Values> {
+        let app = lab.application("live")?;
+        lab.source_topic(&app).await?;
+        disk_is_quiet();
+        let mut instances = Vec::new();
+        for name in &["a", "b"][..self.instances] {
+            instances.push(variant.start(lab, &app, name)?);
+        }
+        let values = Box::pin(self.play(lab, &app, &instances)).await;
+        // An orderly stop would first hand the partitions over.
+        for instance in &mut instances {
+            if let Err(error) = instance.kill().await {
+                tracing::error!("cannot kill {}: {error:#}", instance.name());
             }
         }
-        for variant in variants(run) {
-            let measuring = mass_expiry(run.lab, &variant, run.scaled(1_000_000));
-            run.step(
-                ("uneven", "mass expiry", round),
-                &variant,
-                STEP_SECONDS,
-                measuring,
-            )
-            .await?;
-        }
+        topic::delete_all(&app).await?;
+        values
     }
-    Ok(())
+
+    async fn play(self, lab: &Lab, app: &Application, instances: &[Instance]) -> Result<Values> {
+        for instance in instances {
+            instance.ready().await?;
+        }
+        let balanced = async || standby_lag(instances).await;
+        e2e::eventually("each instance has its share", TIMEOUT, balanced).await?;
+        let (sender, traffic) = (Sender::to(app).await?, self.traffic);
+        let (first, zero_ms) = match self.start {
+            Start::Live => (0, common::now_ms()),
+            Start::Backdated => (0, common::now_ms() - BACKDATED_S * 1_000),
+            Start::Filled {
+                objects,
+                freshness_s,
+            } => {
+                let sent = block_in_place(|| fill(&sender, traffic, objects, freshness_s))?;
+                all_committed(app, TIMEOUT).await?;
+                disk_is_quiet();
+                (sent, common::now_ms())
+            }
+        };
+        let (running, stopped) = mpsc::channel::<()>();
+        let sending = spawn_blocking(move || {
+            for (due_ms, reports) in traffic.batches(first, zero_ms) {
+                if stopped.recv_timeout(time_until(due_ms)) != Err(RecvTimeoutError::Timeout) {
+                    break;
+                }
+                sender.poll();
+                reports.iter().try_for_each(|report| sender.send(report))?;
+            }
+            sender.flush()
+        });
+        let values = self.watch(lab, app, instances, (first, zero_ms)).await;
+        drop(running);
+        sending.await??;
+        values
+    }
+
+    /// Measures a load that has begun at `zero_ms`, after `first` other reports.
+    async fn watch(
+        self,
+        lab: &Lab,
+        app: &Application,
+        instances: &[Instance],
+        (first, zero_ms): (u64, i64),
+    ) -> Result<Values> {
+        let rate = self.traffic.rate;
+        let elapsed_ms = || (common::now_ms() - zero_ms).max(0).cast_unsigned();
+        let keeps_up = async |lag_s: u64| {
+            let due = first + elapsed_ms() * rate / 1_000;
+            let lag = due.saturating_sub(processed(instances).await?);
+            ensure!(lag <= lag_s * rate, "it is {lag} reports behind");
+            let lag = standby_lag(instances).await?;
+            ensure!(
+                lag <= (lag_s + STANDBY_DELAY_S) * rate,
+                "its standbys are {lag} records behind"
+            );
+            anyhow::Ok(())
+        };
+        tokio::time::sleep(time_until(zero_ms + self.from_s.cast_signed() * 1_000)).await;
+        let caught_up = async || keeps_up(CAUGHT_UP_S).await;
+        e2e::eventually("the system has caught up", CATCH_UP, caught_up).await?;
+        let from_s = elapsed_ms() as f64 / 1e3;
+        let before = Totals::read(lab, app, instances).await?;
+        tokio::time::sleep(Duration::from_secs(self.measured_s)).await;
+        let after = Totals::read(lab, app, instances).await?;
+        keeps_up(MAX_LAG_S).await?;
+        let mut values = after.since(&before);
+        values.insert("from_s".to_owned(), from_s);
+        Ok(values)
+    }
 }
 
-/// Measures the fleet alone, and among ten million idle objects.
-///
-/// # Errors
-/// The results cannot be written.
-pub async fn stored(run: &mut Run<'_>) -> Result<()> {
-    let traffic = Traffic {
-        keys: Keys::Fleet(run.scaled(200_000)),
-        rate: run.scaled(31_000),
+fn time_until(at_ms: i64) -> Duration {
+    Duration::from_millis((at_ms - common::now_ms()).max(0).cast_unsigned())
+}
+
+/// Sends four reports about each object, and returns their number. The last three are fresh votes of all agents. The first
+/// one is backdated to set the object's timer. In a running fleet, each timer fires once in three quarters of the
+/// freshness, so the timers are spread evenly over that time.
+fn fill(sender: &Sender, traffic: Traffic, objects: u64, freshness_s: u64) -> Result<u64> {
+    let began_ms = common::now_ms();
+    sender.send_all((0..4 * objects).map(|number| {
+        let age_ms = if number < objects {
+            freshness_s * 1_000 - freshness_s * 750 * number / objects
+        } else {
+            0
+        };
+        traffic.report(number, began_ms - age_ms.cast_signed())
+    }))
+}
+
+async fn processed(instances: &[Instance]) -> Result<u64> {
+    let mut reports = 0;
+    for instance in instances {
+        reports += instance.processed().await?;
+    }
+    Ok(reports)
+}
+
+/// Number of records that all standbys lack; 0 for a single instance. Fails unless each of two instances processes half of
+/// the partitions, and is the standby of the others.
+async fn standby_lag(instances: &[Instance]) -> Result<u64> {
+    let [a, b] = instances else {
+        return Ok(0);
     };
-    let (ours, warm_s) = (Variant::new(OURS, System::Ours, &[]), warm_s(traffic));
-    for round in 1..=run.rounds {
-        for (case, idle) in STORED.into_iter().zip([0, run.scaled(10_000_000)]) {
-            let measured_s = warm_s..warm_s + COMPACTION_S;
-            let measuring = steady_among(run.lab, &ours, traffic, idle, measured_s);
-            run.step(
-                ("stored", case, round),
-                &ours,
-                STORED_SECONDS / 2.0,
-                measuring,
-            )
-            .await?;
-        }
-    }
-    Ok(())
+    Ok(a.standby_lag(PARTITIONS / 2).await? + b.standby_lag(PARTITIONS / 2).await?)
 }
 
-/// The values for this CPU time of a system and of its broker, which is 0 for a system without one.
-fn costs(reports: u64, cpu_s: f64, broker_s: Option<f64>) -> Values {
+/// What all instances together, and the broker, have done and used so far.
+#[derive(Default)]
+struct Totals {
+    reports: u64,
+    cpu_s: f64,
+    /// The part of `cpu_s` in which a JVM has compiled code.
+    jit_s: f64,
+    peak_rss_mib: u64,
+    /// Without `broker_jit_s`, which depends on how long the broker has been running.
+    broker_s: Option<f64>,
+    broker_jit_s: Option<f64>,
+    changelog_bytes: Option<u64>,
+}
+
+impl Totals {
+    async fn read(lab: &Lab, app: &Application, instances: &[Instance]) -> Result<Self> {
+        let reports = processed(instances).await?;
+        let (broker, broker_jit_s) = (lab.broker().await?, lab.broker_compiled_s().await?);
+        let mut totals = Self {
+            reports,
+            broker_s: broker
+                .zip(broker_jit_s)
+                .map(|(all, jit_s)| all.cpu_s - jit_s),
+            broker_jit_s,
+            // Compaction can remove a file while the files are listed.
+            changelog_bytes: lab.changelog_bytes(app).ok().flatten(),
+            ..Self::default()
+        };
+        for instance in instances {
+            let usage = instance.usage()?;
+            totals.cpu_s += usage.cpu_s;
+            totals.peak_rss_mib += usage.peak_rss_mib;
+            totals.jit_s += machine::compiled_s(instance.process_id()?)?;
+        }
+        Ok(totals)
+    }
+
+    fn since(&self, before: &Self) -> Values {
+        let reports = self.reports - before.reports;
+        let growth = |of: fn(&Self) -> Option<f64>| Some(of(self)? - of(before)?);
+        let per_million = |seconds: f64| seconds * 1e6 / reports as f64;
+        let mut values = costs(reports, self.cpu_s - before.cpu_s, growth(|t| t.broker_s));
+        // Leave this value out if compaction has made the changelog smaller.
+        let bytes = growth(|t| Some(t.changelog_bytes? as f64)).filter(|bytes| *bytes > 0.0);
+        let jit_s = Some(self.jit_s - before.jit_s).filter(|seconds| *seconds > 0.0);
+        for (id, value) in [
+            (
+                "changelog_per_report",
+                bytes.map(|bytes| bytes / reports as f64),
+            ),
+            ("jit_cpu_s_per_million", jit_s.map(per_million)),
+            (
+                "broker_jit_cpu_s_per_million",
+                growth(|t| t.broker_jit_s).map(per_million),
+            ),
+            ("peak_rss_mib", Some(self.peak_rss_mib as f64)),
+        ] {
+            values.extend(value.map(|value| (id.to_owned(), value)));
+        }
+        values
+    }
+}
+
+/// The values for this CPU time of a system and of its broker.
+pub(super) fn costs(reports: u64, cpu_s: f64, broker_s: Option<f64>) -> Values {
     let million = reports as f64 / 1e6;
     let values = [
         ("cpu_s_per_million", Some(cpu_s / million)),
         ("reports_per_cpu_s", Some(reports as f64 / cpu_s)),
-        (
-            "broker_cpu_s_per_million",
-            broker_s.filter(|s| *s > 0.0).map(|s| s / million),
-        ),
+        ("broker_cpu_s_per_million", broker_s.map(|s| s / million)),
         (
             "all_cpu_s_per_million",
             broker_s.map(|s| (cpu_s + s) / million),
@@ -170,165 +340,4 @@ fn costs(reports: u64, cpu_s: f64, broker_s: Option<f64>) -> Values {
         .into_iter()
         .filter_map(|(id, value)| Some((id.to_owned(), value?)))
         .collect()
-}
-
-async fn steady(lab: &Lab, variant: &Variant, traffic: Traffic) -> Result<Values> {
-    steady_among(lab, variant, traffic, 0, warm_s(traffic)..END_S).await
-}
-
-/// Before the traffic begins, the system stores `idle` other objects, whose only report is a day old.
-async fn steady_among(
-    lab: &Lab,
-    variant: &Variant,
-    traffic: Traffic,
-    idle: u64,
-    measured_s: Range<u64>,
-) -> Result<Values> {
-    let app = lab.application("live")?;
-    lab.source_topic(&app).await?;
-    disk_is_quiet();
-    let (mut instance, sender) = (variant.start(lab, &app, "a")?, Sender::to(&app).await?);
-    instance.ready().await?;
-    if idle > 0 {
-        let (keys, old_ms) = (Keys::Churn, common::now_ms() - 86_400_000);
-        let old = |number| Traffic { keys, ..traffic }.report((1 << 40) + number, old_ms);
-        block_in_place(|| sender.send_all((0..idle).map(old)))?;
-        all_committed(&app, TIMEOUT).await?;
-    }
-    let play = async |seconds| {
-        block_in_place(|| {
-            traffic.play(seconds, Duration::from_millis(10), |reports| {
-                sender.poll();
-                reports.iter().try_for_each(|report| sender.send(report))
-            })?;
-            sender.flush()
-        })?;
-        let sent = Instant::now();
-        all_committed(&app, TIMEOUT).await?;
-        anyhow::Ok((instance.usage()?, lab.broker().await?, sent.elapsed()))
-    };
-    let reports = (measured_s.end - measured_s.start) * traffic.rate;
-    let all = idle + measured_s.end * traffic.rate;
-    let (before, broker_before, _) = play(0..measured_s.start).await?;
-    let bytes_before = lab.changelog_bytes(&app)?;
-    let (after, broker_after, lag) = play(measured_s).await?;
-    let bytes = lab.changelog_bytes(&app)?.zip(bytes_before);
-    if let Instance::Ours(_) = instance {
-        let processed = instance.processed().await?;
-        ensure!(processed == all, "{processed} of {all} were processed");
-    }
-    instance.terminate().await?;
-    topic::delete_all(&app).await?;
-    ensure!(lag < MAX_LAG, "it was {lag:?} behind at the end");
-    let broker_s = broker_after
-        .zip(broker_before)
-        .map(|(after, before)| after.cpu_s - before.cpu_s);
-    let mut values = costs(reports, after.cpu_s - before.cpu_s, broker_s);
-    // Leave this value out if compaction has made the changelog smaller.
-    if let Some(bytes) = bytes.and_then(|(after, before)| after.checked_sub(before)) {
-        values.insert(
-            "changelog_per_report".to_owned(),
-            bytes as f64 / reports as f64,
-        );
-    }
-    values.insert("peak_rss_mib".to_owned(), after.peak_rss_mib as f64);
-    Ok(values)
-}
-
-/// Each transaction has at most `batch` reports, and at most those of 100 ms.
-async fn database(traffic: Traffic, batch: usize) -> Result<Values> {
-    disk_is_quiet();
-    let mut postgres = Postgres::start().await?;
-    let mut play = |seconds| {
-        traffic.play(seconds, Duration::from_millis(100), |reports| {
-            reports
-                .chunks(batch)
-                .try_for_each(|some| postgres.report(some))?;
-            postgres.expire(common::now_ms())
-        })?;
-        let decided = postgres.decided()?;
-        ensure!(
-            traffic.keys == Keys::Fleet(decided),
-            "only {decided} objects have a verdict"
-        );
-        postgres.cpu_s()
-    };
-    let warm_s = warm_s(traffic);
-    let cpu_s = block_in_place(|| {
-        let before = play(0..warm_s)?;
-        anyhow::Ok(play(warm_s..END_S)? - before)
-    });
-    postgres.stop().await?;
-    Ok(costs((END_S - warm_s) * traffic.rate, cpu_s?, Some(0.0)))
-}
-
-/// The votes of three agents for each object expire in the same millisecond. Measures until each object has a new state.
-async fn mass_expiry(lab: &Lab, variant: &Variant, votes: u64) -> Result<Values> {
-    let app = lab.application("expiry")?;
-    lab.source_topic(&app).await?;
-    let (mut instance, sender) = (variant.start(lab, &app, "a")?, Sender::to(&app).await?);
-    instance.ready().await?;
-    let (objects, topics) = (votes / 3, app.topics()?);
-    let traffic = Traffic {
-        keys: Keys::Fleet(objects),
-        rate: votes,
-    };
-    let (due, now_ms) = (
-        Instant::now() + Duration::from_secs(FRESHNESS_S),
-        common::now_ms(),
-    );
-    block_in_place(|| {
-        sender.send_all((0..3 * objects).map(|number| traffic.report(number, now_ms)))
-    })?;
-    all_committed(&app, TIMEOUT).await?;
-    let states = async || {
-        Ok(topics
-            .ends(&topics.names().states)
-            .await?
-            .values()
-            .sum::<i64>())
-    };
-    let first = states().await?;
-    ensure!(
-        Instant::now() < due,
-        "the votes have expired before all were processed"
-    );
-    tokio::time::sleep_until(due.into()).await;
-    let before = instance.usage()?;
-    let is_all = |end: &i64| (end - first).cast_unsigned() >= objects;
-    let slowest = Cell::new(None);
-    tokio::select! {
-        all = e2e::until("all states", TIMEOUT, states, is_all) => drop(all?),
-        failed = keep_writing(&instance, &slowest) => failed?,
-    }
-    let (seconds, after) = (due.elapsed().as_secs_f64(), instance.usage()?);
-    instance.terminate().await?;
-    topic::delete_all(&app).await?;
-    let mut values = costs(3 * objects, after.cpu_s - before.cpu_s, None);
-    values.extend([
-        ("seconds".to_owned(), seconds),
-        ("peak_rss_mib".to_owned(), after.peak_rss_mib as f64),
-    ]);
-    let slowest_ms = slowest.get().map(|time| time.as_secs_f64() * 1e3);
-    values.extend(slowest_ms.map(|ms| ("slowest_write_ms".to_owned(), ms)));
-    Ok(values)
-}
-
-/// Sets verdicts one after another, and notes the longest time until one was applied. The peer has no route for this.
-async fn keep_writing(instance: &Instance, slowest: &Cell<Option<Duration>>) -> Result<()> {
-    let Instance::Ours(service) = instance else {
-        return std::future::pending().await;
-    };
-    let api = service.api().await?;
-    let set = Set {
-        verdict: "CLEAR",
-        ..Set::default()
-    };
-    for number in 0_u64.. {
-        let sent = Instant::now();
-        api.set(&format!("other-{number}.example.com"), &set)
-            .await?;
-        slowest.set(slowest.get().max(Some(sent.elapsed())));
-    }
-    Ok(())
 }

@@ -1,22 +1,22 @@
 //! The kinds of work with which the two systems are measured.
 
-pub mod agents;
 pub mod backtest;
 pub mod check;
 mod command;
 pub mod distance;
 pub mod drain;
+pub mod fleet;
 pub mod growth;
 pub mod idle;
 pub mod latency;
-pub mod limit;
 pub mod list;
-pub mod live;
+mod live;
 pub mod notifier;
 pub mod requests;
 pub mod restore;
 pub mod takeover;
 pub mod tune;
+pub mod uneven;
 pub(crate) mod waiting;
 
 use anyhow::Result;
@@ -29,10 +29,8 @@ use crate::run::Run;
 pub enum Work {
     /// Agents report at a steady rate, and votes expire
     Fleet,
-    /// Skewed keys, ids that come once, and votes that expire together
+    /// Ids that come once, and votes that expire together
     Uneven,
-    /// The fleet among ten million stored objects
-    Stored,
     /// A backlog of reports is worked off
     Drain,
     /// Nothing to do
@@ -45,8 +43,6 @@ pub enum Work {
     Distance,
     /// More agents, more objects, more partitions
     Growth,
-    /// Reports are produced
-    Agents,
     /// From a report written to its state read
     Latency,
     /// Mails go out
@@ -61,17 +57,15 @@ pub enum Work {
 
 impl Work {
     /// All kinds of work, in the order in which they are measured.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 13] = [
         Self::Fleet,
         Self::Uneven,
-        Self::Stored,
         Self::Drain,
         Self::Idle,
         Self::Restore,
         Self::Takeover,
         Self::Distance,
         Self::Growth,
-        Self::Agents,
         Self::Latency,
         Self::Notifier,
         Self::Requests,
@@ -85,7 +79,6 @@ impl Work {
         match self {
             Self::Fleet => "fleet",
             Self::Uneven => "uneven",
-            Self::Stored => "stored",
             Self::Drain => "drain",
             Self::Idle => "idle",
             Self::Latency => "latency",
@@ -93,7 +86,6 @@ impl Work {
             Self::Takeover => "takeover",
             Self::Distance => "distance",
             Self::Growth => "growth",
-            Self::Agents => "agents",
             Self::Notifier => "notifier",
             Self::Requests => "requests",
             Self::List => "list",
@@ -101,13 +93,21 @@ impl Work {
         }
     }
 
+    /// Number of rounds without `--rounds`. Only the main comparisons are repeated, to keep a whole run under two hours.
+    #[must_use]
+    pub fn default_rounds(self) -> usize {
+        match self {
+            Self::Fleet | Self::Drain | Self::Takeover | Self::Latency => 2,
+            _ => 1,
+        }
+    }
+
     /// Expected duration in seconds, for a full run on two slow cores.
     #[must_use]
-    pub fn expected_s(self, rounds: usize) -> f64 {
+    pub fn expected_s(self, rounds: usize, has_before: bool) -> f64 {
         let (once, round) = match self {
-            Self::Fleet => (0.0, live::SECONDS.0),
-            Self::Uneven => (0.0, live::SECONDS.1),
-            Self::Stored => (0.0, live::STORED_SECONDS),
+            Self::Fleet => (live::WARM_UP_SECONDS, fleet::SECONDS),
+            Self::Uneven => (live::WARM_UP_SECONDS, uneven::SECONDS),
             Self::Drain => drain::SECONDS,
             Self::Idle => (0.0, idle::SECONDS),
             Self::Latency => latency::SECONDS,
@@ -115,13 +115,21 @@ impl Work {
             Self::Takeover => (0.0, takeover::ROUND_SECONDS),
             Self::Distance => (0.0, distance::SECONDS),
             Self::Growth => (0.0, growth::SECONDS),
-            Self::Agents => (0.0, agents::SECONDS),
             Self::Notifier => (0.0, notifier::SECONDS),
             Self::Requests => (0.0, requests::SECONDS),
             Self::List => (0.0, list::SECONDS),
             Self::Backtest => backtest::SECONDS,
         };
-        once + round * rounds as f64
+        let before = match self {
+            _ if !has_before => 0.0,
+            Self::Fleet => fleet::OUR_SECONDS,
+            Self::Drain => 40.0,
+            Self::Takeover => round / 3.0,
+            Self::Uneven | Self::Idle | Self::Latency | Self::Growth => round / 2.0,
+            Self::Restore | Self::Distance | Self::Requests => round,
+            Self::Notifier | Self::List | Self::Backtest => 0.0,
+        };
+        once + (round + before) * rounds as f64
     }
 
     /// Measures this kind of work.
@@ -130,9 +138,8 @@ impl Work {
     /// The preparation fails, or the results cannot be written.
     pub async fn run(self, run: &mut Run<'_>) -> Result<()> {
         match self {
-            Self::Fleet => live::fleet(run).await,
-            Self::Uneven => live::uneven(run).await,
-            Self::Stored => live::stored(run).await,
+            Self::Fleet => fleet::run(run).await,
+            Self::Uneven => uneven::run(run).await,
             Self::Drain => drain::run(run).await,
             Self::Idle => idle::run(run).await,
             Self::Latency => latency::run(run).await,
@@ -140,11 +147,21 @@ impl Work {
             Self::Takeover => takeover::suite(run).await,
             Self::Distance => distance::run(run).await,
             Self::Growth => growth::run(run).await,
-            Self::Agents => agents::run(run).await,
             Self::Notifier => notifier::run(run).await,
             Self::Requests => requests::run(run).await,
             Self::List => list::run(run).await,
             Self::Backtest => backtest::run(run).await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_whole_run_beside_an_earlier_release_is_expected_to_take_at_most_two_hours() {
+        let each = Work::ALL.map(|work| work.expected_s(work.default_rounds(), true));
+        assert!(each.iter().sum::<f64>() <= 7_200.0, "{each:?}");
     }
 }

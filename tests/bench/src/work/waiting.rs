@@ -7,14 +7,16 @@ use e2e::Application;
 
 use crate::lab::Lab;
 use crate::results::Values;
+use crate::systems::Instance;
 
 /// The broker counts as warm when its JVM uses less than this share of a processor for compiling code.
 const COMPILING: f64 = 0.05;
 /// The broker gets at most this number of warm-ups. It gets all of them if its CPU time cannot be read.
-const WARM_UPS: u32 = 12;
+const WARM_UPS: u32 = 4;
 
 /// Waits until an application has committed all records of its reports topic. This works for both systems, because
-/// their consumer group is named like the application id.
+/// their consumer group is named like the application id. The group's offsets of shared-state can follow its commits by a
+/// second, so a timed wait uses [`backlog_committed`].
 pub(crate) async fn all_committed(app: &Application, patience: Duration) -> Result<()> {
     let topics = app.topics()?;
     let reports = topics.names().reports.clone();
@@ -27,6 +29,25 @@ pub(crate) async fn all_committed(app: &Application, patience: Duration) -> Resu
             .map(|(partition, end)| (end - committed.get(partition).copied().unwrap_or(0)).max(0))
             .sum();
         ensure!(behind == 0, "{behind} records are not committed");
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until the only instance of an application has committed the whole reports topic, which has this many reports.
+pub(crate) async fn backlog_committed(
+    app: &Application,
+    instance: &Instance,
+    reports: u64,
+    timeout: Duration,
+) -> Result<()> {
+    let Instance::Ours(service) = instance else {
+        // Kafka Streams commits the group's offsets in the transaction that has the results.
+        return all_committed(app, timeout).await;
+    };
+    e2e::eventually("the backlog is committed", timeout, async || {
+        let committed = service.metrics().await?.sum("records_processed_total", &[]);
+        ensure!(committed >= reports as f64, "{committed} of {reports}");
         Ok(())
     })
     .await
@@ -76,7 +97,7 @@ mod tests {
     async fn the_broker_is_warm_when_its_compilers_rest_and_a_failure_does_not_count() {
         for (parts, runs) in [
             (&[Some(0.01)][..], 1),
-            (&[Some(0.9), None, Some(0.06), Some(0.04)], 4),
+            (&[None, Some(0.06), Some(0.04)], 3),
             (&[None], WARM_UPS),
             (&[Some(1.0)], WARM_UPS),
         ] {

@@ -54,37 +54,29 @@ const TRIES: usize = 3;
 pub struct Case {
     /// Name of the case in results.
     pub name: &'static str,
-    commit_interval_ms: u32,
+    /// With `None`, both systems run as they are shipped.
+    commit_interval_ms: Option<u32>,
     /// Number of threads of both systems. Each thread commits on its own. If a commit takes as long as the commit
     /// interval, shared-state is faster with two threads, and Kafka Streams is not slower.
     threads: u32,
-    partitions: u32,
 }
 
 /// All cases that are measured.
-pub const CASES: [Case; 3] = [
+pub const CASES: [Case; 2] = [
     Case {
         name: "committing every 100 ms",
-        commit_interval_ms: 100,
+        commit_interval_ms: None,
         threads: 1,
-        partitions: PARTITIONS,
     },
     Case {
         name: "committing every 10 ms",
-        commit_interval_ms: 10,
+        commit_interval_ms: Some(10),
         threads: 2,
-        partitions: PARTITIONS,
-    },
-    Case {
-        name: "committing every 10 ms, 2 partitions",
-        commit_interval_ms: 10,
-        threads: 2,
-        partitions: 2,
     },
 ];
 
 /// Expected duration in seconds: first of the preparation, then of each round.
-pub(crate) const SECONDS: (f64, f64) = (240.0, 240.0);
+pub(crate) const SECONDS: (f64, f64) = (160.0, 150.0);
 
 /// Measures both systems in all cases.
 ///
@@ -94,15 +86,15 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     run.lab.restart_broker(Collector::Parallel).await?;
     run.now("latency: the broker warms up");
     let [ours, _] = systems(CASES[1]);
-    broker_is_warm(run.lab, async || measure(run.lab, CASES[1], &ours).await).await;
+    broker_is_warm(run.lab, async || measure(run.lab, &ours).await).await;
     run.passed(SECONDS.0);
     for round in 1..=run.rounds {
         for case in CASES {
             let [ours, streams] = systems(case);
             for variant in run.with_before(&ours).into_iter().chain([streams]) {
                 let at = ("latency", case.name, round);
-                let measuring = least_disturbed(async || measure(run.lab, case, &variant).await);
-                run.step(at, &variant, SECONDS.1 / 6.0, measuring).await?;
+                let measuring = least_disturbed(async || measure(run.lab, &variant).await);
+                run.step(at, &variant, SECONDS.1 / 4.0, measuring).await?;
             }
         }
     }
@@ -112,10 +104,11 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
 fn systems(case: Case) -> [Variant; 2] {
     let both = [Variant::ours(), Variant::streams()];
     both.map(|system| {
-        system
-            .with("quorum", "1")
-            .committing_every_ms(case.commit_interval_ms)
-            .with_threads(case.threads)
+        let system = system.with("quorum", "1").with_threads(case.threads);
+        match case.commit_interval_ms {
+            Some(ms) => system.committing_every_ms(ms),
+            None => system,
+        }
     })
 }
 
@@ -136,15 +129,15 @@ async fn least_disturbed(mut measure: impl AsyncFnMut() -> Result<Values>) -> Re
     Ok(least)
 }
 
-async fn measure(lab: &Lab, case: Case, variant: &Variant) -> Result<Values> {
+async fn measure(lab: &Lab, variant: &Variant) -> Result<Values> {
     let app = lab.application("latency")?;
-    lab.source_topic_of(&app, case.partitions).await?;
+    lab.source_topic(&app).await?;
     let mut instance = variant.start(lab, &app, "a")?;
     instance.ready().await?;
     let encoder = input::encoder(&app).await?;
     let reports = TopicNames::of(app.id()).reports;
-    let producer = Producer::connect(app.bootstrap(), &reports, case.partitions).await?;
-    let reader = Reader::start(&app, case.partitions)?;
+    let producer = Producer::connect(app.bootstrap(), &reports, PARTITIONS).await?;
+    let reader = Reader::start(&app, PARTITIONS)?;
     let sending = tokio::spawn(send(producer, encoder, WARM_UP + MEASURED));
     tokio::time::sleep(WARM_UP).await;
     let (began, usage, broker) = (Instant::now(), instance.usage()?, lab.broker().await?);
@@ -159,10 +152,15 @@ async fn measure(lab: &Lab, case: Case, variant: &Variant) -> Result<Values> {
     topic::delete_all(&app).await?;
     let mut latencies = latencies(&sent, &read, began)?;
     latencies.sort_by(f64::total_cmp);
-    let mut values: Values = [("p50_ms", 0.5), ("p99_ms", 0.99), ("p999_ms", 0.999)]
-        .into_iter()
-        .map(|(id, part)| (id.to_owned(), quantile(&latencies, part)))
-        .collect();
+    let mut values: Values = [
+        ("p50_ms", 0.5),
+        ("p95_ms", 0.95),
+        ("p99_ms", 0.99),
+        ("p999_ms", 0.999),
+    ]
+    .into_iter()
+    .map(|(id, part)| (id.to_owned(), quantile(&latencies, part)))
+    .collect();
     values.insert("core_percent".into(), usage_after.cores_since(&usage, took));
     values.insert("peak_rss_mib".into(), usage_after.peak_rss_mib as f64);
     values.insert("stolen_percent".into(), stolen_s / took.as_secs_f64());
