@@ -145,7 +145,8 @@ impl ChangelogClient {
         fetch::bound_queue(&mut config, settings.queue_bytes);
         config
             .set("enable.partition.eof", "true")
-            .set("fetch.wait.max.ms", "20")
+            // A takeover waits for the fetch that is under way, so this cannot be much longer.
+            .set("fetch.wait.max.ms", "50")
             // A missing offset must be reported: skipping records would leave a gap in the store.
             .set("auto.offset.reset", "error");
         Ok(Self {

@@ -1,23 +1,11 @@
 //! Checks that a store has the same rows as the active store, by comparing its digest with those in the changelog.
 
-use std::collections::HashMap;
-
-use crate::runtime::{
-    store::{
-        Store, StoreError,
-        digest::{self, Comparison, Digest, DigestResult},
-    },
-    task::timers::TimerOf,
-};
+use crate::runtime::store::digest::{Comparison, Digest, DigestResult};
 
 /// The digest of a store, and the result of the last comparison.
 pub(super) struct DigestCheck {
-    /// The digest of all rows up to the position; `None` during a bulk load.
+    /// The digest of all rows in the store; `None` during a bulk load.
     digest: Option<u64>,
-    /// For each key, a summary of the last row that was read but is not in the store yet; `None` if that row was
-    /// deleted.
-    unwritten: HashMap<Vec<u8>, Option<Summary>>,
-    timer_of: TimerOf,
     comparison: Comparison,
     /// The last digest that was read from the changelog; `None` if a row of an object was read after it.
     last_digest: Option<Digest>,
@@ -27,20 +15,10 @@ pub(super) struct DigestCheck {
     pub(super) same: bool,
 }
 
-/// What must be known about a row to update the digest and the timers when the row is replaced.
-#[derive(Clone, Copy, Default)]
-struct Summary {
-    /// The part of the digest that comes from this row.
-    hash: u64,
-    timer_ms: Option<i64>,
-}
-
 impl DigestCheck {
-    pub(super) fn new(digest: Option<u64>, timer_of: TimerOf) -> Self {
+    pub(super) fn new(digest: Option<u64>) -> Self {
         Self {
             digest,
-            unwritten: HashMap::new(),
-            timer_of,
             comparison: Comparison::default(),
             last_digest: None,
             difference: None,
@@ -63,36 +41,9 @@ impl DigestCheck {
         self.last_digest = None;
     }
 
-    /// Updates the digest with a row. Returns the timer of the replaced row, if that row is known, and the timer of the
-    /// new row.
-    pub(super) fn update(
-        &mut self,
-        store: &Store,
-        key: &[u8],
-        value: Option<&[u8]>,
-    ) -> Result<[Option<i64>; 2], StoreError> {
-        let timer_of = self.timer_of;
-        let Some(digest) = self.digest else {
-            return Ok([None, value.and_then(timer_of)]);
-        };
-        let summarize = |row: &[u8]| Summary {
-            hash: digest::of_row(key, row),
-            timer_ms: timer_of(row),
-        };
-        let before = match self.unwritten.get(key) {
-            Some(summary) => *summary,
-            None => store.get(key)?.as_deref().map(summarize),
-        };
-        let after = value.map(summarize);
-        self.unwritten.insert(key.to_vec(), after);
-        let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
-        self.digest = Some(digest.wrapping_sub(before.hash).wrapping_add(after.hash));
-        Ok([before.timer_ms, after.timer_ms])
-    }
-
-    /// Call this when all rows are in the store.
-    pub(super) fn on_write(&mut self) {
-        self.unwritten.clear();
+    /// Call this when a batch was written, with the new digest.
+    pub(super) fn on_write(&mut self, digest: Option<u64>) {
+        self.digest = digest;
     }
 
     /// Compares the store's digest with `theirs`, the digest that the changelog has for all rows before `position`.

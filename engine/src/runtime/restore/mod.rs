@@ -20,6 +20,7 @@ use crate::runtime::{
     worker::watchdog::Pulse,
 };
 
+mod batch;
 mod bulk_load;
 mod changelog;
 mod digest_check;

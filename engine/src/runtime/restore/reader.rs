@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{
+    batch,
     bulk_load::{BackgroundLoad, BufferPool, BulkLoadBuffer},
     digest_check::DigestCheck,
     progress::{Meter, RestorePhase, RestoreProgress},
@@ -17,7 +18,7 @@ use crate::{
         store::{
             DIGEST, OBJECT, SOURCE, Store, StoreError, digest::Digest, keys::is_row, rows::Rows,
         },
-        task::timers::{self, TimerOf},
+        task::timers::TimerOf,
     },
 };
 
@@ -115,7 +116,7 @@ impl ChangelogReader {
         let digest = store.known_digest()?;
         Ok(Self {
             timer_of,
-            digest_check: DigestCheck::new(digest, timer_of),
+            digest_check: DigestCheck::new(digest),
             unverified: None,
             uncommitted: None,
             store,
@@ -231,13 +232,18 @@ impl ChangelogReader {
         let key = key.filter(|key| is_row(key));
         match key {
             Some([DIGEST]) => {
+                if !self.batch.is_empty() {
+                    self.write_batch()?;
+                }
                 let theirs = value.and_then(Digest::read);
                 self.digest_check.compare(theirs, self.position);
             }
             // The source offset is not part of the digest, because it changes with every epoch.
             Some([SOURCE]) => {}
-            Some(key @ [OBJECT, ..]) => {
-                self.update_timer(key, value, now)?;
+            Some([OBJECT, ..]) => {
+                if self.bulk_load.is_some() {
+                    self.digest_check.set_unknown();
+                }
                 self.digest_check.on_row();
                 self.buffered += 1;
                 self.records += 1;
@@ -264,24 +270,17 @@ impl ChangelogReader {
         }
     }
 
-    /// Replaces the timer of an object. A bulk load creates its timers when it is written.
-    fn update_timer(
-        &mut self,
-        key: &[u8],
-        value: Option<&[u8]>,
-        now: Instant,
-    ) -> Result<(), StoreError> {
-        if self.bulk_load.is_some() {
-            self.digest_check.set_unknown();
-            return Ok(());
-        }
-        let [before, after] = self.digest_check.update(&self.store, key, value)?;
-        for (timer_ms, row) in [(before, None), (after, Some(&[][..]))] {
-            if let Some(timer_ms) = timer_ms {
-                let key = timers::row_key(timer_ms, &key[1..]);
-                self.put(&key, row, now);
-            }
-        }
+    fn write_batch(&mut self) -> Result<(), StoreError> {
+        let before = self.digest_check.digest();
+        let after = batch::apply(
+            &self.store,
+            &self.batch,
+            self.position,
+            before,
+            self.timer_of,
+        )?;
+        self.digest_check.on_write(after);
+        self.batch = mem::take(&mut self.batch).emptied();
         Ok(())
     }
 
@@ -416,12 +415,9 @@ impl ChangelogReader {
             if let Some(rows) = self.bulk_load.take() {
                 self.bulk_load = Some(rows.ingest(&self.store, position, self.timer_of)?);
             } else {
-                let digest = self.digest_check.digest();
-                self.store.apply(self.batch.iter(), position, digest)?;
-                self.batch = mem::take(&mut self.batch).emptied();
+                self.write_batch()?;
                 self.batch_since = None;
             }
-            self.digest_check.on_write();
             self.unwritten = false;
         }
         if self.digest_check.digest().is_none() && (self.at_end || self.is_complete()) {
