@@ -54,6 +54,8 @@ impl LocalStores {
         pulse: Pulse,
         report: mpsc::Sender<ControllerMessage>,
     ) -> anyhow::Result<Self> {
+        let rows = settings.shared.rows().clone();
+        rows.borrow_from(&settings.task.objects);
         let (restorer, stores) = restore::start(
             restore::RestorerSettings {
                 kafka: settings.kafka.clone(),
@@ -62,11 +64,7 @@ impl LocalStores {
                 stores: settings.identity.stores.clone(),
                 shared: settings.shared.clone(),
                 timer_of: <P::Value as Value>::timer_ms,
-                pools: vec![
-                    settings.task.objects.clone(),
-                    settings.shared.rows().clone(),
-                    epochs,
-                ],
+                pools: vec![rows, epochs],
                 queue_bytes: settings.shares.restore_queue,
                 rests_after: RESTORER_RESTS_AFTER,
                 pulse,

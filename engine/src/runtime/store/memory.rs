@@ -1,11 +1,12 @@
 //! Divides the memory budget of an instance among its parts.
 //!
-//! The shares are upper bounds, not reservations: a restore may use what other parts leave free. RocksDB, the caches
+//! The shares are upper bounds, not reservations: committed rows and restores may use what other parts leave free.
+//! RocksDB, the caches
 //! of objects and restores count their memory. The memory of an epoch or of librdkafka is estimated from the bytes
 //! that come in.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicUsize, Ordering},
 };
 
@@ -78,6 +79,8 @@ struct Counts {
     cached: AtomicUsize,
     /// Number of caches that are in use. They share the pool evenly.
     busy: AtomicUsize,
+    /// A pool whose free memory this one may use too.
+    lender: OnceLock<MemoryPool>,
 }
 
 impl MemoryPool {
@@ -88,7 +91,24 @@ impl MemoryPool {
             limit,
             cached: AtomicUsize::new(0),
             busy: AtomicUsize::new(0),
+            lender: OnceLock::new(),
         }))
+    }
+
+    /// Lets this pool also use what `lender` leaves free. When the lender needs it again, the limits of this pool's caches
+    /// shrink. Only the first call has an effect.
+    pub(crate) fn borrow_from(&self, lender: &Self) {
+        self.0.lender.get_or_init(|| lender.clone());
+    }
+
+    /// The size of the pool at the moment, in bytes.
+    fn limit(&self) -> usize {
+        self.0.limit + self.0.lender.get().map_or(0, Self::free)
+    }
+
+    fn free(&self) -> usize {
+        let cached = self.0.cached.load(Ordering::Relaxed);
+        self.limit().saturating_sub(cached)
     }
 
     /// Adds a cache to the pool. It counts as busy until [`Reservation::set_busy`] is called.
@@ -106,8 +126,8 @@ impl MemoryPool {
     /// so that a restore progresses beside busy tasks.
     #[must_use]
     pub fn available(&self) -> usize {
-        let cached = self.0.cached.load(Ordering::Relaxed);
-        self.0.limit.saturating_sub(cached).max(self.0.limit / 8)
+        let lent = self.0.lender.get().map_or(0, |lender| lender.0.limit);
+        self.free().max((self.0.limit + lent) / 8)
     }
 }
 
@@ -147,7 +167,7 @@ impl Reservation {
     /// of the pool is free.
     #[must_use]
     pub fn limit(&self) -> usize {
-        let limit = self.pool.0.limit;
+        let limit = self.pool.limit();
         let cached = self.pool.0.cached.load(Ordering::Relaxed);
         match (cached.checked_sub(limit), self.busy) {
             (None, _) => self.fair_share().max(self.bytes),
@@ -160,20 +180,19 @@ impl Reservation {
     #[must_use]
     pub fn is_short(&self) -> bool {
         let cached = self.pool.0.cached.load(Ordering::Relaxed);
-        cached > self.pool.0.limit / 2
+        cached > self.pool.limit() / 2
     }
 
     /// Number of bytes that the cache may add before it checks its [`limit`](Self::limit) again.
     #[must_use]
     pub fn available(&self) -> usize {
-        let cached = self.pool.0.cached.load(Ordering::Relaxed);
-        self.even_part(self.pool.0.limit.saturating_sub(cached))
+        self.even_part(self.pool.free())
     }
 
     /// The size of the pool in bytes, divided by the number of busy caches.
     #[must_use]
     pub fn fair_share(&self) -> usize {
-        self.even_part(self.pool.0.limit)
+        self.even_part(self.pool.limit())
     }
 
     fn even_part(&self, bytes: usize) -> usize {
@@ -228,6 +247,19 @@ mod tests {
         assert_eq!((a.limit(), b.limit(), pool.available()), (400, 400, 100));
         drop(a);
         assert_eq!((b.limit(), pool.available()), (800, 500));
+    }
+
+    #[test]
+    fn rows_use_what_the_cache_leaves_and_give_it_back() {
+        let (objects, pool) = (MemoryPool::of(1_200), MemoryPool::of(400));
+        pool.borrow_from(&objects);
+        let (mut cache, mut rows) = (objects.open(), pool.open());
+        rows.set(900);
+        for (cached, expected) in [(0, (1_600, 700)), (600, (1_000, 200)), (1_300, (400, 200))] {
+            cache.set(cached);
+            assert_eq!((rows.limit(), pool.available()), expected, "{cached}");
+            assert_eq!(cache.limit(), 1_200);
+        }
     }
 
     #[test]

@@ -16,6 +16,8 @@ use super::{
 /// The filter of the keys in RocksDB may take at most one eighth of the store's memory for rows. A larger filter is
 /// dropped.
 const FILTER_PART: usize = 8;
+/// A store is idle after this many checks without new rows. It is checked once a second, and may commit as rarely.
+const IDLE_CHECKS: u8 = 3;
 
 /// The changelog position that a store has reached, and its digest there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,8 +97,8 @@ pub(super) struct Memtables {
     /// A filter with the keys of all objects in RocksDB; `None` if not all of them are known. Without it, RocksDB would
     /// check the filter of each file for every new object.
     in_rocksdb: Option<KeyFilter>,
-    /// Whether rows came in since the last call of [`Self::should_flush_early`].
-    busy: bool,
+    /// Calls of [`Self::should_flush_early`] since the last rows came in.
+    idle_checks: u8,
     reservation: Reservation,
 }
 
@@ -115,7 +117,7 @@ impl Memtables {
             active: Memtable::default(),
             frozen: None,
             in_rocksdb: None,
-            busy: false,
+            idle_checks: 0,
             reservation,
         }
     }
@@ -154,7 +156,7 @@ impl Memtables {
             written: checkpoint.written.or(before),
             ..checkpoint
         });
-        self.busy = true;
+        self.idle_checks = 0;
         self.update_reservation();
     }
 
@@ -201,12 +203,12 @@ impl Memtables {
         self.active.rows.bytes() > self.reservation.limit()
     }
 
-    /// Whether to flush early: the store has received no rows since the last call and uses more than half of its share,
+    /// Whether to flush early: the store is idle and uses more than half of its share,
     /// and more than half of the pool is taken.
     pub(super) fn should_flush_early(&mut self) -> bool {
-        let busy = mem::take(&mut self.busy);
+        self.idle_checks = self.idle_checks.saturating_add(1);
         let is_large = self.active.rows.bytes() > self.reservation.fair_share() / 2;
-        !busy && is_large && self.reservation.is_short()
+        self.idle_checks >= IDLE_CHECKS && is_large && self.reservation.is_short()
     }
 
     /// Returns the rows to write to RocksDB next. They stay readable in memory until [`Self::flushed`] is called.

@@ -197,7 +197,7 @@ impl Store {
     }
 
     /// Flushes if the store has changed and its last flush was a while ago, or if other stores need its memory and it
-    /// has received no rows since the last call.
+    /// has received no rows during the last calls.
     ///
     /// # Errors
     /// If RocksDB fails. No rows are lost, and the next call retries.

@@ -184,12 +184,12 @@ fn an_idle_store_with_many_rows_makes_room_for_others() {
     let many = row("many", Some(&"x".repeat(1_600 << 10)));
     little.apply_rows(&[row("one", Some("x"))], 1).unwrap();
     quiet.apply_rows(std::slice::from_ref(&many), 1).unwrap();
-    for store in [little, quiet, little, quiet] {
+    for store in [little, quiet].repeat(3) {
         store.flush_if_due().unwrap();
     }
     assert_eq!([0, 1].map(on_disk), [0, 0], "there is room");
     busy.apply_rows(&[many], 1).unwrap();
-    for store in [little, busy, quiet] {
+    for store in [little, busy, busy, quiet] {
         store.flush_if_due().unwrap();
     }
     assert_eq!([0, 1, 2].map(on_disk), [0, 1, 0]);
