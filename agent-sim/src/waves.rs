@@ -33,7 +33,7 @@ impl FromStr for Attack {
         }
         let time = |text: &str| {
             common::process::time::parse_duration(text)
-                .map_err(|e| format!("{text:?} is no duration: {e}"))
+                .map_err(|e| format!("{text:?} is not a duration: {e}"))
         };
         let (from, to) = match times.map(|times| times.split_once("..").unwrap_or((times, ""))) {
             None => (Duration::ZERO, None),
