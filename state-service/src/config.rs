@@ -244,6 +244,14 @@ impl Common {
         format!("{scheme}://{host}:{}", bound.port())
     }
 
+    /// Has the user or the program chosen the commit interval? The user may have chosen the default value.
+    pub(crate) fn has_commit_interval(&self) -> bool {
+        const DEFAULT: Duration = Duration::from_millis(100);
+        let args = Vec::from_iter(std::env::args_os());
+        self.application.commit_interval != DEFAULT
+            || common::process::config::peek(&args, "commit-interval", "COMMIT_INTERVAL").is_some()
+    }
+
     /// One sentence for each mistake in the settings.
     pub(crate) fn mistakes(&self) -> Vec<String> {
         let mut errors = self.application.check();

@@ -86,7 +86,7 @@ impl ObjectRead {
                 .await?
             {
                 Owner::Local(task) => {
-                    if self.applied(&task).await? {
+                    if self.applied(cluster, &task).await? {
                         let row = read_row(&task, &self.id);
                         // Check this after reading the row: the process may have been suspended before, while another
                         // instance took over, or the read may have found damage in the store.
@@ -126,18 +126,14 @@ impl ObjectRead {
     }
 
     /// Waits until the task has applied the command at `at_least`. Returns `false` if the task was closed before that.
-    async fn applied(&self, task: &LocalTask) -> Result<bool, ClusterError> {
+    async fn applied(&self, cluster: &Cluster, task: &LocalTask) -> Result<bool, ClusterError> {
         let Some(position) = self.at_least else {
             return Ok(true);
         };
-        let mut applied = task.applied.clone();
         let left = self.deadline.saturating_duration_since(Instant::now());
-        let reached = applied.wait_for(|next| *next > position.offset);
-        match tokio::time::timeout(left, reached).await {
-            Ok(Ok(_)) => Ok(true),
-            Ok(Err(_)) => Ok(false),
-            Err(_) => Err(ClusterError::NotApplied(position)),
-        }
+        let reached = cluster.query.wait_until_applied(task, position.offset);
+        let in_time = tokio::time::timeout(left, reached).await;
+        in_time.map_err(|_| ClusterError::NotApplied(position))
     }
 
     /// The path and query with which another instance is asked.

@@ -241,6 +241,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             identity,
         };
         let mut options = settings.options();
+        options.adapts_to_load = !self.settings.has_commit_interval();
         options.archives = layout.archive.is_ok();
         let tick = registry.register_patiently(&self.names.reports, TICK).await;
         options.tick_schema_id = Some(tick.id);

@@ -35,6 +35,7 @@ use crate::{
         threads::spawn_thread,
         worker::{
             ProcessorFactory, WorkerEvent,
+            schedule::CommitWaiters,
             watchdog::{self, Pulse},
         },
     },
@@ -119,6 +120,9 @@ pub struct InstanceOptions {
     /// The id of [`common::schema::TICK`] in the registry. Without it, no ticks are written: the timers of a quiet partition
     /// follow the wall clock, and outages are not detected.
     pub tick_schema_id: Option<u32>,
+    /// Send fewer requests under a lasting load: fetches wait for more records, and a task commits once a second unless it has
+    /// outputs or somebody [waits for it](Query::wait_until_applied).
+    pub adapts_to_load: bool,
 }
 
 impl Default for InstanceOptions {
@@ -129,6 +133,7 @@ impl Default for InstanceOptions {
             open_transaction_limit: Duration::from_mins(2),
             archives: false,
             tick_schema_id: None,
+            adapts_to_load: false,
         }
     }
 }
@@ -173,6 +178,7 @@ impl Instance {
             lease: Lease::default(),
             layout: Arc::default(),
             complete: Arc::default(),
+            waiters: CommitWaiters::default(),
             states_id: query::TopicId::default(),
         };
         let limit = settings.stuck_after + MAX_WAIT;

@@ -24,7 +24,7 @@ use crate::runtime::{
     },
     restore::RestoreProgress,
     store::Store,
-    worker::{commit::CommitBarrier, time::CompleteTimes},
+    worker::{commit::CommitBarrier, schedule::CommitWaiters, time::CompleteTimes},
 };
 
 /// A running task of this instance.
@@ -151,6 +151,7 @@ pub struct Query {
     pub(crate) lease: Lease,
     pub(crate) layout: Arc<AtomicU8>,
     pub(crate) complete: CompleteTimes,
+    pub(crate) waiters: CommitWaiters,
     pub(crate) states_id: TopicId,
 }
 
@@ -212,6 +213,14 @@ impl Query {
     pub fn complete_until_ms(&self, partition: u32) -> Option<i64> {
         let at_ms = self.complete.lock().get(&partition).copied();
         at_ms.filter(|_| self.tasks.read().contains_key(&partition))
+    }
+
+    /// Waits until `task` has committed the source record at `offset`. Meanwhile, the task defers no commit. Returns `false`
+    /// if it was closed before.
+    pub async fn wait_until_applied(&self, task: &LocalTask, offset: i64) -> bool {
+        let _waiter = self.waiters.add(task.partition);
+        let mut applied = task.applied.clone();
+        applied.wait_for(|next| *next > offset).await.is_ok()
     }
 
     /// Checks, after `task` was read, that the result is current: this instance still runs the task, its store is not

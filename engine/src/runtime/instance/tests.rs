@@ -35,6 +35,7 @@ impl TestInstance {
             lease: Default::default(),
             layout: Arc::new(OBJECT_LAYOUT.into()),
             complete: Arc::new(parking_lot::Mutex::new([(0, i64::MAX)].into())),
+            waiters: Default::default(),
             states_id: Default::default(),
         };
         query.lease.set_end(Duration::MAX);

@@ -50,7 +50,7 @@ pub(super) struct Workers<P> {
     renewed: BTreeMap<u32, mpsc::Sender<bool>>,
     last_outputs: Arc<LastOutputs>,
     layout: Arc<AtomicU8>,
-    time: TimeSettings,
+    shared: worker::WorkerOptions,
     stop_now: Arc<AtomicBool>,
     /// Current number of partitions of the source topic. It is larger than [`InstanceSettings::partitions`], the number of
     /// partitions of the state, if an operator has added some.
@@ -78,9 +78,13 @@ impl<P: Processor> Workers<P> {
             renewed: BTreeMap::new(),
             last_outputs: Arc::default(),
             layout: Arc::clone(&query.layout),
-            time: TimeSettings {
-                tick_schema_id: options.tick_schema_id,
-                complete: Arc::clone(&query.complete),
+            shared: worker::WorkerOptions {
+                adapts_to_load: options.adapts_to_load,
+                waiters: query.waiters.clone(),
+                time: TimeSettings {
+                    tick_schema_id: options.tick_schema_id,
+                    complete: Arc::clone(&query.complete),
+                },
             },
             stop_now: Arc::default(),
             source_partitions: settings.partitions,
@@ -129,7 +133,7 @@ impl<P: Processor> Workers<P> {
             failure: health.of_worker(number).cloned(),
         };
         let report = self.report.clone();
-        let orders = worker::start_with(settings, self.time.clone(), move |update| {
+        let orders = worker::start_with(settings, self.shared.clone(), move |update| {
             drop(report.send(ControllerMessage::Worker(number, update)));
         })?;
         self.running.insert(
@@ -180,7 +184,7 @@ impl<P: Processor> Workers<P> {
             Ok(SourceChange::Recreated | SourceChange::Copied) => 0,
             _ => offset,
         };
-        self.time.complete.lock().remove(&partition);
+        self.shared.time.complete.lock().remove(&partition);
         tasks.show(partition, Arc::clone(&store), first, worker.commits.clone());
         self.order(
             partition,

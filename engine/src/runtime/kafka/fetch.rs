@@ -47,6 +47,8 @@ const OK: rdsys::rd_kafka_resp_err_t = rdsys::rd_kafka_resp_err_t::RD_KAFKA_RESP
 const MIN_FETCH_BYTES: usize = 1 << 20;
 /// When a consumer is dropped, its queue counts as empty if no message arrives for this time.
 const DRAINED_AFTER: Duration = Duration::from_millis(20);
+/// librdkafka needs about this time to put a response into the queue.
+const PARSE_TIME: Duration = Duration::from_millis(1);
 
 /// A Kafka consumer with manually assigned partitions. It returns messages in batches.
 pub struct Fetcher {
@@ -155,21 +157,40 @@ impl Fetcher {
 
     /// Returns the next messages, but at most `most`. Waits up to `timeout` for them.
     pub fn next_few(&mut self, timeout: Duration, most: usize) -> Batch<'_> {
+        let count = self.fill(0, most, timeout);
+        self.batch(count)
+    }
+
+    /// Like [`Self::next_few`], but waits only for the next response of a broker, and not for a full batch.
+    pub(crate) fn next_response(&mut self, timeout: Duration, most: usize) -> Batch<'_> {
+        let mut count = self.fill(0, most, Duration::ZERO);
+        if count == 0 && self.fill(0, 1, timeout) == 1 {
+            // A wait on the queue would wake this thread for each partition of the response.
+            std::thread::sleep(PARSE_TIME);
+            count = self.fill(1, most, Duration::ZERO);
+        }
+        self.batch(count)
+    }
+
+    /// Takes messages until there are `most`, including the `taken` ones. Returns their number.
+    fn fill(&mut self, taken: usize, most: usize, timeout: Duration) -> usize {
         self.events
             .serve(self.consumer.client(), Duration::ZERO, |_| {});
         let timeout = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-        // SAFETY: `messages` has at least the given length, and librdkafka fills the first `count` pointers with
+        let free = &mut self.messages[taken..];
+        let most = free.len().min(most.saturating_sub(taken));
+        // SAFETY: `free` has at least the given length, and librdkafka fills the first `count` pointers with
         // messages that we own.
         let count = unsafe {
-            rdsys::rd_kafka_consume_batch_queue(
-                self.queue.0,
-                timeout,
-                self.messages.as_mut_ptr(),
-                self.messages.len().min(most),
-            )
+            rdsys::rd_kafka_consume_batch_queue(self.queue.0, timeout, free.as_mut_ptr(), most)
         };
+        taken + usize::try_from(count).unwrap_or(0)
+    }
+
+    /// Passes the ownership of the `count` messages that [`Self::fill`] has taken to a batch.
+    fn batch(&mut self, count: usize) -> Batch<'_> {
         Batch {
-            messages: &self.messages[..usize::try_from(count).unwrap_or(0)],
+            messages: &self.messages[..count],
             marker: PhantomData,
         }
     }

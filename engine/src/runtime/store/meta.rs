@@ -154,8 +154,8 @@ impl Store {
     /// The offset of the first source record that the store does not include yet; `None` if no record was processed
     /// yet.
     ///
-    /// The offset is stored as a row, so it always matches the other rows. The consumer group's offset is committed in
-    /// the same transactions, but can be older: commits of offsets have no sequence number, so a retry may arrive in a
+    /// The offset is stored as a row, so it always matches the other rows. The consumer group's offset can be older,
+    /// because it is committed less often. Also, commits of offsets have no sequence number, so a retry may arrive in a
     /// later transaction of the same producer (KIP-890).
     ///
     /// # Errors

@@ -508,6 +508,13 @@ impl<P: Processor> Task<P> {
         }
     }
 
+    /// Makes this epoch commit the source offset, even if no record has moved it.
+    pub(crate) fn repeat_offset(&mut self) {
+        if self.committed_offset > 0 {
+            self.next_offset.get_or_insert(self.committed_offset);
+        }
+    }
+
     /// Goes on where a search has found the position in a source partition. If its log `has_changed`, some records may be
     /// read a second time.
     pub(crate) fn resume(&mut self, partition: u32, resume: Resume, has_changed: bool) {

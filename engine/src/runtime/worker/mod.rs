@@ -31,17 +31,19 @@ use crate::{
             origin::Origin,
         },
         task::{
-            EpochSize, Task, TaskSettings,
-            epoch::{Epoch, TaskEpoch},
+            Task, TaskSettings,
+            epoch::TaskEpoch,
             lookup::SchemaLookup,
             processor::{Failure, Processor},
         },
         threads::spawn_thread,
         worker::{
             commit::{
-                CommitOutcome, CommitRequest, CommitSignal, Committer, HUNG_CALL_TIMEOUT,
-                LastOutputs, StoreAccess,
+                CommitOptions, CommitOutcome, CommitRequest, CommitSignal, Committer,
+                HUNG_CALL_TIMEOUT, LastOutputs, StoreAccess,
             },
+            fetch_mode::{FETCH_WAIT, FetchTuner},
+            schedule::{CommitSchedule, CommitScope, CommitWaiters},
             watchdog::{Pulse, Watchdog},
         },
     },
@@ -49,9 +51,12 @@ use crate::{
 
 mod catch_up;
 pub mod commit;
+mod epochs;
+mod fetch_mode;
 mod position;
 mod readiness;
 mod reading;
+pub(crate) mod schedule;
 mod source;
 mod stall;
 mod ticks;
@@ -60,12 +65,12 @@ mod timer_turns;
 mod waiting;
 pub mod watchdog;
 
-/// Maximum number of records in an epoch.
-const EPOCH_RECORDS: u64 = 1_000_000;
 /// Maximum length of an epoch while a worker catches up, in commit intervals. With longer epochs, the worker writes
 /// fewer rows, because all changes of an object in one epoch cost one row. The extra delay does no harm, because the
 /// results are late in any case.
 const INTERVALS_WHILE_BEHIND: u32 = 10;
+/// The longest wait for records before the worker looks for orders, timers and the outcome of a commit.
+const MAX_POLL: Duration = Duration::from_millis(10);
 
 /// An order for a worker.
 pub enum WorkerCommand {
@@ -171,6 +176,15 @@ pub struct WorkerSettings<P> {
     pub failure: Option<String>,
 }
 
+/// What an instance gives its workers in addition to the [`WorkerSettings`].
+#[derive(Clone, Default)]
+pub(crate) struct WorkerOptions {
+    pub(crate) time: time::TimeSettings,
+    /// See [`InstanceOptions::adapts_to_load`](crate::runtime::instance::InstanceOptions::adapts_to_load).
+    pub(crate) adapts_to_load: bool,
+    pub(crate) waiters: CommitWaiters,
+}
+
 /// A task, and how far its partition has been read.
 struct RunningTask<P: Processor> {
     partition: u32,
@@ -193,6 +207,8 @@ struct RunningTask<P: Processor> {
     timer_backlogs: usize,
     /// When the task was opened; `None` once it [has started](Self::is_started).
     starting_since: Option<Instant>,
+    /// When to send the committed offset to the consumer group; `None` if the group has it.
+    offset_due: Option<Instant>,
     time: time::PartitionTime,
     lag: Lag,
 }
@@ -216,7 +232,7 @@ struct Worker<P: Processor> {
     settings: WorkerSettings<P>,
     source: source::SourceConsumer,
     tasks: BTreeMap<u32, RunningTask<P>>,
-    requests: mpsc::SyncSender<CommitRequest>,
+    requests: mpsc::SyncSender<(CommitRequest, CommitOptions)>,
     outcomes: mpsc::Receiver<CommitOutcome>,
     /// Is the committer busy?
     committing: bool,
@@ -232,6 +248,10 @@ struct Worker<P: Processor> {
     /// Whether the committer hangs in a call. Then the worker does not wait for the committer's thread when it ends.
     committer_hangs: bool,
     epoch_started: Instant,
+    schedule: CommitSchedule,
+    options: WorkerOptions,
+    /// Has the last read emptied the consumer's queue?
+    is_drained: bool,
     /// Memory of the epoch that is being filled.
     reservation: Reservation,
     /// Maximum number of messages to take from librdkafka at once.
@@ -297,18 +317,18 @@ pub fn start<P: Processor>(
     settings: WorkerSettings<P>,
     report: impl Fn(WorkerEvent) + Send + 'static,
 ) -> anyhow::Result<mpsc::Sender<WorkerCommand>> {
-    start_with(settings, time::TimeSettings::default(), report)
+    start_with(settings, WorkerOptions::default(), report)
 }
 
 pub(crate) fn start_with<P: Processor>(
     settings: WorkerSettings<P>,
-    time: time::TimeSettings,
+    options: WorkerOptions,
     report: impl Fn(WorkerEvent) + Send + 'static,
 ) -> anyhow::Result<mpsc::Sender<WorkerCommand>> {
     let (sender, orders) = mpsc::channel();
     spawn_thread("worker", move || {
         let report: Reporter = Rc::new(report);
-        match Worker::connect(settings, time, Rc::clone(&report)) {
+        match Worker::connect(settings, options, Rc::clone(&report)) {
             Ok(worker) => worker.run(&orders),
             Err(error) => report(WorkerEvent::Ended(Some(format!("{error:#}")))),
         }
@@ -320,7 +340,7 @@ impl<P: Processor> Worker<P> {
     /// Connects to Kafka, fences earlier producers with the same transactional id, and starts the committer thread.
     fn connect(
         settings: WorkerSettings<P>,
-        time: time::TimeSettings,
+        options: WorkerOptions,
         report: Reporter,
     ) -> anyhow::Result<Self> {
         let consumer = settings
@@ -354,13 +374,15 @@ impl<P: Processor> Worker<P> {
             },
         )?;
         committer.initialise(&settings.pulse)?;
-        let source = source::SourceConsumer::new(fetcher, &settings)
+        let tuner = FetchTuner::new(config).filter(|_| options.adapts_to_load);
+        let source = source::SourceConsumer::new(fetcher, tuner, &settings)
             .context("cannot look up the ids of the topics")?;
         let store_access = committer.store_access();
         let (requests, received) = mpsc::sync_channel(1);
         let (done, outcomes) = mpsc::channel();
-        spawn_thread("commit", move || committer.run(&received, &done))?;
-        let time = time::Timekeeper::start(time, &settings)?;
+        let next = move |timeout| received.recv_timeout(timeout);
+        spawn_thread("commit", move || committer.serve(next, &done))?;
+        let time = time::Timekeeper::start(options.time.clone(), &settings)?;
         let mut watchdog = Watchdog::default();
         watchdog.watch("committer".into(), settings.commit_pulse.clone());
         report(WorkerEvent::Ready(source.origin()));
@@ -386,6 +408,9 @@ impl<P: Processor> Worker<P> {
             watchdog_checked: Instant::now(),
             committer_hangs: false,
             epoch_started: Instant::now(),
+            schedule: CommitSchedule::new(Instant::now()),
+            options,
+            is_drained: true,
             batch: reading::BATCH,
             behind: false,
             catch_up: catch_up::CatchUpScheduler::default(),
@@ -484,6 +509,7 @@ impl<P: Processor> Worker<P> {
         self.source.assign(partition, &task)?;
         let running = RunningTask::new(partition, task);
         self.tasks.insert(partition, running);
+        self.schedule.refill(Instant::now());
         (self.report)(WorkerEvent::Running(partition));
         Ok(())
     }
@@ -535,11 +561,7 @@ impl<P: Processor> Worker<P> {
     /// One pass of the loop: handles the outcome of a commit, fires timers, reads records, and closes the epoch if it
     /// is due.
     fn run_once(&mut self) -> Result<(), WorkerError> {
-        if self.committing
-            && let Ok(outcome) = self.outcomes.try_recv()
-        {
-            self.handle(outcome)?;
-        }
+        self.poll_outcome()?;
         self.check_committer()?;
         self.check_stores()?;
         self.report_readiness()?;
@@ -559,6 +581,13 @@ impl<P: Processor> Worker<P> {
         let timers = (self.timer_turns).fire(&mut self.tasks, self.behind, now_ms)?;
         let timeout = if timers.has_more || timers.waits && !self.committing {
             Duration::ZERO
+        } else if self.is_steady() {
+            // The responses of the brokers set the pace, so that each commit has the latest records.
+            if self.is_drained {
+                FETCH_WAIT + MAX_POLL
+            } else {
+                Duration::ZERO
+            }
         } else {
             self.poll_timeout()
         };
@@ -567,17 +596,17 @@ impl<P: Processor> Worker<P> {
         self.consumed.increment(pending.records - before);
         self.reservation
             .set(usize::try_from(pending.bytes).unwrap_or(usize::MAX));
+        self.poll_outcome()?;
         if !self.committing
             && let Some(partition) = (self.settings.last_outputs)
                 .find_idle(|partition| self.tasks.contains_key(&partition))
         {
             self.request(CommitRequest::ReleaseOutputs(partition))?;
         }
-        let due = timers.waits || self.epoch_started.elapsed() >= self.epoch_duration();
-        if !self.committing && (due || self.is_full()) {
-            self.close_epoch()?;
+        match self.due_scope(timers.waits) {
+            Some(scope) => self.close_epoch(scope),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Reports a change of readiness to the instance.
@@ -602,65 +631,20 @@ impl<P: Processor> Worker<P> {
         Ok(())
     }
 
-    /// The size of the epoch that is being filled.
-    fn pending(&self) -> EpochSize {
-        self.tasks.values().map(|r| r.task.pending()).sum()
-    }
-
-    /// Has the epoch reached its maximum size?
-    fn is_full(&self) -> bool {
-        !self.pending().is_within(EpochSize {
-            records: EPOCH_RECORDS,
-            bytes: self.settings.epoch_bytes as u64,
-        })
-    }
-
-    /// How long the current epoch may last.
-    fn epoch_duration(&self) -> Duration {
-        let interval = self.settings.commit_interval;
-        match (self.behind, self.turn_ended) {
-            (true, false) => interval * INTERVALS_WHILE_BEHIND,
-            // After its turn, a partition delivers few records for a while, so a longer epoch would save hardly any
-            // rows.
-            (true, true) => interval,
-            // Leave a quarter of the interval for the commit, so that a change can be read about one interval after its
-            // report.
-            (false, _) => interval * 3 / 4,
-        }
-    }
-
-    /// How long to wait for records or for the outcome of a commit in one pass of the loop.
-    fn poll_timeout(&self) -> Duration {
-        let left = self
-            .epoch_duration()
-            .saturating_sub(self.epoch_started.elapsed());
-        left.clamp(Duration::from_millis(1), Duration::from_millis(10))
-    }
-
-    /// Closes the epoch and passes it to the committer, unless it is empty.
-    fn close_epoch(&mut self) -> Result<(), WorkerError> {
-        self.epoch_started = Instant::now();
-        self.turn_ended = false;
-        let tasks = self.tasks.values_mut().filter_map(|running| {
-            running.timer_backlogs = 0;
-            running.time.close_epoch(&running.task);
-            running.task.close_epoch()
-        });
-        let tasks = Vec::from_iter(tasks);
-        if tasks.is_empty() {
-            self.told.has_nothing_to_commit();
-            self.time.publish(&self.tasks);
-            return Ok(());
-        }
-        self.request(CommitRequest::Commit(Epoch { tasks }))
-    }
-
     /// Sends a request to the committer, which must be idle.
     fn request(&mut self, request: CommitRequest) -> Result<(), WorkerError> {
+        self.request_with(request, CommitOptions::default())
+    }
+
+    fn request_with(
+        &mut self,
+        request: CommitRequest,
+        options: CommitOptions,
+    ) -> Result<(), WorkerError> {
         self.committing = true;
         self.requested = Instant::now();
         self.requests
-            .send(request)
+            .send((request, options))
             .map_err(|_| "the committer has ended".into())
     }
 
@@ -671,11 +655,16 @@ impl<P: Processor> Worker<P> {
                 self.settings.pulse.beat();
                 self.await_outcome(Duration::from_secs(1))?;
             }
-            self.close_epoch()?;
+            self.close_epoch(CommitScope::All)?;
             if !self.committing {
                 return Ok(());
             }
         }
+    }
+
+    fn poll_outcome(&mut self) -> Result<(), WorkerError> {
+        let outcome = self.outcomes.try_recv();
+        outcome.map_or(Ok(()), |outcome| self.handle(outcome))
     }
 
     fn await_outcome(&mut self, timeout: Duration) -> Result<(), WorkerError> {
@@ -714,7 +703,9 @@ impl<P: Processor> Worker<P> {
             CommitOutcome::Committed => {
                 self.told.committed();
                 self.time.publish(&self.tasks);
-                self.timer_turns.committed(self.requested.elapsed());
+                let took = self.requested.elapsed();
+                self.timer_turns.committed(took);
+                self.schedule.committed(took, Instant::now());
                 for running in self.tasks.values_mut() {
                     running.task.committed();
                 }
@@ -740,6 +731,7 @@ impl<P: Processor> Worker<P> {
     /// Discards all uncommitted changes and reads the source again from the last committed offsets.
     fn rewind(&mut self) -> Result<(), WorkerError> {
         self.tasks.values_mut().for_each(RunningTask::abandon);
+        self.schedule.refill(Instant::now());
         for (partition, running) in &self.tasks {
             self.source.unassign(*partition)?;
             self.source.assign(*partition, &running.task)?;

@@ -8,8 +8,8 @@ use std::{
 use rdkafka::error::RDKafkaErrorCode;
 
 use super::{
-    INTERVALS_WHILE_BEHIND, Lag, RunningTask, Worker, WorkerError, source::reader_of,
-    time::PartitionTime, waiting::WaitingRecord,
+    INTERVALS_WHILE_BEHIND, Lag, RunningTask, Worker, WorkerError, schedule::REPEAT_OFFSET_AFTER,
+    source::reader_of, time::PartitionTime, waiting::WaitingRecord,
 };
 use crate::runtime::{
     kafka::{
@@ -42,6 +42,7 @@ impl<P: Processor> RunningTask<P> {
             read: None,
             timer_backlogs: 0,
             starting_since: Some(Instant::now()),
+            offset_due: Some(Instant::now() + REPEAT_OFFSET_AFTER),
             time: PartitionTime::default(),
             lag: Lag::of(partition),
         }
@@ -58,7 +59,11 @@ impl<P: Processor> Worker<P> {
     /// Reads and processes one batch of records.
     pub(super) fn read(&mut self, timeout: Duration) -> Result<(), WorkerError> {
         let before = self.pending();
-        let batch = self.source.fetcher.next_few(timeout, self.batch);
+        let batch = if self.is_steady() {
+            self.source.fetcher.next_response(timeout, self.batch)
+        } else {
+            self.source.fetcher.next_few(timeout, self.batch)
+        };
         // Read the wall clock after the records, so that none of them seems to be from the future.
         let now_ms = super::now_ms();
         let (now, state) = (Instant::now(), self.settings.task.partitions);
@@ -113,7 +118,8 @@ impl<P: Processor> Worker<P> {
         if let Some((_, message)) = last {
             set_bookmark(&mut self.tasks, state, message, now_ms);
         }
-        self.is_busy &= batch.len() == self.batch;
+        self.is_drained = batch.len() < self.batch;
+        self.is_busy &= !self.is_drained;
         drop(batch);
         if self.source.check.has_doubts() {
             self.offset_is_missing |= self.source.is_record_overdue();
@@ -126,7 +132,12 @@ impl<P: Processor> Worker<P> {
         self.turn_ended |= self.catch_up.choose(&lags, now);
         let after = self.pending();
         self.choose_batch(before, after);
-        self.pause_or_resume(now)
+        self.pause_or_resume(now)?;
+        if self.behind || self.offset_is_missing {
+            return Ok(());
+        }
+        self.source
+            .adapt_fetches(after.records > before.records, &self.tasks)
     }
 
     /// Continues the partitions whose position a search has found. This can commit, so the sizes of the epoch from before

@@ -15,6 +15,7 @@ use rdkafka::{Offset, consumer::Consumer as _, error::KafkaError};
 
 use super::{
     RunningTask, WorkerError, WorkerSettings,
+    fetch_mode::{FetchMode, FetchTuner},
     position::{PositionCheck, Search},
     stall::ConsumerPosition,
     waiting::WaitingRecord,
@@ -28,6 +29,7 @@ use crate::{
         },
         store::origin::{Origin, SourceChange},
         task::{Task, processor::Processor},
+        threads::spawn_thread,
     },
 };
 
@@ -63,6 +65,8 @@ fn resume(next: i64, is_new: bool, low: i64) -> (i64, i64) {
 /// The consumer of the source topic.
 pub(super) struct SourceConsumer {
     pub(super) fetcher: Fetcher,
+    /// `None` if the mode of fetches is fixed.
+    tuner: Option<FetchTuner>,
     pub(super) check: PositionCheck,
     /// The partitions that the fetcher reads.
     assigned: BTreeSet<u32>,
@@ -79,6 +83,7 @@ impl SourceConsumer {
     /// Asks the brokers for the ids of the topics.
     pub(super) fn new<P>(
         fetcher: Fetcher,
+        tuner: Option<FetchTuner>,
         settings: &WorkerSettings<P>,
     ) -> Result<Self, KafkaError> {
         let origin = ask_origin(&fetcher, &settings.names)?;
@@ -89,6 +94,7 @@ impl SourceConsumer {
             assigned: BTreeSet::new(),
             origin,
             fetcher,
+            tuner,
             names: Arc::clone(&settings.names),
             state: settings.task.partitions,
             partitions: settings.source_partitions,
@@ -97,6 +103,35 @@ impl SourceConsumer {
 
     pub(super) fn origin(&self) -> Option<Origin> {
         self.origin
+    }
+
+    pub(super) fn fetch_mode(&self) -> FetchMode {
+        (self.tuner.as_ref()).map_or(FetchMode::Immediate, FetchTuner::mode)
+    }
+
+    /// Call this after each read. If the load has changed, goes on at the same offsets with another consumer.
+    pub(super) fn adapt_fetches<P: Processor>(
+        &mut self,
+        has_records: bool,
+        tasks: &Tasks<P>,
+    ) -> Result<(), WorkerError> {
+        let is_settled =
+            !self.check.has_doubts() && tasks.values().all(|r| !r.paused && r.waiting.is_empty());
+        let Some(tuner) = self.tuner.as_mut().filter(|_| is_settled) else {
+            return Ok(());
+        };
+        let Some(next) = tuner.on_read(has_records, &self.names.reports, &self.assigned) else {
+            return Ok(());
+        };
+        // Closing a consumer takes a while. If no thread can be started, it is closed here.
+        let previous = std::mem::replace(&mut self.fetcher, next);
+        drop(spawn_thread("disconnect", move || drop(previous)));
+        self.assigned.clear();
+        for (partition, next) in self.positions(tasks)? {
+            let reader = &tasks[&reader_of(partition, self.state)];
+            self.start(partition, &reader.task, next, 0)?;
+        }
+        Ok(())
     }
 
     /// Ends the worker if the topic has another id than at the start. The next worker reads it from its beginning.

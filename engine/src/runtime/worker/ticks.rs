@@ -13,8 +13,8 @@ use crate::runtime::{
     threads::spawn_thread,
 };
 
-/// A due timer waits for a record for this time before it gets a tick, in ms.
-const RECORD_WAIT_MS: i64 = 50;
+/// A due timer waits for a record for this time before it gets a tick, in ms. This includes the wait of a fetch.
+const RECORD_WAIT_MS: i64 = 200;
 /// Minimum time between two ticks of a partition, in ms.
 const MIN_INTERVAL_MS: i64 = 250;
 
@@ -112,9 +112,10 @@ mod tests {
             (200_000, true, Some((100_000, true)), None),
             (200_000, true, Some((100_000, false)), Some(true)),
             (200_000, false, Some((99_000, true)), Some(true)),
-            (102_900, true, Some((100_000, true)), Some(true)),
-            (102_900, true, Some((102_800, true)), None),
-            (102_900, false, Some((100_000, true)), None),
+            (102_700, true, Some((100_000, true)), Some(true)),
+            (102_700, true, Some((102_800, true)), None),
+            (102_700, false, Some((100_000, true)), None),
+            (102_900, true, Some((100_000, true)), None),
             (100_500, true, Some((100_000, true)), None),
             // The wall clock was set back.
             (200_000, true, Some((900_000, true)), Some(true)),

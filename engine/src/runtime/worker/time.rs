@@ -52,7 +52,7 @@ pub(super) struct PartitionTime {
     warned_ms: i64,
     last_tick: Option<Tick>,
     /// All records until this time were processed; `None` before the first answer of the brokers.
-    pub(super) read_until_ms: Option<i64>,
+    read_until_ms: Option<i64>,
     /// The time that goes to [`CompleteTimes`] when the closed epoch is committed.
     closed_until_ms: Option<i64>,
 }
@@ -102,6 +102,11 @@ impl PartitionTime {
         // Before its first search, the task knows nothing about its timers.
         let timer_ms = Some(task.next_timer_ms()).filter(|at_ms| *at_ms > 0);
         self.closed_until_ms = self.read_until_ms.min(timer_ms);
+    }
+
+    /// Forgets the progress that was not committed.
+    pub(super) fn abandon(&mut self) {
+        (self.read_until_ms, self.closed_until_ms) = (None, None);
     }
 
     /// Sets the clock back if it is in the future, because the wall clock of some owner was ahead.

@@ -63,7 +63,8 @@ impl<P: Processor> RunningTask<P> {
         self.waiting_since = None;
         (self.waits_for_schema, self.paused) = (false, false);
         self.read = None;
-        self.time.read_until_ms = None;
+        self.time.abandon();
+        self.offset_due = Some(Instant::now() + super::schedule::REPEAT_OFFSET_AFTER);
     }
 
     /// May the task process events? First it needs the schemas of stored records, or it could not read their measurements.

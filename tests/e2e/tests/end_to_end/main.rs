@@ -56,6 +56,7 @@ mod sample;
 mod scenarios;
 mod signatures;
 mod standbys;
+mod steady_load;
 mod stores;
 mod takeovers;
 mod time;

@@ -85,6 +85,15 @@ pub enum CommitRequest {
     ReleaseOutputs(u32),
 }
 
+/// How a commit saves requests.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CommitOptions {
+    /// Leave out the offsets of the consumer group. The changelog has them too.
+    pub(super) skips_offsets: bool,
+    /// Send the largest requests, because the load is within any quota.
+    pub(super) has_large_rounds: bool,
+}
+
 /// The result of a request.
 #[derive(Debug)]
 pub enum CommitOutcome {
@@ -154,6 +163,8 @@ pub struct Committer {
     refusals: RefusedEpochs,
     /// The shortest time that sending offsets has taken.
     round_trip: Duration,
+    /// The options of the current request.
+    options: CommitOptions,
 }
 
 impl Committer {
@@ -176,6 +187,7 @@ impl Committer {
             store_access: StoreAccess::default(),
             refusals: RefusedEpochs::default(),
             round_trip: Duration::MAX,
+            options: CommitOptions::default(),
         })
     }
 
@@ -223,14 +235,25 @@ impl Committer {
 
     /// Handles requests until the channel closes.
     pub fn run(
-        mut self,
+        self,
         requests: &mpsc::Receiver<CommitRequest>,
+        outcomes: &mpsc::Sender<CommitOutcome>,
+    ) {
+        let next = |timeout| Ok((requests.recv_timeout(timeout)?, CommitOptions::default()));
+        self.serve(next, outcomes);
+    }
+
+    /// Like [`Self::run`], for requests with options. `next` waits for one.
+    pub(super) fn serve(
+        mut self,
+        next: impl Fn(Duration) -> Result<(CommitRequest, CommitOptions), mpsc::RecvTimeoutError>,
         outcomes: &mpsc::Sender<CommitOutcome>,
     ) {
         loop {
             self.settings.pulse.beat();
-            match requests.recv_timeout(Duration::from_millis(500)) {
-                Ok(request) => {
+            match next(Duration::from_millis(500)) {
+                Ok((request, options)) => {
+                    self.options = options;
                     let outcome = self.execute(&request);
                     // Drop the epoch before the worker continues, so that the worker can reuse its memory.
                     drop(request);
@@ -338,7 +361,7 @@ impl Committer {
         self.call("begin", false, |producer, _| producer.begin_transaction())?;
         let mut offsets = TopicPartitionList::new();
         for task in &epoch.tasks {
-            if let Some(offset) = task.next_offset {
+            if let Some(offset) = task.next_offset.filter(|_| !self.options.skips_offsets) {
                 let added = offsets.add_partition_offset(
                     &self.settings.names.reports,
                     kafka_partition(task.partition),
@@ -347,7 +370,12 @@ impl Committer {
                 added.map_err(|e| (ErrorAction::Abort, e.to_string()))?;
             }
         }
-        let mut rounds = Rounds::of(epoch, rounds::round_bytes(self.round_trip));
+        let round_bytes = if self.options.has_large_rounds {
+            rounds::ROUND_BYTES
+        } else {
+            rounds::round_bytes(self.round_trip)
+        };
+        let mut rounds = Rounds::of(epoch, round_bytes);
         // Near brokers get the offsets before the records. They refuse both until the markers of the previous transaction are
         // written, but librdkafka retries offsets after 2 ms, and records only after 20 ms.
         let is_distant = (DISTANT..Duration::MAX).contains(&self.round_trip);

@@ -20,7 +20,7 @@ use crate::runtime::{
 
 /// Maximum size of the keys and values of one partition in one round, in bytes. A request has at most 1,000,000 bytes
 /// (`batch.size`), including some overhead for each record.
-const ROUND_BYTES: usize = 800_000;
+pub(super) const ROUND_BYTES: usize = 800_000;
 /// The least that [`round_bytes`] returns.
 const SMALL_ROUND_BYTES: usize = 100_000;
 /// The size of a round for each millisecond of a round trip.
