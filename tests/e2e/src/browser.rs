@@ -29,8 +29,10 @@ impl Browser {
             name: "chromedriver".to_owned(),
             executable: installed("chromedriver")?.1,
             arguments: vec!["--port=0".to_owned()],
-            // The browser's profile is a temporary folder.
-            environment: vec![("TMPDIR".to_owned(), folder)],
+            // Keep the browser's profile and crash reports out of the user's home.
+            environment: ["TMPDIR", "XDG_CONFIG_HOME"]
+                .map(|name| (name.to_owned(), folder.clone()))
+                .into(),
             folder: app.folder().to_owned(),
             log: log.path().to_owned(),
             leftover: Some(app.folder().to_owned()),
