@@ -6,7 +6,7 @@
 
 use std::{
     any::Any,
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     rc::Rc,
     sync::{
         Arc,
@@ -31,8 +31,8 @@ use crate::{
             origin::Origin,
         },
         task::{
-            Task, TaskSettings,
-            epoch::TaskEpoch,
+            EpochSize, Task, TaskSettings,
+            epoch::{Epoch, TaskEpoch},
             lookup::SchemaLookup,
             processor::{Failure, Processor},
         },
@@ -42,7 +42,8 @@ use crate::{
                 CommitOptions, CommitOutcome, CommitRequest, CommitSignal, Committer,
                 HUNG_CALL_TIMEOUT, LastOutputs, StoreAccess,
             },
-            fetch_mode::{FETCH_WAIT, FetchTuner},
+            fetch_mode::{FETCH_WAIT, FetchMode, FetchTuner},
+            running::RunningTask,
             schedule::{CommitSchedule, CommitScope, CommitWaiters},
             watchdog::{Pulse, Watchdog},
         },
@@ -51,11 +52,11 @@ use crate::{
 
 mod catch_up;
 pub mod commit;
-mod epochs;
 mod fetch_mode;
 mod position;
 mod readiness;
 mod reading;
+mod running;
 pub(crate) mod schedule;
 mod source;
 mod stall;
@@ -65,6 +66,8 @@ mod timer_turns;
 mod waiting;
 pub mod watchdog;
 
+/// Maximum number of records in an epoch.
+const EPOCH_RECORDS: u64 = 1_000_000;
 /// Maximum length of an epoch while a worker catches up, in commit intervals. With longer epochs, the worker writes
 /// fewer rows, because all changes of an object in one epoch cost one row. The extra delay does no harm, because the
 /// results are late in any case.
@@ -183,34 +186,6 @@ pub(crate) struct WorkerOptions {
     /// See [`InstanceOptions::adapts_to_load`](crate::runtime::instance::InstanceOptions::adapts_to_load).
     pub(crate) adapts_to_load: bool,
     pub(crate) waiters: CommitWaiters,
-}
-
-/// A task, and how far its partition has been read.
-struct RunningTask<P: Processor> {
-    partition: u32,
-    task: Task<P>,
-    /// The first bytes of the last value, if they were a frame and no header named a schema.
-    last_frame: Option<[u8; common::avro::wire::HEADER_LEN]>,
-    /// Records that wait for a schema or for timers, and all records read after them.
-    waiting: VecDeque<waiting::WaitingRecord>,
-    /// When the first record of `waiting` began to wait.
-    waiting_since: Option<Instant>,
-    /// Whether fetching is paused because too many records wait for a schema. It continues when all of them are
-    /// processed.
-    waits_for_schema: bool,
-    /// Is fetching paused?
-    paused: bool,
-    /// The next offset to read, and since when no record has arrived. The time starts again when fetching is paused or
-    /// resumed. `None` before the first record.
-    read: Option<(i64, Instant)>,
-    /// How often timers were left over in this epoch, because too many were due at once.
-    timer_backlogs: usize,
-    /// When the task was opened; `None` once it [has started](Self::is_started).
-    starting_since: Option<Instant>,
-    /// When to send the committed offset to the consumer group; `None` if the group has it.
-    offset_due: Option<Instant>,
-    time: time::PartitionTime,
-    lag: Lag,
 }
 
 /// The metric with the lag of a partition. It keeps its value while a worker is restarted, because the reports still
@@ -629,6 +604,103 @@ impl<P: Processor> Worker<P> {
             (self.report)(report);
         }
         Ok(())
+    }
+
+    /// Do records arrive all the time, and does the worker keep up with them?
+    fn is_steady(&self) -> bool {
+        !self.behind && self.source.fetch_mode() == FetchMode::Batched
+    }
+
+    /// The size of the epoch that is being filled.
+    fn pending(&self) -> EpochSize {
+        self.tasks.values().map(|r| r.task.pending()).sum()
+    }
+
+    /// Has the epoch reached its maximum size?
+    fn is_full(&self) -> bool {
+        !self.pending().is_within(EpochSize {
+            records: EPOCH_RECORDS,
+            bytes: self.settings.epoch_bytes as u64,
+        })
+    }
+
+    /// How long the current epoch may last.
+    fn epoch_duration(&self) -> Duration {
+        let interval = self.settings.commit_interval;
+        match (self.behind, self.turn_ended) {
+            (true, false) => interval * INTERVALS_WHILE_BEHIND,
+            // After its turn, a partition delivers few records for a while, so a longer epoch would save hardly any
+            // rows.
+            (true, true) => interval,
+            // Leave a quarter of the interval for the commit, so that a change can be read about one interval after its
+            // report.
+            (false, _) => interval * 3 / 4,
+        }
+    }
+
+    /// How long to wait for records or for the outcome of a commit in one pass of the loop.
+    fn poll_timeout(&self) -> Duration {
+        let left = self
+            .epoch_duration()
+            .saturating_sub(self.epoch_started.elapsed());
+        if left.is_zero() && !self.committing && self.scope() == CommitScope::Urgent {
+            // The epoch stays open until a record makes a task urgent.
+            return MAX_POLL;
+        }
+        left.clamp(Duration::from_millis(1), MAX_POLL)
+    }
+
+    fn scope(&self) -> CommitScope {
+        if self.options.adapts_to_load && !self.behind {
+            self.schedule.scope(Instant::now())
+        } else {
+            CommitScope::All
+        }
+    }
+
+    /// Which tasks must commit now, if any.
+    fn due_scope(&self, timers_wait: bool) -> Option<CommitScope> {
+        if self.committing {
+            return None;
+        }
+        if timers_wait || self.is_full() {
+            return Some(CommitScope::All);
+        }
+        // Let the epoch take the rest of a response.
+        let factor = if self.is_steady() && !self.is_drained {
+            2
+        } else {
+            1
+        };
+        (self.epoch_started.elapsed() >= factor * self.epoch_duration()).then(|| self.scope())
+    }
+
+    /// Closes the epochs of the tasks in `scope` and passes them to the committer, unless they are empty.
+    fn close_epoch(&mut self, scope: CommitScope) -> Result<(), WorkerError> {
+        let (now, is_all) = (Instant::now(), scope == CommitScope::All);
+        let chosen = (self.tasks.values_mut())
+            .filter(|running| is_all || running.is_urgent(&self.options.waiters));
+        let tasks = Vec::from_iter(chosen.filter_map(|running| {
+            let is_confirmed = !self.source.check.doubts(running.partition);
+            running.close_epoch(scope, is_confirmed, now)
+        }));
+        if tasks.is_empty() && !is_all {
+            return Ok(());
+        }
+        (self.epoch_started, self.turn_ended) = (now, false);
+        if tasks.is_empty() {
+            self.told.has_nothing_to_commit();
+            self.time.publish(&self.tasks);
+            return Ok(());
+        }
+        if is_all {
+            self.schedule.take_token(now);
+        }
+        let options = CommitOptions {
+            skips_offsets: !is_all,
+            has_large_rounds: self.is_steady() && !self.schedule.is_throttled(now),
+        };
+        self.request_with(CommitRequest::Commit(Epoch { tasks }), options)
     }
 
     /// Sends a request to the committer, which must be idle.

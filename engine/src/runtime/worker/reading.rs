@@ -1,22 +1,22 @@
 //! Reads source records in batches, and pauses partitions that have to wait.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
 use rdkafka::error::RDKafkaErrorCode;
 
 use super::{
-    INTERVALS_WHILE_BEHIND, Lag, RunningTask, Worker, WorkerError, schedule::REPEAT_OFFSET_AFTER,
-    source::reader_of, time::PartitionTime, waiting::WaitingRecord,
+    INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, source::reader_of,
+    waiting::WaitingRecord,
 };
 use crate::runtime::{
     kafka::{
         LOOK_AHEAD,
         fetch::{Batch, Fetched, Message},
     },
-    task::{EpochSize, Task, processor::Processor},
+    task::{EpochSize, processor::Processor},
 };
 
 /// Maximum number of messages taken from librdkafka at once.
@@ -27,33 +27,6 @@ const MAX_WAITING_BYTES: usize = 4 << 20;
 const FAR_BEHIND: i64 = 10_000;
 /// Minimum number of records in a batch, however large the objects are.
 const MIN_BATCH: usize = 20;
-
-impl<P: Processor> RunningTask<P> {
-    /// A task that has read nothing yet.
-    pub(super) fn new(partition: u32, task: Task<P>) -> Self {
-        Self {
-            partition,
-            task,
-            last_frame: None,
-            waiting: VecDeque::new(),
-            waiting_since: None,
-            waits_for_schema: false,
-            paused: false,
-            read: None,
-            timer_backlogs: 0,
-            starting_since: Some(Instant::now()),
-            offset_due: Some(Instant::now() + REPEAT_OFFSET_AFTER),
-            time: PartitionTime::default(),
-            lag: Lag::of(partition),
-        }
-    }
-
-    /// The offset of the next record to read.
-    pub(super) fn next_offset(&self) -> i64 {
-        let read = self.read.map(|(next, _)| next);
-        read.unwrap_or_else(|| self.task.committed_offset())
-    }
-}
 
 impl<P: Processor> Worker<P> {
     /// Reads and processes one batch of records.

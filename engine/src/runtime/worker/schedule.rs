@@ -11,18 +11,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::RunningTask;
-use crate::runtime::task::{epoch::TaskEpoch, processor::Processor};
-
 /// Average time between two commits of all tasks.
 const FULL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a quiet time, this many commits of all tasks may follow each other at the commit interval.
 const BURST: u32 = 10;
-/// A task with this many uncommitted records commits at once. After larger commits, its standbys would count as behind.
-const MAX_DEFERRED_RECORDS: u64 = 5_000;
-/// After a crash or an abort, the consumer group may lack the last offset. If no record brings a new one within this time,
-/// it is sent again.
-pub(super) const REPEAT_OFFSET_AFTER: Duration = Duration::from_secs(3);
 /// A commit that takes this long may have been throttled.
 const SLOW_COMMIT: Duration = Duration::from_millis(500);
 /// How long requests stay small after a slow commit.
@@ -33,7 +25,7 @@ const THROTTLED_FOR: Duration = Duration::from_mins(1);
 pub(super) enum CommitScope {
     /// All tasks, and the offsets of the consumer group.
     All,
-    /// The tasks that [are urgent](RunningTask::is_urgent).
+    /// The tasks that [are urgent](super::RunningTask::is_urgent).
     Urgent,
 }
 
@@ -92,38 +84,9 @@ impl CommitWaiters {
         Arc::clone(self.0.lock().entry(partition).or_default())
     }
 
-    fn has(&self, partition: u32) -> bool {
+    pub(super) fn has(&self, partition: u32) -> bool {
         let counts = self.0.lock();
         (counts.get(&partition)).is_some_and(|count| Arc::strong_count(count) > 1)
-    }
-}
-
-impl<P: Processor> RunningTask<P> {
-    /// Would somebody notice if this task did not commit now?
-    pub(super) fn is_urgent(&self, waiters: &CommitWaiters) -> bool {
-        let records = self.task.pending().records;
-        self.task.output_count() > 0
-            || records >= MAX_DEFERRED_RECORDS
-            || records > 0 && waiters.has(self.partition)
-    }
-
-    /// Closes the task's epoch; `None` if it is empty. An offset is repeated only if it `is_confirmed` by the source topic.
-    pub(super) fn close_epoch(
-        &mut self,
-        scope: CommitScope,
-        is_confirmed: bool,
-        now: Instant,
-    ) -> Option<Arc<TaskEpoch>> {
-        if is_confirmed && self.offset_due.is_some_and(|at| at <= now) {
-            self.task.repeat_offset();
-        }
-        self.timer_backlogs = 0;
-        self.time.close_epoch(&self.task);
-        let epoch = self.task.close_epoch()?;
-        if epoch.next_offset.is_some() {
-            self.offset_due = (scope == CommitScope::Urgent).then_some(now);
-        }
-        Some(epoch)
     }
 }
 

@@ -64,7 +64,7 @@ impl<P: Processor> RunningTask<P> {
         (self.waits_for_schema, self.paused) = (false, false);
         self.read = None;
         self.time.abandon();
-        self.offset_due = Some(Instant::now() + super::schedule::REPEAT_OFFSET_AFTER);
+        self.offset_due = Some(Instant::now() + super::running::REPEAT_OFFSET_AFTER);
     }
 
     /// May the task process events? First it needs the schemas of stored records, or it could not read their measurements.

@@ -1,0 +1,103 @@
+//! A task as its worker sees it.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::{
+    Lag,
+    schedule::{CommitScope, CommitWaiters},
+    time::PartitionTime,
+    waiting::WaitingRecord,
+};
+use crate::runtime::task::{Task, epoch::TaskEpoch, processor::Processor};
+
+/// A task with this many uncommitted records commits at once. After larger commits, its standbys would count as behind.
+const MAX_DEFERRED_RECORDS: u64 = 5_000;
+/// After a crash or an abort, the consumer group may lack the last offset. If no record brings a new one within this time,
+/// it is sent again.
+pub(super) const REPEAT_OFFSET_AFTER: Duration = Duration::from_secs(3);
+
+/// A task, and how far its partition has been read.
+pub(super) struct RunningTask<P: Processor> {
+    pub(super) partition: u32,
+    pub(super) task: Task<P>,
+    /// The first bytes of the last value, if they were a frame and no header named a schema.
+    pub(super) last_frame: Option<[u8; common::avro::wire::HEADER_LEN]>,
+    /// Records that wait for a schema or for timers, and all records read after them.
+    pub(super) waiting: VecDeque<WaitingRecord>,
+    /// When the first record of `waiting` began to wait.
+    pub(super) waiting_since: Option<Instant>,
+    /// Whether fetching is paused because too many records wait for a schema. It continues when all of them are
+    /// processed.
+    pub(super) waits_for_schema: bool,
+    /// Is fetching paused?
+    pub(super) paused: bool,
+    /// The next offset to read, and since when no record has arrived. The time starts again when fetching is paused or
+    /// resumed. `None` before the first record.
+    pub(super) read: Option<(i64, Instant)>,
+    /// How often timers were left over in this epoch, because too many were due at once.
+    pub(super) timer_backlogs: usize,
+    /// When the task was opened; `None` once it [has started](Self::is_started).
+    pub(super) starting_since: Option<Instant>,
+    /// When to send the committed offset to the consumer group; `None` if the group has it.
+    pub(super) offset_due: Option<Instant>,
+    pub(super) time: PartitionTime,
+    pub(super) lag: Lag,
+}
+
+impl<P: Processor> RunningTask<P> {
+    /// A task that has read nothing yet.
+    pub(super) fn new(partition: u32, task: Task<P>) -> Self {
+        Self {
+            partition,
+            task,
+            last_frame: None,
+            waiting: VecDeque::new(),
+            waiting_since: None,
+            waits_for_schema: false,
+            paused: false,
+            read: None,
+            timer_backlogs: 0,
+            starting_since: Some(Instant::now()),
+            offset_due: Some(Instant::now() + REPEAT_OFFSET_AFTER),
+            time: PartitionTime::default(),
+            lag: Lag::of(partition),
+        }
+    }
+
+    /// The offset of the next record to read.
+    pub(super) fn next_offset(&self) -> i64 {
+        let read = self.read.map(|(next, _)| next);
+        read.unwrap_or_else(|| self.task.committed_offset())
+    }
+
+    /// Would somebody notice if this task did not commit now?
+    pub(super) fn is_urgent(&self, waiters: &CommitWaiters) -> bool {
+        let records = self.task.pending().records;
+        self.task.output_count() > 0
+            || records >= MAX_DEFERRED_RECORDS
+            || records > 0 && waiters.has(self.partition)
+    }
+
+    /// Closes the task's epoch; `None` if it is empty. An offset is repeated only if it `is_confirmed` by the source topic.
+    pub(super) fn close_epoch(
+        &mut self,
+        scope: CommitScope,
+        is_confirmed: bool,
+        now: Instant,
+    ) -> Option<Arc<TaskEpoch>> {
+        if is_confirmed && self.offset_due.is_some_and(|at| at <= now) {
+            self.task.repeat_offset();
+        }
+        self.timer_backlogs = 0;
+        self.time.close_epoch(&self.task);
+        let epoch = self.task.close_epoch()?;
+        if epoch.next_offset.is_some() {
+            self.offset_due = (scope == CommitScope::Urgent).then_some(now);
+        }
+        Some(epoch)
+    }
+}
