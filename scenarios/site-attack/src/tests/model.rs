@@ -223,7 +223,7 @@ proptest! {
         let rules = majority::Rules { weight: vec![("agent-0".into(), 2)], ..majority::Rules::default() };
         let mut driver = driver(rules.clone());
         let mut model = Model::default();
-        let mut committed = model.clone();
+        let (mut committed, mut committed_ms) = (model.clone(), driver.now_ms());
         let mut last: Option<SiteAttackReport> = None;
         let mut published: Option<State> = None;
         for step in steps {
@@ -302,13 +302,14 @@ proptest! {
                     for (_, state) in driver.transitions() {
                         published = state;
                     }
-                    committed = model.clone();
+                    (committed, committed_ms) = (model.clone(), now_ms);
                 }
                 Step::Crash => {
                     driver.crash();
                     model = committed.clone();
                     let now_ms = driver.now_ms();
                     driver.advance_to(now_ms);
+                    model.wait(&rules, committed_ms, now_ms);
                 }
             }
             model.settle(&rules, driver.now_ms());
