@@ -1,8 +1,9 @@
 //! Writes `docs/explanations/performance.md`, its appendix and its charts from the results of a run.
 //!
 //! The texts are in the folder `document`. These placeholders are replaced by results: `{{software}}`, `machines`,
-//! `table WORK; METRIC; …`, `plots WORK`, `page` (the size of the web page), `flames` (links to the flame graphs),
-//! `median WORK; CASE; SYSTEM; METRIC`, and `compare WORK; CASE; METRIC`.
+//! `table WORK; METRIC; …`, `systems WORK; CASE; METRIC; …` (a table of one case), `plots WORK`, `page` (the size of the
+//! web page), `flames` (links to the flame graphs), `median WORK; CASE; SYSTEM; METRIC`, and
+//! `compare WORK; CASE; METRIC`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -91,6 +92,7 @@ fn part(results: &Results, drawn: &[&str], name: &str) -> Result<String> {
         }
         "compare" => compare(results, arguments(of)?)?,
         "table" => table(results, of)?,
+        "systems" => systems(results, of)?,
         "plots" => plots(drawn, of),
         "page" => page()?,
         _ => bail!("the template asks for {name}, which does not exist"),
@@ -136,22 +138,24 @@ fn list(parts: impl Iterator<Item = String>) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-/// A list of the machines, each with the kinds of work that were measured on it.
+/// A list of the machines, each with the kinds of work that were measured on it, and their numbers of rounds.
 fn machines(results: &Results) -> String {
     let first = format!(
         "{} cores of an {}",
         results.machine.cores, results.machine.processor
     );
-    let mut works: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut works: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for work in &results.works {
         let later = results
             .later
             .get(work)
             .and_then(|run| run.split_once(", on "));
+        let runs = results.measurements.iter().filter(|run| run.work == *work);
+        let rounds = runs.map(|run| run.round).max().unwrap_or(0);
         works
             .entry(later.map_or(&first, |(_, machine)| machine))
             .or_default()
-            .push(work);
+            .push(format!("{work} ({rounds})"));
     }
     let mut text = String::new();
     for (machine, works) in works {
@@ -192,6 +196,30 @@ fn table(results: &Results, arguments: &str) -> Result<String> {
             }
             table.row(row);
         }
+    }
+    Ok(table.text())
+}
+
+/// A row for each system that was measured in a case. `arguments` are the kind of work, the case and the ids of the metrics.
+fn systems(results: &Results, arguments: &str) -> Result<String> {
+    let mut arguments = arguments.split("; ");
+    let work = arguments.next().unwrap_or_default();
+    let case = arguments.next().unwrap_or_default();
+    let metrics = arguments.map(metric).collect::<Result<Vec<_>>>()?;
+    let mut systems = results.variants(work, case);
+    systems.retain(|system| !system.contains(BEFORE));
+    if systems.is_empty() {
+        return Ok(format!("{NOT_MEASURED}\n"));
+    }
+    let mut headings = vec!["system"];
+    headings.extend(metrics.iter().map(|metric| metric.heading));
+    let mut table = Table::new(&headings);
+    for system in systems {
+        let mut row = vec![system.to_owned()];
+        for metric in &metrics {
+            row.push(median(results, (work, case, system), metric.id)?);
+        }
+        table.row(row);
     }
     Ok(table.text())
 }
