@@ -121,7 +121,7 @@ pub struct InstanceOptions {
     /// follow the wall clock, and outages are not detected.
     pub tick_schema_id: Option<u32>,
     /// Send fewer requests under a lasting load: fetches wait for more records, and a task commits once a second unless it has
-    /// outputs or somebody [waits for it](Query::wait_until_applied).
+    /// outputs or a request [waits for it](Query::wait_until_applied).
     pub adapts_to_load: bool,
 }
 

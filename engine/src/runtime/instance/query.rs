@@ -215,8 +215,8 @@ impl Query {
         at_ms.filter(|_| self.tasks.read().contains_key(&partition))
     }
 
-    /// Waits until `task` has committed the source record at `offset`. Meanwhile, the task defers no commit. Returns `false`
-    /// if it was closed before.
+    /// Waits until `task` has committed the source record at `offset`. During the wait, the task commits at every
+    /// commit interval. Returns `false` if the task is closed first.
     pub async fn wait_until_applied(&self, task: &LocalTask, offset: i64) -> bool {
         let _waiter = self.waiters.add(task.partition);
         let mut applied = task.applied.clone();

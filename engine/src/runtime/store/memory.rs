@@ -1,9 +1,8 @@
 //! Divides the memory budget of an instance among its parts.
 //!
 //! The shares are upper bounds, not reservations: committed rows and restores may use what other parts leave free.
-//! RocksDB, the caches
-//! of objects and restores count their memory. The memory of an epoch or of librdkafka is estimated from the bytes
-//! that come in.
+//! RocksDB, the caches of objects and restores count their memory. The memory of an epoch or of librdkafka is estimated
+//! from the bytes that come in.
 
 use std::sync::{
     Arc, OnceLock,

@@ -185,6 +185,19 @@ mod tests {
     }
 
     #[test]
+    fn the_mode_stays_if_the_new_consumer_fails() {
+        let mut config = ClientConfig::new();
+        config.set("no.such.setting", "1");
+        let (mut tuner, partitions) = (FetchTuner::new(config).unwrap(), BTreeSet::from([0]));
+        let next = tuner.connect(Batched, "reports", &partitions).unwrap();
+        assert!(next.recv().is_err());
+        tuner.next = Some(next);
+        assert!(tuner.on_read(true, "reports", &partitions).is_none());
+        assert_eq!(tuner.mode(), Immediate);
+        assert!(tuner.next.is_none(), "it can try again");
+    }
+
+    #[test]
     fn the_limits_and_waits_of_the_user_are_kept() {
         let mut config = ClientConfig::new();
         config.set("fetch.message.max.bytes", "1000");

@@ -8,16 +8,11 @@ use std::{
     any::Any,
     collections::BTreeMap,
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU8},
-        mpsc,
-    },
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
 use anyhow::Context as _;
-use common::kafka::{self, KafkaArgs, topics::TopicNames};
 pub use common::now_ms;
 use rdkafka::consumer::Consumer as _;
 
@@ -25,27 +20,22 @@ use crate::{
     metrics::{RECORDS_CONSUMED, SOURCE_LAG},
     runtime::{
         kafka::fetch::{self, Fetcher},
-        store::{
-            Store, StoreError,
-            memory::{MemoryPool, Reservation},
-            origin::Origin,
-        },
+        store::{Store, StoreError, memory::Reservation},
         task::{
-            EpochSize, Task, TaskSettings,
-            epoch::{Epoch, TaskEpoch},
-            lookup::SchemaLookup,
+            EpochSize, Task,
+            epoch::Epoch,
             processor::{Failure, Processor},
         },
         threads::spawn_thread,
         worker::{
             commit::{
-                CommitOptions, CommitOutcome, CommitRequest, CommitSignal, Committer,
-                HUNG_CALL_TIMEOUT, LastOutputs, StoreAccess,
+                CommitOptions, CommitOutcome, CommitRequest, Committer, HUNG_CALL_TIMEOUT,
+                StoreAccess,
             },
             fetch_mode::{FETCH_WAIT, FetchMode, FetchTuner},
             running::RunningTask,
-            schedule::{CommitSchedule, CommitScope, CommitWaiters},
-            watchdog::{Pulse, Watchdog},
+            schedule::{CommitSchedule, CommitScope},
+            watchdog::Watchdog,
         },
     },
 };
@@ -53,11 +43,13 @@ use crate::{
 mod catch_up;
 pub mod commit;
 mod fetch_mode;
+mod messages;
 mod position;
 mod readiness;
 mod reading;
 mod running;
 pub(crate) mod schedule;
+mod settings;
 mod source;
 mod stall;
 mod ticks;
@@ -65,6 +57,10 @@ pub(crate) mod time;
 mod timer_turns;
 mod waiting;
 pub mod watchdog;
+
+pub use messages::{WorkerCommand, WorkerEvent};
+pub(crate) use settings::WorkerOptions;
+pub use settings::{ProcessorFactory, WorkerSettings};
 
 /// Maximum number of records in an epoch.
 const EPOCH_RECORDS: u64 = 1_000_000;
@@ -75,118 +71,7 @@ const INTERVALS_WHILE_BEHIND: u32 = 10;
 /// The longest wait for records before the worker looks for orders, timers and the outcome of a commit.
 const MAX_POLL: Duration = Duration::from_millis(10);
 
-/// An order for a worker.
-pub enum WorkerCommand {
-    /// Start a task. Its store must be complete.
-    Open {
-        /// The source partition of the task.
-        partition: u32,
-        /// The store of the partition.
-        store: Arc<Store>,
-        /// The source offset to start from.
-        offset: i64,
-    },
-    /// Commit the current epoch and close the task of this partition.
-    Close(u32),
-    /// Abort transactions that this worker's producer, or an earlier one with its transactional id, left open on this
-    /// partition.
-    AbortHanging(u32),
-    /// What the brokers say about the source topic at the moment.
-    Source {
-        /// Number of partitions. It grows if an operator adds some.
-        partitions: u32,
-        /// Id of the topic, if known.
-        id: Option<u128>,
-    },
-}
-
-/// A message from a worker to the instance.
-pub enum WorkerEvent {
-    /// The producer is initialised; the worker accepts orders. Includes the ids of the topics, if the brokers tell them.
-    Ready(Option<Origin>),
-    /// The task of this partition is processing.
-    Running(u32),
-    /// The task of this partition is closed. All its changes are committed and on disk.
-    Closed(u32),
-    /// The worker has ended and closed its tasks; uncommitted changes are discarded. Includes the reason, or `None` if
-    /// the worker was asked to end.
-    Ended(Option<String>),
-    /// Why the worker cannot process source records at the moment; `None` when it is ready again.
-    Obstacle(Option<String>),
-    /// The worker has ended, and a new worker would fail too, for example because the disk is full. The instance must
-    /// end. Includes the reason.
-    Failed(String),
-}
-
 type Reporter = Rc<dyn Fn(WorkerEvent)>;
-
-/// Creates the processor of a partition.
-pub type ProcessorFactory<P> = Arc<dyn Fn(u32) -> P + Send + Sync>;
-
-/// Settings of a worker.
-pub struct WorkerSettings<P> {
-    /// Connection settings for Kafka.
-    pub kafka: KafkaArgs,
-    /// A Kafka client for occasional requests. Another thread polls and reconnects it.
-    pub client: Arc<kafka::Consumer>,
-    /// Application id; also the consumer group.
-    pub application_id: String,
-    /// Names of the application's topics.
-    pub names: Arc<TopicNames>,
-    /// Transactional id of the worker's producer.
-    pub transactional_id: String,
-    /// Settings of the worker's tasks.
-    pub task: TaskSettings,
-    /// Time between commits.
-    pub commit_interval: Duration,
-    /// If an open transaction holds reports back for this time, the worker is not ready.
-    pub open_transaction_limit: Duration,
-    /// Maximum size of an epoch in bytes. A full epoch is closed early. If the previous epoch is still being committed
-    /// at that moment, the worker stops reading until the commit has ended.
-    pub epoch_bytes: usize,
-    /// Memory pool for the epochs of all workers.
-    pub epochs: MemoryPool,
-    /// Maximum size of the consumer's queue, in bytes.
-    pub queue_bytes: usize,
-    /// Creates the processor of a task.
-    pub factory: ProcessorFactory<P>,
-    /// Finds the schemas of records.
-    pub lookup: SchemaLookup,
-    /// The outputs of each partition's last commit, in case they must be published again.
-    pub last_outputs: Arc<LastOutputs>,
-    /// Called with each committed epoch of a task.
-    pub committed: Arc<dyn Fn(&TaskEpoch) + Send + Sync>,
-    /// Asks the instance whether the worker may go on with a new producer.
-    pub renewed: commit::Renewed,
-    /// Tells readers when a commit begins and when it can be read.
-    pub signal: Arc<CommitSignal>,
-    /// The newest layout of objects that all running instances can read.
-    pub layout: Arc<AtomicU8>,
-    /// Do the processors write to the archive topic?
-    pub archives: bool,
-    /// Set when the instance must end immediately.
-    pub stop: Arc<AtomicBool>,
-    /// Shows the watchdog that the worker thread is running.
-    pub pulse: Pulse,
-    /// Shows the watchdog that the committer thread is running.
-    pub commit_pulse: Pulse,
-    /// Counts the heartbeats of this instance that were read back from the topic `instances`.
-    pub answers: Pulse,
-    /// Current number of partitions of the source topic. It is larger than [`TaskSettings::partitions`], the number
-    /// of partitions of the state, if an operator has added some.
-    pub source_partitions: u32,
-    /// Why the previous worker with this transactional id has ended; `None` if it was asked to end.
-    pub failure: Option<String>,
-}
-
-/// What an instance gives its workers in addition to the [`WorkerSettings`].
-#[derive(Clone, Default)]
-pub(crate) struct WorkerOptions {
-    pub(crate) time: time::TimeSettings,
-    /// See [`InstanceOptions::adapts_to_load`](crate::runtime::instance::InstanceOptions::adapts_to_load).
-    pub(crate) adapts_to_load: bool,
-    pub(crate) waiters: CommitWaiters,
-}
 
 /// The metric with the lag of a partition. It keeps its value while a worker is restarted, because the reports still
 /// wait.

@@ -74,7 +74,7 @@ impl<P: Processor> RunningTask<P> {
         read.unwrap_or_else(|| self.task.committed_offset())
     }
 
-    /// Would somebody notice if this task did not commit now?
+    /// Does the task have outputs, many uncommitted records, or a request that waits for its commit?
     pub(super) fn is_urgent(&self, waiters: &CommitWaiters) -> bool {
         let records = self.task.pending().records;
         self.task.output_count() > 0

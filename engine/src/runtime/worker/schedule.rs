@@ -1,7 +1,7 @@
 //! Decides which tasks commit when an epoch is due.
 //!
 //! The brokers pay for each request, and a commit sends several for each partition. So under a lasting load, a task commits
-//! only once a second unless somebody would notice the delay.
+//! only once a second unless it has outputs or a request waits for it.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Tests that a lasting load costs few commits, and delays nothing that somebody waits for.
+//! Tests that a lasting load costs few commits, and that transitions and waiting requests still commit at once.
 
 use std::cell::Cell;
 use std::time::Instant;
