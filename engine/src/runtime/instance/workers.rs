@@ -81,6 +81,7 @@ impl<P: Processor> Workers<P> {
             shared: worker::WorkerOptions {
                 adapts_to_load: options.adapts_to_load,
                 waiters: query.waiters.clone(),
+                rows: Some(settings.shared.rows().clone()),
                 time: TimeSettings {
                     tick_schema_id: options.tick_schema_id,
                     complete: Arc::clone(&query.complete),

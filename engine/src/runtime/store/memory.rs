@@ -80,6 +80,8 @@ struct Counts {
     busy: AtomicUsize,
     /// A pool whose free memory this one may use too.
     lender: OnceLock<MemoryPool>,
+    /// Bytes of all [loans](Loan) to this pool.
+    loans: AtomicUsize,
 }
 
 impl MemoryPool {
@@ -91,6 +93,7 @@ impl MemoryPool {
             cached: AtomicUsize::new(0),
             busy: AtomicUsize::new(0),
             lender: OnceLock::new(),
+            loans: AtomicUsize::new(0),
         }))
     }
 
@@ -102,7 +105,8 @@ impl MemoryPool {
 
     /// The size of the pool at the moment, in bytes.
     fn limit(&self) -> usize {
-        self.0.limit + self.0.lender.get().map_or(0, Self::free)
+        let loans = self.0.loans.load(Ordering::Relaxed);
+        self.0.limit + loans + self.0.lender.get().map_or(0, Self::free)
     }
 
     fn free(&self) -> usize {
@@ -130,6 +134,46 @@ impl MemoryPool {
     }
 }
 
+/// Enlarges a [`MemoryPool`] until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Loan {
+    pool: MemoryPool,
+    bytes: usize,
+}
+
+impl Loan {
+    /// A loan of 0 bytes.
+    pub(crate) fn to(pool: &MemoryPool) -> Self {
+        let pool = pool.clone();
+        Self { pool, bytes: 0 }
+    }
+
+    pub(crate) fn set(&mut self, bytes: usize) {
+        set_part(&self.pool.0.loans, &mut self.bytes, bytes);
+    }
+
+    /// Do the pool's caches hold more than it has?
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.pool.0.cached.load(Ordering::Relaxed) > self.pool.limit()
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Sets one `part` of a `sum` to `bytes`.
+fn set_part(sum: &AtomicUsize, part: &mut usize, bytes: usize) {
+    if bytes >= *part {
+        sum.fetch_add(bytes - *part, Ordering::Relaxed);
+    } else {
+        sum.fetch_sub(*part - bytes, Ordering::Relaxed);
+    }
+    *part = bytes;
+}
+
 /// The part of a [`MemoryPool`] that one cache uses. Dropping it returns the memory to the pool.
 #[derive(Debug)]
 pub struct Reservation {
@@ -141,13 +185,7 @@ pub struct Reservation {
 impl Reservation {
     /// Sets how many bytes the cache holds.
     pub fn set(&mut self, bytes: usize) {
-        let cached = &self.pool.0.cached;
-        if bytes >= self.bytes {
-            cached.fetch_add(bytes - self.bytes, Ordering::Relaxed);
-        } else {
-            cached.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
-        }
-        self.bytes = bytes;
+        set_part(&self.pool.0.cached, &mut self.bytes, bytes);
     }
 
     /// Sets whether the cache is in use. An idle cache makes room for busy ones.

@@ -20,7 +20,7 @@ use crate::{
     metrics::{RECORDS_CONSUMED, SOURCE_LAG},
     runtime::{
         kafka::fetch::{self, Fetcher},
-        store::{Store, StoreError, memory::Reservation},
+        store::{Store, StoreError},
         task::{
             EpochSize, Task,
             epoch::Epoch,
@@ -32,6 +32,7 @@ use crate::{
                 CommitOptions, CommitOutcome, CommitRequest, Committer, HUNG_CALL_TIMEOUT,
                 StoreAccess,
             },
+            epoch_memory::EpochMemory,
             fetch_mode::{FETCH_WAIT, FetchMode, FetchTuner},
             running::RunningTask,
             schedule::{CommitSchedule, CommitScope},
@@ -42,6 +43,7 @@ use crate::{
 
 mod catch_up;
 pub mod commit;
+mod epoch_memory;
 mod fetch_mode;
 mod messages;
 mod position;
@@ -112,8 +114,7 @@ struct Worker<P: Processor> {
     options: WorkerOptions,
     /// Has the last read emptied the consumer's queue?
     is_drained: bool,
-    /// Memory of the epoch that is being filled.
-    reservation: Reservation,
+    memory: EpochMemory,
     /// Maximum number of messages to take from librdkafka at once.
     batch: usize,
     /// Is the worker far behind the end of its partitions?
@@ -248,7 +249,11 @@ impl<P: Processor> Worker<P> {
         report(WorkerEvent::Ready(source.origin()));
         let told = readiness::Readiness::new(settings.failure.clone());
         Ok(Self {
-            reservation: settings.epochs.open(),
+            memory: EpochMemory::new(
+                settings.epoch_bytes,
+                &settings.epochs,
+                options.rows.as_ref(),
+            ),
             stalls: stall::StallDetector::new(
                 Arc::clone(&settings.client),
                 &settings.names.reports,
@@ -454,8 +459,8 @@ impl<P: Processor> Worker<P> {
         self.read(timeout)?;
         let pending = self.pending();
         self.consumed.increment(pending.records - before);
-        self.reservation
-            .set(usize::try_from(pending.bytes).unwrap_or(usize::MAX));
+        let bytes = usize::try_from(pending.bytes).unwrap_or(usize::MAX);
+        self.memory.update(bytes, self.is_steady());
         self.poll_outcome()?;
         if !self.committing
             && let Some(partition) = (self.settings.last_outputs)
@@ -505,7 +510,7 @@ impl<P: Processor> Worker<P> {
     fn is_full(&self) -> bool {
         !self.pending().is_within(EpochSize {
             records: EPOCH_RECORDS,
-            bytes: self.settings.epoch_bytes as u64,
+            bytes: self.memory.limit() as u64,
         })
     }
 

@@ -161,7 +161,7 @@ impl<P: Processor> Worker<P> {
         let records = after.records.saturating_sub(before.records);
         let bytes = after.bytes.saturating_sub(before.bytes);
         if let Some(each) = bytes.checked_div(records) {
-            let fits = self.settings.epoch_bytes as u64 / 8 / each.max(1);
+            let fits = self.memory.limit() as u64 / 8 / each.max(1);
             let fits = usize::try_from(fits).unwrap_or(BATCH);
             self.batch = fits.clamp(MIN_BATCH, BATCH);
         }

@@ -87,4 +87,6 @@ pub(crate) struct WorkerOptions {
     /// See [`InstanceOptions::adapts_to_load`](crate::runtime::instance::InstanceOptions::adapts_to_load).
     pub(crate) adapts_to_load: bool,
     pub(crate) waiters: CommitWaiters,
+    /// Memory of the committed rows of all stores.
+    pub(crate) rows: Option<MemoryPool>,
 }

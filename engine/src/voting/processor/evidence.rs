@@ -70,7 +70,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
 
 impl<S: Scenario> Codecs<S> {
     /// Passes the measurement and the time of each fresh report of trouble to `found`. A report whose schema this process
-    /// has not looked up yet is skipped. That can only happen right after a takeover, until the agent's next report.
+    /// has not looked up yet is skipped. That can only happen after a takeover at which the registry did not answer.
     #[cold]
     pub(crate) fn measure_votes(
         &self,
