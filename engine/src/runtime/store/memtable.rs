@@ -74,6 +74,10 @@ impl Memtable {
         self.rows.len()
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.rows.bytes()
+    }
+
     /// All rows, sorted by key. `order` is the result of [`Self::order`].
     pub(super) fn rows<'s>(&'s self, order: &'s [u32]) -> impl Iterator<Item = RowRef<'s>> {
         let before = self.rows.before_objects();

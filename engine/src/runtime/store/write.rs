@@ -25,6 +25,8 @@ use super::{
 /// Memtables with at least this number of rows are written as an SST file that RocksDB ingests, which is cheaper than
 /// writing the rows one by one.
 const INGEST_FROM: usize = 1_000;
+/// So are memtables of at least this size. A write batch needs several copies of its rows, and a file needs none.
+const INGEST_FROM_BYTES: usize = 2 << 20;
 /// How often a changed store is flushed to disk. After a crash, the rows since the last flush are read from the
 /// changelog.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(30);
@@ -133,7 +135,8 @@ impl Store {
         };
         let (meta, order) = (meta_rows(checkpoint, complete_ms), memtable.order());
         let rows = memtable.rows(&order);
-        if memtable.len() >= INGEST_FROM && self.can_ingest() {
+        let is_large = memtable.len() >= INGEST_FROM || memtable.bytes() >= INGEST_FROM_BYTES;
+        if is_large && self.can_ingest() {
             return self.ingest_file(checkpoint, complete_ms, rows);
         }
         let mut batch = WriteBatch::default();
