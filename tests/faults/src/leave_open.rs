@@ -2,8 +2,11 @@
 //! So neither a timeout nor a new producer with the same id ends it. In production, bugs in brokers can cause such
 //! transactions.
 
-use anyhow::{Result, ensure};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
 use bytes::{Bytes, BytesMut};
+use kafka_protocol::ResponseError;
 use kafka_protocol::indexmap::IndexMap;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
@@ -25,6 +28,7 @@ use crate::ask;
 /// have ids instead of names.
 const INIT_PRODUCER_ID: i16 = 4;
 const PRODUCE: i16 = 9;
+const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes a record in a transaction that the coordinator does not know, and leaves the transaction open. The current
 /// producer with this transactional id is fenced. Needs a single broker with
@@ -44,7 +48,18 @@ pub async fn leave_open(
     let initialise = InitProducerIdRequest::default()
         .with_transactional_id(Some(id.clone()))
         .with_transaction_timeout_ms(60_000);
-    let producer: InitProducerIdResponse = ask(&mut stream, INIT_PRODUCER_ID, &initialise).await?;
+    // The coordinator asks for a retry while it aborts a transaction of the fenced producer.
+    let fence = async {
+        loop {
+            let answer: InitProducerIdResponse =
+                ask(&mut stream, INIT_PRODUCER_ID, &initialise).await?;
+            if answer.error_code != ResponseError::ConcurrentTransactions.code() {
+                return anyhow::Ok(answer);
+            }
+        }
+    };
+    let fenced = tokio::time::timeout(FENCE_TIMEOUT, fence).await;
+    let producer = fenced.context("the previous transaction does not end")??;
     let code = producer.error_code;
     ensure!(code == 0, "InitProducerId was answered with error {code}");
 

@@ -330,6 +330,15 @@ async fn a_compacted_changelog_restores_the_same() -> Result<()> {
         ensure!(before.is_some(), "the object has no row");
         let replaced = |oldest: &Option<i64>| *oldest > before;
         until("rows are compacted away", TIMEOUT, oldest_row, replaced).await?;
+        // Reports that only confirm a vote are committed later than transitions.
+        let reports = &topics.names().reports;
+        let ends = topics.ends(reports).await?;
+        let committed = async || topics.committed(app.id(), reports).await;
+        until("all are committed", TIMEOUT, committed, |at| {
+            ends.iter()
+                .all(|(partition, end)| at.get(partition) >= Some(end))
+        })
+        .await?;
         let known = async || states(&api, expected.keys()).await;
         let attacked = |states: &BTreeMap<String, State>| {
             states.len() == 39 && states.values().all(|s| s.verdict == "UNDER_ATTACK")
