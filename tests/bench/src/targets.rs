@@ -328,25 +328,25 @@ pub const TARGETS: &[Target] = &[
         "drain-100k-cpu-before",
         "CPU of a drain of 100,000 objects, as a share of the earlier release",
         Bound::AtMost(1.0),
-        |r| share(r, "drain", drain::FEW, CPU),
+        |r| share(r, "drain", drain::FEW_FRESH, CPU),
     ),
     target(
         "drain-100k-wall-before",
         "the same for the wall time",
         Bound::AtMost(1.0),
-        |r| share(r, "drain", drain::FEW, "reports_per_s").map(f64::recip),
+        |r| share(r, "drain", drain::FEW_FRESH, "reports_per_s").map(f64::recip),
     ),
     target(
         "drain-2m-cpu-before",
         "CPU of a drain of 2,000,000 objects, as a share of the earlier release",
         Bound::AtMost(1.0),
-        |r| share(r, "drain", drain::MANY, CPU),
+        |r| share(r, "drain", drain::MANY_FRESH, CPU),
     ),
     target(
         "drain-2m-wall-before",
         "the same for the wall time",
         Bound::AtMost(1.0),
-        |r| share(r, "drain", drain::MANY, "reports_per_s").map(f64::recip),
+        |r| share(r, "drain", drain::MANY_FRESH, "reports_per_s").map(f64::recip),
     ),
     target(
         "takeover-before",
@@ -432,7 +432,8 @@ mod tests {
         let results = sample(&[
             ("drain", drain::FEW, OURS, &fast),
             ("drain", drain::FEW, STREAMS, &slow),
-            ("drain", drain::FEW, BEFORE, &before),
+            ("drain", drain::FEW_FRESH, OURS, &fast),
+            ("drain", drain::FEW_FRESH, BEFORE, &before),
         ]);
         let lines = lines(&results);
         assert_eq!(

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
+use super::live::{self, FRESHNESS_S};
 use super::waiting::{backlog_committed, broker_is_warm, disk_is_quiet};
 use crate::input::Sender;
 use crate::lab::{Lab, PARTITIONS};
@@ -18,7 +19,7 @@ use crate::machine::Usage;
 use crate::report::Spread;
 use crate::results::Values;
 use crate::run::Run;
-use crate::systems::{Instance, Variant};
+use crate::systems::{Instance, STREAMS, System, Variant};
 use crate::topic::{self, Content};
 
 /// Time limit for processing the whole backlog.
@@ -27,12 +28,22 @@ const TIMEOUT: Duration = Duration::from_mins(15);
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Name of a case in results. Targets refer to it.
-pub const FEW: &str = "100,000 objects";
+pub const FEW: &str = "100,000 objects, votes expire";
 /// Name of a case in results. These objects do not fit into the caches.
-pub const MANY: &str = "2,000,000 objects";
+pub const MANY: &str = "2,000,000 objects, votes expire";
+/// Like [`FEW`], but no vote expires. Releases are compared in this case, because those that follow the wall clock would
+/// find all reports of the other one stale, and do less work.
+pub const FEW_FRESH: &str = "100,000 objects, no expiry";
+/// Like [`FEW_FRESH`], with the objects of [`MANY`].
+pub const MANY_FRESH: &str = "2,000,000 objects, no expiry";
+
+/// Number of reports that [`write_expiring`] sends in a millisecond.
+const REPORTS_PER_MS: u64 = 200;
+/// Number of reports that follow the last expiry. These are enough to reach each partition.
+const LAST_REPORTS: u64 = 256;
 
 /// Expected duration in seconds: first of the preparation, then of each round.
-pub(crate) const SECONDS: (f64, f64) = (80.0, 210.0);
+pub(crate) const SECONDS: (f64, f64) = (80.0, 410.0);
 
 /// Measures both systems in all cases.
 ///
@@ -47,22 +58,67 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     let (lab, ours) = (run.lab, Variant::ours());
     broker_is_warm(lab, async || Plan::new(&ours, &few).drain(lab).await).await;
     run.passed(SECONDS.0);
+    let shipped = live::ours();
+    // The last expiries of all partitions can fall into one transaction, and take longer than the default of 10 s.
+    let timeout = ("streams.producer.transaction.timeout.ms", "60000");
+    let streams = Variant::new(STREAMS, System::Streams, &[("clock", "log"), timeout]);
     for round in 1..=run.rounds {
-        for (case, load, streams) in [
-            (FEW, &few, Variant::streams()),
-            (MANY, &many, Variant::streams().uncached()),
+        for (case, fresh, load, streams) in [
+            (FEW, FEW_FRESH, &few, streams.clone()),
+            (MANY, MANY_FRESH, &many, streams.clone().uncached()),
         ] {
-            let at = ("drain", case, round);
+            let in_memory = streams.clone().in_memory();
+            for (variant, seconds) in [(&shipped, 35.0), (&streams, 85.0), (&in_memory, 65.0)] {
+                let plan = Plan {
+                    expires: true,
+                    ..Plan::new(variant, load)
+                };
+                run.step(("drain", case, round), variant, seconds, plan.drain(lab))
+                    .await?;
+            }
             for variant in &run.with_before(&ours) {
                 let plan = Plan::new(variant, load);
-                run.step(at, variant, 20.0, plan.drain(lab)).await?;
-            }
-            for (streams, seconds) in [(streams.clone(), 50.0), (streams.in_memory(), 35.0)] {
-                let plan = Plan::new(&streams, load);
-                run.step(at, &streams, seconds, plan.drain(lab)).await?;
+                run.step(("drain", fresh, round), variant, 20.0, plan.drain(lab))
+                    .await?;
             }
         }
     }
+    Ok(())
+}
+
+/// Writes a backlog that spans three lifetimes of a vote, like an outage of three minutes at the default freshness.
+///
+/// The broker sets the timestamps, so that would take three minutes. Instead, the reports are sent at a higher, fixed rate,
+/// and backdated so that each vote expires a third of the backlog later.
+///
+/// The last reports follow when all other votes have expired. Otherwise, only shared-state would expire the remaining votes
+/// during the measurement, because it writes a tick at the end of a partition.
+fn write_expiring(sender: &Sender, load: &Load) -> Result<()> {
+    let lifetime_ms = load.reports / 3 / REPORTS_PER_MS;
+    let age_ms = (FRESHNESS_S * 1_000)
+        .saturating_sub(lifetime_ms)
+        .cast_signed();
+    let (began, mut reports) = (Instant::now(), load.reports(0));
+    let due = |number: u64| began + Duration::from_millis(number / REPORTS_PER_MS);
+    for (number, mut report) in (0..load.reports.saturating_sub(LAST_REPORTS)).zip(&mut reports) {
+        if number.is_multiple_of(REPORTS_PER_MS) {
+            sender.poll();
+            std::thread::sleep(due(number).saturating_duration_since(Instant::now()));
+        }
+        report.observed_at_ms = common::now_ms() - age_ms;
+        sender.send(&report)?;
+    }
+    let late = due(load.reports).elapsed();
+    ensure!(
+        late < Duration::from_secs(1),
+        "the backlog was written {late:?} too slowly, so more votes would expire in it"
+    );
+    sender.flush()?;
+    std::thread::sleep(Duration::from_millis(lifetime_ms + 1));
+    sender.send_all(reports.map(|mut report| {
+        report.observed_at_ms = common::now_ms();
+        report
+    }))?;
     Ok(())
 }
 
@@ -74,6 +130,8 @@ pub(crate) struct Plan<'v> {
     before: Option<Load>,
     load: Load,
     partitions: u32,
+    /// If true, `load` is written by [`write_expiring`].
+    expires: bool,
 }
 
 impl<'v> Plan<'v> {
@@ -83,6 +141,7 @@ impl<'v> Plan<'v> {
             before: None,
             load: load.clone(),
             partitions: PARTITIONS,
+            expires: false,
         }
     }
 
@@ -106,6 +165,9 @@ impl<'v> Plan<'v> {
         let sender = Sender::to(&app).await?;
         let now_ms = jiff::Timestamp::now().as_millisecond();
         tokio::task::block_in_place(|| {
+            if self.expires {
+                return write_expiring(&sender, &self.load);
+            }
             for load in self.before.iter().chain([&self.load]) {
                 sender.send_all(load.reports(now_ms))?;
             }

@@ -65,7 +65,12 @@ public final class Main {
                 settings.number("freshness.ms"),
                 (int) settings.number("quorum"),
                 settings.number("max.skew.ms"),
-                settings.number("expiry.check.ms"));
+                settings.number("expiry.check.ms"),
+                switch (settings.text("clock")) {
+                    case "wall" -> false;
+                    case "log" -> true;
+                    default -> throw new IllegalArgumentException("clock must be wall or log");
+                });
         var supplier = switch (settings.text("store")) {
             case "rocksdb" -> Stores.persistentKeyValueStore(VoteProcessor.STORE);
             case "memory" -> Stores.inMemoryKeyValueStore(VoteProcessor.STORE);

@@ -37,6 +37,8 @@ final class Settings {
             Map.entry("freshness.ms", "60000"),
             Map.entry("quorum", "2"),
             Map.entry("max.skew.ms", "10000"),
+            // With `log`, votes expire by the timestamps of the records, as they must in a backlog.
+            Map.entry("clock", "wall"),
             Map.entry("expiry.check.ms", "250"),
             // Block cache for all stores together, and write buffer of each store. If the cache is 0, both have the
             // defaults of Kafka Streams.

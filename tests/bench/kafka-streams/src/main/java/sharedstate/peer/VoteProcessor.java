@@ -37,7 +37,7 @@ final class VoteProcessor implements Processor<byte[], byte[], byte[], byte[]> {
     }
 
     /** The settings on which the decisions depend. */
-    record Rules(long freshnessMs, int quorum, long maxSkewMs, long checkMs) {}
+    record Rules(long freshnessMs, int quorum, long maxSkewMs, long checkMs, boolean followsLog) {}
 
     private final Rules rules;
     private final Counters counters;
@@ -49,6 +49,8 @@ final class VoteProcessor implements Processor<byte[], byte[], byte[], byte[]> {
     /** The scan of the store that creates the timers after a restart; null before and after it. */
     private KeyValueIterator<byte[], byte[]> scan;
     private boolean scanned;
+    /** The highest timestamp that was read, if the clock follows the log. */
+    private long logMs;
 
     VoteProcessor(Rules rules, Counters counters, Reports.Schemas schemas, int stateSchemaId) {
         this.rules = rules;
@@ -74,7 +76,7 @@ final class VoteProcessor implements Processor<byte[], byte[], byte[], byte[]> {
         } catch (IOException | AvroRuntimeException e) {
             report = null;
         }
-        long nowMs = context.currentSystemTimeMs();
+        long nowMs = rules.followsLog() ? advance(record.timestamp()) : context.currentSystemTimeMs();
         if (report == null || key == null || !same(key, (Utf8) report.getObjectId())
                 || report.getObservedAtMs() - nowMs > rules.maxSkewMs()) {
             // The state service would write a dead letter here.
@@ -125,17 +127,33 @@ final class VoteProcessor implements Processor<byte[], byte[], byte[], byte[]> {
         }
     }
 
+    /** Moves the clock on to a record, and fires each timer before it at its own time. Returns the clock. */
+    private long advance(long timestamp) {
+        if (timestamp > logMs) {
+            logMs = timestamp;
+            // Take only the earliest timers, because they can set new ones that are due before the others.
+            for (var first = expiries.takeDue(logMs, 1); !first.isEmpty(); first = expiries.takeDue(logMs, 1)) {
+                first.forEach(due -> fire(due, due.dueMs()));
+            }
+        }
+        return logMs;
+    }
+
     private void punctuate(long nowMs) {
         bringTimersBack();
-        for (Expiries.Due due : expiries.takeDue(nowMs, PER_PUNCTUATION)) {
-            byte[] held = store.get(due.key());
-            if (held == null || Row.timer(held) != due.dueMs()) {
-                continue;
-            }
-            byte[] row = held.clone();
-            Row.setTimer(row, Row.NO_TIMER);
-            settle(due.key(), row, Cause.EXPIRY, Long.MAX_VALUE, nowMs, nowMs);
+        if (!rules.followsLog()) {
+            expiries.takeDue(nowMs, PER_PUNCTUATION).forEach(due -> fire(due, nowMs));
         }
+    }
+
+    private void fire(Expiries.Due due, long nowMs) {
+        byte[] held = store.get(due.key());
+        if (held == null || Row.timer(held) != due.dueMs()) {
+            return;
+        }
+        byte[] row = held.clone();
+        Row.setTimer(row, Row.NO_TIMER);
+        settle(due.key(), row, Cause.EXPIRY, Long.MAX_VALUE, nowMs, nowMs);
     }
 
     private void bringTimersBack() {

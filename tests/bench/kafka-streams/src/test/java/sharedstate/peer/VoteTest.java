@@ -50,8 +50,12 @@ final class VoteTest {
 
     @BeforeEach
     void start() throws IOException {
+        startWith("clock=wall");
+    }
+
+    private void startWith(String clock) throws IOException {
         Main.customCoders();
-        Settings settings = Settings.parse(new String[] {"state.dir=" + folder, "quorum=2", "freshness.ms=60000"});
+        Settings settings = Settings.parse(new String[] {"state.dir=" + folder, "quorum=2", "freshness.ms=60000", clock});
         var topology = Main.topology(settings, counters, id -> SiteAttackReport.getClassSchema(), STATE_ID);
         driver = new TopologyTestDriver(topology, settings.streams(1), Instant.ofEpochMilli(NOW));
         reports = driver.createInputTopic(settings.reports(), new ByteArraySerializer(), new ByteArraySerializer());
@@ -103,6 +107,20 @@ final class VoteTest {
         driver.advanceWallClockTime(Duration.ofMinutes(10));
         // When the last vote expires, there is still no quorum, so the state does not change.
         assertTrue(published().isEmpty());
+    }
+
+    @Test
+    void inABacklogVotesExpireByTheTimestampsOfTheRecords() throws IOException {
+        driver.close();
+        startWith("clock=log");
+        byte[] key = SITE.getBytes(StandardCharsets.UTF_8);
+        reports.pipeInput(key, framed("a", SiteAttackVerdict.CLEAR, NOW, 1), NOW);
+        reports.pipeInput(key, framed("b", SiteAttackVerdict.CLEAR, NOW + 5_000, 1), NOW + 5_000);
+        published();
+        driver.advanceWallClockTime(Duration.ofHours(1));
+        assertTrue(published().isEmpty());
+        reports.pipeInput(key, framed("c", SiteAttackVerdict.CLEAR, NOW + 90_000, 1), NOW + 90_000);
+        assertState(published().get(0), "UNDETERMINED", "CLEAR", Basis.NO_QUORUM, Cause.EXPIRY, 3, "b");
     }
 
     @Test
