@@ -1,6 +1,6 @@
 //! Replays a partition along its changelog, for `verify`.
 //!
-//! Each commit ends with a [`ClockRow`]. The rows until there are a complete state, which the digests in that row prove. A
+//! Each commit ends with a `ClockRow`. The rows until there are a complete state, which the digests in that row prove. A
 //! replay begins at such a state, and goes on for as long as the commits say that they follow from the log. After a
 //! discontinuity, another replay begins at the next commit.
 
