@@ -94,6 +94,17 @@ impl<'l> Run<'l> {
         [ours.clone()].into_iter().chain(before).collect()
     }
 
+    /// Like [`Self::with_before`], in the order for this round. The first one meets a broker that is still busy with the
+    /// previous measurement, so they take turns.
+    #[must_use]
+    pub fn in_turns(&self, ours: &Variant, round: usize) -> Vec<Variant> {
+        let mut both = self.with_before(ours);
+        if round.is_multiple_of(2) {
+            both.reverse();
+        }
+        both
+    }
+
     /// Shows what the run is doing now.
     pub fn now(&self, what: &str) {
         self.progress.now(what);

@@ -36,7 +36,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     let longest_ms = run.scaled(250_000) / 1_000;
     for round in 1..=run.rounds {
         for ms in ROUND_TRIPS_MS.into_iter().filter(|ms| *ms <= longest_ms) {
-            for variant in &run.with_before(&variant) {
+            for variant in &run.in_turns(&variant, round) {
                 let measuring = measure(run.lab, variant, Duration::from_millis(ms));
                 run.step((WORK, &case(ms), round), variant, SECONDS / 4.0, measuring)
                     .await?;

@@ -76,7 +76,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
                 run.step(("drain", case, round), variant, seconds, plan.drain(lab))
                     .await?;
             }
-            for variant in &run.with_before(&ours) {
+            for variant in &run.in_turns(&ours, round) {
                 let plan = Plan::new(variant, load);
                 run.step(("drain", fresh, round), variant, 20.0, plan.drain(lab))
                     .await?;

@@ -55,12 +55,12 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     for round in 1..=run.rounds {
         for (case, load) in cases {
             let on_disk = (case == TWO_EVEN).then(live::streams);
-            for variant in live::variants(run).into_iter().chain(on_disk) {
+            for variant in live::variants(run, round).into_iter().chain(on_disk) {
                 load.step(run, ("fleet", case, round), variant).await?;
             }
         }
         let ours = live::ours().with("freshness", &format!("{freshness_s}s"));
-        for variant in &run.with_before(&ours) {
+        for variant in &run.in_turns(&ours, round) {
             let measuring = large.measure(run.lab, variant);
             run.step(("fleet", LARGE, round), variant, LARGE_SECONDS, measuring)
                 .await?;

@@ -56,7 +56,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
         for (objects, case) in OBJECTS {
             let before = Load::sweep(run.objects(objects));
             let load = Load::uniform(run.scaled(REPORTS), run.objects(objects), 10);
-            for small in &run.with_before(&small) {
+            for small in &run.in_turns(&small, round) {
                 let plan = Plan::new(small, &load).after(before.clone());
                 run.step(("growth", case, round), small, 60.0, plan.drain(run.lab))
                     .await?;

@@ -27,7 +27,7 @@ pub(crate) const SECONDS: f64 = 70.0;
 /// The results cannot be written.
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
     for round in 1..=run.rounds {
-        let ours = run.with_before(&Variant::ours());
+        let ours = run.in_turns(&Variant::ours(), round);
         for variant in ours.into_iter().chain([Variant::streams()]) {
             let measuring = measure(run.lab, &variant);
             run.step(("idle", CASE, round), &variant, SECONDS / 2.0, measuring)

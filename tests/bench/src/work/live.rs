@@ -49,8 +49,8 @@ pub(super) fn streams() -> Variant {
 }
 
 /// shared-state, the earlier release if there is one, and Kafka Streams with its store in memory.
-pub(super) fn variants(run: &Run<'_>) -> Vec<Variant> {
-    let mut all = run.with_before(&ours());
+pub(super) fn variants(run: &Run<'_>, round: usize) -> Vec<Variant> {
+    let mut all = run.in_turns(&ours(), round);
     all.push(streams().in_memory());
     all
 }

@@ -110,7 +110,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
                 .await?;
         }
         for (name, is_http) in [("by HTTP", true), ("by Kafka", false)] {
-            for way in &run.with_before(&Variant::new(name, System::Ours, &[])) {
+            for way in &run.in_turns(&Variant::new(name, System::Ours, &[]), round) {
                 let sent = sending(lab, way, is_http);
                 run.step(("requests", SENDING, round), way, seconds / 2.0, sent)
                     .await?;

@@ -35,10 +35,10 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     };
     live::warm_broker(run).await;
     for round in 1..=run.rounds {
-        for variant in live::variants(run) {
+        for variant in live::variants(run, round) {
             churn.step(run, ("uneven", "churn", round), variant).await?;
         }
-        for variant in live::variants(run) {
+        for variant in live::variants(run, round) {
             let measuring = mass_expiry(run.lab, &variant, run.scaled(1_000_000));
             let at = ("uneven", "mass expiry", round);
             run.step(at, &variant, EXPIRY_SECONDS, measuring).await?;

@@ -91,7 +91,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     for round in 1..=run.rounds {
         for case in CASES {
             let [ours, streams] = systems(case);
-            for variant in run.with_before(&ours).into_iter().chain([streams]) {
+            for variant in run.in_turns(&ours, round).into_iter().chain([streams]) {
                 let at = ("latency", case.name, round);
                 let measuring = least_disturbed(async || measure(run.lab, &variant).await);
                 run.step(at, &variant, SECONDS.1 / 4.0, measuring).await?;

@@ -38,15 +38,15 @@ const SECONDS: f64 = 45.0;
 /// The results cannot be written.
 pub async fn suite(run: &mut Run<'_>) -> Result<()> {
     let objects = run.objects(20_000);
-    let variants: Vec<_> = variants()
-        .into_iter()
-        .filter(|variant| variant.standbys() > 0)
-        .flat_map(|variant| match variant.system {
-            System::Ours => run.with_before(&variant),
-            System::Streams => vec![variant],
-        })
-        .collect();
     for round in 1..=run.rounds {
+        let variants: Vec<_> = variants()
+            .into_iter()
+            .filter(|variant| variant.standbys() > 0)
+            .flat_map(|variant| match variant.system {
+                System::Ours => run.in_turns(&variant, round),
+                System::Streams => vec![variant],
+            })
+            .collect();
         for variant in &variants {
             let lab = run.lab;
             let measuring = async {
