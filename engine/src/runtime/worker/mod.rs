@@ -553,7 +553,10 @@ impl<P: Processor> Worker<P> {
         if self.committing {
             return None;
         }
-        if timers_wait || self.is_full() {
+        let ends_takeover = self.is_steady()
+            && self.is_drained
+            && self.tasks.values().any(RunningTask::has_first_records);
+        if timers_wait || ends_takeover || self.is_full() {
             return Some(CommitScope::All);
         }
         // Let the epoch take the rest of a response.

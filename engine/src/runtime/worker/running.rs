@@ -42,6 +42,8 @@ pub(super) struct RunningTask<P: Processor> {
     pub(super) timer_backlogs: usize,
     /// When the task was opened; `None` once it [has started](Self::is_started).
     pub(super) starting_since: Option<Instant>,
+    /// Number of records in the epochs that the task has closed since it was opened.
+    closed_records: u64,
     /// When to send the committed offset to the consumer group; `None` if the group has it.
     pub(super) offset_due: Option<Instant>,
     pub(super) time: PartitionTime,
@@ -62,6 +64,7 @@ impl<P: Processor> RunningTask<P> {
             read: None,
             timer_backlogs: 0,
             starting_since: Some(Instant::now()),
+            closed_records: 0,
             offset_due: Some(Instant::now() + REPEAT_OFFSET_AFTER),
             time: PartitionTime::default(),
             lag: Lag::of(partition),
@@ -82,6 +85,11 @@ impl<P: Processor> RunningTask<P> {
             || records > 0 && waiters.has(self.partition)
     }
 
+    /// Does the epoch have the task's first records? They have already waited for the takeover.
+    pub(super) fn has_first_records(&self) -> bool {
+        self.closed_records == 0 && self.task.pending().records > 0
+    }
+
     /// Closes the task's epoch; `None` if it is empty. An offset is repeated only if it `is_confirmed` by the source topic.
     pub(super) fn close_epoch(
         &mut self,
@@ -93,6 +101,7 @@ impl<P: Processor> RunningTask<P> {
             self.task.repeat_offset();
         }
         self.timer_backlogs = 0;
+        self.closed_records += self.task.pending().records;
         self.time.close_epoch(&self.task);
         let epoch = self.task.close_epoch()?;
         if epoch.next_offset.is_some() {
