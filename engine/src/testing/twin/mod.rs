@@ -7,7 +7,10 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use super::{Random, TestDriver};
-use crate::voting::scenario::general::Scenario;
+use crate::{
+    runtime::store::{OBJECT_LAYOUT, keys::CLOCK_LAYOUT},
+    voting::scenario::general::Scenario,
+};
 
 mod audit;
 mod log;
@@ -29,6 +32,8 @@ pub struct Twins<S: Scenario> {
     objects: [&'static str; 3],
     report: fn(&mut Random, Observation<'_>) -> S::Report,
     uses_wall_clock: bool,
+    /// The layout of objects that all instances can read.
+    layout: u8,
 }
 
 /// The seeds that the variable `TWIN_SEEDS` names, such as `2500` or `17..18`. By default, a few.
@@ -61,6 +66,7 @@ impl<S: Scenario> Twins<S> {
             objects,
             report,
             uses_wall_clock: false,
+            layout: OBJECT_LAYOUT,
         }
     }
 
@@ -69,6 +75,15 @@ impl<S: Scenario> Twins<S> {
     pub fn with_wall_clock(self) -> Self {
         Self {
             uses_wall_clock: true,
+            ..self
+        }
+    }
+
+    /// Lets both runs work as they do beside an instance of release 0.4. `verify` does not check such a time.
+    #[must_use]
+    pub fn during_upgrade(self) -> Self {
+        Self {
+            layout: CLOCK_LAYOUT - 1,
             ..self
         }
     }
@@ -112,6 +127,9 @@ impl<S: Scenario> Twins<S> {
             first.objects == second.objects,
             "the twins store different rows"
         );
+        if self.layout < CLOCK_LAYOUT {
+            return Ok(());
+        }
         self.audit(&log, &second.records, &mut random)
     }
 

@@ -103,13 +103,10 @@ impl<S: Scenario> Twins<S> {
             objects: MemoryPool::of(cache_bytes),
             ..self.driver.settings.clone()
         };
-        Ok(Task::new(
-            0,
-            settings,
-            self.driver.processor(),
-            store,
-            offset,
-        )?)
+        Ok(
+            Task::new(0, settings, self.driver.processor(), store, offset)?
+                .with_layout(Arc::new(self.layout.into())),
+        )
     }
 
     /// Without `faults`, all that is due is done before each record, and there is one commit.

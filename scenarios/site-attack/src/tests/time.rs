@@ -166,6 +166,11 @@ fn twins_agree() {
 }
 
 #[test]
+fn twins_agree_during_an_upgrade() {
+    SiteAttack::twins().during_upgrade().assert_equal();
+}
+
+#[test]
 fn twins_agree_if_the_decision_depends_on_the_time() {
     Fading::<false>::twins().assert_equal();
 }
