@@ -11,7 +11,6 @@ fi
 cargo fmt --check -p "$1"
 cargo clippy --locked --all-targets -p "$1" -- -D warnings
 if [ "$1" = e2e ]; then
-  cargo clippy --locked -p e2e --test end_to_end -- -D warnings
   PATH=$PATH:$(scripts/unpack.sh)
   cargo run --locked -q -p test-servers -- exec -- cargo test --locked -p e2e --lib --test '*'
 else

@@ -64,6 +64,25 @@ mapfile -t without_servers < <(test_targets "${other_crates[@]}")
 mapfile -t of_servers < <(test_targets tests/servers tests/faults)
 mapfile -t end_to_end < <(test_targets tests/e2e)
 
+cores=$(getconf _NPROCESSORS_ONLN)
+
+# Many unit tests wait for a timeout, and cargo runs one program at a time. So a second cargo fills the idle cores.
+test_without_servers() (
+  export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * cores))}
+  repeated=() status=0 log=$target/integration-tests.log
+  if [ "$all" != all ]; then
+    # The crates tests/*-release have copies of the example scenarios, whose property tests repeat those of the originals.
+    repeated=(--skip={template::tests::the_majority,link_health::tests::the_median,threat_level::tests::the_mean}_decides_in_random_histories)
+    # The twin tests also run `verify` on random histories.
+    repeated+=(--skip=what_{checks_and_forgetting_publish,a_majority_publishes,a_scenario_that_looks_at_the_time_publishes,mutes_and_withdrawals_publish}_is_right)
+  fi
+  { cargo test --locked --workspace "${without_servers[@]}" -- "${repeated[@]}" && cargo test --locked --workspace --doc; } >"$log" 2>&1 &
+  cargo test --locked --workspace --lib --bins -- "${repeated[@]}" || status=$?
+  wait $! || status=$?
+  cat "$log"
+  return "$status"
+)
+
 # The manual names a test for each promise.
 mapfile -t promises < <(sed -n '/^## What is guaranteed/,/^## How/p' docs/explanations/reliability.md | grep -o '`[a-z_]*::[a-z0-9_:]*`' | tr -d '`' | sort -u)
 smoke_tests=(
@@ -75,7 +94,9 @@ test_promises() { # arguments: further tests
   local known unknown
   known=$(cargo test --locked --workspace --test=end_to_end -- --list | sed -n 's/: test$//p')
   unknown=$(printf '%s\n' "${promises[@]}" "$@" | grep -vxF "$known") && { echo "docs/explanations/reliability.md or this script names a test that does not exist: $unknown"; return 1; }
-  "$target/debug/test-servers" exec -- cargo test --locked --workspace --test=end_to_end -- --exact "${promises[@]}" "$@"
+  # These tests wait for a third of their time.
+  RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((3 * cores / 2))} \
+    "$target/debug/test-servers" exec -- cargo test --locked --workspace --test=end_to_end -- --exact "${promises[@]}" "$@"
 }
 
 test_promises_on_older_kafka() (
@@ -138,14 +159,7 @@ stage "lints of JavaScript, Python and shell" scripts/lint/run.sh
 stage "the modules of the page" node --test state-service/tests/page/*.test.js
 stage "the workspace without its code" try_skeleton
 stage "lints and build" cargo build --locked --workspace --all-targets
-stage "lints and build of the end-to-end tests" cargo build --locked --workspace --test=end_to_end
-# Many of these tests wait for a server or a timeout, so one thread for each core would leave the cores idle half of the time.
-threads=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN)))}
-# The crates tests/*-release have copies of the example scenarios. Their slow property tests repeat those of the originals.
-repeated=(--skip={template::tests::the_majority,link_health::tests::the_median,threat_level::tests::the_mean}_decides_in_random_histories)
-if [ "$all" = all ]; then repeated=(); fi
-stage "unit, property and golden tests" env RUST_TEST_THREADS="$threads" cargo test --locked --workspace --lib --bins "${without_servers[@]}" -- "${repeated[@]}"
-stage "doc tests" cargo test --locked --workspace --doc
+stage "unit, property, golden and doc tests" test_without_servers
 stage "Prometheus, Alertmanager and Chromium" unpack prometheus{,-alertmanager,-blackbox-exporter} promtool chromium chromedriver
 if [ "$all" != all ]; then
   stage "promises, page, list and tutorial, on real servers" test_promises "${smoke_tests[@]}"
