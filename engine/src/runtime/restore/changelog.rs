@@ -87,12 +87,16 @@ impl Clients {
         }
     }
 
-    fn ends(&self, partitions: &[u32]) -> anyhow::Result<Vec<ChangelogOffsets>> {
+    fn ends(
+        &self,
+        partitions: &[u32],
+        reached: Option<&[i64]>,
+    ) -> anyhow::Result<Vec<ChangelogOffsets>> {
         // This consumer reads no partition, so polling it only handles its errors.
         self.uncommitted.poll(Duration::ZERO);
         let context = self.uncommitted.context();
         context.reconnect(self.uncommitted.client());
-        let ends = self.look_up_ends(partitions);
+        let ends = self.look_up_ends(partitions, reached);
         if ends.is_err() {
             // Refresh the metadata: a client that reads nothing does not notice when the leader of a partition has left
             // the cluster.
@@ -103,7 +107,11 @@ impl Clients {
         ends
     }
 
-    fn look_up_ends(&self, partitions: &[u32]) -> anyhow::Result<Vec<ChangelogOffsets>> {
+    fn look_up_ends(
+        &self,
+        partitions: &[u32],
+        reached: Option<&[i64]>,
+    ) -> anyhow::Result<Vec<ChangelogOffsets>> {
         let reader = self.fetcher.consumer();
         let partitions: Vec<i32> = partitions.iter().copied().map(kafka_partition).collect();
         let (topic, uncommitted) = (&self.topic, &self.uncommitted);
@@ -113,13 +121,19 @@ impl Clients {
         let (stable, [low, high]) = thread::scope(|scope| {
             let others = [Offset::Beginning, Offset::End]
                 .map(|which| scope.spawn(move || ask(uncommitted, which)));
-            let stable = ask(reader, Offset::End);
+            let stable = reached.is_none().then(|| ask(reader, Offset::End));
             (
                 stable,
                 others.map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic))),
             )
         });
-        let ends = low?.into_iter().zip(high?).zip(stable?);
+        let (low, high) = (low?, high?);
+        let stable = match stable {
+            Some(stable) => stable?,
+            None if reached == Some(&high) => high.clone(),
+            None => ask(reader, Offset::End)?,
+        };
+        let ends = low.into_iter().zip(high).zip(stable);
         let ends = ends.map(|((low, high), stable)| ChangelogOffsets { low, stable, high });
         Ok(ends.collect())
     }
@@ -145,7 +159,7 @@ impl ChangelogClient {
         fetch::bound_queue(&mut config, settings.queue_bytes);
         config
             .set("enable.partition.eof", "true")
-            // A takeover waits for the fetch that is under way, so this cannot be much longer.
+            // A takeover can wait for the fetch that is under way, so this cannot be much longer.
             .set("fetch.wait.max.ms", "50")
             // A missing offset must be reported: skipping records would leave a gap in the store.
             .set("auto.offset.reset", "error");
@@ -197,7 +211,17 @@ impl ChangelogClient {
     /// If the offsets of a partition cannot be looked up. The clients then also refresh their metadata, so that a retry
     /// can succeed.
     pub(super) fn ends(&mut self, partitions: &[u32]) -> anyhow::Result<Vec<ChangelogOffsets>> {
-        self.clients()?.ends(partitions)
+        self.ends_after(partitions, None)
+    }
+
+    /// Like [`Self::ends`]. `reached` has the last stable offsets that fetches have reached. If nothing was written after
+    /// them, they are not looked up again, because that request would wait for the fetch that is under way.
+    pub(super) fn ends_after(
+        &mut self,
+        partitions: &[u32],
+        reached: Option<&[i64]>,
+    ) -> anyhow::Result<Vec<ChangelogOffsets>> {
+        self.clients()?.ends(partitions, reached)
     }
 
     /// The id of the changelog; `None` if the brokers do not tell it in time.

@@ -89,6 +89,8 @@ pub(super) struct ChangelogReader {
     end: Option<i64>,
     /// Whether the end of the changelog was reached, and no record was read since.
     at_end: bool,
+    /// The last stable offset when a fetch last reached it.
+    stable_end: Option<i64>,
     /// When the current phase, restoring or following, started.
     started: Instant,
     /// Number of records read in the current phase.
@@ -134,6 +136,7 @@ impl ChangelogReader {
             read_at: started,
             end: None,
             at_end: false,
+            stable_end: None,
             started,
             records: 0,
             meter: Meter::at(position),
@@ -150,6 +153,11 @@ impl ChangelogReader {
 
     pub(super) fn at_end(&self) -> bool {
         self.at_end
+    }
+
+    /// The last stable offset, if the latest fetch has reached it.
+    pub(super) fn stable_end(&self) -> Option<i64> {
+        self.stable_end.filter(|_| self.reading && self.at_end)
     }
 
     /// Changes the mode, and keeps the store, the position and all rows.
@@ -294,7 +302,7 @@ impl ChangelogReader {
             self.position = offset;
             self.unwritten = true;
         }
-        self.at_end = true;
+        (self.at_end, self.stable_end) = (true, Some(offset));
         self.reached_end = true;
         self.end = Some(self.position);
         self.digest_check.on_end(self.position);

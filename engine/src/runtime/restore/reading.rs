@@ -74,7 +74,12 @@ impl<'r> ReadPass<'r> {
         }
         // Look up the ends of all partitions together. If that fails for one of them, look up each partition
         // separately.
-        let all_ends = self.changelog.ends(&partitions).map_err(|error| {
+        let reached = partitions
+            .iter()
+            .map(|partition| self.partitions.get(*partition)?.reader.stable_end());
+        let reached: Option<Vec<i64>> = reached.collect();
+        let all_ends = self.changelog.ends_after(&partitions, reached.as_deref());
+        let all_ends = all_ends.map_err(|error| {
             tracing::debug!(
                 error = format!("{error:#}"),
                 "looking up the end of each partition alone"
