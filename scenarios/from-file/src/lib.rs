@@ -70,14 +70,12 @@ impl Rules {
 
 /// The scenario.
 pub struct FromFile {
-    text: String,
+    file: Arc<File>,
     votes: KOfN,
     /// `None` if agents vote for verdicts.
     thresholds: Option<Thresholds>,
     /// `None` unless the objects are addresses.
     addresses: Option<AddressRules>,
-    is_normal_without_votes: bool,
-    forget_after: Option<Duration>,
 }
 
 impl FromFile {
@@ -158,12 +156,10 @@ impl Scenario for FromFile {
         // `check` names a file that does not fit.
         drop(rules.scenario.adopt());
         Self {
-            text: rules.scenario.text.clone(),
+            file: Arc::clone(&rules.scenario),
             votes: rules.votes(),
             thresholds: rules.scenario.thresholds.clone(),
             addresses: rules.scenario.addresses.clone(),
-            is_normal_without_votes: rules.scenario.is_normal_without_votes,
-            forget_after: rules.scenario.forget_after,
         }
     }
 
@@ -180,7 +176,11 @@ impl Scenario for FromFile {
     }
 
     fn rule_file(&self) -> Option<&str> {
-        Some(&self.text)
+        Some(&self.file.text)
+    }
+
+    fn make_current(&self) {
+        shape::REPLAYED.set(Some(Arc::clone(&self.file)));
     }
 
     fn canonical(object_id: &str) -> Cow<'_, str> {
@@ -248,11 +248,11 @@ impl Scenario for FromFile {
     }
 
     fn is_normal_without_votes(&self) -> bool {
-        self.is_normal_without_votes
+        self.file.is_normal_without_votes
     }
 
     fn forget_after_ms(&self) -> Option<i64> {
-        Some(i64::try_from(self.forget_after?.as_millis()).unwrap_or(i64::MAX))
+        Some(i64::try_from(self.file.forget_after?.as_millis()).unwrap_or(i64::MAX))
     }
 
     fn why(&self, case: &Case<'_, Self>, verdict: Option<Level>) -> Option<String> {

@@ -5,4 +5,5 @@ pub mod changelog;
 #[doc(hidden)]
 pub mod comparison;
 pub mod replay;
+mod routines;
 pub mod verify;

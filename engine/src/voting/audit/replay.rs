@@ -8,9 +8,10 @@ use std::{
 
 use common::{
     avro::{Schema, wire},
-    schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent, STATE, State},
+    schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent, STATE, State, Verdict as _},
 };
 
+use super::routines::RoutinePeriods;
 use crate::{
     runtime::{
         store::{OBJECT, Store, StoreResources, row_key},
@@ -40,7 +41,8 @@ const RECORDS_PER_CHECK: u32 = 1_000;
 /// What a replay has found.
 #[derive(Debug, Default)]
 pub struct ReplayEvent {
-    /// The incidents with their objects. Those that are open at the end have no `ended_ms`, unless they pause.
+    /// The incidents with their objects. Those that are open at the end have no `ended_ms`, unless they pause. Each
+    /// period with a routine verdict is an incident with the severity `Normal`.
     pub incidents: Vec<(String, Incident)>,
     /// Number of records that became dead letters.
     pub rejected: u64,
@@ -82,6 +84,7 @@ pub struct Replay<S: Scenario> {
     unchecked: u32,
     /// The object of each open incident, by the id of the incident.
     open: BTreeMap<String, String>,
+    routines: RoutinePeriods,
     found: ReplayEvent,
 }
 
@@ -138,6 +141,7 @@ impl<S: Scenario> Replay<S> {
             position: 0,
             unchecked: 0,
             open: BTreeMap::new(),
+            routines: RoutinePeriods::default(),
             found: ReplayEvent::default(),
         })
     }
@@ -189,6 +193,7 @@ impl<S: Scenario> Replay<S> {
 
     /// Moves the clock on, and does all that is due.
     fn advance_to(&mut self, at_ms: i64) -> Result<(), Failure> {
+        self.task.processor_mut().scenario.make_current();
         self.task.advance(at_ms);
         while self.task.has_due_work() && self.task.fire_due()? {}
         (self.output_times).resize(self.task.output_count(), self.task.time().clock.now_ms);
@@ -262,8 +267,18 @@ impl<S: Scenario> Replay<S> {
     }
 
     fn keep_incidents(&mut self, epoch: &TaskEpoch) -> Result<(), Failure> {
-        for output in epoch.outputs.iter() {
+        let has_routines = S::Verdict::all().iter().any(|verdict| verdict.is_routine());
+        let states = Schema::parse(0, STATE)?;
+        for (output, &clock_ms) in epoch.outputs.iter().zip(&self.output_times) {
             match (output.to, output.value) {
+                (Destination::States, Some(value)) if has_routines => {
+                    self.routines
+                        .add::<S::Verdict>(states.read(&value[wire::HEADER_LEN..])?);
+                }
+                (Destination::States, None) => {
+                    let object_id = String::from_utf8_lossy(output.key.unwrap_or_default());
+                    self.routines.end(&object_id, clock_ms);
+                }
                 (Destination::DeadLetters(_), _) => self.found.rejected += 1,
                 (Destination::ARCHIVE, Some(value)) => {
                     let IncidentEvent {
@@ -300,6 +315,7 @@ impl<S: Scenario> Replay<S> {
                 .incidents
                 .extend(incident.map(|incident| (object_id, incident)));
         }
+        self.found.incidents.extend(self.routines.into_incidents());
         Ok(self.found)
     }
 }

@@ -62,6 +62,11 @@ pub trait Scenario: Send + Sync + 'static {
         None
     }
 
+    /// Says that these rules apply on this thread from now on. A replay calls this before each step, because it takes turns
+    /// with replays of other rules. Only a scenario whose [`VoteValue::is_normal`] depends on its rules needs to know.
+    #[doc(hidden)]
+    fn make_current(&self) {}
+
     /// The canonical spelling of an object id. By default, ids have only one spelling.
     #[must_use]
     fn canonical(object_id: &str) -> Cow<'_, str> {

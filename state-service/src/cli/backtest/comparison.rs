@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, ops::Range, time::Duration};
 
-use common::schema::Incident;
+use common::schema::{Incident, Severity};
 use serde::Serialize;
 
 use super::{rules::UsedRules, sources::ReplayResult};
@@ -41,28 +41,33 @@ pub(super) fn span(incident: &Incident, until_ms: i64) -> Range<i64> {
     incident.began_ms..incident.ended_ms.unwrap_or(until_ms)
 }
 
+/// The verdict, if this is a period with a routine verdict and not an alarm.
+fn routine(incident: &Incident) -> Option<&str> {
+    (incident.severity == Severity::Normal).then_some(&incident.verdict)
+}
+
 impl Comparison {
     pub(super) fn of(read: ReplayResult) -> Self {
         let (since_ms, until_ms) = (read.time.start, read.time.end);
         let rejected = read.found.each_ref().map(|found| found.rejected);
-        let mut objects: BTreeMap<String, Vec<(bool, Incident)>> = BTreeMap::new();
+        let mut objects: BTreeMap<_, Vec<(bool, Incident)>> = BTreeMap::new();
         for (found, is_new) in read.found.into_iter().zip([false, true]) {
             for (object_id, incident) in found.incidents {
                 objects
-                    .entry(object_id)
+                    .entry((object_id, routine(&incident).map(str::to_owned)))
                     .or_default()
                     .push((is_new, incident));
             }
         }
         let mut troubles: Vec<(Range<i64>, AlarmTotals)> = Vec::new();
-        for (object_id, mut incidents) in objects {
+        for ((object_id, _), mut incidents) in objects {
+            let mut own: Vec<(Range<i64>, AlarmTotals)> = Vec::new();
             incidents.sort_by_key(|(_, incident)| incident.began_ms);
             for (is_new, incident) in incidents {
                 let time = span(&incident, until_ms);
-                let goes_on = |(known, last): &mut (Range<i64>, AlarmTotals)| {
+                let goes_on = |(known, _): &mut (Range<i64>, AlarmTotals)| {
                     // The incident of a new outage begins in the moment in which the one before ends.
-                    last.object_id == object_id
-                        && (time.start < known.end || time.start == known.start)
+                    time.start < known.end || time.start == known.start
                 };
                 let first = || {
                     (
@@ -73,7 +78,7 @@ impl Comparison {
                         },
                     )
                 };
-                let (known, mut trouble) = troubles.pop_if(goes_on).unwrap_or_else(first);
+                let (known, mut trouble) = own.pop_if(goes_on).unwrap_or_else(first);
                 if is_new {
                     &mut trouble.new
                 } else {
@@ -85,8 +90,9 @@ impl Comparison {
                     .first()
                     .zip(trouble.new.first())
                     .map(|(today, new)| new.began_ms - today.began_ms);
-                troubles.push((known.start..known.end.max(time.end), trouble));
+                own.push((known.start..known.end.max(time.end), trouble));
             }
+            troubles.append(&mut own);
         }
         troubles.retain(|(time, _)| time.end >= since_ms);
         troubles.sort_by_key(|(time, _)| time.start);
@@ -167,15 +173,22 @@ fn delay(later_ms: i64) -> String {
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (since, until, records) = (time(self.since_ms), time(self.until_ms), self.records);
-        let count = |side: fn(&AlarmTotals) -> usize| self.troubles.iter().map(side).sum::<usize>();
-        let (today, new) = (
-            count(|trouble| trouble.today.len()),
-            count(|trouble| trouble.new.len()),
-        );
-        write!(
-            f,
-            "{since} to {until} UTC, {records} records\nIncidents: {today} with today's rules, {new} with the new ones"
-        )?;
+        write!(f, "{since} to {until} UTC, {records} records")?;
+        let mut counts = BTreeMap::from([(None, [0, 0])]);
+        for trouble in &self.troubles {
+            for (side, incidents) in [&trouble.today, &trouble.new].into_iter().enumerate() {
+                for incident in incidents {
+                    counts.entry(routine(incident)).or_default()[side] += 1;
+                }
+            }
+        }
+        for (verdict, [today, new]) in counts {
+            let what = verdict.unwrap_or("Incidents");
+            write!(
+                f,
+                "\n{what}: {today} with today's rules, {new} with the new ones"
+            )?;
+        }
         if let [today, new] = self.rejected
             && today + new > 0
         {
@@ -219,7 +232,6 @@ impl fmt::Display for Comparison {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use common::schema::Severity;
     use engine::voting::audit::replay::ReplayEvent;
     use expect_test::expect;
 

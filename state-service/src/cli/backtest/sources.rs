@@ -201,11 +201,12 @@ pub(super) fn recording<S: Scenario>(
         _ => Box::new(BufReader::new(File::open(path)?)),
     })?;
     let registry = &factory.application.registry;
-    let encoder = ReportEncoder {
-        scenario: Arc::new(S::new(factory.rules[0].scenario.clone())),
+    let schema = registry.remember(1, S::report_schema())?;
+    let [of_today, of_new] = factory.rules.map(|rules| ReportEncoder {
+        scenario: Arc::new(S::new(rules.scenario.clone())),
         codecs: Arc::clone(&factory.codecs),
-        reports: Encoder::new(registry.remember(1, S::report_schema())?),
-    };
+        reports: Encoder::new(Arc::clone(&schema)),
+    });
     let with_checks = registry.remember(2, factory.codecs.checks().schema())?;
     let mut replays = factory.replays(0, 1)?;
     let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
@@ -228,11 +229,21 @@ pub(super) fn recording<S: Scenario>(
     let mut sorter = ReportSorter::new(SORT_BYTES);
     for (line, number) in lines.zip(1_u64..) {
         let add = || {
-            let Some(fields) = recording::parse_line(&line?).map_err(anyhow::Error::msg)? else {
+            let line = line?;
+            let parse = || recording::parse_line(&line).map_err(anyhow::Error::msg);
+            let Some(fields) = parse()? else {
                 return Ok(());
             };
             let sequence = fields.get("sequence").and_then(serde_json::Value::as_i64);
-            let report = encoder.encode(fields.into(), |_| false, Some(with_checks.id))?;
+            let report = match of_today.encode(fields.into(), |_| false, Some(with_checks.id)) {
+                Ok(report) => report,
+                // The new rules may accept what today's refuse.
+                Err(_) => of_new.encode(
+                    parse()?.unwrap_or_default().into(),
+                    |_| false,
+                    Some(with_checks.id),
+                )?,
+            };
             let observed_at_ms = report.observed_at_ms;
             if let Some(unit) = other_unit(observed_at_ms) {
                 bail!(
