@@ -144,6 +144,18 @@ impl<'a> StatesFeed<'a> {
         Ok(false)
     }
 
+    /// The offsets for the consumer group. They are after the ends of transactions, or Kafka's tools would show a lag.
+    pub(super) fn group_offsets(&self) -> Positions {
+        let mut offsets = self.positions.clone();
+        offsets.extend(self.states.positions());
+        offsets.extend(
+            self.held
+                .as_ref()
+                .map(|record| (record.partition, record.offset)),
+        );
+        offsets
+    }
+
     /// Were all partitions read to their end since the start? If some of them cannot be read for [`Timeouts::stall`], notices
     /// are sent nevertheless. Only the first start needs all partitions.
     fn is_up_to_date(&self) -> bool {

@@ -185,7 +185,7 @@ fn work(
             }
             senders.unstored.clear();
             if has_passed(&mut committed, COMMIT_INTERVAL) || is_last {
-                election.commit(&feed.positions);
+                election.commit(&feed.group_offsets());
             }
         }
         for (to, notice) in notices.into_iter().flatten() {

@@ -480,6 +480,13 @@ impl<P: Processor> Worker<P> {
             return Ok(());
         }
         let positions = self.source.unpaused(&self.tasks)?;
+        for (partition, position) in &positions {
+            if let Some(running) = self.tasks.get_mut(partition)
+                && !self.source.check.doubts(*partition)
+            {
+                running.set_position(position.next, Instant::now());
+            }
+        }
         let is_busy = std::mem::replace(&mut self.is_busy, true);
         let waiting = self.tasks.iter().filter_map(|(partition, running)| {
             Some((running.waiting_since?.elapsed(), *partition))
@@ -589,7 +596,12 @@ impl<P: Processor> Worker<P> {
         if is_all {
             self.schedule.take_token(now);
         }
+        let after_markers = tasks.iter().filter_map(|task| {
+            let markers = &self.tasks[&task.partition].markers;
+            (task.next_offset == Some(markers.start)).then_some((task.partition, markers.end))
+        });
         let options = CommitOptions {
+            group_offsets: after_markers.collect(),
             skips_offsets: !is_all,
             has_large_rounds: self.is_steady() && !self.schedule.is_throttled(now),
         };

@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -46,6 +47,8 @@ pub(super) struct RunningTask<P: Processor> {
     closed_records: u64,
     /// When to send the committed offset to the consumer group; `None` if the group has it.
     pub(super) offset_due: Option<Instant>,
+    /// The offsets after the last record that hold only the ends of transactions, or aborted records.
+    pub(super) markers: Range<i64>,
     pub(super) time: PartitionTime,
     pub(super) lag: Lag,
 }
@@ -66,6 +69,7 @@ impl<P: Processor> RunningTask<P> {
             starting_since: Some(Instant::now()),
             closed_records: 0,
             offset_due: Some(Instant::now() + REPEAT_OFFSET_AFTER),
+            markers: 0..0,
             time: PartitionTime::default(),
             lag: Lag::of(partition),
         }
@@ -75,6 +79,16 @@ impl<P: Processor> RunningTask<P> {
     pub(super) fn next_offset(&self) -> i64 {
         let read = self.read.map(|(next, _)| next);
         read.unwrap_or_else(|| self.task.committed_offset())
+    }
+
+    /// Notes the position of the consumer. If it has passed markers, the consumer group gets it, or Kafka's tools would
+    /// show them as lag. The stored offset stays just after the last record, where its bookmark is checked.
+    pub(super) fn set_position(&mut self, position: i64, now: Instant) {
+        let markers = self.next_offset()..position;
+        if !markers.is_empty() && markers != self.markers {
+            self.markers = markers;
+            self.offset_due = Some(now);
+        }
     }
 
     /// Does the task have outputs, many uncommitted records, or a request that waits for its commit?

@@ -62,7 +62,7 @@ impl<P: Processor> RunningTask<P> {
         self.waiting.clear();
         self.waiting_since = None;
         (self.waits_for_schema, self.paused) = (false, false);
-        self.read = None;
+        (self.read, self.markers) = (None, 0..0);
         self.time.abandon();
         self.offset_due = Some(Instant::now() + super::running::REPEAT_OFFSET_AFTER);
     }

@@ -24,6 +24,7 @@ mod connections;
 mod disk;
 mod expected_agents;
 mod fetching;
+mod group_lag;
 mod headers;
 mod incidents;
 mod installation;

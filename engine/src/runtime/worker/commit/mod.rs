@@ -4,6 +4,7 @@
 //! commit, it writes the rows to the stores. At the same time, the worker fills the next epoch.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -85,11 +86,13 @@ pub enum CommitRequest {
     ReleaseOutputs(u32),
 }
 
-/// How a commit saves requests.
-#[derive(Debug, Clone, Copy, Default)]
+/// What the worker knows about a commit, apart from its epoch.
+#[derive(Debug, Default)]
 pub(super) struct CommitOptions {
     /// Leave out the offsets of the consumer group. The changelog has them too.
     pub(super) skips_offsets: bool,
+    /// By partition, the offsets of the consumer group that are after those of the epoch.
+    pub(super) group_offsets: BTreeMap<u32, i64>,
     /// Send the largest requests, because the load is within any quota.
     pub(super) has_large_rounds: bool,
 }
@@ -362,6 +365,11 @@ impl Committer {
         let mut offsets = TopicPartitionList::new();
         for task in &epoch.tasks {
             if let Some(offset) = task.next_offset.filter(|_| !self.options.skips_offsets) {
+                let offset = *self
+                    .options
+                    .group_offsets
+                    .get(&task.partition)
+                    .unwrap_or(&offset);
                 let added = offsets.add_partition_offset(
                     &self.settings.names.reports,
                     kafka_partition(task.partition),
