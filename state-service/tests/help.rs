@@ -40,6 +40,12 @@ fn help_of_verify_is_as_checked_in() {
 }
 
 #[test]
+fn help_of_dead_letters_is_as_checked_in() {
+    let help = help("state-service", &["dead-letters", "--help"]);
+    expect_file!["../golden/state-service-dead-letters.help.txt"].assert_eq(&help);
+}
+
+#[test]
 fn help_names_the_program_that_runs() {
     for args in [&["--help"][..], &["reset", "--help"]] {
         let help = help("/usr/bin/link-health", args);

@@ -79,7 +79,9 @@ pub fn last_known_end(
 }
 
 /// The value of the last header with this name. rdkafka's own functions panic if the name of any header is not UTF-8.
-pub(super) fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
+#[doc(hidden)]
+#[must_use]
+pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
     let name = CString::new(name).ok()?;
     let (mut list, mut value, mut len) = (ptr::null_mut(), ptr::null(), 0);
     // SAFETY: the message owns the list, and the list owns the value.

@@ -12,6 +12,7 @@ use rdkafka::{
     client::Client,
     consumer::Consumer as _,
     error::{KafkaError, RDKafkaErrorCode},
+    message::BorrowedMessage,
     metadata::{MetadataPartition, MetadataTopic},
 };
 
@@ -371,16 +372,25 @@ impl TopicReader {
     /// # Errors
     /// Kafka returns no records for a minute.
     pub fn next_record(&mut self) -> anyhow::Result<Option<TopicRecord>> {
+        match self.registry.clone() {
+            Some(registry) => self
+                .next_message(|message| TopicRecord::framed(message, &registry))?
+                .transpose(),
+            None => self.next_message(|message| TopicRecord::of(message)),
+        }
+    }
+
+    /// Like [`Self::next_record`], but returns what `read` takes from the message.
+    #[doc(hidden)]
+    pub fn next_message<T>(
+        &mut self,
+        read: impl FnOnce(&BorrowedMessage<'_>) -> T,
+    ) -> anyhow::Result<Option<T>> {
         let (began, mut last_error) = (Instant::now(), "Kafka returns no records".to_owned());
         while !self.ends.is_empty() {
             match self.consumer.poll(Duration::from_millis(100)) {
                 Some(Ok(message)) => match self.ends.get(&message.partition()) {
-                    Some(end) if message.offset() < *end => {
-                        return Ok(Some(match &self.registry {
-                            Some(registry) => TopicRecord::framed(&message, registry)?,
-                            None => TopicRecord::of(&message),
-                        }));
-                    }
+                    Some(end) if message.offset() < *end => return Ok(Some(read(&message))),
                     _ => _ = self.ends.remove(&message.partition()),
                 },
                 Some(Err(KafkaError::PartitionEOF(partition))) => {

@@ -33,8 +33,8 @@ pub fn main_with_files<S: Scenario>() -> ExitCode {
         }
         // The scenario decides which settings exist, so it must be known before they are read.
         let name = common::process::config::peek(&invocation.args, "scenario", "SCENARIO");
+        common::process::config::accept_peeked("scenario");
         let Some(name) = name.filter(|name| name != S::name()) else {
-            common::process::config::accept_peeked("scenario");
             return Ok(invocation.run::<S>());
         };
         File::open(&name)?.adopt().map_err(|why| vec![why])?;

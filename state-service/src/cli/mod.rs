@@ -19,6 +19,7 @@ use crate::{config::Config, incidents::rules::RuleFlags, server};
 
 mod archived_rules;
 mod backtest;
+mod dead_letters;
 #[cfg(feature = "files")]
 pub(crate) mod files;
 mod offline;
@@ -32,6 +33,8 @@ pub(crate) enum CliCommand {
     Backtest,
     /// Recompute the published states from the reports, and name each difference
     Verify,
+    /// List the records that the service could not process, or send them again
+    DeadLetters,
     /// Take an application back to its beginning
     Reset,
     /// Check the file of a scenario, and say what it means
@@ -72,6 +75,7 @@ impl Invocation {
         let code = match self.command {
             Some(CliCommand::Backtest) => backtest::main::<S>(&self.args),
             Some(CliCommand::Verify) => verify::main::<S>(self.args),
+            Some(CliCommand::DeadLetters) => dead_letters::main::<S>(self.args),
             Some(CliCommand::Reset) => reset::main(S::name(), &Config::<S>::command(), self.args),
             Some(CliCommand::Check) => {
                 unreachable!("only `files` offers it, and runs it before it knows the scenario")
@@ -146,13 +150,17 @@ impl Invocation {
     }
 }
 
-/// The complete `main` of a state service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. With the
-/// argument `reset`, resets the application instead. With `backtest`, tries other rules on past reports, and with `verify`,
-/// checks the published states. A panic ends the process.
+/// The complete `main` of a state service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. It also
+/// has the commands `backtest`, `verify`, `dead-letters` and `reset`. A panic ends the process.
 #[must_use]
 pub fn main<S: Scenario>() -> ExitCode {
-    Invocation::of_process(&[CliCommand::Backtest, CliCommand::Verify, CliCommand::Reset])
-        .run::<S>()
+    Invocation::of_process(&[
+        CliCommand::Backtest,
+        CliCommand::Verify,
+        CliCommand::DeadLetters,
+        CliCommand::Reset,
+    ])
+    .run::<S>()
 }
 
 /// Turns off huge pages, which take a tenth more memory, because objects of different sizes leave them half empty. The

@@ -1,4 +1,5 @@
-//! What the offline commands `backtest` and `verify` share. They read the topics of an application, and write nothing.
+//! What the offline commands `backtest`, `verify` and `dead-letters` share. They read the topics of an application, and
+//! need no running instance.
 
 use std::{
     collections::HashSet,
@@ -41,7 +42,7 @@ pub(crate) struct OfflineArgs {
     #[arg(long, env = "APPLICATION_ID", value_name = "NAME", value_parser = check_application_id)]
     application_id: Option<String>,
     #[command(flatten)]
-    kafka: kafka::KafkaArgs,
+    pub(super) kafka: kafka::KafkaArgs,
     #[command(flatten)]
     registry: registry::RegistryArgs,
     #[command(flatten)]

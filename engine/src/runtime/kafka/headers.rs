@@ -2,7 +2,7 @@
 
 use std::ffi::{CStr, CString};
 
-use common::avro::wire::{SCHEMA_HEADER, SchemaRef};
+use common::avro::wire::{SCHEMA_HEADER, SOURCE_SCHEMA_HEADER, SchemaRef};
 
 /// Maximum size of the headers that a copy of a record keeps, so that the copy fits into its topic.
 const MAX_BYTES: usize = 32 << 10;
@@ -44,7 +44,7 @@ impl Headers {
     /// For a dead letter. Confluent's deserializers would take the source record's schema for that of the dead letter.
     pub(crate) fn rename_schema(&mut self) {
         for (name, _) in self.0.iter_mut().filter(|(name, _)| is_schema(name)) {
-            *name = c"source.__value_schema_id".to_owned();
+            *name = CString::new(SOURCE_SCHEMA_HEADER).unwrap_or_default();
         }
     }
 

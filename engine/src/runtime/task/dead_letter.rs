@@ -10,6 +10,8 @@ use crate::runtime::{
 /// Maximum size of the original key and value in a dead letter, in bytes. The key counts twice, because it is also the
 /// key of the dead letter. The remaining 64 KiB are for the detail, names and framing.
 const CONTENT_BYTES: usize = LARGEST_RECORD_BYTES - (64 << 10);
+/// If they are larger, each is cut to this size.
+const TRUNCATED_BYTES: usize = CONTENT_BYTES / 3;
 /// Maximum length of the detail, in bytes. It may quote the record, which can be long.
 const DETAIL_BYTES: usize = 4 << 10;
 
@@ -32,11 +34,7 @@ pub(crate) fn letter(
 ) -> DeadLetter {
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
     let fits = 2 * len(record.key) + len(record.value) <= CONTENT_BYTES;
-    let most = if fits {
-        CONTENT_BYTES
-    } else {
-        CONTENT_BYTES / 3
-    };
+    let most = if fits { CONTENT_BYTES } else { TRUNCATED_BYTES };
     let bytes = |bytes: Option<&[u8]>| bytes.map(|all| all[..all.len().min(most)].to_vec());
     let mut detail = rejected.detail;
     if !fits {
@@ -57,6 +55,13 @@ pub(crate) fn letter(
         value: bytes(record.value),
         failed_at_ms: now_ms,
     }
+}
+
+/// May the end of the original key or value be missing?
+#[must_use]
+pub fn is_truncated(letter: &DeadLetter) -> bool {
+    let mut parts = letter.key.iter().chain(&letter.value);
+    parts.any(|part| part.len() == TRUNCATED_BYTES)
 }
 
 #[cfg(test)]
@@ -90,6 +95,7 @@ mod tests {
         ] {
             let (key, value) = (vec![b'k'; key], vec![b'v'; value]);
             let letter = of(&key, &value, "large");
+            assert_eq!(is_truncated(&letter), !whole);
             let (kept_key, kept) = (letter.key.unwrap(), letter.value.unwrap());
             assert_eq!((kept_key == key) && (kept == value), whole);
             assert_eq!(letter.detail == "large", whole, "{}", letter.detail);

@@ -63,6 +63,9 @@ mod revisit;
 mod time;
 pub mod timers;
 
+#[doc(hidden)]
+pub use dead_letter::is_truncated;
+
 /// Settings that all tasks of an instance share.
 #[derive(Debug, Clone)]
 pub struct TaskSettings {

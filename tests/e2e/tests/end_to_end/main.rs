@@ -21,6 +21,7 @@ mod cluster;
 mod conditions;
 mod config;
 mod connections;
+mod dead_letters;
 mod disk;
 mod expected_agents;
 mod fetching;
