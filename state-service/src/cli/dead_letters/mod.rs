@@ -102,7 +102,7 @@ struct StoredLetter {
 }
 
 impl DeadLettersConfig {
-    /// Passes each selected dead letter to `found`. Those that are written meanwhile are left out.
+    /// Passes each selected dead letter to `found`. Reads up to the end that the topic has when this is called.
     fn read(
         &self,
         application: &OfflineApp,
