@@ -447,9 +447,9 @@ impl<P: Processor> ControllerThread<P> {
         let (report, is_leaving) = (self.report.clone(), Arc::clone(&self.is_leaving));
         spawn_thread("fence", move || {
             let goes_on = || !is_leaving.load(Ordering::Acquire);
-            // The producer is closed after the report, because closing takes a moment.
-            let producer = spares.fence(&id);
-            if producer.is_err() {
+            // The producers are closed after the report, because closing takes a moment.
+            let producers = spares.fence(&id);
+            if producers.is_err() {
                 link::fence(&kafka, &id, goes_on);
             }
             if goes_on() {

@@ -100,10 +100,14 @@ fn perform(
 /// # Errors
 /// If the brokers refuse the id, or do not answer in time.
 pub(crate) fn claim_producer(kafka: &KafkaArgs, id: &str) -> anyhow::Result<kafka::Producer> {
-    let config = transactional(kafka, id);
-    let producer: kafka::Producer = kafka::create(&config)?;
+    initialise(connect_producer(kafka, id)?, id)
+}
+
+/// Creates a producer with this transactional id, but does not initialise it.
+pub(super) fn connect_producer(kafka: &KafkaArgs, id: &str) -> anyhow::Result<kafka::Producer> {
+    let producer: kafka::Producer = kafka::create(&transactional(kafka, id))?;
     kafka::await_connection(producer.client());
-    initialise(producer, id)
+    Ok(producer)
 }
 
 /// Makes a producer the only one with its transactional id.

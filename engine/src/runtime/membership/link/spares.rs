@@ -11,7 +11,10 @@ use common::kafka::{self, KafkaArgs, topics::TopicNames};
 use parking_lot::Mutex;
 use rdkafka::producer::Producer as _;
 
-use super::{REQUEST_TIMEOUT, claim_producer, leader::initialise};
+use super::{
+    REQUEST_TIMEOUT, claim_producer,
+    leader::{connect_producer, initialise},
+};
 use crate::runtime::kafka::transactional::transactional;
 
 /// The time that a broker gets to abort an open transaction, before the second producer of a fence asks for the id.
@@ -93,21 +96,23 @@ impl Spares {
         self.claim_with(self.take(id).next(), id)
     }
 
-    /// Fences the owner of a transactional id. The returned producer may be fenced, too, and must only be closed.
+    /// Fences the owner of a transactional id. The returned producers may be fenced, too, and must only be closed.
     ///
     /// If the owner has left a transaction open, the broker aborts it and tells the first producer to try again, which
     /// librdkafka does only after half a second. So a second producer follows closely.
     ///
     /// # Errors
     /// If the brokers refuse the id, or do not answer in time.
-    pub(crate) fn fence(&self, id: &str) -> anyhow::Result<kafka::Producer> {
+    pub(crate) fn fence(&self, id: &str) -> anyhow::Result<Vec<kafka::Producer>> {
         let mut spares = self.take(id);
-        let first = spares.next();
-        if let Some(first) = &first {
-            // After the timeout, librdkafka goes on in the background.
-            drop(first.init_transactions(ABORT_DELAY));
+        let first = spares
+            .next()
+            .map_or_else(|| connect_producer(&self.kafka, id), Ok)?;
+        // After the timeout, librdkafka goes on in the background.
+        if first.init_transactions(ABORT_DELAY).is_ok() {
+            return Ok(vec![first]);
         }
-        self.claim_with(spares.next(), id)
+        Ok(vec![first, self.claim_with(spares.next(), id)?])
     }
 
     fn claim_with(
