@@ -143,9 +143,13 @@ impl Application {
         self.start(program, name, flags, &[])
     }
 
-    fn start(
+    /// Like [`Self::state_service_in`], for any `program`: the name of one of ours, or an absolute path.
+    ///
+    /// # Errors
+    /// The program cannot be built or started.
+    pub fn start(
         &self,
-        program: &'static str,
+        program: &str,
         name: &str,
         flags: &Pairs<'_>,
         environment: &[(String, String)],
@@ -266,10 +270,10 @@ impl Application {
         ]
     }
 
-    fn plan(&self, name: &str, program: &'static str, arguments: Vec<String>) -> Plan {
+    fn plan(&self, name: &str, program: &str, arguments: Vec<String>) -> Plan {
         Plan {
             name: name.to_owned(),
-            program,
+            program: program.to_owned(),
             arguments,
             environment: Vec::new(),
             folder: self.folder().to_owned(),

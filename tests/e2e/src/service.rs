@@ -16,8 +16,8 @@ use crate::{Log, Metrics, binary};
 pub(crate) struct Plan {
     /// Name of the program in error messages, and of its log file.
     pub(crate) name: String,
-    /// Name of the executable, such as `state-service`.
-    pub(crate) program: &'static str,
+    /// Name of the executable, such as `state-service`, or an absolute path.
+    pub(crate) program: String,
     pub(crate) arguments: Vec<String>,
     /// Environment variables for the program. It also inherits those of the test.
     pub(crate) environment: Vec<(String, String)>,
@@ -30,7 +30,7 @@ impl Plan {
         let log = Log::at(self.folder.join(format!("{}.log", self.name)));
         let process = Process::start(Program {
             name: format!("{} {}", self.program, self.name),
-            executable: binary(self.program)?,
+            executable: binary(&self.program)?,
             arguments: self.arguments.clone(),
             environment: self.environment.clone(),
             folder: self.folder.clone(),

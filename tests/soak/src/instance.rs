@@ -41,9 +41,14 @@ impl Instance {
             ("bootstrap-servers", proxy.bootstrap()),
             ("workers", workers.as_str()),
         ]);
+        let earlier = world
+            .earlier
+            .as_ref()
+            .filter(|_| world.instances.is_empty());
+        let program = earlier.map_or("state-service".into(), |path| path.to_string_lossy());
         let service = world
             .app
-            .state_service_in(name, &flags, &disk.environment())?;
+            .start(&program, name, &flags, &disk.environment())?;
         Ok(Self {
             name: name.to_owned(),
             proxy,

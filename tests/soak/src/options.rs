@@ -42,6 +42,9 @@ pub struct Options {
     /// Instances of the service
     #[arg(long, env = "SOAK_INSTANCES", value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..=16))]
     pub instances: u16,
+    /// Run this `state-service` of an earlier release as the first instance, as during an upgrade
+    #[arg(long, env = "SOAK_BESIDE", value_name = "FILE", value_parser = |path: &str| std::fs::canonicalize(path))]
+    pub beside: Option<PathBuf>,
     /// Brokers; with three, each partition has three replicas, and a fault that kills a leader is possible
     #[arg(long, env = "SOAK_BROKERS", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub brokers: u16,
@@ -102,6 +105,9 @@ impl Options {
         };
         if !self.faults.is_empty() {
             add("faults", kinds.join(","), String::new());
+        }
+        if let Some(program) = &self.beside {
+            add("beside", program.display().to_string(), String::new());
         }
         let number = |n: u16| n.to_string();
         add(

@@ -39,7 +39,8 @@ const IN_EVENTS: [fn(&mut IncidentEvent); 10] = [
 ];
 
 /// `verify` must confirm all that was published, unless its reports were cut off, and must confirm no planted mistake.
-pub(crate) async fn run(app: &Application) -> Result<Vec<Finding>> {
+/// In a cluster that `is_mixed` with an earlier release, it must only find no differences, because it checks nothing there.
+pub(crate) async fn run(app: &Application, is_mixed: bool) -> Result<Vec<Finding>> {
     let verify = async |more: &[&str]| {
         let arguments = [&["verify", "--since", "7d"], more].concat();
         let (code, said) = app.command("state-service", &arguments).await?;
@@ -47,6 +48,9 @@ pub(crate) async fn run(app: &Application) -> Result<Vec<Finding>> {
         anyhow::Ok((code, said))
     };
     let (code, said) = verify(&[]).await?;
+    if is_mixed && code == Some(0) {
+        return Ok(Vec::new());
+    }
     let mut unchecked = said.lines().filter(|line| line.starts_with("Not checked"));
     if code != Some(0) || unchecked.any(|line| !line.contains("topic was cut")) {
         return Ok(vec![Finding::new(Class::Wrong, "verify", said)]);

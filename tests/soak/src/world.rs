@@ -62,6 +62,8 @@ pub struct World {
     pub troubles: Mutex<Vec<Trouble>>,
     /// Flags with which each instance is started.
     pub(crate) flags: Vec<(String, String)>,
+    /// The program of the first instance, if that is of an earlier release.
+    pub(crate) earlier: Option<PathBuf>,
     brokers: usize,
     _registry: Registry,
 }
@@ -129,6 +131,7 @@ impl World {
             kafka: client.clone(),
             application_id: app.id().to_owned(),
             partitions: i32::try_from(partitions)?,
+            is_mixed: options.beside.is_some(),
         };
         let checker = Checker::new(place, reader, rules)?;
         let mut world = Self {
@@ -140,6 +143,7 @@ impl World {
             probes,
             troubles: Mutex::default(),
             flags: flags(partitions),
+            earlier: options.beside.clone(),
             _registry: registry,
         };
         for number in 0..options.instances {

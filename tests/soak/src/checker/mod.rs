@@ -29,7 +29,7 @@ use self::changelog::Changelog;
 use self::dead_letters::DeadLetters;
 use self::ledger::{Ledger, Written};
 use self::rows::Moment;
-use self::source::Reader;
+use self::source::{Judged, Reader};
 use self::transitions::{Published, Stretch, Transitions};
 use crate::model::{Object, Rules};
 use crate::now_ms;
@@ -63,6 +63,8 @@ pub struct Place {
     pub application_id: String,
     /// Number of partitions of each topic.
     pub partitions: i32,
+    /// See [`timeline::World::is_mixed`].
+    pub is_mixed: bool,
 }
 
 /// Reads the topics of the application, and compares them with the model.
@@ -102,7 +104,7 @@ impl Checker {
             letters: tail(&names.dead_letters)?,
             rows: tail(&names.changelog)?,
             ledger: Ledger::default(),
-            transitions: Transitions::new(rules),
+            transitions: Transitions::new(rules, place.is_mixed),
             changelog: Changelog::default(),
             source_ends: BTreeMap::new(),
             later: Vec::new(),
@@ -151,7 +153,18 @@ impl Checker {
             let letter = decode(&mut self.reader, &self.dead_letter, &record);
             letter?.context("a dead letter has a value")
         });
-        let letters = DeadLetters::new(letters.collect::<Result<Vec<_>>>()?);
+        let mut letters = letters.collect::<Result<Vec<_>>>()?;
+        if self.place.is_mixed {
+            // The earlier release rejects the ticks that were written while it was down.
+            let ticks = source
+                .iter()
+                .filter(|(_, judged)| matches!(judged, Judged::Tick));
+            let ticks: HashSet<_> = ticks
+                .map(|(tick, _)| (tick.partition, tick.offset))
+                .collect();
+            letters.retain(|letter| !ticks.contains(&(letter.partition, letter.offset)));
+        }
+        let letters = DeadLetters::new(letters);
         let complete_ms = now_ms();
         let mut outputs = std::mem::take(&mut self.later);
         outputs.extend(self.read_states()?);

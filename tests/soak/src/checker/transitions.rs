@@ -23,6 +23,8 @@ pub type Published = (Record, Option<State>);
 #[derive(Debug)]
 pub struct Transitions {
     rules: Rules,
+    /// See [`World::is_mixed`].
+    is_mixed: bool,
     timelines: BTreeMap<String, (i32, Timeline)>,
     clocks: HashMap<i32, Clock>,
     /// Objects with a finding. They are not checked further, because the first difference would cause others.
@@ -51,9 +53,10 @@ pub struct Stretch<'s> {
 
 impl Transitions {
     /// Creates a checker that does not know any objects yet.
-    pub fn new(rules: Rules) -> Self {
+    pub fn new(rules: Rules, is_mixed: bool) -> Self {
         Self {
             rules,
+            is_mixed,
             timelines: BTreeMap::new(),
             clocks: HashMap::new(),
             broken: HashSet::new(),
@@ -105,7 +108,12 @@ impl Transitions {
             let Some((id, input)) = self.input(stretch, record, judged) else {
                 continue;
             };
-            if matches!(judged, Judged::GoodFrom(from_ms, ..) if input.at_ms < *from_ms) {
+            let latest_ms = if self.is_mixed {
+                stretch.until_ms
+            } else {
+                input.at_ms
+            };
+            if matches!(judged, Judged::GoodFrom(from_ms, ..) if latest_ms < *from_ms) {
                 let what = format!(
                     "{id}: the report at offset {} is from the future, but was accepted",
                     record.offset
@@ -163,7 +171,8 @@ impl Transitions {
         if let Change::Report(report, check, bytes) = &input.change
             && let Some(end_ms) = self.rules.heard(report, check, bytes).end_ms
         {
-            let is_late = input.at_ms >= end_ms + self.rules.freshness_ms;
+            // An earlier release can notice any end late.
+            let is_late = self.is_mixed || input.at_ms >= end_ms + self.rules.freshness_ms;
             *self.with_ends.entry(id.to_owned()).or_default() |= is_late;
         }
     }
@@ -213,6 +222,7 @@ impl Transitions {
             rules: &self.rules,
             clock: self.clocks.get(&partition).unwrap_or(&unknown),
             until_ms: stretch.until_ms,
+            is_mixed: self.is_mixed,
         };
         let timeline = self.timelines.entry(id.to_owned());
         let (_, timeline) = timeline.or_insert_with(|| (partition, Timeline::new(id)));

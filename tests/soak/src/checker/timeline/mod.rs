@@ -27,6 +27,9 @@ use crate::model::{Change, Effect, Object, Rules};
 
 mod explain;
 
+/// An earlier release reads the wall clock before it waits for records, so its time can be behind theirs by this much, in ms.
+const EARLY_MS: i64 = 1_000;
+
 /// A record of the reports topic about the object.
 #[derive(Clone, Debug)]
 pub struct Input {
@@ -76,6 +79,9 @@ pub struct World<'w> {
     pub clock: &'w Clock,
     /// All outputs were published before this time, in ms since 1970.
     pub until_ms: i64,
+    /// Does an earlier release take part? It follows the wall clock, so a record or an expiry can take effect later than
+    /// the log says. The search then also tries those later times.
+    pub is_mixed: bool,
 }
 
 /// The published states of one object that were explained so far.
@@ -238,7 +244,8 @@ impl Timeline {
         };
         let same =
             matches!(&effect, Effect::Transition(expected) if object.explains(expected, state));
-        (same && Self::due_ms(world, place).is_none_or(|due_ms| at_ms <= due_ms)).then_some(Place {
+        let is_late = Self::due_ms(world, place).is_some_and(|due_ms| at_ms > due_ms);
+        (same && (world.is_mixed || !is_late)).then_some(Place {
             used: place.used + 1,
             now_ms: at_ms,
             object: Some(object),
@@ -269,7 +276,7 @@ impl Timeline {
         Some(later)
     }
 
-    /// Applies the record. Returns `None` if the effect is not `wanted`, or if an expiry must be published first.
+    /// Applies the record at the earliest possible time at which its effect is `wanted`.
     fn at(
         &self,
         world: &World<'_>,
@@ -277,9 +284,40 @@ impl Timeline {
         input: &Input,
         wanted: &Effect,
     ) -> Option<Place> {
-        let at_ms = input.at_ms;
-        if at_ms < place.now_ms || Self::due_ms(world, place).is_some_and(|due_ms| due_ms <= at_ms)
-        {
+        let apply = |at_ms| self.apply(world, place, input, wanted, at_ms);
+        if !world.is_mixed {
+            return apply(input.at_ms);
+        }
+        let from_ms = place.now_ms.max(input.at_ms - EARLY_MS);
+        // The effect changes only at these times, so it is enough to try them.
+        let mut times = vec![from_ms];
+        times.extend(place.object.iter().flat_map(Object::expiries));
+        match (wanted, &input.change) {
+            (Effect::Transition(state), _) => times = vec![state.since_ms],
+            (_, Change::Report(report, check, bytes)) => {
+                times.extend(world.rules.heard(report, check, bytes).turning_points());
+            }
+            (_, Change::Set(command)) => times.extend(command.expires_at_ms),
+            (_, Change::Clear | Change::Delete) => {}
+        }
+        times.retain(|at_ms| (from_ms..=world.until_ms).contains(at_ms));
+        times.sort_unstable();
+        times.into_iter().find_map(apply)
+    }
+
+    /// Applies the record at `at_ms`. Returns `None` if the effect is not `wanted`, or if an expiry must be published first.
+    fn apply(
+        &self,
+        world: &World<'_>,
+        place: &Place,
+        input: &Input,
+        wanted: &Effect,
+        at_ms: i64,
+    ) -> Option<Place> {
+        let is_due = Self::due_ms(world, place).is_some_and(|due_ms| due_ms <= at_ms);
+        // An earlier release that is late skips a verdict which has come and gone.
+        let is_skipped = |object: &Object| world.is_mixed && object.settled(world.rules, at_ms);
+        if at_ms < place.now_ms || is_due && !place.object.as_ref().is_some_and(is_skipped) {
             return None;
         }
         let mut object = place.object.clone();

@@ -44,6 +44,7 @@ struct History {
     end_ms: i64,
     /// Has the engine run with `--forget-after`?
     forgets: bool,
+    is_mixed: bool,
 }
 
 /// Lets the engine process `records` random records.
@@ -108,6 +109,7 @@ fn history(seed: u64, records: usize, forgets: bool) -> History {
         outputs,
         end_ms,
         forgets,
+        is_mixed: false,
     }
 }
 
@@ -161,6 +163,7 @@ fn check(history: &History) -> Result<(), Unexplained> {
         rules: &rules,
         clock: &clock,
         until_ms: history.end_ms,
+        is_mixed: history.is_mixed,
     };
     let nothing = Vec::new();
     let ids = history.inputs.keys().chain(history.outputs.keys());
@@ -173,6 +176,29 @@ fn check(history: &History) -> Result<(), Unexplained> {
         }
     }
     Ok(())
+}
+
+#[test]
+fn an_earlier_release_may_be_late_but_may_not_lose_or_repeat_a_state() {
+    for seed in 0..10 {
+        let mut history = history(seed, 60, false);
+        for input in history.inputs.values_mut().flatten() {
+            input.at_ms -= 2_000;
+        }
+        assert!(check(&history).is_err());
+        history.is_mixed = true;
+        assert_eq!(check(&history), Ok(()));
+        let right = history.outputs["site-0"].clone();
+        let are_states = |pair: &[Output]| pair.iter().all(|one| one.state.is_some());
+        let at = right.windows(2).position(are_states).unwrap();
+        for wrong in [
+            [&right[..at], &right[at + 1..]],
+            [&right[..=at], &right[at..]],
+        ] {
+            history.outputs.insert("site-0".to_owned(), wrong.concat());
+            assert!(check(&history).is_err(), "{seed}");
+        }
+    }
 }
 
 proptest! {
@@ -283,6 +309,7 @@ fn objects_that_are_forgotten_without_the_setting_or_kept_despite_it_are_found()
         rules: &rules,
         clock: &clock,
         until_ms: due_ms,
+        is_mixed: false,
     };
     assert_eq!(timeline.overdue(&world, due_ms, 0), None);
     assert_eq!(
