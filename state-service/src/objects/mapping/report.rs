@@ -162,15 +162,12 @@ impl Mappings {
             let sender = mapping.agent.text(&item);
             let agent = mapping.agent_of(&sender, request);
             let vote = self.vote(mapping, &item, &agent, request, &mut warn);
-            match (&vote, &agent) {
-                (Ok(Some(_)), Ok(agent)) => {
-                    if let Some(servers) = self.change_of_server(mapping, &item, agent, request) {
-                        warn(agent, WarningCause::SharedName(servers));
-                    }
-                    speakers.add(agent, sender.ok().flatten());
+            if let (Ok(vote), Ok(agent)) = (&vote, &agent) {
+                // Items without a vote count too, so that a heartbeat shows the mistake before the first outage.
+                if let Some(servers) = self.change_of_server(mapping, &item, agent, request) {
+                    warn(agent, WarningCause::SharedName(servers));
                 }
-                (Ok(None), Ok(agent)) => speakers.add(agent, None),
-                _ => {}
+                speakers.add(agent, sender.ok().flatten().filter(|_| vote.is_some()));
             }
             votes.push(vote);
         }
@@ -210,16 +207,10 @@ impl Mappings {
         {
             return None;
         }
-        let text = without_logins(&mapping.server.text(item).ok()??);
-        let server = match text.split_once("://") {
-            Some((_, rest)) => rest.split(['/', '?', '#']).next()?,
-            None => &text,
-        };
-        let server = &server[..server.floor_char_boundary(MAX_TEXT_BYTES)];
+        let server = mapping.server_of(item)?;
         let mut servers = self.servers.lock();
-        let previous =
-            std::mem::replace(servers.entry(agent, request.arrived_ms)?, server.to_owned());
-        (!previous.is_empty() && previous != server).then(|| [previous, server.to_owned()])
+        let previous = std::mem::replace(servers.entry(agent, request.arrived_ms)?, server.clone());
+        (!previous.is_empty() && previous != server).then_some([previous, server])
     }
 
     fn vote(
@@ -351,6 +342,16 @@ impl Mapping {
         }
     }
 
+    /// The server that has made an item; of a URL, only the host and the port.
+    fn server_of(&self, item: &BodyItem<'_>) -> Option<String> {
+        let text = without_logins(&self.server.text(item).ok()??);
+        let server = match text.split_once("://") {
+            Some((_, rest)) => rest.split(['/', '?', '#']).next()?,
+            None => &text,
+        };
+        Some(server[..server.floor_char_boundary(MAX_TEXT_BYTES)].to_owned())
+    }
+
     fn slot(
         &self,
         item: &BodyItem<'_>,
@@ -362,10 +363,17 @@ impl Mapping {
             None => self.object.text(item)?,
         };
         let object = object.ok_or_else(|| format!("no object at {}", self.object))?;
+        let mut check = self.check.text(item)?;
+        // Replicas repeat the same alert, each with its own beginning and end. As one check, they would undo each other.
+        if !self.expires.is_empty()
+            && let Some((check, server)) = check.as_mut().zip(self.server_of(item))
+        {
+            check.extend([" at ", &server]);
+        }
         Ok(Slot {
             object: without_logins(&object),
             agent: agent.clone()?,
-            check: self.check.text(item)?.as_deref().map(check_id),
+            check: check.as_deref().map(check_id),
         })
     }
 }

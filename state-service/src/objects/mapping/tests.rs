@@ -538,3 +538,40 @@ fn a_ban_of_fail2ban_counts_for_the_rest_of_its_time() {
         assert_eq!(lines(mapped), [expected]);
     }
 }
+
+#[test]
+fn replicas_with_the_same_labels_do_not_undo_each_other() {
+    let all = site_down();
+    let send = |server: &str, name: &str, arrived: i64, ends: i64| {
+        let ends = jiff::Timestamp::from_millisecond(NOW_MS + ends * 1_000).unwrap();
+        let body = json!([{
+            "labels": {"instance": "shop.example", "agent": "berlin", "alertname": name},
+            "endsAt": ends.to_string(), "generatorURL": format!("http://{server}:9090/graph"),
+        }]);
+        map(
+            &all,
+            all.get("prometheus").unwrap(),
+            json!({}),
+            &body,
+            NOW_MS + arrived * 1_000,
+        )
+    };
+    let warnings = ["one", "two"].map(|server| send(server, "Watchdog", 0, 240).warnings.len());
+    assert_eq!(warnings, [0, 1]);
+    for (server, arrived, ends, verdict) in [
+        ("one", 0, 245, "DOWN"),
+        ("two", 1, 240, "DOWN"),
+        ("two", 60, 60, "UP"),
+        ("one", 70, 70, "UP"),
+        ("two", 120, 60, "UP"),
+        ("one", 130, 70, "UP"),
+    ] {
+        let report = send(server, "Down", arrived, ends)
+            .reports
+            .remove(0)
+            .unwrap()
+            .unwrap();
+        assert_eq!(report["verdict"], verdict, "{arrived}");
+        assert!(as_text(&report["check_id"]).ends_with(&format!(" at {server}:9090")));
+    }
+}
