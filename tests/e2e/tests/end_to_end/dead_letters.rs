@@ -141,7 +141,25 @@ async fn the_reports_of_an_agent_count_after_its_key_was_added() -> Result<()> {
             matches!(&states[..], [Some(state)] if state.verdict == "UNDER_ATTACK"),
             "{states:?}"
         );
-        letters(5).await.map(drop)
+        letters(5).await?;
+
+        service.terminate().await?;
+        topics
+            .produce(&app.names().dead_letters, Some(0), site, Some(b"garbage"))
+            .await?;
+        run(
+            &[],
+            0,
+            &["cannot be read as a dead letter", "Dead letters: 5"],
+        )
+        .await?;
+        topics
+            .configure(&topic, &[("max.message.bytes", "70")])
+            .await?;
+        let refused = async || run(&["--resend", "0:0"], 2, &["too large"]).await;
+        e2e::eventually("the brokers refuse the report", TIMEOUT, refused)
+            .await
+            .map(drop)
     })
     .await
 }
