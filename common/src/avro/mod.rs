@@ -108,6 +108,13 @@ impl Schema {
         Self::simplified(id, text, referenced, &[])
     }
 
+    /// The schema as JSON, with the types that it refers to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn text(&self) -> &str {
+        self.fast.json()
+    }
+
     fn simplified(
         id: u32,
         text: &str,

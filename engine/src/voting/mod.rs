@@ -11,6 +11,7 @@
 //! | [`agents`] | What is known about agents, apart from their votes: activity, mutes and signatures. |
 //! | [`object`] | The state of one object, and its stored row. |
 //! | [`processor`] | Applies reports, commands and timers to objects, and publishes their states. |
+//! | `snapshot` | Converts rows to the lines of an export file, and back. |
 //! | [`audit`] | Replays past records, and verifies published states. |
 
 #[doc(hidden)]
@@ -20,4 +21,6 @@ pub mod object;
 pub mod processor;
 mod rules;
 pub mod scenario;
+#[doc(hidden)]
+pub mod snapshot;
 pub(crate) mod votes;

@@ -20,7 +20,7 @@ use addresses::AddressRules;
 pub use file::File;
 pub use report::{Read, Report};
 pub use shape::{Level, Vote};
-use shape::{Objects, shape};
+use shape::{Objects, Role, shape};
 use thresholds::Thresholds;
 
 /// The file, and flags that replace its numbers.
@@ -150,6 +150,11 @@ impl Scenario for FromFile {
 
     fn unit() -> &'static str {
         &shape().unit
+    }
+
+    fn vote_field() -> Option<&'static str> {
+        let place = shape().roles.iter().position(|role| *role == Role::Value)?;
+        Some(shape().field_names[place])
     }
 
     fn new(rules: Rules) -> Self {

@@ -269,4 +269,8 @@ fn twins_agree() {
         },
     );
     twins.assert_equal();
+    let mut rules = Rules::from(File::open("site-down").unwrap());
+    (rules.freshness, rules.quorum) = (Some(Duration::from_hours(9)), Some(2));
+    rules.votes_for.push(("DOWN".to_owned(), 1));
+    twins.with_new_rules(FromFile::new(rules)).assert_equal();
 }

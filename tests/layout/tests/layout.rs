@@ -31,6 +31,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "voting::agents",
             "voting::object",
             "voting::processor",
+            "voting::snapshot",
             "voting::audit",
             "testing",
         ],

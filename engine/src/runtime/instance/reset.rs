@@ -91,6 +91,16 @@ fn needs(application_id: &str, names: &TopicNames) -> Vec<Need> {
 /// # Errors
 /// Fails if the brokers do not answer or the state directory cannot be read.
 pub fn survey(target: &ResetTarget) -> anyhow::Result<ResetPlan> {
+    survey_with(target, true)
+}
+
+/// Like [`survey`], without the offsets, which Kafka withholds while the transaction of a killed instance is open.
+#[doc(hidden)]
+pub fn survey_without_offsets(target: &ResetTarget) -> anyhow::Result<ResetPlan> {
+    survey_with(target, false)
+}
+
+fn survey_with(target: &ResetTarget, has_offsets: bool) -> anyhow::Result<ResetPlan> {
     let id = &target.application_id;
     let names = TopicNames::of(id);
     let client = target.kafka.consumer(&format!("{id}-reset"), id);
@@ -139,7 +149,11 @@ pub fn survey(target: &ResetTarget) -> anyhow::Result<ResetPlan> {
             .into_values()
             .flat_map(|row| row.transactional_ids)
             .collect(),
-        offsets: offsets(&client, &names.reports, partitions(&names.reports))?,
+        offsets: if has_offsets {
+            offsets(&client, &names.reports, partitions(&names.reports))?
+        } else {
+            Vec::new()
+        },
         internal,
         slots: identity::slots(&target.state_dir, id)?,
     })
@@ -225,11 +239,12 @@ fn fence(kafka: &KafkaArgs, application_id: &str, ids: &[String]) -> anyhow::Res
     Ok(())
 }
 
-/// Deletes everything that `survey` has found. If it is interrupted, it can be repeated.
+/// Makes sure that no instance that `survey` has found can write any more.
 ///
 /// # Errors
-/// Fails if an instance of the application is running, or if Kafka refuses.
-pub async fn execute(target: &ResetTarget, survey: &ResetPlan) -> anyhow::Result<()> {
+/// Fails if one of them is running, or if Kafka refuses.
+#[doc(hidden)]
+pub async fn fence_stopped(target: &ResetTarget, survey: &ResetPlan) -> anyhow::Result<()> {
     if !survey.active.is_empty() {
         bail!(
             "{} still runs: stop every instance of {} first",
@@ -248,7 +263,15 @@ pub async fn execute(target: &ResetTarget, survey: &ResetPlan) -> anyhow::Result
     let ids = survey.transactional_ids.clone();
     let application_id = target.application_id.clone();
     let fenced = tokio::task::spawn_blocking(move || fence(&kafka, &application_id, &ids));
-    fenced.await.context("cannot fence the instances")??;
+    fenced.await.context("cannot fence the instances")?
+}
+
+/// Deletes everything that `survey` has found. If it is interrupted, it can be repeated.
+///
+/// # Errors
+/// Fails if an instance of the application is running, or if Kafka refuses.
+pub async fn execute(target: &ResetTarget, survey: &ResetPlan) -> anyhow::Result<()> {
+    fence_stopped(target, survey).await?;
     let admin = target
         .kafka
         .client(&format!("{}-reset", target.application_id));

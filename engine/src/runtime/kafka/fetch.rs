@@ -411,6 +411,7 @@ impl Drop for Batch<'_> {
 
 /// # Safety
 /// The message's pointers must be valid for `'b`.
+#[inline]
 unsafe fn fetched<'b>(message: &'b rdsys::rd_kafka_message_t) -> Fetched<'b> {
     let partition = u32::try_from(message.partition).unwrap_or(0);
     match message.err {

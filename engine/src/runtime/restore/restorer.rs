@@ -282,11 +282,29 @@ impl Restorer {
                 BTreeMap::new()
             });
         for partition in partitions {
-            if let Some(offset) = offsets.get(partition) {
-                self.hand_over(*partition, *offset);
-            } else if let Some(store) = self.partitions.get_mut(*partition) {
-                store.backoff.failed(Instant::now());
+            let is_lost =
+                |offset| anyhow::Ok(offset > 0 && self.changelog.ends(&[*partition])?[0].low > 0);
+            match offsets.get(partition).copied().map(is_lost) {
+                Some(Ok(false)) => self.hand_over(*partition, offsets[partition]),
+                Some(Ok(true)) => self.report_loss(*partition),
+                Some(Err(_)) | None => {
+                    if let Some(store) = self.partitions.get_mut(*partition) {
+                        store.backoff.failed(Instant::now());
+                    }
+                }
             }
+        }
+    }
+
+    /// Ends the instance, because it would take an emptied changelog for that of a new application.
+    fn report_loss(&mut self, partition: u32) {
+        if let Some(RestoringStore { reader, .. }) = self.stop_restoring(partition) {
+            let error = reader.store.damaged(
+                "Kafka has deleted the records of its changelog, so its state is lost: restore a backup with the \
+                       command `import`, or run `reset` to build the state again from the reports that Kafka still has"
+                    .to_owned(),
+            );
+            (self.done)(RestoreResult::Failed(partition, error));
         }
     }
 

@@ -299,7 +299,7 @@ impl Store {
         }
     }
 
-    fn damaged(&self, what: String) -> StoreError {
+    pub(crate) fn damaged(&self, what: String) -> StoreError {
         let error = StoreError::Damaged {
             path: self.path.clone(),
             what,

@@ -106,6 +106,25 @@ impl LogClock {
         };
     }
 
+    /// A clock for the objects of all these `clocks`. An outage has begun when the first one with timers has stopped.
+    pub(crate) fn interrupted<'c>(clocks: impl Iterator<Item = &'c Self> + Clone) -> Self {
+        let now_ms = clocks.clone().map(|one| one.now_ms).max().unwrap_or(0);
+        let ticking = clocks.filter(|one| one.tick_ms.is_some());
+        let outage = ticking.map(|one| one.now_ms).min().unwrap_or(now_ms)..now_ms;
+        Self {
+            now_ms,
+            outages: vec![outage],
+            ..Self::default()
+        }
+    }
+
+    /// Ends the outage of an [interrupted](Self::interrupted) clock.
+    pub(crate) fn resume(&mut self, at_ms: i64) {
+        if let Some(outage) = self.outages.last_mut() {
+            outage.end = outage.end.max(at_ms);
+        }
+    }
+
     /// The outages that began before `at_ms` and are still remembered then, the newest first.
     #[inline]
     pub(crate) fn outages_at(&self, at_ms: i64) -> impl Iterator<Item = &Range<i64>> {

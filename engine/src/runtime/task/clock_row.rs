@@ -28,6 +28,8 @@ pub(crate) enum Discontinuity {
     RulesChanged,
     /// The registry did not return the schemas of stored records in time.
     MissingSchema,
+    /// The rows come from an export file.
+    Imported,
 }
 
 /// Times are in ms since 1970.
@@ -56,6 +58,10 @@ pub(crate) struct ClockRow {
     pub(crate) has_had_other_rules: bool,
     /// The number of discontinuities so far, and the last one.
     pub(crate) discontinuities: Option<(u64, Discontinuity)>,
+    /// When the present rules took effect; `None` once they have reached all values.
+    pub(crate) new_rules_ms: Option<i64>,
+    /// Has an import separated the values from their log? Then the time until the next start counts as an outage.
+    pub(crate) is_interrupted: bool,
 }
 
 /// The digest of the processor's own row; 0 if it has none.
@@ -72,12 +78,15 @@ impl ClockRow {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
         match row {
-            [LAYOUT, rest @ ..] => postcard::from_bytes(rest).map_err(|e| e.to_string()),
+            // A row may end before its last two fields. Zeros give them their defaults.
+            [LAYOUT, rest @ ..] => {
+                postcard::from_bytes(&[rest, &[0, 0]].concat()).map_err(|e| e.to_string())
+            }
             _ => Err("the row was written by another version of this service".to_owned()),
         }
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
         *out = postcard::to_extend(self, std::mem::take(out))
             .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
@@ -88,7 +97,7 @@ impl ClockRow {
         self.discontinuities = Some((before + 1, why));
     }
 
-    pub(super) fn note_schema(&mut self, id: u32) {
+    pub(crate) fn note_schema(&mut self, id: u32) {
         self.schema_ids.retain(|known| *known != id);
         if self.schema_ids.len() == MAX_SCHEMAS {
             self.schema_ids.remove(0);

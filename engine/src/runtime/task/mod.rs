@@ -234,7 +234,7 @@ impl<P: Processor> Task<P> {
         load_row(&mut processor, &store)?;
         let mut task = Self {
             partition,
-            revisit: RevisitScan::at_start(&processor),
+            revisit: None,
             signature: None,
             load_error: None,
             processor,
@@ -780,7 +780,6 @@ impl<P: Processor> Task<P> {
         self.last_schema = None;
         let loaded = load_row(&mut self.processor, &self.store).and_then(|()| self.load_clock());
         self.load_error = loaded.err();
-        self.revisit = RevisitScan::at_start(&self.processor);
     }
 
     fn stage(&mut self, epoch: Option<Arc<TaskEpoch>>) {

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use common::kafka::bookmark::Bookmark;
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use crate::runtime::store::{
@@ -18,7 +19,7 @@ use crate::runtime::store::{
 const MAX_AHEAD_MS: i64 = 60_000;
 
 /// Keeps commands from being applied twice when records are read again.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommandTimes {
     /// When the newest processed command was issued, in ms since 1970.
     newest_ms: i64,
@@ -40,22 +41,22 @@ impl CommandTimes {
     }
 
     /// Call this when records may be read again.
-    pub(super) fn expect_replay(&mut self) {
+    pub(crate) fn expect_replay(&mut self) {
         self.replayed_until_ms = self.newest_ms;
     }
 }
 
 /// The row beside the offset of a source partition. Its value is a list of big-endian numbers of 8 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct BookmarkRow {
+pub(crate) struct BookmarkRow {
     /// The offset that was stored with this row. Release 0.3 and earlier ones update only the offset.
-    next: i64,
-    commands: CommandTimes,
-    last: Option<Bookmark>,
+    pub(crate) next: i64,
+    pub(crate) commands: CommandTimes,
+    pub(crate) last: Option<Bookmark>,
 }
 
 impl BookmarkRow {
-    fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let times = self.commands;
         let last = self.last.map(|last| {
             let (epoch, hash) = (last.leader_epoch.into(), last.hash.cast_signed());
@@ -66,7 +67,7 @@ impl BookmarkRow {
         out.extend(numbers.flat_map(i64::to_be_bytes));
     }
 
-    fn decode(value: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
         let mut numbers = value.as_chunks().0.iter();
         let mut number = || numbers.next().copied().map(i64::from_be_bytes);
         let next = number()?;

@@ -104,6 +104,10 @@ pub trait Processor: Send + 'static {
         0
     }
 
+    /// Says when the processor's rules have replaced others, or with `None` that they have reached all values.
+    #[doc(hidden)]
+    fn set_new_rules(&mut self, _since_ms: Option<i64>) {}
+
     /// After a [change](Self::pending_change), must this row be revisited before the others?
     #[doc(hidden)]
     fn is_urgent(&self, _row: &[u8]) -> bool {

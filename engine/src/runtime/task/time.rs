@@ -4,8 +4,10 @@ use std::sync::atomic::Ordering;
 
 use super::{
     Task,
+    clock::MAX_GAP_MS,
     clock_row::{ClockRow, Discontinuity, processor_digest},
     processor::{Context, Event, Failure, Processor, TaskRequest},
+    revisit::RevisitScan,
 };
 use crate::{
     metrics::TIMER_PANICS,
@@ -25,7 +27,7 @@ const TIMERS_AT_ONCE: usize = 250;
 const TIMER_ATTEMPTS: u8 = 2;
 
 impl<P: Processor> Task<P> {
-    /// Continues with the committed clock.
+    /// Continues with the committed clock, and begins the revisit if one is needed.
     pub(super) fn load_clock(&mut self) -> Result<(), StoreError> {
         let (stored, rules_id) = (ClockRow::read(&self.store)?, self.processor.rules_id());
         self.time = stored.unwrap_or_else(|| ClockRow {
@@ -34,7 +36,12 @@ impl<P: Processor> Task<P> {
             ..ClockRow::default()
         });
         let time = &mut self.time;
-        time.has_had_other_rules |= std::mem::replace(&mut time.rules_id, rules_id) != rules_id;
+        let has_new_rules = std::mem::replace(&mut time.rules_id, rules_id) != rules_id;
+        time.has_had_other_rules |= has_new_rules;
+        if std::mem::take(&mut time.is_interrupted) {
+            time.clock.resume(self.wall_ms);
+            time.note(Discontinuity::Imported);
+        }
         time.processor_digest = processor_digest(self.store.get(&[PROCESSOR])?.as_deref());
         let stored_offset = self.store.source_offset()?;
         if time.digest != self.digests.committed
@@ -43,11 +50,19 @@ impl<P: Processor> Task<P> {
             // An earlier release has committed since. It worked by the wall clock, which its bookmark has.
             let last = self.positions.bookmark(self.partition)?;
             let read_ms = last.map_or(self.wall_ms, |last| last.read_at_ms);
-            time.clock.set_back(read_ms.max(time.clock.now_ms));
+            // It may have fired timers while the next record was on its way, which must not get an earlier time than they.
+            let fired_ms = read_ms.saturating_add(MAX_GAP_MS).min(self.wall_ms);
+            time.clock
+                .set_back(fired_ms.max(read_ms).max(time.clock.now_ms));
             time.note(Discontinuity::EarlierRelease);
         } else if self.committed_offset != time.next_offset {
             time.note(Discontinuity::LogChanged);
         }
+        if has_new_rules && rules_id != 0 {
+            self.time.new_rules_ms = Some(self.timer_limit_ms());
+        }
+        self.processor.set_new_rules(self.time.new_rules_ms);
+        self.revisit = RevisitScan::at_start(&self.processor);
         Ok(())
     }
 
@@ -114,6 +129,15 @@ impl<P: Processor> Task<P> {
         (self.time.clock.now_ms.saturating_add(1))
             .min(self.next_timer_ms())
             .min(change.map_or(i64::MAX, |change| change.start))
+            .min(self.time.new_rules_ms.unwrap_or(i64::MAX))
+    }
+
+    /// The time up to which timers may fire now.
+    fn timer_limit_ms(&self) -> i64 {
+        let change = self.processor.pending_change();
+        change
+            .map_or(i64::MAX, |change| change.end - 1)
+            .min(self.time.clock.now_ms)
     }
 
     /// Sets the task's clock to `now_ms`, and fires due timers, a limited number per call. Each timer takes effect at its
@@ -136,9 +160,7 @@ impl<P: Processor> Task<P> {
         if let Some(error) = self.load_error.take() {
             return Err(error.into());
         }
-        let change = self.processor.pending_change();
-        let until_ms = change.map_or(i64::MAX, |change| change.end - 1);
-        let until_ms = until_ms.min(self.time.clock.now_ms);
+        let until_ms = self.timer_limit_ms();
         let mut fired = 0;
         if P::CATCHES_UP {
             fired = self.fire_batch(until_ms, limit)?;
@@ -206,6 +228,8 @@ impl<P: Processor> Task<P> {
             self.process_without_record(Event::Revisit { key }, now_ms)?;
         }
         if self.revisit.is_none() {
+            self.time.new_rules_ms = None;
+            self.processor.set_new_rules(None);
             self.processor.revisited();
         }
         Ok(())
@@ -264,6 +288,27 @@ mod tests {
                     .emit(key, Some(task.now_ms.to_string().as_bytes())),
             }
             Ok(())
+        }
+    }
+
+    #[test]
+    fn the_clock_continues_after_the_last_timers_of_an_earlier_release() {
+        let mut driver = ProcessorDriver::of_processor(|| Fragile, 0);
+        let task = &mut driver.task;
+        // The record before offset 7 was read at 1,000 ms.
+        let bookmark = [7, 0, 0, 6, 0, 990, 1_000, 0]
+            .map(i64::to_be_bytes)
+            .concat();
+        let key = store::keys::bookmark_key(0);
+        let rows = [
+            (&[store::SOURCE][..], Some(&bookmark[..8])),
+            (&key, Some(&bookmark)),
+        ];
+        task.store.apply(rows, 1, None).unwrap();
+        for (wall_ms, expected_ms) in [(0, 1_000), (4_000, 4_000), (300_000, 11_000)] {
+            task.set_wall_clock(wall_ms);
+            task.load_clock().unwrap();
+            assert_eq!(task.time.clock.now_ms, expected_ms);
         }
     }
 

@@ -53,8 +53,8 @@ impl<S: Scenario> ReplayInput<S> for TwinReports<'_, S> {
         Ok(record.map(|record| (record.clone(), false)))
     }
 
-    fn processor(&self, _: u64) -> Option<ScenarioProcessor<S>> {
-        Some(self.twins.driver.processor())
+    fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>> {
+        Some(self.twins.processor(rules_id))
     }
 }
 

@@ -2,19 +2,23 @@
 //!
 //! A random log (`log`) is processed twice (`run`): at once, and with random delays, commits, aborts and restores. Both runs
 //! must publish and store the same. `verify` must then confirm the second run, and find a mistake in a copy of it (`audit`).
-//! A new feature adds its records to the random log.
+//! Each stored row must survive an export and an import (`snapshot`). A new feature adds its records to the random log.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{Random, TestDriver};
 use crate::{
     runtime::store::{OBJECT_LAYOUT, keys::CLOCK_LAYOUT},
-    voting::scenario::general::Scenario,
+    voting::{processor::ScenarioProcessor, scenario::general::Scenario},
 };
 
 mod audit;
 mod log;
 mod run;
+mod snapshot;
+
+/// The fingerprint of [`Twins::with_new_rules`].
+const NEW_RULES: u64 = 1;
 
 /// What a random report must say.
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +38,8 @@ pub struct Twins<S: Scenario> {
     uses_wall_clock: bool,
     /// The layout of objects that all instances can read.
     layout: u8,
+    /// The rules for the second half of the log.
+    new_rules: Option<Arc<S>>,
 }
 
 /// The seeds that the variable `TWIN_SEEDS` names, such as `2500` or `17..18`. By default, a few.
@@ -67,6 +73,7 @@ impl<S: Scenario> Twins<S> {
             report,
             uses_wall_clock: false,
             layout: OBJECT_LAYOUT,
+            new_rules: None,
         }
     }
 
@@ -86,6 +93,21 @@ impl<S: Scenario> Twins<S> {
             layout: CLOCK_LAYOUT - 1,
             ..self
         }
+    }
+
+    /// Lets both runs restart with these rules in the middle of the log.
+    #[must_use]
+    pub fn with_new_rules(self, scenario: S) -> Self {
+        let new_rules = Some(Arc::new(scenario));
+        Self { new_rules, ..self }
+    }
+
+    fn processor(&self, rules_id: u64) -> ScenarioProcessor<S> {
+        let mut processor = self.driver.processor().with_rules_id(rules_id);
+        if let (NEW_RULES, Some(scenario)) = (rules_id, &self.new_rules) {
+            processor.scenario = Arc::clone(scenario);
+        }
+        processor
     }
 
     /// Says what is wrong with the history that has this seed.
@@ -127,6 +149,11 @@ impl<S: Scenario> Twins<S> {
             first.objects == second.objects,
             "the twins store different rows"
         );
+        snapshot::check(
+            &*self.driver.processor().scenario,
+            &self.driver.schemas.0,
+            &second.records,
+        )?;
         if self.layout < CLOCK_LAYOUT {
             return Ok(());
         }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use common::kafka::record::TopicRecord;
 
-use super::Twins;
+use super::{NEW_RULES, Twins};
 use crate::{
     runtime::{
         store::{OBJECT, Store, StoreResources, memory::MemoryPool},
@@ -43,6 +43,18 @@ struct TwinRun<S: Scenario> {
 }
 
 impl<S: Scenario> TwinRun<S> {
+    /// Does all that is due after the `last` processed record, and commits it.
+    fn settle(&mut self, last: Option<&TopicRecord>) -> anyhow::Result<()> {
+        while self.task.fire_due()? {}
+        // As the next tick would, this makes a commit that tells `verify` that no timer is left.
+        if let Some(last) = last {
+            self.task.pass(&source_record(last));
+        }
+        self.commit()?;
+        self.commit()?;
+        Ok(())
+    }
+
     /// Commits the closed epoch, and closes the next one.
     fn commit(&mut self) -> anyhow::Result<()> {
         self.wall_ms += 1;
@@ -97,6 +109,7 @@ impl<S: Scenario> Twins<S> {
         &self,
         store: Arc<Store>,
         cache_bytes: usize,
+        rules_id: u64,
     ) -> anyhow::Result<Task<ScenarioProcessor<S>>> {
         let offset = store.source_offset()?.unwrap_or(0);
         let settings = TaskSettings {
@@ -104,7 +117,7 @@ impl<S: Scenario> Twins<S> {
             ..self.driver.settings.clone()
         };
         Ok(
-            Task::new(0, settings, self.driver.processor(), store, offset)?
+            Task::new(0, settings, self.processor(rules_id), store, offset)?
                 .with_layout(Arc::new(self.layout.into())),
         )
     }
@@ -116,7 +129,7 @@ impl<S: Scenario> Twins<S> {
         mut faults: Option<&mut Random>,
     ) -> anyhow::Result<TwinOutput> {
         let mut run = TwinRun {
-            task: self.task(restore::<S>(&[])?, 1 << 20)?,
+            task: self.task(restore::<S>(&[])?, 1 << 20, 0)?,
             in_flight: None,
             wall_ms: 0,
             output: TwinOutput::default(),
@@ -126,7 +139,13 @@ impl<S: Scenario> Twins<S> {
         let turns = faults
             .as_mut()
             .map_or(0, |random| random.pick(&[2, 10, 50]));
+        let mut rules_id = 0;
         while let Some(record) = log.get(next).map(source_record) {
+            if self.new_rules.is_some() && rules_id != NEW_RULES && next == log.len() / 2 {
+                run.settle(log[..next].last())?;
+                rules_id = NEW_RULES;
+                run.task = self.task(Arc::clone(run.task.store()), 1 << 20, rules_id)?;
+            }
             let at_ms = record.timestamp_ms.unwrap_or_default();
             run.wall_ms = run.wall_ms.max(at_ms);
             run.task.set_wall_clock(run.wall_ms);
@@ -151,11 +170,15 @@ impl<S: Scenario> Twins<S> {
                     let cache_bytes = random.pick(&[1, 1 << 20]);
                     match fault {
                         80 => {
-                            run.task =
-                                self.task(restore::<S>(&run.output.records)?, cache_bytes)?;
+                            run.task = self.task(
+                                restore::<S>(&run.output.records)?,
+                                cache_bytes,
+                                rules_id,
+                            )?;
                         }
                         81..84 => {
-                            run.task = self.task(Arc::clone(run.task.store()), cache_bytes)?;
+                            run.task =
+                                self.task(Arc::clone(run.task.store()), cache_bytes, rules_id)?;
                         }
                         _ => run.task.abandon(),
                     }
@@ -165,13 +188,7 @@ impl<S: Scenario> Twins<S> {
                 _ => {}
             }
         }
-        while run.task.fire_due()? {}
-        // As the next tick would, this makes a commit that tells `verify` that no timer is left.
-        if let Some(last) = log.last() {
-            run.task.pass(&source_record(last));
-        }
-        run.commit()?;
-        run.commit()?;
+        run.settle(log.last())?;
         run.task.store().scan(&[OBJECT], |key, row| {
             run.output.objects.insert(key.to_vec(), row.to_vec());
             true

@@ -29,7 +29,7 @@ pub(crate) enum MuteProgress {
     Done,
     /// From the change to the next end of a mute, in ms since 1970.
     Pending(std::ops::Range<i64>),
-    /// Release 0.4 has written the row.
+    /// Release 0.4 or an import has written the row.
     Unknown,
 }
 

@@ -126,7 +126,7 @@ impl SigningKeys {
 }
 
 /// Recognises signed records that another writer has copied. Times are in ms since 1970.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ReplayGuard {
     /// The latest commands: when each was issued, and the beginning of its signature.
     commands: BTreeSet<(i64, [u8; 8])>,
@@ -139,6 +139,21 @@ pub(crate) struct ReplayGuard {
 }
 
 impl ReplayGuard {
+    /// A guard that refuses all commands that `guards` know of, and remembers their newest deletions.
+    pub(crate) fn merged<'g>(guards: impl Iterator<Item = &'g Self> + Clone) -> Self {
+        let newest_ms = guards.clone().map(|one| one.newest_ms).max().unwrap_or(0);
+        let mut deleted = Vec::from_iter(guards.flat_map(|one| one.deleted.clone()));
+        deleted.sort_unstable_by_key(|&(key, at_ms)| (at_ms, key));
+        deleted.dedup();
+        let oldest_kept = deleted.len().saturating_sub(MAX_REMEMBERED);
+        Self {
+            commands: BTreeSet::new(),
+            floor_ms: newest_ms,
+            newest_ms,
+            deleted: deleted.drain(oldest_kept..).collect(),
+        }
+    }
+
     /// Notes a command, or refuses it if it may have been seen before. `processed_ms` is when the newest command so far was
     /// issued, including those that were processed while signatures were off.
     pub(crate) fn admit_command(

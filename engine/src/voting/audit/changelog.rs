@@ -29,7 +29,7 @@ use crate::{
 #[non_exhaustive]
 pub enum NotChecked {
     #[error(
-        "the changelog has no state from before them: it was compacted or reset, or an earlier release wrote it"
+        "the changelog has no state from before them: it was compacted, reset or imported, or an earlier release wrote it"
     )]
     NoStart,
     #[error(
@@ -61,6 +61,7 @@ impl From<Discontinuity> for NotChecked {
             Discontinuity::EarlierRelease => Self::EarlierRelease,
             Discontinuity::LogChanged => Self::LogChanged,
             Discontinuity::RulesChanged => Self::RulesChanged,
+            Discontinuity::Imported => Self::NoStart,
             Discontinuity::MissingSchema => Self::MissingSchema,
         }
     }
@@ -243,7 +244,7 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
         }
         let settings = self.settings.clone();
         Ok(Ok(Replay::resume(
-            processor,
+            processor.with_rules_id(next.rules_id),
             self.partition,
             settings,
             &self.rows,

@@ -268,7 +268,7 @@ impl<S: Scenario> Object<S> {
 }
 
 /// The vote of a check whose trouble has ended: the first normal verdict, or 0 for numbers.
-fn normal_vote<S: Scenario>() -> Option<u8> {
+pub(crate) fn normal_vote<S: Scenario>() -> Option<u8> {
     (0..=u8::MAX).find(|index| S::Vote::from_index(*index).is_some_and(VoteValue::is_normal))
 }
 

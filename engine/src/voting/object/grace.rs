@@ -28,20 +28,20 @@ const MAX_BYTES: usize = MAX_VOTES_BYTES / 8;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct GracePeriod {
     /// By agent and check.
-    awaited: BTreeMap<(String, String), AwaitedVote>,
+    pub(crate) awaited: BTreeMap<(String, String), AwaitedVote>,
     /// Has trouble with an announced end not been repeated in time?
-    has_trouble_ended: bool,
+    pub(crate) has_trouble_ended: bool,
 }
 
 /// Times are in ms since 1970.
 #[derive(Debug, Serialize, Deserialize)]
-struct AwaitedVote {
+pub(crate) struct AwaitedVote {
     /// The last report, without its bytes.
-    check: Check,
+    pub(crate) check: Check,
     /// The end of the outage.
-    resumed_ms: i64,
+    pub(crate) resumed_ms: i64,
     /// The end of the wait.
-    until_ms: i64,
+    pub(crate) until_ms: i64,
 }
 
 impl GracePeriod {

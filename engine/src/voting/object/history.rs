@@ -125,7 +125,7 @@ impl TransitionHistory {
         history
     }
 
-    fn begin(history: &mut Option<Box<Self>>, verdict_since_ms: i64) -> &mut Self {
+    pub(crate) fn begin(history: &mut Option<Box<Self>>, verdict_since_ms: i64) -> &mut Self {
         history.insert(Box::new(Self {
             verdict_since_ms,
             count: 0,
@@ -133,7 +133,7 @@ impl TransitionHistory {
         }))
     }
 
-    fn push(&mut self, transition: &StoredTransition) {
+    pub(crate) fn push(&mut self, transition: &StoredTransition) {
         if self.count == MAX_TRANSITIONS {
             let mut rest = &self.packed[..];
             // These bytes were written by this code, or checked when the row was read.

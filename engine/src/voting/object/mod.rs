@@ -1,7 +1,7 @@
 //! The state of one object: the latest report of each agent, the tally of fresh votes, what operators have set, the
 //! evidence, the incident, and the decision. This code is pure.
 //!
-//! A new field of the state needs three places: the public schema, [`Object`] with its row, and the list in
+//! A new field of the state needs four places: the public schema, [`Object`] with its row, its export, and the list in
 //! [`view`](super::processor::view).
 
 use common::{
@@ -22,14 +22,14 @@ use super::{
 };
 
 mod checks;
-mod exclusions;
-mod grace;
+pub(crate) mod exclusions;
+pub(crate) mod grace;
 pub mod history;
 mod pruning;
-mod row;
+pub(crate) mod row;
 mod stored;
 
-pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES};
+pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES, normal_vote};
 pub use exclusions::Withdrawal;
 pub(crate) use row::{
     class_of_row, has_exclusions, has_incident, is_overridden, split_class, verdict_of_row,
@@ -100,7 +100,7 @@ pub struct Object<S: Scenario> {
     /// The open incident.
     pub incident: Option<Box<Incident>>,
     pub(crate) trouble: AlarmVotes,
-    history: Option<Box<TransitionHistory>>,
+    pub(crate) history: Option<Box<TransitionHistory>>,
     pub(crate) votes: Votes,
     /// `None` unless an agent has checks.
     pub(crate) checks: Option<Box<Checks>>,
@@ -299,9 +299,10 @@ impl<S: Scenario> Object<S> {
     /// The earliest expiry of a vote, a check, the grace period, the override, the acknowledgement or the silence, in ms since 1970.
     #[must_use]
     pub fn first_expiry_ms(&self, freshness_ms: i64) -> Option<i64> {
-        let votes = self.votes.iter();
-        let votes = votes
-            .filter(|vote| vote.counted && !self.has_checks_of(vote.agent))
+        let votes = (0..self.votes.len())
+            .filter(|at| self.checks.is_none() || !self.has_checks_of(self.votes.get(*at).agent))
+            .map(|at| self.votes.head(at))
+            .filter(|vote| vote.counted)
             .map(|vote| expiry(vote.observed_at_ms, freshness_ms))
             .min();
         let checks = self.checks.as_ref().and_then(|checks| {

@@ -300,17 +300,17 @@ pub(crate) fn class_of_row<S: Scenario>(row: &[u8]) -> Option<u8> {
 }
 
 /// The parts of a row.
-pub(super) struct ObjectRow {
-    pub(super) head: Head,
-    pub(super) override_: Option<Box<OverrideRow>>,
-    pub(super) extras: Extras,
-    first: Option<FirstAlarmReport>,
-    incident: Option<Box<Incident>>,
-    pub(super) history: Option<TransitionHistory>,
-    pub(super) votes: Votes,
-    pub(super) checks: Option<Box<Checks>>,
-    pub(super) exclusions: Option<Box<Exclusions>>,
-    grace: Option<Box<GracePeriod>>,
+pub(crate) struct ObjectRow {
+    pub(crate) head: Head,
+    pub(crate) override_: Option<Box<OverrideRow>>,
+    pub(crate) extras: Extras,
+    pub(crate) first: Option<FirstAlarmReport>,
+    pub(crate) incident: Option<Box<Incident>>,
+    pub(crate) history: Option<TransitionHistory>,
+    pub(crate) votes: Votes,
+    pub(crate) checks: Option<Box<Checks>>,
+    pub(crate) exclusions: Option<Box<Exclusions>>,
+    pub(crate) grace: Option<Box<GracePeriod>>,
 }
 
 /// Does the object in this row have muted or withdrawn votes?
@@ -374,7 +374,7 @@ fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
     Ok((head, override_, extras, parts))
 }
 
-pub(super) fn read(row: &[u8]) -> Result<ObjectRow, String> {
+pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let mut front = row;
     let mut sections = take_prefix(&mut front, CLOCK_LAYOUT)?.unwrap_or_default();
     let grace = take_prefix(&mut sections, GRACE_SECTION)?;

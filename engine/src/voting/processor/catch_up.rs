@@ -1,11 +1,11 @@
-//! Brings an object up to date: applies a new mute and fires its due timers, each at its own time.
+//! Brings an object up to date: applies a new mute or new rules, and fires its due timers, each at its own time.
 //!
 //! This is done before each event of the object. So the result does not depend on when the task gets to the object in the
 //! background, and a record need not wait for other objects.
 
 use common::{process::panics, schema::Cause};
 
-use super::{ScenarioProcessor, update::ObjectUpdate};
+use super::{ScenarioProcessor, new_rules::is_outdated, update::ObjectUpdate};
 use crate::{
     metrics::TIMER_PANICS,
     runtime::task::processor::{Context, Failure, TaskRequest, Value as _},
@@ -24,13 +24,17 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<(), Failure> {
         // All earlier timers have fired before the mute.
         let mut mute_ms = self.partition.pending().map(|change| change.start);
+        let mut rules_ms = self.new_rules_ms.filter(|at_ms| *at_ms <= context.now_ms);
         while let Some(object) = context.objects.entry(key)?.get() {
             let mutes = self.partition.mutes();
             let muted_ms = mute_ms
                 .take()
                 .filter(|at_ms| object.lags_behind(mutes, *at_ms));
             let due_ms = object.timer_ms.filter(|due_ms| *due_ms <= context.now_ms);
-            let Some(at_ms) = muted_ms.or(due_ms) else {
+            let outdated_ms = rules_ms
+                .take_if(|at_ms| muted_ms.or(due_ms).is_none_or(|next_ms| next_ms > *at_ms))
+                .filter(|at_ms| is_outdated(self, object, *at_ms));
+            let Some(at_ms) = muted_ms.or(outdated_ms).or(due_ms) else {
                 break;
             };
             let removed_ms = fired_ms.take();

@@ -47,7 +47,10 @@ pub(crate) fn process<S: Scenario>(
     if let AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) = command {
         same_key::<S>(record.key, command.object_id())?;
         // All that was due before must see the earlier mutes.
-        if context.timers.is_due(context.now_ms) || processor.partition.pending().is_some() {
+        if context.timers.is_due(context.now_ms)
+            || processor.partition.pending().is_some()
+            || processor.new_rules_ms.is_some()
+        {
             context.request = Some(TaskRequest::Defer);
             return Ok(());
         }

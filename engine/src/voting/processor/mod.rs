@@ -21,6 +21,7 @@ use crate::{
         epoch::Outputs,
         processor::{
             Context, Event, Failure, Processor, ProcessorRow, Reason, Rejected, TaskRequest,
+            Value as _,
         },
     },
 };
@@ -33,6 +34,7 @@ mod evidence;
 mod forgetting;
 mod incidents;
 pub mod late;
+mod new_rules;
 mod partition;
 mod reports;
 #[doc(hidden)]
@@ -175,6 +177,8 @@ pub struct ScenarioProcessor<S: Scenario> {
     /// An idle object is removed after this time, in ms.
     pub(crate) forget_after_ms: Option<i64>,
     rules_id: u64,
+    /// See [`Processor::set_new_rules`].
+    new_rules_ms: Option<i64>,
     /// An incident is over when its object has been normal for this time, in ms.
     pub(crate) calm_for_ms: i64,
     pub(crate) counters: Counters,
@@ -207,6 +211,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             forget_after_ms: scenario.forget_after_ms(),
             max_validity_ms: MAX_VALIDITY_MS,
             rules_id: 0,
+            new_rules_ms: None,
             scenario,
             codecs,
             max_skew_ms,
@@ -354,7 +359,8 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
             Event::Record(record) => record,
         };
         let change = self.partition.pending();
-        if change.is_some() || context.timers.is_due(context.now_ms) {
+        if change.is_some() || self.new_rules_ms.is_some() || context.timers.is_due(context.now_ms)
+        {
             if change.is_some_and(|change| change.end <= context.now_ms) {
                 context.request = Some(TaskRequest::Defer);
                 return Ok(());
@@ -372,7 +378,7 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     }
 
     fn revisits(&self) -> bool {
-        self.watches_idle_objects() || !self.partition.is_done()
+        self.watches_idle_objects() || !self.partition.is_done() || self.new_rules_ms.is_some()
     }
 
     fn revisited(&mut self) {
@@ -391,9 +397,18 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
         self.rules_id
     }
 
+    fn set_new_rules(&mut self, since_ms: Option<i64>) {
+        self.new_rules_ms = since_ms;
+    }
+
     fn needs_revisit(&self, row: &[u8], now_ms: i64) -> bool {
+        // A damaged row counts, so that the task reads it and finds the error.
+        let is_outdated = |at_ms| {
+            Object::decode(row).map_or(true, |one| new_rules::is_outdated(self, &one, at_ms))
+        };
         self.watches_idle_objects() && self.is_neglected(row, now_ms)
             || self.partition.is_ahead_of::<S>(row, now_ms)
+            || self.new_rules_ms.is_some_and(is_outdated)
     }
 
     fn is_urgent(&self, row: &[u8]) -> bool {

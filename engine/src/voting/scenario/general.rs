@@ -62,6 +62,13 @@ pub trait Scenario: Send + Sync + 'static {
         None
     }
 
+    /// The field of a report whose number is the vote, if a setting chooses it.
+    #[doc(hidden)]
+    #[must_use]
+    fn vote_field() -> Option<&'static str> {
+        None
+    }
+
     /// Says that these rules apply on this thread from now on. A replay calls this before each step, because it takes turns
     /// with replays of other rules. Only a scenario whose [`VoteValue::is_normal`] depends on its rules needs to know.
     #[doc(hidden)]

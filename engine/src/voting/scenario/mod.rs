@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub mod address;
 pub mod general;
 mod verdicts;
+pub(crate) mod vocabulary;
 
 pub use super::{
     rules::{histogram, majority},

@@ -27,6 +27,10 @@ pub(crate) use leader::claim_producer;
 pub use leader::{LeaderElection, abort_hanging, fence, leader_id};
 pub use spares::Spares;
 
+/// The key of the record in the plans topic that is not a plan. In it, the host describes the stored data.
+#[doc(hidden)]
+pub const MANIFEST_KEY: &str = "manifest";
+
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of records that a catch-up takes from librdkafka at once.
 const BATCH: usize = 500;
@@ -128,6 +132,7 @@ impl Link {
                         on_instance(message.key().unwrap_or_default(), message.payload(), on);
                     }
                 }
+                Ok(message) if message.key() == Some(MANIFEST_KEY.as_bytes()) => {}
                 Ok(message) => {
                     self.last_plan = message.offset();
                     on_plan(message.payload(), on);
@@ -217,6 +222,9 @@ impl Link {
         for fetched in consumer.next(POLL_TIMEOUT).iter() {
             has_records |= matches!(fetched, Fetched::Record(..));
             match fetched {
+                Fetched::Record(_, record)
+                    if topic == MembershipTopic::Plans
+                        && record.key == Some(MANIFEST_KEY.as_bytes()) => {}
                 Fetched::Record(_, record) if topic == MembershipTopic::Plans => {
                     self.last_plan = record.offset;
                     on_plan(record.value, on);

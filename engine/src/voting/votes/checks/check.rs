@@ -34,6 +34,7 @@ pub(crate) struct Check {
 
 /// How long a check counts. Times are in ms since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Validity {
     /// For the freshness of votes; then the check is silent.
     Freshness,

@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 
 mod check;
 
-use check::Recurrence;
-pub(crate) use check::{Check, SUSPICIOUS_AGE_MS, Validity, grace_ms};
+pub(crate) use check::{Check, Recurrence, SUSPICIOUS_AGE_MS, Validity, grace_ms};
 
 /// Maximum number of checks of one agent about one object.
 pub(crate) const MAX_CHECKS: usize = 100;
@@ -28,7 +27,7 @@ pub(crate) struct Checks {
     agents: BTreeMap<String, AgentChecks>,
     /// Each [`Recurrence`] says that earlier trouble lasted at least until some time. This is the latest of these times,
     /// in ms since 1970.
-    trouble_lasted_ms: Option<i64>,
+    pub(crate) trouble_lasted_ms: Option<i64>,
     /// The sum of [`AgentChecks::bytes`].
     #[serde(skip)]
     bytes: usize,
@@ -41,7 +40,7 @@ pub(crate) struct AgentChecks {
     checks: Vec<Check>,
     /// The [`Check::order`] of the newest check that was removed. An older report may be about that check, and must not
     /// open it again. One of the same order is stored, because an agent can report several checks at once.
-    removed: Option<(i64, i64)>,
+    pub(crate) removed: Option<(i64, i64)>,
 }
 
 /// What [`AgentChecks::expire`] has done.

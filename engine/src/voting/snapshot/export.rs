@@ -1,0 +1,151 @@
+//! Converts a row to an [`ExportedObject`]. This needs no scenario, so a program can export rows that it would misread.
+
+use anyhow::{Error, Result};
+use common::schema::{Override, UNDETERMINED};
+
+use super::{
+    Vocabulary,
+    object::{
+        ExportedAwaited, ExportedCheck, ExportedGrace, ExportedHistory, ExportedObject,
+        ExportedRecord, ExportedState, ExportedTransition, ExportedVote,
+    },
+};
+use crate::voting::{
+    object::{
+        grace::GracePeriod,
+        history::TransitionHistory,
+        row::{self, ObjectRow},
+    },
+    votes::checks::{AgentChecks, Check},
+};
+
+/// Decodes a row that was written with the vocabulary `names`. Fails if the row is damaged.
+pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<ExportedObject> {
+    let row = row::read(row).map_err(Error::msg)?;
+    let votes = votes(&row, names)?;
+    let ObjectRow {
+        head: (timer_ms, current, _),
+        override_,
+        extras: (acknowledgement, silence, evidence),
+        incident,
+        history: stored_history,
+        checks,
+        exclusions,
+        grace: stored_grace,
+        first: _,
+        votes: _,
+    } = row;
+    Ok(ExportedObject {
+        id: id.to_owned(),
+        state: current.map(|current| ExportedState {
+            verdict: verdict(current.verdict, names),
+            previous_verdict: current.previous.map(|index| verdict(index, names)),
+            basis: current.basis,
+            cause: current.cause,
+            since_ms: current.since_ms,
+            version: current.version,
+        }),
+        timer_ms,
+        override_: override_.map(|set| Override {
+            verdict: name(set.verdict, &names.verdicts),
+            operator: set.operator,
+            note: set.note,
+            set_at_ms: set.set_at_ms,
+            expires_at_ms: set.expires_at_ms,
+        }),
+        acknowledgement,
+        silence,
+        evidence,
+        incident,
+        history: stored_history.map(|all| history(&all, names)).transpose()?,
+        exclusions,
+        grace: stored_grace.map(|stored| grace(&stored, names)),
+        trouble_lasted_ms: checks.and_then(|checks| checks.trouble_lasted_ms),
+        votes,
+    })
+}
+
+/// An index without a name becomes a text such as `#2`. Releases before 0.5 let a rollback remove a verdict that rows have.
+fn name(index: u8, names: &[String]) -> String {
+    let found = names
+        .get(usize::from(index))
+        .filter(|name| !name.is_empty());
+    found.map_or_else(|| format!("#{index}"), Clone::clone)
+}
+
+fn verdict(index: Option<u8>, names: &Vocabulary) -> String {
+    index.map_or_else(
+        || UNDETERMINED.to_owned(),
+        |index| name(index, &names.verdicts),
+    )
+}
+
+fn votes(row: &ObjectRow, names: &Vocabulary) -> Result<Vec<ExportedVote>> {
+    let mut all = Vec::with_capacity(row.votes.len());
+    for (vote, position) in row.votes.iter().zip(0..) {
+        let agent = row.checks.as_ref().and_then(|all| all.of(vote.agent));
+        let checks = agent.into_iter().flat_map(AgentChecks::checks);
+        all.push(ExportedVote {
+            agent_id: str::from_utf8(vote.agent)?.to_owned(),
+            vote: name(vote.verdict, &names.votes),
+            weight: vote.weight,
+            observed_at_ms: vote.observed_at_ms,
+            sequence: vote.sequence,
+            counted: vote.counted,
+            report: ExportedRecord::of(&vote.report.concat())?,
+            first_trouble_ms: row
+                .first
+                .filter(|first| first.vote == position)
+                .map(|first| first.at_ms),
+            checks: checks.map(|one| check(one, names)).collect(),
+            removed_check: agent.and_then(AgentChecks::removed),
+        });
+    }
+    Ok(all)
+}
+
+fn check(check: &Check, names: &Vocabulary) -> ExportedCheck {
+    ExportedCheck {
+        id: check.id.clone(),
+        vote: name(check.vote, &names.votes),
+        weight: check.weight,
+        observed_at_ms: check.observed_at_ms,
+        sequence: check.sequence,
+        began_at_ms: check.began_at_ms,
+        validity: check.validity,
+        recurrence: check.recurrence,
+        report: ExportedRecord::of(&check.report).ok(),
+    }
+}
+
+fn history(history: &TransitionHistory, names: &Vocabulary) -> Result<ExportedHistory> {
+    let stored = history.transitions().map_err(Error::msg)?;
+    let transitions = stored.into_iter().map(|one| ExportedTransition {
+        version: one.version,
+        at_ms: one.at_ms,
+        verdict: verdict(one.verdict, names),
+        basis: one.basis,
+        cause: one.cause,
+        command: one.command,
+    });
+    Ok(ExportedHistory {
+        verdict_since_ms: history.verdict_since_ms,
+        transitions: transitions.collect(),
+    })
+}
+
+fn grace(grace: &GracePeriod, names: &Vocabulary) -> ExportedGrace {
+    let awaited = grace
+        .awaited
+        .iter()
+        .map(|((agent_id, _), vote)| ExportedAwaited {
+            agent_id: agent_id.clone(),
+            check: check(&vote.check, names),
+            resumed_ms: vote.resumed_ms,
+            until_ms: vote.until_ms,
+        });
+    ExportedGrace {
+        awaited: awaited.collect(),
+        has_trouble_ended: grace.has_trouble_ended,
+    }
+}

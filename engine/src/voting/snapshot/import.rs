@@ -1,0 +1,283 @@
+//! Converts an [`ExportedObject`] to a row for today's rules.
+
+use std::{collections::HashMap, sync::Arc};
+
+use anyhow::{Context as _, Error, Result, bail, ensure};
+use common::{
+    avro::{Decoder, Schema, wire},
+    kafka::LARGEST_RECORD_BYTES,
+    schema::UNDETERMINED,
+};
+
+use super::{
+    Vocabulary,
+    object::{
+        ExportedCheck, ExportedGrace, ExportedHistory, ExportedObject, ExportedRecord, ExportedVote,
+    },
+};
+use crate::{
+    runtime::{store::hash_index::to_u32, task::processor::Value as _},
+    voting::{
+        object::{
+            CurrentState, Object, OverrideRow,
+            grace::{AwaitedVote, GracePeriod},
+            history::{StoredTransition, TransitionHistory},
+            is_trouble, normal_vote,
+        },
+        scenario::general::{Scenario, VoteValue as _},
+        votes::{
+            Opinion,
+            checks::{AgentChecks, Check, Validity},
+            first_report::FirstAlarmReport,
+        },
+    },
+};
+
+/// Creates the rows of a file's objects.
+pub struct ObjectImporter<'s, S: Scenario> {
+    scenario: &'s S,
+    names: Vocabulary,
+    /// The new name of each verdict that was renamed or removed.
+    renamed: HashMap<String, String>,
+    /// `None` unless votes are computed again from their reports.
+    decoder: Option<Decoder<S::Report>>,
+    /// By their ids in the file. `None` stands for a schema that the registry had lost.
+    schemas: HashMap<u32, Option<Arc<Schema>>>,
+}
+
+impl<'s, S: Scenario> ObjectImporter<'s, S> {
+    /// `exported` is the vocabulary of the file. Fails if a new name in `renamed` is not a verdict.
+    pub fn new(
+        scenario: &'s S,
+        exported: &Vocabulary,
+        renamed: &[(String, String)],
+    ) -> Result<Self> {
+        let names = Vocabulary::of::<S>();
+        for (_, new) in renamed {
+            ensure!(
+                names.verdicts.contains(new),
+                "the rules have no verdict {new}"
+            );
+        }
+        let decoder = exported
+            .needs_reports_for(&names)
+            .then(|| Decoder::new(S::report_schema()));
+        Ok(Self {
+            scenario,
+            decoder: decoder.transpose()?,
+            names,
+            renamed: renamed.iter().cloned().collect(),
+            schemas: HashMap::new(),
+        })
+    }
+
+    /// Sets the schema that has the id `exported_id` in the file. Imported records get the schema's own id.
+    pub fn set_schema(&mut self, exported_id: u32, schema: Option<Arc<Schema>>) {
+        self.schemas.insert(exported_id, schema);
+    }
+
+    fn schema(&self, exported_id: u32) -> Result<Option<&Schema>> {
+        let known = self.schemas.get(&exported_id);
+        Ok(known
+            .with_context(|| format!("no earlier line has the schema {exported_id}"))?
+            .as_deref())
+    }
+
+    /// The id that imported records have instead of `exported_id`. A lost schema gets 0, which registries do not assign.
+    pub fn schema_id(&self, exported_id: u32) -> Result<u32> {
+        Ok(self.schema(exported_id)?.map_or(0, |schema| schema.id))
+    }
+
+    /// The value of a record, with its frame.
+    pub fn value(&self, record: &ExportedRecord) -> Result<Vec<u8>> {
+        record.value(self.schema_id(record.schema)?)
+    }
+
+    /// The row of an object. Fails if it is inconsistent, or if the rules lack one of its verdicts or votes.
+    pub fn row(&self, exported: ExportedObject) -> Result<Vec<u8>> {
+        let mut object = Object::<S>::default();
+        object.timer_ms = exported.timer_ms;
+        object.acknowledgement = exported.acknowledgement;
+        object.silence = exported.silence;
+        object.evidence = exported.evidence;
+        object.exclusions = exported.exclusions;
+        object.incident = exported.incident;
+        if let Some(incident) = &mut object.incident {
+            incident.verdict = self.new_name(&incident.verdict).to_owned();
+        }
+        if let Some(state) = exported.state {
+            object.current = Some(CurrentState {
+                verdict: self.verdict(&state.verdict)?,
+                previous: state
+                    .previous_verdict
+                    .map(|name| self.verdict(&name))
+                    .transpose()?,
+                basis: state.basis,
+                cause: state.cause,
+                since_ms: state.since_ms,
+                version: state.version,
+            });
+        }
+        if let Some(set) = exported.override_ {
+            object.override_ = Some(Box::new(OverrideRow {
+                verdict: self.index(&set.verdict, &self.names.verdicts)?,
+                operator: set.operator,
+                note: set.note,
+                set_at_ms: set.set_at_ms,
+                expires_at_ms: set.expires_at_ms,
+            }));
+        }
+        object.history = exported
+            .history
+            .map(|all| self.history(all))
+            .transpose()?
+            .flatten();
+        object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));
+        for vote in &exported.votes {
+            self.add_vote(&mut object, vote)
+                .with_context(|| format!("agent {}", vote.agent_id))?;
+        }
+        if let Some(checks) = &mut object.checks {
+            checks.trouble_lasted_ms = exported.trouble_lasted_ms;
+        }
+        let mut row = Vec::new();
+        object.encode(&mut row);
+        ensure!(
+            row.len() < LARGEST_RECORD_BYTES,
+            "it is too large for a Kafka record"
+        );
+        Ok(row)
+    }
+
+    fn new_name<'n>(&'n self, name: &'n str) -> &'n str {
+        self.renamed.get(name).map_or(name, String::as_str)
+    }
+
+    fn index(&self, name: &str, names: &[String]) -> Result<u8> {
+        let new_name = self.new_name(name);
+        match names.iter().position(|known| known == new_name) {
+            Some(index) => Ok(index.try_into()?),
+            None => bail!(
+                "the rules have no verdict {name}: say what replaces it, with --rename {name}=VERDICT"
+            ),
+        }
+    }
+
+    fn verdict(&self, name: &str) -> Result<Option<u8>> {
+        (name != UNDETERMINED)
+            .then(|| self.index(name, &self.names.verdicts))
+            .transpose()
+    }
+
+    /// The index of a vote. If its trouble `has_ended` as announced, the vote is normal, whatever its report says.
+    fn vote(&self, name: &str, report: Option<&ExportedRecord>, has_ended: bool) -> Result<u8> {
+        let Some((decoder, report)) = self.decoder.as_ref().zip(report) else {
+            return self.index(name, &self.names.votes);
+        };
+        if has_ended {
+            return normal_vote::<S>().context("the rules have no normal vote");
+        }
+        let schema = self
+            .schema(report.schema)?
+            .context("the schema of its report is lost")?;
+        let (value, mut buffer) = (self.value(report)?, Vec::new());
+        let read = decoder.read::<S::Read<'_>>(schema, &value[wire::HEADER_LEN..], &mut buffer);
+        let read = read.context("the rules cannot take a vote from its report")?;
+        let opinion = self.scenario.opinion(&read).map_err(Error::msg)?;
+        Ok(opinion.verdict.to_index())
+    }
+
+    fn add_vote(&self, object: &mut Object<S>, vote: &ExportedVote) -> Result<()> {
+        let Err(position) = object.votes.find(&vote.agent_id) else {
+            bail!("it has two votes");
+        };
+        let report = self.value(&vote.report)?;
+        let bytes = object.votes.stored_bytes() + vote.agent_id.len() + report.len();
+        ensure!(
+            bytes < LARGEST_RECORD_BYTES,
+            "its report does not fit into the object"
+        );
+        let (mut agent, mut has_ended) = (AgentChecks::default(), false);
+        for exported in &vote.checks {
+            let check = self.check(exported)?;
+            has_ended |= check.has_ended() && check.report == report;
+            agent.insert(check);
+        }
+        if !vote.checks.is_empty() {
+            agent.removed = vote.removed_check;
+            object
+                .checks
+                .get_or_insert_default()
+                .put(&vote.agent_id, agent);
+        }
+        let index = self.vote(&vote.vote, Some(&vote.report), has_ended)?;
+        // A row is shorter if the agent's id is a slice of the report.
+        let mut slices = report.windows(vote.agent_id.len().max(1));
+        let slice = slices.find(|slice| *slice == vote.agent_id.as_bytes());
+        let agent_id = slice.map_or(Ok(vote.agent_id.as_str()), str::from_utf8)?;
+        let opinion = Opinion::new("", agent_id, index, vote.observed_at_ms)
+            .with_weight(vote.weight)
+            .with_sequence(vote.sequence);
+        object
+            .votes
+            .put(Err(position), &opinion, index, vote.counted, &report);
+        object.trouble.make_room(position);
+        if let Some(at_ms) = vote.first_trouble_ms {
+            let vote = to_u32(position);
+            object.trouble.begin(FirstAlarmReport { at_ms, vote });
+        }
+        Ok(())
+    }
+
+    fn check(&self, check: &ExportedCheck) -> Result<Check> {
+        let (report, has_ended) = (
+            check.report.as_ref(),
+            matches!(check.validity, Validity::EndedAt(_)),
+        );
+        let vote = self.vote(&check.vote, report, has_ended)?;
+        Ok(Check {
+            id: check.id.clone(),
+            observed_at_ms: check.observed_at_ms,
+            sequence: check.sequence,
+            vote,
+            is_trouble: is_trouble::<S::Vote>(vote),
+            weight: check.weight,
+            began_at_ms: check.began_at_ms,
+            validity: check.validity,
+            recurrence: check.recurrence,
+            report: report.map_or(Ok(Vec::new()), |report| self.value(report))?,
+        })
+    }
+
+    fn history(&self, exported: ExportedHistory) -> Result<Option<Box<TransitionHistory>>> {
+        let mut stored = None;
+        let history = TransitionHistory::begin(&mut stored, exported.verdict_since_ms);
+        for one in exported.transitions.into_iter().rev() {
+            history.push(&StoredTransition {
+                version: one.version,
+                at_ms: one.at_ms,
+                verdict: self.verdict(&one.verdict)?,
+                basis: one.basis,
+                cause: one.cause,
+                command: one.command,
+            });
+        }
+        Ok(stored)
+    }
+
+    /// An awaited vote has expired and has no report. So it is left out if the rules have no vote with its name.
+    fn grace(&self, grace: ExportedGrace) -> GracePeriod {
+        let awaited = grace.awaited.into_iter().filter_map(|one| {
+            let vote = AwaitedVote {
+                check: self.check(&one.check).ok()?,
+                resumed_ms: one.resumed_ms,
+                until_ms: one.until_ms,
+            };
+            Some(((one.agent_id, one.check.id), vote))
+        });
+        GracePeriod {
+            awaited: awaited.collect(),
+            has_trouble_ended: grace.has_trouble_ended,
+        }
+    }
+}

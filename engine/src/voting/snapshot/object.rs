@@ -1,0 +1,151 @@
+//! An object in an export file. Times are in ms since 1970.
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use common::{
+    avro::wire,
+    schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Override, Silence},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::voting::{
+    object::{exclusions::Exclusions, history::StoredCommand},
+    votes::checks::{Recurrence, Validity},
+};
+
+/// All that is stored about an object, with names instead of indexes.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportedObject {
+    pub id: String,
+    pub(super) state: Option<ExportedState>,
+    pub(super) timer_ms: Option<i64>,
+    #[serde(rename = "override", skip_serializing_if = "Option::is_none")]
+    pub(super) override_: Option<Override>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) acknowledgement: Option<Box<Acknowledgement>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) silence: Option<Box<Silence>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) evidence: Option<Box<Evidence>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) incident: Option<Box<Incident>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) history: Option<ExportedHistory>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) exclusions: Option<Box<Exclusions>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) grace: Option<ExportedGrace>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) trouble_lasted_ms: Option<i64>,
+    pub(super) votes: Vec<ExportedVote>,
+}
+
+impl ExportedObject {
+    /// The ids of the schemas of its reports, with repetitions.
+    pub fn schema_ids(&self) -> impl Iterator<Item = u32> {
+        let checks = self.votes.iter().flat_map(|vote| &vote.checks);
+        let of_checks = checks.filter_map(|check| check.report.as_ref());
+        let of_votes = self.votes.iter().map(|vote| &vote.report);
+        of_votes.chain(of_checks).map(|report| report.schema)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedState {
+    pub(super) verdict: String,
+    pub(super) previous_verdict: Option<String>,
+    pub(super) basis: Basis,
+    pub(super) cause: Cause,
+    pub(super) since_ms: i64,
+    pub(super) version: i64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedHistory {
+    pub(super) verdict_since_ms: i64,
+    /// The newest first.
+    pub(super) transitions: Vec<ExportedTransition>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedTransition {
+    pub(super) version: i64,
+    pub(super) at_ms: i64,
+    pub(super) verdict: String,
+    pub(super) basis: Basis,
+    pub(super) cause: Cause,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) command: Option<StoredCommand>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedVote {
+    pub(super) agent_id: String,
+    pub(super) vote: String,
+    pub(super) weight: u32,
+    pub(super) observed_at_ms: i64,
+    pub(super) sequence: i64,
+    pub(super) counted: bool,
+    pub(super) report: ExportedRecord,
+    /// Set for the agent that has reported the present trouble first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) first_trouble_ms: Option<i64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) checks: Vec<ExportedCheck>,
+    /// The time and the sequence number of the newest check that was removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) removed_check: Option<(i64, i64)>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedCheck {
+    pub(super) id: String,
+    pub(super) vote: String,
+    pub(super) weight: u32,
+    pub(super) observed_at_ms: i64,
+    pub(super) sequence: i64,
+    pub(super) began_at_ms: Option<i64>,
+    pub(super) validity: Validity,
+    pub(super) recurrence: Option<Recurrence>,
+    /// `None` for an awaited vote.
+    pub(super) report: Option<ExportedRecord>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedGrace {
+    pub(super) awaited: Vec<ExportedAwaited>,
+    pub(super) has_trouble_ended: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedAwaited {
+    pub(super) agent_id: String,
+    pub(super) check: ExportedCheck,
+    pub(super) resumed_ms: i64,
+    pub(super) until_ms: i64,
+}
+
+/// The value of a Kafka record, such as a report.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedRecord {
+    /// The id of its schema in the file.
+    pub schema: u32,
+    /// The Avro datum, in Base64.
+    avro: String,
+}
+
+impl ExportedRecord {
+    /// Fails if the value has no frame.
+    pub fn of(value: &[u8]) -> anyhow::Result<Self> {
+        let (schema, datum) = wire::split(value)?;
+        let avro = BASE64_STANDARD.encode(datum);
+        Ok(Self { schema, avro })
+    }
+
+    /// The value, for a registry in which its schema has this id.
+    pub(super) fn value(&self, schema_id: u32) -> anyhow::Result<Vec<u8>> {
+        let mut value = wire::header(schema_id);
+        BASE64_STANDARD.decode_vec(&self.avro, &mut value)?;
+        Ok(value)
+    }
+}
