@@ -22,27 +22,11 @@ fn help_is_as_checked_in() {
 }
 
 #[test]
-fn help_of_reset_is_as_checked_in() {
-    let help = help("state-service", &["reset", "--help"]);
-    expect_file!["../golden/state-service-reset.help.txt"].assert_eq(&help);
-}
-
-#[test]
-fn help_of_backtest_is_as_checked_in() {
-    let help = help("state-service", &["backtest", "--help"]);
-    expect_file!["../golden/state-service-backtest.help.txt"].assert_eq(&help);
-}
-
-#[test]
-fn help_of_verify_is_as_checked_in() {
-    let help = help("state-service", &["verify", "--help"]);
-    expect_file!["../golden/state-service-verify.help.txt"].assert_eq(&help);
-}
-
-#[test]
-fn help_of_dead_letters_is_as_checked_in() {
-    let help = help("state-service", &["dead-letters", "--help"]);
-    expect_file!["../golden/state-service-dead-letters.help.txt"].assert_eq(&help);
+fn help_of_each_command_is_as_checked_in() {
+    for command in "backtest verify dead-letters export import repartition reset".split(' ') {
+        let help = help("state-service", &[command, "--help"]);
+        expect_file![format!("../golden/state-service-{command}.help.txt")].assert_eq(&help);
+    }
 }
 
 #[test]

@@ -87,3 +87,58 @@ fn a_backtest_has_the_limits_of_the_service() {
         assert_eq!(said.contains(&id), counts, "{said}");
     }
 }
+
+/// The file is what release 0.5 has written. It must never be changed.
+#[test]
+fn an_export_is_read_as_people_save_it_and_a_bad_line_is_named() {
+    let file = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/golden/export-1.jsonl"
+    ))
+    .unwrap();
+    let lines = Vec::from_iter(file.lines());
+    let body = lines[..lines.len() - 1].join("\n");
+    let edited = |old: &str, new: &str| body.replacen(old, new, 1) + "\n{\"end\":{}}";
+    let partition = lines
+        .iter()
+        .rfind(|line| line.starts_with("{\"partition"))
+        .unwrap();
+    for (text, why) in [
+        (file.clone(), "is complete"),
+        (
+            format!("\u{feff}{}", file.replace('\n', " \r\n\r\n")),
+            "is complete",
+        ),
+        (edited(lines[2], ""), "is complete"),
+        (file.replace(lines[2], ""), "changed after the export"),
+        (file.replace("ann", "bob"), "changed after the export"),
+        (body.clone(), "its last line is missing"),
+        (body[..body.len() - 9].to_owned(), "the line is cut off"),
+        (file.repeat(2), "goes on after its end"),
+        (String::new(), "it is empty"),
+        (report("shop", NOON_MS), "does not begin with the header"),
+        (edited("\"format\":1", "\"format\":2"), "it has format 2"),
+        (
+            edited("\"scenario\":\"", "\"scenario\":\"x"),
+            "is of the scenario",
+        ),
+        (edited(lines[1], ""), "no earlier line has the schema"),
+        (edited(partition, ""), "lacks the line of partition"),
+        (
+            edited(lines[2], &[lines[2]; 2].join("\n")),
+            "line 3: a later line has the object",
+        ),
+        (edited("\"timer_ms\"", "\"timer\""), "line 3: unknown field"),
+        (
+            edited("\"vote\":\"", "\"vote\":\"X"),
+            "the rules have no verdict X",
+        ),
+        (edited("\"avro\":\"", "\"avro\":\"!"), "line 3: object"),
+    ] {
+        let (code, said) = run(&["import", "--check", "file"], &text);
+        assert!(
+            said.contains(why) && code == Some((why != "is complete").into()),
+            "{why}: {said}"
+        );
+    }
+}

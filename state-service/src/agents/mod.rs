@@ -178,7 +178,7 @@ impl<S: Scenario> AgentService<S> {
 }
 
 /// One key for each partition. A record with such a key stays on its partition, whichever tool copies it.
-fn keys_of(partitions: u32) -> Vec<String> {
+pub(crate) fn keys_of(partitions: u32) -> Vec<String> {
     let mut keys = BTreeMap::new();
     for key in (0_u64..).map(|number| format!("agents-{number}")) {
         if keys.len() == partitions as usize {

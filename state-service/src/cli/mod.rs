@@ -24,6 +24,7 @@ mod dead_letters;
 pub(crate) mod files;
 mod offline;
 pub(crate) mod reset;
+mod snapshot;
 mod verify;
 
 /// What the program can do instead of running the service.
@@ -35,6 +36,12 @@ pub(crate) enum CliCommand {
     Verify,
     /// List the records that the service could not process, or send them again
     DeadLetters,
+    /// Write the state of an application to a file
+    Export,
+    /// Give an application the state in an export file
+    Import,
+    /// Spread the state of an application over more partitions
+    Repartition,
     /// Take an application back to its beginning
     Reset,
     /// Check the file of a scenario, and say what it means
@@ -76,6 +83,9 @@ impl Invocation {
             Some(CliCommand::Backtest) => backtest::main::<S>(&self.args),
             Some(CliCommand::Verify) => verify::main::<S>(self.args),
             Some(CliCommand::DeadLetters) => dead_letters::main::<S>(self.args),
+            Some(CliCommand::Export) => snapshot::export::main::<S>(self.args),
+            Some(CliCommand::Import) => snapshot::import::main::<S>(self.args),
+            Some(CliCommand::Repartition) => snapshot::repartition::main::<S>(self.args),
             Some(CliCommand::Reset) => reset::main(S::name(), &Config::<S>::command(), self.args),
             Some(CliCommand::Check) => {
                 unreachable!("only `files` offers it, and runs it before it knows the scenario")
@@ -151,13 +161,17 @@ impl Invocation {
 }
 
 /// The complete `main` of a state service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. It also
-/// has the commands `backtest`, `verify`, `dead-letters` and `reset`. A panic ends the process.
+/// has the commands `backtest`, `verify`, `dead-letters`, `export`, `import`, `repartition` and `reset`.
+/// A panic ends the process.
 #[must_use]
 pub fn main<S: Scenario>() -> ExitCode {
     Invocation::of_process(&[
         CliCommand::Backtest,
         CliCommand::Verify,
         CliCommand::DeadLetters,
+        CliCommand::Export,
+        CliCommand::Import,
+        CliCommand::Repartition,
         CliCommand::Reset,
     ])
     .run::<S>()

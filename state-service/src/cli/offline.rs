@@ -1,4 +1,4 @@
-//! What the offline commands `backtest`, `verify` and `dead-letters` share. They read the topics of an application, and
+//! What the offline commands share, such as `backtest`, `verify` and `export`. They read the topics of an application, and
 //! need no running instance.
 
 use std::{
@@ -38,7 +38,7 @@ pub(crate) struct OfflineArgs {
     /// TOML file with the settings of the service
     #[arg(long, env = "CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Application whose topics are read; default: the scenario's name
+    /// Id of the application; default: the scenario's name
     #[arg(long, env = "APPLICATION_ID", value_name = "NAME", value_parser = check_application_id)]
     application_id: Option<String>,
     #[command(flatten)]
@@ -63,8 +63,10 @@ impl OfflineArgs {
         let in_runtime = || {
             let runtime = tokio::runtime::Runtime::new()?;
             let _entered = runtime.enter();
+            let id = self.application_id.as_deref().unwrap_or(name);
             run(&OfflineApp {
-                names: TopicNames::of(self.application_id.as_deref().unwrap_or(name)),
+                id: id.to_owned(),
+                names: TopicNames::of(id),
                 registry: Registry::new(&self.registry)?,
                 consumer: reader::offline_settings(&self.kafka, command),
                 max_rate: self.max_rate,
@@ -79,6 +81,7 @@ impl OfflineArgs {
 
 /// The topics and the schemas of an application.
 pub(crate) struct OfflineApp {
+    pub(crate) id: String,
     pub(crate) names: TopicNames,
     pub(crate) registry: Registry,
     /// The settings of a consumer.
@@ -185,9 +188,14 @@ pub(crate) struct RateLimiter {
 
 impl RateLimiter {
     /// Call this from time to time, with the number of records that were read so far.
-    pub(crate) fn keep(&mut self, records: u64) {
+    pub(crate) fn wait(&self, records: u64) {
         let allowed = Duration::from_secs(records) / self.max_rate;
         std::thread::sleep(allowed.saturating_sub(self.began.elapsed()));
+    }
+
+    /// Like [`Self::wait`], and shows the progress.
+    pub(crate) fn keep(&mut self, records: u64) {
+        self.wait(records);
         // Cron mails everything that a command prints.
         if self.reported.elapsed() >= Duration::from_secs(10)
             && std::io::IsTerminal::is_terminal(&std::io::stderr())

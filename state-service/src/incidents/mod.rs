@@ -1,7 +1,7 @@
 //! Lists incidents, and builds the timeline of one. Open incidents come from the objects, and all others from the
 //! [`archive`].
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use common::schema::{State, incident::began_ms};
 use engine::scenario::general::Scenario;
@@ -18,6 +18,9 @@ mod timeline;
 use archive::{ArchiveEntry, ArchiveReader, IncidentArchive};
 use selection::{IncidentPage, IncidentQuery, IncidentStatus, ListedIncident};
 use timeline::Timeline;
+
+/// How long the timeline of an incident that has ended waits for the state of its object.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why incidents cannot be read. The text is for the client.
 #[derive(Debug, thiserror::Error)]
@@ -102,6 +105,14 @@ impl<S: Scenario> IncidentService<S> {
                 // The incident may have ended just now.
                 None => entries = read().await?,
             }
+        } else if let Some(object_id) = Timeline::object_id(&entries) {
+            // A backup may have restored the incident after its end. That is rare, so the answer does not depend on the owner.
+            let state =
+                tokio::time::timeout(OWNER_TIMEOUT, self.objects.current_state(object_id)).await;
+            open = state
+                .ok()
+                .and_then(|state| listed(state.ok()??))
+                .filter(|found| found.incident.id == id);
         }
         let timeline = Timeline::of(entries, open.map(|open| open.incident));
         timeline.ok_or_else(|| self.archive().err().unwrap_or_else(unknown))

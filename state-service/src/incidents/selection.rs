@@ -130,11 +130,14 @@ impl PageCollector {
     pub(crate) fn read(&mut self, event: IncidentEvent) {
         let id = event.incident.id.clone();
         self.without_end.remove(&id);
-        if matches!(event.event, Event::Over | Event::Deleted) {
+        let is_open = self.open.contains(&xxh3_64(id.as_bytes()));
+        let is_recent = event.at_ms >= self.listed_ms - JUST_BEGUN_MS;
+        // An open incident with an old end was restored from a backup.
+        if matches!(event.event, Event::Over | Event::Deleted) && (is_recent || !is_open) {
             self.found.remove(&(event.incident.began_ms, id));
             self.add(ListedIncident::over(event));
-        } else if !self.open.contains(&xxh3_64(id.as_bytes())) {
-            let listed = if event.at_ms >= self.listed_ms - JUST_BEGUN_MS {
+        } else if !is_open {
+            let listed = if is_recent {
                 ListedIncident {
                     object_id: event.object_id,
                     incident: event.incident,

@@ -201,10 +201,11 @@ impl<S: Scenario> ObjectService<S> {
         let (schema_id, datum) = wire::split(value).map_err(ObjectError::internal)?;
         let writer = self.registry.resolve(schema_id).await;
         let writer = writer.map_err(|error| ClusterError::unavailable(error.to_string()))?;
-        let report = codecs
-            .report(&writer, datum)
-            .map_err(ObjectError::internal)?;
-        let report = serde_json::to_value(report).map_err(ObjectError::internal)?;
+        let report = match codecs.report(&writer, datum) {
+            Ok(report) => serde_json::to_value(report).map_err(ObjectError::internal)?,
+            // The rules have changed a verdict or the type of a field since the report was stored.
+            Err(_) => writer.read(datum).map_err(ObjectError::internal)?,
+        };
         // Releases without checks have stored reports without validating these fields.
         let check = codecs.checks().read(&writer, datum).unwrap_or_default();
         Ok((report, check))

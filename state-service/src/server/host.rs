@@ -25,6 +25,7 @@ use engine::runtime::{
     task::{self, intake::RecordLimits, lookup::SchemaLookup, processor::Processor},
     worker::ProcessorFactory,
 };
+use engine::voting::snapshot::Vocabulary;
 use tokio::{runtime::Handle, sync::watch};
 
 use super::{
@@ -137,11 +138,14 @@ impl<A: Send + Sync + 'static> Host<A> {
     }
 
     /// Creates missing topics and checks existing ones. Retries until the brokers answer and all permissions are
-    /// granted. Only a service that `has_incidents` gets a topic for them.
+    /// granted. Only a service that votes has a `vocabulary`, and gets a topic for incidents.
     ///
     /// # Errors
     /// A topic has wrong settings.
-    pub(crate) async fn topics(&self, has_incidents: bool) -> anyhow::Result<TopicLayout> {
+    pub(crate) async fn topics(
+        &self,
+        vocabulary: Option<Vocabulary>,
+    ) -> anyhow::Result<TopicLayout> {
         let settings = &self.settings;
         let wanted = RequiredTopics {
             kafka: &settings.kafka,
@@ -149,10 +153,12 @@ impl<A: Send + Sync + 'static> Host<A> {
             names: &self.names,
             partitions: settings.application.partitions,
             replication: settings.application.replication_factor,
-            has_incidents,
+            has_incidents: vocabulary.is_some(),
         };
         let waiting = |why: &str| self.wait_for(format!("waiting for Kafka: {why}"));
-        let layout = settings.kafka.patiently(|| wanted.ensure(), waiting);
+        let layout = settings
+            .kafka
+            .patiently(|| wanted.ensure(vocabulary.as_ref()), waiting);
         let layout = layout.await?;
         tracing::debug!("the topics are there");
         self.wait_for("waiting for the schema registry".to_owned());

@@ -13,6 +13,7 @@ use engine::{
     voting::{
         agents::{activity::AgentActivity, signatures::Keyring},
         processor::{ScenarioProcessor, late::LateReports},
+        snapshot::Vocabulary,
     },
 };
 use tokio::task::JoinSet;
@@ -79,7 +80,7 @@ async fn prepare<S: Scenario>(
     let identity = host.claim()?;
     let names = &host.names;
     let registered = async { RegisteredSchemas::register(names, host.registry().await?).await };
-    let (schemas, layout) = tokio::try_join!(registered, host.topics(true))?;
+    let (schemas, layout) = tokio::try_join!(registered, host.topics(Some(Vocabulary::of::<S>())))?;
     let (registry, dead_letters) = (schemas.registry.clone(), schemas.dead_letters.clone());
     let rules_id =
         (flags.as_ref()).map_or(0, |flags| rules::fingerprint(flags, scenario.rule_file()));

@@ -55,7 +55,7 @@ async fn prepare<S: Service>(
         anyhow::Ok((registry, values, dead_letters))
     };
     let ((registry, values, dead_letters), layout) =
-        tokio::try_join!(registered, host.topics(false))?;
+        tokio::try_join!(registered, host.topics(None))?;
     if let Some(from) = source_topic {
         let (kafka, name) = (
             host.settings.kafka.clone(),

@@ -9,13 +9,15 @@ use common::kafka::{
     permissions::{MissingAcls, Need},
     topics::{ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicNames, TopicSpec},
 };
+use common::process::config::program;
 use engine::runtime::{
-    instance::kafka_monitor::{
-        archive_need, deleted_changelog, needs, reset_command, too_few_partitions,
-    },
+    instance::kafka_monitor::{archive_need, deleted_changelog, needs, too_few_partitions},
     kafka::transactional::{is_refused, transactional},
 };
+use engine::voting::snapshot::Vocabulary;
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, producer::Producer as _};
+
+use super::manifest::{Manifest, ManifestStore};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,18 +55,17 @@ pub(crate) struct RequiredTopics<'a> {
 }
 
 impl RequiredTopics<'_> {
-    /// Creates missing topics, and checks existing ones and the permissions.
+    /// Creates missing topics, and checks existing ones, the permissions, and that the stored rows fit the `vocabulary`.
     ///
     /// # Errors
-    /// A topic has wrong settings, a permission is missing, or the brokers do not answer.
-    pub(crate) async fn ensure(&self) -> anyhow::Result<TopicLayout> {
+    /// A topic has wrong settings, a permission is missing, the rows are incomplete or do not fit, or the brokers do not answer.
+    pub(crate) async fn ensure(
+        &self,
+        vocabulary: Option<&Vocabulary>,
+    ) -> anyhow::Result<TopicLayout> {
         let kafka = self.kafka.client(&format!("{}-admin", self.application_id));
         let topics = TopicAdmin::look(&kafka, REQUEST_TIMEOUT).await?;
-        let layout = match self.has_lost_its_changelog(&topics).await {
-            Ok(true) => bail!(deleted_changelog(&self.names.changelog)),
-            Ok(false) => self.find_or_create(&topics).await,
-            Err(error) => Err(error),
-        };
+        let found = self.check_and_create(&topics).await;
         // A missing permission can be the reason for an error here. So first report all missing permissions together,
         // and the error only if there are none.
         let needs = needs(self.application_id, self.names);
@@ -72,18 +73,52 @@ impl RequiredTopics<'_> {
         if let Err(MissingAcls(mut missing)) = checked {
             missing.extend(self.refused_ids().await);
             let missing = MissingAcls(missing);
-            return Err(match layout {
+            return Err(match found {
                 Ok(_) => missing.into(),
                 Err(error) => missing.or(error),
             });
         }
         topics.close();
-        layout
+        let (manifest, layout) = found?;
+        if let Some(vocabulary) = vocabulary {
+            self.manifests().adopt(manifest, vocabulary).await?;
+        }
+        Ok(layout)
     }
 
-    async fn find_or_create(&self, topics: &TopicAdmin) -> anyhow::Result<TopicLayout> {
+    fn manifests(&self) -> ManifestStore<'_> {
+        ManifestStore {
+            kafka: self.kafka,
+            application_id: self.application_id,
+        }
+    }
+
+    async fn check_and_create(
+        &self,
+        topics: &TopicAdmin,
+    ) -> anyhow::Result<(Manifest, TopicLayout)> {
+        let manifest = self.manifests().read(topics).await?;
+        manifest.check_complete()?;
+        if self.has_lost_its_changelog(topics).await? {
+            bail!(deleted_changelog(&self.names.changelog));
+        }
+        let state = topics.partitions(&self.names.changelog);
+        Ok((manifest, self.find_or_create(topics, state).await?))
+    }
+
+    /// Creates only the topic that holds the manifest.
+    pub(crate) async fn ensure_plans(&self, topics: &TopicAdmin) -> anyhow::Result<()> {
+        let plans = [compacted(&self.names.plans, 1, Vec::new())];
+        topics.ensure(&plans, self.replication).await.map(drop)
+    }
+
+    /// `state` is the number of partitions of the state; `None` for a new application.
+    pub(crate) async fn find_or_create(
+        &self,
+        topics: &TopicAdmin,
+        state: Option<u32>,
+    ) -> anyhow::Result<TopicLayout> {
         let names = self.names;
-        let state = topics.partitions(&names.changelog);
         let existing = topics.partitions(&names.reports);
         let wanted = state.unwrap_or(self.partitions);
         let source = [spec(&names.reports, wanted, vec![BROKER_TIMESTAMPS])];
@@ -201,11 +236,9 @@ fn partitions(names: &TopicNames, reports: u32, state: Option<u32>) -> anyhow::R
 fn few_partitions(names: &TopicNames, existing: u32, wanted: u32) -> String {
     format!(
         "topic {reports} existed before this service started, with {existing} of {wanted} partitions (--partitions), \
-         and so has this application. For {wanted}: stop the service, run `{reset}`, delete \
-         topic {states}, run `kafka-topics --alter --topic {reports} --partitions {wanted}`, and start the service",
+         and so has this application. For {wanted}: stop the service, and run `{program} repartition --to {wanted}`",
         reports = names.reports,
-        states = names.states,
-        reset = reset_command(&names.changelog),
+        program = program(),
     )
 }
 

@@ -3,7 +3,7 @@
 //! New rules take effect for a whole partition at the time of its last commit under the old ones. Like a mute, they reach an
 //! object before its next event, and the task reads all rows to find the others.
 
-use common::process::panics;
+use common::{process::panics, schema::Basis};
 
 use super::ScenarioProcessor;
 use crate::voting::{
@@ -28,11 +28,14 @@ pub(super) fn is_outdated<S: Scenario>(
     };
     let expiry_ms = object.first_expiry_ms(scenario.freshness_ms());
     let has_other_decision = || {
+        if let Some(set) = &object.override_ {
+            return (Some(set.verdict), Basis::Override) != (current.verdict, current.basis);
+        }
         let (verdict, basis) = object.vote(scenario, at_ms).parts();
         (verdict.map(verdict_index), basis) != (current.verdict, current.basis)
     };
     // A decision that depends on the time is repeated anyway.
-    let is_comparable = object.override_.is_none() && scenario.decides_every_ms().is_none();
+    let is_comparable = object.override_.is_some() || scenario.decides_every_ms().is_none();
     expiry_ms.is_some() && expiry_ms < object.timer_ms
         || is_comparable && panics::catch(has_other_decision).unwrap_or(false)
 }

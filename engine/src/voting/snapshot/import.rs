@@ -182,7 +182,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             .context("the schema of its report is lost")?;
         let (value, mut buffer) = (self.value(report)?, Vec::new());
         let read = decoder.read::<S::Read<'_>>(schema, &value[wire::HEADER_LEN..], &mut buffer);
-        let read = read.context("the rules cannot take a vote from its report")?;
+        let read = read.context("its report lacks what the new rules vote with; delete the object, or give the rules a new name")?;
         let opinion = self.scenario.opinion(&read).map_err(Error::msg)?;
         Ok(opinion.verdict.to_index())
     }

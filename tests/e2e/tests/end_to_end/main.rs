@@ -57,6 +57,7 @@ mod rules_in_force;
 mod sample;
 mod scenarios;
 mod signatures;
+mod snapshots;
 mod standbys;
 mod steady_load;
 mod stores;

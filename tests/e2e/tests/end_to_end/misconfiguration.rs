@@ -13,7 +13,7 @@ use crate::report;
 const SITE: &str = "shop.example.com";
 
 /// Waits until the service ends with exit code 1. The log must contain the reason `why`.
-async fn ends_saying(service: &mut Service, why: &str) -> Result<()> {
+pub(crate) async fn ends_saying(service: &mut Service, why: &str) -> Result<()> {
     let ended = async || service.ended()?.context("it runs");
     let code = eventually("it has ended", TIMEOUT * 2, ended).await?;
     ensure!(code == 1, "exit code {code}");

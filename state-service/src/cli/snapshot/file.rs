@@ -1,0 +1,246 @@
+//! Reads and writes an export file, which `docs/reference/export.md` describes.
+
+use std::{
+    fs::File,
+    io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use common::process::text::{is_utf16, printable};
+use engine::voting::snapshot::{ExportedObject, ExportedPartition, ExportedRecord, Vocabulary};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::progress::Progress;
+
+pub(super) const FORMAT: u64 = 1;
+/// The largest object takes about half of this.
+const MAX_LINE_BYTES: u64 = 64 << 20;
+const BUFFER_BYTES: usize = 1 << 18;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Line {
+    Header(Header),
+    /// `text` is `None` if the registry has lost the schema.
+    Schema {
+        id: u32,
+        text: Option<String>,
+    },
+    Object(Box<ExportedObject>),
+    Partition(Box<ExportedPartition>),
+    /// A record of the incidents topic.
+    Archived {
+        key: String,
+        at_ms: Option<i64>,
+        value: ExportedRecord,
+    },
+    /// The count and the checksum are those of the lines before. A person who edits the file removes both.
+    End {
+        lines: Option<u64>,
+        checksum: Option<String>,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Header {
+    pub(super) format: u64,
+    pub(super) release: String,
+    pub(super) application: String,
+    pub(super) scenario: String,
+    pub(super) exported_at_ms: i64,
+    pub(super) partitions: u32,
+    pub(super) vocabulary: Vocabulary,
+}
+
+/// The count and the checksum of lines, without their line breaks.
+#[derive(Default)]
+struct LineSum {
+    lines: u64,
+    hash: Xxh3,
+}
+
+impl LineSum {
+    fn add(&mut self, line: &[u8]) {
+        self.lines += 1;
+        self.hash.update(line);
+    }
+
+    fn checksum(&self) -> String {
+        format!("{:016x}", self.hash.digest())
+    }
+}
+
+pub(super) struct ExportWriter<'w> {
+    out: BufWriter<&'w mut dyn Write>,
+    sum: LineSum,
+    buffer: Vec<u8>,
+}
+
+impl<'w> ExportWriter<'w> {
+    pub(super) fn new(out: &'w mut dyn Write) -> Self {
+        Self {
+            out: BufWriter::with_capacity(BUFFER_BYTES, out),
+            sum: LineSum::default(),
+            buffer: Vec::new(),
+        }
+    }
+
+    pub(super) fn write(&mut self, line: &Line) -> Result<()> {
+        self.buffer.clear();
+        serde_json::to_writer(&mut self.buffer, line)?;
+        self.sum.add(&self.buffer);
+        self.buffer.push(b'\n');
+        self.out
+            .write_all(&self.buffer)
+            .context("cannot write the file")
+    }
+
+    pub(super) fn finish(mut self) -> Result<()> {
+        let (lines, checksum) = (Some(self.sum.lines), Some(self.sum.checksum()));
+        self.write(&Line::End { lines, checksum })?;
+        self.out.flush().context("cannot write the file")
+    }
+}
+
+/// A file that can be read several times. It stays open, so a new export with the same name does not affect it.
+pub(super) struct ExportFile {
+    pub(super) path: PathBuf,
+    pub(super) header: Header,
+    file: File,
+}
+
+impl ExportFile {
+    pub(super) fn open(path: &Path) -> Result<Self> {
+        let open = || {
+            ensure!(
+                path != Path::new("-") && path.metadata()?.is_file(),
+                "it must be a regular file, because it is read more than once"
+            );
+            let file = File::open(path)?;
+            let header = header(
+                LineReader::new(&file)?
+                    .next_line()?
+                    .context("it is empty")?,
+            )?;
+            let path = std::path::absolute(path)?;
+            Ok(Self { path, header, file })
+        };
+        open().with_context(|| path.display().to_string())
+    }
+
+    /// Passes each line between the header and the end to `found`. An error names the line.
+    pub(super) fn read(
+        &self,
+        step: &'static str,
+        mut found: impl FnMut(Line) -> Result<()>,
+    ) -> Result<()> {
+        let (mut reader, mut sum) = (LineReader::new(&self.file)?, LineSum::default());
+        let (mut progress, size) = (Progress::of(step), self.file.metadata()?.len());
+        let mut read = || loop {
+            let text = reader
+                .next_line()?
+                .context("the file is cut off: its last line is missing")?;
+            match serde_json::from_slice(text).map_err(|error| explain(&error))? {
+                Line::Header(_) => ensure!(sum.lines == 0, "a second header"),
+                Line::End { lines, checksum } => {
+                    ensure!(
+                        lines.is_none_or(|lines| lines == sum.lines)
+                            && checksum.is_none_or(|stated| stated == sum.checksum()),
+                        r#"the file was changed after the export; if that is intended, replace this line by {{"end":{{}}}}"#
+                    );
+                    ensure!(
+                        reader.next_line()?.is_none(),
+                        "the file goes on after its end"
+                    );
+                    return Ok(());
+                }
+                line => found(line)?,
+            }
+            sum.add(text);
+            progress.set(reader.bytes, size);
+        };
+        read().map_err(|error: anyhow::Error| {
+            anyhow!(
+                "{}, line {}: {}",
+                self.path.display(),
+                reader.number,
+                printable(&format!("{error:#}"))
+            )
+        })
+    }
+}
+
+/// An error of JSON, without the parser's own line number, which is always 1.
+fn explain(error: &serde_json::Error) -> anyhow::Error {
+    if error.is_eof() {
+        return anyhow!("the line is cut off");
+    }
+    anyhow!(
+        error
+            .to_string()
+            .replace(" at line 1 column ", " at column ")
+    )
+}
+
+fn header(line: &[u8]) -> Result<Header> {
+    ensure!(!is_utf16(line), "it is in UTF-16: save it as UTF-8");
+    ensure!(
+        !line.starts_with(b"\x1f\x8b"),
+        "it is compressed: unpack it first"
+    );
+    let line: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
+    match line["header"]["format"].as_u64() {
+        Some(FORMAT) => Header::deserialize(&line["header"]).context("line 1"),
+        Some(other) => bail!("it has format {other}, and this release reads format {FORMAT}"),
+        None => bail!("it does not begin with the header of an export"),
+    }
+}
+
+struct LineReader<'f> {
+    file: BufReader<&'f File>,
+    line: Vec<u8>,
+    number: u64,
+    bytes: u64,
+}
+
+impl<'f> LineReader<'f> {
+    fn new(mut file: &'f File) -> Result<Self> {
+        file.rewind()?;
+        let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
+        let byte_order_mark = "\u{feff}".as_bytes();
+        if file.fill_buf()?.starts_with(byte_order_mark) {
+            file.consume(byte_order_mark.len());
+        }
+        Ok(Self {
+            file,
+            line: Vec::new(),
+            number: 0,
+            bytes: 0,
+        })
+    }
+
+    /// The next line that is not empty, without white space around it.
+    fn next_line(&mut self) -> Result<Option<&[u8]>> {
+        loop {
+            self.line.clear();
+            let bytes = (&mut self.file)
+                .take(MAX_LINE_BYTES)
+                .read_until(b'\n', &mut self.line)? as u64;
+            if bytes == 0 {
+                return Ok(None);
+            }
+            self.number += 1;
+            self.bytes += bytes;
+            ensure!(
+                bytes < MAX_LINE_BYTES,
+                "a line is longer than {} MiB",
+                MAX_LINE_BYTES >> 20
+            );
+            if !self.line.trim_ascii().is_empty() {
+                return Ok(Some(self.line.trim_ascii()));
+            }
+        }
+    }
+}
