@@ -41,7 +41,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
 # The programs of further scenarios. The other programs are named, too, so that cargo selects the same features and
 # reuses all dependencies.
 FROM build AS build-scenarios
-ARG SCENARIOS="link-health threat-level agent-monitor"
+ARG SCENARIOS="link-health threat-level agent-monitor domain-attacks"
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     cargo build --locked --profile "$PROFILE" -p state-service -p notifier -p agent-sim $(printf ' -p %s' $SCENARIOS) \
  && scripts/notices.sh $SCENARIOS >/NOTICES \

@@ -16,6 +16,7 @@
 #   http://127.0.0.1:8180   link-health
 #   http://127.0.0.1:8181   threat-level
 #   http://127.0.0.1:8182   agent-monitor, which watches the agents of site-attack; it has no page, but /v1/objects
+#   http://127.0.0.1:8184   domain-attacks, which groups the states of site-attack by domain; also without a page
 #
 # `docker compose --profile site-down up --build --wait` adds site-down with a notifier, for your own monitors:
 #
@@ -119,6 +120,12 @@ services:
     image: shared-state/agent-monitor
     command: [agent-monitor, --source-topic=site-attack.reports]
     ports: ["127.0.0.1:${AGENT_MONITOR_PORT:-8182}:8080"]
+
+  domain-attacks:
+    <<: *scenario
+    image: shared-state/domain-attacks
+    command: [domain-attacks, --source-topic=site-attack.states]
+    ports: ["127.0.0.1:${DOMAIN_ATTACKS_PORT:-8184}:8080"]
 
   link-health-agents: &scenario-agents
     profiles: [scenarios]

@@ -9,6 +9,7 @@ use ::metrics::Counter;
 use parking_lot::Mutex;
 
 pub(crate) const HTTP_REQUESTS: &str = "shared_state_http_requests_total";
+pub(crate) const INSTANCES_WITH_OTHER_RULES: &str = "shared_state_instances_with_other_rules";
 pub(crate) const WATCHERS: &str = "shared_state_watchers";
 pub(crate) const OBJECTS: &str = "shared_state_objects";
 pub(crate) const IDLE_OBJECTS: &str = "shared_state_idle_objects";
@@ -33,6 +34,11 @@ pub const METRICS: &[Metric] = &[
         BEHIND,
         MetricKind::Gauge,
         "How far the state of this instance's slowest partition is behind the present",
+    ),
+    Metric::new(
+        INSTANCES_WITH_OTHER_RULES,
+        MetricKind::Gauge,
+        "Instances whose rules differ from those of this one; above 0 only during a rollout",
     ),
     Metric::new(
         AGENT_SILENT,

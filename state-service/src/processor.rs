@@ -1,9 +1,9 @@
 //! Hosts a processor that does not vote. It has the same settings, topics, standbys and health checks as a scenario,
-//! and answers `GET /v1/objects` and `GET /v1/objects/{id}` on any instance.
+//! and lets clients list, read, set, delete and watch its values on any instance.
 //!
 //! To build such a service, implement [`Service`] and call `state_service::processor::main::<MyService>()`.
 
-use std::process::ExitCode;
+use std::{marker::PhantomData, process::ExitCode};
 
 use clap::{CommandFactory as _, Parser};
 use common::{
@@ -14,10 +14,13 @@ use common::{
         shutdown::Shutdown,
     },
 };
-use engine::service::Service;
+use engine::{service::Service, voting::snapshot::Vocabulary};
 
 use crate::{
-    cli::{CliCommand, Invocation, reset},
+    cli::{
+        CliCommand, Invocation,
+        kind::{RowConverter, StateKind, ValueConverter},
+    },
     config::Common,
     server,
 };
@@ -36,8 +39,8 @@ pub struct Config<S: Service> {
     /// The settings that all services have
     #[command(flatten)]
     pub common: Common,
-    /// Also process the reports in this topic of another application, such as site-attack.reports. They are copied to this
-    /// application's reports topic
+    /// Also process the records in this topic, such as site-attack.reports. They are copied to this application's reports
+    /// topic, exactly once
     #[arg(long, env = "SOURCE_TOPIC", value_name = "TOPIC")]
     pub source_topic: Option<String>,
     /// The settings that only this service has
@@ -56,15 +59,48 @@ impl<S: Service> Validate for Config<S> {
     }
 }
 
-/// The complete `main` of a service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. With the
-/// argument `reset`, resets the application instead.
+/// The offline commands need none of the settings of such a service.
+#[derive(clap::Args)]
+#[group(skip)]
+struct ServiceKind<S: Service> {
+    #[arg(skip)]
+    service: PhantomData<S>,
+}
+
+impl<S: Service> StateKind for ServiceKind<S> {
+    fn name() -> &'static str {
+        S::NAME
+    }
+
+    fn service_command() -> clap::Command {
+        Config::<S>::command()
+    }
+
+    fn converter(
+        &self,
+        _: Option<&Vocabulary>,
+        renamed: &[(String, String)],
+    ) -> anyhow::Result<Box<dyn RowConverter>> {
+        anyhow::ensure!(renamed.is_empty(), "this service has no verdicts to rename");
+        Ok(Box::new(ValueConverter::of::<S::Value>()))
+    }
+}
+
+/// The complete `main` of a service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. It also has
+/// the commands `dead-letters`, `export`, `import`, `repartition` and `reset`.
 #[must_use]
 pub fn main<S: Service>() -> ExitCode {
-    let invocation = Invocation::of_process(&[CliCommand::Reset]);
+    let invocation = Invocation::of_process(&[
+        CliCommand::DeadLetters,
+        CliCommand::Export,
+        CliCommand::Import,
+        CliCommand::Repartition,
+        CliCommand::Reset,
+    ]);
     if invocation.command.is_none() {
         return invocation.serve::<Config<S>>(|config| &config.common.telemetry, run);
     }
-    let code = reset::main(S::NAME, &Config::<S>::command(), invocation.args);
+    let code = invocation.run_offline::<ServiceKind<S>>();
     output::flush();
     code
 }

@@ -201,6 +201,20 @@ impl Schema {
         }
     }
 
+    /// A whole datum as JSON. Bytes become lists of numbers.
+    ///
+    /// # Errors
+    /// The bytes are not a datum of this schema.
+    #[doc(hidden)]
+    pub fn to_json(&self, datum: &[u8]) -> Result<Value, AvroError> {
+        // This checks the lengths in the datum, so that the library allocates no more than they say.
+        let counted = Cursor::counting(&self.types, &mut &*datum).skip(SchemaKey::root(), 0);
+        counted.map_err(malformed)?;
+        let reader = apache_avro::reader::datum::GenericDatumReader::builder(&self.avro).build();
+        let value = reader.and_then(|reader| reader.read_value(&mut &*datum));
+        value.and_then(Value::try_from).map_err(unresolvable)
+    }
+
     /// The fields of a record that are strings, numbers, booleans, enums or null, as JSON. Other fields are left out.
     ///
     /// # Errors

@@ -13,6 +13,7 @@ use rdkafka::{
     bindings::{self as rdsys, rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR},
     client::Client,
     error::{KafkaError, KafkaResult},
+    message::ToBytes,
     producer::{
         DeliveryFuture, FutureProducer, FutureRecord, Producer as _, ProducerContext,
         future_producer::OwnedDeliveryResult,
@@ -22,20 +23,20 @@ use rdkafka::{
 
 use super::KafkaContext;
 
-type Record<'r> = FutureRecord<'r, str, [u8]>;
+type Record<'r, K> = FutureRecord<'r, K, [u8]>;
 type Receiver = oneshot::Receiver<OwnedDeliveryResult>;
 /// What the producer's thread expects in the field `_private` of each message.
 type Sender = Box<oneshot::Sender<OwnedDeliveryResult>>;
 
 /// Queues the records, and keeps their order within each partition. Returns for each one the future of its delivery, or
 /// why it was refused.
-pub(super) fn enqueue(
+pub(super) fn enqueue<K: ToBytes + ?Sized>(
     producer: &FutureProducer<KafkaContext>,
-    records: Vec<Record<'_>>,
+    records: Vec<Record<'_, K>>,
 ) -> Vec<KafkaResult<Either<DeliveryFuture, Receiver>>> {
     let topic = records.first().map_or("", |record| record.topic);
     // A batch has one topic and one partition, and neither headers nor timestamps.
-    let fits = |record: &Record<'_>| {
+    let fits = |record: &Record<'_, K>| {
         let is_plain = record.headers.is_none() && record.timestamp.is_none();
         is_plain && record.topic == topic && record.partition.is_some()
     };
@@ -71,10 +72,10 @@ impl Topic {
     }
 
     /// Queues records of one partition. The type of `_client` proves what its thread does with `_private`.
-    fn produce<'r>(
+    fn produce<'r, K: ToBytes + ?Sized + 'r>(
         &self,
         _client: &Client<impl ProducerContext<DeliveryOpaque = Sender>>,
-        records: impl Iterator<Item = &'r Record<'r>>,
+        records: impl Iterator<Item = &'r Record<'r, K>>,
     ) -> Vec<KafkaResult<Receiver>> {
         let (mut messages, receivers): (Vec<_>, Vec<_>) = records.map(to_message).unzip();
         let partition = messages.first().map_or(0, |message| message.partition);
@@ -101,13 +102,15 @@ impl Drop for Topic {
     }
 }
 
-fn to_message(record: &Record<'_>) -> (rdsys::rd_kafka_message_t, Receiver) {
+fn to_message<K: ToBytes + ?Sized>(
+    record: &Record<'_, K>,
+) -> (rdsys::rd_kafka_message_t, Receiver) {
     // librdkafka's type needs mutable pointers, but librdkafka does not write through them.
     let parts = |bytes: Option<&[u8]>| match bytes {
         Some(bytes) => (bytes.as_ptr().cast_mut().cast(), bytes.len()),
         None => (ptr::null_mut(), 0),
     };
-    let (key, key_len) = parts(record.key.map(str::as_bytes));
+    let (key, key_len) = parts(record.key.map(K::to_bytes));
     let (payload, len) = parts(record.payload);
     let (sender, receiver) = oneshot::channel();
     let message = rdsys::rd_kafka_message_t {

@@ -94,6 +94,33 @@ pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&
     }
 }
 
+/// The size of all headers of a record, in bytes.
+#[doc(hidden)]
+#[must_use]
+pub fn header_bytes(message: &BorrowedMessage<'_>) -> usize {
+    let (mut list, mut name, mut value) = (ptr::null_mut(), ptr::null(), ptr::null());
+    let (mut count, mut len, mut bytes) = (0, 0, 0);
+    // SAFETY: the message owns the list, and the list owns the names, which are C strings.
+    unsafe {
+        let has_any = rdsys::rd_kafka_message_headers(message.ptr(), &raw mut list)
+            == RD_KAFKA_RESP_ERR_NO_ERROR;
+        while has_any
+            && rdsys::rd_kafka_header_get_all(
+                list,
+                count,
+                &raw mut name,
+                &raw mut value,
+                &raw mut len,
+            ) == RD_KAFKA_RESP_ERR_NO_ERROR
+        {
+            // Two bytes are for the lengths.
+            bytes += CStr::from_ptr(name).count_bytes() + len + 2;
+            count += 1;
+        }
+    }
+    bytes
+}
+
 /// Passes the waiting logs and errors of a client to its context. Discards all other events, so the client must neither
 /// read nor write records.
 pub fn serve_logs(client: &Client<impl ClientContext>) {

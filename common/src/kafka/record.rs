@@ -94,6 +94,17 @@ pub enum DecodeError {
     Unavailable(String),
 }
 
+impl From<RegistryError> for DecodeError {
+    fn from(error: RegistryError) -> Self {
+        match error {
+            RegistryError::Unavailable(why) | RegistryError::Refused(why) => Self::Unavailable(why),
+            unknown @ RegistryError::Unknown { .. } => {
+                Self::Undecodable("unknown-schema", unknown.to_string())
+            }
+        }
+    }
+}
+
 /// Reasons of [`DecodeError::Undecodable`].
 pub const REASONS: [&str; 5] = [
     "wrong-magic-byte",
@@ -172,14 +183,7 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
     }
 
     async fn by_registry(&self, id: u32, datum: &[u8]) -> Result<T, DecodeError> {
-        let writer = self.registry.resolve(id).await.map_err(|e| match e {
-            RegistryError::Unavailable(why) | RegistryError::Refused(why) => {
-                DecodeError::Unavailable(why)
-            }
-            unknown @ RegistryError::Unknown { .. } => {
-                DecodeError::Undecodable("unknown-schema", unknown.to_string())
-            }
-        })?;
+        let writer = self.registry.resolve(id).await?;
         if writer.name != self.decoder.name() {
             let detail = format!("{} is not {}", writer.name, self.decoder.name());
             return Err(DecodeError::Undecodable("unexpected-type", detail));

@@ -353,7 +353,7 @@ impl TopicAdmin {
         if spec.exact && partitions != spec.partitions {
             bail!(
                 "topic {0} has {partitions} partitions and must have {1}: keys would be looked for on \
-                 the wrong partition; reset the application and delete this topic, or choose another application id",
+                 the wrong partition; delete this topic and reset the application, or choose another application id",
                 spec.name,
                 spec.partitions
             );

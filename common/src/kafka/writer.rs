@@ -60,6 +60,15 @@ impl RecordWriter {
         &self,
         records: impl Iterator<Item = FutureRecord<'r, str, [u8]>>,
     ) -> Vec<Result<Delivery, KafkaError>> {
+        self.write_all_with_any_keys(records).await
+    }
+
+    /// Like [`Self::write_all`], also for keys that are not text.
+    #[doc(hidden)]
+    pub async fn write_all_with_any_keys<'r, K: ToBytes + ?Sized + 'r>(
+        &self,
+        records: impl Iterator<Item = FutureRecord<'r, K, [u8]>>,
+    ) -> Vec<Result<Delivery, KafkaError>> {
         self.reconnect().await;
         let queued = batch::enqueue(&self.producer, records.collect());
         let mut all = std::pin::pin!(async {

@@ -118,6 +118,22 @@ commands! {
     UnmuteAgent.key: UNMUTE_AGENT = "unmute-agent.avsc",
 }
 
+/// Avro schema of [`SetValue`].
+pub const SET_VALUE: &str = include_str!("../../schemas/set-value.avsc");
+
+/// Command of an operator: set or delete a value of a service that does not vote. Scenarios refuse it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetValue {
+    /// Id of the object; also the record's key.
+    pub object_id: String,
+    /// The new value; `None` deletes it.
+    pub json: Option<String>,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
 /// Command of an operator: set the state of an object. It wins over the votes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetState {

@@ -29,6 +29,8 @@ pub use site_attack::{
 pub const STATE: &str = include_str!("../../schemas/state.avsc");
 /// Avro schema of the records with which the state service lets time pass on its reports topic.
 pub const TICK: &str = include_str!("../../schemas/tick.avsc");
+/// Avro schema of the records with which a service notes how far it has copied its source topic.
+pub const SOURCE_POSITION: &str = include_str!("../../schemas/source-position.avsc");
 /// Avro schema of [`DeadLetter`].
 pub const DEAD_LETTER: &str = include_str!("../../schemas/dead-letter.avsc");
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 
-const ALL: [(&str, &str); 19] = [
+const ALL: [(&str, &str); 21] = [
     ("state", STATE),
     ("incident-event", INCIDENT_EVENT),
     ("incident-message", INCIDENT_MESSAGE),
@@ -24,6 +24,8 @@ const ALL: [(&str, &str); 19] = [
     ("unmute-agent", UNMUTE_AGENT),
     ("mutes-in-force", MUTES_IN_FORCE),
     ("tick", TICK),
+    ("set-value", SET_VALUE),
+    ("source-position", SOURCE_POSITION),
     ("dead-letter", DEAD_LETTER),
     ("site-attack-report", SITE_ATTACK_REPORT),
 ];

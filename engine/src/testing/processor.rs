@@ -1,7 +1,8 @@
 //! A test driver for any processor.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
+    ffi::CString,
     path::Path,
     sync::{
         Arc,
@@ -11,16 +12,17 @@ use std::{
 
 use common::{
     avro::{self, Encoder, registry::Registry, wire},
-    schema::{self, DeadLetter},
+    schema::{self, DeadLetter, SetValue},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::log::{EventLog, LogEntry};
 use crate::runtime::{
-    service::Service,
+    kafka::headers::{Headers, ORIGINAL_TIME},
+    service::{NamedStore, Rejected, Service, hosted},
     store::{
         FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, Store, StoreResources, TIMER, digest,
-        memory::MemoryPool, row_key,
+        keys::NAMED, memory::MemoryPool, row_key,
     },
     task::{
         ProcessOutcome, Schemas, Task, TaskSettings,
@@ -59,6 +61,8 @@ pub struct ProcessorDriver<P: Processor> {
     /// When each uncommitted output was written, for the history.
     written_ms: Vec<i64>,
     layout: Arc<AtomicU8>,
+    /// The headers of the next record.
+    headers: Headers,
     log: EventLog,
     /// Describes a value for the history.
     describe: fn(&avro::Schema, &[u8]) -> String,
@@ -112,6 +116,52 @@ impl<S: Service> ProcessorDriver<S> {
         let create = move || S::new(&settings, values.clone());
         Self::with_registry(registry, create, now_ms, as_json)
     }
+
+    /// Sets a value as `PUT /v1/objects/{id}` does. `value` is the body. [`Service::on_write`] has an example.
+    ///
+    /// # Errors
+    /// The body is not a value, or the service refuses it.
+    ///
+    /// # Panics
+    /// Panics if the task fails.
+    pub fn set(&mut self, key: &str, value: &impl Serialize) -> Result<(), Rejected> {
+        self.write(key, Some(serde_json::to_string(value).expect("JSON")))
+    }
+
+    /// Deletes a value as `DELETE /v1/objects/{id}` does. [`Service::on_write`] has an example.
+    ///
+    /// # Errors
+    /// The service refuses that.
+    pub fn delete(&mut self, key: &str) -> Result<(), Rejected> {
+        self.write(key, None)
+    }
+
+    fn write(&mut self, key: &str, json: Option<String>) -> Result<(), Rejected> {
+        self.fire();
+        let values = Encoder::new(self.schemas.0.known(STATE).expect("the service's schema"));
+        let command = SetValue {
+            object_id: key.to_owned(),
+            json,
+            operator: None,
+            issued_at_ms: self.now_ms,
+        };
+        let record = SourceRecord {
+            offset: self.next_offset,
+            timestamp_ms: None,
+            key: None,
+            value: None,
+        };
+        self.task.set_headers(&record, Headers::default);
+        let written = self.task.with_context(self.now_ms, |service, task| {
+            hosted::write(service, &values, &command, task)
+        });
+        self.note_outputs();
+        match written {
+            Ok(_) => Ok(()),
+            Err(Failure::Rejected(rejected)) => Err(rejected),
+            Err(failure) => panic!("the task has failed: {failure}"),
+        }
+    }
 }
 
 impl<P: Processor> ProcessorDriver<P> {
@@ -155,6 +205,7 @@ impl<P: Processor> ProcessorDriver<P> {
             outputs: Vec::new(),
             written_ms: Vec::new(),
             layout,
+            headers: Headers::default(),
             log: EventLog::default(),
             describe,
         }
@@ -264,6 +315,33 @@ impl<P: Processor> ProcessorDriver<P> {
         self.raw(Some(key.as_bytes()), Some(&value));
     }
 
+    /// Processes a record whose value is JSON, for a processor with [`Processor::RAW_RECORDS`].
+    /// [`NamedStores::open`](crate::service::NamedStores::open) has an example.
+    ///
+    /// # Panics
+    /// Panics if JSON cannot represent the value.
+    pub fn json(&mut self, key: Option<&str>, value: &impl Serialize) {
+        let json = serde_json::to_vec(value).expect("JSON");
+        self.raw(key.map(str::as_bytes), Some(&json));
+    }
+
+    /// Gives the next record a header. [`Processor::RAW_RECORDS`] has an example.
+    ///
+    /// # Panics
+    /// Panics if the name has a zero byte.
+    pub fn header(&mut self, name: &str, value: &[u8]) -> &mut Self {
+        let name = CString::new(name).expect("the name of a header");
+        self.headers.0.push((name, Some(value.to_vec())));
+        self
+    }
+
+    /// Makes the next record a copy of one that was written to a source topic at `at_ms` (since 1970).
+    /// [`Processor::RAW_RECORDS`] has an example.
+    pub fn written_at(&mut self, at_ms: i64) -> &mut Self {
+        (self.headers).set_once(ORIGINAL_TIME, Some(at_ms.to_string().into()));
+        self
+    }
+
     /// Simulates a rolling upgrade: while an instance of the first release is running, the task stores nothing that
     /// this release cannot read. By default, no such instance is running.
     pub fn run_earlier_release(&mut self, is_running: bool) {
@@ -282,7 +360,8 @@ impl<P: Processor> ProcessorDriver<P> {
     /// Processes a record with any key and value.
     ///
     /// # Panics
-    /// Panics if the task fails.
+    /// Panics if the task fails. A record that makes a value too large becomes a dead letter, but only directly after a
+    /// [commit](Self::commit), because the driver does not repeat the uncommitted records.
     pub fn raw(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
         self.raw_signed(key, value, None);
     }
@@ -306,8 +385,14 @@ impl<P: Processor> ProcessorDriver<P> {
             key,
             value,
         };
-        let progress: Result<ProcessOutcome, Failure> =
-            self.task.process(&record, &mut self.schemas, self.now_ms);
+        let headers = std::mem::take(&mut self.headers);
+        self.task.set_headers(&record, || headers);
+        let is_committed = self.task.pending().records == 0 && self.written_ms.is_empty();
+        let mut progress = self.task.process(&record, &mut self.schemas, self.now_ms);
+        if self.task.must_abandon() && is_committed {
+            self.task.abandon();
+            progress = self.task.process(&record, &mut self.schemas, self.now_ms);
+        }
         assert_eq!(progress.expect("the task goes on"), ProcessOutcome::Done);
         self.note_outputs();
         self.next_offset += 1;
@@ -448,6 +533,30 @@ impl<P: Processor> ProcessorDriver<P> {
         Some(P::Value::decode(&row).expect("a row"))
     }
 
+    /// Commits, and returns the rows that a named store has for the object `key`.
+    /// [`NamedStores::open`](crate::service::NamedStores::open) has an example.
+    ///
+    /// # Panics
+    /// Panics if the store fails, or if a value is not a `V`.
+    pub fn rows<V: Serialize + DeserializeOwned>(
+        &mut self,
+        store: &NamedStore<V>,
+        key: &str,
+    ) -> BTreeMap<String, V> {
+        self.commit();
+        let mut rows = BTreeMap::new();
+        let read = self.task.with_context(self.now_ms, |_, task| {
+            rows = task
+                .stores
+                .open(store, key)
+                .scan("")
+                .collect::<Result<_, _>>()?;
+            Ok(())
+        });
+        read.expect("the store answers");
+        rows
+    }
+
     /// The committed row under `key`.
     pub(super) fn row(&self, key: &str) -> Option<Vec<u8>> {
         let row = self.task.store().get(&row_key(OBJECT, key.as_bytes()));
@@ -465,10 +574,13 @@ impl<P: Processor> ProcessorDriver<P> {
         let mut named = BTreeSet::new();
         let mut add = |key: &[u8], row: &[u8]| {
             sum = sum.wrapping_add(digest::of_row(key, row));
-            named.extend(P::Value::timer_ms(row).map(|ms| timers::row_key(ms, &key[1..]).to_vec()));
+            let timer_ms = timers::of_row(P::Value::timer_ms, key, Some(row));
+            named.extend(timer_ms.map(|ms| timers::row_key(ms, &key[1..]).to_vec()));
             true
         };
-        store.scan(&[OBJECT], &mut add).expect("the store answers");
+        for from in [&[OBJECT], NAMED] {
+            store.scan(from, &mut add).expect("the store answers");
+        }
         assert_eq!(store.digest().expect("the store answers"), sum);
         let mut indexed = BTreeSet::new();
         let index = |key: &[u8], _: &[u8]| indexed.insert(key.to_vec());

@@ -115,6 +115,10 @@ impl Service for AgentMonitor {
             alarms,
         }
     }
+
+    fn is_published(agent: &Agent) -> bool {
+        agent.is_silent
+    }
 }
 
 #[cfg(test)]

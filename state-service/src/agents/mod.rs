@@ -156,7 +156,10 @@ impl<S: Scenario> AgentService<S> {
             async move {
                 let value = value?;
                 self.objects.writer.check_size(&value)?;
-                self.objects.write(&key, &value, deadline).await
+                self.objects
+                    .writer
+                    .write(&self.objects.cluster, &key, &value, deadline)
+                    .await
             }
         };
         let writes = stream::iter(keys_of(partitions)).map(write);

@@ -6,7 +6,7 @@ use common::{
     http::{Problem, access::Access},
     process::{metrics::Metrics, shutdown::Shutdown},
 };
-use engine::scenario::general::Scenario;
+use engine::{scenario::general::Scenario, service::Service};
 use tokio::sync::watch::Receiver;
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     budget::HttpBudget,
     cluster::Cluster,
     incidents::IncidentService,
-    objects::ObjectService,
+    objects::{ObjectService, values::ValueService},
     watch::feed::TransitionFeed,
 };
 
@@ -33,6 +33,12 @@ pub(crate) struct ScenarioApp<S: Scenario> {
     pub(crate) incidents: IncidentService<S>,
     pub(crate) feed: Arc<TransitionFeed>,
     pub(crate) notifier_urls: Vec<String>,
+}
+
+/// The parts of a running service that does not vote.
+pub(crate) struct ValueApp<S: Service> {
+    pub(crate) values: Arc<ValueService<S>>,
+    pub(crate) feed: Arc<TransitionFeed>,
 }
 
 /// What all request handlers of a service share. `A` has the parts that only this kind of service has. All parts are

@@ -43,6 +43,7 @@ impl From<ObjectError> for Problem {
             | E::TooLargeForTopic
             | E::Overloaded
             | E::ChecksNotRegistered
+            | E::Rollout(_)
             | E::EarlierRelease => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())

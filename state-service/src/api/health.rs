@@ -26,9 +26,10 @@ pub(super) async fn ready<A>(State(context): State<ApiContext<A>>) -> ApiResult<
         return Err(ClusterError::Stopping.into());
     }
     let cluster = context.cluster()?;
-    match &cluster.query.view().borrow().not_ready {
+    let not_ready = cluster.query.view().borrow().not_ready.clone();
+    match not_ready.or_else(|| cluster.copier_error.lock().clone()) {
         None => Ok("ready\n"),
-        Some(why) => Err(Problem::unavailable(why.clone())),
+        Some(why) => Err(Problem::unavailable(why)),
     }
 }
 
@@ -62,6 +63,10 @@ pub(super) struct ClusterAnswer {
     version: &'static str,
     /// Id of each instance that does not answer at its advertised address, with the reason.
     unreachable: BTreeMap<String, String>,
+    /// A fingerprint of the rules of the instance that answers; null if it does not vote.
+    rules: Option<String>,
+    /// The ids of the instances with another fingerprint.
+    other_rules: Vec<String>,
     /// How far the state is behind the present, for each partition that runs on this instance.
     behind_ms: BTreeMap<u32, i64>,
 }
@@ -78,6 +83,8 @@ pub(super) async fn cluster<A>(
         view,
         version: common::RELEASE,
         unreachable,
+        rules: cluster.peers.rules(),
+        other_rules: cluster.peers.with_other_rules(),
         behind_ms,
     }))
 }

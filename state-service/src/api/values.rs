@@ -1,41 +1,63 @@
 //! The routes and handlers of a service that does not vote.
 
+use std::sync::Arc;
+
 use axum::{
-    Json, Router,
-    http::Method,
+    Extension, Json, Router,
+    extract::State,
+    http::{HeaderMap, Method},
     response::{IntoResponse as _, Response},
     routing::post,
 };
-use common::http::Problem;
-use engine::{runtime::task::processor::Value as _, service::Service};
-use serde_json::{Map, Value};
+use common::http::{Problem, access::Peer};
+use engine::service::Service;
+use serde_json::value::RawValue;
 
 use super::{
+    body::JsonBody,
+    context::{ApiContext, ValueApp},
     error::ApiResult,
-    extract::{Params, ReadOptions, Running},
+    etag::IfMatch,
+    extract::{ObjectId, Params, ReadOptions, Running, WriteRequest},
     lists::ListOptions,
     objects::{batch, pass_on},
     openapi::Operation,
     routes::Routes,
+    watch::{self, WatchOptions},
 };
 use crate::{
     cluster::{
-        Cluster, batches,
+        batches,
+        client::OUTCOME,
         gather::GatherScope,
+        position::CommandOutcome,
         read::{ObjectRead, ReadResult},
     },
-    objects::list::{ListItem, Page, collect},
+    objects::{
+        ObjectError,
+        execute::WriteReceipt,
+        list::{Page, VerdictFilter},
+        values::{ValueView, show},
+    },
 };
 
-pub(crate) fn routes<S: Service>() -> Routes<Cluster> {
-    let list = Operation::new(Method::GET, "/v1/objects", list::<S>, "List values");
-    let value = Operation::new(Method::GET, "/v1/objects/{id}", value::<S>, "Read a value");
+type App<S> = Running<ValueApp<S>>;
+
+#[rustfmt::skip]
+pub(crate) fn routes<S: Service>() -> Routes<ValueApp<S>> {
+    use Method as M;
     Routes {
         operations: vec![
-            list.query::<ListOptions>()
-                .without(&["verdict", "incident"])
-                .answers::<Page<ValueView>>(),
-            value.query::<ReadOptions>(),
+            Operation::new(M::GET, "/v1/objects", list::<S>, "List values")
+                .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<ValueView>>(),
+            Operation::new(M::GET, "/v1/objects/{id}", value::<S>, "Read a value")
+                .query::<ReadOptions>(),
+            Operation::new(M::PUT, "/v1/objects/{id}", set::<S>, "Set a value")
+                .writes().body::<ValueView>(),
+            Operation::new(M::DELETE, "/v1/objects/{id}", delete::<S>, "Delete a value, and its rows in named stores")
+                .writes(),
+            Operation::new(M::GET, "/v1/watch", watch::<S>, "Get the current values, then all that the service publishes")
+                .query::<WatchOptions>().without(&["verdict"]).formats(&["text/event-stream"]),
         ],
         schemas: Vec::new(),
         others: Router::new().route(batches::PATH, post(values::<S>)),
@@ -43,62 +65,106 @@ pub(crate) fn routes<S: Service>() -> Routes<Cluster> {
     }
 }
 
-/// A value as JSON, with its key as `object_id`.
-type ValueView = Map<String, Value>;
-
-const OBJECT_ID: &str = "object_id";
-
-impl ListItem for ValueView {
-    fn object_id(&self) -> &str {
-        let id = self.get(OBJECT_ID).and_then(Value::as_str);
-        id.unwrap_or_default()
-    }
-}
-
-fn show<S: Service>(object_id: &str, row: &[u8]) -> Result<ValueView, String> {
-    let value = S::Value::decode(row)?;
-    let value = serde_json::to_value(value).map_err(|e| e.to_string())?;
-    let Value::Object(mut shown) = value else {
-        return Err(format!("{value} has no fields to show"));
-    };
-    shown.shift_insert(0, OBJECT_ID.to_owned(), object_id.into());
-    Ok(shown)
+fn no_verdicts(given: Option<&String>) -> ApiResult<()> {
+    given.map_or(Ok(()), |_| {
+        Err(Problem::bad_request("this service has no verdicts"))
+    })
 }
 
 /// GET /v1/objects: a page of values, sorted by key.
 async fn list<S: Service>(
-    Running(cluster): Running<Cluster>,
+    app: App<S>,
     scope: GatherScope,
     Params(options): Params<ListOptions>,
 ) -> ApiResult<Json<Page<ValueView>>> {
-    if options.verdict.is_some() {
-        return Err(Problem::bad_request("this service has no verdicts"));
-    }
-    let read = |id: &str, row: &[u8]| show::<S>(id, row).map(Some);
-    Ok(Json(
-        collect(&cluster, &options.into_query(scope)?, None, read).await?,
-    ))
+    no_verdicts(options.verdict.as_ref())?;
+    Ok(Json(app.values.list(&options.into_query(scope)?).await?))
 }
 
 /// GET /v1/objects/{id}: one value.
-async fn value<S: Service>(
-    Running(cluster): Running<Cluster>,
-    read: ObjectRead,
-) -> ApiResult<Response> {
-    match read.run(&cluster).await? {
-        ReadResult::Local(_, Some(row)) => {
-            let shown = show::<S>(&read.id, &row).map_err(|e| Problem::internal(&e))?;
-            Ok(Json(shown).into_response())
-        }
-        found => pass_on(read.id, found),
+async fn value<S: Service>(app: App<S>, read: ObjectRead) -> ApiResult<Response> {
+    let (task, row) = match read.run(&app.values.cluster).await? {
+        ReadResult::Local(task, row) => (task, row),
+        found => return pass_on(read.id, found),
+    };
+    let shown = row.map(|row| show::<S>(&read.id, &row)).transpose();
+    let mut response = match shown.map_err(|e| Problem::internal(&e))? {
+        Some(shown) => Json(shown).into_response(),
+        None => Problem::from(ObjectError::UnknownObject(read.id)).into_response(),
+    };
+    if let Some(position) = read.at_least {
+        let outcome = CommandOutcome::from(task.outcome(position.offset));
+        response.headers_mut().insert(OUTCOME, outcome.to_header());
     }
+    Ok(response)
+}
+
+/// PUT /v1/objects/{id}: replaces a value.
+async fn set<S: Service>(
+    app: App<S>,
+    id: ObjectId,
+    request: WriteRequest,
+    condition: IfMatch,
+    JsonBody(json): JsonBody<Box<RawValue>>,
+) -> ApiResult<WriteReceipt> {
+    write(&app, id, Some(json.get().to_owned()), &request, &condition).await
+}
+
+/// DELETE /v1/objects/{id}: removes a value.
+async fn delete<S: Service>(
+    app: App<S>,
+    id: ObjectId,
+    request: WriteRequest,
+    condition: IfMatch,
+) -> ApiResult<WriteReceipt> {
+    write(&app, id, None, &request, &condition).await
+}
+
+async fn write<S: Service>(
+    app: &ValueApp<S>,
+    ObjectId(id): ObjectId,
+    json: Option<String>,
+    request: &WriteRequest,
+    IfMatch(condition): &IfMatch,
+) -> ApiResult<WriteReceipt> {
+    if condition.is_some() {
+        return Err(Problem::bad_request(
+            "values have no versions, so If-Match cannot be checked",
+        ));
+    }
+    let operator = request.operator(None);
+    Ok(app
+        .values
+        .write(id, json, operator, request.deadline)
+        .await?)
+}
+
+/// GET /v1/watch: the current values, then each record of the states topic.
+async fn watch<S: Service>(
+    State(context): State<ApiContext<ValueApp<S>>>,
+    app: App<S>,
+    Extension(peer): Extension<Peer>,
+    headers: HeaderMap,
+    Params(options): Params<WatchOptions>,
+) -> ApiResult<Response> {
+    no_verdicts(options.verdict.as_ref())?;
+    let source = (Arc::clone(&app.values), Arc::clone(&app.feed));
+    watch::stream(
+        context,
+        source,
+        peer,
+        &headers,
+        &options,
+        VerdictFilter::default(),
+    )
+    .await
 }
 
 /// POST /v1/internal/states: several values, for another instance.
 async fn values<S: Service>(
-    Running(cluster): Running<Cluster>,
+    app: App<S>,
     scope: GatherScope,
     Json(ids): Json<Vec<String>>,
 ) -> ApiResult<Vec<u8>> {
-    batch(&cluster, &scope, &ids, show::<S>)
+    batch(&app.values.cluster, &scope, &ids, show::<S>)
 }

@@ -18,14 +18,18 @@ use super::{
     error::ApiResult,
     extract::{App, Params},
 };
-use crate::{cluster::ClusterError, objects::list::VerdictFilter, watch::watcher::Watcher};
+use crate::{
+    cluster::ClusterError,
+    objects::list::VerdictFilter,
+    watch::{feed::TransitionFeed, source::SnapshotSource, watcher::Watcher},
+};
 
 /// Query parameters of a watch request.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WatchOptions {
     /// Send only transitions from or to one of these verdicts, which are separated by commas.
-    verdict: Option<String>,
+    pub(super) verdict: Option<String>,
     /// The id of the last event that the client has received, if it cannot send the header `Last-Event-ID`.
     last_event_id: Option<String>,
 }
@@ -35,17 +39,30 @@ pub(super) struct WatchOptions {
 pub(super) async fn watch<S: Scenario>(
     State(context): State<ApiContext<ScenarioApp<S>>>,
     app: App<S>,
-    Extension(Peer(peer)): Extension<Peer>,
+    Extension(peer): Extension<Peer>,
     headers: HeaderMap,
     Params(options): Params<WatchOptions>,
 ) -> ApiResult<Response> {
+    let filter = VerdictFilter::parse::<S>(options.verdict.as_deref())?;
+    let source = (Arc::clone(&app.objects), Arc::clone(&app.feed));
+    stream(context, source, peer, &headers, &options, filter).await
+}
+
+/// The answer to a watcher of any service.
+pub(super) async fn stream<A: Send + Sync + 'static>(
+    context: ApiContext<A>,
+    (objects, feed): (Arc<impl SnapshotSource>, Arc<TransitionFeed>),
+    Peer(peer): Peer,
+    headers: &HeaderMap,
+    options: &WatchOptions,
+    filter: VerdictFilter,
+) -> ApiResult<Response> {
     let access_changes = context.access.changes();
     // The login may have been removed since it was checked, while the body of the request arrived.
-    if context.access.caller(&headers, Some(peer)).await.is_err() {
+    if context.access.caller(headers, Some(peer)).await.is_err() {
         let why = "log in, or send a valid token";
         return Err(Problem::new(StatusCode::UNAUTHORIZED, why));
     }
-    let filter = VerdictFilter::parse::<S>(options.verdict.as_deref())?;
     // A browser that connects again sends the same URL, and a newer header.
     let header = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let mut last = [header, options.last_event_id.as_deref()]
@@ -54,14 +71,8 @@ pub(super) async fn watch<S: Scenario>(
     let last = last.find(|id| !id.is_empty()).map(str::parse);
     let last = last.transpose().map_err(Problem::bad_request)?;
 
-    let mut watcher = Watcher::start(
-        Arc::clone(&app.objects),
-        Arc::clone(&app.feed),
-        Arc::clone(&context.budget),
-        filter,
-        last,
-    )
-    .await?;
+    let mut watcher =
+        Watcher::start(objects, feed, Arc::clone(&context.budget), filter, last).await?;
     let first = context
         .stopping
         .run_until_cancelled(watcher.first_page())

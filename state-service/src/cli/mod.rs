@@ -3,7 +3,7 @@
 use std::{ffi::OsString, process::ExitCode};
 
 use anyhow::Context as _;
-use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
+use clap::{Parser, ValueEnum, error::ErrorKind};
 use common::{
     http::server::raise_file_limit,
     kafka::certificates,
@@ -15,6 +15,7 @@ use common::{
 };
 use engine::scenario::general::Scenario;
 
+use self::kind::StateKind;
 use crate::{config::Config, incidents::rules::RuleFlags, server};
 
 mod archived_rules;
@@ -22,8 +23,8 @@ mod backtest;
 mod dead_letters;
 #[cfg(feature = "files")]
 pub(crate) mod files;
+pub(crate) mod kind;
 mod offline;
-pub(crate) mod reset;
 mod snapshot;
 mod verify;
 
@@ -42,7 +43,7 @@ pub(crate) enum CliCommand {
     Import,
     /// Spread the state of an application over more partitions
     Repartition,
-    /// Take an application back to its beginning
+    /// Build the state of an application again from its reports
     Reset,
     /// Check the file of a scenario, and say what it means
     Check,
@@ -82,14 +83,7 @@ impl Invocation {
         let code = match self.command {
             Some(CliCommand::Backtest) => backtest::main::<S>(&self.args),
             Some(CliCommand::Verify) => verify::main::<S>(self.args),
-            Some(CliCommand::DeadLetters) => dead_letters::main::<S>(self.args),
-            Some(CliCommand::Export) => snapshot::export::main::<S>(self.args),
-            Some(CliCommand::Import) => snapshot::import::main::<S>(self.args),
-            Some(CliCommand::Repartition) => snapshot::repartition::main::<S>(self.args),
-            Some(CliCommand::Reset) => reset::main(S::name(), &Config::<S>::command(), self.args),
-            Some(CliCommand::Check) => {
-                unreachable!("only `files` offers it, and runs it before it knows the scenario")
-            }
+            Some(_) => self.run_offline::<RuleFlags<S>>(),
             None => self.serve::<Config<S>>(
                 |config| &config.telemetry,
                 async |config, stop| {
@@ -105,6 +99,18 @@ impl Invocation {
         };
         output::flush();
         code
+    }
+
+    /// Runs one of the commands that all services have.
+    pub(crate) fn run_offline<K: StateKind>(self) -> ExitCode {
+        match self.command {
+            Some(CliCommand::DeadLetters) => dead_letters::main::<K>(self.args),
+            Some(CliCommand::Export) => snapshot::export::main::<K>(self.args),
+            Some(CliCommand::Import) => snapshot::import::main::<K>(self.args),
+            Some(CliCommand::Repartition) => snapshot::repartition::main::<K>(self.args),
+            Some(CliCommand::Reset) => snapshot::reset::main::<K>(self.args),
+            other => unreachable!("{other:?} is run before, or is not offered"),
+        }
     }
 
     /// Reads the settings `C`, and runs a service until a signal stops it. `logs` returns the settings of its logs.

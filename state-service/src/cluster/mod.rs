@@ -86,6 +86,8 @@ pub(crate) struct Cluster {
     pub(crate) client: Arc<PeerClient>,
     pub(crate) peers: Peers,
     pub(crate) lag: Arc<LagTracker>,
+    /// Why this instance cannot copy the source topic, although that is its job.
+    pub(crate) copier_error: parking_lot::Mutex<Option<String>>,
     batcher: Arc<ReadBatcher>,
     /// Cancelled when this instance begins to stop.
     stopping: Shutdown,
@@ -135,6 +137,7 @@ impl Cluster {
             client,
             peers: Peers::default(),
             lag,
+            copier_error: parking_lot::Mutex::default(),
             stopping,
         }
     }

@@ -1,7 +1,8 @@
-//! Checks whether the instances reach each other at the addresses that they advertise.
+//! Checks whether the instances reach each other at the addresses that they advertise, and whether they have the same rules.
 
 use std::{
     collections::BTreeMap,
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
@@ -11,6 +12,7 @@ use parking_lot::RwLock;
 use serde::Deserialize;
 
 use super::client::{PeerClient, root_cause};
+use crate::metrics::INSTANCES_WITH_OTHER_RULES;
 
 /// Pause between two scans for new instances. An address that does not work is checked again at the same interval.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +28,10 @@ const MAX_FAILURES: u32 = 3;
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     wrong: RwLock<BTreeMap<String, String>>,
+    /// The fingerprint of this instance's rules, if it has one.
+    rules: OnceLock<String>,
+    /// For each instance that has answered: does it have other rules?
+    has_other_rules: RwLock<BTreeMap<String, bool>>,
 }
 
 /// The fields of an instance's answer to `GET /v1/cluster` that this module uses.
@@ -36,6 +42,8 @@ struct PeerAnswer {
     /// check.
     #[serde(default)]
     unreachable: BTreeMap<String, String>,
+    /// Releases before 0.5 do not tell their rules.
+    rules: Option<String>,
 }
 
 /// The checks of an instance's address so far.
@@ -57,6 +65,55 @@ impl Peers {
         self.wrong.read().get(instance).cloned()
     }
 
+    pub(crate) fn set_rules(&self, fingerprint: u64) {
+        self.rules.get_or_init(|| format!("{fingerprint:016x}"));
+    }
+
+    pub(crate) fn rules(&self) -> Option<String> {
+        self.rules.get().cloned()
+    }
+
+    /// The ids of the instances whose rules differ from those of this one.
+    pub(crate) fn with_other_rules(&self) -> Vec<String> {
+        let all = self.has_other_rules.read();
+        all.iter()
+            .filter(|(_, has)| **has)
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    /// Does an instance have other rules, or has one not been asked yet?
+    pub(crate) fn may_have_other_rules(&self, query: &Query) -> bool {
+        let (view, known) = (query.view(), self.has_other_rules.read());
+        let view = view.borrow();
+        let mut others = view
+            .instances
+            .iter()
+            .filter(|one| one.present && one.id != view.instance);
+        self.rules.get().is_some()
+            && others.any(|other| {
+                known.get(&other.id) != Some(&false) && self.why_unreachable(&other.id).is_none()
+            })
+    }
+
+    fn note_rules(&self, instance: &str, rules: Option<&String>) {
+        let differ = self
+            .rules
+            .get()
+            .zip(rules)
+            .is_some_and(|(own, theirs)| own != theirs);
+        let before = self
+            .has_other_rules
+            .write()
+            .insert(instance.to_owned(), differ);
+        if differ && before != Some(true) {
+            tracing::warn!(
+                instance,
+                "the instance has other rules than this one, so equal reports can give different verdicts: restart all instances with the same settings"
+            );
+        }
+    }
+
     /// Checks the addresses of all other instances regularly. Never returns, and ends when the future is dropped.
     pub(crate) async fn watch(&self, client: &PeerClient, query: &Query) {
         let mut checks: BTreeMap<String, PeerCheck> = BTreeMap::new();
@@ -66,6 +123,7 @@ impl Peers {
             let (me, others) = others(query);
             checks.retain(|id, _| others.iter().any(|other| other.id == *id));
             self.wrong.write().retain(|id, _| checks.contains_key(id));
+            (self.has_other_rules.write()).retain(|id, _| checks.contains_key(id));
             for other in others {
                 let check = checks.entry(other.id.clone()).or_default();
                 if check.endpoint != other.endpoint {
@@ -75,17 +133,26 @@ impl Peers {
                     };
                 }
                 let is_recent = check.at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL);
-                if check.failures == 0 && is_recent {
+                let has_same_rules = self.has_other_rules.read().get(&other.id) == Some(&false);
+                if check.failures == 0 && is_recent && has_same_rules {
                     continue;
                 }
                 check.at = Some(Instant::now());
                 match ask(client, &other).await {
-                    Ok(unreachable) => {
+                    Ok(answer) => {
                         check.failures = 0;
                         if self.wrong.write().remove(&other.id).is_some() {
                             tracing::info!(instance = other.id, "the instance can be reached");
                         }
-                        note_own_address(&me, &other, unreachable.get(&me), &mut not_reached_by);
+                        if let Some(answer) = answer {
+                            self.note_rules(&other.id, answer.rules.as_ref());
+                            note_own_address(
+                                &me,
+                                &other,
+                                answer.unreachable.get(&me),
+                                &mut not_reached_by,
+                            );
+                        }
                     }
                     Err(why) => {
                         check.failures += 1;
@@ -101,6 +168,8 @@ impl Peers {
                     }
                 }
             }
+            let count = u32::try_from(self.with_other_rules().len()).unwrap_or(u32::MAX);
+            metrics::gauge!(INSTANCES_WITH_OTHER_RULES).set(count);
         }
     }
 }
@@ -114,14 +183,11 @@ fn others(query: &Query) -> (String, Vec<InstanceView>) {
     (view.instance.clone(), others.cloned().collect())
 }
 
-/// Asks the instance `other` which instances it cannot reach.
+/// Asks the instance `other` for its view of the cluster; `None` while it starts or stops.
 ///
 /// # Errors
 /// The address does not answer, or another instance answers there.
-async fn ask(
-    client: &PeerClient,
-    other: &InstanceView,
-) -> Result<BTreeMap<String, String>, String> {
+async fn ask(client: &PeerClient, other: &InstanceView) -> Result<Option<PeerAnswer>, String> {
     let (id, endpoint) = (&other.id, &other.endpoint);
     let answer = async {
         let request = client.request(Method::GET, format!("{endpoint}/v1/cluster"));
@@ -136,7 +202,7 @@ async fn ask(
     let is_problem = format.is_some_and(|format| format == "application/problem+json");
     match answer.status() {
         // The instance answers, but is still starting, or is stopping.
-        StatusCode::SERVICE_UNAVAILABLE if is_problem => return Ok(BTreeMap::new()),
+        StatusCode::SERVICE_UNAVAILABLE if is_problem => return Ok(None),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_problem => {
             return Err(format!(
                 "instance {id} at {endpoint} refuses the token of this one: the access files of both need the same \
@@ -146,7 +212,7 @@ async fn ask(
         _ => {}
     }
     match answer.json::<PeerAnswer>().await {
-        Ok(answer) if answer.instance == *id => Ok(answer.unreachable),
+        Ok(answer) if answer.instance == *id => Ok(Some(answer)),
         Ok(answer) => Err(format!(
             "instance {id} advertises {endpoint}, where instance {} answers",
             answer.instance
@@ -202,7 +268,7 @@ mod tests {
         };
         let answer = ask(&PeerClient::new(Access::open()), &other).await;
         server.abort();
-        answer
+        answer.map(|answer| answer.map(|one| one.unreachable).unwrap_or_default())
     }
 
     #[tokio::test]

@@ -11,8 +11,12 @@ use engine::{
 use super::{
     ObjectError, ObjectResult, ObjectService,
     commands::{CommandArguments, OperatorCommand},
+    writer::ReportsWriter,
 };
-use crate::cluster::position::{CommandOutcome, RecordPosition};
+use crate::cluster::{
+    Cluster,
+    position::{CommandOutcome, RecordPosition},
+};
 
 /// How long a command with a condition is awaited by default. The client must learn whether the condition has held.
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,21 +88,30 @@ impl<S: Scenario> ObjectService<S> {
             if_version,
         })?;
         self.writer.check_size(&value)?;
-        self.write(id, &value, deadline).await
+        self.writer.write(&self.cluster, id, &value, deadline).await
     }
+}
 
+impl ReportsWriter {
     /// Writes a record about the object `id`. With a `deadline`, waits until then for its outcome.
     pub(crate) async fn write(
         &self,
+        cluster: &Cluster,
         id: &str,
         value: &[u8],
         deadline: Option<Instant>,
     ) -> ObjectResult<WriteReceipt> {
-        let position = self.writer.send(id, value).await?;
+        let position = self.send(id, value).await?;
         let outcome = match deadline {
-            Some(deadline) => self.cluster.outcome(id, position, deadline).await,
+            Some(deadline) => cluster.outcome(id, position, deadline).await,
             None => CommandOutcome::Unknown,
         };
+        WriteReceipt::of(position, outcome)
+    }
+}
+
+impl WriteReceipt {
+    pub(super) fn of(position: RecordPosition, outcome: CommandOutcome) -> ObjectResult<Self> {
         match outcome {
             CommandOutcome::Rejected {
                 reason: Some(Reason::VersionChanged),
@@ -109,7 +122,7 @@ impl<S: Scenario> ObjectService<S> {
                 reason,
                 detail,
             }),
-            outcome => Ok(WriteReceipt {
+            outcome => Ok(Self {
                 position,
                 is_applied: outcome == CommandOutcome::Accepted,
                 warning: None,

@@ -19,6 +19,7 @@ use super::{
     login::Login,
     mapping::{HookOptions, HookRequest, Mapping, MonitorWarning, Speakers},
     report::ReportOrigin,
+    rollout,
 };
 
 /// Maximum number of reports in one request.
@@ -85,7 +86,16 @@ impl<S: Scenario> ObjectService<S> {
             index: 0,
         };
         let report = self.check_report(fields, &origin)?;
-        let mut receipt = self.write(&id, &report.value, deadline).await?;
+        let mut receipt = (self.writer)
+            .write(&self.cluster, &id, &report.value, deadline)
+            .await?;
+        if !receipt.is_applied && self.cluster.peers.may_have_other_rules(&self.cluster.query) {
+            let (records, written) = ([(&*id, &*report.value)], vec![Ok(receipt.position)]);
+            rollout::confirm_all(&self.cluster, &records, written)
+                .await
+                .pop()
+                .transpose()?;
+        }
         receipt.warning = report.warning;
         Ok((receipt, report.agent))
     }
@@ -167,7 +177,11 @@ impl<S: Scenario> ObjectService<S> {
         let records: Vec<_> = good
             .map(|report| (&*report.object, &*report.value))
             .collect();
-        let mut written = self.writer.send_all(&records).await.into_iter();
+        let mut written = self.writer.send_all(&records).await;
+        if self.cluster.peers.may_have_other_rules(&self.cluster.query) {
+            written = rollout::confirm_all(&self.cluster, &records, written).await;
+        }
+        let mut written = written.into_iter();
         let items = checked.into_iter().map(|report| match report {
             Ok(Some(report)) => match written.next() {
                 Some(Ok(_)) => {

@@ -26,8 +26,10 @@ pub(crate) mod mapping;
 pub(crate) mod plain_list;
 pub(crate) mod read;
 pub(crate) mod report;
+mod rollout;
 mod scan;
 pub(crate) mod summary;
+pub(crate) mod values;
 pub(crate) mod writer;
 
 /// The objects of a running scenario.
@@ -92,6 +94,8 @@ pub(crate) enum ObjectError {
         "the schema registry has not yet accepted the schema with check_id, began_at_ms and valid_until_ms: try again, or see the log of the service"
     )]
     ChecksNotRegistered,
+    #[error("the instances may have different rules, and {0}; try again after the rollout")]
+    Rollout(String),
     #[error("{EARLIER_RELEASE}")]
     EarlierRelease,
     #[error(transparent)]

@@ -1,7 +1,7 @@
 //! The manifest of an application says what its stored rows mean, and whether they are complete. An instance checks it before
 //! it touches any of them.
 //!
-//! It is a record of the plans topic, which is short, and which a reset deletes together with the rows.
+//! It is a record of the plans topic, which is short.
 
 use std::{
     path::PathBuf,
@@ -11,14 +11,19 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use common::{
     kafka::{
-        self, KafkaArgs, RecordWriter,
+        self, KafkaArgs, RecordWriter, access,
         reader::{TopicReader, offline_settings},
         topics::{TopicAdmin, TopicNames},
     },
     process::config::program,
+    schema::MutesInForce,
 };
 use engine::{
-    runtime::{membership::link::MANIFEST_KEY, store::OBJECT},
+    runtime::{
+        membership::link::MANIFEST_KEY,
+        store::OBJECT,
+        task::{replay::ReplayEnd, source_position::SourcePosition, stores::NamedKey},
+    },
     voting::snapshot::Vocabulary,
 };
 use rdkafka::{
@@ -36,17 +41,50 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Manifest {
     /// `None` if only releases before 0.5 have run, or the service does not vote.
     pub(crate) vocabulary: Option<Vocabulary>,
+    /// Kafka's id of the changelog, in hexadecimal. With another id, the topic was deleted.
+    pub(crate) changelog_id: Option<String>,
+    /// Set if an import has made the earlier records of the reports topic useless for a reset.
+    pub(crate) replay_from: Option<ReplayStart>,
     /// Set while the rows are being replaced.
     pub(crate) unfinished: Option<UnfinishedImport>,
+}
+
+/// Where a reset begins to read.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ReplayStart {
+    /// Kafka's id of the reports topic, in hexadecimal.
+    pub(crate) topic_id: Option<String>,
+    /// By partition.
+    pub(crate) offsets: Vec<i64>,
+}
+
+/// What is needed of a state after it has been deleted.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct PreviousState {
+    pub(crate) partitions: u32,
+    /// How far each partition of the reports topic was processed.
+    pub(crate) ends: Vec<ReplayEnd>,
+    pub(crate) mutes: MutesInForce,
+    pub(crate) sources: Vec<SourcePosition>,
+    /// Was the changelog deleted or emptied?
+    pub(crate) is_lost: bool,
+}
+
+/// A topic's id as text, because JSON has no numbers of this size.
+pub(crate) fn hex(topic_id: Option<u128>) -> Option<String> {
+    topic_id.map(|id| format!("{id:032x}"))
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct UnfinishedImport {
     /// The command that finishes it, without the program.
     pub(crate) command: String,
-    pub(crate) file: PathBuf,
+    /// `None` for a reset.
+    pub(crate) file: Option<PathBuf>,
     /// Identifies the content of the file.
     pub(crate) exported_at_ms: i64,
+    #[serde(default)]
+    pub(crate) previous: PreviousState,
 }
 
 impl Manifest {
@@ -54,8 +92,11 @@ impl Manifest {
     pub(crate) fn check_complete(&self) -> Result<()> {
         match &self.unfinished {
             Some(import) => bail!(
-                "the state is being replaced by that in {}: wait until `{} {}` has finished, or run it again",
-                import.file.display(),
+                "the state is being replaced{}: wait until `{} {}` has finished, or run it again",
+                (import.file.as_ref()).map_or_else(String::new, |file| format!(
+                    " by that in {}",
+                    file.display()
+                )),
                 program(),
                 import.command
             ),
@@ -127,7 +168,8 @@ impl ManifestStore<'_> {
             let mut changelog = TopicReader::connect(&config, &topic)?;
             changelog.start((0..).zip(changelog.offsets(0)?))?;
             while let Some(record) = changelog.next_record()? {
-                if record.key.is_some_and(|key| key.starts_with(&[OBJECT])) {
+                let key = record.key.unwrap_or_default();
+                if key.starts_with(&[OBJECT]) && NamedKey::of(&key).is_none() {
                     return Ok(true);
                 }
             }
@@ -136,13 +178,75 @@ impl ManifestStore<'_> {
         spawn_blocking(search).await?
     }
 
-    /// Makes `own` the vocabulary of the application, unless that would give stored rows another meaning.
-    pub(super) async fn adopt(self, mut manifest: Manifest, own: &Vocabulary) -> Result<()> {
-        let stored = manifest.vocabulary.replace(own.clone());
-        if stored.as_ref() == Some(own) {
+    /// The topic must exist.
+    pub(super) async fn is_changelog_empty(self) -> Result<bool> {
+        let (config, topic) = (
+            self.consumer(),
+            TopicNames::of(self.application_id).changelog,
+        );
+        let look = move || {
+            Ok(TopicReader::connect(&config, &topic)?
+                .offsets(0)?
+                .iter()
+                .all(|all| all.end == 0))
+        };
+        spawn_blocking(look).await?
+    }
+
+    /// Kafka's id of a topic; `None` if the topic is missing, or the brokers do not tell it.
+    pub(crate) async fn topic_id(self, topic: &str) -> Result<Option<u128>> {
+        let (config, topic) = (self.consumer(), topic.to_owned());
+        let look = move || {
+            let client: kafka::Consumer = kafka::create(&config)?;
+            let found = access::topics(client.client(), &[&topic], REQUEST_TIMEOUT);
+            spawn_blocking(move || drop(client));
+            Ok(found?.first().and_then(|topic| topic.id))
+        };
+        spawn_blocking(look).await?
+    }
+
+    /// The offsets that the application's consumer group has in the first `partitions` partitions of the reports topic.
+    pub(crate) async fn group_offsets(self, partitions: u32) -> Result<Vec<Option<i64>>> {
+        let (config, topic) = (self.consumer(), TopicNames::of(self.application_id).reports);
+        let mut reports = TopicPartitionList::new();
+        for partition in 0..i32::try_from(partitions)? {
+            reports.add_partition(&topic, partition);
+        }
+        let committed = spawn_blocking(move || {
+            let client: kafka::Consumer = kafka::create(&config)?;
+            client.committed_offsets(reports, REQUEST_TIMEOUT)
+        });
+        let committed = (committed.await?).context("cannot read the committed offsets")?;
+        let offsets = committed
+            .elements()
+            .into_iter()
+            .map(|one| match one.offset() {
+                Offset::Offset(offset) => Some(offset),
+                _ => None,
+            });
+        Ok(offsets.collect())
+    }
+
+    /// Makes `own` the vocabulary of the application, unless that would give stored rows another meaning. Also notes the id of
+    /// a new changelog.
+    pub(super) async fn adopt(
+        self,
+        mut manifest: Manifest,
+        own: Option<&Vocabulary>,
+    ) -> Result<()> {
+        let stored = manifest.vocabulary.clone();
+        manifest.vocabulary = own.cloned().or(manifest.vocabulary);
+        let mut is_changed = stored != manifest.vocabulary;
+        if manifest.changelog_id.is_none() {
+            let changelog = TopicNames::of(self.application_id).changelog;
+            manifest.changelog_id = hex(self.topic_id(&changelog).await.unwrap_or(None));
+            is_changed |= manifest.changelog_id.is_some();
+        }
+        if !is_changed {
             return Ok(());
         }
-        if let Some(conflict) = stored.and_then(|stored| stored.conflict_with(own))
+        if let Some(conflict) =
+            (stored.zip(own)).and_then(|(stored, own)| stored.conflict_with(own))
             && self.has_objects().await?
         {
             bail!(

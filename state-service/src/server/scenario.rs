@@ -30,7 +30,7 @@ use crate::{
         rules::{self, as_ms},
     },
     objects::{ObjectService, mapping::Mappings, report::ReportEncoder, writer::ReportsWriter},
-    watch::feed::TransitionFeed,
+    watch::feed::{OutputDecoder, TransitionFeed},
 };
 
 /// Runs a state service until `shutdown`. Then commits, and hands the partitions over to other instances.
@@ -118,6 +118,9 @@ async fn prepare<S: Scenario>(
     let factory = Arc::new(move |partition| create(partition).with_rules_id(rules_id));
     let started = host.start(identity, &layout, &registry, dead_letters, factory);
     let (instance, cluster) = started.await?;
+    if rules_id != 0 {
+        cluster.peers.set_rules(rules_id);
+    }
     let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
     tasks.spawn(monitor::run(Arc::clone(&app.agents)));
     tasks.spawn(checkpoint::run(
@@ -219,7 +222,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
         let feed = TransitionFeed::new(
             consumer("watch"),
             names.states,
-            states,
+            OutputDecoder::States(states.into()),
             cluster.query.states_id(),
         );
         let max_record_bytes = config.application.max_record_bytes;

@@ -9,10 +9,19 @@ use common::{
     process::shutdown::Shutdown,
     schema,
 };
-use engine::{runtime::instance::Instance, service::Service};
+use engine::{
+    runtime::instance::Instance,
+    service::{Service, hosted::HostedService},
+};
 
 use super::{host::Host, source_topic::TopicCopier};
-use crate::{api::values, cluster::Cluster, config::Common};
+use crate::{
+    api::{context::ValueApp, values},
+    cluster::Cluster,
+    config::Common,
+    objects::{values::ValueService, writer::ReportsWriter},
+    watch::feed::{OutputDecoder, TransitionFeed},
+};
 
 /// Runs the service until `shutdown`. With a `source_topic`, also copies its records to the reports topic.
 pub(crate) async fn run<S: Service>(
@@ -24,8 +33,8 @@ pub(crate) async fn run<S: Service>(
     let host = Host::open(common, S::NAME, values::routes::<S>(), &shutdown).await?;
     let copier = OnceLock::new();
     let starting = prepare::<S>(settings, source_topic, &host, &copier);
-    let copy = async |query| match copier.get() {
-        Some(copier) => match copier.clone().run(query).await {},
+    let copy = async |_| match copier.get() {
+        Some(copier) => match copier.clone().run().await {},
         None => std::future::pending().await,
     };
     let result = host.run(starting, copy).await;
@@ -37,7 +46,7 @@ pub(crate) async fn run<S: Service>(
 async fn prepare<S: Service>(
     settings: S::Settings,
     source_topic: Option<String>,
-    host: &Host<Cluster>,
+    host: &Host<ValueApp<S>>,
     copier: &OnceLock<TopicCopier>,
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
     let identity = host.claim()?;
@@ -56,26 +65,61 @@ async fn prepare<S: Service>(
     };
     let ((registry, values, dead_letters), layout) =
         tokio::try_join!(registered, host.topics(None))?;
+    let (kafka, application) = (&host.settings.kafka, &host.settings.application);
+    let name = format!("{}-source", host.application_id);
+    let commands = registry.encoder(&names.reports, schema::SET_VALUE).await;
+    let mut source = None;
     if let Some(from) = source_topic {
-        let (kafka, name) = (
-            host.settings.kafka.clone(),
-            format!("{}-source", host.application_id),
-        );
+        let positions = registry
+            .encoder(&names.reports, schema::SOURCE_POSITION)
+            .await;
         host.wait_for(format!("waiting for topic {from}"));
         topics::wait_for(&kafka.client(&name), &from).await?;
+        source = Some((from, positions));
+    }
+    let encoder = values.clone();
+    let factory = Arc::new(move |_| HostedService::<S>::new(&settings, encoder.clone()));
+    let started = host.start(identity, &layout, &registry, dead_letters.clone(), factory);
+    let (instance, cluster) = started.await?;
+    if let Some((from, positions)) = source {
         copier.get_or_init(|| TopicCopier {
-            kafka,
+            kafka: kafka.clone(),
             registry: registry.clone(),
+            cluster: Arc::clone(&cluster),
             name,
             from,
-            to: names.reports.clone(),
+            names: names.clone(),
             partitions: layout.partitions,
+            max_record_bytes: application.max_record_bytes,
+            positions,
+            dead_letters,
         });
     }
-    let factory = Arc::new(move |_| S::new(&settings, values.clone()));
-    let started = host.start(identity, &layout, &registry, dead_letters, factory);
-    let (instance, cluster) = started.await?;
-    host.started(&cluster, Arc::clone(&cluster));
+    let (reports, states) = (names.reports.clone(), names.states.clone());
+    let values = Arc::new(ValueService {
+        cluster: Arc::clone(&cluster),
+        writer: ReportsWriter::new(
+            kafka,
+            reports,
+            layout.partitions,
+            Vec::new(),
+            application.max_record_bytes,
+            Arc::default(),
+        ),
+        commands,
+        values,
+    });
+    let (consumer, decoder) = (
+        kafka.consumer("watch", &host.application_id),
+        OutputDecoder::Values(registry),
+    );
+    let feed = Arc::new(TransitionFeed::new(
+        consumer,
+        states,
+        decoder,
+        cluster.query.states_id(),
+    ));
+    host.started(&cluster, Arc::new(ValueApp { values, feed }));
     Ok((instance, cluster))
 }
 

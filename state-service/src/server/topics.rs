@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use common::kafka::{
     self,
     access::Operation,
@@ -15,9 +15,9 @@ use engine::runtime::{
     kafka::transactional::{is_refused, transactional},
 };
 use engine::voting::snapshot::Vocabulary;
-use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, producer::Producer as _};
+use rdkafka::producer::Producer as _;
 
-use super::manifest::{Manifest, ManifestStore};
+use super::manifest::{Manifest, ManifestStore, hex};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -80,9 +80,7 @@ impl RequiredTopics<'_> {
         }
         topics.close();
         let (manifest, layout) = found?;
-        if let Some(vocabulary) = vocabulary {
-            self.manifests().adopt(manifest, vocabulary).await?;
-        }
+        self.manifests().adopt(manifest, vocabulary).await?;
         Ok(layout)
     }
 
@@ -97,9 +95,15 @@ impl RequiredTopics<'_> {
         &self,
         topics: &TopicAdmin,
     ) -> anyhow::Result<(Manifest, TopicLayout)> {
-        let manifest = self.manifests().read(topics).await?;
+        let store = self.manifests();
+        let (manifest, changelog_id) =
+            tokio::join!(store.read(topics), store.topic_id(&self.names.changelog));
+        let mut manifest = manifest?;
         manifest.check_complete()?;
-        if self.has_lost_its_changelog(topics).await? {
+        if self
+            .has_lost_its_changelog(topics, &mut manifest, changelog_id.unwrap_or(None))
+            .await?
+        {
             bail!(deleted_changelog(&self.names.changelog));
         }
         let state = topics.partitions(&self.names.changelog);
@@ -179,31 +183,31 @@ impl RequiredTopics<'_> {
         )))
     }
 
-    /// Is the changelog missing, although the application has processed reports? Its committed offsets show that it
-    /// has.
-    async fn has_lost_its_changelog(&self, topics: &TopicAdmin) -> anyhow::Result<bool> {
-        let names = self.names;
-        let changelog = topics.partitions(&names.changelog);
-        let (None, Some(partitions)) = (changelog, topics.partitions(&names.reports)) else {
+    /// Was the changelog deleted? Then the manifest has another id for it than `found_id`, or the topic is missing although the
+    /// application has committed offsets.
+    async fn has_lost_its_changelog(
+        &self,
+        topics: &TopicAdmin,
+        manifest: &mut Manifest,
+        found_id: Option<u128>,
+    ) -> anyhow::Result<bool> {
+        let is_missing = topics.partitions(&self.names.changelog).is_none();
+        if manifest.changelog_id.is_some() && (is_missing || found_id.is_some()) {
+            let is_replaced = manifest
+                .changelog_id
+                .take_if(|id| Some(&*id) != hex(found_id).as_ref())
+                .is_some();
+            // A topic with records was restored from a backup of Kafka.
+            return Ok(is_replaced && (is_missing || self.manifests().is_changelog_empty().await?));
+        }
+        let Some(partitions) = topics
+            .partitions(&self.names.reports)
+            .filter(|_| is_missing)
+        else {
             return Ok(false);
         };
-        let id = self.application_id;
-        let mut config = self.kafka.consumer(&format!("{id}-admin"), id);
-        // Otherwise, Kafka would not answer until the transaction of a killed instance has timed out.
-        config.set("isolation.level", "read_uncommitted");
-        let mut reports = TopicPartitionList::new();
-        for partition in 0..i32::try_from(partitions)? {
-            reports.add_partition(&names.reports, partition);
-        }
-        let committed = tokio::task::spawn_blocking(move || {
-            let client: kafka::Consumer = kafka::create(&config)?;
-            client.committed_offsets(reports, REQUEST_TIMEOUT)
-        });
-        let committed = committed
-            .await?
-            .context("cannot read the committed offsets")?;
-        let mut offsets = committed.elements().into_iter().map(|one| one.offset());
-        Ok(offsets.any(|offset| matches!(offset, Offset::Offset(_))))
+        let offsets = self.manifests().group_offsets(partitions).await?;
+        Ok(offsets.iter().any(Option::is_some))
     }
 
     /// Returns the permission to use the application's transactional ids, if the brokers refuse it. Brokers only say so

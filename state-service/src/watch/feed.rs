@@ -14,9 +14,10 @@ use std::{
 };
 
 use common::{
+    avro::{registry::Registry, wire},
     kafka::{
         reader::{Positions, ReadEvent, TopicReader},
-        record::{self, TopicRecord, ValueDecoder},
+        record::{DecodeError, TopicRecord, ValueDecoder},
     },
     process::time::now_ms,
     schema::State,
@@ -27,6 +28,7 @@ use rdkafka::ClientConfig;
 use tokio::{runtime::Handle, sync::watch};
 
 use super::transitions::{RecentTransitions, StateChange};
+use crate::objects::values::view;
 
 /// How far back the reading begins. So a watcher whose instance has ended can continue at this one.
 const LOOKBACK_MS: i64 = 5 * 60 * 1_000;
@@ -37,12 +39,37 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of the consumer's queue, in bytes.
 const QUEUE_BYTES: usize = 1 << 20;
 
+/// Decodes the values of the states topic.
+pub(crate) enum OutputDecoder {
+    States(Box<ValueDecoder<State>>),
+    /// For a service that does not vote: any record, with the schema in this registry.
+    Values(Registry),
+}
+
+impl OutputDecoder {
+    async fn read(&self, object_id: &str, value: &[u8]) -> Result<StateChange, DecodeError> {
+        let malformed = |why: String| DecodeError::Undecodable("malformed", why);
+        let registry = match self {
+            Self::States(decoder) => {
+                return Ok(StateChange::State(decoder.read(value).await?.into()));
+            }
+            Self::Values(registry) => registry,
+        };
+        let (id, datum) = wire::split(value).map_err(|why| malformed(why.to_string()))?;
+        let json = registry.resolve(id).await?.to_json(datum);
+        let json = json.map_err(|why| malformed(why.to_string()))?;
+        view(object_id, json)
+            .map(StateChange::Value)
+            .map_err(malformed)
+    }
+}
+
 /// The transitions of all objects, for the watchers of this instance. The reading begins with the first watcher.
 pub(crate) struct TransitionFeed {
     settings: ClientConfig,
     topic: String,
     topic_id: TopicId,
-    reader: Arc<ValueDecoder<State>>,
+    reader: Arc<OutputDecoder>,
     transitions: Arc<RwLock<RecentTransitions>>,
     latest: OnceLock<watch::Receiver<Option<u64>>>,
     /// Does the reading thread wait for the schema registry?
@@ -54,7 +81,7 @@ impl TransitionFeed {
     pub(crate) fn new(
         mut settings: ClientConfig,
         topic: String,
-        reader: ValueDecoder<State>,
+        reader: OutputDecoder,
         topic_id: TopicId,
     ) -> Self {
         engine::runtime::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
@@ -111,7 +138,7 @@ struct FeedThread {
     settings: ClientConfig,
     topic: String,
     topic_id: TopicId,
-    reader: Arc<ValueDecoder<State>>,
+    reader: Arc<OutputDecoder>,
     transitions: Arc<RwLock<RecentTransitions>>,
     latest: watch::Sender<Option<u64>>,
     is_waiting: Arc<AtomicBool>,
@@ -167,16 +194,16 @@ impl FeedThread {
         let change = match &record.value {
             None => StateChange::Deleted(object_id.into_owned()),
             Some(value) => loop {
-                let read = self.runtime.block_on(self.reader.read(value));
-                let is_waiting = matches!(read, Err(record::DecodeError::Unavailable(_)));
+                let read = self.runtime.block_on(self.reader.read(&object_id, value));
+                let is_waiting = matches!(read, Err(DecodeError::Unavailable(_)));
                 self.is_waiting.store(is_waiting, Ordering::Relaxed);
                 match read {
-                    Ok(state) => break StateChange::State(Box::new(state)),
-                    Err(record::DecodeError::Unavailable(why)) => {
+                    Ok(change) => break change,
+                    Err(DecodeError::Unavailable(why)) => {
                         tracing::warn!(why, "schema lookup for watchers failed, retrying");
                         thread::sleep(RETRY_INTERVAL);
                     }
-                    Err(record::DecodeError::Undecodable(reason, detail)) => {
+                    Err(DecodeError::Undecodable(reason, detail)) => {
                         tracing::warn!(reason, detail, "a record of the states topic is skipped");
                         return;
                     }
@@ -191,7 +218,7 @@ impl FeedThread {
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
-    use common::{avro::registry::Registry, kafka};
+    use common::kafka;
     use rdkafka::{mocking::MockCluster, producer::FutureRecord};
 
     use super::*;
@@ -229,7 +256,7 @@ mod tests {
         let feed = TransitionFeed::new(
             settings.kafka.consumer("test", "test"),
             "a.states".to_owned(),
-            reader,
+            OutputDecoder::States(reader.into()),
             TopicId::default(),
         );
         let _latest = feed.latest();

@@ -3,5 +3,6 @@
 
 pub(crate) mod feed;
 pub(crate) mod position;
+pub(crate) mod source;
 mod transitions;
 pub(crate) mod watcher;

@@ -6,6 +6,7 @@ use common::{kafka::reader::Positions, schema::State};
 use serde::Serialize;
 
 use super::position::FeedPosition;
+use crate::objects::{list::ListItem as _, values::ValueView};
 
 /// Maximum size of all transitions in memory, in bytes.
 const MAX_BYTES: usize = 16 << 20;
@@ -17,6 +18,8 @@ const TRANSITION_BYTES: usize = 200;
 pub(crate) enum StateChange {
     /// The new state of an object.
     State(Box<State>),
+    /// What a service that does not vote has published.
+    Value(ValueView),
     /// The object with this id was deleted.
     Deleted(String),
 }
@@ -25,7 +28,7 @@ pub(crate) enum StateChange {
 #[derive(Debug)]
 pub(crate) struct FeedEvent {
     pub(crate) object_id: String,
-    /// Version of the new state; `None` if the object was deleted.
+    /// Version of the new state; `None` if the object was deleted, or has no versions.
     pub(crate) version: Option<i64>,
     /// The verdicts before and after the transition. Empty if the object was deleted.
     pub(crate) verdicts: Vec<String>,
@@ -88,6 +91,14 @@ impl RecentTransitions {
                     offset,
                 }
             }
+            StateChange::Value(value) => FeedEvent {
+                object_id: value.object_id().to_owned(),
+                version: None,
+                verdicts: Vec::new(),
+                event: event("state", Some(&self.to), value),
+                partition,
+                offset,
+            },
             StateChange::Deleted(object_id) => FeedEvent {
                 object_id: object_id.clone(),
                 version: None,

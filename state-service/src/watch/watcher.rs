@@ -8,18 +8,19 @@ use std::{
 
 use axum::body::Bytes;
 use common::process::time::now_ms;
-use engine::scenario::general::Scenario;
 use serde_json::json;
 use tokio::{sync::watch, task::JoinHandle};
 
-use super::{feed::TransitionFeed, position::FeedPosition, transitions::event};
+use super::{
+    feed::TransitionFeed, position::FeedPosition, source::SnapshotSource, transitions::event,
+};
 use crate::{
     budget::{HttpBudget, PAGE_BYTES, Reserved},
     cluster::{ClusterError, OWNER_TIMEOUT},
     metrics::WATCHERS,
     objects::{
-        ObjectError, ObjectService,
-        list::{ListQuery, Page, VerdictFilter},
+        ObjectError,
+        list::{ListItem as _, ListQuery, Page, VerdictFilter},
     },
 };
 
@@ -50,13 +51,13 @@ pub(crate) enum WatchError {
 }
 
 /// A client that watches.
-pub(crate) struct Watcher<S: Scenario> {
-    objects: Arc<ObjectService<S>>,
+pub(crate) struct Watcher<S: SnapshotSource> {
+    objects: Arc<S>,
     feed: Arc<TransitionFeed>,
     budget: Arc<HttpBudget>,
     filter: VerdictFilter,
     latest: watch::Receiver<Option<u64>>,
-    phase: WatchPhase,
+    phase: WatchPhase<S::Item>,
     /// Number of the next transition.
     next: u64,
     /// Transitions before this position are skipped.
@@ -77,28 +78,28 @@ pub(crate) struct Watcher<S: Scenario> {
     _count: WatcherGauge,
 }
 
-enum WatchPhase {
+enum WatchPhase<T> {
     /// The snapshot is being sent. The query selects its next page. [`PageTask`] is present while that page is being
     /// read.
-    Snapshot(ListQuery, Option<PageTask>),
+    Snapshot(ListQuery, Option<PageTask<T>>),
     /// Transitions are being sent.
     Live,
 }
 
 /// The task that reads a page of the snapshot. Dropping this aborts the task, for example when the client has
 /// disconnected.
-struct PageTask(JoinHandle<Result<(Page, Reserved), ObjectError>>);
+struct PageTask<T>(JoinHandle<Result<(Page<T>, Reserved), ObjectError>>);
 
-impl Drop for PageTask {
+impl<T> Drop for PageTask<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl<S: Scenario> Watcher<S> {
+impl<S: SnapshotSource> Watcher<S> {
     /// Begins after the event `last`; without one, with a snapshot of the states.
     pub(crate) async fn start(
-        objects: Arc<ObjectService<S>>,
+        objects: Arc<S>,
         feed: Arc<TransitionFeed>,
         budget: Arc<HttpBudget>,
         filter: VerdictFilter,
@@ -124,7 +125,7 @@ impl<S: Scenario> Watcher<S> {
                 Ok(Ok(_))
             ) {
                 // If this instance is up to date, then `last` belongs to a topic that was deleted since.
-                return Err(if is_up_to_date(&objects, &feed) {
+                return Err(if is_up_to_date(&*objects, &feed) {
                     WatchError::TooOld
                 } else {
                     WatchError::Behind
@@ -196,7 +197,7 @@ impl<S: Scenario> Watcher<S> {
                 None
             }
             // Without heartbeats, the client notices that it may miss transitions.
-            None => is_up_to_date(&self.objects, &self.feed).then(|| alive(None).into()),
+            None => is_up_to_date(&*self.objects, &self.feed).then(|| alive(None).into()),
         }
     }
 
@@ -214,7 +215,7 @@ impl<S: Scenario> Watcher<S> {
                 let for_events = budget.snapshots.reserve(SNAPSHOT_PAGE_BYTES).await;
                 let _for_states = budget.requests(PAGE_BYTES).reserve(PAGE_BYTES).await;
                 // Like in a request handler, a panic fails only this request.
-                let page = common::process::panics::catch_async(objects.list(&query)).await;
+                let page = common::process::panics::catch_async(objects.page(&query)).await;
                 Ok((page.unwrap_or_else(|_| Err(unreadable()))?, for_events))
             };
             PageTask(tokio::spawn(page))
@@ -232,10 +233,13 @@ impl<S: Scenario> Watcher<S> {
             events.push_str(&event("state", None, state));
             // Without memory for the version, the client may get a transition that its snapshot already includes.
             let (reserved, bytes) = &mut self.listed_memory;
-            let needed = *bytes + VERSION_BYTES + state.object_id.len();
-            if state.since_ms >= recent_ms && reserved.resize(needed) {
+            let needed = *bytes + VERSION_BYTES + state.object_id().len();
+            if let Some((version, _)) =
+                S::version(state).filter(|(_, since_ms)| *since_ms >= recent_ms)
+                && reserved.resize(needed)
+            {
                 *bytes = needed;
-                self.listed.insert(state.object_id.clone(), state.version);
+                self.listed.insert(state.object_id().to_owned(), version);
             }
         }
         match page.next {
@@ -304,7 +308,7 @@ impl<S: Scenario> Watcher<S> {
             }
             let pause = HEARTBEAT_INTERVAL.saturating_sub(self.sent.elapsed());
             if pause.is_zero() {
-                if is_up_to_date(&self.objects, &self.feed) {
+                if is_up_to_date(&*self.objects, &self.feed) {
                     // With the id, the client can continue from here, even if it gets few events because of its filter.
                     return Some(alive(position.as_ref()));
                 }
@@ -319,8 +323,8 @@ impl<S: Scenario> Watcher<S> {
 }
 
 /// While Kafka or the schema registry does not answer, this instance may miss transitions.
-fn is_up_to_date<S: Scenario>(objects: &ObjectService<S>, feed: &TransitionFeed) -> bool {
-    objects.cluster.query.is_connected() && !feed.is_waiting()
+fn is_up_to_date<S: SnapshotSource>(objects: &S, feed: &TransitionFeed) -> bool {
+    objects.cluster().query.is_connected() && !feed.is_waiting()
 }
 
 /// The heartbeat: an event that only says that the client has missed nothing.

@@ -85,7 +85,7 @@ pub fn reset_command(changelog: &str) -> String {
 pub fn grown_changelog(topic: &str, found: u32, state: u32) -> String {
     format!(
         "topic {topic} has {found} partitions, and the state of this application is on {state}: most objects would be \
-         looked for on the wrong one. Kafka cannot remove partitions. To use {found}, stop all instances, and run `{}`; \
+         looked for on the wrong one. Kafka cannot remove partitions, so stop all instances, and run `{}`; \
          the state is then built again from the reports and commands that Kafka still has",
         reset_command(topic)
     )

@@ -1,5 +1,5 @@
-//! Resets an application: deletes its offsets, changelog, membership topics and local stores. The source and output
-//! topics are kept, so the application processes the source topic from the beginning again.
+//! Deletes the state of an application: its offsets, changelog, membership topics and local stores. The source and output
+//! topics are kept.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use crate::runtime::{
     instance::identity::{self, InstanceFolder},
     kafka::transactional::is_refused,
     membership::{
-        InstanceId, InstanceRow, InstanceStatus,
+        InstanceId, InstanceRow, InstanceStatus, PlanRow,
         link::{self, Link, MembershipUpdate},
     },
 };
@@ -56,6 +56,9 @@ pub struct ResetPlan {
     pub silent: Vec<InstanceId>,
     /// The transactional ids of all instances.
     transactional_ids: Vec<String>,
+    /// The number of partitions in the last plan.
+    #[doc(hidden)]
+    pub partitions: Option<u32>,
     /// The committed offset and the end offset of each source partition.
     pub offsets: Vec<(Option<i64>, i64)>,
     /// The existing internal topics, with their number of records.
@@ -143,6 +146,7 @@ fn survey_with(target: &ResetTarget, has_offsets: bool) -> anyhow::Result<ResetP
         .filter(|(_, row)| row.status == InstanceStatus::Present);
     Ok(ResetPlan {
         silent: present.map(|(id, _)| id).filter(silent).cloned().collect(),
+        partitions: rows.partitions,
         active: rows.alive.into_iter().collect(),
         transactional_ids: rows
             .all
@@ -163,6 +167,7 @@ fn survey_with(target: &ResetTarget, has_offsets: bool) -> anyhow::Result<ResetP
 struct InstanceRows {
     all: BTreeMap<InstanceId, InstanceRow>,
     alive: BTreeSet<InstanceId>,
+    partitions: Option<u32>,
 }
 
 /// Reads the rows of all instances, and then listens for heartbeats.
@@ -170,10 +175,12 @@ fn listen(target: &ResetTarget, names: &TopicNames) -> anyhow::Result<InstanceRo
     let mut rows = InstanceRows::default();
     let client_id = format!("{}-reset", target.application_id);
     let mut link = Link::new(&target.kafka, names, &target.application_id, &client_id)?;
-    link.read_to_end(READ_TIMEOUT, &|| true, &mut |update| {
-        if let MembershipUpdate::Row(id, Some(row)) = update {
-            rows.all.insert(id, row);
+    link.read_to_end(READ_TIMEOUT, &|| true, &mut |update| match update {
+        MembershipUpdate::Row(id, Some(row)) => _ = rows.all.insert(id, row),
+        MembershipUpdate::Plan(PlanRow::Known(plan)) => {
+            rows.partitions = plan.tasks.len().try_into().ok();
         }
+        _ => {}
     })?;
     let deadline = Instant::now() + LISTEN;
     while Instant::now() < deadline {

@@ -4,6 +4,11 @@ use std::ffi::{CStr, CString};
 
 use common::avro::wire::{SCHEMA_HEADER, SOURCE_SCHEMA_HEADER, SchemaRef};
 
+/// The header with the timestamp of the record that was copied or forwarded, in ms since 1970, as decimal digits.
+pub const ORIGINAL_TIME: &CStr = c"shared-state.time";
+/// The header with the key that a record had before it was forwarded under another one.
+pub(crate) const ORIGINAL_KEY: &CStr = c"shared-state.key";
+
 /// Maximum size of the headers that a copy of a record keeps, so that the copy fits into its topic.
 const MAX_BYTES: usize = 32 << 10;
 /// Estimated size of a header without its name and value.
@@ -11,7 +16,7 @@ const HEADER_BYTES: usize = 64;
 
 /// Names and values, in the order of the record. A name may be repeated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Headers(pub(super) Vec<(CString, Option<Vec<u8>>)>);
+pub(crate) struct Headers(pub(crate) Vec<(CString, Option<Vec<u8>>)>);
 
 impl Headers {
     pub(crate) fn bytes(&self) -> usize {
@@ -37,8 +42,20 @@ impl Headers {
 
     /// The value of the last header with this name.
     pub(crate) fn last(&self, wanted: &CStr) -> Option<&[u8]> {
+        self.find(wanted).flatten()
+    }
+
+    /// Like [`Self::last`]; `Some(None)` is a header without a value.
+    pub(crate) fn find(&self, wanted: &CStr) -> Option<Option<&[u8]>> {
         let (_, value) = self.0.iter().rfind(|(name, _)| **name == *wanted)?;
-        value.as_deref()
+        Some(value.as_deref())
+    }
+
+    /// Adds a header unless there is one with this name. It comes first, so that [`Self::within_limit`] keeps it.
+    pub(crate) fn set_once(&mut self, name: &CStr, value: Option<Vec<u8>>) {
+        if self.find(name).is_none() {
+            self.0.insert(0, (name.to_owned(), value));
+        }
     }
 
     /// For a dead letter. Confluent's deserializers would take the source record's schema for that of the dead letter.

@@ -24,7 +24,7 @@ pub(super) fn apply(
         let new = latest[key];
         let hash = |row: Option<&[u8]>| row.map_or(0, |row| digest::of_row(key, row));
         change = change.wrapping_sub(hash(old)).wrapping_add(hash(new));
-        let (before, after) = (old.and_then(timer_of), new.and_then(timer_of));
+        let [before, after] = [old, new].map(|row| timers::of_row(timer_of, key, row));
         for (timer_ms, row) in [(before, None), (after, Some(&[][..]))] {
             if let Some(timer_ms) = timer_ms.filter(|_| before != after) {
                 index.push(&timers::row_key(timer_ms, &key[1..]), row);

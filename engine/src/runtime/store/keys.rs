@@ -2,11 +2,17 @@
 
 /// Prefix of the rows that hold a processor's values.
 pub const OBJECT: u8 = b'o';
+/// Prefix of the rows of named stores. They count as objects for digests and restores, but a scan of the objects ends before
+/// them. Object ids are UTF-8, and the prefix is long enough that no binary key has it by chance.
+pub(crate) const NAMED: &[u8] = b"o\xff\xff\xff\xff\xff\xff\xff\xff";
 /// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
 /// instances can read it (see [`Context::layout`](crate::runtime::task::processor::Context::layout)).
 pub const OBJECT_LAYOUT: u8 = 9;
 /// The layout of the first release that takes its time from the log, and so understands ticks.
 pub(crate) const CLOCK_LAYOUT: u8 = 9;
+/// The layout of the first release whose services understand the commands that set values, and the positions of their copier.
+#[doc(hidden)]
+pub const VALUE_COMMANDS_LAYOUT: u8 = 9;
 /// The layout of objects from which on they can have an acknowledgement, a silence, evidence and a history.
 pub const UPGRADED_OBJECT_LAYOUT: u8 = 5;
 /// The layout of objects that all releases read.
@@ -43,7 +49,7 @@ pub(crate) fn bookmark_key(partition: u32) -> [u8; 6] {
     [SOURCE, 0xfe, a, b, c, d]
 }
 
-/// Whether this is the key of an object's row.
+/// Whether this is the key of an object's row, or of a row in a [named store](NAMED).
 pub(crate) fn is_object(key: &[u8]) -> bool {
     key.first() == Some(&OBJECT)
 }

@@ -6,7 +6,7 @@ use rocksdb::WriteBatch;
 
 use super::{
     Store, StoreError, digest,
-    keys::{META, OBJECT, SOURCE, added_source_key, is_object},
+    keys::{META, NAMED, OBJECT, SOURCE, added_source_key, is_object},
     memtable::Checkpoint,
     rows::RowRef,
 };
@@ -143,10 +143,12 @@ impl Store {
         }
         self.write_memtables()?;
         let mut sum = 0_u64;
-        self.scan(&[OBJECT], |key, value| {
-            sum = sum.wrapping_add(digest::of_row(key, value));
-            true
-        })?;
+        for from in [&[OBJECT], NAMED] {
+            self.scan(from, |key, value| {
+                sum = sum.wrapping_add(digest::of_row(key, value));
+                true
+            })?;
+        }
         self.write_meta(ROWS_DIGEST, &sum.to_be_bytes())?;
         Ok(sum)
     }

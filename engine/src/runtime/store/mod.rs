@@ -19,7 +19,7 @@ use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, ReadOptions};
 
 use counts::ClassCounts;
 use hash_index::{Hash, hash_of_row};
-use keys::is_object;
+use keys::{NAMED, is_object};
 use memtable::{MemtableLookup, Memtables};
 use meta::{COMPLETE, NEVER};
 use rows::RowRef;
@@ -52,7 +52,7 @@ pub use folder::{DiscardReason, MAX_OFFLINE_MS, StoreFolder, too_old};
 pub(crate) use key_filter::KeyFilter;
 pub use keys::{
     DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, UPGRADED_OBJECT_LAYOUT,
-    row_key,
+    VALUE_COMMANDS_LAYOUT, row_key,
 };
 pub(crate) use running_digest::RunningDigest;
 pub use secondary_index::IsMarked;
@@ -208,7 +208,7 @@ impl Store {
 
     /// Calls `visit` for each row whose key is at least `from` and has the same first byte. The rows are sorted by key.
     /// The scan ends when `visit` returns `false`. If a row changes during the scan, `visit` gets the old or the new
-    /// value.
+    /// value. A scan that begins at an object leaves out the rows of named stores.
     ///
     /// # Errors
     /// If RocksDB fails.
@@ -237,12 +237,17 @@ impl Store {
             return Ok(None);
         };
         let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(vec![prefix + 1]);
+        let end = match is_object(from) && from < NAMED {
+            true => NAMED.to_vec(),
+            false => vec![prefix + 1],
+        };
+        options.set_iterate_upper_bound(end.clone());
         // A scan reads each block only once. Caching these blocks would evict the blocks of objects in use.
         options.fill_cache(false);
         let mut on_disk = self.db.raw_iterator_opt(options);
         on_disk.seek(from);
-        let mut in_memory = memtables.rows_from(from).peekable();
+        let in_memory = memtables.rows_from(from);
+        let mut in_memory = in_memory.take_while(|(key, _)| **key < *end).peekable();
         for number in 0.. {
             // A row in memory is newer than one in RocksDB.
             let is_next = |(key, _): &RowRef<'_>| on_disk.key().is_none_or(|other| *key <= other);

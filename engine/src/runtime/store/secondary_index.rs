@@ -9,7 +9,11 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use super::{OBJECT, Store, StoreError, keys::is_object, rows::Rows};
+use super::{
+    OBJECT, Store, StoreError,
+    keys::{NAMED, is_object},
+    rows::Rows,
+};
 
 /// Says whether an object belongs in the index, given its row.
 pub type IsMarked = fn(&[u8]) -> bool;
@@ -34,7 +38,7 @@ impl SecondaryIndex {
     pub(super) fn commit(&mut self, rows: &Rows) -> bool {
         self.commits += 1;
         for (key, row) in rows.iter() {
-            if is_object(key) && row.is_some_and(self.is_marked) {
+            if is_object(key) && key < NAMED && row.is_some_and(self.is_marked) {
                 self.keys.insert(key.to_vec(), self.commits);
             }
         }

@@ -7,7 +7,7 @@ use crate::runtime::{
         Store, StoreError, digest,
         keys::{CLOCK, PROCESSOR},
     },
-    task::clock::LogClock,
+    task::{clock::LogClock, replay::ReplayEnd},
 };
 
 /// First byte of the row.
@@ -28,7 +28,7 @@ pub(crate) enum Discontinuity {
     RulesChanged,
     /// The registry did not return the schemas of stored records in time.
     MissingSchema,
-    /// The rows come from an export file.
+    /// The rows come from an export file, or from a replay whose outputs were not published.
     Imported,
 }
 
@@ -62,6 +62,8 @@ pub(crate) struct ClockRow {
     pub(crate) new_rules_ms: Option<i64>,
     /// Has an import separated the values from their log? Then the time until the next start counts as an outage.
     pub(crate) is_interrupted: bool,
+    /// Set until a replay has published its differences.
+    pub(crate) replay: Option<ReplayEnd>,
 }
 
 /// The digest of the processor's own row; 0 if it has none.
@@ -78,9 +80,9 @@ impl ClockRow {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
         match row {
-            // A row may end before its last two fields. Zeros give them their defaults.
+            // A row may end before its last three fields. Zeros give them their defaults.
             [LAYOUT, rest @ ..] => {
-                postcard::from_bytes(&[rest, &[0, 0]].concat()).map_err(|e| e.to_string())
+                postcard::from_bytes(&[rest, &[0; 3]].concat()).map_err(|e| e.to_string())
             }
             _ => Err("the row was written by another version of this service".to_owned()),
         }

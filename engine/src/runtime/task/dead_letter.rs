@@ -2,9 +2,13 @@
 
 use common::{kafka::topics::LARGEST_RECORD_BYTES, schema::DeadLetter};
 
+use crate::metrics::DEAD_LETTERS;
 use crate::runtime::{
     kafka::offsets::kafka_partition,
-    task::{intake::SourceRecord, processor::Rejected},
+    task::{
+        intake::SourceRecord,
+        processor::{Reason, Rejected},
+    },
 };
 
 /// Maximum size of the original key and value in a dead letter, in bytes. The key counts twice, because it is also the
@@ -14,6 +18,11 @@ const CONTENT_BYTES: usize = LARGEST_RECORD_BYTES - (64 << 10);
 const TRUNCATED_BYTES: usize = CONTENT_BYTES / 3;
 /// Maximum length of the detail, in bytes. It may quote the record, which can be long.
 const DETAIL_BYTES: usize = 4 << 10;
+
+/// Counts a dead letter in the metric.
+pub fn count_dead_letter(reason: Reason) {
+    metrics::counter!(DEAD_LETTERS, "reason" => reason.name()).increment(1);
+}
 
 /// Shortens the detail to [`DETAIL_BYTES`].
 pub(crate) fn shorten(rejected: &mut Rejected) {
@@ -25,7 +34,8 @@ pub(crate) fn shorten(rejected: &mut Rejected) {
 /// The dead letter for a record of `partition` of `topic`. It has the original key and value. If they are too large for
 /// one record, both are truncated and the detail says so; the original stays in the source topic until its retention
 /// ends.
-pub(crate) fn letter(
+#[must_use]
+pub fn letter(
     topic: &str,
     partition: u32,
     record: &SourceRecord<'_>,
@@ -67,7 +77,6 @@ pub fn is_truncated(letter: &DeadLetter) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::task::processor::Reason;
 
     fn of(key: &[u8], value: &[u8], detail: &str) -> DeadLetter {
         let record = SourceRecord {

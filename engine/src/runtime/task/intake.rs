@@ -97,14 +97,20 @@ pub fn check_key(key: Option<&[u8]>, longest: usize) -> Result<&[u8], String> {
 }
 
 #[inline(always)]
-fn check_value(value: Option<&[u8]>, largest: usize) -> Result<(u32, &[u8]), Rejected> {
-    let value = value.ok_or_else(|| Rejected::new(Reason::Truncated, "the record has no value"))?;
-    if value.len() > largest {
+pub(super) fn check_size(bytes: &[u8], largest: usize) -> Result<(), Rejected> {
+    if bytes.len() > largest {
         return Err(Rejected::new(
             Reason::TooLarge,
-            format!("{} bytes, more than the {largest} allowed", value.len()),
+            format!("{} bytes, more than the {largest} allowed", bytes.len()),
         ));
     }
+    Ok(())
+}
+
+#[inline(always)]
+pub(super) fn check_value(value: Option<&[u8]>, largest: usize) -> Result<(u32, &[u8]), Rejected> {
+    let value = value.ok_or_else(|| Rejected::new(Reason::Truncated, "the record has no value"))?;
+    check_size(value, largest)?;
     wire::split(value).map_err(|e| {
         let reason = match e {
             WireError::WrongMagicByte(_) => Reason::WrongMagicByte,

@@ -16,13 +16,12 @@ use common::{
     kafka::{
         bookmark::{Bookmark, Resume},
         partitioner::partition_of,
-        signature::Signature,
     },
     schema::DeadLetter,
 };
 
 use crate::{
-    metrics::{DEAD_LETTERS, MISROUTED_RECORDS, TIMERS_FIRED},
+    metrics::{MISROUTED_RECORDS, TIMERS_FIRED},
     runtime::{
         kafka::headers::Headers,
         store::{
@@ -41,10 +40,12 @@ use crate::{
             objects::Objects,
             positions::SourcePositions,
             processor::{
-                Context, Event, Failure, Processor, Reason, Record, Rejected, TaskRequest,
-                Value as _,
+                Context, Event, Failure, Processor, Reason, Record, RecordExtras, Rejected,
+                TaskRequest, Value as _,
             },
             revisit::RevisitScan,
+            source_position::SourcePosition,
+            stores::NamedStores,
             timers::{Timer, Timers},
         },
     },
@@ -59,12 +60,24 @@ pub mod lookup;
 pub mod objects;
 pub(crate) mod positions;
 pub mod processor;
+pub(crate) mod raw;
+#[doc(hidden)]
+pub mod replay;
 mod revisit;
+#[doc(hidden)]
+pub mod source_position;
+#[doc(hidden)]
+pub mod stores;
+#[cfg(test)]
+mod tests;
 mod time;
 pub mod timers;
+mod undo;
 
 #[doc(hidden)]
-pub use dead_letter::is_truncated;
+pub use crate::runtime::kafka::headers::ORIGINAL_TIME;
+#[doc(hidden)]
+pub use dead_letter::{count_dead_letter, is_truncated, letter as dead_letter};
 
 /// Settings that all tasks of an instance share.
 #[derive(Debug, Clone)]
@@ -137,6 +150,7 @@ pub struct Task<P: Processor> {
     processor: P,
     store: Arc<Store>,
     objects: Objects<P::Value>,
+    stores: NamedStores,
     timers: Timers,
     outputs: Outputs,
     /// Schema id and schema of the last record; the next record nearly always has the same.
@@ -153,12 +167,15 @@ pub struct Task<P: Processor> {
     next_offset: Option<i64>,
     /// Offset of the record that the processor is working on.
     processing: Option<i64>,
-    /// Records whose processing has panicked, since the last commit: their offsets, and the messages of the panics.
-    panicked: BTreeMap<i64, String>,
+    /// The offsets of the uncommitted records that were [undone](undo), each with its reason.
+    undone: BTreeMap<i64, Rejected>,
+    must_abandon: bool,
+    /// Must further records wait until the current epoch is closed?
+    awaits_commit: bool,
     /// The timer that the processor is working on.
     firing: Option<Timer>,
-    /// How often each timer has panicked, until a commit has removed it.
-    panicked_timers: BTreeMap<Timer, u8>,
+    /// How often each timer has failed, until a commit has removed it.
+    failed_timers: BTreeMap<Timer, u8>,
     positions: SourcePositions,
     /// Is the last output a copy of a source record that still lacks its headers?
     has_copy: bool,
@@ -169,7 +186,9 @@ pub struct Task<P: Processor> {
     digests: Digests,
     /// `None` if all rows were offered to [`Processor::needs_revisit`].
     revisit: Option<RevisitScan>,
-    signature: Option<Signature>,
+    /// The last key that was reconciled in each of the two stores of a [replay].
+    reconciled_keys: [Vec<u8>; 2],
+    extras: RecordExtras,
     /// Why the processor's row or the clock could not be loaded again; [`Self::fire_timers`] then fails.
     load_error: Option<StoreError>,
     time: ClockRow,
@@ -235,11 +254,13 @@ impl<P: Processor> Task<P> {
         let mut task = Self {
             partition,
             revisit: None,
-            signature: None,
+            reconciled_keys: Default::default(),
+            extras: RecordExtras::default(),
             load_error: None,
             processor,
             objects: Objects::new(Arc::clone(&store), &settings.objects),
             settings,
+            stores: NamedStores::new(Arc::clone(&store)),
             timers: Timers::new(Arc::clone(&store), P::Value::timer_ms),
             positions: SourcePositions::new(partition, Arc::clone(&store)),
             store,
@@ -252,9 +273,11 @@ impl<P: Processor> Task<P> {
             layout: Arc::new(store::OBJECT_LAYOUT.into()),
             next_offset: None,
             processing: None,
-            panicked: BTreeMap::new(),
+            undone: BTreeMap::new(),
+            must_abandon: false,
+            awaits_commit: false,
             firing: None,
-            panicked_timers: BTreeMap::new(),
+            failed_timers: BTreeMap::new(),
             has_copy: false,
             records: 0,
             committed_offset,
@@ -316,7 +339,9 @@ impl<P: Processor> Task<P> {
     /// The size of the epoch that is being filled.
     #[must_use]
     pub fn pending(&self) -> EpochSize {
-        let rows = self.objects.pending_bytes() + self.timers.changed_bytes();
+        let rows = self.objects.pending_bytes()
+            + self.stores.pending_bytes()
+            + self.timers.changed_bytes();
         EpochSize {
             records: self.records,
             bytes: (self.outputs.pending_bytes() + rows) as u64,
@@ -348,7 +373,17 @@ impl<P: Processor> Task<P> {
     #[inline]
     pub fn set_signature<'h>(&mut self, header: impl FnOnce() -> Option<&'h [u8]>) {
         if self.processor.needs_signatures() {
-            self.signature = header().and_then(|bytes| bytes.try_into().ok());
+            self.extras.signature = header().and_then(|bytes| bytes.try_into().ok());
+        }
+    }
+
+    /// Call this before [`Self::offer`], for [`Context::header`] and [`Context::record_time_ms`].
+    #[inline(always)]
+    pub(crate) fn set_headers(&mut self, record: &SourceRecord<'_>, all: impl FnOnce() -> Headers) {
+        if !P::CATCHES_UP {
+            let at_ms = record.timestamp_ms.unwrap_or(self.time.clock.now_ms);
+            self.extras.headers = all();
+            (self.extras.headers).set_once(ORIGINAL_TIME, Some(at_ms.to_string().into()));
         }
     }
 
@@ -372,7 +407,10 @@ impl<P: Processor> Task<P> {
             match self.offer(record, schemas)? {
                 None => return Ok(ProcessOutcome::Done),
                 Some(RecordWait::Schema(id)) => return Ok(ProcessOutcome::NeedsSchema(id)),
-                Some(RecordWait::DueWork) => while self.fire_due()? {},
+                Some(RecordWait::DueWork) => {
+                    self.awaits_commit = false;
+                    while self.fire_due()? {}
+                }
             }
         }
     }
@@ -384,7 +422,19 @@ impl<P: Processor> Task<P> {
         record: &SourceRecord<'_>,
         schemas: &mut impl Schemas,
     ) -> Result<Option<RecordWait>, Failure> {
-        if !P::CATCHES_UP && self.has_due_timers() && self.fire_due()? {
+        if self.time.replay.is_some() {
+            return self.offer_in_replay(record, schemas);
+        }
+        self.offer_now(record, schemas)
+    }
+
+    #[inline(always)]
+    fn offer_now(
+        &mut self,
+        record: &SourceRecord<'_>,
+        schemas: &mut impl Schemas,
+    ) -> Result<Option<RecordWait>, Failure> {
+        if !P::CATCHES_UP && (self.awaits_commit || self.has_due_timers() && self.fire_due()?) {
             return Ok(Some(RecordWait::DueWork));
         }
         let now_ms = self.time.clock.now_ms;
@@ -394,35 +444,24 @@ impl<P: Processor> Task<P> {
             self.settings.partitions,
             self.settings.limits,
         ) {
+            Intake::Reject(_) if self.take_own_record(record)? => return Ok(None),
+            _ if P::RAW_RECORDS => self.process_raw(record, schemas),
             Intake::Process { schema_id, datum } => match self.schema(schema_id, schemas) {
                 None => return Ok(Some(RecordWait::Schema(schema_id))),
-                Some(Ok(())) => match self.panicked.get(&record.offset) {
-                    Some(why) => Err(Rejected::new(Reason::Panicked, why.clone()).into()),
-                    None => {
-                        let key = record.key.unwrap_or_default();
-                        self.processing = Some(record.offset);
-                        let processed = self.process_record(record, key, datum, now_ms);
-                        self.processing = None;
-                        processed
-                    }
-                },
+                Some(Ok(())) => self.guarded(
+                    record.offset,
+                    #[inline(always)]
+                    |task| {
+                        task.process_record(record, record.key.unwrap_or_default(), datum, now_ms)
+                    },
+                ),
                 Some(Err(why)) => Err(Rejected::new(Reason::UnknownSchema, why).into()),
             },
             Intake::Misrouted { partition } => {
                 self.forward(record, partition);
                 Ok(None)
             }
-            Intake::Reject(rejected) => match Tick::of(record) {
-                Some(tick) => {
-                    // A tool that copies the topic may have put the ticks of all partitions here.
-                    if tick.partition.cast_unsigned() == self.partition {
-                        self.time.clock.tick(tick);
-                    }
-                    self.pass(record);
-                    return Ok(None);
-                }
-                None => Err(rejected.into()),
-            },
+            Intake::Reject(rejected) => Err(rejected.into()),
         };
         match passed {
             Ok(None) => {}
@@ -444,13 +483,29 @@ impl<P: Processor> Task<P> {
         self.time.record_ms = self.time.clock.now_ms;
     }
 
-    /// Notes that the processor has panicked with the message `why`, if that has happened in this task. The record that
-    /// it was working on becomes a dead letter when it is read again. Returns the offset of this record. The caller must
-    /// call [`Self::abandon`].
-    pub(crate) fn note_panic(&mut self, why: &str) -> Option<i64> {
-        let offset = self.processing.take()?;
-        self.panicked.insert(offset, why.to_owned());
-        Some(offset)
+    /// Handles a tick, or the position of the copier. Returns `false` for all other records.
+    #[inline(never)]
+    fn take_own_record(&mut self, record: &SourceRecord<'_>) -> Result<bool, StoreError> {
+        if let Some(tick) = Tick::of(record) {
+            // A tool that copies the topic may have put the ticks of all partitions here.
+            if tick.partition.cast_unsigned() == self.partition {
+                self.time.clock.tick(tick);
+            }
+        } else if let Some(position) = SourcePosition::of(record).filter(|_| !P::CATCHES_UP) {
+            if let Some((key, row)) = position.row() {
+                self.stores.put(key, Some(row))?;
+            }
+            self.records += 1;
+        } else {
+            return Ok(false);
+        }
+        self.pass(record);
+        Ok(true)
+    }
+
+    /// The offset of the next record.
+    fn position(&self) -> i64 {
+        self.next_offset.unwrap_or(self.committed_offset)
     }
 
     /// Forwards a record to the partition of its key. It was read from `added`, a partition that was added to the
@@ -470,6 +525,10 @@ impl<P: Processor> Task<P> {
         match intake::inspect(record, added, partitions, limits) {
             Intake::Misrouted { partition } => self.forward(record, partition),
             Intake::Reject(_) if Tick::of(record).is_some() => {}
+            Intake::Reject(_) if P::RAW_RECORDS => match self.raw_target(record) {
+                Ok((_, partition)) => self.forward(record, partition),
+                Err(rejected) => self.reject(record, added, rejected, now_ms)?,
+            },
             Intake::Reject(rejected) => self.reject(record, added, rejected, now_ms)?,
             // `inspect` never returns this here, because no key belongs to an added partition.
             Intake::Process { .. } => {}
@@ -540,7 +599,9 @@ impl<P: Processor> Task<P> {
     #[inline]
     pub(crate) fn keep_headers(&mut self, headers: impl FnOnce() -> Headers) {
         if std::mem::take(&mut self.has_copy) {
-            self.outputs.set_last_headers(headers());
+            let own = || std::mem::take(&mut self.extras.headers);
+            let headers = P::CATCHES_UP.then(headers).unwrap_or_else(own);
+            self.outputs.set_last_headers(headers);
         }
     }
 
@@ -553,7 +614,12 @@ impl<P: Processor> Task<P> {
         record: &SourceRecord<'_>,
         rejected: Rejected,
     ) -> Result<(), Failure> {
-        self.reject(record, self.partition, rejected, self.time.clock.now_ms)?;
+        let now_ms = self.time.clock.now_ms;
+        let reject = |task: &mut Self| task.reject(record, task.partition, rejected, now_ms);
+        match self.time.replay {
+            Some(end) if record.offset < end.next_offset => self.withholding_outputs(reject)?,
+            _ => reject(self)?,
+        }
         self.pass(record);
         self.records += 1;
         Ok(())
@@ -598,12 +664,13 @@ impl<P: Processor> Task<P> {
             upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
             layout,
             objects: &mut self.objects,
+            stores: &mut self.stores,
             timers: &mut self.timers,
             outputs: &mut self.outputs,
             request: None,
             clock: &self.time.clock,
             commands: &mut self.positions.commands,
-            signature: &self.signature,
+            record: &self.extras,
         };
         self.processor.process(event, &mut context)?;
         match context.request {
@@ -631,20 +698,26 @@ impl<P: Processor> Task<P> {
             }
             TaskRequest::ProcessUnder(key) => key,
         };
-        let longest = self.settings.limits.object_id_bytes;
-        intake::check_key(Some(&key), longest)
-            .map_err(|why| Rejected::new(Reason::InvalidObjectId, why))?;
-        let partition = partition_of(&key, self.settings.partitions);
-        if partition == self.partition {
-            return self.process_record(record, &key, datum, now_ms);
+        if self.forward_under(&key, record)? {
+            return Ok(None);
         }
-        self.has_copy = true;
-        self.outputs.push(Output {
-            to: Destination::Source { partition },
-            key: Some(&key),
-            value: record.value,
-        });
-        Ok(None)
+        self.process_record(record, &key, datum, now_ms)
+    }
+
+    /// Forwards a record under `key`, unless that key belongs to this partition. Returns `true` if it has.
+    fn forward_under(&mut self, key: &[u8], record: &SourceRecord<'_>) -> Result<bool, Rejected> {
+        intake::check_key(Some(key), self.settings.limits.object_id_bytes)
+            .map_err(|why| Rejected::new(Reason::InvalidObjectId, why))?;
+        let partition = partition_of(key, self.settings.partitions);
+        if partition != self.partition {
+            self.has_copy = true;
+            self.outputs.push(Output {
+                to: Destination::Source { partition },
+                key: Some(key),
+                value: record.value,
+            });
+        }
+        Ok(partition != self.partition)
     }
 
     /// Forwards a record that was written to the wrong partition to its own partition, unchanged.
@@ -668,7 +741,9 @@ impl<P: Processor> Task<P> {
         // Shorten the detail, because instances keep the last rejections of each partition in memory.
         dead_letter::shorten(&mut rejected);
         let reason = rejected.reason;
-        metrics::counter!(DEAD_LETTERS, "reason" => reason.name()).increment(1);
+        if self.time.replay.is_none() {
+            count_dead_letter(reason);
+        }
         if partition == self.partition {
             self.has_future_records |= reason == Reason::FromTheFuture;
             self.outputs.note_rejected(record.offset, rejected.clone());
@@ -699,11 +774,17 @@ impl<P: Processor> Task<P> {
     pub fn close_epoch(&mut self) -> Option<Arc<TaskEpoch>> {
         let digests = &mut self.digests;
         let mut rows = std::mem::take(&mut self.spare_rows);
-        // Rows must be sorted by key: first objects, then the rows of the processor and the clock, then source offsets, then the digest.
+        // Rows must be sorted by key: first objects and named stores, then the rows of the processor and the clock, then source offsets, then the digest.
         let class_changes = self.objects.close_epoch(&mut digests.rows, &mut rows);
+        self.stores.close_epoch(&mut digests.rows, &mut rows);
+        self.awaits_commit = false;
         digests.count(rows.len());
         self.processor.settled(self.settled_ms().saturating_sub(1));
-        if let Some(row) = self.processor.save_row(&mut self.outputs, self.wall_ms) {
+        let outputs = match self.time.replay {
+            Some(_) => &mut Outputs::default(),
+            None => &mut self.outputs,
+        };
+        if let Some(row) = self.processor.save_row(outputs, self.wall_ms) {
             rows.push(&[PROCESSOR], Some(&row.bytes));
             self.time.processor_digest = clock_row::processor_digest(Some(&row.bytes));
         }
@@ -749,11 +830,11 @@ impl<P: Processor> Task<P> {
         self.stage(None);
         let Some(epoch) = staged else { return };
         self.committed_offset = epoch.next_offset.unwrap_or(self.committed_offset);
-        if !self.panicked.is_empty() {
-            self.panicked = self.panicked.split_off(&self.committed_offset);
+        if !self.undone.is_empty() {
+            self.undone = self.undone.split_off(&self.committed_offset);
         }
         self.positions.committed();
-        (self.panicked_timers)
+        (self.failed_timers)
             .retain(|(due_ms, _), _| *due_ms >= self.time.settled_ms.min(self.time.clock.now_ms));
         self.digests.committed = epoch.digest;
         let before = std::mem::replace(&mut self.last_outputs, Arc::clone(&epoch.outputs));
@@ -769,6 +850,9 @@ impl<P: Processor> Task<P> {
     /// Discards everything that is not committed. The source must be read again from [`Self::committed_offset`].
     pub fn abandon(&mut self) {
         self.objects.abandon();
+        self.stores.abandon();
+        self.reconciled_keys = Default::default();
+        (self.must_abandon, self.awaits_commit) = (false, false);
         self.timers.abandon();
         self.outputs = Outputs::default();
         self.next_offset = None;
@@ -784,6 +868,7 @@ impl<P: Processor> Task<P> {
 
     fn stage(&mut self, epoch: Option<Arc<TaskEpoch>>) {
         self.objects.stage(epoch.clone());
+        self.stores.stage(epoch.clone());
         self.timers.stage(epoch.clone());
         self.staged = epoch;
     }

@@ -3,20 +3,25 @@
 //! A [`Processor`] handles one event at a time. It may change its task's store and timers and emit outputs. It is pure:
 //! no clock, no I/O, no async; the time is an argument. All effects of one event are committed in the same transaction.
 
-use std::ops::Range;
+use std::{ffi::CString, ops::Range};
 
 use common::{
-    avro::{AvroError, Schema},
-    kafka::signature::Signature,
+    avro::{AvroError, Schema, wire},
+    kafka::{LARGEST_RECORD_BYTES, signature::Signature},
 };
 use serde::Deserialize;
 
 use crate::runtime::{
+    kafka::headers::{Headers, ORIGINAL_TIME},
     store::StoreError,
     task::{
-        clock::LogClock, epoch::Outputs, objects::Objects, positions::CommandTimes, timers::Timers,
+        clock::LogClock, epoch::Outputs, objects::Objects, positions::CommandTimes, raw::RawRecord,
+        stores::NamedStores, timers::Timers,
     },
 };
+
+/// Maximum size of a stored or published value with its key, in bytes. The rest of a Kafka record is for its framing.
+pub(crate) const MAX_VALUE_BYTES: usize = LARGEST_RECORD_BYTES - (4 << 10);
 
 /// A value in a task's store. It is cached in decoded form and encoded once per commit.
 pub trait Value: Sized + Send + 'static {
@@ -46,12 +51,74 @@ pub trait Value: Sized + Send + 'static {
     fn glance(&self) -> usize {
         0
     }
+    /// Reads the value that an operator sets with `PUT /v1/objects/{id}`. By default, values cannot be set.
+    ///
+    /// ```
+    /// use engine::{serde::{Deserialize, Serialize}, service::{JsonValue, Value}};
+    ///
+    /// #[derive(Serialize, Deserialize)]
+    /// #[serde(crate = "engine::serde")]
+    /// struct Quota { calls: u32 }
+    /// impl JsonValue for Quota {}
+    ///
+    /// assert_eq!(Quota::from_json(r#"{"calls": 7}"#).unwrap().calls, 7);
+    /// assert!(Quota::from_json(r#"{"calls": -1}"#).is_err());
+    /// ```
+    ///
+    /// # Errors
+    /// One sentence that says what is wrong with the JSON.
+    fn from_json(_json: &str) -> Result<Self, String> {
+        Err("the values of this service cannot be set".to_owned())
+    }
 }
 
 /// The logic of a task: handles its records and timers.
 pub trait Processor: Send + 'static {
     /// The type of the values in the task's store.
     type Value: Value;
+
+    /// Does the processor get each record as [`Event::Raw`], instead of [`Event::Record`]? It then also gets tombstones,
+    /// records without a key, and values that are not Avro, which otherwise become dead letters.
+    ///
+    /// ```
+    /// use engine::{
+    ///     serde::{Deserialize, Serialize},
+    ///     service::{Context, Event, Failure, JsonValue, Processor},
+    ///     testing::ProcessorDriver,
+    /// };
+    ///
+    /// #[derive(Default, Serialize, Deserialize)]
+    /// #[serde(crate = "engine::serde")]
+    /// struct Login { user: String, #[serde(default)] at_ms: i64, #[serde(default)] host: Vec<u8> }
+    /// impl JsonValue for Login {}
+    ///
+    /// /// Keeps the last login of each user, from an audit log with JSON and without keys.
+    /// struct Logins;
+    ///
+    /// impl Processor for Logins {
+    ///     type Value = Login;
+    ///     const RAW_RECORDS: bool = true;
+    ///
+    ///     fn process(&mut self, event: Event<'_>, task: &mut Context<'_, Login>) -> Result<(), Failure> {
+    ///         let Event::Raw(record) = event else { return Ok(()) };
+    ///         let mut login: Login = record.json()?;
+    ///         let Some(user) = record.key.filter(|key| *key == login.user) else {
+    ///             task.process_under(login.user.into());
+    ///             return Ok(());
+    ///         };
+    ///         login.at_ms = task.record_time_ms();
+    ///         login.host = task.header("host").unwrap_or_default().to_vec();
+    ///         *task.objects.entry(user.as_bytes())?.get_mut_or(Login::default) = login;
+    ///         Ok(())
+    ///     }
+    /// }
+    ///
+    /// let mut driver = ProcessorDriver::of_processor(|| Logins, 9_000);
+    /// driver.written_at(5_000).header("host", b"web-1").raw(None, Some(br#"{"user": "ann"}"#));
+    /// let login = driver.value("ann").unwrap();
+    /// assert_eq!((login.at_ms, &login.host[..]), (5_000, &b"web-1"[..]));
+    /// ```
+    const RAW_RECORDS: bool = false;
 
     /// Are keys independent, and does the processor fire the due timers of a key itself before each other event of that key?
     /// Then a record need not wait for the timers of other keys. Such a processor also handles the panics of its timers.
@@ -63,12 +130,29 @@ pub trait Processor: Send + 'static {
     /// # Errors
     /// If a record fails with [`Failure::Rejected`], it is sent to the dead-letter topic, and the task continues with
     /// the next record. A processor must not change anything before it rejects. Any other failure closes the task, and
-    /// so does each failure of a timer event. A timer that panics twice is skipped.
+    /// so does each failure of a timer event. A timer that panics twice is skipped. An event that makes a value larger than
+    /// 8 MiB is undone: a record becomes a dead letter, and a timer is skipped.
     fn process(
         &mut self,
         event: Event<'_>,
         context: &mut Context<'_, Self::Value>,
     ) -> Result<(), Failure>;
+
+    /// Called for each key at the end of a replay. Publishes what the consumers of the output topic lack.
+    #[doc(hidden)]
+    fn reconcile(
+        &mut self,
+        outputs: &KeyOutputs<'_>,
+        context: &mut Context<'_, Self::Value>,
+    ) -> Result<(), Failure> {
+        // The same schema can have another id in another registry.
+        let [published, replayed] = [outputs.published, outputs.replayed]
+            .map(|value| value.map(|value| wire::split(value).map_or(value, |(_, datum)| datum)));
+        if outputs.republishes || published != replayed {
+            context.outputs.emit(outputs.key, outputs.replayed);
+        }
+        Ok(())
+    }
 
     /// Must the task read all rows, to find values that were stored under other settings, or that a
     /// [change](Self::pending_change) has not reached? It asks at its start.
@@ -135,6 +219,18 @@ pub trait Processor: Send + 'static {
     }
 }
 
+/// The last outputs of a key, at the end of a replay. `None` is a tombstone, or no output.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct KeyOutputs<'a> {
+    pub(crate) key: &'a [u8],
+    /// What the output topic has.
+    pub(crate) published: Option<&'a [u8]>,
+    pub(crate) replayed: Option<&'a [u8]>,
+    /// Must an equal output be published, too?
+    pub(crate) republishes: bool,
+}
+
 /// What a processor stores about the whole partition.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -148,6 +244,8 @@ pub struct ProcessorRow {
 pub enum Event<'a> {
     /// A source record with a valid key and a known schema.
     Record(Record<'a>),
+    /// Any source record, for a processor with [`Processor::RAW_RECORDS`].
+    Raw(&'a RawRecord<'a>),
     /// A timer that is due. It was already removed from the task's timers. It may be stale: check that the key's value
     /// still has this timer (see [`crate::runtime::task::timers`]).
     Timer {
@@ -200,6 +298,8 @@ pub struct Context<'a, V> {
     pub layout: u8,
     /// The objects in the task's store.
     pub objects: &'a mut Objects<V>,
+    /// The auxiliary rows of the objects.
+    pub stores: &'a mut NamedStores,
     /// The task's timers.
     pub timers: &'a mut Timers,
     /// Records for the output topic.
@@ -207,8 +307,16 @@ pub struct Context<'a, V> {
     pub(crate) request: Option<TaskRequest>,
     pub(crate) clock: &'a LogClock,
     pub(crate) commands: &'a mut CommandTimes,
-    /// The signature of the current record, if it has one and the processor needs it.
-    pub(crate) signature: &'a Option<Signature>,
+    pub(crate) record: &'a RecordExtras,
+}
+
+/// What the current record has besides its key and its value.
+#[derive(Debug, Default)]
+pub(crate) struct RecordExtras {
+    /// Set only if the processor [needs it](Processor::needs_signatures).
+    pub(crate) signature: Option<Signature>,
+    /// Empty if the processor [catches up](Processor::CATCHES_UP) by itself. They always include [`ORIGINAL_TIME`] otherwise.
+    pub(crate) headers: Headers,
 }
 
 /// What a processor asks its task to do after an event.
@@ -233,6 +341,32 @@ impl<V> Context<'_, V> {
     #[must_use]
     pub fn last_outage(&self) -> Option<Range<i64>> {
         self.clock.outages_at(self.now_ms).next().cloned()
+    }
+
+    /// The timestamp of the current record in the topic to which its producer wrote it, in ms since 1970. For a record from a
+    /// `--source-topic`, or one that was forwarded, this is earlier than [`Self::now_ms`]. For a timer, it is its due time.
+    /// [`Processor::RAW_RECORDS`] has an example.
+    #[must_use]
+    pub fn record_time_ms(&self) -> i64 {
+        let digits = self.record.headers.last(ORIGINAL_TIME);
+        let at_ms = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+        at_ms.unwrap_or(self.now_ms)
+    }
+
+    /// The value of the current record's last header with this name. [`Processor::RAW_RECORDS`] has an example.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        self.record.headers.last(&CString::new(name).ok()?)
+    }
+
+    /// Notes an operator's command. Rejects it if it may have been applied before.
+    pub(crate) fn admit_command(&mut self, issued_at_ms: i64) -> Result<(), Rejected> {
+        if self.commands.admit(issued_at_ms, self.now_ms) {
+            return Ok(());
+        }
+        let why = "the reports topic was cut or replaced after this command was issued, so it may have been applied \
+                   before; if not, issue it again";
+        Err(Rejected::new(Reason::Refused, why))
     }
 
     /// Makes the task process the current record again, under `key`, after the processor has returned. If `key` belongs
@@ -269,7 +403,7 @@ pub enum Reason {
     FromTheFuture,
     /// The record is larger than the limit.
     TooLarge,
-    /// The stored reports of the object would become too large for one row.
+    /// The stored reports of the object, or a value of a service, would become too large for one row.
     ObjectTooLarge,
     /// The object to acknowledge is not known, or has neither an incident nor an undetermined verdict.
     NothingToAcknowledge,

@@ -8,23 +8,19 @@ use super::{
     clock_row::{ClockRow, Discontinuity, processor_digest},
     processor::{Context, Event, Failure, Processor, TaskRequest},
     revisit::RevisitScan,
+    undo::TIMER_ATTEMPTS,
 };
-use crate::{
-    metrics::TIMER_PANICS,
-    runtime::{
-        kafka::LOOK_AHEAD,
-        store::{
-            self, StoreError,
-            keys::{CLOCK, CLOCK_LAYOUT, PROCESSOR},
-            rows::Rows,
-        },
+use crate::runtime::{
+    kafka::LOOK_AHEAD,
+    store::{
+        self, StoreError,
+        keys::{CLOCK, CLOCK_LAYOUT, PROCESSOR},
+        rows::Rows,
     },
 };
 
 /// Maximum number of timers fired in one call, so that records are not delayed when many objects expire together.
 const TIMERS_AT_ONCE: usize = 250;
-/// A timer that has panicked this often is skipped.
-const TIMER_ATTEMPTS: u8 = 2;
 
 impl<P: Processor> Task<P> {
     /// Continues with the committed clock, and begins the revisit if one is needed.
@@ -69,14 +65,16 @@ impl<P: Processor> Task<P> {
     /// Adds the row of the clock to an epoch.
     pub(super) fn save_clock(&mut self, rows: &mut Rows) {
         self.time.settled_ms = self.settled_ms();
+        self.time.next_offset = self.position();
         let time = &mut self.time;
         time.clock.forget_outages(time.settled_ms.saturating_sub(1));
-        time.next_offset = self.next_offset.unwrap_or(self.committed_offset);
         time.digest = self.digests.rows;
         if self.layout.load(Ordering::Relaxed) < CLOCK_LAYOUT {
             time.note(Discontinuity::EarlierRelease);
         } else if self.follows_wall_clock {
             time.note(Discontinuity::WallClock);
+        } else if time.replay.is_some() {
+            time.note(Discontinuity::Imported);
         }
         rows.push_with(&[CLOCK], |out| time.encode(out));
     }
@@ -120,7 +118,7 @@ impl<P: Processor> Task<P> {
 
     /// Has [`Self::fire_due`] anything to do?
     pub(crate) fn has_due_work(&self) -> bool {
-        self.has_due_timers() || self.revisit.is_some()
+        self.has_due_timers() || self.revisit.is_some() || self.has_replayed()
     }
 
     /// See [`ClockRow::settled_ms`].
@@ -138,6 +136,7 @@ impl<P: Processor> Task<P> {
         change
             .map_or(i64::MAX, |change| change.end - 1)
             .min(self.time.clock.now_ms)
+            .min(self.time.replay.map_or(i64::MAX, |end| end.until_ms))
     }
 
     /// Sets the task's clock to `now_ms`, and fires due timers, a limited number per call. Each timer takes effect at its
@@ -160,7 +159,19 @@ impl<P: Processor> Task<P> {
         if let Some(error) = self.load_error.take() {
             return Err(error.into());
         }
+        self.reach_end_of_replay();
         let until_ms = self.timer_limit_ms();
+        self.withholding_outputs(|task| task.fire_until(until_ms, limit))?;
+        if let Some(end) = self.time.replay.filter(|_| self.has_replayed())
+            && self.revisit.is_none()
+            && !self.timers.is_due(end.until_ms)
+        {
+            self.reconcile_some(end)?;
+        }
+        Ok(self.has_due_work())
+    }
+
+    fn fire_until(&mut self, until_ms: i64, limit: usize) -> Result<(), Failure> {
         let mut fired = 0;
         if P::CATCHES_UP {
             fired = self.fire_batch(until_ms, limit)?;
@@ -179,7 +190,7 @@ impl<P: Processor> Task<P> {
             // Reading a row costs less than firing a timer.
             self.revisit_some(until_ms, 2 * limit)?;
         }
-        Ok(self.has_due_work())
+        Ok(())
     }
 
     /// Returns the number of timers that have fired.
@@ -195,26 +206,18 @@ impl<P: Processor> Task<P> {
                 let (due_ms, key) = (timer.0, &timer.1[..]);
                 if P::CATCHES_UP {
                     self.process_without_record(Event::Timer { key, due_ms }, due_ms)?;
-                } else if self.panicked_timers.get(timer) < Some(&TIMER_ATTEMPTS) {
+                } else if self.failed_timers.get(timer) < Some(&TIMER_ATTEMPTS) {
                     // A timer that was set for the past must not turn the time back.
                     let now_ms = self.time.event_ms.min(self.time.clock.now_ms).max(due_ms);
                     (self.time.event_ms, self.firing) = (now_ms, Some(timer.clone()));
+                    let outputs = self.outputs.len();
                     self.process_without_record(Event::Timer { key, due_ms }, now_ms)?;
-                    self.firing = None;
+                    self.check_timer(outputs)?;
                 }
             }
         }
         self.timers_fired.increment(due.len() as u64);
         Ok(due.len())
-    }
-
-    /// Like [`Self::note_panic`], for a timer. Returns its key.
-    pub(crate) fn note_timer_panic(&mut self) -> Option<String> {
-        let timer = self.firing.take()?;
-        let key = String::from_utf8_lossy(&timer.1).into_owned();
-        metrics::counter!(TIMER_PANICS).increment(1);
-        *self.panicked_timers.entry(timer).or_default() += 1;
-        Some(key)
     }
 
     /// Offers the next `rows` rows to the processor; see [`Processor::revisits`].
@@ -236,24 +239,43 @@ impl<P: Processor> Task<P> {
     }
 
     fn process_without_record(&mut self, event: Event<'_>, now_ms: i64) -> Result<(), Failure> {
+        // The record that waits for this event needs its headers afterwards.
+        let extras = (!P::CATCHES_UP).then(|| std::mem::take(&mut self.extras));
+        let request = self.with_context(now_ms, |processor, context| {
+            processor.process(event, context)
+        });
+        if let Some(extras) = extras {
+            self.extras = extras;
+        }
+        if request? == Some(TaskRequest::NoteNewRules) {
+            self.time.note(Discontinuity::RulesChanged);
+        }
+        Ok(())
+    }
+
+    /// Lets the processor work at `now_ms`, and returns what it has asked for.
+    #[inline]
+    pub(crate) fn with_context(
+        &mut self,
+        now_ms: i64,
+        work: impl FnOnce(&mut P, &mut Context<'_, P::Value>) -> Result<(), Failure>,
+    ) -> Result<Option<TaskRequest>, Failure> {
         let layout = self.layout.load(Ordering::Relaxed);
         let mut context = Context {
             now_ms,
             upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
             layout,
             objects: &mut self.objects,
+            stores: &mut self.stores,
             timers: &mut self.timers,
             outputs: &mut self.outputs,
             request: None,
             commands: &mut self.positions.commands,
-            signature: &None,
+            record: &self.extras,
             clock: &self.time.clock,
         };
-        self.processor.process(event, &mut context)?;
-        if context.request == Some(TaskRequest::NoteNewRules) {
-            self.time.note(Discontinuity::RulesChanged);
-        }
-        Ok(())
+        work(&mut self.processor, &mut context)?;
+        Ok(context.request)
     }
 }
 
@@ -282,7 +304,9 @@ mod tests {
         ) -> Result<(), Failure> {
             match event {
                 Event::Record(record) => task.timers.set(record.key, record.read::<Due>()?.due_ms),
-                Event::Timer { key: b"bad", .. } | Event::Revisit { .. } => panic!("a bad timer"),
+                Event::Timer { key: b"bad", .. } | Event::Revisit { .. } | Event::Raw(_) => {
+                    panic!("a bad timer")
+                }
                 Event::Timer { key, .. } => task
                     .outputs
                     .emit(key, Some(task.now_ms.to_string().as_bytes())),

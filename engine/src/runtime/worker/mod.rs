@@ -295,7 +295,16 @@ impl<P: Processor> Worker<P> {
                 Ok(order) => self.execute(order),
                 Err(mpsc::TryRecvError::Empty) => {
                     let passed = common::process::panics::catch(|| self.run_once());
-                    passed.unwrap_or_else(|panic| self.recover(&*panic))
+                    match passed {
+                        Ok(Err(error))
+                            if self.tasks.values().any(|one| one.task.must_abandon()) =>
+                        {
+                            tracing::error!("an event is undone: {}", error.reason);
+                            self.discard_epoch()
+                        }
+                        Ok(result) => result,
+                        Err(panic) => self.recover(&*panic),
+                    }
                 }
                 Err(mpsc::TryRecvError::Disconnected) => break self.finish().err(),
             };
@@ -416,6 +425,11 @@ impl<P: Processor> Worker<P> {
         if !is_explained {
             return Err(why.into());
         }
+        self.discard_epoch()
+    }
+
+    /// Waits for the commit under way, and reads the source again from there.
+    fn discard_epoch(&mut self) -> Result<(), WorkerError> {
         while self.committing {
             self.settings.pulse.beat();
             self.await_outcome(Duration::from_secs(1))?;

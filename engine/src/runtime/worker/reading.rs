@@ -80,6 +80,7 @@ impl<P: Processor> Worker<P> {
                 } else if partition >= state
                     && let Some(reader) = self.tasks.get_mut(&reader_of(partition, state))
                 {
+                    reader.task.set_headers(&record, || message.headers());
                     reader.task.forward_added(&record, partition, now_ms)?;
                     reader.task.keep_headers(|| message.headers());
                 } else {

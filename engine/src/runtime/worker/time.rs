@@ -218,6 +218,9 @@ impl Timekeeper {
                 positions.get(partition) >= Some(&end)
             };
             let is_at_end = is_read && running.waiting.is_empty();
+            if is_at_end {
+                running.task.note_end_of_log();
+            }
             let tick =
                 running
                     .time

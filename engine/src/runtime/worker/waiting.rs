@@ -106,6 +106,7 @@ impl<P: Processor> RunningTask<P> {
             self.task.set_signature(|| message.header(C_HEADER));
             self.time
                 .advance(&mut self.task, record, message.has_append_time(), now_ms);
+            self.task.set_headers(record, || message.headers());
             if self.task.offer(record, lookup)?.is_none() {
                 self.task.keep_headers(|| message.headers());
                 return Ok(true);
@@ -188,6 +189,7 @@ impl<P: Processor> RunningTask<P> {
             waiting.bookmark.read_at_ms.min(now_ms),
         );
         self.task.set_signature(|| waiting.headers.last(C_HEADER));
+        self.task.set_headers(&record, || waiting.headers.clone());
         if let Err(why) = framed {
             (self.task).refuse(&record, Rejected::new(Reason::UnknownSchema, why))?;
             return Ok(true);

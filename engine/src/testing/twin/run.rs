@@ -97,7 +97,8 @@ fn restore<S: Scenario>(records: &[TopicRecord]) -> anyhow::Result<Arc<Store>> {
             record.value.as_deref(),
         );
         let id = key.strip_prefix(&[OBJECT]);
-        let timer = id.and_then(|id| Some(timers::row_key(Object::<S>::timer_ms(row?)?, id)));
+        let timer = id.zip(timers::of_row(Object::<S>::timer_ms, key, row));
+        let timer = timer.map(|(id, due_ms)| timers::row_key(due_ms, id));
         let timer = timer.as_deref().map(|key| (key, Some(&[][..])));
         store.apply([(key, row)].into_iter().chain(timer), record.offset, None)?;
     }

@@ -29,7 +29,7 @@ pub(super) fn check<S: Scenario>(
         let line = serde_json::to_string(&export_object("twin", row, &names)?)?;
         let exported: ExportedObject = serde_json::from_str(&line)?;
         for id in exported.schema_ids() {
-            importer.set_schema(id, registry.known(id));
+            importer.schemas.set(id, registry.known(id));
         }
         let imported = importer.row(exported)?;
         ensure!(

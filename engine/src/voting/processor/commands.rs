@@ -42,7 +42,10 @@ pub(crate) fn process<S: Scenario>(
         return Err(Rejected::new(Reason::UnexpectedType, why).into());
     };
     let keys = processor.keys.as_ref();
-    let signature = keys.map(|keys| keys.read().check_command(record.value, *context.signature));
+    let signature = keys.map(|keys| {
+        keys.read()
+            .check_command(record.value, context.record.signature)
+    });
     let signature = signature.transpose()?;
     if let AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) = command {
         same_key::<S>(record.key, command.object_id())?;
@@ -132,11 +135,7 @@ fn check_conditions<S: Scenario>(
     record: &Record<'_>,
     context: &mut Context<'_, Object<S>>,
 ) -> Result<(), Failure> {
-    if !(context.commands).admit(conditions.issued_at_ms, context.now_ms) {
-        let why = "the reports topic was cut or replaced after this command was issued, so it may have been applied \
-                   before; if not, issue it again";
-        return Err(Rejected::new(Reason::Refused, why).into());
-    }
+    context.admit_command(conditions.issued_at_ms)?;
     let Some(expected) = conditions.if_version else {
         return Ok(());
     };

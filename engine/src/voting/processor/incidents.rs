@@ -177,6 +177,13 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         object.incident = Some(incident);
     }
 
+    /// Archives the beginning of an incident that began in a replay.
+    pub(super) fn archive_beginning(&mut self, object: &Object<S>) {
+        if let Some(incident) = &object.incident {
+            self.archive(incident, Event::Began, incident.began_ms, None);
+        }
+    }
+
     /// Notes in the incident that an operator has just acknowledged the object.
     pub(crate) fn take_incident(&mut self, object: &mut Object<S>) {
         if let (Some(incident), Some(by)) = (&mut object.incident, &object.acknowledgement) {

@@ -20,8 +20,8 @@ use crate::{
     runtime::task::{
         epoch::Outputs,
         processor::{
-            Context, Event, Failure, Processor, ProcessorRow, Reason, Rejected, TaskRequest,
-            Value as _,
+            Context, Event, Failure, KeyOutputs, Processor, ProcessorRow, Reason, Rejected,
+            TaskRequest, Value as _,
         },
     },
 };
@@ -36,6 +36,7 @@ mod incidents;
 pub mod late;
 mod new_rules;
 mod partition;
+mod reconcile;
 mod reports;
 #[doc(hidden)]
 pub mod routine;
@@ -357,6 +358,7 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
             Event::Timer { key, due_ms } => return self.catch_up(key, Some(due_ms), context),
             Event::Revisit { key } => return self.revisit(key, context),
             Event::Record(record) => record,
+            Event::Raw(_) => unreachable!("a scenario does not ask for raw records"),
         };
         let change = self.partition.pending();
         if change.is_some() || self.new_rules_ms.is_some() || context.timers.is_due(context.now_ms)
@@ -375,6 +377,14 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
             (record.schema, record.datum) = (schema, datum);
         }
         self.report(&record, context)
+    }
+
+    fn reconcile(
+        &mut self,
+        outputs: &KeyOutputs<'_>,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        reconcile::reconcile(self, outputs, context)
     }
 
     fn revisits(&self) -> bool {

@@ -53,7 +53,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         if let Some(keys) = &self.keys {
-            let signature = context.signature.as_ref();
+            let signature = context.record.signature.as_ref();
             (keys.read()).check_report(opinion.agent_id, record.value, signature)?;
             (self.partition.replays()).admit_report(record.key, opinion.observed_at_ms)?;
         }

@@ -221,7 +221,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     }
 
     /// Publishes the state. The state that ends an alarm still has the evidence, which is deleted after that.
-    fn publish(&mut self, object: &mut Object<S>) {
+    pub(super) fn publish(&mut self, object: &mut Object<S>) {
         self.processor.counters.transitions.increment(1);
         let is_normal = object.is_normal();
         if object.evidence.is_none() && !is_normal {

@@ -33,6 +33,34 @@ use crate::{
     },
 };
 
+/// The schemas of a file, by their ids in it. `None` stands for a schema that the registry had lost.
+#[derive(Default)]
+pub struct FileSchemas(HashMap<u32, Option<Arc<Schema>>>);
+
+impl FileSchemas {
+    /// Sets the schema that has the id `exported_id` in the file. Imported records get the schema's own id.
+    pub fn set(&mut self, exported_id: u32, schema: Option<Arc<Schema>>) {
+        self.0.insert(exported_id, schema);
+    }
+
+    fn get(&self, exported_id: u32) -> Result<Option<&Schema>> {
+        let known = self.0.get(&exported_id);
+        Ok(known
+            .with_context(|| format!("no earlier line has the schema {exported_id}"))?
+            .as_deref())
+    }
+
+    /// The id that imported records have instead of `exported_id`. A lost schema gets 0, which registries do not assign.
+    pub fn id(&self, exported_id: u32) -> Result<u32> {
+        Ok(self.get(exported_id)?.map_or(0, |schema| schema.id))
+    }
+
+    /// The value of a record, with its frame.
+    pub fn value(&self, record: &ExportedRecord) -> Result<Vec<u8>> {
+        record.value(self.id(record.schema)?)
+    }
+}
+
 /// Creates the rows of a file's objects.
 pub struct ObjectImporter<'s, S: Scenario> {
     scenario: &'s S,
@@ -41,8 +69,7 @@ pub struct ObjectImporter<'s, S: Scenario> {
     renamed: HashMap<String, String>,
     /// `None` unless votes are computed again from their reports.
     decoder: Option<Decoder<S::Report>>,
-    /// By their ids in the file. `None` stands for a schema that the registry had lost.
-    schemas: HashMap<u32, Option<Arc<Schema>>>,
+    pub schemas: FileSchemas,
 }
 
 impl<'s, S: Scenario> ObjectImporter<'s, S> {
@@ -67,30 +94,8 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             decoder: decoder.transpose()?,
             names,
             renamed: renamed.iter().cloned().collect(),
-            schemas: HashMap::new(),
+            schemas: FileSchemas::default(),
         })
-    }
-
-    /// Sets the schema that has the id `exported_id` in the file. Imported records get the schema's own id.
-    pub fn set_schema(&mut self, exported_id: u32, schema: Option<Arc<Schema>>) {
-        self.schemas.insert(exported_id, schema);
-    }
-
-    fn schema(&self, exported_id: u32) -> Result<Option<&Schema>> {
-        let known = self.schemas.get(&exported_id);
-        Ok(known
-            .with_context(|| format!("no earlier line has the schema {exported_id}"))?
-            .as_deref())
-    }
-
-    /// The id that imported records have instead of `exported_id`. A lost schema gets 0, which registries do not assign.
-    pub fn schema_id(&self, exported_id: u32) -> Result<u32> {
-        Ok(self.schema(exported_id)?.map_or(0, |schema| schema.id))
-    }
-
-    /// The value of a record, with its frame.
-    pub fn value(&self, record: &ExportedRecord) -> Result<Vec<u8>> {
-        record.value(self.schema_id(record.schema)?)
     }
 
     /// The row of an object. Fails if it is inconsistent, or if the rules lack one of its verdicts or votes.
@@ -178,9 +183,10 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             return normal_vote::<S>().context("the rules have no normal vote");
         }
         let schema = self
-            .schema(report.schema)?
+            .schemas
+            .get(report.schema)?
             .context("the schema of its report is lost")?;
-        let (value, mut buffer) = (self.value(report)?, Vec::new());
+        let (value, mut buffer) = (self.schemas.value(report)?, Vec::new());
         let read = decoder.read::<S::Read<'_>>(schema, &value[wire::HEADER_LEN..], &mut buffer);
         let read = read.context("its report lacks what the new rules vote with; delete the object, or give the rules a new name")?;
         let opinion = self.scenario.opinion(&read).map_err(Error::msg)?;
@@ -191,7 +197,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         let Err(position) = object.votes.find(&vote.agent_id) else {
             bail!("it has two votes");
         };
-        let report = self.value(&vote.report)?;
+        let report = self.schemas.value(&vote.report)?;
         let bytes = object.votes.stored_bytes() + vote.agent_id.len() + report.len();
         ensure!(
             bytes < LARGEST_RECORD_BYTES,
@@ -245,7 +251,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             began_at_ms: check.began_at_ms,
             validity: check.validity,
             recurrence: check.recurrence,
-            report: report.map_or(Ok(Vec::new()), |report| self.value(report))?,
+            report: report.map_or(Ok(Vec::new()), |report| self.schemas.value(report))?,
         })
     }
 

@@ -9,6 +9,6 @@ mod partition;
 
 pub use super::scenario::vocabulary::Vocabulary;
 pub use export::export_object;
-pub use import::ObjectImporter;
+pub use import::{FileSchemas, ObjectImporter};
 pub use object::{ExportedObject, ExportedRecord};
 pub use partition::{ExportedPartition, ImportTarget};

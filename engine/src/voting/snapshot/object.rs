@@ -41,6 +41,33 @@ pub struct ExportedObject {
 }
 
 impl ExportedObject {
+    /// `None` before the first decision.
+    #[must_use]
+    pub fn verdict(&self) -> Option<&str> {
+        Some(&self.state.as_ref()?.verdict)
+    }
+
+    #[must_use]
+    pub fn has_incident(&self) -> bool {
+        self.incident.is_some()
+    }
+
+    /// Is there a vote or a check that still counts, and was observed before `at_ms`?
+    #[must_use]
+    pub fn counts_votes_before(&self, at_ms: i64) -> bool {
+        let is_old = |check: &ExportedCheck| check.observed_at_ms < at_ms;
+        let mut counted = self.votes.iter().filter(|vote| vote.counted);
+        counted.any(|vote| vote.observed_at_ms < at_ms || vote.checks.iter().any(is_old))
+    }
+
+    /// Does the state follow only from votes that were observed before `at_ms`?
+    #[must_use]
+    pub fn has_only_votes_before(&self, at_ms: i64) -> bool {
+        self.state.is_some()
+            && self.override_.is_none()
+            && self.votes.iter().all(|vote| vote.observed_at_ms < at_ms)
+    }
+
     /// The ids of the schemas of its reports, with repetitions.
     pub fn schema_ids(&self) -> impl Iterator<Item = u32> {
         let checks = self.votes.iter().flat_map(|vote| &vote.checks);

@@ -19,6 +19,7 @@ use crate::{
             clock::LogClock,
             clock_row::{ClockRow, Discontinuity, processor_digest},
             positions::{BookmarkRow, CommandTimes},
+            replay::ReplayEnd,
         },
     },
     voting::agents::{MuteProgress, PartitionRow, signatures::ReplayGuard},
@@ -36,6 +37,9 @@ pub struct ExportedPartition {
     mutes: MutesInForce,
     commands: CommandTimes,
     signed_commands: ReplayGuard,
+    /// A partition with this is incomplete, and so is never exported.
+    #[serde(skip)]
+    replay: Option<ReplayEnd>,
 }
 
 /// How far a partition of the reports topic was processed.
@@ -53,13 +57,13 @@ fn hex(topic_id: u128) -> String {
 }
 
 impl ExportedPartition {
-    /// Decodes the `rows` that are not objects. `digest` is that of the objects, and `topic_id` that of the reports topic.
+    /// Decodes the `rows` that are not objects. `digest` is that of all others, if it is known, and `topic_id` that of the reports topic.
     ///
     /// Fails if a row is damaged, or if the rows show that objects are missing.
     pub fn of(
         number: u32,
         rows: &BTreeMap<Vec<u8>, Vec<u8>>,
-        digest: u64,
+        digest: Option<u64>,
         topic_id: Option<u128>,
     ) -> Result<Self> {
         let row = |key: &[u8]| rows.get(key).map(Vec::as_slice);
@@ -68,15 +72,16 @@ impl ExportedPartition {
             .map(ClockRow::decode)
             .transpose()
             .map_err(Error::msg)?;
-        let digests = (digest, processor_digest(row(&[PROCESSOR])));
+        let digests = digest.map(|digest| (digest, processor_digest(row(&[PROCESSOR]))));
         ensure!(
-            time.as_ref()
-                .is_none_or(|time| (time.digest, time.processor_digest) == digests),
+            (time.as_ref().zip(digests))
+                .is_none_or(|(time, digests)| (time.digest, time.processor_digest) == digests),
             "its rows do not match their digest: Kafka has compacted them just now, or has lost some"
         );
         let mut found = Self {
             number,
             interrupted: time.as_ref().is_some_and(|time| time.is_interrupted),
+            replay: time.as_ref().and_then(|time| time.replay),
             clock: time.map(|time| time.clock).unwrap_or_default(),
             positions: Vec::new(),
             mutes: own.mutes.0,
@@ -113,6 +118,44 @@ impl ExportedPartition {
         Ok(found)
     }
 
+    /// A partition that has processed nothing yet.
+    #[must_use]
+    pub fn empty(number: u32, mutes: MutesInForce) -> Self {
+        Self {
+            number,
+            clock: LogClock::default(),
+            interrupted: false,
+            positions: Vec::new(),
+            mutes,
+            commands: CommandTimes::default(),
+            signed_commands: ReplayGuard::default(),
+            replay: None,
+        }
+    }
+
+    #[must_use]
+    pub fn mutes(&self) -> &MutesInForce {
+        &self.mutes
+    }
+
+    #[must_use]
+    pub fn is_replaying(&self) -> bool {
+        self.replay.is_some()
+    }
+
+    /// The partitions of the topic with this id that were read, each with the point up to which its outputs were published.
+    pub fn ends(&self, topic_id: Option<u128>) -> impl Iterator<Item = (u32, ReplayEnd)> {
+        let all = self.positions.iter();
+        all.filter(move |one| one.topic_id == topic_id.map(hex))
+            .map(|one| {
+                let replay = self.replay.filter(|_| one.partition == self.number);
+                let mut end = replay.unwrap_or_default();
+                end.next_offset = end.next_offset.max(one.next_offset);
+                end.until_ms = end.until_ms.max(self.clock.now_ms);
+                (one.partition, end)
+            })
+    }
+
     /// Is this the row of the clock, and has an earlier release written objects after it? Such a row must not be passed to
     /// [`Self::of`]. The offsets are those of the changelog.
     #[must_use]
@@ -131,6 +174,8 @@ pub struct ImportTarget<'e> {
     pub topic_id: Option<u128>,
     /// For each partition of that topic: where to begin without an exported position.
     pub first_offsets: Vec<i64>,
+    /// For each partition of that topic: how far the replaced state had come. Empty if no record will be processed again.
+    pub replays: Vec<ReplayEnd>,
 }
 
 impl ImportTarget<'_> {
@@ -203,6 +248,7 @@ impl ImportTarget<'_> {
             processor_digest: processor_digest(Some(&own)),
             created_ms: now_ms,
             is_interrupted: from.interrupted || !continues,
+            replay: self.replays.get(number as usize).copied(),
             ..ClockRow::default()
         };
         time.note(Discontinuity::Imported);
@@ -211,11 +257,19 @@ impl ImportTarget<'_> {
         time.encode(rows.entry(vec![CLOCK]).or_default());
         let sources = self.partitions.max(self.first_offsets.len().try_into()?);
         for source in (number..sources).step_by(self.partitions as usize) {
-            let bookmark = BookmarkRow {
+            let mut bookmark = BookmarkRow {
                 next: self.next_offset(source),
                 commands: from.commands,
                 last: self.position(source).and_then(|found| found.last_record),
             };
+            // The records of an added partition were forwarded, so the replay finds them in their own partitions.
+            let forwarded = self
+                .replays
+                .get(source as usize)
+                .filter(|_| source != number);
+            if let Some(end) = forwarded.filter(|end| end.next_offset > bookmark.next) {
+                (bookmark.next, bookmark.last) = (end.next_offset, None);
+            }
             let key = if source == number {
                 vec![SOURCE]
             } else {

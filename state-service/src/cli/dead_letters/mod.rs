@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ffi::OsString, fmt, io, process::ExitCode, str::FromStr};
 
 use anyhow::bail;
-use clap::{CommandFactory as _, Parser, builder::PossibleValuesParser};
+use clap::{Parser, builder::PossibleValuesParser};
 use common::{
     avro::{
         Decoder,
@@ -17,13 +17,16 @@ use common::{
     },
     schema::{DEAD_LETTER, DeadLetter},
 };
-use engine::{runtime::task::processor::Reason, scenario::general::Scenario};
+use engine::runtime::task::processor::Reason;
 use rdkafka::{
     Message as _,
     message::{BorrowedHeaders, OwnedHeaders},
 };
 
-use super::offline::{OfflineApp, OfflineArgs};
+use super::{
+    kind::StateKind,
+    offline::{OfflineApp, OfflineArgs},
+};
 
 mod list;
 mod resend;
@@ -154,14 +157,14 @@ impl DeadLettersConfig {
 }
 
 /// Runs the command. `args` are without its name.
-pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
-    let config: DeadLettersConfig = parse_part(args, &crate::config::Config::<S>::command());
+pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
+    let config: DeadLettersConfig = parse_part(args, &K::service_command());
     config.application.run(
-        ("dead-letters", S::name()),
+        ("dead-letters", K::name()),
         ExitCode::from(2),
         |application| {
             if config.resend {
-                return resend::run(&config, application, S::report_schema());
+                return resend::run(&config, application, K::report_schema());
             }
             let print = if config.json { list::json } else { list::text };
             match print(&config, application) {

@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use common::{
     avro::{Schema, wire},
     kafka::RecordWriter,
@@ -49,40 +49,46 @@ impl SkipReason {
 
 struct OriginalReport {
     place: Place,
-    key: String,
-    value: Vec<u8>,
+    key: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
     headers: Option<OwnedHeaders>,
 }
 
 impl OriginalReport {
-    /// `name` is the full name of the scenario's report schema.
+    /// `name` is the full name of the scenario's report schema. Without one, all records but commands count as reports.
     fn of(
         stored: &StoredLetter,
         schemas: &mut SourceSchemas<'_>,
-        name: &str,
+        name: Option<&str>,
     ) -> anyhow::Result<Result<Self, SkipReason>> {
         if is_truncated(&stored.letter) {
             return Ok(Err(SkipReason::Truncated));
         }
-        let Some((schema, value)) = schemas.resolve(stored)? else {
-            return Ok(Err(SkipReason::NoSchema));
-        };
-        if schema.branch(&value[wire::HEADER_LEN..]).0.name != name {
-            return Ok(Err(SkipReason::NotAReport));
+        let (found, key) = (schemas.resolve(stored)?, &stored.letter.key);
+        let own_name = (found.as_ref())
+            .map(|(schema, value)| &*schema.branch(&value[wire::HEADER_LEN..]).0.name);
+        let has_text_key = key.as_ref().is_some_and(|key| str::from_utf8(key).is_ok());
+        match (name, own_name) {
+            (None, Some(own)) if own.starts_with("sharedstate.command.") => {
+                return Ok(Err(SkipReason::NotAReport));
+            }
+            (Some(_), None) => return Ok(Err(SkipReason::NoSchema)),
+            (Some(_), _) if name != own_name => return Ok(Err(SkipReason::NotAReport)),
+            (Some(_), _) if !has_text_key => return Ok(Err(SkipReason::NoKey)),
+            _ => {}
         }
-        let Some(Ok(key)) = stored.letter.key.clone().map(String::from_utf8) else {
-            return Ok(Err(SkipReason::NoKey));
-        };
         let mut headers = stored.headers.all.clone();
-        if stored.headers.schema.is_some() {
+        if stored.headers.schema.is_some() && found.is_some() {
             // The value has its frame now. rdkafka cannot remove a header, but the last one with a name counts.
             let (key, value) = (wire::SOURCE_SCHEMA_HEADER, None::<&[u8]>);
             headers = headers.map(|all| all.insert(Header { key, value }));
         }
         Ok(Ok(Self {
             place: stored.place,
-            key,
-            value,
+            key: key.clone(),
+            value: found
+                .map(|(_, value)| value)
+                .or(stored.letter.value.clone()),
             headers,
         }))
     }
@@ -99,7 +105,12 @@ struct BatchWriter<'t> {
 
 impl BatchWriter<'_> {
     fn push(&mut self, report: OriginalReport) -> anyhow::Result<()> {
-        self.bytes += report.key.len() + report.value.len();
+        self.bytes += report
+            .key
+            .iter()
+            .chain(&report.value)
+            .map(Vec::len)
+            .sum::<usize>();
         self.batch.push(report);
         if self.batch.len() >= BATCH_RECORDS || self.bytes >= BATCH_BYTES {
             self.flush()?;
@@ -111,11 +122,11 @@ impl BatchWriter<'_> {
         let (batch, topic) = (std::mem::take(&mut self.batch), self.topic);
         let records = batch.iter().map(|report| FutureRecord {
             headers: report.headers.clone(),
+            key: report.key.as_deref(),
+            payload: report.value.as_deref(),
             ..FutureRecord::to(topic)
-                .key(&*report.key)
-                .payload(&*report.value)
         });
-        let results = Handle::current().block_on(self.writer.write_all(records));
+        let results = Handle::current().block_on(self.writer.write_all_with_any_keys(records));
         self.bytes = 0;
         self.sent += results.iter().flatten().count() as u64;
         for (result, report) in results.into_iter().zip(&batch) {
@@ -131,13 +142,19 @@ impl BatchWriter<'_> {
 pub(super) fn run(
     config: &DeadLettersConfig,
     application: &OfflineApp,
-    report_schema: &str,
+    report_schema: Option<&str>,
 ) -> anyhow::Result<ExitCode> {
+    ensure!(
+        report_schema.is_some() || !config.places.is_empty(),
+        "this service processes a record each time that it is sent, so name the places of the dead letters, such as 0:17"
+    );
     if !config.places.is_empty() {
         // With a mistyped place, send nothing.
         config.read(application, |_| Ok(()))?;
     }
-    let schema = Schema::parse(0, report_schema)?;
+    let schema = report_schema
+        .map(|text| Schema::parse(0, text))
+        .transpose()?;
     let mut producer = config.application.kafka.producer("dead-letters");
     if producer.get("message.timeout.ms").is_none() {
         producer.set("message.timeout.ms", "60000");
@@ -153,13 +170,14 @@ pub(super) fn run(
     let (hasher, mut seen, mut copies) = (RandomState::new(), HashSet::new(), 0_u64);
     let (mut schemas, mut skipped) = (SourceSchemas::new(application), BTreeMap::new());
     let read = config.read(application, |stored| {
-        match OriginalReport::of(&stored, &mut schemas, &schema.name)? {
+        match OriginalReport::of(&stored, &mut schemas, schema.as_ref().map(|one| &*one.name))? {
             Ok(report)
-                if seen.insert(hasher.hash_one((
-                    &report.key,
-                    &report.value,
-                    &stored.headers.signature,
-                ))) =>
+                if schema.is_none()
+                    || seen.insert(hasher.hash_one((
+                        &report.key,
+                        &report.value,
+                        &stored.headers.signature,
+                    ))) =>
             {
                 writer.push(report)?;
             }

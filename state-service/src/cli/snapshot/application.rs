@@ -1,13 +1,14 @@
 //! Looks at the topics of an application, and replaces those with its state. All methods block.
 
 use std::{
+    ops::Range,
     path::PathBuf,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use common::kafka::{
-    self, KafkaArgs, KafkaContext, access,
+    self, KafkaArgs, KafkaContext,
     permissions::{Need, Operation},
     topics::TopicAdmin,
 };
@@ -15,10 +16,7 @@ use engine::runtime::instance::{
     kafka_monitor,
     reset::{self, ResetPlan, ResetTarget},
 };
-use rdkafka::{
-    admin::{AdminClient, AdminOptions, NewPartitions},
-    consumer::Consumer as _,
-};
+use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -49,7 +47,7 @@ pub(super) struct TargetArgs {
     pub(super) state_dir: PathBuf,
     /// Replication factor of new topics; -1 is the brokers' default
     #[arg(long, env = "REPLICATION_FACTOR", value_name = "N", default_value_t = -1, allow_negative_numbers = true)]
-    replication_factor: i32,
+    pub(super) replication_factor: i32,
 }
 
 /// An application as the command has found it.
@@ -100,13 +98,7 @@ impl<'a> FoundApp<'a> {
 
     /// Kafka's id of the reports topic, if the brokers tell it.
     pub(super) fn reports_id(&self) -> Result<Option<u128>> {
-        let client: kafka::Consumer = kafka::create(&self.offline.consumer)?;
-        let found = access::topics(
-            client.client(),
-            &[&self.offline.names.reports],
-            REQUEST_TIMEOUT,
-        )?;
-        Ok(found.first().and_then(|topic| topic.id))
+        block_on(self.manifests().topic_id(&self.offline.names.reports))
     }
 }
 
@@ -116,10 +108,11 @@ pub(super) struct Replacement<'a> {
     pub(super) settings: &'a TargetArgs,
     /// The number of partitions of the new state.
     pub(super) partitions: u32,
+    pub(super) has_incidents: bool,
 }
 
 impl Replacement<'_> {
-    fn target(&self) -> ResetTarget {
+    pub(super) fn target(&self) -> ResetTarget {
         ResetTarget {
             kafka: self.application.kafka.clone(),
             application_id: self.application.offline.id.clone(),
@@ -150,6 +143,17 @@ impl Replacement<'_> {
         let plan = reset::survey_without_offsets(&self.target())?;
         block_on(reset::fence_stopped(&self.target(), &plan))?;
         Ok(plan)
+    }
+
+    /// The offsets that each partition of the reports topic has now.
+    pub(super) fn report_offsets(&self) -> Result<Vec<Range<i64>>> {
+        let FoundApp { offline, kafka, .. } = self.application;
+        let mut offsets = match list_topics(kafka)?.partitions(&offline.names.reports) {
+            Some(_) => offline.open(&offline.names.reports)?.offsets(0)?,
+            None => Vec::new(),
+        };
+        offsets.resize(offsets.len().max(self.partitions as usize), 0..0);
+        Ok(offsets)
     }
 
     /// Deletes the old state, and creates the topics for the new one. Also returns what [`Self::finish`] needs.
@@ -190,7 +194,7 @@ impl Replacement<'_> {
             names: &self.application.offline.names,
             partitions: self.partitions,
             replication: self.settings.replication_factor,
-            has_incidents: true,
+            has_incidents: self.has_incidents,
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use common::avro::wire;
+use engine::runtime::task::source_position::SourcePosition;
 use engine::voting::{
     audit::{changelog::source_record, replay::is_tick},
     snapshot::ImportTarget,
@@ -11,8 +12,13 @@ use engine::voting::{
 
 use crate::cli::offline::OfflineApp;
 
-/// Does the reports topic have an operator's command after the positions of `target`?
-pub(super) fn has_commands(offline: &OfflineApp, target: &ImportTarget<'_>) -> Result<bool> {
+/// Does the reports topic have a record after the positions of `target` whose order matters? Reports carry their time, so for a
+/// service that `votes`, only commands count.
+pub(super) fn has_ordered_records(
+    offline: &OfflineApp,
+    target: &ImportTarget<'_>,
+    votes: bool,
+) -> Result<bool> {
     let mut reports = offline.open(&offline.names.reports)?;
     let unread = (0..)
         .zip(reports.offsets(0)?)
@@ -26,8 +32,14 @@ pub(super) fn has_commands(offline: &OfflineApp, target: &ImportTarget<'_>) -> R
     let mut schemas = BTreeMap::new();
     while let Some(record) = reports.next_record()? {
         let value = record.value.as_deref().unwrap_or_default();
-        let (Ok((id, datum)), false) = (wire::split(value), is_tick(&source_record(&record)))
-        else {
+        let source = source_record(&record);
+        if is_tick(&source) || SourcePosition::of(&source).is_some() {
+            continue;
+        }
+        if !votes {
+            return Ok(true);
+        }
+        let Ok((id, datum)) = wire::split(value) else {
             continue;
         };
         let schema = match schemas.get(&id) {

@@ -1,4 +1,4 @@
-//! Finds the present rows of a changelog partition, without keeping them in memory.
+//! Finds the present rows of a partition of the changelog, or of another compacted topic, without keeping them in memory.
 //!
 //! The partition is read twice: first to find the last offset of each key, then to take the rows at those offsets.
 
@@ -31,18 +31,13 @@ pub(super) struct ChangelogScan {
 
 impl ChangelogScan {
     /// Fixes the ends up to which the partitions are read.
-    pub(super) fn open(application: &OfflineApp, memory_mb: usize) -> Result<Self> {
-        let topic = application.open(&application.names.changelog)?;
+    pub(super) fn open(application: &OfflineApp, topic: &str, memory_mb: usize) -> Result<Self> {
+        let topic = application.open(topic)?;
         let mut offsets = topic.offsets(0)?;
         let client: kafka::Consumer = kafka::create(&application.consumer)?;
         for (partition, range) in (0..).zip(&mut offsets) {
             // A consumer of committed records gets the last stable offset, which is never within a transaction.
             (_, range.end) = client.fetch_watermarks(topic.name(), partition, REQUEST_TIMEOUT)?;
-            ensure!(
-                range.start == 0 || !range.is_empty(),
-                "Kafka has deleted the records of partition {partition} of {}, so its state is lost",
-                topic.name()
-            );
         }
         Ok(Self {
             topic,
@@ -50,13 +45,19 @@ impl ChangelogScan {
             max_keys: (memory_mb.saturating_sub(FIXED_MIB).saturating_mul(1 << 20) / KEY_BYTES)
                 .max(100),
             pace: application.pace(0),
-            progress: Progress::of("exporting"),
+            progress: Progress::of("reading"),
             records: 0,
         })
     }
 
     pub(super) fn partitions(&self) -> usize {
         self.offsets.len()
+    }
+
+    /// Has Kafka deleted all records that a partition had?
+    pub(super) fn is_emptied(&self, partition: u32) -> bool {
+        let offsets = &self.offsets[partition as usize];
+        offsets.start > 0 && offsets.is_empty()
     }
 
     /// Passes the offset, the key and the value of each present row to `found`.
@@ -91,14 +92,14 @@ impl ChangelogScan {
             })?;
             ensure!(
                 wanted.is_empty(),
-                "Kafka has compacted it during the export: try again"
+                "Kafka has compacted it while it was read: try again"
             );
         }
         Ok(())
     }
 
     /// Reads a partition until `found` returns `false`.
-    fn read(
+    pub(super) fn read(
         &mut self,
         partition: u32,
         mut found: impl FnMut(i64, &[u8], Option<&[u8]>) -> Result<bool>,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use clap::{CommandFactory as _, Parser};
+use clap::Parser;
 use common::{
     avro::wire,
     process::{
@@ -21,27 +21,28 @@ use common::{
     schema::RULES_KEY,
 };
 use engine::{
-    runtime::store::{OBJECT, digest},
-    scenario::general::Scenario,
+    runtime::{
+        store::{OBJECT, digest},
+        task::stores::NamedKey,
+    },
     voting::snapshot::{ExportedPartition, ExportedRecord, Vocabulary, export_object},
 };
 
 use super::{
     application::FoundApp,
     changelog::ChangelogScan,
-    file::{ExportWriter, FORMAT, Header, Line},
+    file::{ExportWriter, FORMAT, Header, Line, RowContent},
+    journal,
 };
-use crate::{
-    cli::{
-        archived_rules,
-        offline::{OfflineApp, OfflineArgs},
-    },
-    incidents::rules::RuleFlags,
+use crate::cli::{
+    archived_rules,
+    kind::StateKind,
+    offline::{OfflineApp, OfflineArgs},
 };
 
 /// Write the state of an application to a file
 ///
-/// The file has all objects, the mutes and the archive of incidents, as lines of JSON. The instances can go on running. Run the
+/// The file has all objects, and the mutes, incidents and notifications of a scenario, as lines of JSON. The instances can go on running. Run the
 /// command with the settings of the service.
 #[derive(Debug, Parser)]
 #[command(
@@ -61,9 +62,9 @@ struct ExportConfig {
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct MemoryArgs {
-    /// Memory for the export, in MiB; with less, it reads a large partition more often
+    /// Memory for reading the state, in MiB; with less, it reads a large partition more often
     #[arg(long, env = "MEMORY_MB", value_name = "MIB", default_value_t = 576)]
-    memory_mb: usize,
+    pub(super) memory_mb: usize,
 }
 
 impl Validate for ExportConfig {
@@ -73,13 +74,13 @@ impl Validate for ExportConfig {
 }
 
 /// Runs the command. `args` are without its name.
-pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
-    let config: ExportConfig = parse_part(args, &crate::config::Config::<S>::command());
+pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
+    let config: ExportConfig = parse_part(args, &K::service_command());
     config
         .application
-        .run(("export", S::name()), ExitCode::FAILURE, |offline| {
+        .run(("export", K::name()), ExitCode::FAILURE, |offline| {
             let application = FoundApp::look(offline, &config.application.kafka)?;
-            let export = Export::prepare::<S>(&application, &config.memory)?;
+            let export = Export::prepare::<K>(&application, &config.memory)?;
             if config.file == Path::new("-") {
                 export.write_to(&mut std::io::stdout())?;
             } else {
@@ -90,7 +91,7 @@ pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
 }
 
 /// What the rows mean. Releases before 0.5 wrote no manifest, so the rules of the command must then fit the archived rule file.
-fn stored_vocabulary<S: Scenario>(application: &FoundApp<'_>) -> Result<Vocabulary> {
+fn stored_vocabulary<K: StateKind>(application: &FoundApp<'_>) -> Result<Option<Vocabulary>> {
     let FoundApp {
         offline,
         topics,
@@ -98,40 +99,54 @@ fn stored_vocabulary<S: Scenario>(application: &FoundApp<'_>) -> Result<Vocabula
         ..
     } = application;
     if let Some(vocabulary) = &manifest.vocabulary {
-        return Ok(vocabulary.clone());
+        ensure!(
+            K::votes(),
+            "the application {} belongs to a scenario",
+            offline.id
+        );
+        return Ok(Some(vocabulary.clone()));
     }
     if topics.partitions(&offline.names.incidents).is_some()
         && let Some(last) = archived_rules::read(offline, 0)?.pop()
     {
         ensure!(
-            !archived_rules::has_file(&last.flags) || RuleFlags::<S>::of(&last.flags).is_ok(),
+            !archived_rules::has_file(&last.flags) || K::accepts(&last.flags),
             "an earlier release has stored the objects with another rule file: export with that file, and import with the new one"
         );
     }
-    Ok(Vocabulary::of::<S>())
+    Ok(K::vocabulary())
 }
 
 /// An export whose end in the changelog is fixed.
 pub(super) struct Export<'a> {
     application: &'a FoundApp<'a>,
     changelog: ChangelogScan,
+    /// The states topic, unless its records follow from the objects.
+    states: Option<ChangelogScan>,
+    journal: Option<ChangelogScan>,
     header: Header,
 }
 
 impl<'a> Export<'a> {
-    pub(super) fn prepare<S: Scenario>(
+    pub(super) fn prepare<K: StateKind>(
         application: &'a FoundApp<'a>,
         memory: &MemoryArgs,
     ) -> Result<Self> {
         application.manifest.check_complete()?;
         application.partitions()?;
-        let (vocabulary, exported_at_ms) = (stored_vocabulary::<S>(application)?, now_ms());
-        let changelog = ChangelogScan::open(application.offline, memory.memory_mb)?;
+        let (vocabulary, exported_at_ms) = (stored_vocabulary::<K>(application)?, now_ms());
+        let (offline, names) = (application.offline, &application.offline.names);
+        let open = |topic| ChangelogScan::open(offline, topic, memory.memory_mb);
+        // The notifier must know nothing newer than the exported states.
+        let journal = journal::open(application, memory);
+        let changelog = open(&names.changelog)?;
+        let has_states = application.topics.partitions(&names.states).is_some();
+        let states = (!K::votes() && has_states).then(|| open(&names.states));
         let header = Header {
             format: FORMAT,
             release: common::RELEASE.to_owned(),
             application: application.offline.id.clone(),
-            scenario: S::name().to_owned(),
+            scenario: K::name().to_owned(),
             exported_at_ms,
             partitions: changelog.partitions().try_into()?,
             vocabulary,
@@ -139,6 +154,8 @@ impl<'a> Export<'a> {
         Ok(Self {
             application,
             changelog,
+            states: states.transpose()?,
+            journal,
             header,
         })
     }
@@ -188,6 +205,11 @@ impl<'a> Export<'a> {
         };
         lines.out.write(&Line::Header(self.header))?;
         for number in 0..partitions {
+            if let Some(states) =
+                (self.states.as_mut()).filter(|all| all.partitions() > number as usize)
+            {
+                lines.published(number, states)?;
+            }
             let written = lines.partition(number, &mut self.changelog);
             written
                 .with_context(|| format!("partition {number} of {}", offline.names.changelog))?;
@@ -200,6 +222,9 @@ impl<'a> Export<'a> {
         {
             lines.archive()?;
         }
+        if let Some(journal) = &mut self.journal {
+            lines.journal(journal)?;
+        }
         lines.out.finish()?;
         Ok(lines.objects)
     }
@@ -209,7 +234,7 @@ impl<'a> Export<'a> {
 struct ExportLines<'a> {
     offline: &'a OfflineApp,
     out: ExportWriter<'a>,
-    vocabulary: Vocabulary,
+    vocabulary: Option<Vocabulary>,
     reports_id: Option<u128>,
     /// The schemas that the file has so far.
     schema_ids: BTreeSet<u32>,
@@ -218,29 +243,66 @@ struct ExportLines<'a> {
 
 impl ExportLines<'_> {
     fn partition(&mut self, number: u32, changelog: &mut ChangelogScan) -> Result<()> {
+        ensure!(
+            !changelog.is_emptied(number),
+            "Kafka has deleted its records, so its state is lost"
+        );
         let (mut others, mut sum, mut last_object) = (Vec::new(), 0_u64, 0);
         changelog.rows(number, |offset, key, row| {
             let Some(id) = key.strip_prefix(&[OBJECT]) else {
                 others.push((offset, key.to_vec(), row.to_vec()));
                 return Ok(());
             };
-            let id = str::from_utf8(id)?;
-            let object = export_object(id, row, &self.vocabulary)
-                .with_context(|| format!("object {id:?}"))?;
             (sum, last_object) = (
                 sum.wrapping_add(digest::of_row(key, row)),
                 offset.max(last_object),
             );
-            self.objects += 1;
-            object.schema_ids().try_for_each(|id| self.schema(id))?;
-            self.out.write(&Line::Object(Box::new(object)))
+            let line = match NamedKey::of(key) {
+                Some(named) => Line::Stored {
+                    object: named.object.to_owned(),
+                    store: named.store.to_owned(),
+                    key: String::from_utf8_lossy(named.key).into_owned(),
+                    row: RowContent::of(row),
+                },
+                None => self.object(str::from_utf8(id)?, row)?,
+            };
+            self.out.write(&line)
         })?;
         others.retain(|(offset, key, _)| {
             !ExportedPartition::is_outdated_clock(key, *offset, last_object)
         });
         let rows = BTreeMap::from_iter(others.into_iter().map(|(_, key, row)| (key, row)));
-        let partition = ExportedPartition::of(number, &rows, sum, self.reports_id)?;
+        let partition = ExportedPartition::of(number, &rows, Some(sum), self.reports_id)?;
+        ensure!(
+            !partition.is_replaying(),
+            "it is incomplete after a reset or an import: start an instance, let it catch up, and try again"
+        );
         self.out.write(&Line::Partition(Box::new(partition)))
+    }
+
+    /// The line of an object. Writes the schemas that it needs.
+    fn object(&mut self, id: &str, row: &[u8]) -> Result<Line> {
+        self.objects += 1;
+        let Some(vocabulary) = &self.vocabulary else {
+            let (id, row) = (id.to_owned(), RowContent::of(row));
+            return Ok(Line::Value { id, row });
+        };
+        let object =
+            export_object(id, row, vocabulary).with_context(|| format!("object {id:?}"))?;
+        object.schema_ids().try_for_each(|id| self.schema(id))?;
+        Ok(Line::Object(Box::new(object)))
+    }
+
+    fn published(&mut self, number: u32, states: &mut ChangelogScan) -> Result<()> {
+        states.rows(number, |_, key, value| {
+            let id = str::from_utf8(key)
+                .context("a key of the states topic")?
+                .to_owned();
+            let value = ExportedRecord::of(value)
+                .with_context(|| format!("the published value of {id:?}"))?;
+            self.schema(value.schema)?;
+            self.out.write(&Line::Published { id, value })
+        })
     }
 
     /// The rules and mutes in the archive are left out, because they describe the past of the reports topic.
@@ -262,6 +324,16 @@ impl ExportLines<'_> {
                     value,
                 })
             })
+    }
+
+    fn journal(&mut self, rows: &mut ChangelogScan) -> Result<()> {
+        rows.rows(0, |_, key, row| {
+            if key == journal::POSITIONS {
+                return Ok(());
+            }
+            let (key, row) = (str::from_utf8(key)?.to_owned(), RowContent::of(row));
+            self.out.write(&Line::Notified { key, row })
+        })
     }
 
     /// Writes a schema, unless the file has it.

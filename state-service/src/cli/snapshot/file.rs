@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use common::process::text::{is_utf16, printable};
 use engine::voting::snapshot::{ExportedObject, ExportedPartition, ExportedRecord, Vocabulary};
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,25 @@ pub(super) enum Line {
         text: Option<String>,
     },
     Object(Box<ExportedObject>),
+    /// A value of a service that does not vote.
+    Value {
+        id: String,
+        #[serde(flatten)]
+        row: RowContent,
+    },
+    /// A row of a named store. `object` is empty for the service's own position in its source topic.
+    Stored {
+        object: String,
+        store: String,
+        key: String,
+        #[serde(flatten)]
+        row: RowContent,
+    },
+    /// The last record of a key in the states topic of such a service.
+    Published {
+        id: String,
+        value: ExportedRecord,
+    },
     Partition(Box<ExportedPartition>),
     /// A record of the incidents topic.
     Archived {
@@ -36,11 +56,40 @@ pub(super) enum Line {
         at_ms: Option<i64>,
         value: ExportedRecord,
     },
+    /// A row of the notifier's journal.
+    Notified {
+        key: String,
+        #[serde(flatten)]
+        row: RowContent,
+    },
     /// The count and the checksum are those of the lines before. A person who edits the file removes both.
     End {
         lines: Option<u64>,
         checksum: Option<String>,
     },
+}
+
+/// The bytes of a row: as JSON if that gives the same bytes again.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum RowContent {
+    Json(serde_json::Value),
+    Base64(String),
+}
+
+impl RowContent {
+    pub(super) fn of(row: &[u8]) -> Self {
+        let json = serde_json::from_slice(row).ok().map(Self::Json);
+        let exact = json.filter(|json| json.bytes().is_ok_and(|bytes| bytes == row));
+        exact.unwrap_or_else(|| Self::Base64(BASE64_STANDARD.encode(row)))
+    }
+
+    pub(super) fn bytes(&self) -> Result<Vec<u8>> {
+        Ok(match self {
+            Self::Json(json) => serde_json::to_vec(json)?,
+            Self::Base64(text) => BASE64_STANDARD.decode(text)?,
+        })
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -51,7 +100,8 @@ pub(super) struct Header {
     pub(super) scenario: String,
     pub(super) exported_at_ms: i64,
     pub(super) partitions: u32,
-    pub(super) vocabulary: Vocabulary,
+    /// `None` for a service that does not vote.
+    pub(super) vocabulary: Option<Vocabulary>,
 }
 
 /// The count and the checksum of lines, without their line breaks.

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use clap::{CommandFactory as _, Parser};
+use clap::Parser;
 use common::{
     avro::Encoder,
     process::{
@@ -12,23 +12,25 @@ use common::{
     },
     schema::STATE,
 };
-use engine::{
-    scenario::general::Scenario,
-    voting::snapshot::{ImportTarget, ObjectImporter, Vocabulary},
-};
+use engine::voting::snapshot::{ImportTarget, Vocabulary};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     application::{FoundApp, Replacement, TargetArgs, block_on},
     backlog,
     check::CheckedFile,
+    export::MemoryArgs,
     file::ExportFile,
+    journal,
     load::Load,
+    previous,
 };
 use crate::{
-    cli::offline::{OfflineApp, OfflineArgs, time},
-    incidents::rules::RuleFlags,
-    server::manifest::{Manifest, UnfinishedImport},
+    cli::{
+        kind::{RowConverter, StateKind},
+        offline::{OfflineApp, OfflineArgs, time},
+    },
+    server::manifest::{Manifest, PreviousState, ReplayStart, UnfinishedImport, hex},
 };
 
 /// Give an application the state in an export file
@@ -41,7 +43,7 @@ use crate::{
     after_help = format!("Example: {} import backup.jsonl", program())
 )]
 #[group(skip)]
-struct ImportConfig<S: Scenario> {
+struct ImportConfig<K: StateKind> {
     /// The file that `export` has written
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -66,9 +68,11 @@ struct ImportConfig<S: Scenario> {
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
+    memory: MemoryArgs,
+    #[command(flatten)]
     application: OfflineArgs,
     #[command(flatten, next_help_heading = "Rules")]
-    rules: RuleFlags<S>,
+    rules: K,
 }
 
 fn parse_rename(text: &str) -> Result<(String, String)> {
@@ -76,25 +80,28 @@ fn parse_rename(text: &str) -> Result<(String, String)> {
     Ok((old.trim().to_owned(), new.trim().to_owned()))
 }
 
-impl<S: Scenario> Validate for ImportConfig<S> {
+impl<K: StateKind> Validate for ImportConfig<K> {
     fn validate(&self) -> Vec<String> {
-        S::check(&self.rules.scenario)
+        self.rules.mistakes()
     }
 }
 
 /// Runs the command. `args` are without its name.
-pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
-    let config: ImportConfig<S> = parse_part(args, &crate::config::Config::<S>::command());
+pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
+    let config: ImportConfig<K> = parse_part(args, &K::service_command());
     config
         .application
-        .run(("import", S::name()), ExitCode::FAILURE, |offline| {
+        .run(("import", K::name()), ExitCode::FAILURE, |offline| {
             run(&config, offline).map(|()| ExitCode::SUCCESS)
         })
 }
 
-fn run<S: Scenario>(config: &ImportConfig<S>, offline: &OfflineApp) -> Result<()> {
-    let scenario = S::new(config.rules.scenario.clone());
-    let mut import = Import::check(ExportFile::open(&config.file)?, &scenario, &config.rename)?;
+fn run<K: StateKind>(config: &ImportConfig<K>, offline: &OfflineApp) -> Result<()> {
+    let mut import = Import::check(
+        ExportFile::open(&config.file)?,
+        &config.rules,
+        &config.rename,
+    )?;
     import.skips_reports = config.skip_reports;
     import.has_canonical_ids = config.canonical_ids;
     if config.check {
@@ -123,12 +130,16 @@ fn run<S: Scenario>(config: &ImportConfig<S>, offline: &OfflineApp) -> Result<()
         settings: &config.target,
         partitions: existing
             .unwrap_or(new.max(application.topics.partitions(&names.reports).unwrap_or(0))),
+        has_incidents: K::votes(),
     };
     replacement.ensure_stopped()?;
+    import.check_placement(&replacement)?;
+    let previous = import.replayed_state(&replacement)?;
+    let has_other_partitions = replacement.partitions != import.file.header.partitions;
     ensure!(
-        !import.would_move_commands(&replacement)?,
-        "the file has another number of partitions, so the commands of operators since the export cannot be repeated: import a \
-         newer file, or add --skip-reports"
+        !(has_other_partitions && previous.is_some() || import.would_reorder(&replacement)?),
+        "the file has another number of partitions, so the time since the export cannot be repeated: import a newer file, or add \
+         --skip-reports"
     );
     ensure!(
         application.manifest.unfinished.is_some() || !import.lacks_reports(&replacement)?,
@@ -136,34 +147,38 @@ fn run<S: Scenario>(config: &ImportConfig<S>, offline: &OfflineApp) -> Result<()
          --skip-reports"
     );
     let command = format!("import {}", import.file.path.display());
-    import.run(&replacement, command)
+    import.run(
+        &replacement,
+        command,
+        previous.map(|state| (state, &config.memory)),
+    )
 }
 
 /// The import of a file without mistakes.
-pub(super) struct Import<'s, S: Scenario> {
+pub(super) struct Import {
     file: ExportFile,
     checked: CheckedFile,
-    scenario: &'s S,
-    importer: ObjectImporter<'s, S>,
+    converter: Box<dyn RowConverter>,
+    vocabulary: Option<Vocabulary>,
     skips_reports: bool,
     has_canonical_ids: bool,
 }
 
-impl<'s, S: Scenario> Import<'s, S> {
-    pub(super) fn check(
+impl Import {
+    pub(super) fn check<K: StateKind>(
         file: ExportFile,
-        scenario: &'s S,
+        rules: &K,
         renamed: &[(String, String)],
     ) -> Result<Self> {
         let header = &file.header;
         ensure!(
-            header.scenario == S::name(),
+            header.scenario == K::name(),
             "the file is of the scenario {:?}, and this is {:?}: give the settings of the service",
             header.scenario,
-            S::name()
+            K::name()
         );
-        let mut importer = ObjectImporter::new(scenario, &header.vocabulary, renamed)?;
-        let checked = CheckedFile::of(&file, &mut importer)?;
+        let mut converter = rules.converter(header.vocabulary.as_ref(), renamed)?;
+        let checked = CheckedFile::of(&file, &mut *converter)?;
         let (objects, exported) = (checked.objects(), time(header.exported_at_ms));
         output::say(format!(
             "the file is complete and fits the rules: {objects} objects from {exported} UTC"
@@ -171,46 +186,58 @@ impl<'s, S: Scenario> Import<'s, S> {
         Ok(Self {
             file,
             checked,
-            scenario,
-            importer,
+            converter,
+            vocabulary: K::vocabulary(),
             skips_reports: false,
             has_canonical_ids: false,
         })
     }
 
-    /// Replaces the state. `command` is what finishes the import if it is interrupted.
-    pub(super) fn run(mut self, replacement: &Replacement<'_>, command: String) -> Result<()> {
+    /// Replaces the state. `command` is what finishes the import if it is interrupted. With `replayed`, the service publishes
+    /// nothing until it has come as far as that state.
+    pub(super) fn run(
+        mut self,
+        replacement: &Replacement<'_>,
+        command: String,
+        replayed: Option<(PreviousState, &MemoryArgs)>,
+    ) -> Result<()> {
         let (application, offline) = (replacement.application, replacement.application.offline);
         self.register_schemas(offline)?;
-        let states = Encoder::new(block_on(
-            offline.registry.register(&offline.names.states, STATE),
-        )?);
+        let register = |_| block_on(offline.registry.register(&offline.names.states, STATE));
+        let states = self.vocabulary.as_ref().map(register).transpose()?;
+        let (previous, memory) = replayed.unzip();
         let (layout, plan) = replacement.begin(UnfinishedImport {
             command,
-            file: self.file.path.clone(),
+            file: Some(self.file.path.clone()),
             exported_at_ms: self.file.header.exported_at_ms,
+            previous: previous.clone().unwrap_or_default(),
         })?;
+        let mut target = self.target(replacement)?;
+        target.replays = previous.map(|state| state.ends).unwrap_or_default();
+        let replication = replacement.settings.replication_factor;
         let load = Load {
+            has_journal: self.checked.has_journal
+                && !target.is_same_log()
+                && journal::prepare(application, replication)?,
             application,
             file: &self.file,
             checked: &self.checked,
-            target: self.target(replacement)?,
-            scenario: self.scenario,
-            importer: &self.importer,
-            states,
+            target,
+            converter: &*self.converter,
+            states: states.map(Encoder::new),
+            replay_memory: memory,
             has_canonical_ids: self.has_canonical_ids,
-            has_archive: layout.archive.map_err(output::complain).is_ok(),
+            has_archive: self.vocabulary.is_some()
+                && layout.archive.map_err(output::complain).is_ok(),
         };
         load.run()
             .context("the state is incomplete, so run this command again")?;
-        let vocabulary = Some(Vocabulary::of::<S>());
-        replacement.finish(
-            plan,
-            &Manifest {
-                vocabulary,
-                unfinished: None,
-            },
-        )?;
+        let manifest = Manifest {
+            vocabulary: self.vocabulary.clone(),
+            replay_from: self.replay_start(replacement, &load.target)?,
+            ..Manifest::default()
+        };
+        replacement.finish(plan, &manifest)?;
         output::say(format!(
             "done: {} has {} objects on {} partitions. Start the instances; they read {} {}",
             offline.id,
@@ -228,9 +255,49 @@ impl<'s, S: Scenario> Import<'s, S> {
         Ok(())
     }
 
-    /// Would the service process commands on another number of partitions than they were written for? They could then overtake
-    /// reports, and a mute would reach only some of the objects.
-    pub(super) fn would_move_commands(&self, replacement: &Replacement<'_>) -> Result<bool> {
+    /// Where a later reset must begin. Earlier records were skipped, or are on the partitions that their keys had then.
+    fn replay_start(
+        &self,
+        replacement: &Replacement<'_>,
+        target: &ImportTarget<'_>,
+    ) -> Result<Option<ReplayStart>> {
+        if !self.skips_reports && replacement.partitions == self.file.header.partitions {
+            return Ok(replacement.application.manifest.replay_from.clone());
+        }
+        Ok(Some(ReplayStart {
+            topic_id: hex(replacement.application.reports_id()?),
+            offsets: (0..target.partitions)
+                .map(|at| target.next_offset(at))
+                .collect(),
+        }))
+    }
+
+    /// The state that is replaced, if it has processed records that the file does not include.
+    fn replayed_state(&self, replacement: &Replacement<'_>) -> Result<Option<PreviousState>> {
+        let target = self.target(replacement)?;
+        if self.skips_reports || !target.is_same_log() {
+            return Ok(None);
+        }
+        let state = previous::find(replacement)?;
+        let mut ends = (0..).zip(&state.ends);
+        let is_ahead = ends.any(|(partition, end)| end.next_offset > target.next_offset(partition));
+        Ok(is_ahead.then_some(state))
+    }
+
+    /// Fails if a row would move away from the records that change it.
+    pub(super) fn check_placement(&self, replacement: &Replacement<'_>) -> Result<()> {
+        match &self.checked.misplaced {
+            Some(id) if replacement.partitions != self.file.header.partitions => bail!(
+                "the service has stored {id:?} while it processed another key, so its state needs {} partitions: keep such rows in a named store",
+                self.file.header.partitions
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Would the service process records on another number of partitions than they were written for, although their order
+    /// matters? They could then overtake each other, and a mute would reach only some of the objects.
+    pub(super) fn would_reorder(&self, replacement: &Replacement<'_>) -> Result<bool> {
         let FoundApp {
             offline, topics, ..
         } = replacement.application;
@@ -240,17 +307,12 @@ impl<'s, S: Scenario> Import<'s, S> {
             return Ok(false);
         }
         let target = self.target(replacement)?;
-        Ok(target.is_same_log() && backlog::has_commands(offline, &target)?)
+        Ok(target.is_same_log()
+            && backlog::has_ordered_records(offline, &target, self.vocabulary.is_some())?)
     }
 
     /// Has the retention deleted records at which the service would continue?
     fn lacks_reports(&self, replacement: &Replacement<'_>) -> Result<bool> {
-        let FoundApp {
-            offline, topics, ..
-        } = replacement.application;
-        if topics.partitions(&offline.names.reports).is_none() {
-            return Ok(false);
-        }
         let target = self.target(replacement)?;
         Ok((0..)
             .zip(&target.first_offsets)
@@ -258,8 +320,7 @@ impl<'s, S: Scenario> Import<'s, S> {
     }
 
     fn target(&self, replacement: &Replacement<'_>) -> Result<ImportTarget<'_>> {
-        let offline = replacement.application.offline;
-        let offsets = offline.open(&offline.names.reports)?.offsets(0)?;
+        let offsets = replacement.report_offsets()?;
         Ok(ImportTarget {
             exported: &self.checked.partitions,
             partitions: replacement.partitions,
@@ -277,6 +338,7 @@ impl<'s, S: Scenario> Import<'s, S> {
                     }
                 })
                 .collect(),
+            replays: Vec::new(),
         })
     }
 
@@ -289,7 +351,7 @@ impl<'s, S: Scenario> Import<'s, S> {
                 Ok(known) if known.text() == text => known,
                 _ => block_on(offline.registry.register_as(subject, text))?,
             };
-            self.importer.set_schema(*id, Some(schema));
+            self.converter.schemas_mut().set(*id, Some(schema));
         }
         Ok(())
     }

@@ -1,108 +1,81 @@
 //! Writes the content of a checked file to Kafka.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
-use anyhow::{Context as _, Error, Result};
+use anyhow::{Context as _, Result};
 use common::{
     avro::{Encoder, wire},
-    kafka::{RecordWriter, partitioner::partition_of},
-    process::{output, time::now_ms},
+    kafka::partitioner::partition_of,
+    process::output,
     schema::State,
 };
 use engine::{
-    runtime::store::{OBJECT, digest},
-    scenario::general::Scenario,
-    voting::{
-        processor::view::state_with_why,
-        snapshot::{ExportedObject, ImportTarget, ObjectImporter},
+    runtime::{
+        store::{OBJECT, row_key},
+        task::{replay, stores::NamedKey},
     },
+    voting::snapshot::{ExportedObject, ImportTarget},
 };
-use futures_util::future::try_join_all;
-use rdkafka::producer::FutureRecord;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    application::{FoundApp, block_on},
+    application::FoundApp,
     check::CheckedFile,
+    export::MemoryArgs,
     file::{ExportFile, Line},
-    states::PublishedStates,
+    journal,
+    rows::{self, NewChangelog, TopicBatch},
+    states::{PublishedStates, state_hash, value_hash},
 };
-use crate::agents::keys_of;
-
-/// Records are sent when they take this much memory, in bytes.
-const BATCH_BYTES: usize = 4 << 20;
-/// Memory of a waiting record without its key and value, in bytes.
-const RECORD_BYTES: usize = 400;
-
-/// The partition, the timestamp, the key and the value of a record.
-type WaitingRecord = (u32, Option<i64>, String, Option<Vec<u8>>);
-
-/// Writes records to one topic, in batches.
-struct TopicBatch<'w> {
-    writer: &'w RecordWriter,
-    topic: &'w str,
-    records: Vec<WaitingRecord>,
-    bytes: usize,
-}
-
-impl TopicBatch<'_> {
-    fn add(
-        &mut self,
-        partition: u32,
-        at_ms: Option<i64>,
-        key: String,
-        value: Option<Vec<u8>>,
-    ) -> Result<()> {
-        self.bytes += RECORD_BYTES + key.len() + value.as_ref().map_or(0, Vec::len);
-        self.records.push((partition, at_ms, key, value));
-        if self.bytes < BATCH_BYTES {
-            Ok(())
-        } else {
-            self.flush()
-        }
-    }
-
-    fn flush(&mut self) -> Result<()> {
-        let records = self
-            .records
-            .iter()
-            .map(|(partition, at_ms, key, value)| FutureRecord {
-                topic: self.topic,
-                partition: Some(partition.cast_signed()),
-                payload: value.as_deref(),
-                key: Some(key.as_str()),
-                timestamp: *at_ms,
-                headers: None,
-            });
-        if !self.records.is_empty() {
-            for written in block_on(self.writer.write_all(records)) {
-                written.with_context(|| format!("cannot write to topic {}", self.topic))?;
-            }
-        }
-        self.records.clear();
-        self.bytes = 0;
-        Ok(())
-    }
-}
+use crate::cli::kind::RowConverter;
 
 /// What is written where. The changelog must be empty.
-pub(super) struct Load<'a, S: Scenario> {
+pub(super) struct Load<'a> {
     pub(super) application: &'a FoundApp<'a>,
     pub(super) file: &'a ExportFile,
     pub(super) checked: &'a CheckedFile,
     pub(super) target: ImportTarget<'a>,
-    pub(super) scenario: &'a S,
-    pub(super) importer: &'a ObjectImporter<'a, S>,
-    pub(super) states: Encoder<State>,
+    pub(super) converter: &'a dyn RowConverter,
+    /// `None` for a service that does not vote.
+    pub(super) states: Option<Encoder<State>>,
+    /// Set if the service will replay records, and then compare its outputs with the states topic by itself.
+    pub(super) replay_memory: Option<&'a MemoryArgs>,
     pub(super) has_canonical_ids: bool,
     pub(super) has_archive: bool,
+    /// Does the notifier get the journal in the file?
+    pub(super) has_journal: bool,
 }
 
-/// What the last rows of a partition say about its objects.
-#[derive(Clone, Default)]
-struct LoadedPartition {
-    digest: u64,
-    schema_ids: BTreeSet<u32>,
+/// Where the rows and the states of a file go.
+struct LoadOutput<'a> {
+    changelog: NewChangelog<'a>,
+    states: TopicBatch<'a>,
+    /// `None` if the service will compare the states by itself.
+    published: Option<PublishedStates<'a>>,
+}
+
+impl LoadOutput<'_> {
+    /// Makes `value`, which comes with its hash, the last record of `id` in the states topic.
+    fn publish(
+        &mut self,
+        partition: u32,
+        at_ms: Option<i64>,
+        id: &str,
+        value: Option<(u64, Vec<u8>)>,
+    ) -> Result<()> {
+        let (hash, value) = value.unzip();
+        match (&self.published, value) {
+            (Some(published), value) if !published.has(id, hash) => {
+                self.states.add(partition, at_ms, id.into(), value)
+            }
+            (None, Some(value)) => (self.changelog).add(
+                partition,
+                replay::row_key(replay::REPLAYED, id.as_bytes()),
+                value,
+            ),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Identifies a record of the archive, whatever id its schema has.
@@ -110,84 +83,146 @@ fn archived_hash(value: &[u8]) -> u128 {
     xxh3_128(value.get(wire::HEADER_LEN..).unwrap_or_default())
 }
 
-impl<S: Scenario> Load<'_, S> {
+impl Load<'_> {
     pub(super) fn run(&self) -> Result<()> {
         let (offline, partitions) = (self.application.offline, self.target.partitions);
-        let mut config = self.application.kafka.producer("import");
-        if config.get("compression.type").is_none() {
-            config.set("compression.type", "lz4");
+        let (writer, names) = (&rows::writer(self.application)?, &offline.names);
+        let mut out = LoadOutput {
+            changelog: NewChangelog::new(self.application, writer, partitions),
+            states: TopicBatch::new(writer, &names.states),
+            published: None,
+        };
+        match self.replay_memory {
+            Some(memory) => out.changelog.add_published(memory)?,
+            None => {
+                out.published = Some(PublishedStates::read(
+                    offline,
+                    self.checked,
+                    self.states.is_some(),
+                )?);
+            }
         }
-        let (writer, names) = (&RecordWriter::new(&config)?, &offline.names);
-        let [mut rows, mut states, mut archive] =
-            [&names.changelog, &names.states, &names.incidents].map(|topic| TopicBatch {
-                writer,
-                topic,
-                records: Vec::new(),
-                bytes: 0,
-            });
-        let mut new_ids = HashSet::new();
-        let replayed_ms = self
-            .target
-            .is_same_log()
-            .then_some(self.file.header.exported_at_ms);
-        let mut published = PublishedStates::read(offline, self.checked, replayed_ms)?;
+        let mut archive = TopicBatch::new(writer, &names.incidents);
+        let journal_topic = journal::topic(self.application);
+        let mut journal = TopicBatch::new(writer, &journal_topic);
         let (archive_partitions, archived) = self.read_archive()?;
-        let mut loaded = vec![LoadedPartition::default(); partitions as usize];
-        self.file.read("importing", |line| match line {
-            Line::Object(mut object) => {
-                if let Some(id) = self.new_id(&object.id, &mut new_ids) {
-                    published.removed.remove(&id);
-                    published
-                        .removed
-                        .insert(std::mem::replace(&mut object.id, id));
+        let (mut new_ids, mut exported_partition) = (HashSet::new(), 0);
+        let schemas = self.converter.schemas();
+        self.file.read("importing", |line| {
+            // A service that does not vote can keep a row on any partition. The engine's own rows have no object.
+            let place = |id: &str| match partitions == self.file.header.partitions || id.is_empty()
+            {
+                true => exported_partition % partitions,
+                false => partition_of(id.as_bytes(), partitions),
+            };
+            match line {
+                Line::Object(mut object) => {
+                    if let Some(id) = self.new_id(&object.id, &mut new_ids) {
+                        let old = std::mem::replace(&mut object.id, id);
+                        if let Some(published) = &mut out.published {
+                            published.removed.remove(&object.id);
+                            published.removed.insert(old);
+                        }
+                    }
+                    self.add_object(*object, &mut out)
                 }
-                let (id, partition) = (
-                    object.id.clone(),
-                    partition_of(object.id.as_bytes(), partitions),
-                );
-                let (key, row) = self.row(*object, &mut loaded[partition as usize])?;
-                let state = self.state(&id, &row)?;
-                if !published.has(&id, state.as_ref()) {
-                    // With a later timestamp, the notifier would wait for the end of a backlog.
-                    let at_ms = state.as_ref().map(|state| state.since_ms);
-                    states.add(
-                        partition,
-                        at_ms,
-                        id,
-                        state.map(|state| self.states.encode(&state)).transpose()?,
-                    )?;
+                Line::Value { id, row } => {
+                    (out.changelog).add(place(&id), row_key(OBJECT, id.as_bytes()), row.bytes()?)
                 }
-                rows.add(partition, None, key, Some(row))
+                Line::Stored {
+                    object,
+                    store,
+                    key,
+                    row,
+                } => {
+                    let key = NamedKey {
+                        object: &object,
+                        store: &store,
+                        key: key.as_bytes(),
+                    };
+                    out.changelog
+                        .add(place(&object), key.row_key(), row.bytes()?)
+                }
+                Line::Published { id, value } => {
+                    let value = schemas.value(&value)?;
+                    out.publish(place(&id), None, &id, Some((value_hash(&value), value)))
+                }
+                Line::Notified { key, row } if self.has_journal => {
+                    journal.add(0, None, key.into(), Some(row.bytes()?))
+                }
+                Line::Partition(_) => {
+                    exported_partition += 1;
+                    Ok(())
+                }
+                Line::Archived { key, at_ms, value } if self.has_archive => {
+                    match schemas.value(&value)? {
+                        value if archived.contains(&archived_hash(&value)) => Ok(()),
+                        value => archive.add(
+                            partition_of(key.as_bytes(), archive_partitions),
+                            at_ms,
+                            key.into(),
+                            Some(value),
+                        ),
+                    }
+                }
+                _ => Ok(()),
             }
-            Line::Archived { key, at_ms, value } if self.has_archive => {
-                match self.importer.value(&value)? {
-                    value if archived.contains(&archived_hash(&value)) => Ok(()),
-                    value => archive.add(
-                        partition_of(key.as_bytes(), archive_partitions),
-                        at_ms,
-                        key,
-                        Some(value),
-                    ),
-                }
-            }
-            _ => Ok(()),
         })?;
-        for id in published.removed {
-            states.add(partition_of(id.as_bytes(), partitions), None, id, None)?;
+        for id in out.published.into_iter().flat_map(|all| all.removed) {
+            (out.states).add(
+                partition_of(id.as_bytes(), partitions),
+                None,
+                id.into(),
+                None,
+            )?;
         }
-        [rows, states, archive]
-            .iter_mut()
-            .try_for_each(TopicBatch::flush)?;
-        self.end_partitions(writer, loaded)
+        out.states.flush()?;
+        archive.flush()?;
+        journal.flush()?;
+        if self.has_journal {
+            journal.add(
+                0,
+                None,
+                journal::POSITIONS.into(),
+                Some(journal::AT_BEGINNING.into()),
+            )?;
+            journal.flush()?;
+        }
+        out.changelog.finish(&self.target)
+    }
+
+    fn add_object(&self, object: ExportedObject, out: &mut LoadOutput<'_>) -> Result<()> {
+        let (id, encoder) = (
+            object.id.clone(),
+            self.states.as_ref().context("an object of a scenario")?,
+        );
+        let partition = partition_of(id.as_bytes(), self.target.partitions);
+        for schema_id in object.schema_ids() {
+            (out.changelog).add_schema(partition, self.converter.schemas().id(schema_id)?);
+        }
+        let row = self.converter.row(object)?;
+        // The state has its verdict as the previous one too, so that consumers do not take it for a transition.
+        let state = self
+            .converter
+            .state(&id, &row, self.file.header.exported_at_ms)?;
+        let state = state.map(|state| State {
+            previous_verdict: Some(state.verdict.clone()),
+            ..state
+        });
+        let value =
+            (state.as_ref()).map(|state| anyhow::Ok((state_hash(state), encoder.encode(state)?)));
+        // With a later timestamp, the notifier would wait for the end of a backlog.
+        let at_ms = state.as_ref().map(|state| state.since_ms);
+        out.publish(partition, at_ms, &id, value.transpose()?)?;
+        (out.changelog).add(partition, row_key(OBJECT, id.as_bytes()), row)
     }
 
     /// The id that replaces `id`, if any. `new_ids` has those that were given so far.
     fn new_id(&self, id: &str, new_ids: &mut HashSet<String>) -> Option<String> {
         let new = self
             .has_canonical_ids
-            .then(|| S::canonical(id))
-            .filter(|new| new != id)?
-            .into_owned();
+            .then(|| self.converter.canonical(id))
+            .filter(|new| new != id)?;
         if self.checked.index_of(new.as_bytes()).is_some() || !new_ids.insert(new.clone()) {
             output::say(format!(
                 "{id:?} keeps its id, because {new:?} exists too; delete it when it has no incident"
@@ -209,55 +244,5 @@ impl<S: Scenario> Load<'_, S> {
             Ok(())
         })?;
         Ok((topic.partitions().len().try_into()?, found))
-    }
-
-    /// The key and the value of an object's row.
-    fn row(
-        &self,
-        object: ExportedObject,
-        partition: &mut LoadedPartition,
-    ) -> Result<(String, Vec<u8>)> {
-        for id in object.schema_ids() {
-            partition.schema_ids.insert(self.importer.schema_id(id)?);
-        }
-        let key = format!("{}{}", char::from(OBJECT), object.id);
-        let row = self.importer.row(object)?;
-        partition.digest = partition
-            .digest
-            .wrapping_add(digest::of_row(key.as_bytes(), &row));
-        Ok((key, row))
-    }
-
-    /// The state in a row. It has its verdict as the previous one too, so that consumers do not take it for a transition.
-    fn state(&self, id: &str, row: &[u8]) -> Result<Option<State>> {
-        let state = state_with_why(self.scenario, id, row, self.file.header.exported_at_ms);
-        Ok(state.map_err(Error::msg)?.map(|state| State {
-            previous_verdict: Some(state.verdict.clone()),
-            ..state
-        }))
-    }
-
-    /// Writes the mutes, the clock and the position of each partition.
-    fn end_partitions(&self, writer: &RecordWriter, loaded: Vec<LoadedPartition>) -> Result<()> {
-        let topic = &self.application.offline.names.changelog;
-        let all = (0..).zip(keys_of(self.target.partitions)).zip(loaded);
-        let writes = all.map(
-            async |((number, mute_key), found): ((u32, String), LoadedPartition)| {
-                for (key, row) in self.target.rows(
-                    (number, &mute_key),
-                    found.digest,
-                    found.schema_ids.into_iter(),
-                    now_ms(),
-                )? {
-                    let record = FutureRecord::to(topic)
-                        .partition(number.cast_signed())
-                        .key(&key);
-                    let written = writer.write(record.payload(&row.unwrap_or_default())).await;
-                    written.with_context(|| format!("cannot write to topic {topic}"))?;
-                }
-                anyhow::Ok(())
-            },
-        );
-        block_on(try_join_all(writes)).map(drop)
     }
 }

@@ -1,4 +1,4 @@
-//! The commands `export`, `import` and `repartition`.
+//! The commands that read or replace the whole state: `export`, `import`, `repartition` and `reset`.
 
 mod application;
 mod backlog;
@@ -7,7 +7,12 @@ mod check;
 pub(super) mod export;
 mod file;
 pub(super) mod import;
+mod journal;
 mod load;
+mod losses;
+mod previous;
 mod progress;
 pub(super) mod repartition;
+pub(super) mod reset;
+mod rows;
 mod states;

@@ -2,13 +2,12 @@
 
 use std::{ffi::OsString, fs, path::PathBuf, process::ExitCode};
 
-use anyhow::{Context as _, Result, bail, ensure};
-use clap::{CommandFactory as _, Parser};
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
 use common::process::{
     config::{Validate, parse_part, program},
     output,
 };
-use engine::scenario::general::Scenario;
 
 use super::{
     application::{FoundApp, Replacement, TargetArgs},
@@ -16,11 +15,11 @@ use super::{
     file::ExportFile,
     import::Import,
 };
-use crate::{cli::offline::OfflineArgs, incidents::rules::RuleFlags};
+use crate::cli::{kind::StateKind, offline::OfflineArgs};
 
 /// Spread the state of an application over more partitions
 ///
-/// All instances must be stopped; agents can go on writing to Kafka. Run the command with the settings of the service. If it is
+/// All instances must be stopped; the agents of a scenario can go on writing to Kafka. Run the command with the settings of the service. If it is
 /// interrupted, run it again. Without --execute, nothing is changed.
 #[derive(Debug, Parser)]
 #[command(
@@ -28,7 +27,7 @@ use crate::{cli::offline::OfflineArgs, incidents::rules::RuleFlags};
     after_help = format!("Example: {} repartition --to 32 --execute", program())
 )]
 #[group(skip)]
-struct RepartitionConfig<S: Scenario> {
+struct RepartitionConfig<K: StateKind> {
     /// The new number of partitions
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     to: u32,
@@ -45,21 +44,21 @@ struct RepartitionConfig<S: Scenario> {
     #[command(flatten)]
     application: OfflineArgs,
     #[command(flatten, next_help_heading = "Rules")]
-    rules: RuleFlags<S>,
+    rules: K,
 }
 
-impl<S: Scenario> Validate for RepartitionConfig<S> {
+impl<K: StateKind> Validate for RepartitionConfig<K> {
     fn validate(&self) -> Vec<String> {
-        S::check(&self.rules.scenario)
+        self.rules.mistakes()
     }
 }
 
 /// Runs the command. `args` are without its name.
-pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
-    let config: RepartitionConfig<S> = parse_part(args, &crate::config::Config::<S>::command());
+pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
+    let config: RepartitionConfig<K> = parse_part(args, &K::service_command());
     config
         .application
-        .run(("repartition", S::name()), ExitCode::FAILURE, |offline| {
+        .run(("repartition", K::name()), ExitCode::FAILURE, |offline| {
             run(
                 &config,
                 &FoundApp::look(offline, &config.application.kafka)?,
@@ -68,7 +67,7 @@ pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
         })
 }
 
-fn run<S: Scenario>(config: &RepartitionConfig<S>, application: &FoundApp<'_>) -> Result<()> {
+fn run<K: StateKind>(config: &RepartitionConfig<K>, application: &FoundApp<'_>) -> Result<()> {
     let (names, to) = (&application.offline.names, config.to);
     let command = format!("repartition --to {to} --execute");
     let unfinished =
@@ -96,12 +95,13 @@ fn run<S: Scenario>(config: &RepartitionConfig<S>, application: &FoundApp<'_>) -
         .state_dir
         .join(format!("{}.repartition.jsonl", application.offline.id));
     let path = (config.file.as_ref())
-        .or(unfinished.map(|import| &import.file))
+        .or(unfinished.and_then(|import| import.file.as_ref()))
         .unwrap_or(&usual);
     let replacement = Replacement {
         application,
         settings: &config.target,
         partitions: to,
+        has_incidents: K::votes(),
     };
     output::say(match unfinished {
         Some(_) => format!(
@@ -134,7 +134,7 @@ fn run<S: Scenario>(config: &RepartitionConfig<S>, application: &FoundApp<'_>) -
         if config.file.is_none() {
             fs::create_dir_all(&config.target.state_dir).context("cannot create --state-dir")?;
         }
-        Export::prepare::<S>(application, &config.memory)?.save(path)?;
+        Export::prepare::<K>(application, &config.memory)?.save(path)?;
     }
     let file = ExportFile::open(path)?;
     ensure!(
@@ -142,15 +142,28 @@ fn run<S: Scenario>(config: &RepartitionConfig<S>, application: &FoundApp<'_>) -
         "{} is not the file of the interrupted run",
         path.display()
     );
-    let scenario = S::new(config.rules.scenario.clone());
-    let import = Import::check(file, &scenario, &[])?;
+    let import = Import::check(file, &config.rules, &[])?;
     // An interrupted run must be able to finish, because no instance can start before.
-    if unfinished.is_none() && import.would_move_commands(&replacement)? {
-        fs::remove_file(path)?;
-        bail!(
-            "an operator's command is not processed yet: start an instance, let it catch up, and try again"
-        );
+    if unfinished.is_none() {
+        let checked = import.check_placement(&replacement).and_then(|()| {
+            ensure!(
+                !import.would_reorder(&replacement)?,
+                "{} is not processed yet: {}start an instance, let it catch up, and try again",
+                if K::votes() {
+                    "an operator's command"
+                } else {
+                    "a record"
+                },
+                if K::votes() {
+                    ""
+                } else {
+                    "stop the producers, leave out --source-topic, "
+                }
+            );
+            Ok(())
+        });
+        checked.inspect_err(|_| drop(fs::remove_file(path)))?;
     }
-    import.run(&replacement, command)?;
+    import.run(&replacement, command, None)?;
     Ok(fs::remove_file(path)?)
 }

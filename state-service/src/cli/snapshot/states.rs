@@ -5,13 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use common::{avro::wire, schema::State};
 use serde::Deserialize;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::check::CheckedFile;
 use crate::cli::offline::OfflineApp;
-
-/// Takes the place of the hash of a state that is left alone.
-const NEWER: u64 = 1;
 
 /// What tells the states of one object apart.
 #[derive(Deserialize)]
@@ -28,6 +25,21 @@ impl StateVersion<'_> {
     }
 }
 
+/// Identifies a state in [`PublishedStates::has`].
+pub(super) fn state_hash(state: &State) -> u64 {
+    StateVersion {
+        verdict: &state.verdict,
+        since_ms: state.since_ms,
+        version: state.version,
+    }
+    .hash()
+}
+
+/// Like [`state_hash`], for the value of a service that does not vote.
+pub(super) fn value_hash(value: &[u8]) -> u64 {
+    xxh3_64(value.get(wire::HEADER_LEN..).unwrap_or_default())
+}
+
 /// The last state of each object in the states topic.
 pub(super) struct PublishedStates<'f> {
     file: &'f CheckedFile,
@@ -38,17 +50,19 @@ pub(super) struct PublishedStates<'f> {
 }
 
 impl<'f> PublishedStates<'f> {
-    /// If the service will repeat what has happened since `replayed_ms`, the objects that have changed since are left alone.
-    /// Consumers would take their older states for a false alarm or a false end.
+    /// The records are those of a service that `votes`, or any values.
     pub(super) fn read(
         application: &OfflineApp,
         file: &'f CheckedFile,
-        replayed_ms: Option<i64>,
+        votes: bool,
     ) -> Result<Self> {
-        let (mut hashes, mut removed) = (vec![0; file.objects()], BTreeSet::new());
+        let (mut hashes, mut removed) = (vec![0; file.keys()], BTreeSet::new());
         // The registry may have lost a schema, and is asked only once for it.
         let mut unknown = BTreeSet::new();
         let mut hash = |value: &[u8]| {
+            if !votes {
+                return Ok(Some(value_hash(value)));
+            }
             let Some((id, datum)) = wire::split(value)
                 .ok()
                 .filter(|(id, _)| !unknown.contains(id))
@@ -66,13 +80,11 @@ impl<'f> PublishedStates<'f> {
             .open(&application.names.states)?
             .read(0, |record| {
                 let id = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
-                let is_newer = replayed_ms.is_some() && record.timestamp_ms >= replayed_ms;
                 match (file.index_of(id.as_bytes()), &record.value) {
-                    (Some(index), _) if is_newer => hashes[index] = NEWER,
                     (Some(index), Some(value)) => hashes[index] = hash(value)?.unwrap_or(u64::MAX),
                     (Some(index), None) => hashes[index] = 0,
-                    (None, Some(_)) if !is_newer => _ = removed.insert(id.into_owned()),
-                    (None, _) => _ = removed.remove(&*id),
+                    (None, Some(_)) => _ = removed.insert(id.into_owned()),
+                    (None, None) => _ = removed.remove(&*id),
                 }
                 Ok(())
             })?;
@@ -83,17 +95,9 @@ impl<'f> PublishedStates<'f> {
         })
     }
 
-    /// Is this the last state of the object in the topic, or has that a newer one? `None` stands for no state, or a tombstone.
-    pub(super) fn has(&self, object_id: &str, state: Option<&State>) -> bool {
-        let hash = state.map_or(0, |state| {
-            StateVersion {
-                verdict: &state.verdict,
-                since_ms: state.since_ms,
-                version: state.version,
-            }
-            .hash()
-        });
-        (self.file.index_of(object_id.as_bytes()))
-            .is_some_and(|index| [hash, NEWER].contains(&self.hashes[index]))
+    /// Is the record with this hash the last one of its key in the topic? `None` stands for no record, or a tombstone.
+    pub(super) fn has(&self, key: &str, hash: Option<u64>) -> bool {
+        (self.file.index_of(key.as_bytes()))
+            .is_some_and(|index| self.hashes[index] == hash.unwrap_or(0))
     }
 }

@@ -103,6 +103,8 @@ async fn silent_agents_are_found_while_an_instance_is_killed() -> Result<()> {
             "{alarms:?}"
         );
         ensure!(agent(&second, "waf-1").await?["is_silent"] == true);
+        second.delete("waf-1").await?;
+        ensure!(listed(&second).await?.len() == AGENTS.len());
         Ok(())
     })
     .await

@@ -127,7 +127,12 @@ async fn what_kafka_says_is_committed_and_is_not_there_is_done_again() -> Result
 
 /// Writes copies of `records` to an empty topic with one partition. Those before `end` get their original offsets. The
 /// offsets after them are taken by an aborted transaction.
-async fn forget(app: &Application, topic: &str, records: &[Record], end: i64) -> Result<()> {
+pub(crate) async fn forget(
+    app: &Application,
+    topic: &str,
+    records: &[Record],
+    end: i64,
+) -> Result<()> {
     let topics = app.topics()?;
     let mut next = 0;
     for record in records.iter().take_while(|record| record.offset < end) {

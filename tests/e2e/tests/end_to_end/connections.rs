@@ -10,7 +10,7 @@ use crate::rounds::{applied, exactly, flip};
 
 /// The requests of a transaction, in the order in which a producer sends them. The test loses the answer to each of
 /// them once, after the broker has processed the request.
-const REQUESTS: [ApiKey; 6] = [
+pub(crate) const REQUESTS: [ApiKey; 6] = [
     ApiKey::InitProducerId,
     ApiKey::AddPartitionsToTxn,
     ApiKey::Produce,

@@ -56,6 +56,7 @@ mod rounds;
 mod rules_in_force;
 mod sample;
 mod scenarios;
+mod services;
 mod signatures;
 mod snapshots;
 mod standbys;

@@ -192,7 +192,7 @@ async fn who_was_frozen_during_a_reset_ends_and_comes_back_from_nothing() -> Res
         for site in sites() {
             let states = topics.states_of(&site).await?.into_iter();
             let versions: Vec<i64> = states.flatten().map(|s| s.version).collect();
-            ensure!(versions == [1, 1, 2, 3], "{site}: {versions:?}");
+            ensure!(versions == [1, 2, 3], "{site}: {versions:?}");
         }
         Ok(())
     })

@@ -26,7 +26,7 @@ const WRITERS: usize = 6;
 pub(crate) struct Event {
     pub(crate) name: String,
     id: Option<String>,
-    data: Value,
+    pub(crate) data: Value,
 }
 
 impl Event {

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::runtime::{
     store::{RunningDigest, Store, StoreError, TIMER, keys::is_object, pending::PendingRows},
-    task::timers::{TimerOf, ranges::RangeBuilder},
+    task::timers::{self, TimerOf, ranges::RangeBuilder},
 };
 
 use objects::ObjectRows;
@@ -82,7 +82,7 @@ impl BulkLoadBuffer {
             if let Some(digest) = &mut *digest.borrow_mut() {
                 digest.add(*row);
             }
-            if let Some(due_ms) = row.1.and_then(timer_of) {
+            if let Some(due_ms) = timers::of_row(timer_of, row.0, row.1) {
                 ranges.borrow_mut().add(*index, &row.0[1..], due_ms);
             }
         });

@@ -19,7 +19,10 @@ use crate::runtime::{
         memory::{MemoryPool, Reservation},
         rows::{ROW_BYTES, Rows},
     },
-    task::{epoch::TaskEpoch, processor::Value},
+    task::{
+        epoch::TaskEpoch,
+        processor::{MAX_VALUE_BYTES, Value},
+    },
 };
 
 mod chunked_vec;
@@ -95,6 +98,8 @@ pub struct Objects<V> {
     bytes: usize,
     /// Estimated size of the rows of all entries used in this epoch, in bytes.
     touched_bytes: usize,
+    /// The bits of all estimates of rows since the last call of [`Self::oversized`]: at least the largest one.
+    largest_bytes: usize,
     /// Memory of the entries loaded in this epoch, in bytes. They are not evicted before the epoch is closed.
     admitted_bytes: usize,
     /// Were entries loaded in the previous epoch?
@@ -121,6 +126,7 @@ impl<V: Value> Objects<V> {
             touched: Vec::new(),
             bytes: 0,
             touched_bytes: 0,
+            largest_bytes: 0,
             admitted_bytes: 0,
             has_admitted: false,
             available_bytes: 0,
@@ -154,6 +160,17 @@ impl<V: Value> Objects<V> {
         Ok(entry)
     }
 
+    /// Deletes the row of `key` if it cannot be decoded, so that an operator can replace it.
+    pub(crate) fn discard_if_unreadable(&mut self, key: &[u8]) -> Result<(), StoreError> {
+        if let Err(StoreError::Corrupt { .. }) = self.entry(key) {
+            let row = row_key(key);
+            let digest = (self.store.get(&row)?).map(|value| digest::of_row(&row, &value));
+            let slot = self.insert(hash(key), row, None);
+            (self.entries[slot].digest, self.entries[slot].dirty) = (digest, true);
+        }
+        self.entry(key).map(drop)
+    }
+
     /// Updates `touched_bytes` for an entry that may have changed.
     #[inline(always)]
     fn count_row(&mut self, slot: u32) {
@@ -162,6 +179,26 @@ impl<V: Value> Objects<V> {
         let bytes = ROW_BYTES + entry.key.len() + stored;
         self.touched_bytes = self.touched_bytes - entry.row_bytes as usize + bytes;
         entry.row_bytes = to_u32(bytes);
+        self.largest_bytes |= bytes;
+    }
+
+    /// The key and the size of a changed value that does not fit into a Kafka record.
+    pub(crate) fn oversized(&mut self) -> Option<(&[u8], usize)> {
+        if let Some(last) = self.last.take() {
+            self.count_row(last);
+        }
+        // The sizes are estimates, so measure all that come near the limit.
+        if std::mem::take(&mut self.largest_bytes) < MAX_VALUE_BYTES / 2 {
+            return None;
+        }
+        let entries = self.touched.iter().map(|(_, slot)| &self.entries[*slot]);
+        let mut large =
+            entries.filter(|one| one.dirty && one.row_bytes as usize > MAX_VALUE_BYTES / 4);
+        large.find_map(|entry| {
+            let mut row = entry.key.to_vec();
+            entry.value.as_ref()?.encode(&mut row);
+            (row.len() > MAX_VALUE_BYTES).then_some((&entry.key[1..], row.len()))
+        })
     }
 
     /// Loads the cached entries of these keys into the CPU cache. Each entry takes several dependent memory accesses;

@@ -17,7 +17,7 @@ use changes::TimerChanges;
 use ranges::KeyRange;
 
 use crate::runtime::{
-    store::{self, OBJECT, Store, StoreError, TIMER, rows::Rows},
+    store::{self, OBJECT, Store, StoreError, TIMER, keys::NAMED, rows::Rows},
     task::epoch::TaskEpoch,
 };
 
@@ -38,6 +38,12 @@ const READ_AHEAD_TIMERS: usize = 1_000;
 
 /// Reads the timer of a stored value, in ms since 1970; `None` if the value has no timer.
 pub type TimerOf = fn(&[u8]) -> Option<i64>;
+
+/// The timer in the row with this key. The rows of named stores have none.
+#[inline]
+pub(crate) fn of_row(timer_of: TimerOf, key: &[u8], row: Option<&[u8]>) -> Option<i64> {
+    row.filter(|_| !key.starts_with(NAMED)).and_then(timer_of)
+}
 
 /// The timers of a task.
 #[derive(Debug)]

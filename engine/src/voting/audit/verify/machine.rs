@@ -19,6 +19,7 @@ use crate::{
             epoch::{Destination, Outputs},
             objects::Objects,
             processor::{Context, Event, Failure, Processor as _, Record, Value as _},
+            stores::NamedStores,
             timers::Timers,
         },
     },
@@ -200,6 +201,7 @@ pub(super) struct Simulator<S: Scenario> {
     first: ScenarioProcessor<S>,
     later: Vec<(i64, ScenarioProcessor<S>)>,
     objects: Objects<Object<S>>,
+    stores: NamedStores,
     timers: Timers,
     states: Schema,
     next: Next,
@@ -220,6 +222,7 @@ impl<S: Scenario> Simulator<S> {
             first,
             later,
             objects: Objects::new(Arc::clone(&store), &MemoryPool::of(1 << 20)),
+            stores: NamedStores::new(Arc::clone(&store)),
             timers: Timers::new(store, Object::<S>::timer_ms),
             states: Schema::parse(0, STATE)?,
             next: Next::default(),
@@ -337,12 +340,13 @@ impl<S: Scenario> Simulator<S> {
             upgraded: true,
             layout: OBJECT_LAYOUT,
             objects: &mut self.objects,
+            stores: &mut self.stores,
             timers: &mut self.timers,
             outputs: &mut outputs,
             request: None,
             clock: &Default::default(),
             commands: &mut Default::default(),
-            signature: &None,
+            record: &Default::default(),
         };
         let rules = self
             .later

@@ -22,7 +22,7 @@ use test_servers::{Kafka, KafkaOptions};
 use crate::{changelog::transaction, misconfiguration::reset, report, stores::CALL};
 
 mod distance;
-mod position;
+pub(crate) mod position;
 mod quiet;
 mod source;
 
@@ -34,7 +34,7 @@ const WAITING: &str = "shared_state_source_lag_records";
 const ROUTES: &str = "[[routes]]\nname = \"all\"\nrecipients = [\"ops@example.com\"]";
 
 /// Starts brokers with these settings, and creates an application that uses them.
-async fn own_kafka(
+pub(crate) async fn own_kafka(
     name: &str,
     brokers: usize,
     settings: &[(&str, &str)],
@@ -236,7 +236,7 @@ async fn site_is(api: &Api, verdict: &str) -> Result<()> {
 }
 
 /// If an operator adds partitions to the reports topic, agents write to them too. The application keeps its number of
-/// partitions until a reset.
+/// partitions until a repartition.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_on_added_partitions_count_once() -> Result<()> {
     run_test("grown", async |app| {
@@ -284,18 +284,23 @@ async fn reports_on_added_partitions_count_once() -> Result<()> {
             ensure!(api.state(site).await?.verdict == "UNDER_ATTACK", "{site}");
         }
 
-        // To use the new partitions, follow the steps in docs/operate/operations.md.
+        // These steps of release 0.4 leave the state on its partitions, and fill the new states topic.
         ensure!(service.terminate().await? == 0, "{}", service.end_of_log());
         let (code, said) = reset(app, "a", &["--execute"]).await?;
-        ensure!(code == Some(0), "{said}");
+        ensure!(
+            code == Some(0) && said.contains("repartition --to 4"),
+            "{said}"
+        );
         let admin = admin(app)?;
         let states = &topics.names().states;
         let deleted = admin.delete_topics(&[states], &AdminOptions::new()).await?;
         ensure!(deleted.iter().all(Result::is_ok), "{deleted:?}");
         service.restart().await?;
         service.ready().await?;
-        ensure!(service.api().await?.cluster().await?.partitions == 4);
+        ensure!(service.api().await?.cluster().await?.partitions == 2);
         until("all count", TIMEOUT, || look(&service), |n| *n == 3).await?;
+        let published = async || Ok(app.topics()?.states().await?.len());
+        until("all are published", TIMEOUT, published, |n| *n == 3).await?;
         Ok(())
     })
     .await

@@ -14,14 +14,14 @@ const FLAGS: [(&str, &str); 3] = [("quorum", "1"), ("freshness", "1h"), ("partit
 const MANUAL: &str = include_str!("../../../../../docs/operate/moving.md");
 
 /// The file with the records of the reports topic.
-fn segment(kafka: &Kafka, app: &Application) -> PathBuf {
+pub(crate) fn segment(kafka: &Kafka, app: &Application) -> PathBuf {
     let partition = format!("broker-1/data/{}-0", app.names().reports);
     let folder = kafka.folder().join(partition);
     folder.join("00000000000000000000.log")
 }
 
 /// Restarts the broker with only so many bytes of the reports topic, as after a power failure.
-async fn lose_end(kafka: &Kafka, app: &Application, bytes: u64) -> Result<()> {
+pub(crate) async fn lose_end(kafka: &Kafka, app: &Application, bytes: u64) -> Result<()> {
     kafka.kill_broker(0).await?;
     let file = fs::File::options().write(true).open(segment(kafka, app))?;
     file.set_len(bytes)?;

@@ -1,14 +1,96 @@
-//! Tests `export`, `import` and `repartition`, and changes of the rules with data stored.
+//! Tests `export`, `import`, `repartition` and `reset`, and changes of the rules with data stored.
+
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use common::schema::State;
-use e2e::{Application, Service, TIMEOUT, eventually};
+use e2e::{Application, Service, TIMEOUT, eventually, until};
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 mod repartition;
+mod reset;
 mod restore;
+mod rule_keys;
 mod rules;
+
+/// A notifier with a route to PagerDuty, and the server that stands for that.
+struct Pager {
+    events: Arc<Mutex<Vec<String>>>,
+    routes: String,
+    notifier: Service,
+}
+
+impl Pager {
+    /// Returns when it has paged for what [`fill`] does: two attacks, and one acknowledgement.
+    async fn start(app: &Application) -> Result<Self> {
+        let (events, listener) = (
+            Arc::<Mutex<Vec<String>>>::default(),
+            tokio::net::TcpListener::bind("127.0.0.1:0").await?,
+        );
+        let url = format!("http://{}/v2/enqueue#receiver=KEY", listener.local_addr()?);
+        let (received, routes) = (
+            Arc::clone(&events),
+            format!(
+                "[[routes]]\nname = 'pager'\nrecipients = ['webhook+{url}']\ntemplate = 'pagerduty'"
+            ),
+        );
+        let accept = async move |event: String| {
+            received.lock().push(event);
+            (reqwest::StatusCode::ACCEPTED, r#"{"status": "success"}"#)
+        };
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(accept)).into_future());
+        let notifier = app.notifier("pager", "smtp://localhost", &routes, &[])?;
+        let pager = Self {
+            events,
+            routes,
+            notifier,
+        };
+        pager.events_at_least(3).await?;
+        Ok(pager)
+    }
+
+    /// Replaces the notifier by one for `app`.
+    fn move_to(&mut self, app: &Application) -> Result<()> {
+        self.notifier = app.notifier("pager", "smtp://localhost", &self.routes, &[])?;
+        Ok(())
+    }
+
+    fn events(&self) -> Vec<String> {
+        self.events.lock().clone()
+    }
+
+    async fn events_at_least(&self, count: usize) -> Result<Vec<String>> {
+        let look = async || Ok(self.events());
+        until("events at the pager", 2 * TIMEOUT, look, |all| {
+            all.len() >= count
+        })
+        .await
+    }
+
+    /// All events, once one has this text.
+    async fn events_until(&self, text: &str) -> Result<Vec<String>> {
+        let look = async || Ok(self.events());
+        until(text, 2 * TIMEOUT, look, |all| {
+            all.iter().any(|one| one.contains(text))
+        })
+        .await
+    }
+
+    /// Pages for a new attack on `site`, and acknowledges that.
+    async fn acknowledge(&self, service: &Service, site: &str) -> Result<Vec<String>> {
+        vote(service, &[site], "edge", "UNDER_ATTACK").await?;
+        let paged = self.events_until(site).await?.len();
+        put(
+            service,
+            &format!("objects/{site}/acknowledgement"),
+            json!({"operator": "ann"}),
+        )
+        .await?;
+        self.events_at_least(paged + 1).await
+    }
+}
 
 /// Runs a command, which must end with `code` and say `text`.
 async fn run(app: &Application, line: &str, code: i32, text: &str) -> Result<String> {

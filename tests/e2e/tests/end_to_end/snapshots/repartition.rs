@@ -10,13 +10,12 @@ use common::{
     },
 };
 use e2e::{Application, TIMEOUT, eventually, run_test, until};
-use test_servers::{MailCatcher, MailOptions};
 
-use super::{fill, run, sites, states, vote};
+use super::{Pager, fill, run, sites, states, vote};
 use crate::{misconfiguration::ends_saying, report};
 
-const GROW: &str = "repartition --to 12 --execute --quorum 1 --freshness 1h";
-const FLAGS: [(&str, &str); 3] = [("partitions", "3"), ("quorum", "1"), ("freshness", "1h")];
+const GROW: &str = "repartition --to 32 --execute --quorum 1 --freshness 1h";
+const FLAGS: [(&str, &str); 3] = [("partitions", "8"), ("quorum", "1"), ("freshness", "1h")];
 
 /// Kills the command after it has added the partitions.
 async fn interrupt(app: &Application) -> Result<()> {
@@ -38,7 +37,7 @@ async fn interrupt(app: &Application) -> Result<()> {
     until(
         "more partitions",
         3 * TIMEOUT,
-        async || topics.leader(&reports, 11),
+        async || topics.leader(&reports, 31),
         |_| true,
     )
     .await?;
@@ -50,34 +49,13 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
     run_test("repartition", async |app| {
         let (mut service, sites) = (app.state_service("a", &FLAGS)?, sites(40));
         fill(&service, &sites).await?;
-        let catcher = MailCatcher::start(MailOptions::default()).await?;
-        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
-        let _notifier = app.notifier(
-            "notifier",
-            &format!("smtp://{}", catcher.address()),
-            routes,
-            &[],
-        )?;
-        let mails_until = async |site: &str| {
-            let texts = async || {
-                Ok(Vec::from_iter(
-                    catcher
-                        .messages()
-                        .iter()
-                        .map(|mail| mail.subject() + &mail.text()),
-                ))
-            };
-            until(site, 3 * TIMEOUT, texts, |all| {
-                all.iter().any(|text| text.contains(site))
-            })
-            .await
-        };
-        run(app, "repartition --to 12", 0, "nothing was changed").await?;
+        let pager = Pager::start(app).await?;
+        let paged = pager.acknowledge(&service, &sites[9]).await?.len();
+        run(app, "repartition --to 32", 0, "nothing was changed").await?;
         run(app, "repartition --to 2", 1, "cannot remove").await?;
         run(app, GROW, 1, "a still runs").await?;
         let (before, topics) = (states(app, &service).await?, app.topics()?);
         topics.empty(&app.names().reports).await?;
-        let mailed = mails_until(&sites[1]).await?.len();
         service.kill().await?;
 
         let (is_done, sent) = (Cell::new(false), Cell::new(0));
@@ -100,9 +78,9 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
         let operator = async {
             interrupt(app).await?;
             service.restart().await?;
-            ends_saying(&mut service, "repartition --to 12 --execute` has finished").await?;
+            ends_saying(&mut service, "repartition --to 32 --execute` has finished").await?;
             run(app, "export half.jsonl", 1, "is being replaced").await?;
-            run(app, GROW, 0, "40 objects on 12 partitions").await?;
+            run(app, GROW, 0, "40 objects on 32 partitions").await?;
             is_done.set(true);
             Ok(())
         };
@@ -117,7 +95,7 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
         )
         .await?;
         ensure!(after[..40] == before, "{after:?}");
-        ensure!(service.api().await?.cluster().await?.partitions == 12);
+        ensure!(service.api().await?.cluster().await?.partitions == 32);
 
         vote(&service, &sites, "broken", "UNDER_ATTACK").await?;
         let published = topics.states().await?;
@@ -137,11 +115,8 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
             );
         }
         vote(&service, &["last.example"], "edge", "UNDER_ATTACK").await?;
-        let mails = mails_until("last.example").await?;
-        ensure!(
-            mails.len() == mailed + 1 && !mails[mailed].contains("site-00"),
-            "{mails:?}"
-        );
+        let events = pager.events_until("last.example").await?;
+        ensure!(events.len() == paged + 1, "{events:?}");
         ensure!(topics.dead_letters().await?.is_empty());
         run(app, "verify", 0, "Differences: 0").await.map(drop)
     })

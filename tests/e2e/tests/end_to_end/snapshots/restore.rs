@@ -5,7 +5,7 @@ use e2e::{Application, Service, run_test};
 use serde_json::Value;
 use test_servers::Registry;
 
-use super::{fill, get, run, sites, states, vote};
+use super::{Pager, fill, get, run, sites, states, vote};
 use crate::misconfiguration::ends_saying;
 
 const FLAGS: [(&str, &str); 3] = [("partitions", "2"), ("quorum", "1"), ("freshness", "1h")];
@@ -31,9 +31,12 @@ async fn the_state_moves_to_new_topics_and_an_empty_registry() -> Result<()> {
         // Only the archive has this incident.
         vote(&service, &["past.example"], "edge", "UNDER_ATTACK").await?;
         service.api().await?.delete("past.example").await?;
+        let mut pager = Pager::start(app).await?;
+        let paged = pager.acknowledge(&service, &sites[9]).await?;
+        pager.notifier.terminate().await?;
         let before = (states(app, &service).await?, details(&service).await?);
         ensure!(
-            before.1[0].as_array().map(Vec::len) == Some(3),
+            before.1[0].as_array().map(Vec::len) == Some(4),
             "{}",
             before.1[0]
         );
@@ -67,6 +70,10 @@ async fn the_state_moves_to_new_topics_and_an_empty_registry() -> Result<()> {
             states(&new, &moved).await? == before.0,
             "the agent is still muted"
         );
+        pager.move_to(&new)?;
+        vote(&moved, &["last.example"], "edge", "UNDER_ATTACK").await?;
+        let events = pager.events_until("last.example").await?;
+        ensure!(events.len() == paged.len() + 1, "{events:?}");
         Ok(())
     })
     .await
@@ -112,12 +119,12 @@ async fn a_backup_replaces_a_lost_changelog_or_undoes_a_mistake() -> Result<()> 
             "from the time of the export on",
         )
         .await?;
-        ensure!(
-            topics.ends(&names.states).await? == ends,
-            "consumers have seen newer states"
-        );
         service.restart().await?;
         ensure!(states(app, &service).await? == latest);
+        ensure!(
+            topics.ends(&names.states).await? == ends,
+            "consumers have these states"
+        );
         service.terminate().await?;
         topics.empty(&names.reports).await?;
         run(

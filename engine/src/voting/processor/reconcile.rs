@@ -1,0 +1,165 @@
+//! At the end of a replay, lets each object continue from the state that consumers have.
+//!
+//! The votes and the verdict are those of the replay. The version, the open incident and what operators have set come from the
+//! published state, because the log may have lost the records that they follow from.
+
+use common::{
+    avro::wire,
+    schema::{Cause, Event, State, Verdict as _},
+};
+
+use super::{ScenarioProcessor, update::ObjectUpdate, view};
+use crate::{
+    runtime::task::processor::{Context, Failure, KeyOutputs},
+    voting::{
+        object::{CurrentState, Object, OverrideRow, history::TransitionHistory, verdict_index},
+        scenario::general::Scenario,
+    },
+};
+
+/// Publishes a transition if the verdict differs from the published one, or a tombstone if the object is gone.
+pub(super) fn reconcile<S: Scenario>(
+    processor: &ScenarioProcessor<S>,
+    outputs: &KeyOutputs<'_>,
+    context: &mut Context<'_, Object<S>>,
+) -> Result<(), Failure> {
+    let published = outputs.published.and_then(|value| decode(processor, value));
+    let (mut update, objects) = ObjectUpdate::begin(processor, outputs.key, context);
+    let entry = objects.entry(outputs.key)?;
+    let object = entry.get_mut_or(Object::default);
+    update.cancel_timer(object);
+    object.timer_ms = None;
+    if let Some(state) = &published {
+        update.now_ms = update.now_ms.max(state.since_ms);
+        adopt_notes(object, state, update.now_ms);
+    }
+    if object.current.is_none() && object.override_.is_none() {
+        if let Some(open) = object.incident.take() {
+            update.end_incident(*open, Event::Deleted, None);
+        }
+        object.acknowledgement = None;
+        if outputs.published.is_some() {
+            update.outputs.emit(outputs.key, None);
+        }
+        if object.is_empty() {
+            entry.remove();
+        } else {
+            update.finish(object, Cause::Expiry, None);
+        }
+        return Ok(());
+    }
+    let is_changed = match &published {
+        Some(state) => continue_from(object, state, &update),
+        None => true,
+    };
+    if published.is_none() {
+        update.archive_beginning(object);
+    }
+    let version = object.current.as_ref().map(|current| current.version);
+    update.finish(object, Cause::Expiry, None);
+    if object.current.as_ref().map(|current| current.version) == version {
+        if is_changed {
+            update.publish(object);
+        } else if outputs.republishes {
+            update.repeat(object);
+        }
+    }
+    Ok(())
+}
+
+/// `None` if the value is not a state. Without its schema, the value is read as a state of this release.
+fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]) -> Option<State> {
+    let (codecs, (id, datum)) = (&processor.codecs, wire::split(value).ok()?);
+    let writer = codecs.registry.as_ref().and_then(|all| all.known(id));
+    let read = writer.and_then(|writer| writer.read(datum).ok());
+    read.or_else(|| codecs.state.schema().read(datum).ok())
+}
+
+/// Gives the object the override, the acknowledgement, the silence and the open incident of the published state.
+fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, now_ms: i64) {
+    let lasts = |end_ms: Option<i64>| end_ms.is_none_or(|end_ms| end_ms > now_ms);
+    let set = state
+        .override_
+        .clone()
+        .filter(|set| lasts(set.expires_at_ms));
+    object.override_ = set.and_then(|set| {
+        Some(Box::new(OverrideRow {
+            verdict: verdict_index(S::Verdict::named(&set.verdict)?),
+            operator: set.operator,
+            note: set.note,
+            set_at_ms: set.set_at_ms,
+            expires_at_ms: set.expires_at_ms,
+        }))
+    });
+    let silence = state.silence.clone();
+    object.silence = (silence.filter(|one| lasts(Some(one.expires_at_ms)))).map(Box::new);
+    let open = state.incident.clone().filter(|one| !one.is_over(now_ms));
+    let acknowledgement = state.acknowledgement.clone();
+    let is_over = state.incident.is_some() && open.is_none();
+    object.acknowledgement =
+        (acknowledgement.filter(|one| !is_over && lasts(one.expires_at_ms))).map(Box::new);
+    // The same incident of the replay also has the agents and peaks since the last transition.
+    if object.incident.as_ref().map(|own| &own.id) != open.as_ref().map(|open| &open.id) {
+        object.incident = open.map(Box::new);
+    }
+}
+
+/// Makes the object's state the published one, or its successor. Returns `true` for a successor.
+fn continue_from<S: Scenario>(
+    object: &mut Object<S>,
+    state: &State,
+    update: &ObjectUpdate<'_, S>,
+) -> bool {
+    let index = |name: &String| S::Verdict::named(name).map(verdict_index);
+    let published = CurrentState {
+        verdict: index(&state.verdict),
+        previous: state.previous_verdict.as_ref().map(index),
+        basis: state.basis,
+        cause: state.cause,
+        since_ms: state.since_ms,
+        version: state.version,
+    };
+    let (replayed, acknowledgement) = (object.current.clone(), object.acknowledgement.take());
+    object.decide(
+        &update.processor.scenario,
+        Cause::Expiry,
+        update.now_ms,
+        false,
+    );
+    object.acknowledgement = acknowledgement;
+    let decided = object.current.replace(published.clone());
+    if replayed.as_ref() != Some(&published) {
+        object.set_verdict_since(state.verdict_since_ms.unwrap_or(state.since_ms));
+    }
+    let Some(decided) = decided.filter(|decided| {
+        (view::name::<S>(decided.verdict), decided.basis) != (&*state.verdict, state.basis)
+    }) else {
+        return false;
+    };
+    let next = CurrentState {
+        previous: Some(published.verdict),
+        cause: Cause::Expiry,
+        since_ms: update.now_ms,
+        version: published.version + 1,
+        ..decided
+    };
+    TransitionHistory::add(&mut object.history, Some(&published), &next, None);
+    object.current = Some(next);
+    if object.incident.is_none() {
+        object.acknowledgement = None;
+    }
+    true
+}
+
+impl<S: Scenario> ObjectUpdate<'_, S> {
+    /// Publishes an unchanged state. It has its verdict as the previous one, so that consumers do not take it for a transition.
+    fn repeat(&mut self, object: &mut Object<S>) {
+        let before = object.current.clone();
+        if let Some(current) = &mut object.current {
+            current.previous = Some(current.verdict);
+        }
+        let why = object.why(&self.processor.scenario, self.now_ms);
+        self.emit(object, why.as_deref());
+        object.current = before;
+    }
+}

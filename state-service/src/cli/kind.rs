@@ -1,0 +1,172 @@
+//! What the offline commands need to know about a program: whether it votes, and how its rows are read from an export file.
+
+use anyhow::{Context as _, Error, Result, bail};
+use clap::CommandFactory as _;
+use common::schema::State;
+use engine::{
+    scenario::general::Scenario,
+    service::Value,
+    voting::{
+        processor::view::state_with_why,
+        snapshot::{ExportedObject, FileSchemas, ObjectImporter, Vocabulary},
+    },
+};
+
+use crate::{config::Config, incidents::rules::RuleFlags};
+
+/// A scenario or another service. The type has the flags that decide about its rows. The defaults are for a service that does not
+/// vote.
+pub(crate) trait StateKind: clap::Args + 'static {
+    /// The default application id.
+    fn name() -> &'static str;
+
+    /// The command that runs the service. An offline command accepts and ignores its other settings.
+    fn service_command() -> clap::Command;
+
+    fn vocabulary() -> Option<Vocabulary> {
+        None
+    }
+
+    fn report_schema() -> Option<&'static str> {
+        None
+    }
+
+    fn votes() -> bool {
+        Self::report_schema().is_some()
+    }
+
+    /// Can this program run with these archived flags?
+    fn accepts(_flags: &[String]) -> bool {
+        false
+    }
+
+    /// What is wrong with the flags.
+    fn mistakes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// `exported` is the vocabulary of the file, and `renamed` has new names for some of its verdicts.
+    fn converter(
+        &self,
+        exported: Option<&Vocabulary>,
+        renamed: &[(String, String)],
+    ) -> Result<Box<dyn RowConverter>>;
+}
+
+/// Turns the lines of an export file into rows. Each method fails for the lines of the other kind of service.
+pub(crate) trait RowConverter {
+    fn schemas(&self) -> &FileSchemas;
+
+    fn schemas_mut(&mut self) -> &mut FileSchemas;
+
+    fn row(&self, _object: ExportedObject) -> Result<Vec<u8>> {
+        bail!("only a scenario has objects with votes")
+    }
+
+    /// The state in the row of an object, as of `at_ms`.
+    fn state(&self, _id: &str, _row: &[u8], _at_ms: i64) -> Result<Option<State>> {
+        Ok(None)
+    }
+
+    fn canonical(&self, id: &str) -> String {
+        id.to_owned()
+    }
+
+    fn check_value(&self, _row: &[u8]) -> Result<()> {
+        bail!("a scenario has no values")
+    }
+}
+
+impl<S: Scenario> StateKind for RuleFlags<S> {
+    fn name() -> &'static str {
+        S::name()
+    }
+
+    fn service_command() -> clap::Command {
+        Config::<S>::command()
+    }
+
+    fn vocabulary() -> Option<Vocabulary> {
+        Some(Vocabulary::of::<S>())
+    }
+
+    fn report_schema() -> Option<&'static str> {
+        Some(S::report_schema())
+    }
+
+    fn accepts(flags: &[String]) -> bool {
+        Self::of(flags).is_ok()
+    }
+
+    fn mistakes(&self) -> Vec<String> {
+        S::check(&self.scenario)
+    }
+
+    fn converter(
+        &self,
+        exported: Option<&Vocabulary>,
+        renamed: &[(String, String)],
+    ) -> Result<Box<dyn RowConverter>> {
+        let exported = exported.context("the header has no vocabulary")?;
+        // A command has one scenario, until it ends.
+        let scenario: &S = Box::leak(Box::new(S::new(self.scenario.clone())));
+        let importer = ObjectImporter::new(scenario, exported, renamed)?;
+        Ok(Box::new(ObjectConverter { scenario, importer }))
+    }
+}
+
+struct ObjectConverter<S: Scenario> {
+    scenario: &'static S,
+    importer: ObjectImporter<'static, S>,
+}
+
+impl<S: Scenario> RowConverter for ObjectConverter<S> {
+    fn schemas(&self) -> &FileSchemas {
+        &self.importer.schemas
+    }
+
+    fn schemas_mut(&mut self) -> &mut FileSchemas {
+        &mut self.importer.schemas
+    }
+
+    fn row(&self, object: ExportedObject) -> Result<Vec<u8>> {
+        self.importer.row(object)
+    }
+
+    fn state(&self, id: &str, row: &[u8], at_ms: i64) -> Result<Option<State>> {
+        state_with_why(self.scenario, id, row, at_ms).map_err(Error::msg)
+    }
+
+    fn canonical(&self, id: &str) -> String {
+        S::canonical(id).into_owned()
+    }
+}
+
+/// Checks the values of a service that does not vote. They are imported unchanged.
+pub(crate) struct ValueConverter {
+    schemas: FileSchemas,
+    check: fn(&[u8]) -> Result<()>,
+}
+
+impl ValueConverter {
+    pub(crate) fn of<V: Value>() -> Self {
+        Self {
+            schemas: FileSchemas::default(),
+            check: |row| V::decode(row).map(drop).map_err(Error::msg),
+        }
+    }
+}
+
+impl RowConverter for ValueConverter {
+    fn schemas(&self) -> &FileSchemas {
+        &self.schemas
+    }
+
+    fn schemas_mut(&mut self) -> &mut FileSchemas {
+        &mut self.schemas
+    }
+
+    fn check_value(&self, row: &[u8]) -> Result<()> {
+        (self.check)(row)
+    }
+}

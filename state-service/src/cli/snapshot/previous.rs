@@ -1,0 +1,97 @@
+//! Finds out how far the state that is being replaced has come. Its changelog may be lost or damaged.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use engine::{
+    runtime::{
+        store::OBJECT,
+        task::{replay::ReplayEnd, source_position, stores::NamedKey},
+    },
+    voting::snapshot::ExportedPartition,
+};
+
+use super::{
+    application::{FoundApp, Replacement, block_on},
+    changelog::ChangelogScan,
+};
+use crate::server::manifest::PreviousState;
+
+/// An interrupted command has deleted the changelog, and has left its findings in the manifest.
+pub(super) fn find(replacement: &Replacement<'_>) -> Result<PreviousState> {
+    let application = replacement.application;
+    if let Some(unfinished) = &application.manifest.unfinished
+        && unfinished.previous.partitions == replacement.partitions
+    {
+        return Ok(unfinished.previous.clone());
+    }
+    let (offline, names) = (application.offline, &application.offline.names);
+    let mut state = PreviousState {
+        partitions: replacement.partitions,
+        ..PreviousState::default()
+    };
+    let stored = read_changelog(application, &mut state)?;
+    let reports = replacement.report_offsets()?;
+    let group = match application.topics.partitions(&names.reports) {
+        Some(count) if stored.len() < reports.len() => {
+            block_on(application.manifests().group_offsets(count))?
+        }
+        _ => Vec::new(),
+    };
+    let states = match application.topics.partitions(&names.states) {
+        Some(_) => offline.open(&names.states)?.offsets(0)?,
+        None => Vec::new(),
+    };
+    // After a lost changelog, only the states topic may show that records were processed.
+    let has_lost_all = stored.is_empty()
+        && group.iter().all(Option::is_none)
+        && states.iter().any(|all| all.end > 0);
+    state.is_lost |= stored.is_empty() && (has_lost_all || group.iter().any(Option::is_some));
+    for (partition, offsets) in (0..).zip(reports) {
+        let in_group = group.get(partition as usize).copied().flatten();
+        let mut end = stored.get(&partition).copied().unwrap_or(ReplayEnd {
+            next_offset: in_group.unwrap_or(if has_lost_all { offsets.end } else { 0 }),
+            ..ReplayEnd::default()
+        });
+        end.next_offset = end.next_offset.min(offsets.end);
+        state.ends.push(end);
+    }
+    Ok(state)
+}
+
+/// Adds the mutes and the positions in source topics to `state`. Returns the ends that the changelog knows, by partition.
+fn read_changelog(
+    application: &FoundApp<'_>,
+    state: &mut PreviousState,
+) -> Result<BTreeMap<u32, ReplayEnd>> {
+    let (offline, mut ends) = (application.offline, BTreeMap::new());
+    if application.partitions().is_err() {
+        return Ok(ends);
+    }
+    let topic_id = application.reports_id()?;
+    let mut changelog = ChangelogScan::open(offline, &offline.names.changelog, 0)?;
+    for number in 0..changelog.partitions().try_into()? {
+        state.is_lost |= changelog.is_emptied(number);
+        let (mut rows, mut sources) = (BTreeMap::new(), BTreeMap::new());
+        changelog.read(number, |_, key, row| {
+            let is_source = NamedKey::of(key)
+                .is_some_and(|named| (named.object, named.store) == ("", source_position::STORE));
+            match row {
+                Some(row) if is_source => sources.insert(key.to_vec(), row.to_vec()),
+                Some(row) if !key.starts_with(&[OBJECT]) => rows.insert(key.to_vec(), row.to_vec()),
+                _ => None,
+            };
+            Ok(true)
+        })?;
+        (state.sources).extend(sources.values().flat_map(|row| serde_json::from_slice(row)));
+        let Ok(partition) = ExportedPartition::of(number, &rows, None, topic_id) else {
+            state.is_lost = true;
+            continue;
+        };
+        ends.extend(partition.ends(topic_id));
+        if partition.mutes().changed_ms > state.mutes.changed_ms {
+            state.mutes = partition.mutes().clone();
+        }
+    }
+    Ok(ends)
+}
