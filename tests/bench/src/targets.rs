@@ -4,7 +4,9 @@
 use crate::report::{Spread, Table};
 use crate::results::Results;
 use crate::systems::{BEFORE, OURS, STREAMS, STREAMS_IN_MEMORY};
-use crate::work::{distance, drain, fleet, growth, idle, latency, requests, restore, takeover};
+use crate::work::{
+    distance, drain, export, fleet, growth, idle, latency, requests, restore, takeover,
+};
 
 const CPU: &str = "cpu_s_per_million";
 const BROKER_CPU: &str = "broker_cpu_s_per_million";
@@ -102,6 +104,16 @@ fn share(results: &Results, work: &str, case: &str, metric: &str) -> Option<f64>
 fn restored(results: &Results, metric: &str) -> Option<f64> {
     let case = restore::Store::None.case(restore::SIZES[1].1);
     times(results, "restore", &case, metric)
+}
+
+/// The larger number of the two commands. `number` gets a metric for the small state and for the large one.
+fn of_exports(results: &Results, metric: &str, number: fn(f64, f64) -> f64) -> Option<f64> {
+    let [export, import] = export::COMMANDS.map(|(command, _)| {
+        let [few, many] = export::SIZES
+            .map(|(_, size)| results.median("export", &format!("{size}, {command}"), OURS, metric));
+        Some(number(few?, many?))
+    });
+    Some(export?.max(import?))
 }
 
 /// All targets, in the order in which a run prints them. The shares of the earlier release are set for `b7cfc858`.
@@ -368,6 +380,22 @@ pub const TARGETS: &[Target] = &[
         "the same for the broker",
         Bound::AtMost(1.0),
         |r| share(r, "idle", idle::CASE, "broker_core_percent"),
+    ),
+    target(
+        "export-growth",
+        "export and import: CPU time for each of 2,000,000 objects against 200,000, the worse of the two",
+        Bound::AtMost(1.5),
+        |r| of_exports(r, CPU, |few, many| many / few),
+    ),
+    target(
+        "export-memory",
+        "their peak memory, as a share of --memory-mb",
+        Bound::AtMost(1.0),
+        |r| {
+            of_exports(r, "peak_rss_mib", |few, many| {
+                few.max(many) / f64::from(export::MEMORY_MB)
+            })
+        },
     ),
 ];
 

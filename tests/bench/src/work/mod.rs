@@ -5,6 +5,7 @@ pub mod check;
 mod command;
 pub mod distance;
 pub mod drain;
+pub mod export;
 pub mod fleet;
 pub mod growth;
 pub mod idle;
@@ -53,11 +54,13 @@ pub enum Work {
     List,
     /// Other rules are tried on past reports
     Backtest,
+    /// The state is written to a file, and read from it
+    Export,
 }
 
 impl Work {
     /// All kinds of work, in the order in which they are measured.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Fleet,
         Self::Uneven,
         Self::Drain,
@@ -71,6 +74,7 @@ impl Work {
         Self::Requests,
         Self::List,
         Self::Backtest,
+        Self::Export,
     ];
 
     /// Name of the kind of work in results.
@@ -90,6 +94,7 @@ impl Work {
             Self::Requests => "requests",
             Self::List => "list",
             Self::Backtest => "backtest",
+            Self::Export => "export",
         }
     }
 
@@ -119,6 +124,7 @@ impl Work {
             Self::Requests => (0.0, requests::SECONDS),
             Self::List => (0.0, list::SECONDS),
             Self::Backtest => backtest::SECONDS,
+            Self::Export => export::SECONDS,
         };
         let before = match self {
             _ if !has_before => 0.0,
@@ -127,7 +133,7 @@ impl Work {
             Self::Takeover => round / 3.0,
             Self::Uneven | Self::Idle | Self::Latency | Self::Growth => round / 2.0,
             Self::Restore | Self::Distance | Self::Requests => round,
-            Self::Notifier | Self::List | Self::Backtest => 0.0,
+            Self::Notifier | Self::List | Self::Backtest | Self::Export => 0.0,
         };
         once + (round + before) * rounds as f64
     }
@@ -151,6 +157,7 @@ impl Work {
             Self::Requests => requests::run(run).await,
             Self::List => list::run(run).await,
             Self::Backtest => backtest::run(run).await,
+            Self::Export => export::run(run).await,
         }
     }
 }

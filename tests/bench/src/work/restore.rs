@@ -97,8 +97,8 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
 }
 
 /// An application whose changelog is filled, with two versions of the instance's store.
-struct Prepared {
-    app: Application,
+pub(super) struct Prepared {
+    pub(super) app: Application,
     variant: Variant,
     objects: usize,
     /// A copy of the state folder from before the last reports.
@@ -108,7 +108,7 @@ struct Prepared {
 impl Prepared {
     /// Sends a report about each object, and then the same number of reports about random objects. Then copies the
     /// state folder, and sends further reports, a tenth of the number of objects.
-    async fn new(lab: &Lab, variant: Variant, objects: usize) -> Result<Self> {
+    pub(super) async fn new(lab: &Lab, variant: Variant, objects: usize) -> Result<Self> {
         let app = lab.application("restore")?;
         lab.source_topic(&app).await?;
         let count = objects as u64;
