@@ -2,17 +2,29 @@
 # Starts the installation, or applies new settings or a new release to it. Running containers are replaced only after
 # all checks have passed.
 set -euo pipefail
-cd "$(dirname "$0")"
 
 say() { printf 'up.sh: %s\n' "$*" >&2; }
 random() { od -An -N"$1" -tx1 /dev/urandom | tr -d ' \n'; }
 
-test_mail=test-mail
-case "$*" in
-  '') ;;
-  --no-test-mail) test_mail=no-test-mail ;;
-  *) say "usage: ./up.sh [--no-test-mail]"; exit 2 ;;
-esac
+test_mail=test-mail backup=
+while [ $# != 0 ]; do
+  case $1 in
+    --no-test-mail) test_mail=no-test-mail ;;
+    --restore)
+      [ -f "${2:-}" ] || { say "--restore needs a file that \`state-service export\` has written"; exit 2; }
+      backup=$(cd "$(dirname "$2")" && pwd)/$(basename "$2")
+      shift ;;
+    *) say "usage: ./up.sh [--no-test-mail] [--restore FILE]"; exit 2 ;;
+  esac
+  shift
+done
+cd "$(dirname "$0")"
+
+# The container's user may not be allowed to read the backup, so it gets a copy.
+import() {
+  docker compose run --rm --no-TTY --no-deps state-service \
+    sh -c 'cat >/tmp/backup.jsonl && exec state-service import /tmp/backup.jsonl "$@"' sh "$@" <"$backup"
+}
 
 if [ ! -e .env ]; then
   (
@@ -32,10 +44,17 @@ unset PUBLISH_AT BUILD_PROFILE
 say "building the programs; the first time, this can take half an hour or more"
 docker compose --profile setup build
 
-docker compose run --rm --no-TTY setup "$test_mail" "$names" </dev/null || {
+if ! { { [ -z "$backup" ] || import --check; } &&
+  docker compose run --rm --no-TTY setup "$test_mail" "$names" </dev/null; }; then
   say "nothing was started or changed"
   exit 2
-}
+fi
+
+if [ -n "$backup" ]; then
+  docker compose up --wait kafka registry
+  docker compose stop api notifier state-service
+  import --replace --skip-reports || { say "the backup is not restored: remove the cause, and run this again"; exit 1; }
+fi
 
 # Compose does not notice changes in `config` or in the generated files, so the programs are always replaced.
 if ! { docker compose up --wait kafka registry &&
