@@ -505,7 +505,8 @@ impl<P: Processor> Task<P> {
 
     /// The offset of the next record.
     fn position(&self) -> i64 {
-        self.next_offset.unwrap_or(self.committed_offset)
+        let staged = || self.staged.as_ref()?.next_offset;
+        (self.next_offset.or_else(staged)).unwrap_or(self.committed_offset)
     }
 
     /// Forwards a record to the partition of its key. It was read from `added`, a partition that was added to the
@@ -573,7 +574,7 @@ impl<P: Processor> Task<P> {
     /// Makes this epoch commit the source offset, even if no record has moved it.
     pub(crate) fn repeat_offset(&mut self) {
         if self.committed_offset > 0 {
-            self.next_offset.get_or_insert(self.committed_offset);
+            self.next_offset = Some(self.position());
         }
     }
 

@@ -186,6 +186,23 @@ fn a_replay_publishes_only_the_differences_even_across_a_crash() {
     driver.assert_derived();
 }
 
+#[test]
+fn a_replay_that_ends_during_a_commit_keeps_its_position() {
+    let mut driver = driver();
+    driver.task.time.replay = Some(ReplayEnd {
+        next_offset: 2,
+        ..ReplayEnd::default()
+    });
+    driver.json(Some("key"), &("value", 1));
+    let task = &mut driver.task;
+    let in_flight = task.close_epoch().unwrap();
+    task.note_end_of_log();
+    while task.fire_due().unwrap() {}
+    in_flight.apply_to(task.store(), 0).unwrap();
+    task.committed();
+    assert_eq!(task.close_epoch().unwrap().next_offset, Some(1));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
