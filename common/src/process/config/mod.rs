@@ -67,7 +67,7 @@ pub fn parse_from<T: Parser + Validate>(args: Vec<OsString>) -> T {
 }
 
 /// Like [`parse_from`], for a command that shares its settings file with the commands in `whole`. Ignores settings in
-/// the file that only those commands have.
+/// the file that only those commands have, and the flags that only `whole` itself has.
 #[must_use]
 pub fn parse_part<T: Parser + Validate>(args: Vec<OsString>, whole: &Command) -> T {
     or_exit(try_parse_part(args, Some(whole)))
@@ -140,6 +140,9 @@ fn matches<T: Parser>(
     });
     let mut errors = environment_errors(&command);
     errors.extend(flag_errors(&command, &args));
+    let ignored = whole
+        .map(|whole| ignored_flags(&command, whole))
+        .unwrap_or_default();
     if let Some(path) = file_of(&command, &args) {
         match read_file(Path::new(&path)) {
             Ok(settings) => {
@@ -153,9 +156,26 @@ fn matches<T: Parser>(
         return Err(ConfigError::Invalid(errors));
     }
     let (command, args) = spread_lists(command, args);
+    let command = command.args(ignored);
     command
         .try_get_matches_from(args)
         .map_err(ConfigError::Clap)
+}
+
+/// Hidden stand-ins for the flags that `whole` has and `part` lacks.
+fn ignored_flags(part: &Command, whole: &Command) -> Vec<Arg> {
+    let stand_in = |arg: &Arg| {
+        let flag = arg.get_long().filter(|flag| !knows(part, flag))?;
+        let stand_in = Arg::new(format!("ignored {flag}"))
+            .long(flag.to_owned())
+            .hide(true);
+        Some(
+            stand_in
+                .action(clap::ArgAction::Append)
+                .num_args(0..=usize::from(arg.get_action().takes_values())),
+        )
+    };
+    whole.get_arguments().filter_map(stand_in).collect()
 }
 
 /// The value of the setting's environment variable; `None` if the variable is empty or not set.

@@ -197,6 +197,16 @@ fn commands_can_share_a_file() {
     assert!(part.config.is_some() && part.limit == 6, "{part:?}");
     let errors = format!("{:?}", parse("quorumm = 5").unwrap_err());
     assert!(errors.contains("no setting"), "{errors}");
+    let flags = |line: &str| {
+        try_parse_part::<Part>(line.split(' ').map(Into::into).collect(), Some(&whole))
+    };
+    assert_eq!(
+        flags("part --quorum 5 --name=a --name b --limit 6")
+            .unwrap()
+            .limit,
+        6
+    );
+    assert!(flags("part --quorumm 5").is_err());
 }
 
 #[test]
