@@ -96,3 +96,9 @@ pub(crate) fn start_processor_counters() {
     metrics::counter!(TRANSITIONS).increment(0);
     recorder().start_at_zero(REPORTS_IGNORED, "reason", ["repeated", "outdated", "late"]);
 }
+
+/// Counts records that the retention has deleted before they were read.
+#[doc(hidden)]
+pub fn count_deleted_records(count: u64) {
+    ::metrics::counter!(DELETED_RECORDS).increment(count);
+}

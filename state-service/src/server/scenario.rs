@@ -59,7 +59,8 @@ pub(crate) async fn run_with<S: Scenario>(
     let forgets = config.forget_after.is_some() || scenario.forget_after_ms().is_some();
     // Dropping the set ends its tasks.
     let mut tasks = JoinSet::new();
-    let starting = prepare(&config, scenario, flags, &host, &mut tasks);
+    // Without optimisation, each caller would have a copy of this large future on its stack.
+    let starting = Box::pin(prepare(&config, scenario, flags, &host, &mut tasks));
     let count = |query| object_gauges::update::<S>(query, forgets);
     let result = host.run(starting, count).await;
     host.close().await;

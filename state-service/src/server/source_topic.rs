@@ -25,6 +25,7 @@ use common::{
     schema::DeadLetter,
 };
 use engine::{
+    metrics::count_deleted_records,
     runtime::{
         instance::query::{LocalTask, ReadRoute},
         kafka::transactional::{claim_id, transactional},
@@ -132,8 +133,9 @@ impl TopicCopier {
         let producer: kafka::Producer = kafka::create(config.set("linger.ms", "5"))?;
         // Read the position only after the previous owner was fenced.
         claim_id(&producer, REQUEST_TIMEOUT)?;
-        let consumer: kafka::Consumer =
-            kafka::create(&self.kafka.consumer(&self.name, &self.name))?;
+        let mut config = self.kafka.consumer(&self.name, &self.name);
+        // The next attempt then counts the deleted records.
+        let consumer: kafka::Consumer = kafka::create(config.set("auto.offset.reset", "error"))?;
         let group = consumer.group_metadata().context("no consumer group")?;
         let topic = self.describe(&consumer)?;
         let Some(mut position) = self.resume(&consumer, &topic, is_mine)? else {
@@ -235,14 +237,17 @@ impl TopicCopier {
             cluster_id: consumer.client().fetch_cluster_id(REQUEST_TIMEOUT),
             next_offsets: BTreeMap::from_iter(in_group),
         };
-        let position = merge(
+        let mut position = merge(
             position,
             SourcePosition::stored(&task.store, &self.from)?,
             &self.name,
         )?;
         let mut assigned = TopicPartitionList::new();
         for partition in 0..*partitions {
-            let next = position.next_offsets.get(&partition.to_string());
+            let mut next = position.next_offsets.get_mut(&partition.to_string());
+            if let Some(next) = &mut next {
+                **next = self.nearest_offset(consumer, partition, **next)?;
+            }
             assigned.add_partition_offset(
                 &self.from,
                 partition,
@@ -251,6 +256,34 @@ impl TopicCopier {
         }
         consumer.assign(&assigned)?;
         Ok(Some(position))
+    }
+
+    /// `next`, or the nearest offset that the partition has.
+    fn nearest_offset(
+        &self,
+        consumer: &kafka::Consumer,
+        partition: i32,
+        next: i64,
+    ) -> anyhow::Result<i64> {
+        let (low, high) = consumer.fetch_watermarks(&self.from, partition, REQUEST_TIMEOUT)?;
+        let topic = &self.from;
+        if next < low {
+            let deleted = low - next;
+            tracing::error!(
+                partition,
+                deleted,
+                topic,
+                "the retention of the topic has deleted records before they were copied: give it a longer retention.ms"
+            );
+            count_deleted_records(deleted.unsigned_abs());
+        } else if next > high {
+            tracing::warn!(
+                partition,
+                topic,
+                "the log was truncated; copying from its new end"
+            );
+        }
+        Ok(next.min(high).max(low))
     }
 
     /// Waits until partition 0 has stored all positions that were written so far, and returns its task.

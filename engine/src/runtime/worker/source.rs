@@ -21,7 +21,7 @@ use super::{
     waiting::WaitingRecord,
 };
 use crate::{
-    metrics::DELETED_RECORDS,
+    metrics::count_deleted_records,
     runtime::{
         kafka::{
             fetch::{Fetcher, find_leaders},
@@ -379,7 +379,7 @@ impl SourceConsumer {
                     "the retention of the topic has deleted reports before they were read: give it a longer \
                      retention.ms, or the service more processors"
                 );
-                metrics::counter!(DELETED_RECORDS).increment(deleted.unsigned_abs());
+                count_deleted_records(deleted.unsigned_abs());
             }
             if reader == partition {
                 running.read = Some((from, Instant::now()));

@@ -35,7 +35,7 @@ mod schemas;
 /// List the records that the service could not process, or send them again
 ///
 /// Shows the newest dead letters, and counts all of them by reason. After you have removed the cause, add --resend. The dead
-/// letters stay in their topic, and a report that is sent twice counts once. Run the command with the settings of the service.
+/// letters stay in their topic, and a scenario counts a report once, however often it is sent. Run the command with the settings of the service.
 #[derive(Debug, Parser)]
 #[command(
     override_usage = format!("{} dead-letters [OPTIONS] [PLACE]...", program()),

@@ -131,7 +131,7 @@ impl BatchWriter<'_> {
         self.sent += results.iter().flatten().count() as u64;
         for (result, report) in results.into_iter().zip(&batch) {
             result.with_context(|| {
-                format!("cannot write the report of {} to {topic}", report.place)
+                format!("cannot write the record of {} to {topic}; a large one needs a higher max.message.bytes there", report.place)
             })?;
         }
         Ok(())

@@ -255,13 +255,14 @@ impl Import {
         Ok(())
     }
 
-    /// Where a later reset must begin. Earlier records were skipped, or are on the partitions that their keys had then.
+    /// Where a later reset must begin. Earlier records were skipped, are in another log, or are on the partitions that their keys had then.
     fn replay_start(
         &self,
         replacement: &Replacement<'_>,
         target: &ImportTarget<'_>,
     ) -> Result<Option<ReplayStart>> {
-        if !self.skips_reports && replacement.partitions == self.file.header.partitions {
+        let has_same_partitions = replacement.partitions == self.file.header.partitions;
+        if !self.skips_reports && has_same_partitions && target.is_same_log() {
             return Ok(replacement.application.manifest.replay_from.clone());
         }
         Ok(Some(ReplayStart {

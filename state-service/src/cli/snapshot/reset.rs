@@ -51,6 +51,9 @@ struct ResetConfig {
     /// Do it, instead of showing what would be done
     #[arg(long)]
     execute: bool,
+    /// Reset although that loses state from before a repartition or an import
+    #[arg(long)]
+    accept_loss: bool,
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
@@ -91,11 +94,12 @@ fn run<K: StateKind>(config: &ResetConfig, application: &FoundApp<'_>) -> Result
     }
     let previous = previous::find(&replacement)?;
     let start = ReplayBeginning::find(&replacement)?;
-    show_replay::<K>(&replacement, &previous, &start, &config.memory)?;
+    let has_losses = show_replay::<K>(&replacement, &previous, &start, &config.memory)?;
     if !config.execute {
         output::say("nothing was changed; --execute does it");
         return Ok(());
     }
+    ensure_loss_is_accepted::<K>(config, application, has_losses && start.follows_import)?;
     let (_, plan) = replacement.begin(UnfinishedImport {
         command: "reset --execute".to_owned(),
         file: None,
@@ -111,6 +115,33 @@ fn run<K: StateKind>(config: &ResetConfig, application: &FoundApp<'_>) -> Result
     output::say(
         "done: the next instance replays the reports topic, and publishes what has changed",
     );
+    Ok(())
+}
+
+/// The retention is what users expect a reset to lose. They do not expect that of an earlier command.
+fn ensure_loss_is_accepted<K: StateKind>(
+    config: &ResetConfig,
+    application: &FoundApp<'_>,
+    loses_import: bool,
+) -> Result<()> {
+    match &application.manifest.unfinished {
+        _ if config.accept_loss => {}
+        Some(unfinished) => ensure!(
+            unfinished.file.is_none(),
+            "`{} {}` has not finished: run it again, or add --accept-loss to do without its state",
+            program(),
+            unfinished.command
+        ),
+        None => ensure!(
+            !loses_import,
+            "the records before the last repartition or import cannot be processed again: {}, or add --accept-loss",
+            match K::votes() {
+                true => "restore a backup",
+                false =>
+                    "start the service with a new --application-id to read the whole source topic",
+            }
+        ),
+    }
     Ok(())
 }
 
@@ -146,12 +177,15 @@ struct ReplayBeginning {
     offsets: Vec<i64>,
     /// The time of the first record, or the present time if there is none. `None` if no earlier record is missing.
     first_ms: Vec<Option<i64>>,
+    /// Has an import or a repartition brought state that no record of the replay explains?
+    follows_import: bool,
 }
 
 impl ReplayBeginning {
     fn find(replacement: &Replacement<'_>) -> Result<Self> {
         let (application, offline) = (replacement.application, replacement.application.offline);
         let mut ranges = replacement.report_offsets()?;
+        let follows_import = application.manifest.replay_from.is_some();
         if let Some(from) = &application.manifest.replay_from
             && from.topic_id == hex(application.reports_id()?)
         {
@@ -162,7 +196,7 @@ impl ReplayBeginning {
         let (mut first_ms, mut reports) = (Vec::new(), None);
         for (partition, range) in (0..).zip(&ranges).take(replacement.partitions as usize) {
             let mut at_ms = None;
-            if range.start > 0 {
+            if range.start > 0 || follows_import {
                 let reports = match &mut reports {
                     Some(open) => open,
                     None => reports.insert(offline.open(&offline.names.reports)?),
@@ -175,7 +209,11 @@ impl ReplayBeginning {
             first_ms.push(at_ms);
         }
         let offsets = ranges.iter().map(|range| range.start).collect();
-        Ok(Self { offsets, first_ms })
+        Ok(Self {
+            offsets,
+            first_ms,
+            follows_import,
+        })
     }
 }
 
@@ -187,7 +225,7 @@ fn show_plan(plan: &ResetPlan) {
         output::say(format!("  instance {id} never said goodbye: it is fenced"));
     }
     for (topic, records) in &plan.internal {
-        output::say(format!("  {topic}: emptied, with {records} records"));
+        output::say(format!("  {topic}: to be emptied, with {records} records"));
     }
     for slot in &plan.slots {
         let fate = match slot.in_use {
@@ -198,12 +236,13 @@ fn show_plan(plan: &ResetPlan) {
     }
 }
 
+/// Returns `true` if something may be lost.
 fn show_replay<K: StateKind>(
     replacement: &Replacement<'_>,
     previous: &PreviousState,
     start: &ReplayBeginning,
     memory: &MemoryArgs,
-) -> Result<()> {
+) -> Result<bool> {
     let (application, reports) = (
         replacement.application,
         &replacement.application.offline.names.reports,
@@ -228,10 +267,10 @@ fn show_replay<K: StateKind>(
     }
     let Some(since_ms) = start.first_ms.iter().flatten().max() else {
         output::say("  nothing is lost, because Kafka has all records");
-        return Ok(());
+        return Ok(false);
     };
     output::say(format!(
-        "  records before {} UTC may be missing, because of the retention or an import; that loses:",
+        "  records before {} UTC may be missing, because of the retention, a repartition or an import; that loses:",
         time(*since_ms)
     ));
     let mut lines = Vec::new();
@@ -241,13 +280,14 @@ fn show_replay<K: StateKind>(
         let vocabulary = (application.manifest.vocabulary.clone()).or_else(K::vocabulary);
         lines = losses::describe(application, &start.first_ms, vocabulary.as_ref(), memory)?;
     }
-    if lines.is_empty() {
+    let has_losses = !lines.is_empty();
+    if !has_losses {
         lines.push("nothing that still counts".to_owned());
     }
     for line in lines {
         output::say(format!("    {line}"));
     }
-    Ok(())
+    Ok(has_losses)
 }
 
 fn write_empty_state(

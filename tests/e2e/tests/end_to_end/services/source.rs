@@ -88,7 +88,18 @@ async fn a_count_is_exact_after_kills_a_deleted_group_a_reset_and_a_repartition(
         }
         ensure!(published(app).await?["user-0"] == [calls - 1, calls]);
         ensure!(topics.dead_letters().await?.is_empty());
-        Ok(())
+        a.terminate().await?;
+        run(
+            app,
+            "reset --execute --source-topic audit",
+            1,
+            "--accept-loss",
+        )
+        .await?;
+        run(app, "reset", 0, "lose the effects of those records: 8").await?;
+        run(app, "reset --execute --accept-loss", 0, "done")
+            .await
+            .map(drop)
     })
     .await
 }
@@ -106,7 +117,8 @@ async fn a_copy_has_its_original_time_and_a_large_record_is_a_dead_letter() -> R
             )
             .await?;
         round(&topics, &source).await?;
-        let service = start(app, "a", &[("partitions", "8"), ("source-topic", &source)]).await?;
+        let mut service =
+            start(app, "a", &[("partitions", "8"), ("source-topic", &source)]).await?;
         counted(&service, 1).await?;
         let api = service.api().await?;
         for record in topics.read(&source).await? {
@@ -147,7 +159,25 @@ async fn a_copy_has_its_original_time_and_a_large_record_is_a_dead_letter() -> R
         let (source, topics) = (create_source(app).await?, app.topics()?);
         round(&topics, &source).await?;
         counted(&service, 2).await?;
-        service.ready().await
+        service.ready().await?;
+
+        service.terminate().await?;
+        let before: i64 = topics.ends(&source).await?.values().sum();
+        round(&topics, &source).await?;
+        let deleted = u32::try_from(topics.ends(&source).await?.values().sum::<i64>() - before)?;
+        topics.empty(&source).await?;
+        round(&topics, &source).await?;
+        service.restart().await?;
+        counted(&service, 3).await?;
+        let lost = service
+            .metrics()
+            .await?
+            .sum("shared_state_deleted_records_total", &[]);
+        ensure!(
+            (lost - f64::from(deleted)).abs() < 0.5,
+            "{lost} of {deleted}"
+        );
+        Ok(())
     })
     .await
 }
@@ -232,7 +262,8 @@ async fn a_backup_is_restored_without_repeats_and_a_reset_applies_new_code() -> 
         let moved = start(&new, "a", &[]).await?;
         round(&new.topics()?, &new.names().reports).await?;
         counted(&moved, 2).await?;
-        published_once(&new, 2).await
+        published_once(&new, 2).await?;
+        run(&new, "reset", 0, "lose the effects of those records: 8").await
     })
     .await
 }

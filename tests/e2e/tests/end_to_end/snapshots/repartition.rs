@@ -80,6 +80,7 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
             service.restart().await?;
             ends_saying(&mut service, "repartition --to 32 --execute` has finished").await?;
             run(app, "export half.jsonl", 1, "is being replaced").await?;
+            run(app, "reset --execute", 1, "has not finished").await?;
             run(app, GROW, 0, "40 objects on 32 partitions").await?;
             is_done.set(true);
             Ok(())
@@ -118,7 +119,20 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
         let events = pager.events_until("last.example").await?;
         ensure!(events.len() == paged + 1, "{events:?}");
         ensure!(topics.dead_letters().await?.is_empty());
-        run(app, "verify", 0, "Differences: 0").await.map(drop)
+        run(app, "verify", 0, "Differences: 0").await?;
+
+        // The mute is in no partition's replay, not even in those that begin at offset 0.
+        service.terminate().await?;
+        run(app, "reset --execute", 1, "ends their open incident: 3").await?;
+        run(app, "reset --execute --accept-loss", 0, "done").await?;
+        service.restart().await?;
+        vote(&service, &sites, "broken", "UNDER_ATTACK").await?;
+        let alarms = states(app, &service)
+            .await?
+            .into_iter()
+            .filter(|state| state.verdict == "UNDER_ATTACK");
+        ensure!(alarms.map(|state| state.object_id).eq(["last.example"]));
+        Ok(())
     })
     .await
 }
