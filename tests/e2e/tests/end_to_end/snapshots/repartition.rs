@@ -123,7 +123,13 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
 
         // The mute is in no partition's replay, not even in those that begin at offset 0.
         service.terminate().await?;
-        run(app, "reset --execute", 1, "ends their open incident: 3").await?;
+        run(
+            app,
+            "reset --execute",
+            1,
+            "lose votes which still count: 40",
+        )
+        .await?;
         run(app, "reset --execute --accept-loss", 0, "done").await?;
         service.restart().await?;
         vote(&service, &sites, "broken", "UNDER_ATTACK").await?;
