@@ -18,7 +18,7 @@ pub const COMMANDS: [(&str, &[&str]); 2] = [("export", &[]), ("import", &["--rep
 pub const MEMORY_MB: u32 = 160;
 
 /// Expected duration in seconds: first of the preparation, then of each round.
-pub(crate) const SECONDS: (f64, f64) = (25.0, 60.0);
+pub(crate) const SECONDS: (f64, f64) = (120.0, 180.0);
 
 /// Exports the state of each size, and imports it again. The values of a report are those of an object here.
 ///

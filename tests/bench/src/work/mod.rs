@@ -54,13 +54,13 @@ pub enum Work {
     List,
     /// Other rules are tried on past reports
     Backtest,
-    /// The state is written to a file, and read from it
+    /// The state is written to a file, and read from it; not part of a whole run
     Export,
 }
 
 impl Work {
-    /// All kinds of work, in the order in which they are measured.
-    pub const ALL: [Self; 14] = [
+    /// The kinds of work in a whole run, in the order in which they are measured.
+    pub const ALL: [Self; 13] = [
         Self::Fleet,
         Self::Uneven,
         Self::Drain,
@@ -74,7 +74,6 @@ impl Work {
         Self::Requests,
         Self::List,
         Self::Backtest,
-        Self::Export,
     ];
 
     /// Name of the kind of work in results.
