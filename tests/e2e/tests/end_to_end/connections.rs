@@ -19,6 +19,16 @@ pub(crate) const REQUESTS: [ApiKey; 6] = [
     ApiKey::EndTxn,
 ];
 
+/// Waits until the proxy has dropped `count` answers in all. The consumer group's offsets can come a second after the states.
+pub(crate) async fn dropped(proxy: &KafkaProxy, request: ApiKey, count: u64) -> Result<()> {
+    let (what, look) = (format!("an answer to {request:?} is lost"), async || {
+        Ok(proxy.dropped())
+    });
+    until(&what, TIMEOUT, look, |all| *all == count)
+        .await
+        .map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_answers_and_cut_connections_double_nothing() -> Result<()> {
     run_test("connections", async |app| {
@@ -45,8 +55,7 @@ async fn lost_answers_and_cut_connections_double_nothing() -> Result<()> {
             round += 1;
             flip(&topics, round).await?;
             applied(&service.api().await?, round).await?;
-            let dropped = proxy.dropped() - before;
-            ensure!(dropped == 1, "{dropped} answers to {request:?} were lost");
+            dropped(&proxy, request, before + 1).await?;
         }
         proxy.cut().await;
         round += 1;

@@ -14,7 +14,7 @@ use super::{User, call, counted, get, published, published_once, round, shared, 
 use crate::{
     brokers::{own_kafka, position},
     changelog::forget,
-    connections::REQUESTS,
+    connections::{REQUESTS, dropped},
     stores::stores,
 };
 
@@ -72,7 +72,7 @@ async fn lost_answers_and_a_distant_kafka_double_nothing() -> Result<()> {
             proxy.drop_answer_to(&worker, *request, 1);
             round(&topics, &reports).await?;
             counted(&service, calls).await?;
-            ensure!(proxy.dropped() == before + 1, "{request:?}");
+            dropped(&proxy, *request, before + 1).await?;
         }
         proxy.cut().await;
         round(&topics, &reports).await?;
