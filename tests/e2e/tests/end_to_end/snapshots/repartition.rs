@@ -132,6 +132,7 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
         .await?;
         run(app, "reset --execute --accept-loss", 0, "done").await?;
         service.restart().await?;
+        service.ready().await?;
         vote(&service, &sites, "broken", "UNDER_ATTACK").await?;
         let alarms = states(app, &service)
             .await?
