@@ -211,7 +211,7 @@ impl TopicCopier {
     }
 
     /// Lets the consumer continue after the last copied records, and returns their position. `None` if this instance has lost
-    /// its job meanwhile.
+    /// partition 0.
     fn resume(
         &self,
         consumer: &kafka::Consumer,
