@@ -26,7 +26,6 @@ use crate::{
         kafka::headers::Headers,
         store::{
             self, Store, StoreError,
-            digest::{self, Digest},
             keys::PROCESSOR,
             memory::MemoryPool,
             origin::{Origin, SourceChange},
@@ -35,6 +34,7 @@ use crate::{
         task::{
             clock::Tick,
             clock_row::{ClockRow, Discontinuity},
+            digests::Digests,
             epoch::{Destination, Output, Outputs, TaskEpoch},
             intake::{Intake, RecordLimits, SourceRecord},
             objects::Objects,
@@ -54,7 +54,9 @@ use crate::{
 pub(crate) mod clock;
 pub(crate) mod clock_row;
 mod dead_letter;
+mod digests;
 pub mod epoch;
+mod epoch_size;
 pub mod intake;
 pub mod lookup;
 pub mod objects;
@@ -76,8 +78,9 @@ mod undo;
 
 #[doc(hidden)]
 pub use crate::runtime::kafka::headers::ORIGINAL_TIME;
-#[doc(hidden)]
 pub use dead_letter::{count_dead_letter, is_truncated, letter as dead_letter};
+#[doc(hidden)]
+pub use epoch_size::EpochSize;
 
 /// Settings that all tasks of an instance share.
 #[derive(Debug, Clone)]
@@ -92,32 +95,6 @@ pub struct TaskSettings {
     pub dead_letters: Encoder<DeadLetter>,
     /// Memory pool for the object caches of all tasks.
     pub objects: MemoryPool,
-}
-
-/// The size of an epoch that is being filled.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct EpochSize {
-    /// Number of source records.
-    pub records: u64,
-    /// Estimated size of the resulting rows and outputs, in bytes.
-    pub bytes: u64,
-}
-
-impl EpochSize {
-    /// Are both numbers below those of `limit`?
-    #[must_use]
-    pub fn is_within(self, limit: Self) -> bool {
-        self.records < limit.records && self.bytes < limit.bytes
-    }
-}
-
-impl std::iter::Sum for EpochSize {
-    fn sum<I: Iterator<Item = Self>>(loads: I) -> Self {
-        loads.fold(Self::default(), |sum, load| Self {
-            records: sum.records + load.records,
-            bytes: sum.bytes + load.bytes,
-        })
-    }
 }
 
 /// The result of offering a record to a task.
@@ -197,44 +174,6 @@ pub struct Task<P: Processor> {
     wall_ms: i64,
     /// Was a record rejected as being from the future? Then the clock may be behind. The worker clears this.
     pub(crate) has_future_records: bool,
-}
-
-/// Decides when a digest is written to the changelog.
-#[derive(Default)]
-struct Digests {
-    /// Digest of all rows, including those of the last closed epoch.
-    rows: u64,
-    committed: u64,
-    /// Rows written since the last digest; `None` before the first digest and after [`Task::abandon`].
-    since_last: Option<u64>,
-    /// Were rows written after the last digest?
-    stale: bool,
-    last_ms: i64,
-}
-
-impl Digests {
-    /// Counts the rows of an epoch.
-    fn count(&mut self, rows: usize) {
-        self.stale |= rows > 0;
-        if let Some(since_last) = &mut self.since_last {
-            *since_last += rows as u64;
-        }
-    }
-
-    /// Adds a digest to the rows of an epoch, if one is due.
-    fn add_to(&mut self, rows: &mut Rows, now_ms: i64) {
-        if !self.stale || now_ms.saturating_sub(self.last_ms) < digest::INTERVAL_MS {
-            return;
-        }
-        let since_last = self.since_last.replace(0);
-        let digest = Digest {
-            rows: self.rows,
-            since_last,
-        };
-        rows.extend([digest.row()]);
-        self.stale = false;
-        self.last_ms = now_ms;
-    }
 }
 
 impl<P: Processor> Task<P> {
