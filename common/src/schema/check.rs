@@ -1,4 +1,5 @@
-//! The optional fields that a report of any scenario can have: its check, when its trouble began, and how long it holds.
+//! The optional fields that a report of any scenario can have: its check, when its trouble began, how long it holds, and
+//! whether it is an event.
 //!
 //! They are not part of a scenario's Rust type or schema. They are found by name in the schema with which a report was
 //! written, so scenarios get them without a change.
@@ -11,13 +12,15 @@ use crate::{
     process::time::other_unit,
 };
 
-/// Maximum length of [`CheckFields::check_id`], in bytes.
-const MAX_CHECK_ID_BYTES: usize = 200;
+/// Maximum length of [`CheckFields::check_id`] and [`CheckFields::event_key`], in bytes.
+const MAX_NAME_BYTES: usize = 200;
 /// The name and the Avro type of each field.
-const FIELDS: [(&str, &str); 3] = [
+const FIELDS: [(&str, &str); 5] = [
     ("check_id", "string"),
     ("began_at_ms", "long"),
     ("valid_until_ms", "long"),
+    ("events_needed", "long"),
+    ("event_key", "string"),
 ];
 
 /// What a report says about the check that it comes from. By default, nothing.
@@ -33,6 +36,12 @@ pub struct CheckFields {
     /// Until when the report holds, in ms since 1970. It replaces the freshness of votes, and trouble ends then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub valid_until_ms: Option<i64>,
+    /// Makes the report an event: its check reports trouble only while this many events are valid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub events_needed: Option<i64>,
+    /// Events with the same key, such as the address of an attacker, count as one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event_key: Option<String>,
 }
 
 /// Why the [`CheckFields`] of a report are refused.
@@ -41,6 +50,9 @@ pub struct CheckFields {
 pub struct InvalidCheck(String);
 
 impl CheckFields {
+    /// The largest value of [`Self::events_needed`].
+    pub const MAX_EVENTS: u8 = 100;
+
     /// The fields of a report about the check `check_id`.
     #[must_use]
     pub fn named(check_id: &str) -> Self {
@@ -64,6 +76,21 @@ impl CheckFields {
         self
     }
 
+    /// Makes the report one of the `needed` events of its check. It also needs [`Self::valid_until`].
+    ///
+    /// ```
+    /// # use common::schema::CheckFields;
+    /// # let now_ms = 1_800_000_000_000;
+    /// // Ten attackers within two minutes are trouble.
+    /// let event = CheckFields::named("waf").event(10, Some("192.0.2.1")).valid_until(now_ms + 120_000);
+    /// assert!(event.validate(now_ms).is_ok());
+    /// ```
+    #[must_use]
+    pub fn event(mut self, needed: u8, key: Option<&str>) -> Self {
+        (self.events_needed, self.event_key) = (Some(needed.into()), key.map(str::to_owned));
+        self
+    }
+
     /// Is no field set?
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -76,11 +103,28 @@ impl CheckFields {
     /// Names the field and the rule that it breaks.
     pub fn validate(&self, observed_at_ms: i64) -> Result<(), InvalidCheck> {
         let refuse = |why| Err(InvalidCheck(why));
-        let id_bytes = self.check_id.as_ref().map_or(0, String::len);
-        if id_bytes > MAX_CHECK_ID_BYTES {
-            return refuse(format!(
-                "check_id has {id_bytes} bytes, more than the {MAX_CHECK_ID_BYTES} allowed"
-            ));
+        for (name, text) in [("check_id", &self.check_id), ("event_key", &self.event_key)] {
+            let bytes = text.as_ref().map_or(0, String::len);
+            if bytes > MAX_NAME_BYTES {
+                return refuse(format!(
+                    "{name} has {bytes} bytes, more than the {MAX_NAME_BYTES} allowed"
+                ));
+            }
+        }
+        match self.events_needed {
+            None if self.event_key.is_some() => {
+                return refuse("event_key needs events_needed".into());
+            }
+            Some(_) if self.valid_until_ms.is_none() => {
+                return refuse("events_needed needs valid_until_ms".into());
+            }
+            Some(needed) if !(1..=Self::MAX_EVENTS.into()).contains(&needed) => {
+                return refuse(format!(
+                    "events_needed must be from 1 to {}",
+                    Self::MAX_EVENTS
+                ));
+            }
+            _ => {}
         }
         let began = ("began_at_ms", self.began_at_ms);
         for (name, time) in [began, ("valid_until_ms", self.valid_until_ms)] {
@@ -108,7 +152,7 @@ impl CheckFields {
 #[derive(Debug, Clone)]
 pub struct CheckCodec {
     /// For each of [`FIELDS`]: does the scenario's schema leave this name free?
-    is_free: [bool; 3],
+    is_free: [bool; FIELDS.len()],
     schema: String,
 }
 
@@ -181,7 +225,7 @@ impl CheckCodec {
         if !names.any(|((name, _), is_free)| is_free && writer.has_field(name)) {
             return Ok(CheckFields::default());
         }
-        if self.is_free == [true; 3] {
+        if self.is_free == [true; FIELDS.len()] {
             return writer.read(datum);
         }
         let fields = self.take(&mut writer.flat_fields(datum)?);
@@ -193,7 +237,7 @@ impl CheckCodec {
     pub fn append(&self, report: &[u8], fields: &CheckFields, schema_id: u32) -> Vec<u8> {
         let mut value = wire::header(schema_id);
         value.extend_from_slice(report.get(wire::HEADER_LEN..).unwrap_or_default());
-        let [has_id, has_began, has_until] = self.is_free;
+        let [has_id, has_began, has_until, has_needed, has_key] = self.is_free;
         if has_id {
             fields.check_id.put(&mut value);
         }
@@ -202,6 +246,12 @@ impl CheckCodec {
         }
         if has_until {
             fields.valid_until_ms.put(&mut value);
+        }
+        if has_needed {
+            fields.events_needed.put(&mut value);
+        }
+        if has_key {
+            fields.event_key.put(&mut value);
         }
         value
     }
@@ -232,6 +282,21 @@ mod tests {
             ),
             (fields().began_at(NOW / 1_000), "in seconds"),
             (fields().valid_until(NOW * 1_000), "in microseconds"),
+            (fields().valid_until(NOW).event(100, Some("a")), ""),
+            (fields().valid_until(NOW).event(101, None), "from 1 to 100"),
+            (fields().valid_until(NOW).event(0, None), "from 1 to 100"),
+            (fields().event(2, None), "needs valid_until_ms"),
+            (
+                fields().valid_until(NOW).event(2, Some(&"x".repeat(201))),
+                "event_key has 201",
+            ),
+            (
+                CheckFields {
+                    event_key: Some("a".into()),
+                    ..fields()
+                },
+                "needs events_needed",
+            ),
         ];
         for (fields, expected) in cases {
             let why = fields.validate(NOW).err().map(|why| why.to_string());
@@ -242,7 +307,7 @@ mod tests {
 
     #[test]
     fn fields_are_read_as_written_and_a_scenario_keeps_its_own() {
-        let all = json!({"id": "a", "check_id": "probe", "valid_until_ms": NOW as f64});
+        let all = json!({"id": "a", "check_id": "probe", "valid_until_ms": NOW as f64, "events_needed": 2, "event_key": "k"});
         for (own_fields, check_id) in [
             (json!([{"name": "id", "type": "string"}]), Some("probe")),
             (

@@ -293,8 +293,14 @@ impl<S: Scenario> TestDriver<S> {
     pub fn state(&mut self, object_id: &str) -> Option<State> {
         self.commit();
         let (object_id, row) = self.find(object_id)?;
-        view::state_with_why(&*self.processor().scenario, &object_id, &row, self.now_ms)
-            .expect("a row")
+        let processor = self.processor();
+        let state = view::state_with_why(&*processor.scenario, &object_id, &row, self.now_ms);
+        let state = state.and_then(|state| {
+            processor
+                .codecs
+                .quote_numbers(&processor.scenario, &row, state)
+        });
+        state.expect("a row")
     }
 
     /// Commits, and returns the number of additional votes that each verdict needs, as the API does. The result is

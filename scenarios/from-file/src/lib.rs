@@ -157,6 +157,10 @@ impl Scenario for FromFile {
         Some(shape().field_names[place])
     }
 
+    fn sent_number(&self, report: &Read<'_>) -> Option<f64> {
+        report.measured
+    }
+
     fn new(rules: Rules) -> Self {
         // `check` names a file that does not fit.
         drop(rules.scenario.adopt());
@@ -220,7 +224,7 @@ impl Scenario for FromFile {
     }
 
     fn measurement<'r>(&self, report: &'r Read<'_>) -> Measurement<'r> {
-        // In a sum, one agent must not set the peak.
+        // The measurement of a sum is its total.
         Measurement::new(
             report.kind,
             report.measured.filter(|_| self.sum().is_none()),

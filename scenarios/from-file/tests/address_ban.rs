@@ -155,3 +155,34 @@ fn twins_agree() {
     );
     twins.assert_equal();
 }
+
+#[test]
+fn an_outage_prolongs_no_ban() {
+    let mut driver = driver();
+    for edge in ["edge-1", "edge-2"] {
+        ban(&mut driver, ADDRESS, edge, "probing", 4 * MINUTE);
+    }
+    driver.outage_until(T0 + 5 * MINUTE);
+    driver.advance_to(T0 + 5 * MINUTE + 1);
+    assert_eq!(driver.state(ADDRESS).unwrap().verdict, "ALLOWED");
+}
+
+#[test]
+fn events_ban_only_from_their_threshold() {
+    let mut driver = driver();
+    for (second, expected) in [(0, "ALLOWED"), (1, "ALLOWED"), (2, "BANNED")] {
+        let now_ms = T0 + second * 1_000;
+        driver.advance_to(now_ms);
+        for edge in ["edge-1", "edge-2"] {
+            let report = json!({"object_id": ADDRESS, "agent_id": edge, "verdict": "BANNED", "observed_at_ms": now_ms});
+            let event = CheckFields::named("waf")
+                .event(3, None)
+                .valid_until(now_ms + MINUTE);
+            driver.report_check(ADDRESS, &serde_json::from_value(report).unwrap(), &event);
+        }
+        assert_eq!(driver.state(ADDRESS).unwrap().verdict, expected);
+    }
+    assert_eq!(driver.routine_until_ms(ADDRESS), Some(T0 + MINUTE));
+    driver.advance_to(T0 + MINUTE);
+    assert_eq!(driver.state(ADDRESS).unwrap().verdict, "ALLOWED");
+}

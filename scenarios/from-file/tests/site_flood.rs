@@ -45,7 +45,22 @@ fn the_sum_decides_and_is_the_peak_of_the_incident() {
     let incident = report(&mut driver, [300.0, 300.0, 190.0]).incident.unwrap();
     assert_eq!(
         (incident.phase, incident.peak.unwrap().rate),
-        (Phase::Calm, Some(1_300))
+        (Phase::Calm, Some(1_000_800))
+    );
+}
+
+#[test]
+fn states_have_the_numbers_as_they_were_sent() {
+    let mut driver = driver();
+    let said = |state: &State| Vec::from_iter(state.votes.iter().map(|vote| vote.verdict.clone()));
+    let state = report(&mut driver, [20_000.0, 20_000.5, 3.0]);
+    assert_eq!(said(&state), ["20000", "20000.5", "3"]);
+    assert_eq!(state.evidence.unwrap().peak_rate, Some(40_004));
+    let published = driver.transitions().pop().unwrap().1.unwrap();
+    assert_eq!(said(&published), ["20000", "20000.5"]);
+    assert_eq!(
+        published.why.unwrap(),
+        "sum 1000/s or more, UNDER_ATTACK from 1000"
     );
 }
 

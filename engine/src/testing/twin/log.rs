@@ -76,6 +76,14 @@ impl<S: Scenario> Twins<S> {
                             CheckFields::named(random.pick(&["", "probe", "certificate"]));
                         check.began_at_ms = random.pick(&[None, trouble_since[index]]);
                         check.valid_until_ms = random.pick(&[None, Some(end_ms)]);
+                        if check.valid_until_ms.is_some() && random.below(3) > 0 {
+                            check = CheckFields::named(random.pick(&["", "waf", "waf"]))
+                                .valid_until(end_ms);
+                            check = check.event(
+                                random.pick(&[1, 2, 2, 2, 3]),
+                                random.pick(&[None, Some("x"), Some("y"), Some("z")]),
+                            );
+                        }
                         value = (self.driver.processor().codecs.checks).append(
                             &value,
                             &check,

@@ -9,7 +9,7 @@ use crate::voting::{
     scenario::general::{Scenario, VoteValue},
     votes::{
         Decision, MAX_VOTES_BYTES, Opinion, StoredVote,
-        checks::{AgentChecks, Check, Checks, ChecksExpired, Validity},
+        checks::{AgentChecks, Check, Checks, ChecksExpired, Validity, describe},
     },
 };
 
@@ -24,6 +24,8 @@ pub(crate) enum CheckRefusal {
     TooManyChecks,
     ShareUsed,
     ObjectFull,
+    /// Too few events would have to count as normal.
+    NoNormalVote,
 }
 
 /// What [`Object::apply_check`] has done.
@@ -49,14 +51,14 @@ impl<S: Scenario> Object<S> {
         checks.is_some_and(|checks| checks.of(agent).is_some())
     }
 
-    /// Can [`Self::apply_check`] store this report?
+    /// Returns what [`Self::apply_check`] must store for this report.
     pub(crate) fn admit_check(
         &self,
         agent_id: &str,
-        new: &Check,
+        mut new: Check,
         freshness_ms: i64,
         now_ms: i64,
-    ) -> Result<(), CheckRefusal> {
+    ) -> Result<Check, CheckRefusal> {
         let first;
         let agent = match self.checks.as_ref().and_then(|c| c.of(agent_id.as_bytes())) {
             Some(agent) => agent,
@@ -65,12 +67,21 @@ impl<S: Scenario> Object<S> {
                 &first
             }
         };
-        match agent.compare(new) {
+        match agent.compare(&new) {
             Ordering::Less => return Err(CheckRefusal::Outdated),
             Ordering::Equal => return Err(CheckRefusal::Repeated),
             Ordering::Greater => {}
         }
-        if agent.is_full_for(new, freshness_ms, now_ms) {
+        if new.events.is_some() {
+            let (old, normal) = (
+                agent.get(&new.id),
+                normal_vote::<S>().ok_or(CheckRefusal::NoNormalVote)?,
+            );
+            new = new
+                .count_event(old, normal, now_ms)
+                .ok_or(CheckRefusal::Repeated)?;
+        }
+        if agent.is_full_for(&new, freshness_ms, now_ms) {
             return Err(CheckRefusal::TooManyChecks);
         }
         let freed = agent.get(&new.id).map_or(0, Check::bytes);
@@ -78,7 +89,7 @@ impl<S: Scenario> Object<S> {
         if more > 0 && agent.bytes(agent_id) + more > MAX_AGENT_BYTES {
             Err(CheckRefusal::ShareUsed)
         } else if more == 0 || self.has_room_for_checks(more, freshness_ms, now_ms) {
-            Ok(())
+            Ok(new)
         } else {
             Err(CheckRefusal::ObjectFull)
         }
@@ -114,6 +125,7 @@ impl<S: Scenario> Object<S> {
             validity: Validity::Freshness,
             recurrence: None,
             report: Vec::new(),
+            events: None,
         }
     }
 
@@ -210,6 +222,18 @@ impl<S: Scenario> Object<S> {
         }
     }
 
+    /// Describes the events that have reached their threshold, if there are any.
+    pub(super) fn describe_events(&self) -> Option<String> {
+        let checks = self.checks.as_ref()?.iter();
+        let open = checks.filter(|(agent_id, check)| {
+            check.has_enough_events() && !self.is_held(agent_id.as_bytes())
+        });
+        describe(
+            open.flat_map(|(_, check)| &check.events)
+                .flat_map(|events| &events.newest),
+        )
+    }
+
     /// Removes the checks of an agent whose vote does not count.
     pub(super) fn remove_checks_of(&mut self, agent_id: &str) {
         let agent = self.checks.as_mut().and_then(|all| all.take(agent_id));
@@ -274,11 +298,19 @@ pub(crate) fn normal_vote<S: Scenario>() -> Option<u8> {
 
 /// Orders checks: verdicts by their severity and then by their index, and numbers by their value.
 pub(super) fn seriousness<S: Scenario>(check: &Check) -> (bool, Option<Severity>, u8) {
-    let label = S::Vote::from_index(check.vote).map(VoteValue::label);
-    let verdict = label.and_then(|label| S::Verdict::named(&label));
     (
         check.is_trouble,
-        verdict.map(S::Verdict::severity),
+        verdict_of::<S>(check.vote).map(S::Verdict::severity),
         check.vote,
     )
+}
+
+/// The verdict of the vote with this index; `None` for a number.
+fn verdict_of<S: Scenario>(vote: u8) -> Option<S::Verdict> {
+    S::Verdict::named(&S::Vote::from_index(vote)?.label())
+}
+
+/// Is the vote with this index for a routine verdict? Such a vote reports no trouble.
+pub(crate) fn is_routine<S: Scenario>(vote: u8) -> bool {
+    verdict_of::<S>(vote).is_some_and(S::Verdict::is_routine)
 }

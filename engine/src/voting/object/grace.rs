@@ -8,7 +8,11 @@ use std::{collections::BTreeMap, ops::Range};
 use common::schema::Basis;
 use serde::{Deserialize, Serialize};
 
-use super::{Object, checks::seriousness, verdict_at};
+use super::{
+    Object,
+    checks::{is_routine, seriousness},
+    verdict_at,
+};
 use crate::{
     runtime::task::clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
     voting::{
@@ -114,6 +118,10 @@ impl<S: Scenario> Object<S> {
         let is_fading = scenario.decides_every_ms().is_some();
         let mut size = grace.bytes();
         for (agent_id, check) in self.counted_checks() {
+            // An alarm that ends too early hides trouble. But a ban that ends too late shuts somebody out.
+            if check.validity != Validity::Freshness && is_routine::<S>(check.vote) {
+                continue;
+            }
             let is_lost = is_fading || check.expiry_ms(freshness_ms) <= now_ms;
             // The clock of the agent may be a little ahead.
             let is_later = |outage: &&Range<i64>| check.observed_at_ms < outage.start + MAX_GAP_MS;
@@ -145,17 +153,12 @@ impl<S: Scenario> Object<S> {
             let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
             match self.checks.as_ref().and_then(|all| all.of(vote.agent)) {
                 None => all.push((agent_id, Self::plain_check(&vote))),
-                Some(agent) => all.extend(agent.checks().iter().map(|check| {
-                    let (id, report) = (check.id.clone(), Vec::new());
-                    (
-                        agent_id,
-                        Check {
-                            id,
-                            report,
-                            ..*check
-                        },
-                    )
-                })),
+                Some(agent) => all.extend(
+                    agent
+                        .checks()
+                        .iter()
+                        .map(|check| (agent_id, check.outline())),
+                ),
             }
         }
         all

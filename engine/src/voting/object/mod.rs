@@ -29,13 +29,16 @@ mod pruning;
 pub(crate) mod row;
 mod stored;
 
-pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES, normal_vote};
+pub use super::votes::checks::Event;
+pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES, is_routine, normal_vote};
 pub use exclusions::Withdrawal;
 pub(crate) use row::{
     class_of_row, has_exclusions, has_incident, is_overridden, split_class, verdict_of_row,
 };
 pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
 
+/// The layout of objects whose checks have events.
+pub const EVENTS_LAYOUT: u8 = 9;
 /// The layout of objects with muted or withdrawn votes.
 pub const EXCLUSIONS_LAYOUT: u8 = 8;
 /// The layout of objects whose agents have checks.
@@ -390,7 +393,7 @@ impl<S: Scenario> Object<S> {
         Decision::normal()
     }
 
-    /// Why the votes have their result, if the scenario says so, and which votes do not count. `None` if an operator has set
+    /// Why the votes have their result, if the scenario says so, their events, and which votes do not count. `None` if an operator has set
     /// the verdict.
     #[inline]
     pub(crate) fn why(&self, scenario: &S, now_ms: i64) -> Option<String> {
@@ -408,6 +411,11 @@ impl<S: Scenario> Object<S> {
         let mut why = scenario.why(&self.case(scenario, now_ms), verdict);
         if let Some(why) = &mut why {
             why.truncate(why.floor_char_boundary(MAX_WHY_BYTES));
+        }
+        if self.checks.is_some()
+            && let Some(events) = self.describe_events()
+        {
+            why = Some(why.map_or_else(String::new, |why| why + "; ") + &events);
         }
         match &self.exclusions {
             Some(exclusions) => Some(exclusions.explain(why)),

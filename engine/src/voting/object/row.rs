@@ -47,6 +47,8 @@ const HAS_INCIDENT: u8 = 2;
 const HAS_HISTORY: u8 = 4;
 /// The tag of the section with the [`GracePeriod`].
 const GRACE_SECTION: u8 = 1;
+/// The tag of the section with the [events](Checks::events) of the checks.
+const EVENTS_SECTION: u8 = 2;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -67,14 +69,8 @@ impl<S: Scenario> Value for Object<S> {
         fn cannot<T>(error: postcard::Error) -> T {
             unreachable!("a row serialises: {error}")
         }
-        if let Some(grace) = &self.grace {
-            let mut sections = vec![GRACE_SECTION];
-            packed::put_bytes(
-                &mut sections,
-                &postcard::to_allocvec(grace).unwrap_or_else(cannot),
-            );
-            out.push(CLOCK_LAYOUT);
-            packed::put_bytes(out, &sections);
+        if self.grace.is_some() || self.checks.is_some() {
+            self.put_sections(out).unwrap_or_else(cannot);
         }
         if let Some(exclusions) = &self.exclusions {
             out.push(EXCLUSIONS_LAYOUT);
@@ -205,6 +201,24 @@ impl<S: Scenario> Value for Object<S> {
 }
 
 impl<S: Scenario> Object<S> {
+    /// Appends the part of a row with [`CLOCK_LAYOUT`], if the object needs a section.
+    fn put_sections(&self, out: &mut Vec<u8>) -> postcard::Result<()> {
+        let mut sections = Vec::new();
+        if let Some(grace) = &self.grace {
+            sections.push(GRACE_SECTION);
+            packed::put_bytes(&mut sections, &postcard::to_allocvec(grace)?);
+        }
+        if let Some(events) = self.checks.as_ref().and_then(|checks| checks.events()) {
+            sections.push(EVENTS_SECTION);
+            packed::put_bytes(&mut sections, &postcard::to_allocvec(&events)?);
+        }
+        if !sections.is_empty() {
+            out.push(CLOCK_LAYOUT);
+            packed::put_bytes(out, &sections);
+        }
+        Ok(())
+    }
+
     /// Appends the [`Head`] as postcard would, in a third of the time.
     #[inline(always)]
     fn put_head(&self, out: &mut Vec<u8>) {
@@ -379,6 +393,7 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let mut sections = take_prefix(&mut front, CLOCK_LAYOUT)?.unwrap_or_default();
     let grace = take_prefix(&mut sections, GRACE_SECTION)?;
     let grace = grace.map(|mut bytes| take(&mut bytes)).transpose()?;
+    let events = take_prefix(&mut sections, EVENTS_SECTION)?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -387,7 +402,7 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let exclusions = take_prefix(&mut front, EXCLUSIONS_LAYOUT)?;
     let exclusions = exclusions.map(|mut bytes| take(&mut bytes)).transpose()?;
     let checks = take_prefix(&mut front, CHECKS_LAYOUT)?
-        .map(Checks::decode)
+        .map(|bytes| Checks::decode(bytes, events))
         .transpose();
     let checks = checks.map_err(|e| e.to_string())?.map(Box::new);
     let (layout, mut rest) = split_layout(row)?;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use common::schema::{Acknowledgement, Evidence, Silence};
 
 use super::{
-    CurrentState, OverrideRow, Withdrawal,
+    CurrentState, Event, OverrideRow, Withdrawal,
     row::{ObjectRow, read},
     verdict_since_ms,
 };
@@ -41,6 +41,8 @@ pub struct StoredCheck {
     pub is_open: bool,
     /// The report as it was sent, including its wire-format frame.
     pub report: Vec<u8>,
+    /// If its reports are events: the newest ones, up to the threshold. Some may have ended.
+    pub events: Vec<Event>,
 }
 
 impl StoredCheck {
@@ -53,8 +55,13 @@ impl StoredCheck {
         let checks = checks.iter().flat_map(|checks| checks.iter());
         let stored = checks.map(|(agent_id, check)| Self {
             agent_id: agent_id.to_owned(),
-            is_open: check.is_trouble,
+            is_open: check.is_trouble || check.has_enough_events(),
             report: check.report.clone(),
+            events: check
+                .events
+                .as_ref()
+                .map(|all| all.newest.clone())
+                .unwrap_or_default(),
         });
         Ok(stored.collect())
     }

@@ -13,7 +13,7 @@ use common::{
 use super::{Codecs, ScenarioProcessor};
 use crate::voting::{
     scenario::general::{Scenario, VoteValue},
-    votes::{Measurement, Votes},
+    votes::{Measurement, StoredVote, Votes},
 };
 
 /// Maximum length of [`Measurement::kind`], in bytes. The kind is written into each state, and must leave room for the
@@ -89,6 +89,18 @@ impl<S: Scenario> Codecs<S> {
         is_wanted: impl Fn(S::Vote) -> bool,
         mut found: impl FnMut(Measurement<'_>, i64),
     ) {
+        self.read_votes(votes, is_wanted, |report, vote| {
+            found(scenario.measurement(report), vote.observed_at_ms);
+        });
+    }
+
+    /// Passes each fresh vote that is wanted to `found`, with its report.
+    pub(super) fn read_votes<'v>(
+        &self,
+        votes: &'v Votes,
+        is_wanted: impl Fn(S::Vote) -> bool,
+        mut found: impl FnMut(&S::Read<'_>, &StoredVote<'v>),
+    ) {
         let Some(registry) = &self.registry else {
             return;
         };
@@ -113,7 +125,7 @@ impl<S: Scenario> Codecs<S> {
             if let Some(writer) = &schema
                 && let Ok(report) = self.report.read(writer, datum, &mut converted)
             {
-                found(scenario.measurement(&report), vote.observed_at_ms);
+                found(&report, &vote);
             }
         }
     }

@@ -49,10 +49,19 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
-    /// Adds the [total](Scenario::total) of an object in trouble to its evidence and its incident.
+    /// Adds the [total](Scenario::total) of an object in trouble to its evidence and its incident. This reads all reports, so
+    /// an object with very many agents is only sampled, unless it `is_published`.
     #[inline(always)]
-    pub(crate) fn note_total(&self, object: &mut Object<S>) {
-        let total = object.total(&self.processor.scenario, self.now_ms);
+    pub(crate) fn note_total(&self, object: &mut Object<S>, is_published: bool) {
+        /// The average number of stored reports that one new report may cause to be read.
+        const READS: u64 = 32;
+        let (agents, processor) = (object.votes.len() as u64, self.processor);
+        if agents > READS && !is_published && self.now_ms.unsigned_abs() % agents >= READS {
+            return;
+        }
+        let total = processor
+            .codecs
+            .total(&processor.scenario, object, self.now_ms);
         if total.is_some() && !object.is_normal() {
             evidence::raise(&mut object.evidence, Measurement::new(None, total));
             if let Some(incident) = &mut object.incident {
@@ -130,7 +139,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let mut incident = Box::new(Incident::begin(self.key, verdict, severity, began_ms));
         let noted = object.trouble.first();
         let mut first = None;
-        let total = object.total(&self.processor.scenario, self.now_ms);
+        let total = (self.processor.codecs).total(&self.processor.scenario, object, self.now_ms);
         let total = total.filter(|_| object.override_.is_none());
         incident.measure(None, whole(total), self.now_ms);
         incident.agents.reserve(object.votes.len().min(MAX_LISTED));

@@ -35,6 +35,7 @@ mod forgetting;
 mod incidents;
 pub mod late;
 mod new_rules;
+mod numbers;
 mod partition;
 mod reconcile;
 mod reports;

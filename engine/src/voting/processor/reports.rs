@@ -11,14 +11,17 @@ use super::{
 use crate::{
     runtime::task::{
         objects::Entry,
-        processor::{Context, Failure, Reason, Record, Rejected},
+        processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected},
     },
     voting::{
-        object::{CHECKS_LAYOUT, CheckRefusal, MAX_AGENT_BYTES, Object, VoteOutcome, VotePosition},
+        object::{
+            CHECKS_LAYOUT, CheckRefusal, EVENTS_LAYOUT, MAX_AGENT_BYTES, Object, VoteOutcome,
+            VotePosition, is_routine,
+        },
         scenario::general::{Scenario, VoteValue as _},
         votes::{
             MAX_VOTES_BYTES, Opinion,
-            checks::{Check, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity},
+            checks::{Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity},
         },
     },
 };
@@ -86,7 +89,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if (!self.codecs.report.is_same(record.schema) || object.checks.is_some())
             && let Some(fields) = self.check_fields(record, object, opinion, layout)?
         {
-            let check = self.check_of(opinion, fields, record.value, &update);
+            let check = self.check_of(report, opinion, fields, record.value, &update);
             return self.report_about_check(&mut update, entry, report, opinion, check);
         }
         let position = match object.check(opinion) {
@@ -109,7 +112,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         let object = entry.get_mut_or(Object::default);
         object.apply(position, opinion, freshness_ms, now_ms, record.value);
-        let is_excluded = self.note_stored(&mut update, object, opinion, "");
+        let is_excluded = self.note_stored(&mut update, object, opinion, Some(""));
         let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
         if expires_at_ms.is_none() {
@@ -125,17 +128,20 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Ok(())
     }
 
-    /// Call this when a report was stored. Returns `true` if the votes of its agent do not count.
+    /// Call this when a report was stored. Returns `true` if the votes of its agent do not count. `check_id` is `None` if
+    /// the report does not replace an awaited vote.
     #[inline(always)]
     fn note_stored(
         &self,
         update: &mut ObjectUpdate<'_, S>,
         object: &mut Object<S>,
         opinion: &Opinion<'_, S::Vote>,
-        check_id: &str,
+        check_id: Option<&str>,
     ) -> bool {
         let now_ms = update.now_ms;
-        if object.grace.is_some() {
+        if object.grace.is_some()
+            && let Some(check_id) = check_id
+        {
             object.note_awaited(opinion, check_id);
         }
         if let Some(activity) = &self.activity {
@@ -164,6 +170,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
             )
         };
         fields.validate(opinion.observed_at_ms).map_err(invalid)?;
+        // Counted as a plain check, a single event would be a whole vote.
+        if fields.events_needed.is_some() && layout < EVENTS_LAYOUT {
+            return Err(Rejected::new(Reason::EarlierRelease, EARLIER_RELEASE));
+        }
         // An earlier release cannot read a row with checks. While one is running, reports count as they do there.
         let can_store = layout >= CHECKS_LAYOUT || object.checks.is_some();
         let is_check = !fields.is_empty() || object.has_checks_of(opinion.agent_id.as_bytes());
@@ -173,15 +183,31 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[inline(never)]
     fn check_of(
         &self,
+        report: &S::Read<'_>,
         opinion: &Opinion<'_, S::Vote>,
         fields: CheckFields,
-        report: &[u8],
+        value: &[u8],
         update: &ObjectUpdate<'_, S>,
     ) -> Check {
         let (is_trouble, at_ms) = (!opinion.verdict.is_normal(), opinion.observed_at_ms);
         let now_ms = update.now_ms;
         let has_waited = (update.clock.outages_at(now_ms))
             .any(|outage| now_ms - outage.end < SUSPICIOUS_AGE_MS.start);
+        // A normal report ends a check with events, like any other.
+        let needed = fields
+            .events_needed
+            .and_then(|needed| needed.try_into().ok())
+            .filter(|_| is_trouble || is_routine::<S>(opinion.verdict.to_index()));
+        let events = needed.zip(fields.valid_until_ms).map(|(needed, until_ms)| {
+            let event = Event {
+                key: fields.event_key,
+                kind: self.scenario.measurement(report).kind.map(str::to_owned),
+                observed_at_ms: at_ms,
+                sequence: opinion.sequence,
+                valid_until_ms: until_ms.min(at_ms.saturating_add(self.max_validity_ms)),
+            };
+            Box::new(Events::one(needed, event))
+        });
         Check {
             id: fields.check_id.unwrap_or_default(),
             observed_at_ms: at_ms,
@@ -189,7 +215,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             vote: opinion.verdict.to_index(),
             is_trouble,
             weight: opinion.weight,
-            began_at_ms: fields.began_at_ms,
+            began_at_ms: fields.began_at_ms.filter(|_| events.is_none()),
             validity: Validity::of(
                 fields.valid_until_ms,
                 is_trouble,
@@ -199,7 +225,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 self.max_validity_ms,
             ),
             recurrence: None,
-            report: report.to_vec(),
+            report: value.to_vec(),
+            events,
         }
     }
 
@@ -213,11 +240,23 @@ impl<S: Scenario> ScenarioProcessor<S> {
         check: Check,
     ) -> Result<(), Failure> {
         let (agent_id, now_ms) = (opinion.agent_id, update.now_ms);
+        if check
+            .events
+            .as_ref()
+            .is_some_and(|one| one.last_end_ms() <= now_ms)
+        {
+            self.count_late(opinion, now_ms);
+            return Ok(());
+        }
         let admit = |object: &Object<S>| {
-            object.admit_check(agent_id, &check, self.scenario.freshness_ms(), now_ms)
+            object.admit_check(agent_id, check, self.scenario.freshness_ms(), now_ms)
         };
-        match entry.get().map_or_else(|| admit(&Object::default()), admit) {
-            Ok(()) => {}
+        let admitted = match entry.get() {
+            Some(object) => admit(object),
+            None => admit(&Object::default()),
+        };
+        let check = match admitted {
+            Ok(check) => check,
             Err(CheckRefusal::Repeated) => {
                 self.counters.repeated.increment(1);
                 return Ok(());
@@ -229,12 +268,21 @@ impl<S: Scenario> ScenarioProcessor<S> {
             Err(CheckRefusal::TooManyChecks) => return Err(too_many_checks(agent_id).into()),
             Err(CheckRefusal::ShareUsed) => return Err(share_used(agent_id).into()),
             Err(CheckRefusal::ObjectFull) => return Err(full(agent_id).into()),
-        }
+            Err(CheckRefusal::NoNormalVote) => {
+                return Err(Rejected::new(
+                    Reason::Refused,
+                    "events need a scenario in which agents can vote for normal",
+                )
+                .into());
+            }
+        };
         let object = entry.get_mut_or(Object::default);
         let is_excluded = object.is_excluded(agent_id, self.partition.mutes(), now_ms);
-        let awaited_id = object.grace.as_ref().map(|_| check.id.clone());
+        // After an outage, the first few events do not say that an attack is over.
+        let awaited_id =
+            (object.grace.is_some() && !check.overrules_report()).then(|| check.id.clone());
         let applied = object.apply_check(&self.scenario, agent_id, check, is_excluded, now_ms);
-        self.note_stored(update, object, opinion, &awaited_id.unwrap_or_default());
+        self.note_stored(update, object, opinion, awaited_id.as_deref());
         update.has_trouble_ended = applied.has_trouble_ended;
         match applied.is_trouble {
             None => self.count_late(opinion, now_ms),

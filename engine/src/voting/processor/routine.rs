@@ -69,6 +69,13 @@ impl Routine {
     }
 }
 
+/// When the verdict of the object in a stored row ends unless agents report again, in ms since 1970. `None` if it has no end, or
+/// if the row is damaged.
+#[must_use]
+pub fn until_ms<S: Scenario>(scenario: &S, row: &[u8]) -> Option<i64> {
+    end_ms(Object::<S>::decode(row).ok()?, scenario)
+}
+
 /// Lets the votes and the override of an object expire one after another, until its verdict changes.
 fn end_ms<S: Scenario>(mut object: Object<S>, scenario: &S) -> Option<i64> {
     let verdict = |object: &Object<S>| object.current.as_ref().map(|current| current.verdict);

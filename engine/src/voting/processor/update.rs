@@ -2,7 +2,10 @@
 
 use common::schema::{Cause, Phase};
 
-use super::{ScenarioProcessor, evidence, view};
+use super::{
+    ScenarioProcessor, evidence,
+    view::{self, FreshVotes, QuotedVotes},
+};
 use crate::{
     runtime::{
         store::keys::CLOCK_LAYOUT,
@@ -163,7 +166,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             first_expiry_ms = first_expiry_ms.into_iter().chain(over_ms).min();
         }
         if object.incident.is_some() {
-            self.note_total(object);
+            self.note_total(object, replaced.is_some());
         }
         if replaced.is_some() {
             self.publish(object);
@@ -244,7 +247,28 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             let (codec, object_id) = (&self.processor.codecs.state, self.object_id());
             self.outputs.emit_with(self.key, |out| {
                 codec.put_header(out);
-                view::put_state(out, object_id, current, object, why);
+                if S::vote_field().is_none() {
+                    return view::put_state(
+                        out,
+                        object_id,
+                        current,
+                        object,
+                        why,
+                        &FreshVotes(object),
+                    );
+                }
+                let mut state = view::to_state(object_id, current, object, why);
+                self.processor
+                    .codecs
+                    .quote(&self.processor.scenario, &object.votes, &mut state);
+                view::put_state(
+                    out,
+                    object_id,
+                    current,
+                    object,
+                    why,
+                    &QuotedVotes(&state.votes),
+                );
             });
         }
     }

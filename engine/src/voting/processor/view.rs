@@ -31,13 +31,15 @@ use crate::{
 /// Makes two functions from one list of fields. `to_state` returns a [`State`]. `put_state` appends the same state as a
 /// datum of [`STATE`](common::schema::STATE), several times faster than serialising a [`State`] would.
 macro_rules! fields {
-    (|$id:ident, $current:ident, $object:ident, $why:ident| $($field:ident: $value:expr,)*) => {
+    (|$id:ident, $current:ident, $object:ident, $why:ident, $votes:ident| $($field:ident: $value:expr,)*) => {
         pub(super) fn to_state<S: Scenario>($id: &str, $current: &CurrentState, $object: &Object<S>, $why: Option<&str>) -> State {
+            let $votes = FreshVotes($object);
             State { $($field: Field::owned($value),)* }
         }
 
-        pub(crate) fn put_state<S: Scenario>(
+        pub(super) fn put_state<S: Scenario>(
             out: &mut Vec<u8>, $id: &str, $current: &CurrentState, $object: &Object<S>, $why: Option<&str>,
+            $votes: &impl Put,
         ) {
             $(Put::put(&$value, out);)*
         }
@@ -45,7 +47,7 @@ macro_rules! fields {
 }
 
 // The fields of a state, in the order of its schema.
-fields! { |id, current, object, why|
+fields! { |id, current, object, why, votes|
     object_id: id,
     scenario: S::name(),
     verdict: name::<S>(current.verdict),
@@ -54,7 +56,7 @@ fields! { |id, current, object, why|
     cause: current.cause,
     since_ms: current.since_ms,
     version: current.version,
-    votes: FreshVotes(object),
+    votes: votes,
     override_: object.override_.as_deref().map(override_::<S>),
     severity: severity::<S>(current.verdict),
     evidence: object.evidence.as_deref(),
@@ -178,8 +180,8 @@ pub fn alarm<S: Scenario>(
     codecs.measure_votes(scenario, &object.votes, |measured, _| {
         evidence::raise(&mut highest, measured);
     });
-    let total = object
-        .total(scenario, now_ms)
+    let total = codecs
+        .total(scenario, &object, now_ms)
         .filter(|_| object.votes.has_counted());
     evidence::raise(&mut highest, Measurement::new(None, total));
     let peak = object.incident.as_ref().and_then(|open| open.peak.as_ref());
@@ -191,12 +193,14 @@ pub fn alarm<S: Scenario>(
         peak_rate: peak.and_then(|peak| peak.rate),
         overruled: is_overruled.then(|| name::<S>(voted).to_owned()),
         state: (!has_alarm).then(|| {
-            to_state(
+            let mut state = to_state(
                 object_id,
                 current,
                 &object,
                 object.why(scenario, now_ms).as_deref(),
-            )
+            );
+            codecs.quote(scenario, &object.votes, &mut state);
+            state
         }),
     }))
 }
@@ -475,7 +479,7 @@ impl<T: Clone> Field<Option<T>> for Option<&T> {
 }
 
 /// The votes of an object that count, sorted by agent id.
-struct FreshVotes<'o, S: Scenario>(&'o Object<S>);
+pub(super) struct FreshVotes<'o, S: Scenario>(pub(super) &'o Object<S>);
 
 impl<S: Scenario> Field<Vec<Vote>> for FreshVotes<'_, S> {
     fn owned(self) -> Vec<Vote> {
@@ -516,6 +520,25 @@ impl<S: Scenario> Put for FreshVotes<'_, S> {
         }
         // An empty block ends the array.
         if counted > 0 {
+            put::length(out, 0);
+        }
+    }
+}
+
+/// The votes of a state that has the numbers as the agents sent them.
+pub(super) struct QuotedVotes<'v>(pub(super) &'v [Vote]);
+
+impl Put for QuotedVotes<'_> {
+    fn put(&self, out: &mut Vec<u8>) {
+        put::length(out, self.0.len());
+        for vote in self.0 {
+            put::text(out, vote.agent_id.as_bytes());
+            put::text(out, vote.verdict.as_bytes());
+            [vote.weight, vote.observed_at_ms, vote.sequence]
+                .into_iter()
+                .for_each(|number| put::long(out, number));
+        }
+        if !self.0.is_empty() {
             put::length(out, 0);
         }
     }

@@ -69,6 +69,12 @@ pub trait Scenario: Send + Sync + 'static {
         None
     }
 
+    /// The number in [`Self::vote_field`], as the agent has sent it.
+    #[doc(hidden)]
+    fn sent_number(&self, _report: &Self::Read<'_>) -> Option<f64> {
+        None
+    }
+
     /// Says that these rules apply on this thread from now on. A replay calls this before each step, because it takes turns
     /// with replays of other rules. Only a scenario whose [`VoteValue::is_normal`] depends on its rules needs to know.
     #[doc(hidden)]

@@ -115,6 +115,7 @@ fn check(check: &Check, names: &Vocabulary) -> ExportedCheck {
         validity: check.validity,
         recurrence: check.recurrence,
         report: ExportedRecord::of(&check.report).ok(),
+        events: check.events.clone(),
     }
 }
 

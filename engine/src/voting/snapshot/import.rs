@@ -27,7 +27,7 @@ use crate::{
         scenario::general::{Scenario, VoteValue as _},
         votes::{
             Opinion,
-            checks::{AgentChecks, Check, Validity},
+            checks::{AgentChecks, Check},
             first_report::FirstAlarmReport,
         },
     },
@@ -174,12 +174,12 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             .transpose()
     }
 
-    /// The index of a vote. If its trouble `has_ended` as announced, the vote is normal, whatever its report says.
-    fn vote(&self, name: &str, report: Option<&ExportedRecord>, has_ended: bool) -> Result<u8> {
+    /// The index of a vote. If it `is_normal`, its report does not matter.
+    fn vote(&self, name: &str, report: Option<&ExportedRecord>, is_normal: bool) -> Result<u8> {
         let Some((decoder, report)) = self.decoder.as_ref().zip(report) else {
             return self.index(name, &self.names.votes);
         };
-        if has_ended {
+        if is_normal {
             return normal_vote::<S>().context("the rules have no normal vote");
         }
         let schema = self
@@ -203,10 +203,10 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             bytes < LARGEST_RECORD_BYTES,
             "its report does not fit into the object"
         );
-        let (mut agent, mut has_ended) = (AgentChecks::default(), false);
+        let (mut agent, mut is_normal) = (AgentChecks::default(), false);
         for exported in &vote.checks {
             let check = self.check(exported)?;
-            has_ended |= check.has_ended() && check.report == report;
+            is_normal |= check.overrules_report() && check.report == report;
             agent.insert(check);
         }
         if !vote.checks.is_empty() {
@@ -216,7 +216,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
                 .get_or_insert_default()
                 .put(&vote.agent_id, agent);
         }
-        let index = self.vote(&vote.vote, Some(&vote.report), has_ended)?;
+        let index = self.vote(&vote.vote, Some(&vote.report), is_normal)?;
         // A row is shorter if the agent's id is a slice of the report.
         let mut slices = report.windows(vote.agent_id.len().max(1));
         let slice = slices.find(|slice| *slice == vote.agent_id.as_bytes());
@@ -236,11 +236,11 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
     }
 
     fn check(&self, check: &ExportedCheck) -> Result<Check> {
-        let (report, has_ended) = (
+        let (report, is_normal) = (
             check.report.as_ref(),
-            matches!(check.validity, Validity::EndedAt(_)),
+            check.validity.overrules_report(check.events.is_some()),
         );
-        let vote = self.vote(&check.vote, report, has_ended)?;
+        let vote = self.vote(&check.vote, report, is_normal)?;
         Ok(Check {
             id: check.id.clone(),
             observed_at_ms: check.observed_at_ms,
@@ -252,6 +252,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             validity: check.validity,
             recurrence: check.recurrence,
             report: report.map_or(Ok(Vec::new()), |report| self.schemas.value(report))?,
+            events: check.events.clone(),
         })
     }
 

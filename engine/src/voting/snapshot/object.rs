@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::voting::{
     object::{exclusions::Exclusions, history::StoredCommand},
-    votes::checks::{Recurrence, Validity},
+    votes::checks::{Events, Recurrence, Validity},
 };
 
 /// All that is stored about an object, with names instead of indexes.
@@ -136,6 +136,8 @@ pub(super) struct ExportedCheck {
     pub(super) recurrence: Option<Recurrence>,
     /// `None` for an awaited vote.
     pub(super) report: Option<ExportedRecord>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) events: Option<Box<Events>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::Events;
 use crate::voting::votes::expiry;
 
 /// A report of this age, in ms, may come from an agent whose clock is behind. Its trouble must not end too early.
@@ -30,6 +31,9 @@ pub(crate) struct Check {
     pub recurrence: Option<Recurrence>,
     /// The report as it was sent, with its frame.
     pub report: Vec<u8>,
+    /// Set if the reports are events. Rows have them in a section of their own.
+    #[serde(skip)]
+    pub events: Option<Box<Events>>,
 }
 
 /// How long a check counts. Times are in ms since 1970.
@@ -81,6 +85,11 @@ impl Validity {
         }
         Self::EndsAt(until_ms)
     }
+
+    /// See [`Check::overrules_report`].
+    pub(crate) fn overrules_report(self, has_events: bool) -> bool {
+        matches!(self, Self::EndedAt(_)) || has_events && self == Self::Freshness
+    }
 }
 
 /// The time within which an agent repeats trouble that it has reported with this validity, in ms.
@@ -99,6 +108,29 @@ impl Check {
         matches!(self.validity, Validity::EndedAt(_))
     }
 
+    /// Is its vote normal whatever its report says, because the trouble has ended or events are too few?
+    pub(crate) fn overrules_report(&self) -> bool {
+        self.validity.overrules_report(self.events.is_some())
+    }
+
+    /// Have its events reached their threshold, and is that still so?
+    pub(crate) fn has_enough_events(&self) -> bool {
+        self.events.is_some() && !self.overrules_report()
+    }
+
+    /// A copy without the report and the events. Trouble from events counts as observed with the event that decides its end.
+    pub(crate) fn outline(&self) -> Self {
+        let events = self.events.as_ref().filter(|_| self.has_enough_events());
+        let deciding = events.and_then(|events| events.deciding());
+        Self {
+            id: self.id.clone(),
+            observed_at_ms: deciding.map_or(self.observed_at_ms, |event| event.observed_at_ms),
+            report: Vec::new(),
+            events: None,
+            ..*self
+        }
+    }
+
     /// The time of the check's vote: that of the observation, or of the end of the trouble. In ms since 1970.
     pub(crate) fn voted_at_ms(&self) -> i64 {
         match self.validity {
@@ -110,7 +142,13 @@ impl Check {
     /// When the check ends or falls silent, in ms since 1970.
     pub(crate) fn expiry_ms(&self, freshness_ms: i64) -> i64 {
         match self.validity {
-            Validity::Freshness | Validity::EndedAt(_) => expiry(self.voted_at_ms(), freshness_ms),
+            Validity::Freshness | Validity::EndedAt(_) => {
+                let events_end_ms = self
+                    .events
+                    .as_ref()
+                    .map_or(i64::MIN, |all| all.last_end_ms());
+                expiry(self.voted_at_ms(), freshness_ms).max(events_end_ms)
+            }
             Validity::SilentAt(at_ms) | Validity::EndsAt(at_ms) => at_ms,
         }
     }
@@ -128,7 +166,8 @@ impl Check {
 
     /// Upper limit for the size in memory and in a row, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        CHECK_BYTES + self.id.len() + self.report.len()
+        let events = self.events.as_ref().map_or(0, |events| events.bytes());
+        CHECK_BYTES + self.id.len() + self.report.len() + events
     }
 }
 

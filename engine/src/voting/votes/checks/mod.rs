@@ -10,8 +10,11 @@ use common::schema::{Incident, Phase};
 use serde::{Deserialize, Serialize};
 
 mod check;
+mod events;
 
 pub(crate) use check::{Check, Recurrence, SUSPICIOUS_AGE_MS, Validity, grace_ms};
+pub use events::Event;
+pub(crate) use events::{Events, describe};
 
 /// Maximum number of checks of one agent about one object.
 pub(crate) const MAX_CHECKS: usize = 100;
@@ -53,10 +56,28 @@ pub(crate) struct ChecksExpired {
 }
 
 impl Checks {
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
+    /// `events` is the encoded result of [`Self::events`], if a check has some.
+    pub(crate) fn decode(bytes: &[u8], events: Option<&[u8]>) -> Result<Self, postcard::Error> {
         let mut checks: Self = postcard::from_bytes(bytes)?;
+        if let Some(events) = events {
+            let events: Vec<Option<Box<Events>>> = postcard::from_bytes(events)?;
+            let all = checks
+                .agents
+                .values_mut()
+                .flat_map(|agent| &mut agent.checks);
+            all.zip(events)
+                .for_each(|(check, events)| check.events = events);
+        }
         checks.bytes = checks.agents.iter().map(|(id, one)| one.bytes(id)).sum();
         Ok(checks)
+    }
+
+    /// The events of each check, in the order of [`Self::iter`]. `None` if no check has any.
+    pub(crate) fn events(&self) -> Option<Vec<Option<&Events>>> {
+        let all = || self.iter().map(|(_, check)| check.events.as_deref());
+        all()
+            .any(|events| events.is_some())
+            .then(|| all().collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -202,6 +223,8 @@ impl AgentChecks {
     /// Compares a report with what is known about its check. It counts only if it is greater.
     pub(crate) fn compare(&self, new: &Check) -> Ordering {
         match self.get(&new.id) {
+            // Events count in any order.
+            Some(old) if old.events.is_some() && new.events.is_some() => Ordering::Greater,
             Some(old) => new.order().cmp(&old.order()),
             None if Some(new.order()) < self.removed => Ordering::Less,
             None => Ordering::Greater,

@@ -1,0 +1,214 @@
+//! Turns the events of a check into its vote. This code is pure.
+//!
+//! "n distinct events are valid" holds exactly until the end of the event that ends n-th last. So a check keeps only those
+//! n events, and its trouble has an announced end like that of any other check. It needs no counter and no timer of its own.
+
+use std::collections::BTreeMap;
+
+use itertools::Itertools as _;
+use serde::{Deserialize, Serialize};
+
+use super::{Check, Validity};
+
+/// Maximum length of [`Event::kind`], in bytes.
+const MAX_KIND_BYTES: usize = 100;
+/// A description names no further key once it has this length, in bytes.
+const DESCRIPTION_BYTES: usize = 300;
+
+/// Something that an agent has seen once, such as a blocked request. Stored rows contain this type, so a change needs a new
+/// section.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Event {
+    /// Who or what has caused it, such as the address of an attacker.
+    pub key: Option<String>,
+    /// What has happened, in the words of the agent.
+    pub kind: Option<String>,
+    /// When the agent saw it, in ms since 1970.
+    pub observed_at_ms: i64,
+    /// The sequence number of its report.
+    pub sequence: i64,
+    /// Until when it counts, in ms since 1970.
+    pub valid_until_ms: i64,
+}
+
+impl Event {
+    /// Without a key, only a repeat of the same report is the same event.
+    fn is_same(&self, other: &Self) -> bool {
+        let order = |event: &Self| (event.observed_at_ms, event.sequence);
+        self.key == other.key && (self.key.is_some() || order(self) == order(other))
+    }
+
+    /// The events with the highest ranks are kept. Different events never have the same rank.
+    fn rank(&self) -> (i64, i64, i64, Option<&str>) {
+        (
+            self.valid_until_ms,
+            self.observed_at_ms,
+            self.sequence,
+            self.key.as_deref(),
+        )
+    }
+
+    fn bytes(&self) -> usize {
+        let texts = self.key.iter().chain(&self.kind);
+        size_of::<Self>() + texts.map(String::len).sum::<usize>()
+    }
+}
+
+/// The events of a check. Stored rows contain this type, so a change needs a new section.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Events {
+    /// The threshold.
+    pub(crate) needed: u8,
+    /// At most `needed` distinct events, the highest [`Event::rank`] first.
+    pub(crate) newest: Vec<Event>,
+}
+
+impl Events {
+    /// The events of a check that has only this one.
+    pub(crate) fn one(needed: u8, mut event: Event) -> Self {
+        if let Some(kind) = &mut event.kind {
+            kind.truncate(kind.floor_char_boundary(MAX_KIND_BYTES));
+        }
+        Self {
+            needed,
+            newest: vec![event],
+        }
+    }
+
+    /// When the last event ends, in ms since 1970.
+    pub(crate) fn last_end_ms(&self) -> i64 {
+        self.newest
+            .first()
+            .map_or(i64::MIN, |event| event.valid_until_ms)
+    }
+
+    /// The event whose end also ends the trouble; `None` below the threshold.
+    pub(super) fn deciding(&self) -> Option<&Event> {
+        self.newest.get(usize::from(self.needed).checked_sub(1)?)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.newest.iter().map(Event::bytes).sum::<usize>()
+    }
+
+    /// Adds the `earlier` events that are valid at `now_ms` to a single new one. Returns `None` if that one makes no difference.
+    fn add_earlier(mut self, earlier: &[Event], now_ms: i64) -> Option<Self> {
+        let new = self.newest.pop()?;
+        let valid = earlier.iter().filter(|event| event.valid_until_ms > now_ms);
+        let needed = usize::from(self.needed);
+        let mut newer = valid.clone().take_while(|event| event.rank() >= new.rank());
+        let place = newer.clone().count();
+        if place >= needed || newer.any(|event| event.is_same(&new)) {
+            return None;
+        }
+        let others = valid.filter(|event| !event.is_same(&new));
+        self.newest = others.take(needed - 1).cloned().collect();
+        self.newest.insert(place, new);
+        Some(self)
+    }
+}
+
+impl Check {
+    /// Combines the report of one event with what is known about its check. `normal` is the scenario's normal vote. Returns
+    /// `None` if the event changes nothing, because it is repeated or enough newer ones are known.
+    pub(crate) fn count_event(
+        mut self,
+        old: Option<&Self>,
+        normal: u8,
+        now_ms: i64,
+    ) -> Option<Self> {
+        let earlier = old.and_then(|old| old.events.as_deref());
+        let events = self
+            .events?
+            .add_earlier(earlier.map_or(&[], |all| &all.newest), now_ms)?;
+        if let Some(old) = old {
+            (self.observed_at_ms, self.sequence) =
+                old.order().max((self.observed_at_ms, self.sequence));
+        }
+        self.validity = match (events.deciding(), old.map(|old| old.validity)) {
+            (Some(event), _) => Validity::EndsAt(event.valid_until_ms),
+            // The time of a vote never goes back.
+            (None, Some(Validity::EndedAt(at_ms))) if at_ms > self.observed_at_ms => {
+                Validity::EndedAt(at_ms)
+            }
+            (None, _) => Validity::Freshness,
+        };
+        if events.deciding().is_none() {
+            (self.vote, self.is_trouble) = (normal, false);
+        }
+        self.events = Some(Box::new(events));
+        Some(self)
+    }
+}
+
+/// Says what has happened and who has caused it, such as `SQL injection from 192.0.2.1, 192.0.2.7; 3 × XSS`.
+pub(crate) fn describe<'e>(events: impl Iterator<Item = &'e Event>) -> Option<String> {
+    let mut by_kind = BTreeMap::<_, Vec<_>>::new();
+    for event in events {
+        by_kind
+            .entry(event.kind.as_deref().unwrap_or("events"))
+            .or_default()
+            .push(event.key.as_deref());
+    }
+    let most_frequent = by_kind
+        .into_iter()
+        .sorted_by_key(|(_, keys)| std::cmp::Reverse(keys.len()));
+    let kinds = most_frequent.take(3).collect_vec();
+    let bytes_for_each = DESCRIPTION_BYTES.checked_div(kinds.len())?;
+    let part = |(kind, all): (&str, Vec<Option<&str>>)| {
+        let keys = all.iter().flatten().sorted().dedup().collect_vec();
+        let Some((first, others)) = keys.split_first() else {
+            return format!("{} × {kind}", all.len());
+        };
+        let (mut text, mut others) = (format!("{kind} from {first}"), others.iter());
+        while text.len() < bytes_for_each
+            && let Some(key) = others.next()
+        {
+            text.extend([", ", key]);
+        }
+        match others.len() {
+            0 => text,
+            more => format!("{text} and {more} more"),
+        }
+    };
+    Some(kinds.into_iter().map(part).join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_description_is_short_and_begins_with_the_most_frequent_kind() {
+        let text = |events: &[(Option<&str>, Option<&str>)]| {
+            let event = |(kind, key): &(Option<&str>, Option<&str>)| Event {
+                key: key.map(str::to_owned),
+                kind: kind.map(str::to_owned),
+                observed_at_ms: 0,
+                sequence: 0,
+                valid_until_ms: 0,
+            };
+            describe(events.iter().map(event).collect_vec().iter())
+        };
+        let (sql, xss) = (Some("SQL"), Some("XSS"));
+        assert_eq!(text(&[]), None);
+        assert_eq!(
+            text(&[
+                (sql, Some("c")),
+                (xss, Some("b")),
+                (xss, Some("a")),
+                (xss, Some("b"))
+            ])
+            .unwrap(),
+            "XSS from a, b; SQL from c"
+        );
+        assert_eq!(
+            text(&[(sql, None), (sql, None), (None, Some("a"))]).unwrap(),
+            "2 × SQL; events from a"
+        );
+        let keys = (0..100).map(|n| format!("192.0.2.{n}")).collect_vec();
+        let long = text(&keys.iter().map(|key| (sql, Some(&**key))).collect_vec()).unwrap();
+        assert!(long.len() < 330 && long.ends_with(" and 75 more"), "{long}");
+    }
+}
