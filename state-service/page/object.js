@@ -47,13 +47,26 @@ export function measurement(fields) {
   return values.map(text).join("").trim();
 }
 
-/** The open checks of an agent as a list, each with its words and its end. Null if it has none. */
+/** The events of a check, grouped by what happened: `3 of 10 needed`, then a line such as `SQL injection: 192.0.2.1, 192.0.2.7`. */
+function eventsOf({ open, events, events_needed, valid_until_ms }) {
+  const keysByKind = new Map();
+  for (const { kind, key } of events) keysByKind.set(kind, [...(keysByKind.get(kind) ?? []), key]);
+  const lines = [...keysByKind].map(([kind, keys]) => h("li", { translate: "no" },
+    h("bdi", {}, kind ?? "events"), ": ", h("bdi", {}, keys.includes(null) ? count(keys.length, "time") : keys.join(", "))));
+  const status = open ? [`has reached its threshold of ${events_needed}, ends `, time(valid_until_ms, "minute")] : `${events.length} of the ${events_needed} needed`;
+  return [", ", status, h("ul", {}, lines)];
+}
+
+/** The checks of an agent that are open or have events, as a list, each with its words and its end. Null if it has none. */
 export function openChecks(checks = []) {
-  const items = checks.filter((check) => check.open).map(({ check_id, valid_until_ms, report }) => {
+  const items = checks.filter((check) => check.open || check.events?.length).map((check) => {
+    const { check_id, valid_until_ms, report } = check;
+    const name = h("b", {}, check_id ? h("bdi", { translate: "no" }, check_id) : "unnamed check");
+    if (check.events?.length) return h("li", {}, name, eventsOf(check));
     const { object_id, agent_id, verdict, observed_at_ms, sequence, ...measured } = report;
     const said = measurement(measured);
     return h("li", {},
-      h("b", {}, check_id ? h("bdi", { translate: "no" }, check_id) : "unnamed check"),
+      name,
       verdict != null && `, ${words(verdict)}`,
       said && [": ", h("bdi", { translate: "no" }, said)],
       valid_until_ms != null && [", ends ", time(valid_until_ms, "minute")]);

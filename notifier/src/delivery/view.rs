@@ -19,6 +19,8 @@ use crate::{
 
 /// Maximum number of characters of a text from outside.
 const MAX_TEXT_CHARS: usize = 200;
+/// Like [`MAX_TEXT_CHARS`], for the reason of a verdict. It can also name events and muted agents.
+const MAX_WHY_CHARS: usize = 1_000;
 /// Evidence that was published longer ago than this, in ms, is shown with the time of its state. The attack can have grown
 /// since then, because higher rates alone are not published.
 const FRESH_MS: i64 = 60_000;
@@ -378,7 +380,7 @@ impl ObjectData {
             agents: agents(state, item.votes()).filter(|_| item.agent.is_none()),
             reason: match &state.why {
                 _ if item.agent.is_some() => about_agent.join(" "),
-                Some(why) => format!("{}: {}", reason(item), one_line(why)),
+                Some(why) => format!("{}: {}", reason(item), cut_line(why, MAX_WHY_CHARS)),
                 None => reason(item).to_owned(),
             },
             about_agent,
@@ -592,11 +594,15 @@ fn votes(state: &State) -> (String, Vec<VoteData>) {
 /// A text from outside as one short line. Characters that break a line or change its direction are replaced. So is the
 /// beginning of an encoded word (RFC 2047), which mail programs and ntfy would decode to any characters.
 pub(super) fn one_line(text: &str) -> String {
+    cut_line(text, MAX_TEXT_CHARS)
+}
+
+fn cut_line(text: &str, max_chars: usize) -> String {
     let harmful = |c: char| {
         c.is_control()
             || matches!(c, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    let line: String = text.chars().take(MAX_TEXT_CHARS).collect();
+    let line: String = text.chars().take(max_chars).collect();
     let dots = if line.len() < text.len() { "…" } else { "" };
     line.replace(harmful, "\u{fffd}").replace("=?", "= ?") + dots
 }

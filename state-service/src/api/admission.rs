@@ -7,7 +7,7 @@ use axum::{
     Router,
     body::{Body, HttpBody as _},
     extract::Request,
-    http::{Method, StatusCode},
+    http::Method,
     response::{IntoResponse, Response},
 };
 use common::{
@@ -40,18 +40,12 @@ pub(super) async fn route(
         let _memory = reserve(budget, page_bytes).await?;
         return Ok(router.oneshot(request).await.into_response());
     }
-    let (head, body) = request.into_parts();
-    let upload = Upload::read(&budget.transfers, &head, body).await?;
-    let (needed, allowed) = (upload.parsed_bytes, budget.max_request_bytes());
-    if needed > allowed {
-        let why = format!(
-            "the body needs about {} MiB of memory, and --memory-mb allows {} MiB: send fewer items at a time",
-            needed.div_ceil(1 << 20),
-            allowed >> 20
-        );
-        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+    let (mut head, body) = request.into_parts();
+    let upload = Upload::read(&budget.transfers, budget.max_request_bytes(), &head, body).await?;
+    if let Some(too_large) = upload.needs_splitting {
+        head.extensions.insert(too_large);
     }
-    let memory = reserve(budget, needed + page_bytes).await?;
+    let memory = reserve(budget, upload.parsed_bytes + page_bytes).await?;
     let is_write = head.method != Method::GET;
     let answer = router.oneshot(Request::from_parts(head, upload.into_body()));
     let Some(memory) = memory else {

@@ -10,6 +10,8 @@ use axum::{
 use common::{http::Problem, process::text};
 use serde::de::DeserializeOwned;
 
+use super::upload::TooLargeToParse;
+
 /// The JSON object in the body of a request.
 #[derive(Debug)]
 pub(crate) struct JsonBody<T>(pub(crate) T);
@@ -19,7 +21,12 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
         let (head, body) = request.into_parts();
-        let text = read_text(&head.headers, body).await?;
+        let (text, has_bad_bytes) = read_text(&head.headers, body).await?;
+        if has_bad_bytes {
+            return Err(Problem::bad_request(
+                "the body is not UTF-8: send UTF-8, or add `; charset=windows-1252` to Content-Type if that is its charset",
+            ));
+        }
         // serde would take the items of an array for the fields, in their order.
         if text.trim_start().starts_with('[') {
             let why = "the body is an array, but must be an object: {\"name\": \"value\"}";
@@ -35,7 +42,13 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
 
 /// The body of a request as text. Any `Content-Type` is accepted, because some tools send none.
 #[derive(Debug)]
-pub(crate) struct TextBody(pub(crate) String);
+pub(crate) struct TextBody {
+    pub(crate) text: String,
+    /// Were bytes replaced, because they are not UTF-8? One such byte in a log must not cost a whole batch.
+    pub(crate) has_bad_bytes: bool,
+    /// Set if there is memory only for one item at a time.
+    pub(super) needs_splitting: Option<TooLargeToParse>,
+}
 
 impl<S: Send + Sync> FromRequest<S> for TextBody {
     type Rejection = Problem;
@@ -43,7 +56,12 @@ impl<S: Send + Sync> FromRequest<S> for TextBody {
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let (head, body) = request.into_parts();
         refuse_forms(&head.headers)?;
-        read_text(&head.headers, body).await.map(Self)
+        let (text, has_bad_bytes) = read_text(&head.headers, body).await?;
+        Ok(Self {
+            text,
+            has_bad_bytes,
+            needs_splitting: head.extensions.get().copied(),
+        })
     }
 }
 
@@ -68,7 +86,7 @@ fn value(headers: &HeaderMap, name: header::HeaderName) -> String {
     value.unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-async fn read_text(headers: &HeaderMap, body: Body) -> Result<String, Problem> {
+async fn read_text(headers: &HeaderMap, body: Body) -> Result<(String, bool), Problem> {
     let body = axum::body::to_bytes(body, usize::MAX).await;
     let body = body.map_err(|error| Problem::internal(&error))?;
     let encoding = value(headers, header::CONTENT_ENCODING);
@@ -84,12 +102,13 @@ async fn read_text(headers: &HeaderMap, body: Body) -> Result<String, Problem> {
 }
 
 /// Decodes UTF-8 or UTF-16. Only a body that is neither is read in the charset that `Content-Type` names, because many
-/// clients name ISO-8859-1 and send UTF-8.
-fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<String, Problem> {
+/// clients name ISO-8859-1 and send UTF-8. Without a charset, bad bytes are replaced; then the result has `true`.
+fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<(String, bool), Problem> {
     /// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes are their own code points.
     const WINDOWS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
     if text::is_utf16(&body) || str::from_utf8(&body).is_ok() {
         return text::decode(body)
+            .map(|text| (text, false))
             .map_err(|_| Problem::bad_request("the body is damaged UTF-16: send UTF-8"));
     }
     let kind = value(headers, header::CONTENT_TYPE);
@@ -100,13 +119,15 @@ fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<String, Problem> {
         // Browsers read ISO-8859-1 as Windows-1252, too.
         Some("iso-8859-1" | "latin1" | "windows-1252" | "cp1252") => {
             let special = |byte: u8| WINDOWS.chars().nth(usize::from(byte.checked_sub(0x80)?));
-            Ok(body
+            let characters = body
                 .into_iter()
-                .map(|byte| special(byte).unwrap_or(char::from(byte)))
-                .collect())
+                .map(|byte| special(byte).unwrap_or(char::from(byte)));
+            Ok((characters.collect(), false))
         }
-        _ => Err(Problem::bad_request(
-            "the body is not UTF-8: send UTF-8, or add `; charset=windows-1252` to Content-Type if that is its charset",
+        _ => Ok((
+            String::from_utf8_lossy(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body))
+                .into_owned(),
+            true,
         )),
     }
 }
@@ -162,7 +183,7 @@ mod tests {
     async fn other_compressions_than_gzip_are_refused() {
         let cases = [
             // Some clients put the charset into this header.
-            ("utf-8", b"{}".to_vec(), Ok("{}".to_owned())),
+            ("utf-8", b"{}".to_vec(), Ok(("{}".to_owned(), false))),
             ("zstd", vec![0x28, 0xb5, 0x2f, 0xfd], Err(415)),
         ];
         for (encoding, body, expected) in cases {

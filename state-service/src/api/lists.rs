@@ -24,7 +24,7 @@ use crate::{
     cluster::gather::{GatherScope, ReadTolerance},
     objects::{
         list::{ListQuery, Page, VerdictFilter},
-        plain_list::{ListPart, PlainQuery},
+        plain_list::{ListForm, ListPart, PlainQuery},
         summary::Summary,
     },
 };
@@ -123,6 +123,12 @@ pub(super) struct PlainOptions {
     verdict: Option<String>,
     /// As in [`ListOptions`].
     stale: Option<String>,
+    /// Begin with a comment line, so that the list is never empty.
+    #[serde(default)]
+    comment: bool,
+    /// Like `comment`, and say after each id when its verdict ends unless agents report again.
+    #[serde(default)]
+    ends: bool,
 }
 
 impl PlainOptions {
@@ -130,6 +136,11 @@ impl PlainOptions {
         Ok(PlainQuery {
             verdicts: VerdictFilter::parse_or_findings::<S>(self.verdict.as_deref())?,
             stale: stale(self.stale)?,
+            form: match (self.ends, self.comment) {
+                (true, _) => ListForm::Ends,
+                (false, true) => ListForm::Comment,
+                (false, false) => ListForm::Ids,
+            },
         })
     }
 }
@@ -167,6 +178,8 @@ pub(super) struct PartOptions {
     #[serde(rename = "verdict")]
     verdicts: String,
     stale: String,
+    #[serde(default)]
+    ends: bool,
 }
 
 /// The part of the plain list that this instance has.
@@ -179,7 +192,13 @@ pub(super) async fn plain_part<S: Scenario>(
         return Err(no_such_route());
     }
     let (verdict, stale) = (Some(options.verdicts), Some(options.stale));
-    let query = PlainOptions { verdict, stale }.into_query::<S>()?;
+    let query = PlainOptions {
+        verdict,
+        stale,
+        comment: false,
+        ends: options.ends,
+    }
+    .into_query::<S>()?;
     let part = app
         .objects
         .list_parts(&scope, &query, options.ids)

@@ -5,7 +5,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use common::{avro::recording, http::Problem, process::time::now_ms};
+use common::{avro::recording, http::Problem, process::time::now_ms, schema::CheckFields};
 use engine::scenario::general::Scenario;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
@@ -19,11 +19,11 @@ use super::{
 use crate::{
     agents::senders::Sender,
     objects::{
-        ObjectService,
+        ObjectError, ObjectService,
         execute::WriteReceipt,
         fields::Fields,
-        ingest::{IngestOutcome, Ingested, Item, MAX_REPORTS, OnItem, Remarks, named_agent},
-        mapping::{HookOptions, ReportFields, Speakers},
+        ingest::{BatchOrigin, Ingested, Item, MAX_REPORTS, OnItem, named_agent},
+        mapping::{HookOptions, HookRequest, MappedBody, ReportFields, Speakers},
     },
 };
 
@@ -32,9 +32,9 @@ use crate::{
 pub(super) struct Received {
     /// Number of reports that Kafka has stored.
     accepted: usize,
-    /// Number of items that are not votes, such as a test message.
+    /// Number of items that are not votes, such as a test message, or that would change nothing.
     skipped: usize,
-    /// The reports that were not accepted.
+    /// The reports that were not accepted; at most 10,000.
     refused: Vec<Remark>,
     /// The accepted reports that will not count, and faults of the sender, such as a wrong clock.
     warnings: Vec<Remark>,
@@ -81,15 +81,13 @@ pub(super) struct BatchOptions {
 pub(super) async fn many<S: Scenario>(
     app: App<S>,
     sender: Sender,
-    TextBody(body): TextBody,
+    body: TextBody,
 ) -> ApiResult<Received> {
-    let body_bytes = body.len();
+    let batch = origin(&sender, &body, false);
     let parse = move |_: &ObjectService<S>, on_item: OnItem<'_>| {
-        items(&body, on_item).map(|()| Remarks::default())
+        items(&body.text, on_item).map(|()| MappedBody::default())
     };
-    let ingested = app
-        .objects
-        .ingest_all(sender.login.clone(), true, body_bytes, parse);
+    let ingested = app.objects.ingest_all(batch, parse);
     Ok(answer(&app, &sender, ingested.await?))
 }
 
@@ -125,19 +123,59 @@ async fn receive_hook<S: Scenario>(
     tool: String,
     sender: &Sender,
     given: HookOptions,
-    TextBody(body): TextBody,
+    body: TextBody,
 ) -> ApiResult<Received> {
-    let (login, body_bytes) = (sender.login.clone(), body.len());
+    if given
+        .threshold
+        .is_some_and(|events| !(1..=CheckFields::MAX_EVENTS).contains(&events))
+    {
+        return Err(Problem::bad_request(format!(
+            "threshold must be from 1 to {}",
+            CheckFields::MAX_EVENTS
+        )));
+    }
+    let (login, batch) = (sender.login.clone(), origin(sender, &body, true));
     let parse = move |objects: &ObjectService<S>, on_item: OnItem<'_>| {
         let mapping = objects.mappings.get(&tool)?;
-        let json = serde_json::from_str(&body).map_err(not_json)?;
-        drop(body);
-        ApiResult::Ok(objects.map(mapping, &json, &given, login.as_ref(), on_item))
+        if given.threshold.is_some() && !mapping.has_events() {
+            return Err(Problem::bad_request(format!(
+                "the mapping {tool:?} has no [events], so it takes no threshold"
+            )));
+        }
+        if let Some(refusal) = body.needs_splitting.filter(|_| !mapping.splits_arrays()) {
+            return Err(refusal.into());
+        }
+        let request = HookRequest {
+            given: &given,
+            login: login.as_ref(),
+            scenario: S::name(),
+            arrived_ms: now_ms(),
+        };
+        let mut on_report = |report: Result<Option<ReportFields>, _>| {
+            on_item(report.map(|fields| fields.map(Fields::from)));
+        };
+        Ok(objects
+            .mappings
+            .reports(mapping, &body.text, &request, &mut on_report))
     };
-    let ingested = app
-        .objects
-        .ingest_all(sender.login.clone(), false, body_bytes, parse);
-    Ok(answer(app, sender, ingested.await?))
+    let ingested = app.objects.ingest_all(batch, parse);
+    let mut received = answer(app, sender, ingested.await?);
+    // syslog-ng drops a batch only after 422. After 413, it would send a single large event for ever.
+    let too_large = received
+        .refused
+        .iter_mut()
+        .filter(|refusal| refusal.status == 413);
+    too_large.for_each(|refusal| refusal.status = 422);
+    Ok(received)
+}
+
+fn origin(sender: &Sender, body: &TextBody, is_hook: bool) -> BatchOrigin {
+    BatchOrigin {
+        login: sender.login.clone(),
+        is_hook,
+        body_bytes: body.text.len(),
+        has_bad_bytes: body.has_bad_bytes,
+    }
 }
 
 /// The answer to a batch. A batch that is not refused is a sign of life, even if it has no vote.
@@ -204,28 +242,25 @@ impl From<Ingested> for Received {
             detail,
         };
         let warning = |index, detail| remark(index, StatusCode::ACCEPTED, detail);
-        let mut received = Self::default();
-        for (index, outcome) in ingested.items.into_iter().enumerate() {
-            match outcome {
-                IngestOutcome::Accepted(why) => {
-                    received.accepted += 1;
-                    received.warnings.extend(why.map(|why| warning(index, why)));
-                }
-                IngestOutcome::Skipped => received.skipped += 1,
-                IngestOutcome::Refused(error) => {
-                    let problem = Problem::from(error);
-                    received.refused.push(remark(
-                        index,
-                        problem.status(),
-                        problem.detail().to_owned(),
-                    ));
-                }
-            }
+        let refusal = |(index, error): (usize, ObjectError)| {
+            let problem = Problem::from(error);
+            remark(index, problem.status(), problem.detail().to_owned())
+        };
+        let warnings = ingested
+            .warnings
+            .into_iter()
+            .map(|(index, why)| (index, why.to_string()));
+        Self {
+            accepted: ingested.accepted,
+            skipped: ingested.skipped,
+            refused: ingested.refused.into_iter().map(refusal).collect(),
+            warnings: ingested
+                .doubts
+                .into_iter()
+                .chain(warnings)
+                .map(|(index, why)| warning(index, why))
+                .collect(),
         }
-        for (index, why) in ingested.warnings {
-            received.warnings.push(warning(index, why.to_string()));
-        }
-        received
     }
 }
 

@@ -16,7 +16,10 @@ use futures_util::StreamExt as _;
 use super::error::{ApiResult, overloaded};
 use crate::{
     budget::{BytePool, FREE_BYTES, Reserved},
-    objects::ingest::MAX_REPORTS,
+    objects::{
+        batch::BatchValues,
+        ingest::{CHUNK_ITEMS, MAX_REPORTS},
+    },
 };
 
 /// Maximum size of a webhook's body in bytes. Monitors send all alerts of a storm in one body, and cannot split it.
@@ -34,11 +37,37 @@ pub(super) struct Upload {
     packed_bytes: usize,
     /// Estimated memory for the body, its JSON values, and the reports made from them.
     pub(super) parsed_bytes: usize,
+    /// Set if that memory is enough only for one value of a batch at a time.
+    pub(super) needs_splitting: Option<TooLargeToParse>,
+}
+
+/// A body needs more memory than one request may have. Both are in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TooLargeToParse {
+    needed: usize,
+    allowed: usize,
+}
+
+impl From<TooLargeToParse> for Problem {
+    fn from(TooLargeToParse { needed, allowed }: TooLargeToParse) -> Self {
+        let why = format!(
+            "the body needs about {} MiB of memory, and --memory-mb allows {} MiB: send fewer items at a time",
+            needed.div_ceil(1 << 20),
+            allowed >> 20
+        );
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, why)
+    }
 }
 
 impl Upload {
     /// Reads a body. It takes memory from `pool` only for bytes that have arrived, whatever length the client announces.
-    pub(super) async fn read(pool: &BytePool, head: &Parts, body: Body) -> ApiResult<Self> {
+    /// Parsing it may need `allowed` bytes.
+    pub(super) async fn read(
+        pool: &BytePool,
+        allowed: usize,
+        head: &Parts,
+        body: Body,
+    ) -> ApiResult<Self> {
         let path = head.uri.path();
         let is_hook = path.starts_with("/v1/hooks/") || path == "/api/v2/alerts";
         // A mapping makes new fields for each report, and copies the object and the agent from the query.
@@ -54,6 +83,7 @@ impl Upload {
             memory: pool.empty(),
             packed_bytes: 0,
             parsed_bytes: 0,
+            needs_splitting: None,
         };
         let received = tokio::time::timeout(BODY_TIMEOUT, upload.receive(body)).await;
         received.map_err(|_| {
@@ -64,6 +94,20 @@ impl Upload {
         let finish = move || {
             upload.unpack()?;
             upload.parsed_bytes = parsed_bytes(&upload.data, report_bytes);
+            if upload.parsed_bytes > allowed && is_hook && !text::is_utf16(&upload.data) {
+                upload.needs_splitting = Some(TooLargeToParse {
+                    needed: upload.parsed_bytes,
+                    allowed,
+                });
+                upload.parsed_bytes = split_bytes(&upload.data, report_bytes);
+            }
+            if upload.parsed_bytes > allowed {
+                return Err(TooLargeToParse {
+                    needed: upload.parsed_bytes,
+                    allowed,
+                }
+                .into());
+            }
             Ok(upload)
         };
         if is_quick {
@@ -161,6 +205,26 @@ fn parsed_bytes(json: &[u8], report_bytes: usize) -> usize {
     json.len() * copies + objects * 400 + arrays * 300 + commas * 150 + reports * report_bytes
 }
 
+/// Like [`parsed_bytes`], if the values of a batch are parsed one at a time.
+fn split_bytes(json: &[u8], report_bytes: usize) -> usize {
+    /// Memory that stays in use for each value until the end of the request, and for each remark in the answer.
+    const VALUE_BYTES: usize = 100;
+    const REMARK_BYTES: usize = 400;
+    let (mut values, mut largest) = (0, 0);
+    for place in BatchValues::new(json, true) {
+        (values, largest) = (values + 1, largest.max(parsed_bytes(&json[place], 0)));
+    }
+    // The text is decoded into a copy, in which a bad byte takes three.
+    let bad_bytes: usize = json.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
+    let decoded = if bad_bytes > 0 {
+        json.len() + 2 * bad_bytes
+    } else {
+        0
+    };
+    let reports = values.min(CHUNK_ITEMS) * report_bytes + values.min(MAX_REPORTS) * REMARK_BYTES;
+    json.len() + decoded + largest + values * VALUE_BYTES + reports
+}
+
 #[cfg(test)]
 mod tests {
     use axum::extract::Request;
@@ -179,7 +243,7 @@ mod tests {
     /// The length of the unpacked body, or the status of the refusal.
     async fn read(pool: &BytePool, path: &str, body: impl Into<Body>) -> Result<usize, u16> {
         let (head, ()) = Request::post(path).body(()).unwrap().into_parts();
-        let upload = Upload::read(pool, &head, body.into()).await;
+        let upload = Upload::read(pool, usize::MAX, &head, body.into()).await;
         let length = upload.map(|upload| upload.data.len());
         length.map_err(|problem| problem.status().as_u16())
     }
@@ -213,6 +277,33 @@ mod tests {
         assert_eq!(read(&pool, "/v1/reports", "{}").await, Ok(2));
         assert_eq!(read(&pool, "/v1/reports", gzip(&large)).await, Err(503));
         assert_eq!(read(&pool, "/v1/reports", large).await, Err(503));
+    }
+
+    #[tokio::test]
+    async fn the_largest_batch_of_vector_fits_the_default_memory_unless_it_is_one_value() {
+        let (budget, event) = (
+            HttpBudget::of(576),
+            &b"{\"a\":{\"b\":[1,2,3]},\"agent\":\"caf\xe9\",\"src_ip\":\"192.0.2.1\"}"[..],
+        );
+        let events = vec![event; 10_000_000 / event.len()].join(&b',');
+        for (start, end, fits) in [("[", "]", true), ("{\"alerts\":[", "]}", false)] {
+            let (head, ()) = Request::post("/v1/hooks/ids")
+                .body(())
+                .unwrap()
+                .into_parts();
+            let body = [start.as_bytes(), &events, end.as_bytes()].concat();
+            let upload = Upload::read(
+                &budget.transfers,
+                budget.max_request_bytes(),
+                &head,
+                body.into(),
+            )
+            .await;
+            let found = upload
+                .map(|upload| upload.needs_splitting.is_some())
+                .map_err(|problem| problem.status().as_u16());
+            assert_eq!(found, if fits { Ok(true) } else { Err(413) });
+        }
     }
 
     #[test]

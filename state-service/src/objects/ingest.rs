@@ -10,20 +10,22 @@ use std::{
 use common::process::time::now_ms;
 use engine::scenario::general::Scenario;
 use parking_lot::Mutex;
-use serde_json::Value;
+use tokio::runtime::Handle;
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
     execute::WriteReceipt,
     fields::Fields,
     login::Login,
-    mapping::{HookOptions, HookRequest, Mapping, MonitorWarning, Speakers},
-    report::ReportOrigin,
+    mapping::{MappedBody, MonitorWarning, Speakers},
+    report::{EncodedReport, ReportOrigin},
     rollout,
 };
 
-/// Maximum number of reports in one request.
+/// Maximum number of reports in one request, unless it is a webhook.
 pub(crate) const MAX_REPORTS: usize = 10_000;
+/// The items of a webhook are mapped and written in chunks of this many, so that their number needs no limit.
+pub(crate) const CHUNK_ITEMS: usize = 2_000;
 /// Bodies with more bytes than this are parsed on a thread of their own.
 const LARGE_BODY_BYTES: usize = 32 << 10;
 /// Maximum number of warnings about monitors in the log of one minute.
@@ -34,31 +36,55 @@ pub(crate) type Item<'j> = Result<Option<Fields<'j>>, String>;
 /// Takes each item as soon as it is parsed, so that only one is in memory at a time.
 pub(crate) type OnItem<'f> = &'f mut dyn FnMut(Item<'_>);
 
-/// What a mapping has found out about the sender of a batch.
-#[derive(Default)]
-pub(crate) struct Remarks {
-    warnings: Vec<(usize, MonitorWarning)>,
-    speakers: Speakers,
-}
-
-/// The outcome of one item of a batch.
-pub(crate) enum IngestOutcome {
-    /// Kafka has stored the report. The text says why it will not count as its agent expects.
-    Accepted(Option<String>),
-    /// The item is not a vote, such as a test message.
-    Skipped,
-    Refused(ObjectError),
+/// Where the reports of a batch come from.
+pub(crate) struct BatchOrigin {
+    pub(crate) login: Option<Login>,
+    /// Has a mapping made the reports? If not, unknown fields are refused, and so are more than [`MAX_REPORTS`].
+    pub(crate) is_hook: bool,
+    pub(crate) body_bytes: usize,
+    /// Were bytes that are not UTF-8 replaced?
+    pub(crate) has_bad_bytes: bool,
 }
 
 /// The outcome of a batch of reports.
+#[derive(Default)]
 pub(crate) struct Ingested {
-    pub(crate) items: Vec<IngestOutcome>,
+    /// The number of reports that Kafka has stored.
+    pub(crate) accepted: usize,
+    /// The number of items that are not votes, such as test messages.
+    pub(crate) skipped: usize,
+    /// The first [`MAX_REPORTS`] refusals, each with the index of its item.
+    pub(crate) refused: Vec<(usize, ObjectError)>,
+    /// The first [`MAX_REPORTS`] accepted reports that will not count as their agent expects, each with its index and the reason.
+    pub(crate) doubts: Vec<(usize, String)>,
     /// Faults of the sender, such as a wrong clock, each with the index of an item.
     pub(crate) warnings: Vec<(usize, MonitorWarning)>,
     pub(crate) speakers: Speakers,
     /// The agent of the first report that has failed its check.
     pub(crate) refused_agent: Option<String>,
+    /// The number of items so far.
+    count: usize,
+    /// Has Kafka failed to confirm a report? Then the sender repeats the batch, and the rest of it is not written.
+    is_unconfirmed: bool,
 }
+
+impl Ingested {
+    fn refuse(&mut self, error: ObjectError) {
+        let is_temporary = !matches!(
+            error,
+            ObjectError::Invalid(_) | ObjectError::TooLarge(_) | ObjectError::OtherAgent { .. }
+        );
+        if self.refused.len() < MAX_REPORTS {
+            self.refused.push((self.count, error));
+        } else if is_temporary {
+            // The sender must learn that it should try again.
+            self.refused[MAX_REPORTS - 1] = (self.count, error);
+        }
+    }
+}
+
+/// A report that can be written, or `None` for a skipped item.
+type CheckedItem = ObjectResult<Option<EncodedReport>>;
 
 /// The agent that a report names, before any check.
 pub(crate) fn named_agent(fields: &Fields<'_>) -> Option<String> {
@@ -82,6 +108,7 @@ impl<S: Scenario> ObjectService<S> {
             object: Some(&id),
             login,
             is_strict: true,
+            has_bad_bytes: false,
             arrived_ms,
             index: 0,
         };
@@ -100,52 +127,35 @@ impl<S: Scenario> ObjectService<S> {
         Ok((receipt, report.agent))
     }
 
-    /// Turns the body of a webhook into reports.
-    pub(crate) fn map(
-        &self,
-        mapping: &Mapping,
-        body: &Value,
-        given: &HookOptions,
-        login: Option<&Login>,
-        on_item: OnItem<'_>,
-    ) -> Remarks {
-        let request = HookRequest {
-            given,
-            login,
-            scenario: S::name(),
-            arrived_ms: now_ms(),
-        };
-        let mapped = (self.mappings).reports(mapping, body, &request, MAX_REPORTS + 1);
-        for item in mapped.reports {
-            on_item(item.map(|fields| fields.map(Fields::from)));
-        }
-        Remarks {
-            warnings: mapped.warnings,
-            speakers: mapped.speakers,
-        }
-    }
-
-    /// Checks the reports that `parse` finds, and writes the good ones in their order. `is_strict` refuses unknown fields.
-    /// `body_bytes` is the size of the text that `parse` reads. `parse` must stop when it has exceeded [`MAX_REPORTS`].
+    /// Checks the reports that `parse` finds, and writes the good ones in their order. Unless it reads the body of a hook,
+    /// `parse` must stop when it has exceeded [`MAX_REPORTS`].
     pub(crate) async fn ingest_all<E: From<ObjectError> + Send + 'static>(
         self: &Arc<Self>,
-        login: Option<Login>,
-        is_strict: bool,
-        body_bytes: usize,
-        parse: impl FnOnce(&Self, OnItem<'_>) -> Result<Remarks, E> + Send + 'static,
+        batch: BatchOrigin,
+        parse: impl FnOnce(&Self, OnItem<'_>) -> Result<MappedBody, E> + Send + 'static,
     ) -> Result<Ingested, E> {
-        let objects = Arc::clone(self);
+        let (objects, runtime, is_large) = (
+            Arc::clone(self),
+            Handle::current(),
+            batch.body_bytes > LARGE_BODY_BYTES,
+        );
         let check_all = move || {
             // Read the clock before `parse` does. Otherwise, a mapped validity could end before its report was observed.
-            let (login, arrived_ms) = (login.as_ref(), now_ms());
-            let (mut checked, mut refused_agent) = (Vec::new(), None);
+            let (login, arrived_ms) = (batch.login.as_ref(), now_ms());
+            let (mut ingested, mut checked, mut refused_agent) =
+                (Ingested::default(), Vec::new(), None);
             let mut check = |item: Item<'_>| {
+                if batch.is_hook && checked.len() == CHUNK_ITEMS {
+                    runtime
+                        .block_on(objects.write_all(std::mem::take(&mut checked), &mut ingested));
+                }
                 let origin = ReportOrigin {
                     object: None,
                     login,
-                    is_strict,
+                    is_strict: !batch.is_hook,
+                    has_bad_bytes: batch.has_bad_bytes,
                     arrived_ms,
-                    index: checked.len(),
+                    index: ingested.count + checked.len(),
                 };
                 checked.push(item.map_err(ObjectError::Invalid).and_then(|fields| {
                     let agent = fields.as_ref().and_then(named_agent);
@@ -155,25 +165,45 @@ impl<S: Scenario> ObjectService<S> {
                     })
                 }));
             };
-            let Remarks { warnings, speakers } = parse(&objects, &mut check)?;
+            let mut mapped = parse(&objects, &mut check)?;
             if checked.len() > MAX_REPORTS {
                 let why = format!("at most {MAX_REPORTS} reports in one request");
                 return Err(E::from(ObjectError::TooLarge(why)));
             }
-            Ok((checked, warnings, speakers, refused_agent.flatten()))
+            ingested
+                .speakers
+                .0
+                .keys()
+                .for_each(|agent| mapped.speakers.add(agent, None));
+            (ingested.warnings, ingested.speakers) = (mapped.warnings, mapped.speakers);
+            ingested.refused_agent = refused_agent.flatten();
+            Ok((checked, ingested))
         };
         // Thousands of reports would delay the other requests of this thread.
         let checked = tokio::task::spawn_blocking(move || {
-            if body_bytes <= LARGE_BODY_BYTES {
+            if !is_large {
                 return check_all();
             }
             // The allocator keeps freed memory for each thread that lives on. A thread that ends gives it back.
             let checked = thread::scope(|scope| scope.spawn(check_all).join());
             checked.unwrap_or_else(|panic| resume_unwind(panic))
         });
-        let (checked, warnings, mut speakers, refused_agent) =
-            checked.await.map_err(ObjectError::internal)??;
-        let good = checked.iter().flatten().flatten();
+        let (checked, mut ingested) = checked.await.map_err(ObjectError::internal)??;
+        self.write_all(checked, &mut ingested).await;
+        ingested
+            .warnings
+            .iter()
+            .for_each(|(_, warning)| log_warning(warning));
+        Ok(ingested)
+    }
+
+    /// Writes the good reports among the next items of a batch, and adds the outcome of each item to `ingested`.
+    async fn write_all(&self, items: Vec<CheckedItem>, ingested: &mut Ingested) {
+        let good = items
+            .iter()
+            .flatten()
+            .flatten()
+            .filter(|_| !ingested.is_unconfirmed);
         let records: Vec<_> = good
             .map(|report| (&*report.object, &*report.value))
             .collect();
@@ -182,28 +212,32 @@ impl<S: Scenario> ObjectService<S> {
             written = rollout::confirm_all(&self.cluster, &records, written).await;
         }
         let mut written = written.into_iter();
-        let items = checked.into_iter().map(|report| match report {
-            Ok(Some(report)) => match written.next() {
-                Some(Ok(_)) => {
-                    speakers.add(&report.agent, None);
-                    IngestOutcome::Accepted(report.warning)
+        for item in items {
+            let mut stored = |report| {
+                written
+                    .next()
+                    .unwrap_or(Err(ObjectError::NotConfirmed))
+                    .map(|_| report)
+            };
+            match item.and_then(|report| report.map(&mut stored).transpose()) {
+                Ok(Some(report)) => {
+                    ingested.accepted += 1;
+                    ingested.speakers.add(&report.agent, None);
+                    let doubt = report
+                        .warning
+                        .filter(|_| ingested.doubts.len() < MAX_REPORTS);
+                    ingested
+                        .doubts
+                        .extend(doubt.map(|why| (ingested.count, why)));
                 }
-                Some(Err(error)) => IngestOutcome::Refused(error),
-                None => IngestOutcome::Refused(ObjectError::NotConfirmed),
-            },
-            Ok(None) => IngestOutcome::Skipped,
-            Err(error) => IngestOutcome::Refused(error),
-        });
-        let items = items.collect();
-        warnings
-            .iter()
-            .for_each(|(_, warning)| log_warning(warning));
-        Ok(Ingested {
-            items,
-            warnings,
-            speakers,
-            refused_agent,
-        })
+                Ok(None) => ingested.skipped += 1,
+                Err(error) => {
+                    ingested.is_unconfirmed |= error == ObjectError::NotConfirmed;
+                    ingested.refuse(error);
+                }
+            }
+            ingested.count += 1;
+        }
     }
 }
 

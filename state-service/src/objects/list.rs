@@ -248,7 +248,9 @@ impl<S: Scenario> ObjectService<S> {
             if !view::verdict::<S>(row).is_some_and(|verdict| filter.has(verdict)) {
                 Ok(None)
             } else if query.with_incident {
-                view::state_with_incident(&*self.encoder.scenario, id, row, now_ms())
+                let scenario = &*self.encoder.scenario;
+                let state = view::state_with_incident(scenario, id, row, now_ms())?;
+                self.encoder.codecs.quote_numbers(scenario, row, state)
             } else {
                 self.state(id, row)
             }

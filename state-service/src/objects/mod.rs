@@ -14,6 +14,7 @@ use engine::{
 
 use crate::cluster::{Cluster, ClusterError, position::RecordPosition};
 
+pub(crate) mod batch;
 pub(crate) mod bulk;
 pub(crate) mod commands;
 pub(crate) mod execute;
@@ -29,6 +30,7 @@ pub(crate) mod report;
 mod rollout;
 mod scan;
 pub(crate) mod summary;
+mod times;
 pub(crate) mod values;
 pub(crate) mod writer;
 
@@ -47,8 +49,8 @@ pub(crate) struct ObjectService<S: Scenario> {
     /// The longest time for which a report counts, in ms.
     pub(crate) max_validity_ms: i64,
     pub(crate) max_object_id_bytes: usize,
-    /// Locked while a list is built.
-    pub(crate) last_list: tokio::sync::Mutex<Option<plain_list::BuiltList>>,
+    /// The last list of each form. Locked while a list is built.
+    pub(crate) last_lists: tokio::sync::Mutex<[Option<plain_list::BuiltList>; 3]>,
 }
 
 pub(crate) type ObjectResult<T> = Result<T, ObjectError>;

@@ -2,23 +2,30 @@
 //! There is none during a replay either, because firewalls would enforce the past.
 //!
 //! The stores keep a digest of the ids with each verdict, so the tag of a list is known without reading a row. An instance
-//! builds one list at a time, and keeps the last one.
+//! builds one list at a time, and keeps the last one of each form. No digest covers the ends of the verdicts, so a list with ends
+//! is built again when it is a few seconds old.
 
 use std::{
+    cmp::Reverse,
+    fmt::Write as _,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use axum::body::Bytes;
-use common::schema::Verdict as _;
+use common::{process::time::now_ms, schema::Verdict as _};
 use engine::{
     runtime::{
         instance::query::LocalTask,
-        store::{IdDigest, OBJECT},
+        store::{IdDigest, OBJECT, row_key},
     },
     scenario::general::Scenario,
-    voting::{object::EXCLUSIONS_LAYOUT, processor::view},
+    voting::{
+        object::EXCLUSIONS_LAYOUT,
+        processor::{routine, view},
+    },
 };
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -40,12 +47,26 @@ const MAX_BYTES: usize = 8 << 20;
 /// Estimated memory for each object while a list is built, in bytes.
 const OBJECT_BYTES: usize = 64;
 
+/// A list whose ids are the same is used for this time, although ends may have moved.
+const ENDS_MAX_AGE: Duration = Duration::from_secs(10);
+
+/// What a list has besides the ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListForm {
+    Ids,
+    /// A first line with a comment, because some firewalls take an empty answer for an error.
+    Comment,
+    /// That line, and a comment with the end after each id whose verdict has one.
+    Ends,
+}
+
 /// Selects the objects of a list.
 #[derive(Debug, Clone)]
 pub(crate) struct PlainQuery {
     pub(crate) verdicts: VerdictFilter,
     /// See [`ReadTolerance::stale`].
     pub(crate) stale: Duration,
+    pub(crate) form: ListForm,
 }
 
 /// What the partitions of one instance have.
@@ -55,6 +76,9 @@ pub(crate) struct ListPart {
     /// The stored ids, each followed by a line end; empty if only the digest was asked for. None is added after
     /// [`MAX_BYTES`].
     ids: String,
+    /// For each id: when its verdict ends, in ms since 1970. Empty unless the ends were asked for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ends_ms: Vec<Option<i64>>,
 }
 
 /// A list that was built.
@@ -65,6 +89,8 @@ pub(crate) struct BuiltList {
     began: Instant,
     /// Was each partition's owner confirmed then?
     is_current: bool,
+    /// The tag that the ids alone have.
+    tag_of_ids: String,
     tag: String,
     text: Bytes,
     /// Reserved once for all clients, while one of them is reading.
@@ -93,27 +119,40 @@ impl<S: Scenario> ObjectService<S> {
         let arrived = Instant::now();
         let parts = self.list_parts(&GatherScope::Cluster, query, false).await?;
         let digest: IdDigest = parts.iter().map(|part| part.digest).sum();
-        let tag = self.tag(digest);
+        let tag = self.tag(digest, query.form);
         if known.contains(&tag) {
             return Ok(PlainList { tag, text: None });
         }
         if digest.count > MAX_OBJECTS {
             return Err(too_long());
         }
-        let mut last = self.last_list.lock().await;
+        let mut lists = self.last_lists.lock().await;
+        let last = &mut lists[query.form as usize];
         // A list that was begun while this request waited is as new as one of its own.
         let fits = |list: &BuiltList| {
+            let is_recent = query.form != ListForm::Ends || list.began.elapsed() < ENDS_MAX_AGE;
             list.verdicts == query.verdicts
-                && (list.tag == tag || list.is_current && list.began >= arrived)
+                && (list.tag_of_ids == tag && is_recent || list.is_current && list.began >= arrived)
         };
         let list = match last.take().filter(fits) {
             Some(list) => last.insert(list),
             None => {
                 let bytes = usize::try_from(digest.count).unwrap_or_default() * OBJECT_BYTES;
+                let bytes = if query.form == ListForm::Ends {
+                    2 * bytes
+                } else {
+                    bytes
+                };
                 let _memory = budget.requests(bytes).reserve(bytes).await;
                 last.insert(self.build_list(query).await?)
             }
         };
+        if known.contains(&list.tag) {
+            return Ok(PlainList {
+                tag: list.tag.clone(),
+                text: None,
+            });
+        }
         let memory = list.memory.upgrade().or_else(|| {
             let mut memory = budget.transfers.empty();
             memory.resize(list.text.len()).then(|| Arc::new(memory))
@@ -129,12 +168,18 @@ impl<S: Scenario> ObjectService<S> {
     async fn build_list(&self, query: &PlainQuery) -> ObjectResult<BuiltList> {
         let began = Instant::now();
         let parts = self.list_parts(&GatherScope::Cluster, query, true).await?;
-        let text = tokio::task::block_in_place(|| merge(&*self.encoder.scenario, &parts))?;
+        let text =
+            tokio::task::block_in_place(|| merge(&*self.encoder.scenario, &parts, query.form))?;
+        let tag_of_ids = self.tag(parts.iter().map(|part| part.digest).sum(), query.form);
         Ok(BuiltList {
             verdicts: query.verdicts.clone(),
             began,
             is_current: query.stale.is_zero(),
-            tag: self.tag(parts.iter().map(|part| part.digest).sum()),
+            tag: match query.form {
+                ListForm::Ends => format!("{tag_of_ids}-{:016x}", xxh3_64(text.as_bytes())),
+                _ => tag_of_ids.clone(),
+            },
+            tag_of_ids,
             text: text.into(),
             memory: Weak::new(),
         })
@@ -153,12 +198,13 @@ impl<S: Scenario> ObjectService<S> {
                 .append_pair("verdict", &verdicts.0.join(","))
                 .append_pair("stale", &format!("{}ms", stale.as_millis()))
                 .append_pair("ids", &with_ids.to_string())
+                .append_pair("ends", &(query.form == ListForm::Ends).to_string())
                 .finish();
         let read = |tasks: &[LocalTask]| {
             let check_lag = || self.cluster.lag.check(&self.cluster.query, tasks, stale);
             check_lag()?;
             let part = if with_ids {
-                read_ids::<S>(tasks, verdicts)
+                read_ids(&*self.encoder.scenario, tasks, query)
             } else {
                 read_digest::<S>(tasks, verdicts)
             };
@@ -176,10 +222,11 @@ impl<S: Scenario> ObjectService<S> {
     }
 
     /// The rules are part of the tag, because they say which objects are left out.
-    fn tag(&self, digest: IdDigest) -> String {
+    fn tag(&self, digest: IdDigest, form: ListForm) -> String {
         let rules = self.encoder.scenario.rule_file().unwrap_or_default();
         format!(
-            "l{}-{:016x}",
+            "{}{}-{:016x}",
+            ["l", "c", "e"][form as usize],
             digest.count,
             digest.hashes ^ xxh3_64(rules.as_bytes())
         )
@@ -197,14 +244,18 @@ fn read_digest<S: Scenario>(
         .map(|task| view::digest::<S>(&task.store, |verdict| verdicts.has(verdict)));
     Ok(ListPart {
         digest: digests.sum::<StoreResult<_>>()?,
-        ids: String::new(),
+        ..ListPart::default()
     })
 }
 
 /// The digest is that of the rows that were read, so it fits the ids even if a commit comes in between.
-fn read_ids<S: Scenario>(tasks: &[LocalTask], verdicts: &VerdictFilter) -> StoreResult<ListPart> {
-    let mut part = ListPart::default();
-    let mut visit = |id: &[u8], verdict: &str| {
+fn read_ids<S: Scenario>(
+    scenario: &S,
+    tasks: &[LocalTask],
+    query: &PlainQuery,
+) -> StoreResult<ListPart> {
+    let (mut part, verdicts) = (ListPart::default(), &query.verdicts);
+    let add = |part: &mut ListPart, id: &[u8], verdict: &str| {
         if verdicts.has(verdict) && part.ids.len() <= MAX_BYTES {
             part.digest.add(id);
             // An id with a line break would be two entries.
@@ -219,6 +270,8 @@ fn read_ids<S: Scenario>(tasks: &[LocalTask], verdicts: &VerdictFilter) -> Store
     let are_findings =
         (verdicts.0.iter()).all(|name| S::Verdict::named(name).is_some_and(view::is_finding));
     for task in tasks {
+        let first = part.ids.len();
+        let mut visit = |id: &[u8], verdict: &str| add(&mut part, id, verdict);
         if !(are_findings && view::scan_findings::<S>(&task.store, &mut visit)?) {
             task.store.scan(&[OBJECT], |key, row| {
                 if let Some(verdict) = view::verdict::<S>(row) {
@@ -226,6 +279,17 @@ fn read_ids<S: Scenario>(tasks: &[LocalTask], verdicts: &VerdictFilter) -> Store
                 }
                 true
             })?;
+        }
+        for id in part.ids[first..]
+            .lines()
+            .filter(|_| query.form == ListForm::Ends)
+        {
+            let row = task.store.get(&row_key(OBJECT, id.as_bytes()))?;
+            // If the verdict has changed since the scan, it has ended.
+            let row = row
+                .filter(|row| view::verdict::<S>(row).is_some_and(|verdict| verdicts.has(verdict)));
+            part.ends_ms
+                .push(row.map_or_else(|| Some(now_ms()), |row| routine::until_ms(scenario, &row)));
         }
     }
     Ok(part)
@@ -238,21 +302,40 @@ fn is_line_break(c: char) -> bool {
 
 /// Sorts the ids of all parts into one text. Objects that were stored under earlier rules get today's spelling, or are left
 /// out if today's rules refuse them.
-fn merge<S: Scenario>(scenario: &S, parts: &[ListPart]) -> ObjectResult<String> {
+fn merge<'p, S: Scenario>(
+    scenario: &S,
+    parts: &'p [ListPart],
+    form: ListForm,
+) -> ObjectResult<String> {
     let bytes = parts.iter().map(|part| part.ids.len()).sum();
     if bytes > MAX_BYTES {
         return Err(too_long());
     }
-    let ids = parts.iter().flat_map(|part| part.ids.lines());
-    let mut ids: Vec<_> = ids
-        .filter(|id| scenario.check_object(id).is_ok())
-        .map(S::canonical)
+    // An instance of an earlier release sends no ends.
+    let ends = |part: &'p ListPart| part.ends_ms.iter().copied().chain(std::iter::repeat(None));
+    let entries = parts
+        .iter()
+        .flat_map(|part| part.ids.lines().zip(ends(part)));
+    let mut entries: Vec<_> = entries
+        .filter(|(id, _)| scenario.check_object(id).is_ok())
+        .map(|(id, end_ms)| (S::canonical(id), Reverse(end_ms.unwrap_or(i64::MAX))))
         .collect();
     // Each store's ids are sorted already, which this algorithm makes use of.
-    ids.sort();
-    ids.dedup();
+    entries.sort();
+    entries.dedup_by(|later, earlier| later.0 == earlier.0);
     let mut text = String::with_capacity(bytes);
-    text.extend(ids.iter().flat_map(|id| [id, "\n"]));
+    if form != ListForm::Ids {
+        text.extend(["# ", S::name(), "\n"]);
+    }
+    for (id, Reverse(end_ms)) in entries {
+        text.push_str(&id);
+        if form == ListForm::Ends
+            && let Ok(end) = Timestamp::from_millisecond(end_ms.saturating_add(999))
+        {
+            write!(text, " # until {end:.0}").map_err(ObjectError::internal)?;
+        }
+        text.push('\n');
+    }
     Ok(text)
 }
 
@@ -280,6 +363,7 @@ mod tests {
                     ids: ids.to_owned(),
                     ..ListPart::default()
                 }),
+                ListForm::Ids,
             )
         };
         assert_eq!(
@@ -290,6 +374,29 @@ mod tests {
         assert_eq!(
             merged([&"a\n".repeat(MAX_BYTES / 2), "b\n"]),
             Err(too_long())
+        );
+    }
+
+    #[test]
+    fn comments_keep_a_list_from_being_empty_and_have_the_latest_end() {
+        let scenario = SiteAttack::new(engine::scenario::majority::Rules::default());
+        assert_eq!(
+            merge(&scenario, &[], ListForm::Comment).unwrap(),
+            "# site-attack\n"
+        );
+        let part = |ids: &str, ends_ms| ListPart {
+            ids: ids.to_owned(),
+            ends_ms,
+            ..ListPart::default()
+        };
+        let parts = [
+            part("a\nb\n", vec![Some(1), None]),
+            part("A\n", vec![Some(1_001)]),
+            part("c\n", Vec::new()),
+        ];
+        assert_eq!(
+            merge(&scenario, &parts, ListForm::Ends).unwrap(),
+            "# site-attack\na # until 1970-01-01T00:00:02Z\nb\nc\n"
         );
     }
 }

@@ -12,7 +12,7 @@ use engine::{
     runtime::task::intake::check_key,
     scenario::general::Scenario,
     voting::{
-        object::{ExcludedVote, StoredCheck, StoredObject, Withdrawal},
+        object::{Event, ExcludedVote, StoredCheck, StoredObject, Withdrawal},
         processor::view,
     },
 };
@@ -52,6 +52,11 @@ struct CheckView {
     open: bool,
     began_at_ms: Option<i64>,
     valid_until_ms: Option<i64>,
+    /// If the reports are events: how many of them must be valid for the check to report trouble.
+    events_needed: Option<i64>,
+    /// The newest valid events, at most `events_needed`.
+    #[serde(default)]
+    events: Vec<Event>,
     /// The other fields of the report.
     report: Value,
 }
@@ -151,7 +156,9 @@ impl<S: Scenario> ObjectService<S> {
 
     /// The state in an object's row; `None` if the object has no state yet.
     pub(crate) fn state(&self, id: &str, row: &[u8]) -> Result<Option<State>, String> {
-        view::state_with_why(&*self.encoder.scenario, id, row, now_ms())
+        let scenario = &*self.encoder.scenario;
+        let state = view::state_with_why(scenario, id, row, now_ms())?;
+        self.encoder.codecs.quote_numbers(scenario, row, state)
     }
 
     /// Returns what `count` computes from the scenario, the object's row and the current time.
@@ -182,11 +189,19 @@ impl<S: Scenario> ObjectService<S> {
             };
             while let Some(check) = checks.next_if(|check| check.agent_id == view.agent_id) {
                 let (report, fields) = self.decode_report(&check.report).await?;
+                let mut events = check.events;
+                let deciding = events
+                    .last()
+                    .filter(|_| check.is_open)
+                    .map(|event| event.valid_until_ms);
+                events.retain(|event| check.is_open || event.valid_until_ms > now_ms());
                 view.checks.push(CheckView {
                     check_id: fields.check_id,
                     open: check.is_open,
                     began_at_ms: fields.began_at_ms,
-                    valid_until_ms: fields.valid_until_ms,
+                    valid_until_ms: deciding.or(fields.valid_until_ms),
+                    events_needed: fields.events_needed,
+                    events,
                     report,
                 });
             }

@@ -11,13 +11,24 @@ use common::{
 use engine::{
     runtime::task::intake::check_key,
     scenario::general::Scenario,
-    voting::processor::{Codecs, check_time},
+    voting::{
+        object::EVENTS_LAYOUT,
+        processor::{Codecs, check_time},
+    },
 };
 
-use super::{ObjectError, ObjectResult, ObjectService, fields::Fields, login::Login};
+use super::{ObjectError, ObjectResult, ObjectService, fields::Fields, login::Login, times};
 
 /// The names of the fields of [`CheckFields`].
-const CHECK_FIELDS: [&str; 3] = ["check_id", "began_at_ms", "valid_until_ms"];
+const CHECK_FIELDS: [&str; 5] = [
+    "check_id",
+    "began_at_ms",
+    "valid_until_ms",
+    "events_needed",
+    "event_key",
+];
+/// The field in which Fluent Bit adds the time to each record.
+const SHIPPER_TIME: &str = "date";
 
 /// Encodes the reports of a scenario.
 pub(crate) struct ReportEncoder<S: Scenario> {
@@ -84,6 +95,8 @@ pub(super) struct ReportOrigin<'r> {
     pub(super) login: Option<&'r Login>,
     /// Are unknown fields refused?
     pub(super) is_strict: bool,
+    /// Were bytes of the request replaced, because they are not UTF-8?
+    pub(super) has_bad_bytes: bool,
     /// When the request arrived, in ms since 1970.
     pub(super) arrived_ms: i64,
     /// The number of earlier items in the request.
@@ -106,7 +119,26 @@ impl<S: Scenario> ObjectService<S> {
         mut fields: Fields<'_>,
         origin: &ReportOrigin<'_>,
     ) -> ObjectResult<EncodedReport> {
-        let added = complete(&mut fields, origin);
+        let mut added = Vec::new();
+        if let Some(time) = fields
+            .get(SHIPPER_TIME)
+            .filter(|_| !self.mappings.has_field(SHIPPER_TIME))
+        {
+            let text = time
+                .as_str()
+                .map_or_else(|| time.to_string(), str::to_owned);
+            let at_ms = times::parse(&text, origin.arrived_ms);
+            let at_ms = at_ms.ok_or_else(|| {
+                ObjectError::Invalid(format!("{SHIPPER_TIME}: {text:?} is not a time"))
+            })?;
+            added.push(SHIPPER_TIME);
+            added.extend(
+                fields
+                    .add_missing("observed_at_ms", at_ms)
+                    .then_some("observed_at_ms"),
+            );
+        }
+        added.extend(complete(&mut fields, origin));
         let is_given = |name: &str| origin.is_strict && !added.contains(&name);
         let mut report =
             self.encoder
@@ -115,6 +147,20 @@ impl<S: Scenario> ObjectService<S> {
             (&report.object, &report.agent, report.observed_at_ms);
         if agent.trim().is_empty() {
             return Err(ObjectError::invalid("agent_id must not be empty"));
+        }
+        if origin.has_bad_bytes
+            && [object, agent]
+                .iter()
+                .any(|id| id.contains(char::REPLACEMENT_CHARACTER))
+        {
+            return Err(ObjectError::invalid(
+                "the id of the object or of the agent is not UTF-8",
+            ));
+        }
+        if report.check.events_needed.is_some()
+            && self.cluster.query.object_layout() < EVENTS_LAYOUT
+        {
+            return Err(ObjectError::EarlierRelease);
         }
         if let Some(login) = origin.login.filter(|login| !login.may_report_as(agent)) {
             return Err(ObjectError::OtherAgent {
@@ -208,6 +254,7 @@ mod tests {
             object: Some("shop"),
             login,
             is_strict: true,
+            has_bad_bytes: false,
             arrived_ms: 7,
             index: 2,
         }

@@ -249,7 +249,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             max_skew_ms: as_ms(config.max_skew),
             max_validity_ms: as_ms(config.max_validity),
             max_object_id_bytes: config.application.max_object_id_bytes,
-            last_list: tokio::sync::Mutex::default(),
+            last_lists: tokio::sync::Mutex::default(),
         });
         let agents = AgentService::new(
             Arc::clone(&objects),

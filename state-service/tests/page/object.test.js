@@ -31,6 +31,13 @@ test("an agent's open checks are shown with their words and their end", () => {
   for (const none of [undefined, checks.slice(0, 1)]) assert.equal(openChecks(none), null);
 });
 
+test("events are listed by what happened, also below their threshold", () => {
+  const events = [{ kind: "XSS", key: "192.0.2.1" }, { kind: "<b>", key: null }, { kind: "XSS", key: "192.0.2.2" }];
+  const text = (check) => openChecks([{ check_id: "waf", events, report: {}, ...check }]).textContent;
+  assert.equal(text({ open: false, events_needed: 10 }), "waf, 3 of the 10 neededXSS: 192.0.2.1, 192.0.2.2<b>: 1 time");
+  assert.match(text({ open: true, events_needed: 3, valid_until_ms: Date.now() }), /^waf, has reached its threshold of 3, ends /);
+});
+
 test("only a runbook on the web is a link", () => {
   assert.equal(runbook("https://wiki.example/ddos").attributes.href, "https://wiki.example/ddos");
   for (const text of ["javascript:alert(1)//https://a", "the red folder"]) assert.equal(runbook(text), text);

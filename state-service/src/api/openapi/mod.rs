@@ -27,6 +27,14 @@ const PARAMETERS: &[(&str, &str)] = &[
         "at_least",
         "The position of a write, such as `3:1042`. The read waits until that write is applied.",
     ),
+    (
+        "comment",
+        "Begins the list with a comment line, so that it is never empty.",
+    ),
+    (
+        "ends",
+        "Like `comment`, and says after each id when its verdict ends.",
+    ),
     ("expected", "Only agents that are expected or muted."),
     ("format", "The format of the answer."),
     ("id", "The id, percent-encoded."),
@@ -54,6 +62,7 @@ const PARAMETERS: &[(&str, &str)] = &[
         "How old the answer may be while Kafka does not answer, such as `10m`.",
     ),
     ("status", "Only incidents with this status."),
+    ("threshold", "How many events make a vote, from 1 to 100."),
     ("tool", "The name of a mapping, such as `uptime-kuma`."),
     ("until", "The end, written like `since`."),
     ("verdict", "Only these verdicts, separated by commas."),

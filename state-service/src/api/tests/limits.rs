@@ -10,10 +10,14 @@ fn reports(objects: usize, detail_bytes: usize) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_that_needs_too_much_memory_is_refused_before_it_is_parsed() {
     let app = TestApp::start(&[]).await;
-    // No body is complete, so parsing it would give 400.
-    let long_object = format!("POST /v1/hooks/crowdsec?object={}", "a".repeat(10_000));
+    // No body is complete, so parsing it would give another status.
+    let long_object = format!("POST /v1/hooks/alertmanager?object={}", "a".repeat(10_000));
     let cases = [
-        ("POST /v1/hooks/crowdsec", "[{},".repeat(500_000)),
+        ("POST /v1/hooks/alertmanager", "[{},".repeat(500_000)),
+        (
+            "POST /v1/hooks/crowdsec",
+            format!("{{\"a\":[{}", "{},".repeat(500_000)),
+        ),
         ("POST /v1/reports", "{\"a\":".repeat(400_000)),
         ("PATCH /v1/objects", "[".repeat(1_000_000)),
         (&long_object, format!("[{}", "0,".repeat(10_000))),

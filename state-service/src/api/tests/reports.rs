@@ -176,5 +176,11 @@ async fn the_webhooks_of_monitors_vote() {
     let form = app
         .request(OWNER, "POST /v1/hooks/alertmanager")
         .body("a=1");
-    send(form).await.assert_problem(400, "not JSON");
+    let answer = send(form).await;
+    assert_eq!(answer.status, 422);
+    assert!(
+        answer.body["refused"][0]["detail"]
+            .to_string()
+            .contains("not JSON")
+    );
 }

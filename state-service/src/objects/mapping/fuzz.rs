@@ -78,7 +78,7 @@ fn apply(mapping: &Mapping, body: &Value) {
         scenario: "site-attack",
         arrived_ms: 1_769_860_800_000,
     };
-    drop(MAPPINGS.reports(mapping, body, &request, 100));
+    drop(MAPPINGS.reports(mapping, &body.to_string(), &request, &mut drop));
 }
 
 proptest! {

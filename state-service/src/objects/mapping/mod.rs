@@ -16,22 +16,29 @@ use serde_json::{Map, Value};
 
 use super::ObjectError;
 
+mod body;
+mod events;
 mod expiry;
 mod report;
 mod selectors;
+mod warning;
 
+pub(crate) use body::{MappedBody, Speakers};
 use expiry::{AlertMemory, AlertMessage, AlertStatus};
-pub(crate) use report::{HookRequest, MonitorWarning, Speakers};
+pub(crate) use report::HookRequest;
 use selectors::{Selectors, as_text};
+pub(crate) use warning::MonitorWarning;
 
 /// The mappings that need no file.
 #[rustfmt::skip]
-const SHIPPED: [(&str, &str); 7] = [
+const SHIPPED: [(&str, &str); 9] = [
     ("alertmanager", include_str!("../../../mappings/alertmanager.toml")),
+    ("bans", include_str!("../../../mappings/bans.toml")),
     ("crowdsec", include_str!("../../../mappings/crowdsec.toml")),
     ("crowdsec-sites", include_str!("../../../mappings/crowdsec-sites.toml")),
     ("fail2ban", include_str!("../../../mappings/fail2ban.toml")),
     ("grafana", include_str!("../../../mappings/alertmanager.toml")),
+    ("modsecurity", include_str!("../../../mappings/modsecurity.toml")),
     ("prometheus", include_str!("../../../mappings/prometheus.toml")),
     ("uptime-kuma", include_str!("../../../mappings/uptime-kuma.toml")),
 ];
@@ -67,6 +74,9 @@ pub(crate) struct Mapping {
     began: Selectors,
     #[serde(default)]
     valid_for: Selectors,
+    #[serde(default)]
+    valid_from: Selectors,
+    events: Option<events::EventRule>,
     verdict: Option<Selectors>,
     #[serde(default)]
     verdicts: BTreeMap<String, String>,
@@ -80,6 +90,17 @@ pub(crate) struct Mapping {
     optional_fields: BTreeMap<String, Selectors>,
 }
 
+impl Mapping {
+    /// Is each element of an array in the body one item? If not, `items` says where the items are.
+    pub(crate) fn splits_arrays(&self) -> bool {
+        self.items.is_none()
+    }
+
+    pub(crate) fn has_events(&self) -> bool {
+        self.events.is_some()
+    }
+}
+
 /// What a request says about all items of its body.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -88,6 +109,8 @@ pub(crate) struct HookOptions {
     pub(crate) object: Option<String>,
     /// Id of the agent, instead of what the body says.
     pub(crate) agent: Option<String>,
+    /// The number of events that make a vote, instead of what the mapping says.
+    pub(crate) threshold: Option<u8>,
 }
 
 /// The mappings of a service, and what they need to know about its scenario.
@@ -169,6 +192,9 @@ impl Mappings {
                 "expires replaces verdict, alarm_until and valid_for: remove them".to_owned(),
             );
         }
+        if let Some(events) = &mapping.events {
+            events.check(&mapping)?;
+        }
         let mut words = mapping.verdicts.values();
         if let Some(word) = words.find(|word| *word != "skip" && self.verdict(word).is_none()) {
             let names: Vec<&str> = self.verdicts.iter().map(|(name, _)| *name).collect();
@@ -197,6 +223,11 @@ impl Mappings {
             "alarm" => all.rev().max_by_key(|(_, rank)| *rank),
             name => all.find(|(known, _)| *known == name),
         }
+    }
+
+    /// Do the scenario's reports have a field with this name?
+    pub(crate) fn has_field(&self, name: &str) -> bool {
+        self.types.contains_key(name)
     }
 
     /// The mapping with this name.

@@ -1,18 +1,13 @@
-//! Applies a mapping to the body of a request.
-
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, HashMap},
-    fmt,
-    time::Duration,
-};
+//! Applies a mapping to one item of a request.
 
 use serde_json::Value;
 
 use super::{
     HookOptions, Mapping, Mappings, NORMAL, Rank, ReportFields,
+    events::{Event, EventRule},
     expiry::{AlertMessage, AlertStatus, END_MARGIN_MS},
-    selectors::{BodyItem, as_list, as_text, fingerprint},
+    selectors::{BodyItem, as_text, fingerprint},
+    warning::WarningCause,
 };
 use crate::objects::login::Login;
 
@@ -20,9 +15,6 @@ use crate::objects::login::Login;
 const MAX_TEXT_BYTES: usize = 1_000;
 /// Maximum length of a report's `check_id`, in bytes.
 const MAX_CHECK_ID_BYTES: usize = 200;
-
-/// Maximum number of JSON values in one item. Expressions work on a copy of their item.
-const MAX_ITEM_VALUES: usize = 50_000;
 
 /// The circumstances of a request.
 #[derive(Debug)]
@@ -34,167 +26,25 @@ pub(crate) struct HookRequest<'r> {
     pub(crate) arrived_ms: i64,
 }
 
-/// What a body says.
-#[derive(Debug, Default)]
-pub(crate) struct MappedBody {
-    /// For each item: its report, `None` if it is skipped, or what is wrong with it.
-    pub(crate) reports: Vec<Result<Option<ReportFields>, String>>,
-    /// The first warning of each kind for each agent, with the index of its item.
-    pub(crate) warnings: Vec<(usize, MonitorWarning)>,
-    pub(crate) speakers: Speakers,
-}
-
-/// The agents for which a request speaks, even without a vote. Each has the senders that the body names for its votes.
-#[derive(Debug, Default)]
-pub(crate) struct Speakers(pub(crate) BTreeMap<String, BTreeSet<String>>);
-
-impl Speakers {
-    pub(crate) fn add(&mut self, agent: &str, sender: Option<String>) {
-        /// Maximum number of agents, and of senders for each.
-        const MAX_NAMES: usize = 100;
-        if self.0.len() < MAX_NAMES && !self.0.contains_key(agent) {
-            self.0.insert(agent.to_owned(), BTreeSet::new());
-        }
-        if let Some(senders) = self.0.get_mut(agent).filter(|all| all.len() < MAX_NAMES) {
-            senders.extend(sender);
-        }
-    }
-}
-
-/// Something that the operator of a monitor should mend, although no report was refused.
-#[derive(Debug, Clone)]
-pub(crate) struct MonitorWarning {
-    pub(crate) agent: String,
-    cause: WarningCause,
-}
-
-#[derive(Debug, Clone)]
-enum WarningCause {
-    /// The sender has left out this many items.
-    Truncated(u64),
-    /// The agent's clock is ahead by at least this many ms; behind if negative.
-    Clock(i64),
-    /// The expression of a field has failed.
-    Field(String),
-    /// These two servers have voted under the agent's name.
-    SharedName([String; 2]),
-}
-
-impl MonitorWarning {
-    /// Equal for warnings that differ only in their details.
-    pub(crate) fn topic(&self) -> String {
-        format!("{:?} {}", std::mem::discriminant(&self.cause), self.agent)
-    }
-}
-
-impl fmt::Display for MonitorWarning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let agent = &self.agent;
-        match &self.cause {
-            WarningCause::Truncated(count) => write!(
-                f,
-                "{agent:?} has truncated its list, so {count} alerts do not vote: set its maximum number of alerts to 0"
-            ),
-            WarningCause::Clock(ms) => write!(
-                f,
-                "the clock of {agent:?} is at least {} {}: synchronise it",
-                humantime::format_duration(Duration::from_secs(ms.unsigned_abs() / 1_000)),
-                if *ms > 0 { "ahead" } else { "behind" }
-            ),
-            WarningCause::SharedName([one, other]) => write!(
-                f,
-                "the servers {one:?} and {other:?} both report as agent {agent:?}, so they are one vote: unless they are \
-                 replicas, give each its own login or label `agent`"
-            ),
-            WarningCause::Field(why) => write!(f, "a report of {agent:?} lacks a field: {why}"),
-        }
-    }
-}
-
 /// The place of a vote: an agent has one for each object and check.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Slot {
+pub(super) struct Slot {
     object: String,
     agent: String,
     check: Option<String>,
 }
 
-struct Vote {
-    slot: Slot,
-    rank: Rank,
-    valid_until_ms: Option<i64>,
-    fields: ReportFields,
+pub(super) struct Vote {
+    pub(super) slot: Slot,
+    pub(super) rank: Rank,
+    pub(super) valid_until_ms: Option<i64>,
+    pub(super) event: Option<Event>,
+    pub(super) fields: ReportFields,
 }
 
 impl Mappings {
-    /// Turns the first `most` items of a body into reports.
-    pub(crate) fn reports(
-        &self,
-        mapping: &Mapping,
-        body: &Value,
-        request: &HookRequest<'_>,
-        most: usize,
-    ) -> MappedBody {
-        let whole = BodyItem::new(body, request.scenario);
-        let items = mapping.items.as_ref().map(|places| {
-            let items = places.find(&whole)?;
-            items.ok_or_else(|| format!("the body has nothing at {places}"))
-        });
-        let items = match items.transpose() {
-            Ok(items) => items,
-            Err(why) => return vec![Err(why)].into(),
-        };
-        let items = as_list(items.as_deref().unwrap_or(body)).iter().take(most);
-        let (mut votes, mut warnings) = (Vec::new(), HashMap::new());
-        let mut speakers = Speakers::default();
-        for (index, item) in items.enumerate() {
-            if count_values(item) > MAX_ITEM_VALUES {
-                let why = format!("the item has more than {MAX_ITEM_VALUES} values");
-                votes.push(Err(why));
-                continue;
-            }
-            let item = BodyItem::new(item, request.scenario);
-            let mut warn = |agent: &str, cause| {
-                let agent = agent.to_owned();
-                let warning = MonitorWarning { agent, cause };
-                warnings.entry(warning.topic()).or_insert((index, warning));
-            };
-            let sender = mapping.agent.text(&item);
-            let agent = mapping.agent_of(&sender, request);
-            let vote = self.vote(mapping, &item, &agent, request, &mut warn);
-            if let (Ok(vote), Ok(agent)) = (&vote, &agent) {
-                // Items without a vote count too, so that a heartbeat shows the mistake before the first outage.
-                if let Some(servers) = self.change_of_server(mapping, &item, agent, request) {
-                    warn(agent, WarningCause::SharedName(servers));
-                }
-                speakers.add(agent, sender.ok().flatten().filter(|_| vote.is_some()));
-            }
-            votes.push(vote);
-        }
-        let mut warnings: Vec<_> = warnings.into_values().collect();
-        warnings.sort_by_key(|(index, _)| *index);
-        let truncated = mapping.truncated.find(&whole).ok().flatten();
-        if let Some(count @ 1..) = truncated.and_then(|count| count.as_u64()) {
-            let first = votes.iter().flatten().flatten().next();
-            let agent = first.map(|vote| &vote.slot.agent);
-            let agent = agent.cloned().or(mapping.agent_of(&Ok(None), request).ok());
-            let (agent, cause) = (agent.unwrap_or_default(), WarningCause::Truncated(count));
-            warnings.push((votes.len(), MonitorWarning { agent, cause }));
-        }
-        if mapping.time.is_none() {
-            keep_the_most_serious(&mut votes);
-        }
-        let fields = |vote: Result<Option<Vote>, _>| Ok(vote?.map(|vote| vote.fields));
-        let reports = votes.into_iter().map(fields).collect();
-        MappedBody {
-            reports,
-            warnings,
-            speakers,
-        }
-    }
-
     /// Notes which server an item comes from. Returns the agent's previous server and this one if they differ.
-    fn change_of_server(
+    pub(super) fn change_of_server(
         &self,
         mapping: &Mapping,
         item: &BodyItem<'_>,
@@ -213,7 +63,7 @@ impl Mappings {
         (!previous.is_empty() && previous != server).then_some([previous, server])
     }
 
-    fn vote(
+    pub(super) fn vote(
         &self,
         mapping: &Mapping,
         item: &BodyItem<'_>,
@@ -237,8 +87,7 @@ impl Mappings {
         });
         let observed_ms = time.transpose()?;
         let began_ms = mapping.began.time_if_set(item)?;
-        let valid_for_ms = mapping.valid_for.duration(item)?;
-        let mut valid_until_ms = valid_for_ms.map(|ms| arrived_ms.saturating_add(ms));
+        let mut valid_until_ms = mapping.valid_until_ms(item, observed_ms, arrived_ms)?;
         if let Some(ends_ms) = mapping.expires.time_if_set(item)? {
             let message = AlertMessage {
                 began_ms,
@@ -265,6 +114,20 @@ impl Mappings {
             began_ms.filter(is_trouble),
             valid_until_ms.filter(is_trouble),
         );
+        // Of an alarm with a `time`, the service itself knows how late it is.
+        let is_late =
+            |ms: &i64| *ms < arrived_ms && (observed_ms.is_none() || mapping.events.is_some());
+        if let Some(until_ms) = valid_until_ms.filter(is_late) {
+            warn(
+                &slot.agent,
+                WarningCause::Late(arrived_ms.saturating_sub(until_ms)),
+            );
+            return Ok(None);
+        }
+        let rule = mapping.events.as_ref().filter(|_| rank != NORMAL);
+        let event = rule
+            .map(|rule| rule.read(item, request.given))
+            .transpose()?;
         let known = [
             ("object_id", Value::from(&*slot.object)),
             ("agent_id", slot.agent.as_str().into()),
@@ -273,6 +136,18 @@ impl Mappings {
             ("check_id", slot.check.as_deref().into()),
             ("began_at_ms", began_ms.into()),
             ("valid_until_ms", valid_until_ms.into()),
+            (
+                "events_needed",
+                event.as_ref().map(|event| event.needed).into(),
+            ),
+            (
+                "event_key",
+                event.as_ref().and_then(|event| event.key.as_deref()).into(),
+            ),
+            (
+                "sequence",
+                event.as_ref().map(|event| event.identity).into(),
+            ),
         ];
         let known = known.into_iter().filter(|(_, value)| !value.is_null());
         let mut fields: ReportFields = known.map(|(name, value)| (name.into(), value)).collect();
@@ -292,17 +167,9 @@ impl Mappings {
             slot,
             rank,
             valid_until_ms,
+            event,
             fields,
         }))
-    }
-}
-
-impl From<Vec<Result<Option<ReportFields>, String>>> for MappedBody {
-    fn from(reports: Vec<Result<Option<ReportFields>, String>>) -> Self {
-        Self {
-            reports,
-            ..Self::default()
-        }
     }
 }
 
@@ -321,8 +188,36 @@ impl Mapping {
         word.ok_or_else(|| format!("the mapping has no verdict for {value:?}"))
     }
 
+    /// Until when an item counts if it is an alarm, in ms since 1970. `observed_ms` is its `time`.
+    fn valid_until_ms(
+        &self,
+        item: &BodyItem<'_>,
+        observed_ms: Option<i64>,
+        arrived_ms: i64,
+    ) -> Result<Option<i64>, String> {
+        let Some(valid_ms) = self
+            .events
+            .as_ref()
+            .map(EventRule::within_ms)
+            .or(self.valid_for.duration(item)?)
+        else {
+            return Ok(None);
+        };
+        // A clock that is ahead must not prolong an alarm.
+        let from_ms = self
+            .valid_from
+            .time_if_set(item)?
+            .map(|ms| ms.min(arrived_ms));
+        Ok(Some(
+            from_ms
+                .or(observed_ms)
+                .unwrap_or(arrived_ms)
+                .saturating_add(valid_ms),
+        ))
+    }
+
     /// The agent of an item whose body names `sender`. A login that may not report as that sender votes under its own name.
-    fn agent_of(
+    pub(super) fn agent_of(
         &self,
         sender: &Result<Option<String>, String>,
         request: &HookRequest<'_>,
@@ -378,16 +273,8 @@ impl Mapping {
     }
 }
 
-fn count_values(value: &Value) -> usize {
-    1 + match value {
-        Value::Array(items) => items.iter().map(count_values).sum(),
-        Value::Object(fields) => fields.values().map(count_values).sum(),
-        _ => 0,
-    }
-}
-
 /// The id of the check with this name. The end of a long name becomes a fingerprint, so that names stay different.
-fn check_id(name: &str) -> String {
+pub(super) fn check_id(name: &str) -> String {
     let name = without_logins(name);
     if name.len() <= MAX_CHECK_ID_BYTES {
         return name;
@@ -427,27 +314,5 @@ fn convert(value: &Value, kind: &str) -> Option<Value> {
             Some(text[..text.floor_char_boundary(MAX_TEXT_BYTES)].into())
         }
         _ => Some(value.clone()),
-    }
-}
-
-/// If a body has several votes for one slot, keeps the most serious one. Among equals, it keeps the one that is valid
-/// for the longest time, and then the first.
-fn keep_the_most_serious(votes: &mut [Result<Option<Vote>, String>]) {
-    let mut best = HashMap::new();
-    for (index, vote) in votes.iter().enumerate() {
-        if let Ok(Some(vote)) = vote {
-            let rank = (vote.rank, vote.valid_until_ms, Reverse(index));
-            let known = best.entry(&vote.slot).or_insert(rank);
-            *known = rank.max(*known);
-        }
-    }
-    let mut is_kept = vec![false; votes.len()];
-    for (_, _, Reverse(index)) in best.into_values() {
-        is_kept[index] = true;
-    }
-    for (vote, is_kept) in votes.iter_mut().zip(is_kept) {
-        if vote.is_ok() && !is_kept {
-            *vote = Ok(None);
-        }
     }
 }

@@ -2,11 +2,13 @@
 
 use std::{borrow::Cow, cell::OnceCell, fmt, sync::LazyLock};
 
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use minijinja::{Environment, Expression, UndefinedBehavior, context, value::Serde};
 use serde::Deserialize;
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::HookRequest;
+use crate::objects::times;
 
 /// The only names that an expression may use. Without `range` and other functions, an expression has no way to loop
 /// over anything but the item and its own literals.
@@ -32,23 +34,23 @@ pub(super) fn fingerprint(text: &str) -> String {
 
 /// One result in the body of a webhook.
 pub(super) struct BodyItem<'v> {
-    json: &'v Value,
-    scenario: &'v str,
+    pub(super) json: &'v Value,
+    request: &'v HookRequest<'v>,
     /// A copy for expressions, which is made when the first one runs.
     variables: OnceCell<minijinja::Value>,
 }
 
 impl<'v> BodyItem<'v> {
-    pub(super) fn new(json: &'v Value, scenario: &'v str) -> Self {
+    pub(super) fn new(json: &'v Value, request: &'v HookRequest<'v>) -> Self {
         Self {
             json,
-            scenario,
+            request,
             variables: OnceCell::new(),
         }
     }
 
     fn variables(&self) -> minijinja::Value {
-        let copy = || context! { item => Serde(self.json), scenario => self.scenario };
+        let copy = || context! { item => Serde(self.json), scenario => self.request.scenario };
         self.variables.get_or_init(copy).clone()
     }
 }
@@ -194,30 +196,13 @@ impl Selectors {
         Ok(self.find(item)?.as_deref().map(as_text))
     }
 
-    /// The time at these places, in ms since 1970: a number of seconds or ms, or a date. Without a zone, it is in UTC.
+    /// The time at these places, in ms since 1970.
     pub(super) fn time(&self, item: &BodyItem<'_>) -> Result<Option<i64>, String> {
-        let Some(text) = self.text(item)? else {
-            return Ok(None);
+        let parse = |text: String| {
+            times::parse(&text, item.request.arrived_ms)
+                .ok_or_else(|| format!("{text:?} at {self} is not a time"))
         };
-        let number = || {
-            let number: f64 = text.parse().ok()?;
-            // 10¹¹ is the year 5138 in seconds, and 1973 in ms.
-            let ms = if number < 1e11 {
-                number * 1_000.0
-            } else {
-                number
-            };
-            format!("{ms:.0}").parse().ok()
-        };
-        let without_zone = || {
-            TimeZone::UTC
-                .to_timestamp(text.parse::<DateTime>().ok()?)
-                .ok()
-        };
-        let date = || text.parse::<Timestamp>().ok().or_else(without_zone);
-        let time = number().or_else(|| date().map(Timestamp::as_millisecond));
-        time.map(Some)
-            .ok_or_else(|| format!("{text:?} at {self} is not a time"))
+        self.text(item)?.map(parse).transpose()
     }
 
     /// Like [`Self::time`], but without the year 1, which Go writes for a time that is not set.

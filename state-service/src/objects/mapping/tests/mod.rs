@@ -3,7 +3,9 @@
 use common::schema::{SITE_ATTACK_REPORT, SiteAttackVerdict};
 use serde_json::json;
 
-use super::{report::MappedBody, *};
+use super::*;
+
+mod events;
 
 /// 2026-01-31T12:00:00Z
 const NOW_MS: i64 = 1_769_860_800_000;
@@ -20,11 +22,16 @@ fn site_down() -> Mappings {
     Mappings::read::<Site>(&[], SITE_DOWN).unwrap()
 }
 
+struct MappedBody {
+    reports: Vec<Result<Option<ReportFields>, String>>,
+    warnings: Vec<(usize, MonitorWarning)>,
+}
+
 fn map(
     all: &Mappings,
     mapping: &Mapping,
     query: Value,
-    body: &Value,
+    body: &(impl std::fmt::Display + ?Sized),
     arrived_ms: i64,
 ) -> MappedBody {
     let request = HookRequest {
@@ -33,7 +40,13 @@ fn map(
         scenario: "site-down",
         arrived_ms,
     };
-    all.reports(mapping, body, &request, 100)
+    let mut reports = Vec::new();
+    let warnings = all
+        .reports(mapping, &body.to_string(), &request, &mut |report| {
+            reports.push(report);
+        })
+        .warnings;
+    MappedBody { reports, warnings }
 }
 
 /// For each item, the values of its report with spaces between them, `skipped`, or the error. Then the warnings.
@@ -44,6 +57,8 @@ fn lines(mapped: MappedBody) -> Vec<String> {
         match (name.as_str(), as_text(value)) {
             ("began_at_ms", _) => format!("from {}", seconds()),
             ("valid_until_ms", _) => format!("until {}", seconds()),
+            ("events_needed", text) => format!("needs {text}"),
+            ("sequence", _) => "#".to_owned(),
             ("check_id", text) => match text.rsplit_once(' ') {
                 Some((name, end)) if end.len() == 16 => format!("[{name} #]"),
                 _ => format!("[{text}]"),
@@ -289,13 +304,16 @@ fn crowdsec() {
     let cases = [
         ("crowdsec", json!({}), "192.0.2.7 edge-1 DOWN [probing 4h] until 14400 probing"),
         ("crowdsec", json!({"decisions": null}), "192.0.2.7 edge-1 DOWN [probing] probing"),
-        ("crowdsec", json!({"decisions": [simulated, {"duration": "1m30.5s"}]}), "192.0.2.7 edge-1 DOWN [probing 9h] until 90 probing"),
+        ("crowdsec", json!({"decisions": [simulated, {"duration": "1m30.5s", "type": "ban"}]}), "192.0.2.7 edge-1 DOWN [probing 9h] until 90 probing"),
         ("crowdsec", json!({"decisions": [simulated]}), "skipped"),
         ("crowdsec", json!({"simulated": true}), "skipped"),
         ("crowdsec", json!({"decisions": [{"duration": "4h", "type": "whitelist"}]}), "skipped"),
+        ("crowdsec", json!({"decisions": [{"duration": "4h", "type": "captcha"}]}), "skipped"),
+        ("crowdsec", json!({"stop_at": "2026-01-31T11:00:00Z"}), "192.0.2.7 edge-1 DOWN [probing 4h] until 10800 probing"),
+        ("crowdsec", json!({"stop_at": "2026-01-31T13:00:00Z"}), "192.0.2.7 edge-1 DOWN [probing 4h] until 14400 probing"),
         ("crowdsec", json!({"scenario": "test alert"}), "skipped"),
         ("crowdsec", json!({"scenario": "crowdsecurity/http-generic-test"}), "skipped"),
-        ("crowdsec-sites", json!({}), "shop edge-1 DOWN [probing 4h] until 14400 probing"),
+        ("crowdsec-sites", json!({}), "shop edge-1 DOWN 1769860791000 [CrowdSec] until 171 needs 5 192.0.2.7 # probing"),
         ("crowdsec-sites", json!({"simulated": true}), "skipped"),
         ("crowdsec-sites", json!({"events": [{"meta": [{"key": "service", "value": "ssh"}]}]}), "skipped"),
         ("crowdsec-sites", json!({"events": null}), "skipped"),
@@ -310,7 +328,9 @@ fn crowdsec() {
 fn many_attackers_of_a_site_are_one_check() {
     let all = Mappings::read::<SiteAttackVerdict>(&[], SITE_ATTACK_REPORT).unwrap();
     let from = |address, duration| {
-        attack(&json!({"source": {"value": address}, "decisions": [{"duration": duration}]}))
+        attack(
+            &json!({"source": {"value": address}, "decisions": [{"duration": duration, "type": "ban"}]}),
+        )
     };
     let body = json!([
         from("192.0.2.7", "2h"),
@@ -340,7 +360,7 @@ fn copies_of_the_shipped_mappings_fit_each_scenario() {
 
 #[test]
 fn the_example_of_the_manual_works() {
-    let manual = include_str!("../../../../docs/reference/mappings.md");
+    let manual = include_str!("../../../../../docs/reference/mappings.md");
     let block = |kind: &str| {
         manual
             .split(kind)

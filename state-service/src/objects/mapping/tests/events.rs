@@ -1,0 +1,168 @@
+//! Events, and the batches in which log shippers send them.
+
+use super::*;
+use crate::objects::ingest::CHUNK_ITEMS;
+
+const IDS: &str =
+    "object = '/site'\ntime = '/at'\n[events]\nthreshold = 2\nwithin = '1m'\ndistinct = '/from'";
+
+fn event(from: &str, age_s: i64) -> Value {
+    json!({"site": "shop", "at": NOW_MS / 1_000 - age_s, "from": from})
+}
+
+/// The items of a body that are not skipped, and the warnings.
+fn kept(mapping: &str, query: &Value, body: &str) -> Vec<String> {
+    let all = site_down();
+    let found = lines(map(
+        &all,
+        &all.parse(mapping).unwrap(),
+        with(json!({"agent": "x"}), query),
+        body,
+        NOW_MS,
+    ));
+    let short = |line: String| {
+        line.split_once("until ")
+            .map_or(line.clone(), |(_, end)| end.to_owned())
+    };
+    found
+        .into_iter()
+        .filter(|line| line != "skipped")
+        .map(short)
+        .collect()
+}
+
+#[test]
+fn a_batch_is_reduced_to_its_newest_attackers() {
+    let body = json!([
+        event("192.0.2.1", 9),
+        event("2001:db8::1", 3),
+        event("::ffff:192.0.2.2", 2),
+        event("2001:db8::2", 1),
+        event("192.0.2.3", 172_860),
+    ]);
+    let late = "4: an event of \"x\" arrived 2days too late to count";
+    let found = kept(IDS, &json!({}), &body.to_string());
+    assert_eq!(
+        found[..2],
+        ["58 needs 2 192.0.2.2 #", "59 needs 2 2001:db8::/64 #"]
+    );
+    assert!(found.len() == 3 && found[2].starts_with(late), "{found:?}");
+    assert_eq!(
+        kept(IDS, &json!({"threshold": 9}), &body.to_string())[0],
+        "51 needs 9 192.0.2.1 #"
+    );
+}
+
+#[test]
+fn without_distinct_only_equal_events_are_one() {
+    let body = json!([event("a", 1), event("a", 1), event("b", 1)]).to_string();
+    let found = kept(
+        &IDS.replace("distinct", "#"),
+        &json!({"threshold": 3}),
+        &body,
+    );
+    assert_eq!(found, ["59 needs 3 #"; 2]);
+}
+
+#[test]
+fn a_bad_event_costs_no_other() {
+    let [a, b] = ["a", "b"].map(|from| event(from, 0).to_string());
+    for bad in [
+        &a[..20],
+        r#"{"from": "\ud800"}"#,
+        r#"{"at": NaN}"#,
+        "{}",
+        "text",
+    ] {
+        for body in [format!("{a}\n{bad}\r\n{b}"), format!("[{a},\n{bad}\n,{b}]")] {
+            let found = kept(IDS, &json!({}), &body);
+            assert_eq!(
+                [&*found[0], &*found[2]],
+                ["60 needs 2 a #", "60 needs 2 b #"],
+                "{body}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_most_serious_vote_counts_across_chunks() {
+    let mapping = "object = '/site'\nverdict = '/is'\nverdicts = { up = 'normal', slow = 'SLOW', down = 'alarm' }";
+    let chunk = |is: &str| format!("{}\n", json!({"site": "shop", "is": is})).repeat(CHUNK_ITEMS);
+    let found = kept(
+        mapping,
+        &json!({}),
+        &["slow", "down", "up"].map(chunk).concat(),
+    );
+    assert_eq!(found, ["shop x SLOW", "shop x DOWN"]);
+}
+
+#[test]
+fn an_alarm_counts_from_its_own_time() {
+    let body = event("a", 172_800).to_string();
+    let with_key = |key| {
+        kept(
+            &format!("object = '/site'\nvalid_for = '{{{{ 3600 }}}}'\n{key} = '/at'"),
+            &json!({}),
+            &body,
+        )
+    };
+    assert_eq!(with_key("time"), ["-169200"]);
+    assert!(with_key("valid_from")[0].contains("too late to count"));
+}
+
+#[test]
+fn modsecurity() {
+    let message = |id, text| json!({"message": text, "details": {"ruleId": id}});
+    let blocked = json!({"transaction": {
+        "client_ip": "192.0.2.7", "time_stamp": "Sat Jan 31 13:00:00 2026", "unique_id": "shop 1769860799.500 cfbeb2c4",
+        "request": {"method": "GET", "uri": "/find?token=secret"}, "response": {"http_code": 403},
+        "messages": [message("942100", "SQL Injection"), message("949110", "Inbound Anomaly Score Exceeded")],
+    }});
+    let cases = [
+        (
+            json!({}),
+            "shop edge DOWN 1769860799500 [ModSecurity] until 119 needs 10 192.0.2.7 # SQL Injection",
+        ),
+        (json!({"messages": []}), "skipped"),
+        (json!({"unique_id": "_ 1769860799.500 cfbeb2c4"}), "skipped"),
+        (
+            json!({"messages": [message("920350", "Host header is a numeric IP address")]}),
+            "skipped",
+        ),
+        (json!({"unique_id": "176986079950.123456"}), "no object at"),
+    ];
+    for (changes, expected) in cases {
+        let body = with(blocked.clone(), &json!({"transaction": changes}));
+        let found = votes("modsecurity", json!({"agent": "edge"}), &body).remove(0);
+        assert!(found.starts_with(expected), "{found}");
+    }
+}
+
+#[test]
+fn an_edge_sends_its_bans_and_releases() {
+    let ban = |seconds| json!({"address": "192.0.2.1", "reason": "sshd", "seconds": seconds});
+    let found =
+        [60, 0].map(|seconds| votes("bans", json!({"agent": "edge"}), &ban(seconds)).remove(0));
+    assert_eq!(
+        found,
+        [
+            "192.0.2.1 edge DOWN [192.0.2.1] until 60 sshd",
+            "192.0.2.1 edge UP [192.0.2.1] sshd"
+        ]
+    );
+}
+
+#[test]
+fn mistakes_in_the_rule_are_named() {
+    for (right, wrong, expected) in [
+        ("= 2", "= 101", "threshold must be from 1 to 100"),
+        ("'1m'", "'0s'", "within must be more than 0"),
+        ("'1m'", "'soon'", "line 5"),
+        ("time =", "agent =", "[events] needs the key time"),
+        ("[events]", "began = '/at'\n[events]", "[events] replaces"),
+    ] {
+        let why = site_down().parse(&IDS.replace(right, wrong)).unwrap_err();
+        assert!(why.starts_with(expected), "{why}");
+    }
+}

@@ -1,0 +1,102 @@
+//! Reads a time in the spellings that tools and logs use.
+
+use jiff::{
+    Timestamp,
+    civil::DateTime,
+    fmt::{rfc2822, strtime},
+    tz::{Offset, TimeZone},
+};
+
+/// Formats beside ISO 8601 and RFC 2822: of access logs, of Go, of `ctime`, of nginx's error log, and of Snort.
+const FORMATS: [&str; 5] = [
+    "%d/%b/%Y:%H:%M:%S%.f %z",
+    "%Y-%m-%d %H:%M:%S%.f %z",
+    "%a %b %d %H:%M:%S%.f %Y",
+    "%Y/%m/%d %H:%M:%S%.f",
+    "%m/%d/%Y-%H:%M:%S%.f",
+];
+
+/// A time in ms since 1970. Without a zone, it is in UTC. Without a year, it is the one that is nearest to `now_ms`.
+pub(super) fn parse(text: &str, now_ms: i64) -> Option<i64> {
+    let text = text.trim().trim_matches(['[', ']']);
+    if let Ok(number) = text.parse::<f64>() {
+        return of_number(number);
+    }
+    let in_utc = |time: DateTime| TimeZone::UTC.to_timestamp(time).ok();
+    let by_format = |format: &str| {
+        let (time, length) = strtime::BrokenDownTime::parse_prefix(format, text).ok()?;
+        // Go writes the name of the zone after its offset.
+        let is_whole =
+            length == text.len() || time.offset().is_some() && text.as_bytes()[length] == b' ';
+        time.offset()
+            .unwrap_or(Offset::UTC)
+            .to_timestamp(time.to_datetime().ok().filter(|_| is_whole)?)
+            .ok()
+    };
+    let without_year = || {
+        let year = Offset::UTC
+            .to_datetime(Timestamp::from_millisecond(now_ms).ok()?)
+            .year();
+        let in_year = |year| {
+            in_utc(DateTime::strptime("%Y %b %d %H:%M:%S%.f", format!("{year} {text}")).ok()?)
+        };
+        (year - 1..=year + 1)
+            .filter_map(in_year)
+            .min_by_key(|time| time.as_millisecond().abs_diff(now_ms))
+    };
+    let time = (text.parse().ok())
+        .or_else(|| FORMATS.into_iter().find_map(by_format))
+        .or_else(|| in_utc(text.strip_suffix(" UTC").unwrap_or(text).parse().ok()?))
+        .or_else(|| rfc2822::DateTimeParser::new().parse_timestamp(text).ok())
+        .or_else(without_year);
+    time.map(Timestamp::as_millisecond)
+}
+
+/// Reads seconds, ms, µs or ns since 1970. 10¹¹ is the year 5138 in one unit, and 1973 in the next.
+fn of_number(number: f64) -> Option<i64> {
+    let ms = match number {
+        ..1e11 => number * 1e3,
+        1e11..1e14 => number,
+        1e14..1e17 => number / 1e3,
+        _ => number / 1e6,
+    };
+    format!("{ms:.0}").parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_usual_spellings_are_read() {
+        // 2026-01-01T12:00:00Z
+        const NOON_MS: i64 = 1_767_268_800_000;
+        let cases = [
+            ("1767268800", Some(0)),
+            ("1767268800.25", Some(250)),
+            ("1767268800250", Some(250)),
+            ("1767268800250000", Some(250)),
+            ("1767268800250000000", Some(250)),
+            ("2026-01-01T12:00:00.250123Z", Some(250)),
+            ("2026-01-01T13:00:00.250000+0100", Some(250)),
+            ("2026-01-01 12:00:00,250", Some(250)),
+            ("2026-01-01 12:00:00 UTC", Some(0)),
+            ("2026-01-01 13:00:00.25 +0100 CET", Some(250)),
+            ("[01/Jan/2026:07:00:00 -0500]", Some(0)),
+            ("Thu Jan  1 12:00:00 2026", Some(0)),
+            ("2026/01/01 12:00:00", Some(0)),
+            ("01/01/2026-12:00:00.250000", Some(250)),
+            ("Thu, 01 Jan 2026 12:00:00 GMT", Some(0)),
+            ("Jan  1 12:00:00", Some(0)),
+            ("Dec 31 12:00:00", Some(-86_400_000)),
+            ("2026/01/01 12:00:00 CET", None),
+            ("NaN", None),
+            ("noon", None),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(
+                super::parse(text, NOON_MS).map(|ms| ms - NOON_MS),
+                expected,
+                "{text}"
+            );
+        }
+    }
+}
