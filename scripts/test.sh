@@ -171,7 +171,8 @@ stage "the linters' own tests" scripts/lint/test.sh
 stage "agents that fail, with 100 seeds" env FLEET_SEEDS=100 cargo test --locked --workspace --lib agents::tests::faulty
 stage "a new scenario" try_new_scenario
 stage "the test servers' own tests" cargo test --locked --workspace "${of_servers[@]}"
-stage "mail servers, proxies, detectors and a firewall" unpack postfix saslpasswd2 dovecot caddy nginx crowdsec cscli fail2ban-server nft
+stage "mail servers, proxies, detectors and a firewall" unpack postfix saslpasswd2 dovecot caddy nginx crowdsec cscli fail2ban-{client,server} nft \
+  modsec-rules-check syslog-ng
 stage "ntfy" fetch_ntfy
 stage "all end-to-end tests, on real servers" "$target/debug/test-servers" exec -- cargo test --locked --workspace "${end_to_end[@]}"
 stage "a test for each promise, on Kafka 3.7" test_promises_on_older_kafka

@@ -14,11 +14,13 @@ packages_of() {
     chromedriver) echo chromium-driver fonts-dejavu-core ;;
     cscli) echo crowdsec ;;
     dovecot) echo dovecot-submissiond ;;
-    fail2ban-server) echo fail2ban ;;
+    fail2ban-client | fail2ban-server) echo fail2ban ;;
+    modsec-rules-check) echo libmodsecurity-dev libnginx-mod-http-modsecurity modsecurity-crs ;;
     nft) echo nftables ;;
     postfix) echo postfix libsasl2-modules ;;
     promtool) echo prometheus ;;
     saslpasswd2) echo sasl2-bin ;;
+    syslog-ng) echo syslog-ng-core syslog-ng-mod-http ;;
     *) echo "$1" ;;
   esac
 }
@@ -68,7 +70,7 @@ say "downloading ${missing[*]} to $root"
 for package in "$work"/archives/*.deb; do dpkg-deb --extract "$package" "$root"; done
 
 architecture=$(uname -m)-linux-gnu
-libraries=$root/lib/$architecture:$root/usr/lib/$architecture:$root/usr/lib/$architecture/pulseaudio
+libraries=$root/lib/$architecture:$root/usr/lib/$architecture:$root/usr/lib/$architecture/pulseaudio:$root/usr/lib/syslog-ng
 echo "<fontconfig><dir>$root/usr/share/fonts</dir><cachedir>$root/font-cache</cachedir></fontconfig>" >"$root/fonts.conf"
 
 # Alertmanager has the absolute path of its templates built in. Replace it by one of the same length, which its launcher provides.
@@ -97,7 +99,7 @@ END
 
 for program in "${missing[@]}"; do
   # Debian's /usr/bin/chromium is a script with absolute paths, so take the browser itself.
-  path=$(PATH=$root/usr/lib/chromium:$root/usr/bin:$root/usr/sbin command -v "$program") ||
+  path=$(PATH=$root/usr/lib/chromium:$root/usr/bin:$root/usr/sbin:$root/usr/lib/$architecture/libexec command -v "$program") ||
     die "this system's packages have no $program: install it, and put it into PATH"
   print_launcher "$path" >"$launchers/$program"
   chmod +x "$launchers/$program"

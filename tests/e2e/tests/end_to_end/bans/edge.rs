@@ -1,4 +1,4 @@
-//! One edge: Debian's nginx with a detector, set up by pasting from `docs/guides/bans.md`. All its files are in one folder,
+//! One edge: Debian's nginx with a detector, set up by pasting from the guides. All its files are in one folder,
 //! and all its servers listen on loopback.
 
 use std::{
@@ -18,9 +18,10 @@ use tokio::process::Command;
 pub(super) const SHOP: &str = "shop.example.com";
 pub(super) const BLOG: &str = "blog.example.com";
 /// How long the detectors ban, in seconds.
-pub(super) const BAN_SECONDS: u64 = 75;
+pub(super) const BAN_SECONDS: u64 = 120;
 
 const GUIDE: &str = include_str!("../../../../../docs/guides/bans.md");
+const WAF_GUIDE: &str = include_str!("../../../../../docs/guides/attacks.md");
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/edge");
 
 /// The block of a guide that begins with this comment.
@@ -73,7 +74,7 @@ impl Edge {
         let (root, port) = (edge.folder.display().to_string(), edge.port.number());
         let site = |name| {
             format!(
-                "server {{ include snippets/vote.conf; include snippets/flooded.conf; location ~ ^/alias/(.*)$ {{ alias {root}/www/$1; }} listen 127.0.0.1:{port}; server_name {name}; root {root}/www; }}"
+                "server {{ include snippets/vote.conf; include snippets/flooded.conf; location ~ ^/alias/(.*)$ {{ alias {root}/www/$1; }} location /flooded {{ if ($flooded) {{ return 429; }} }} listen 127.0.0.1:{port}; server_name {name}; root {root}/www; }}"
             )
         };
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -94,12 +95,7 @@ impl Edge {
             edge.write(file, "")?;
         }
         edge.write("/etc/edge.token", &format!("token-of-{name}\n"))?;
-        for file in [
-            "conf.d/vote",
-            "snippets/vote",
-            "conf.d/flooded",
-            "snippets/flooded",
-        ] {
+        for file in ["conf.d/vote", "snippets/vote", "snippets/flooded"] {
             edge.paste(GUIDE, &format!("/etc/nginx/{file}.conf"))?;
         }
         let nginx = installed("nginx")?.1;
@@ -118,7 +114,7 @@ impl Edge {
         Ok(edge)
     }
 
-    fn write(&self, path: &str, text: &str) -> Result<PathBuf> {
+    pub(super) fn write(&self, path: &str, text: &str) -> Result<PathBuf> {
         let path = self.folder.join(&path[1..]);
         fs::create_dir_all(path.parent().context("no folder")?)?;
         fs::write(&path, text)?;
@@ -183,12 +179,113 @@ impl Edge {
             .map(drop)
     }
 
-    /// Enforces the list with nftables, in a network namespace that has nothing else. Returns the command `nft` there.
-    pub(super) async fn start_nftables(
-        &mut self,
-        app: &Application,
-        more: &str,
-    ) -> Result<PathBuf> {
+    /// Reports the bans of the detectors that are running. `more` has further arguments.
+    pub(super) fn report_bans(&mut self, app: &Application, more: &str) -> Result<()> {
+        let mut line = self.unit("/etc/systemd/system/report-bans.service")?;
+        for (flag, client) in [("--crowdsec", "cscli"), ("--fail2ban", "fail2ban-client")] {
+            if !self.folder.join("bin").join(client).exists() {
+                line = line.replace(flag, "");
+            }
+        }
+        self.run(
+            app,
+            "report-bans",
+            &format!("{line} {more} --state-file votes.json"),
+        )
+        .map(drop)
+    }
+
+    /// Stops the program that was started last.
+    pub(super) async fn stop_last(&mut self) -> Result<()> {
+        self.processes
+            .pop()
+            .context("no program")?
+            .stop(TIMEOUT)
+            .await
+            .map(drop)
+    }
+
+    /// Runs one of this edge's commands, such as `cscli`.
+    pub(super) async fn type_in(&self, line: &str) -> Result<String> {
+        let (name, arguments) = line.split_once(' ').context("no arguments")?;
+        output(Command::new(self.folder.join("bin").join(name)).args(arguments.split(' '))).await
+    }
+
+    /// Is this address in the table of nftables?
+    pub(super) async fn drops(&self, address: &str) -> bool {
+        let set = if address.contains(':') {
+            "banned6"
+        } else {
+            "banned4"
+        };
+        self.type_in(&format!("nft get element inet vote {set} {{ {address} }}"))
+            .await
+            .is_ok()
+    }
+
+    /// Turns on ModSecurity with the Core Rule Set, and starts syslog-ng.
+    pub(super) async fn start_waf(&mut self, app: &Application) -> Result<()> {
+        let (package, root) = (
+            installed("modsec-rules-check")?.0,
+            self.folder.display().to_string(),
+        );
+        let unpacked = |path: &str| package.join(path).display().to_string();
+        let read = |path: &str| fs::read_to_string(unpacked(path));
+        let settings = read("etc/nginx/modsecurity.conf")?.replace("SecStatusEngine On", "");
+        self.write("/etc/nginx/modsecurity.conf", &self.local(&settings))?;
+        self.write(
+            "/etc/nginx/unicode.mapping",
+            &read("etc/nginx/unicode.mapping")?,
+        )?;
+        symlink(
+            unpacked("etc/modsecurity"),
+            self.folder.join("etc/modsecurity"),
+        )?;
+        let rules = self.local(block(WAF_GUIDE, "/etc/nginx/waf.rules")?);
+        self.write(
+            "/etc/nginx/waf.rules",
+            &rules.replace("/usr/share", &unpacked("usr/share")),
+        )?;
+        self.paste(WAF_GUIDE, "/etc/nginx/conf.d/waf.conf")?;
+        let module = unpacked("usr/lib/nginx/modules/ngx_http_modsecurity_module.so");
+        let main = fs::read_to_string(self.folder.join("etc/nginx/nginx.conf"))?;
+        self.write(
+            "/etc/nginx/nginx.conf",
+            &format!("load_module {module}; {main}"),
+        )?;
+        self.type_in("nginx -s reload").await?;
+        eventually("ModSecurity blocks", TIMEOUT, async || {
+            ensure!(
+                self.visit("192.0.2.1", BLOG, "/?file=../../etc/passwd")
+                    .await?
+                    == 403
+            );
+            Ok(())
+        })
+        .await?;
+
+        let shipper = self.local(block(WAF_GUIDE, "/etc/syslog-ng/conf.d/waf.conf")?);
+        let shipper = self.write(
+            "/etc/syslog-ng/syslog-ng.conf",
+            &format!("@version: current\n{shipper}"),
+        )?;
+        let (package, program) = installed("syslog-ng")?;
+        let folders = fs::read_dir(package.join("usr/lib/syslog-ng"))?.flatten();
+        let modules = folders
+            .map(|entry| entry.path())
+            .find(|path| path.is_dir())
+            .context("no modules")?;
+        let line = format!(
+            "{} --foreground --stderr --no-caps --cfgfile {} --module-path {} --persist-file {root}/persist --pidfile {root}/syslog.pid --control {root}/ctl",
+            program.display(),
+            shipper.display(),
+            modules.display(),
+        );
+        self.run(app, "syslog-ng", &line).map(drop)
+    }
+
+    /// Enforces the list with nftables, in a network namespace that has nothing else.
+    pub(super) async fn start_nftables(&mut self, app: &Application) -> Result<()> {
         let pid = self.run(app, "namespace", "unshare --net sleep 1h")?;
         let namespace = format!("/proc/{pid}/ns/net");
         eventually("a namespace of its own", TIMEOUT, async || {
@@ -196,25 +293,19 @@ impl Edge {
             Ok(())
         })
         .await?;
-        let nft = self.command(
+        self.command(
             "nft",
             &format!(
                 "nsenter --net={namespace} {}",
                 installed("nft")?.1.display()
             ),
         )?;
-        let table = self.write(
-            "/etc/nftables.conf",
-            block(GUIDE, "/etc/nftables.conf, at the end")?,
-        )?;
-        output(Command::new(&nft).arg("-f").arg(table)).await?;
         let line = self.unit("/etc/systemd/system/fetch-bans.service")?;
         let line = line.replace(
             &self.local("nginx-addresses /etc/nginx/banned.list"),
             "nftables vote",
         );
-        self.run(app, "fetch-nftables", &format!("{line} {more}"))?;
-        Ok(nft)
+        self.run(app, "fetch-nftables", &line).map(drop)
     }
 
     /// Starts CrowdSec with the parsers and the scenario for probing that Debian enables, and without its central API.
@@ -252,9 +343,8 @@ api:
         let profile = profile.replace("duration: 4h", &format!("duration: {BAN_SECONDS}s"));
         self.write(
             "/etc/crowdsec/profiles.yaml",
-            &format!("notifications: [bans, vote]\n{profile}"),
+            &format!("notifications: [vote]\n{profile}"),
         )?;
-        self.paste(GUIDE, "/etc/crowdsec/notifications/bans.yaml")?;
         self.paste(
             include_str!("../../../../../docs/guides/monitors.md"),
             "/etc/crowdsec/notifications/vote.yaml",
@@ -277,14 +367,16 @@ api:
                 etc.join(format!("{folder}/{item}.yaml")),
             )?;
         }
-        let add = ["machines", "add", "local", "--password=local", "--file=-"];
-        output(
-            Command::new(installed("cscli")?.1)
-                .arg("-c")
-                .arg(&settings)
-                .args(add),
-        )
-        .await?;
+        self.command(
+            "cscli",
+            &format!(
+                "{} -c {}",
+                installed("cscli")?.1.display(),
+                settings.display()
+            ),
+        )?;
+        self.type_in("cscli machines add local --password=local --file=-")
+            .await?;
         self.run(
             app,
             "crowdsec",
@@ -293,7 +385,7 @@ api:
         self.logs(app, "crowdsec", "Starting processing data").await
     }
 
-    /// Starts fail2ban with Debian's filter for bots. Its usual action would change the firewall, so it has only the vote.
+    /// Starts fail2ban with Debian's filter for bots. Its usual action would change the firewall, so it has none.
     pub(super) async fn start_fail2ban(&mut self, app: &Application) -> Result<()> {
         let ((package, server), root) = (
             installed("fail2ban-server")?,
@@ -316,8 +408,17 @@ api:
             "/etc/fail2ban/action.d/none.conf",
             "[Definition]\nactionban =",
         )?;
-        self.paste(GUIDE, "/etc/fail2ban/action.d/vote.conf")?;
-        self.paste(GUIDE, "/etc/fail2ban/jail.d/vote.local")?;
+        self.write(
+            "/etc/fail2ban/jail.d/bots.local",
+            "[nginx-botsearch]\nenabled = true",
+        )?;
+        self.command(
+            "fail2ban-client",
+            &format!(
+                "{} -c {root}/etc/fail2ban",
+                installed("fail2ban-client")?.1.display()
+            ),
+        )?;
         let line = format!("{} -f -c {root}/etc/fail2ban start", server.display());
         self.run(app, "fail2ban", &line)?;
         self.logs(app, "fail2ban", "Jail 'nginx-botsearch' started")

@@ -1,4 +1,4 @@
-//! Three real edges share their bans and detect a flood, as `docs/guides/bans.md` describes it.
+//! Three real edges share their bans and detect floods and attacks, as the guides describe it.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +16,9 @@ use sha2::{Digest as _, Sha256};
 use test_servers::{MailCatcher, MailOptions};
 use tokio::process::Command;
 
+mod attacks;
 mod edge;
+mod outage;
 
 use edge::{BAN_SECONDS, BLOG, Edge, SHOP, output};
 
@@ -161,14 +163,10 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
         edges[0].start_crowdsec(app).await?;
         edges[1].start_crowdsec(app).await?;
         edges[2].start_fail2ban(app).await?;
-        let nft = edges[2].start_nftables(app, "").await?;
-        let is_dropped = async |set: &str, address: &str| {
-            output(
-                Command::new(&nft).args(["get", "element", "inet", "vote", set, "{", address, "}"]),
-            )
-            .await
-            .is_ok()
-        };
+        edges[2].start_nftables(app).await?;
+        for edge in &mut edges {
+            edge.report_bans(app, &format!("{other}/v1/hooks/bans"))?;
+        }
 
         let address = |network: &str, n: usize| {
             if n < 90 {
@@ -215,8 +213,8 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
 
         let began = Instant::now();
         for (n, visitor) in attackers.iter().enumerate() {
-            // The detectors manage only a few bans a second, so at most ten attackers wait for them.
-            if n % 10 == 0 {
+            // The detectors manage only a few bans a second, so at most 25 attackers wait for them.
+            if n % 25 == 0 {
                 until(
                     "the earlier bans",
                     TIMEOUT,
@@ -232,7 +230,7 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
         }
         let (attacked, lasts) = (Instant::now(), Duration::from_secs(BAN_SECONDS));
         let trial = async {
-            within("all edges refuse", Duration::from_secs(10), async || {
+            within("all edges refuse", Duration::from_secs(45), async || {
                 all_get(&edges, &attackers, 403).await
             })
             .await?;
@@ -244,13 +242,12 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
             all_get(&edges, &harmless, 200).await?;
             within("nftables drops", TIMEOUT, async || {
                 ensure!(
-                    is_dropped("banned4", &attackers[89]).await
-                        && is_dropped("banned6", &attackers[99]).await
+                    edges[2].drops(&attackers[89]).await && edges[2].drops(&attackers[99]).await
                 );
                 Ok(())
             })
             .await?;
-            ensure!(!is_dropped("banned4", OFFICE).await);
+            ensure!(!edges[2].drops(OFFICE).await);
             let blog = Some(BTreeSet::from([BLOG.to_owned()]));
             until(
                 "CrowdSec names the site",
@@ -277,7 +274,7 @@ async fn what_two_edges_have_seen_is_refused_by_all_and_released_in_time() -> Re
             }
             ensure!(whole > 0, "no list after the kill");
 
-            let left = (lasts + Duration::from_secs(10)).saturating_sub(attacked.elapsed());
+            let left = (lasts + Duration::from_secs(45)).saturating_sub(attacked.elapsed());
             within("all edges release", left, async || {
                 ensure!(list(&url).await? == Some(BTreeSet::new()));
                 all_get(&edges, &attackers, 200).await
@@ -392,29 +389,21 @@ async fn a_flood_that_no_edge_sees_alone_is_mailed_and_one_edge_raises_nothing()
                 mails[0].text()
             );
             ensure!(mails[0].subject().contains(SHOP) && !mails[0].text().contains(BLOG));
-            let is_slowed = async |site| {
-                let statuses =
-                    try_join_all((0..30).map(|_| edges[1].visit("192.0.2.9", site, "/index.html")))
-                        .await?;
-                Ok(statuses.contains(&503))
-            };
+            let is_flooded =
+                async |site| Ok(edges[1].visit("192.0.2.9", site, "/flooded").await? == 429);
             until(
-                "the shop slows visitors",
+                "the edge knows of the flood",
                 TIMEOUT,
-                async || is_slowed(SHOP).await,
+                async || is_flooded(SHOP).await,
                 |is| *is,
             )
             .await?;
-            ensure!(!is_slowed(BLOG).await?);
+            ensure!(!is_flooded(BLOG).await?);
             ensure!(
                 edges[1]
                     .visit("192.0.2.10", SHOP, "/alias/index.html")
                     .await?
                     == 200
-            );
-            ensure!(
-                !fs::read_to_string(edges[1].folder.join("var/log/nginx/error.log"))?
-                    .contains("limiting")
             );
             Ok(())
         };

@@ -1,0 +1,196 @@
+//! ModSecurity and syslog-ng on three edges, as `docs/guides/attacks.md` describes it.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use e2e::{Service, TIMEOUT, run_test, until};
+use futures_util::future::try_join_all;
+use reqwest::Method;
+use serde_json::{Value, json};
+use test_servers::{MailCatcher, MailOptions};
+
+use super::{BLOG, EDGES, Edge, ROUTES, SHOP, ask, start};
+
+/// The second one puts a byte of Latin-1 into the log.
+const ATTACKS: [&str; 2] = ["/?q=1'%20or%201=1--", "/?file=../../etc/passwd/caf%e9"];
+
+/// Visitors come to both sites. Every 20 s, a new scanner tries both at all edges.
+async fn usual_traffic(edges: &[Edge]) -> Result<()> {
+    let mut pace = tokio::time::interval(Duration::from_secs(1));
+    for second in 0..1_000 {
+        pace.tick().await;
+        for (edge, site) in edges.iter().flat_map(|edge| [(edge, SHOP), (edge, BLOG)]) {
+            let visitor = format!("203.0.113.{}", second % 200);
+            ensure!(edge.visit(&visitor, site, "/index.html").await? == 200);
+            ensure!(edge.visit(&visitor, site, "/favicon.ico").await? == 404);
+            ensure!(
+                edge.visit(
+                    &format!("192.0.2.{}", 1 + second / 20),
+                    site,
+                    ATTACKS[second % 2]
+                )
+                .await?
+                    == 403
+            );
+        }
+    }
+    anyhow::bail!("the test takes too long")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scanners_raise_nothing_and_fifty_attackers_one_mail() -> Result<()> {
+    run_test("waf", async |app| {
+        let service = start(
+            app,
+            "a",
+            "",
+            &[("votes-for", "UNDER_ATTACK=2"), ("quorum", "0")],
+        )?;
+        let catcher = MailCatcher::start(MailOptions::default()).await?;
+        let defaults = [
+            ("group-wait", "3s"),
+            ("group-interval", "1m"),
+            ("keep-firing-for", ""),
+        ];
+        let notifier = app.notifier(
+            "notifier",
+            &format!("smtp://{}", catcher.address()),
+            ROUTES,
+            &defaults,
+        )?;
+        try_join_all([&service, &notifier].map(Service::ready)).await?;
+        let (url, mut edges) = (service.url().await?, Vec::new());
+        for name in EDGES {
+            let mut edge = Edge::start(app, name, &[("vote", &url)]).await?;
+            edge.start_waf(app).await?;
+            edges.push(edge);
+        }
+        let read = async |path: &str| {
+            anyhow::Ok(
+                ask(
+                    Method::GET,
+                    &format!("{url}/v1/objects/{path}"),
+                    EDGES[0],
+                    None,
+                )
+                .await?
+                .json::<Value>()
+                .await?,
+            )
+        };
+        let trial = async {
+            // The tenth scanner comes after three minutes. By then, the first ones must have stopped counting.
+            let mut pace = tokio::time::interval(Duration::from_secs(2));
+            let look = async || {
+                read(&format!("{SHOP}/reports"))
+                    .await
+                    .map(|reports| reports.to_string())
+            };
+            until("each edge has an event", TIMEOUT, look, |all| {
+                EDGES.iter().all(|edge| all.contains(edge))
+            })
+            .await?;
+            while look().await?.matches("192.0.2.10\"").count() < EDGES.len() {
+                pace.tick().await;
+            }
+            for site in [SHOP, BLOG] {
+                let history = read(&format!("{site}/history")).await?["transitions"].clone();
+                ensure!(
+                    history.as_array().is_some_and(|all| all.len() == 1)
+                        && history[0]["verdict"] == "CLEAR",
+                    "{history}"
+                );
+            }
+            ensure!(catcher.messages().is_empty());
+
+            // As each night, logrotate cuts the logs.
+            for edge in &edges {
+                edge.write("/var/log/nginx/modsecurity.json", "")?;
+            }
+            pace.reset();
+            pace.tick().await;
+            let began = Instant::now();
+            for (attack, n) in ATTACKS
+                .into_iter()
+                .flat_map(|attack| (0..50).map(move |n| (attack, n)))
+            {
+                ensure!(
+                    edges[n % 3]
+                        .visit(&format!("198.51.100.{n}"), SHOP, attack)
+                        .await?
+                        == 403
+                );
+            }
+            let attacked = Instant::now();
+            let mail = catcher
+                .wait_for_count(1, Duration::from_secs(30).saturating_sub(began.elapsed()))
+                .await?
+                .remove(0);
+            println!(
+                "mailed after {:?}:\n{}\n{}",
+                began.elapsed(),
+                mail.subject(),
+                mail.text()
+            );
+            ensure!(mail.subject().contains(SHOP) && mail.subject().contains("UNDER ATTACK"));
+            ensure!(
+                mail.text().contains(" Attack ")
+                    && mail.text().contains("198.51.100.")
+                    && !mail.text().contains(BLOG)
+            );
+            let end = catcher
+                .wait_for_count(2, Duration::from_mins(5).saturating_sub(attacked.elapsed()))
+                .await?
+                .remove(1);
+            println!(
+                "ended after {:?}:\n{}\n{}",
+                attacked.elapsed(),
+                end.subject(),
+                end.text()
+            );
+            ensure!(end.subject().contains(SHOP) && read(SHOP).await?["incident"].is_null());
+            ensure!(catcher.messages().len() == 2 && read(BLOG).await?["version"] == 1);
+            Ok(())
+        };
+        tokio::select! { ended = trial => ended, ended = usual_traffic(&edges) => ended }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_good_event_is_lost_in_a_large_or_damaged_batch() -> Result<()> {
+    run_test("batches", async |app| {
+        let mapping = app.folder().join("ids.toml");
+        std::fs::write(&mapping, "object = '/site'\nskip_if = '/is_flow'")?;
+        let service = app.state_service("a", &[("mapping", &mapping.display().to_string())])?;
+        service.ready().await?;
+        let (api, client) = (service.api().await?, e2e::api::client_builder().build()?);
+        let post = async |path: &str, body: Vec<u8>| {
+            let answer = client.post(format!("{}{path}", api.url())).body(body).send().await?;
+            let (status, answer) = (answer.status().as_u16(), answer.json::<Value>().await?);
+            let refused = answer["refused"].as_array().into_iter().flatten().map(|one| one["index"].clone());
+            anyhow::Ok(json!([status, answer["accepted"], answer["skipped"], Vec::from_iter(refused)]))
+        };
+        let hook = "/v1/hooks/ids?agent=edge";
+        let flows = "{\"is_flow\":{\"a\":[1]},\"b\":{}}\n".repeat(100_000);
+        let alerts: String = (0..12_000).map(|n| format!("{{\"site\":\"site-{n}\"}}\n")).collect();
+        let damaged = b"{\"site\":\"cut\n{\"site\":\"caf\xe9\"}\n{\"site\":\"last\",\"agent\":\"caf\xe9\"}";
+        let answer = post(hook, [flows.as_bytes(), alerts.as_bytes(), damaged].concat()).await?;
+        ensure!(answer == json!([202, 12_001, 100_000, [112_000, 112_001]]), "{answer}");
+        let look = async || api.request(Method::GET, "/v1/summary", None).await?.json::<Value>();
+        until("all sites", TIMEOUT, look, |summary| summary["objects"] == 12_001).await?;
+
+        ensure!(post(hook, b"not JSON".into()).await? == json!([422, 0, 0, [0]]));
+        ensure!(post(&format!("{hook}&threshold=3"), b"[]".into()).await?[0] == 400);
+        // This mapping needs the whole array in memory.
+        let array = format!("[{}{{}}]", flows.replace('\n', ","));
+        ensure!(post("/v1/hooks/alertmanager?agent=edge", array.into()).await?[0] == 413);
+        let of_fluent_bit = json!([{"date": 1_700_000_000.5, "object_id": "old", "agent_id": "edge", "verdict": "CLEAR"}]);
+        ensure!(post("/v1/reports", of_fluent_bit.to_string().into()).await? == json!([202, 1, 0, []]));
+        let look = async || Ok(api.reports("old").await?.len());
+        until("the old report", TIMEOUT, look, |reports| *reports == 1).await?;
+        ensure!(api.reports("old").await?[0].report["observed_at_ms"] == 1_700_000_000_500_i64);
+        Ok(())
+    })
+    .await
+}
