@@ -12,6 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
+    alignment::align,
     changelog::{NotChecked, ReplayedPartition, ReplayedSpan},
     replay::{ReplayedOutput, ReplayedValue},
 };
@@ -211,7 +212,14 @@ impl<T: Publication> KeyComparison<'_, T> {
             }
             last.zip(value.as_ref().ok().map(Option::is_none))
         }));
-        // Equal records first: an object that is deleted and reported in one ms has the same identity twice.
+        for (index, at) in self.pair_repeated(&identities) {
+            pairs[index] = Some(at);
+            positions
+                .entry(identities[index])
+                .or_default()
+                .retain(|other| *other != at);
+        }
+        // Equal records first.
         for must_be_equal in [true, false] {
             for (index, (record, value)) in self.records.iter().zip(&self.values).enumerate() {
                 // After a reset, the service publishes the same states again.
@@ -247,6 +255,66 @@ impl<T: Publication> KeyComparison<'_, T> {
             {
                 self.expected[twin].is_found = true;
             }
+        }
+        pairs
+    }
+
+    /// An object that is deleted and reported within one ms has an identity twice, and can even publish equal records. If only some
+    /// of them were replayed, or some were replayed twice, their neighbours say which are the same. Returns the positions of the
+    /// published and the expected record.
+    fn pair_repeated(&self, identities: &[Identity]) -> Vec<(usize, usize)> {
+        /// Maximum number of records of one ms that are aligned.
+        const MAX_RECORDS: usize = 1_000;
+        let time = |identity: Identity| identity.map(|((at_ms, _), _)| at_ms);
+        let of_expected = || self.expected.iter().map(|one| one.identity);
+        let repeated = identities
+            .iter()
+            .copied()
+            .duplicates()
+            .chain(of_expected().duplicates());
+        let times = BTreeSet::from_iter(repeated.filter_map(time));
+        let by_time = |all: &mut dyn Iterator<Item = Identity>| {
+            let positions = all
+                .enumerate()
+                .filter_map(|(at, identity)| Some((time(identity)?, at)));
+            positions
+                .filter(|(at_ms, _)| times.contains(at_ms))
+                .into_group_map()
+        };
+        let (mut pairs, mut expected) = (Vec::new(), by_time(&mut of_expected()));
+        for (at_ms, mut published) in by_time(&mut identities.iter().copied()) {
+            published.retain(|index| written_ms(&self.records[*index]) >= self.replayed.created_ms);
+            let expected = expected.remove(&at_ms).unwrap_or_default();
+            if published.len().max(expected.len()) > MAX_RECORDS {
+                continue;
+            }
+            // A record that is surely of a replayed commit needs its pair more than the others do.
+            let is_covered = |index: &usize| {
+                self.replayed.covers(
+                    written_ms(&self.records[*index]),
+                    Some(at_ms),
+                    self.scope.skew_ms,
+                )
+            };
+            let weights = Vec::from_iter(
+                published
+                    .iter()
+                    .map(|index| 1 + u32::from(is_covered(index))),
+            );
+            let weight = |left: usize, right: usize| {
+                let (index, one) = (published[left], &self.expected[expected[right]]);
+                weights[left]
+                    * u32::from(
+                        identities[index] == one.identity
+                            && self.values[index].as_ref() == Ok(&one.value),
+                    )
+            };
+            let aligned = align(published.len(), expected.len(), weight);
+            pairs.extend(
+                aligned
+                    .into_iter()
+                    .map(|(left, right)| (published[left], expected[right])),
+            );
         }
         pairs
     }
