@@ -5,7 +5,7 @@ use crate::report::{Spread, Table};
 use crate::results::Results;
 use crate::systems::{BEFORE, OURS, STREAMS, STREAMS_IN_MEMORY};
 use crate::work::{
-    distance, drain, export, fleet, growth, idle, latency, requests, restore, takeover,
+    distance, drain, events, export, fleet, growth, idle, latency, requests, restore, takeover,
 };
 
 const CPU: &str = "cpu_s_per_million";
@@ -397,7 +397,25 @@ pub const TARGETS: &[Target] = &[
             })
         },
     ),
+    target(
+        "events-growth",
+        "events about one site: CPU time for each of 100,000 against 10,000",
+        Bound::AtMost(2.0),
+        |r| of_events(r, CPU),
+    ),
+    target(
+        "events-memory",
+        "the same for the peak memory",
+        Bound::AtMost(1.1),
+        |r| of_events(r, "peak_rss_mib"),
+    ),
 ];
+
+/// A metric with many events, against a tenth of them.
+fn of_events(results: &Results, metric: &str) -> Option<f64> {
+    let [few, many] = events::SIZES.map(|(_, case)| results.median("events", case, OURS, metric));
+    Some(many? / few?)
+}
 
 fn answered(results: &Results, case: &str) -> Option<f64> {
     let of = |case, variant| results.median("requests", case, variant, "requests_per_cpu_s");

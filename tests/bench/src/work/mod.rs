@@ -5,6 +5,7 @@ pub mod check;
 mod command;
 pub mod distance;
 pub mod drain;
+pub mod events;
 pub mod export;
 pub mod fleet;
 pub mod growth;
@@ -56,6 +57,8 @@ pub enum Work {
     Backtest,
     /// The state is written to a file, and read from it; not part of a whole run
     Export,
+    /// A firewall sends events about one site; not part of a whole run
+    Events,
 }
 
 impl Work {
@@ -94,6 +97,7 @@ impl Work {
             Self::List => "list",
             Self::Backtest => "backtest",
             Self::Export => "export",
+            Self::Events => "events",
         }
     }
 
@@ -124,6 +128,7 @@ impl Work {
             Self::List => (0.0, list::SECONDS),
             Self::Backtest => backtest::SECONDS,
             Self::Export => export::SECONDS,
+            Self::Events => (0.0, events::SECONDS),
         };
         let before = match self {
             _ if !has_before => 0.0,
@@ -132,7 +137,7 @@ impl Work {
             Self::Takeover => round / 3.0,
             Self::Uneven | Self::Idle | Self::Latency | Self::Growth => round / 2.0,
             Self::Restore | Self::Distance | Self::Requests => round,
-            Self::Notifier | Self::List | Self::Backtest | Self::Export => 0.0,
+            Self::Notifier | Self::List | Self::Backtest | Self::Export | Self::Events => 0.0,
         };
         once + (round + before) * rounds as f64
     }
@@ -157,6 +162,7 @@ impl Work {
             Self::List => list::run(run).await,
             Self::Backtest => backtest::run(run).await,
             Self::Export => export::run(run).await,
+            Self::Events => events::run(run).await,
         }
     }
 }
