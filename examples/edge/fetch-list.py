@@ -173,9 +173,12 @@ class Nftables:
         if entries == self.entries and time.monotonic() - self.applied_at < self.REPEAT:
             return True
         try:
-            commands, has_timeouts = [], "timeout" in run("nft", "--terse", "list", "set", "inet", self.table, "banned4")
+            table = run("nft", "--terse", "list", "table", "inet", self.table)
         except subprocess.SubprocessError:
-            commands, has_timeouts = [TABLE.format(name=self.table, ports=self.ports)], True
+            table = ""
+        # A flush of the table keeps its sets, but removes the rules that use them.
+        commands = [] if "@banned4" in table else [TABLE.format(name=self.table, ports=self.ports)]
+        has_timeouts = bool(commands or re.search(r"set banned4 \{[^}]*timeout", table))
         networks = {ipaddress.ip_network(name): end for name, end in entries.items()}
         for version in (4, 6):
             elements, last_address = [], -1

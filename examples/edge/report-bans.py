@@ -6,12 +6,12 @@ Changes are sent at once, and all bans again each minute, so that a lost or late
 
 import argparse
 import ast
-import csv
 import functools
 import http.client
 import itertools
 import json
 import math
+import os
 import re
 import socket
 import subprocess
@@ -32,6 +32,8 @@ RELEASE_SECONDS = 600
 MAX_SECONDS = 6 * 86_400
 BATCH = 5_000
 UNITS = {"h": 3600, "m": 60, "s": 1}
+# All edges have the decisions of the community's lists, so these are no votes.
+OWN_ORIGINS = ("crowdsec", "cscli", "cscli-import")
 
 
 class Ban(NamedTuple):
@@ -41,6 +43,7 @@ class Ban(NamedTuple):
 
 
 Bans = dict[str, Ban]
+Items = list[dict[str, object]]
 
 
 def run(*command: str) -> str:
@@ -56,29 +59,28 @@ def longest(bans: list[tuple[str, Ban]]) -> Bans:
 
 
 class CrowdSec:
-    def __init__(self) -> None:
-        self.is_checked = False
+    """Asks the Local API as a bouncer does. cscli would hide all but the newest decision about an address."""
 
-    def check_own_api(self) -> None:
-        """Edges that share a Local API would each vote with the same decisions, so one attack would count as two."""
-        login = Path(run("cscli", "config", "show", "--key", "Config.API.Client.CredentialsFilePath").strip().strip('"'))
-        url = re.search(r"""^[^#\n]*\burl: *["']?(http[^\s"',]+)""", login.read_text(), re.MULTILINE)
-        if url and (host := urllib.parse.urlsplit(url[1]).hostname):
-            try:
-                socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
-            except OSError as error:
-                raise ValueError(f"CrowdSec's Local API is at {host}: report its bans only from that machine") from error
-        self.is_checked = True
+    def __init__(self, url: str, key_file: Path) -> None:
+        self.url, self.key_file = url.rstrip("/"), key_file
+        # Edges that share a Local API would each vote with the same decisions, so one attack would count as two.
+        host = urllib.parse.urlsplit(url).hostname or ""
+        try:
+            socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+        except OSError as error:
+            raise ValueError(f"{url} is not this machine: report the bans of a Local API only where it runs") from error
 
     def __call__(self) -> Bans:
-        if not self.is_checked:
-            self.check_own_api()
+        headers = {"X-Api-Key": self.key_file.read_text().strip(), "User-Agent": "report-bans/1"}
+        request = urllib.request.Request(f"{self.url}/v1/decisions?type=ban&origins={','.join(OWN_ORIGINS)}", headers=headers)
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as answer:
+            decisions = json.load(answer) or []
         found = []
-        for row in csv.DictReader(run("cscli", "decisions", "list", "--type=ban", "--limit=0", "--output=raw").splitlines()):
-            scope, _, address = row["ip"].partition(":")
-            if scope.lower() in ("ip", "range") and row["simulated"] != "true" and not row["expiration"].startswith("-"):
-                seconds = sum(float(number) * UNITS.get(unit, 0) for number, unit in re.findall(r"([\d.]+)(\D+)", row["expiration"]))
-                found.append((address, Ban(time.time() + seconds, row["reason"])))
+        for one in decisions:
+            is_own_ban = one["type"] == "ban" and one["origin"] in OWN_ORIGINS and not one.get("simulated")
+            if is_own_ban and one["scope"].lower() in ("ip", "range") and not one["duration"].startswith("-"):
+                seconds = sum(float(number) * UNITS.get(unit, 0) for number, unit in re.findall(r"([\d.]+)(\D+)", one["duration"]))
+                found.append((one["value"], Ban(time.time() + seconds, one["scenario"])))
         return longest(found)
 
 
@@ -105,45 +107,56 @@ class Fail2ban:
 
 
 class Reporter:
-    """Sends what the service does not know yet."""
+    """Sends what the service does not know yet. Its file lets releases survive a restart."""
 
     def __init__(self, state_file: Path) -> None:
         self.state_file = state_file
-        # Until when the service may count a vote for each address. With this file, a release survives a restart.
-        self.votes: dict[str, float] = json.loads(state_file.read_text()) if state_file.exists() else {}
+        stored = json.loads(state_file.read_text()) if state_file.exists() else {"votes": {}, "held": {}}
+        # Until when the service may count a vote for each address.
+        self.votes: dict[str, float] = stored["votes"]
+        # The bans of each detector.
+        self.held = {name: {address: Ban(*ban) for address, ban in bans.items()} for name, bans in stored["held"].items()}
         self.confirmed: Bans = {}
         self.repeated_at = -math.inf
+        self.refusal = ""
 
     def store(self, votes: dict[str, float]) -> None:
         if votes != self.votes:
             new = self.state_file.with_suffix(".new")
-            new.write_text(json.dumps(votes))
+            with new.open("w") as file:
+                json.dump({"votes": votes, "held": self.held}, file)
+                file.flush()
+                os.fsync(file.fileno())
             new.replace(self.state_file)
             self.votes = votes
 
-    def report(self, held: Bans, may_release: bool, send: Callable[[list[dict[str, object]]], None]) -> None:
-        now = time.time()
+    def report(self, held: dict[str, Bans], send: Callable[[Items], dict[str, str]]) -> None:
+        now, self.held = time.time(), held
         is_repeat = time.monotonic() - self.repeated_at >= REPEAT_SECONDS
         votes = {address: end for address, end in self.votes.items() if end > now}
-        wanted = dict.fromkeys(votes if may_release else (), Ban(0, "")) | held
+        wanted = dict.fromkeys(votes, Ban(0, "")) | longest([ban for bans in held.values() for ban in bans.items()])
         unknown = Ban(-math.inf, "")
         due = {address: ban for address, ban in wanted.items() if is_repeat or abs(ban.end - self.confirmed.get(address, unknown).end) > 5}
         # A request that fails may still have arrived.
         self.store(votes | {address: max(votes.get(address, 0), min(ban.end, now + MAX_SECONDS)) for address, ban in due.items()})
-        items: list[dict[str, object]] = [
+        items: Items = [
             {"address": address, "reason": ban.reason, "seconds": max(0, math.ceil(min(ban.end - now, MAX_SECONDS)))}
             for address, ban in due.items()
         ]
+        refused: dict[str, str] = {}
         # An empty repeat says that this edge is alive.
         for start in range(0, max(len(items), is_repeat), BATCH):
-            send(items[start : start + BATCH])
-        self.store(self.votes | {address: min(votes[address], now + RELEASE_SECONDS) for address, ban in due.items() if not ban.end})
+            refused |= send(items[start : start + BATCH])
+        released = (address for address, ban in due.items() if not ban.end and address not in refused)
+        self.store(self.votes | {address: min(votes[address], now + RELEASE_SECONDS) for address in released})
         self.confirmed = {address: due.get(address) or self.confirmed[address] for address in wanted}
         if is_repeat:
             self.repeated_at = time.monotonic()
+            self.refusal = "; ".join(itertools.islice(refused.values(), 5))
 
 
-def post(url: str, token_file: Path | None, items: list[dict[str, object]]) -> None:
+def post(url: str, token_file: Path | None, items: Items) -> dict[str, str]:
+    """Returns the reason for each address that is refused."""
     request = urllib.request.Request(url, json.dumps(items).encode(), {"Content-Type": "application/json"})
     if token_file:
         request.add_unredirected_header("Authorization", f"Bearer {token_file.read_text().strip()}")
@@ -154,23 +167,26 @@ def post(url: str, token_file: Path | None, items: list[dict[str, object]]) -> N
         if error.code != 422:
             raise ValueError(f"status {error.code}: {error.read(300)!r}") from error
         refused = json.load(error)["refused"]
-    if refused:
-        print(f"{len(refused)} of {len(items)} bans do not count; the first: {refused[0]['detail']}", file=sys.stderr)
+    return {str(items[one["index"]]["address"]): one["detail"] for one in refused}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("urls", nargs="+", metavar="url", help="of /v1/hooks/bans; after a failure, the next one is tried")
-    parser.add_argument("--crowdsec", action="store_true", help="report CrowdSec's decisions of the type ban")
+    parser.add_argument("--crowdsec", type=Path, metavar="KEY_FILE", help="report CrowdSec's bans, with this key of a bouncer")
+    parser.add_argument("--crowdsec-url", default="http://127.0.0.1:8080", help="of its Local API (default: %(default)s)")
     parser.add_argument("--fail2ban", action="store_true", help="report the bans of all jails")
     parser.add_argument("--jail", action="append", default=[], help="report the bans of only this jail; repeatable")
     parser.add_argument("--token-file", type=Path)
     parser.add_argument("--state-file", type=Path, default=Path("/var/lib/report-bans/votes.json"))
     parser.add_argument("--every", type=float, default=5, help="seconds between two looks at the detectors (default: 5)")
     args = parser.parse_args()
-    detectors: list[Callable[[], Bans]] = [CrowdSec()] if args.crowdsec else []
-    if args.fail2ban or args.jail:
-        detectors.append(Fail2ban(args.jail))
+    detectors: dict[str, Callable[[], Bans]] = {"fail2ban": Fail2ban(args.jail)} if args.fail2ban or args.jail else {}
+    try:
+        if args.crowdsec:
+            detectors["CrowdSec"] = CrowdSec(args.crowdsec_url, args.crowdsec)
+    except ValueError as error:
+        parser.error(str(error))
     if not detectors:
         parser.error("name a detector: --crowdsec or --fail2ban")
     try:
@@ -179,23 +195,22 @@ def main() -> None:
     except FAILURES as error:
         parser.error(f"{args.state_file} cannot be read; mend or delete it: {error}")
     # The last two answers of each detector. One that stops or starts has no bans for a moment, which is no release.
-    answers: list[list[Bans]] = [[] for _ in detectors]
+    answers = {name: [reporter.held.get(name, {})] for name in detectors}
     urls, said = itertools.cycle(args.urls), ""
     url = next(urls)
     while True:
         problems = []
-        for detector, last in zip(detectors, answers, strict=True):
+        for name, detector in detectors.items():
             try:
-                last[:] = [*last[-1:], detector()]
+                answers[name] = [answers[name][-1], detector()]
             except FAILURES as error:
-                problems.append(f"a detector cannot be read, so its bans stay until their ends: {error}")
-        held = longest([ban for last in answers if last for ban in (last[0] | last[-1]).items()])
+                problems.append(f"{name} cannot be read, so its bans stay until their ends: {error}")
         try:
-            reporter.report(held, all(len(last) == 2 for last in answers), functools.partial(post, url, args.token_file))
+            reporter.report({name: last[0] | last[-1] for name, last in answers.items()}, functools.partial(post, url, args.token_file))
         except FAILURES as error:
             problems.append(f"bans are not reported: {error}")
             url = next(urls)
-        status = "; ".join(problems) or "bans are reported"
+        status = "; ".join(problems) or "bans are reported" + (reporter.refusal and f", except these: {reporter.refusal}")
         # The messages of the detectors have a time.
         if re.sub(r"\d", "", status) != re.sub(r"\d", "", said):
             print(said := status, file=sys.stderr)

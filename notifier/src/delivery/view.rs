@@ -123,6 +123,8 @@ struct ObjectData {
     /// How many agents report, and how many of them agree with the verdict; `None` for a deleted object or an agent.
     agents: Option<String>,
     reason: String,
+    /// The part of `reason` that the scenario has given, such as the number of votes and the attackers.
+    why: Option<String>,
     /// Only for an expected agent: sentences about it. The first says what is wrong, or why that has ended.
     about_agent: Vec<String>,
     #[serde(rename = "override")]
@@ -316,6 +318,7 @@ impl ObjectData {
     fn of(config: &Config, clock: &ZonedClock, item: &NoticeItem, now_ms: i64) -> Self {
         let state = &item.state;
         let (header, votes) = votes(state);
+        let why = state.why.as_deref().map(|why| cut_line(why, MAX_WHY_CHARS));
         let unit = one_line(state.unit.as_deref().unwrap_or(PER_SECOND));
         let amount = |rate| with_unit(thousands(rate), &unit);
         let evidence = |measured| evidence(measured, amount);
@@ -378,11 +381,12 @@ impl ObjectData {
                 _ => measured.map(|text| format!("{text} up to {}", clock.show(state.since_ms))),
             },
             agents: agents(state, item.votes()).filter(|_| item.agent.is_none()),
-            reason: match &state.why {
+            reason: match &why {
                 _ if item.agent.is_some() => about_agent.join(" "),
-                Some(why) => format!("{}: {}", reason(item), cut_line(why, MAX_WHY_CHARS)),
+                Some(why) => format!("{}: {why}", reason(item)),
                 None => reason(item).to_owned(),
             },
+            why: why.filter(|_| item.agent.is_none()),
             about_agent,
             override_: state.override_.as_ref().map(|o| OperatorAction {
                 verdict: Some(words(&o.verdict)),

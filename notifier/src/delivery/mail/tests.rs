@@ -488,6 +488,22 @@ fn texts_from_outside_add_no_header() {
 }
 
 #[test]
+fn a_mail_about_a_few_objects_has_the_reason_of_each() {
+    for (objects, reasons) in [(2, 2), (6, 0)] {
+        let site = |n| State {
+            object_id: format!("site-{n}"),
+            why: Some("XSS".to_owned()),
+            ..state()
+        };
+        let mail = writer()
+            .write(&notice((0..objects).map(site).collect()), &to())
+            .unwrap();
+        let text = String::from_utf8(mail.bytes).unwrap();
+        assert_eq!(text.matches("\r\n      XSS\r\n").count(), reasons, "{text}");
+    }
+}
+
+#[test]
 fn own_templates_replace_the_built_in_ones_and_are_checked() {
     let folder = tempfile::tempdir().unwrap();
     let new = || writer_with(folder.path());

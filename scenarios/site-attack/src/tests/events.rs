@@ -9,6 +9,7 @@ use engine::{
     runtime::task::processor::Value as _,
     scenario::{Scenario as _, majority},
     testing::{Random, TestDriver},
+    voting::object::StoredCheck,
 };
 
 use crate::SiteAttack;
@@ -202,4 +203,28 @@ fn an_event_is_a_dead_letter_while_an_earlier_release_runs() {
     site.attack("a");
     assert_eq!(site.0.dead_letters()[0].reason, "earlier-release");
     assert_eq!(site.0.state(SITE), None);
+}
+
+#[test]
+fn events_are_stored_in_a_section() {
+    const ROW: &[u8] = b"\tD\x02B\x01\x01\x03\x02\x01\x01b\x01\rSQL injection\xa0\xbf\xab\xfe\xf9b\x00\xa0\x92\xba\xfe\xf9b\x01\
+        \x01a\x01\rSQL injection\xd0\xaf\xab\xfe\xf9b\x00\xd0\x82\xba\xfe\xf9b\x07a\x01\x04edge\x01\x03waf\xa0\
+        \xbf\xab\xfe\xf9b\x00\x00\x00\x01\x00\x00\x00F\x00\x00\x00\x00\x0c shop.example.com\x08edge\x02\xa0\xbf\
+        \xab\xfe\xf9b\x00\x02\x1aSQL injection\x00\x00\x02\x06waf\x00\x02\xa0\x92\xba\xfe\xf9b\x02\x06\x02\x02\
+        b\x00\x00\x03\x01\xd0\x82\xba\xfe\xf9b\x01\x01\x00\x00\x00\x00\xd0\xaf\xab\xfe\xf9b\x02\x00\x17\x00\x00\
+        \x00\x00\x0c shop.example.com\x08\x01\x07\x00\x16\x00\x04/\xd0o\xe5\xcf\x8b\x01\x00edge\x02\xa0\xbf\xab\
+        \xfe\xf9b\x00\x02\x1aSQL injection\x00\x00\x02\x06waf\x00\x02\xa0\x92\xba\xfe\xf9b\x02\x06\x02\x02b";
+    let mut site = Site::new();
+    site.attack("ab");
+    assert_eq!(
+        site.row().escape_ascii().to_string(),
+        ROW.escape_ascii().to_string()
+    );
+    let keys = StoredCheck::decode_all(ROW)
+        .unwrap()
+        .remove(0)
+        .events
+        .into_iter()
+        .map(|event| event.key.unwrap());
+    assert_eq!(Vec::from_iter(keys), ["b", "a"]);
 }

@@ -120,7 +120,10 @@ impl Mappings {
         if let Some(until_ms) = valid_until_ms.filter(is_late) {
             warn(
                 &slot.agent,
-                WarningCause::Late(arrived_ms.saturating_sub(until_ms)),
+                WarningCause::Late(
+                    slot.object.chars().take(MAX_TEXT_BYTES).collect(),
+                    arrived_ms.saturating_sub(until_ms),
+                ),
             );
             return Ok(None);
         }

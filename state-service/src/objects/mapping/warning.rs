@@ -15,8 +15,8 @@ pub(super) enum WarningCause {
     Truncated(u64),
     /// The agent's clock is ahead by at least this many ms; behind if negative.
     Clock(i64),
-    /// An alarm or an event had ended this many ms before it arrived.
-    Late(i64),
+    /// An alarm or an event about this object had ended this many ms before it arrived.
+    Late(String, i64),
     /// The expression of a field has failed.
     Field(String),
     /// These two servers have voted under the agent's name.
@@ -44,9 +44,9 @@ impl fmt::Display for MonitorWarning {
                 humantime::format_duration(Duration::from_secs(ms.unsigned_abs() / 1_000)),
                 if *ms > 0 { "ahead" } else { "behind" }
             ),
-            WarningCause::Late(ms) => write!(
+            WarningCause::Late(object, ms) => write!(
                 f,
-                "an event of {agent:?} arrived {} too late to count: unless it has waited for the end of an outage, check the \
+                "an event of {agent:?} about {object:?} arrived {} too late to count: unless it has waited for the end of an outage, check the \
                  agent's clock and time zone",
                 humantime::format_duration(Duration::from_secs(ms.unsigned_abs().div_ceil(1_000)))
             ),

@@ -193,8 +193,9 @@ async fn a_storm_counts_and_faults_of_monitors_are_named() -> Result<()> {
         }
         let summary = async || Ok(api.request(Method::GET, "/v1/summary", None).await?.body);
         until("all sites are down", TIMEOUT, summary, |summary| summary["verdicts"][1]["objects"] == 2_000).await?;
-        let too_many = json!({"alerts": vec![json!({}); 10_001]});
-        ensure!(post(&api, "/v1/hooks/grafana", &[], too_many).await?.0 == 413);
+        let all_bad = json!({"alerts": vec![json!({}); 10_001]});
+        let (status, answer) = post(&api, "/v1/hooks/grafana", &[], all_bad).await?;
+        ensure!(status == 422 && answer["refused"].as_array().map(Vec::len) == Some(10_000));
 
         for behind_ms in [61_000, 60_000, 59_000] {
             let alerts = json!([{"labels": {"instance": SITE, "agent": "rome"}, "endsAt": now_ms() - behind_ms}]);

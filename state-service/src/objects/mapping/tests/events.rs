@@ -40,7 +40,7 @@ fn a_batch_is_reduced_to_its_newest_attackers() {
         event("2001:db8::2", 1),
         event("192.0.2.3", 172_860),
     ]);
-    let late = "4: an event of \"x\" arrived 2days too late to count";
+    let late = "4: an event of \"x\" about \"shop\" arrived 2days too late to count";
     let found = kept(IDS, &json!({}), &body.to_string());
     assert_eq!(
         found[..2],
@@ -113,7 +113,7 @@ fn an_alarm_counts_from_its_own_time() {
 
 #[test]
 fn modsecurity() {
-    let message = |id, text| json!({"message": text, "details": {"ruleId": id}});
+    let message = |id, text| json!({"message": text, "details": {"ruleId": id, "severity": "2"}});
     let blocked = json!({"transaction": {
         "client_ip": "192.0.2.7", "time_stamp": "Sat Jan 31 13:00:00 2026", "unique_id": "shop 1769860799.500 cfbeb2c4",
         "request": {"method": "GET", "uri": "/find?token=secret"}, "response": {"http_code": 403},
@@ -125,6 +125,14 @@ fn modsecurity() {
             "shop edge DOWN 1769860799500 [ModSecurity] until 119 needs 10 192.0.2.7 # SQL Injection",
         ),
         (json!({"messages": []}), "skipped"),
+        (
+            json!({"messages": [message("920170", "GET with a body"), message("949110", "Score")]}),
+            "skipped",
+        ),
+        (
+            json!({"producer": {"secrules_engine": "DetectionOnly"}}),
+            "shop edge DOWN 1769860799500 [ModSecurity] until 119 needs 10 192.0.2.7 # SQL Injection (not blocked)",
+        ),
         (json!({"unique_id": "_ 1769860799.500 cfbeb2c4"}), "skipped"),
         (
             json!({"messages": [message("920350", "Host header is a numeric IP address")]}),
@@ -137,6 +145,12 @@ fn modsecurity() {
         let found = votes("modsecurity", json!({"agent": "edge"}), &body).remove(0);
         assert!(found.starts_with(expected), "{found}");
     }
+    let unparsed = votes(
+        "modsecurity",
+        json!({"agent": "edge"}),
+        &json!({"log": blocked.to_string()}),
+    );
+    assert!(unparsed[0].starts_with("no object at"), "{unparsed:?}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::{BLOG, EDGES, Edge, ROUTES, SHOP, ask, start};
 /// The second one puts a byte of Latin-1 into the log.
 const ATTACKS: [&str; 2] = ["/?q=1'%20or%201=1--", "/?file=../../etc/passwd/caf%e9"];
 
-/// Visitors come to both sites. Every 20 s, a new scanner tries both at all edges.
+/// Visitors come to both sites, and get an error page. Every 20 s, a new scanner tries both at all edges.
 async fn usual_traffic(edges: &[Edge]) -> Result<()> {
     let mut pace = tokio::time::interval(Duration::from_secs(1));
     for second in 0..1_000 {
@@ -23,6 +23,7 @@ async fn usual_traffic(edges: &[Edge]) -> Result<()> {
             let visitor = format!("203.0.113.{}", second % 200);
             ensure!(edge.visit(&visitor, site, "/index.html").await? == 200);
             ensure!(edge.visit(&visitor, site, "/favicon.ico").await? == 404);
+            ensure!(edge.log_in(&visitor).await? == 502);
             ensure!(
                 edge.visit(
                     &format!("192.0.2.{}", 1 + second / 20),
@@ -30,7 +31,7 @@ async fn usual_traffic(edges: &[Edge]) -> Result<()> {
                     ATTACKS[second % 2]
                 )
                 .await?
-                    == 403
+                    == 406
             );
         }
     }
@@ -118,7 +119,7 @@ async fn scanners_raise_nothing_and_fifty_attackers_one_mail() -> Result<()> {
                     edges[n % 3]
                         .visit(&format!("198.51.100.{n}"), SHOP, attack)
                         .await?
-                        == 403
+                        == 406
                 );
             }
             let attacked = Instant::now();

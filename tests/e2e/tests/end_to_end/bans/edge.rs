@@ -40,6 +40,7 @@ pub(super) struct Edge {
     /// What the guide's addresses and paths become.
     replacements: Vec<(String, String)>,
     port: Port,
+    crowdsec_port: Port,
     client: reqwest::Client,
     processes: Vec<Process>,
 }
@@ -68,13 +69,14 @@ impl Edge {
             folder,
             replacements,
             port,
+            crowdsec_port: Port::reserve()?,
             client,
             processes: Vec::new(),
         };
         let (root, port) = (edge.folder.display().to_string(), edge.port.number());
         let site = |name| {
             format!(
-                "server {{ include snippets/vote.conf; include snippets/flooded.conf; location ~ ^/alias/(.*)$ {{ alias {root}/www/$1; }} location /flooded {{ if ($flooded) {{ return 429; }} }} listen 127.0.0.1:{port}; server_name {name}; root {root}/www; }}"
+                "server {{ include snippets/vote.conf; include snippets/flooded.conf; location ~ ^/alias/(.*)$ {{ alias {root}/www/$1; }} error_page 403 @denied; location @denied {{ return 403 no; }} error_page 502 /index.html; location /login {{ proxy_pass http://unix:{root}/dead; }} location /flooded {{ if ($flooded) {{ return 429; }} }} listen 127.0.0.1:{port}; server_name {name}; root {root}/www; }}"
             )
         };
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -182,7 +184,8 @@ impl Edge {
     /// Reports the bans of the detectors that are running. `more` has further arguments.
     pub(super) fn report_bans(&mut self, app: &Application, more: &str) -> Result<()> {
         let mut line = self.unit("/etc/systemd/system/report-bans.service")?;
-        for (flag, client) in [("--crowdsec", "cscli"), ("--fail2ban", "fail2ban-client")] {
+        let crowdsec = self.local("--crowdsec /etc/crowdsec/edge.key");
+        for (flag, client) in [(&*crowdsec, "cscli"), ("--fail2ban", "fail2ban-client")] {
             if !self.folder.join("bin").join(client).exists() {
                 line = line.replace(flag, "");
             }
@@ -190,7 +193,10 @@ impl Edge {
         self.run(
             app,
             "report-bans",
-            &format!("{line} {more} --state-file votes.json"),
+            &format!(
+                "{line} {more} --state-file votes.json --crowdsec-url http://127.0.0.1:{}",
+                self.crowdsec_port.number()
+            ),
         )
         .map(drop)
     }
@@ -258,7 +264,7 @@ impl Edge {
             ensure!(
                 self.visit("192.0.2.1", BLOG, "/?file=../../etc/passwd")
                     .await?
-                    == 403
+                    == 406
             );
             Ok(())
         })
@@ -310,14 +316,14 @@ impl Edge {
 
     /// Starts CrowdSec with the parsers and the scenario for probing that Debian enables, and without its central API.
     pub(super) async fn start_crowdsec(&mut self, app: &Application) -> Result<()> {
-        let ((package, crowdsec), port) = (installed("crowdsec")?, Port::reserve()?);
+        let (package, crowdsec) = installed("crowdsec")?;
         let (root, hub) = (
             self.folder.display().to_string(),
             package.join("usr/share/crowdsec/hub"),
         );
         let (etc, address) = (
             self.folder.join("etc/crowdsec"),
-            format!("127.0.0.1:{}", port.number()),
+            format!("127.0.0.1:{}", self.crowdsec_port.number()),
         );
         let settings = format!(
             "common: {{ log_media: stdout }}
@@ -377,6 +383,10 @@ api:
         )?;
         self.type_in("cscli machines add local --password=local --file=-")
             .await?;
+        self.write(
+            "/etc/crowdsec/edge.key",
+            &self.type_in("cscli bouncers add edge -o raw").await?,
+        )?;
         self.run(
             app,
             "crowdsec",
@@ -436,6 +446,18 @@ api:
             Ok(())
         })
         .await
+    }
+
+    /// The status of a visitor's login at the shop, whose backend is dead.
+    pub(super) async fn log_in(&self, visitor: &str) -> Result<u16> {
+        let request = self
+            .client
+            .post(format!("http://127.0.0.1:{}/login", self.port.number()));
+        let request = request
+            .header("host", SHOP)
+            .header("x-real-ip", visitor)
+            .header("content-type", "application/x-www-form-urlencoded");
+        Ok(request.body("user=ann").send().await?.status().as_u16())
     }
 
     /// The status of a visitor's request.

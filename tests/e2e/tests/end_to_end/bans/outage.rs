@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use e2e::{TIMEOUT, run_test};
+use e2e::{TIMEOUT, run_test, until};
 use reqwest::Method;
 use serde_json::json;
 use test_servers::port::Port;
@@ -60,6 +60,9 @@ async fn five_minutes_without_the_service_lose_no_ban_and_prolong_none() -> Resu
             ban(&edges, address, "--duration 1h").await?;
         }
         ban(&edges, &captcha, "--duration 1h --type captcha").await?;
+        edges[0]
+            .type_in(&format!("cscli decisions add --ip {stays} --duration 30s"))
+            .await?;
         let ends = [(&short, 90), (&long, 270)]
             .map(|(address, seconds)| (address, Instant::now() + Duration::from_secs(seconds)));
         ban(&edges, &short, "--duration 90s").await?;
@@ -184,7 +187,12 @@ async fn an_edge_says_when_its_list_is_not_in_force_and_leaves_other_tables_alon
             Ok(())
         })
         .await?;
-        let rules = edge.type_in("nft list ruleset").await?;
+        edge.type_in("nft flush table inet vote").await?;
+        let look = async || edge.type_in("nft list ruleset").await;
+        let rules = until("the rules are back", 2 * TIMEOUT, look, |rules| {
+            rules.contains(" drop")
+        })
+        .await?;
         ensure!(
             [
                 "table inet other",
