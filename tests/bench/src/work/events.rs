@@ -19,10 +19,11 @@ use crate::topic;
 pub const SIZES: [(u32, &str); 2] = [(10_000, "10,000 events"), (100_000, "100,000 events")];
 /// Number of events in a request, as in the recipe.
 const BATCH: u32 = 1_000;
-const SITE: &str = "shop.example.com";
+/// Number of events about another site before the measurement. The allocator takes that long to settle.
+const WARM_UP: u32 = 100_000;
 
 /// Expected duration of a round in seconds.
-pub(crate) const SECONDS: f64 = 20.0;
+pub(crate) const SECONDS: f64 = 40.0;
 
 /// Measures each size in each round. The values of a report are those of an event here.
 ///
@@ -50,7 +51,7 @@ fn attacker(number: u32) -> String {
 }
 
 /// A line of ModSecurity's audit log.
-fn line(number: u32, at_ms: i64) -> String {
+fn line(site: &str, number: u32, at_ms: i64) -> String {
     let message = |id, text| {
         json!({"message": text, "details": {
             "match": "detected SQLi using libinjection.", "reference": "v8,11", "ruleId": id, "lineNumber": "46", "severity": "2",
@@ -61,7 +62,7 @@ fn line(number: u32, at_ms: i64) -> String {
     };
     let event = json!({"transaction": {
         "client_ip": attacker(number), "time_stamp": "Thu Jan  1 00:00:00 2026", "server_id": "0".repeat(40), "client_port": 0,
-        "host_ip": "192.0.2.1", "host_port": 443, "unique_id": format!("{SITE} {at_ms} {number:032x}"),
+        "host_ip": "192.0.2.1", "host_port": 443, "unique_id": format!("{site} {at_ms} {number:032x}"),
         "request": {"method": "GET", "http_version": 1.1, "uri": "/?q=1'%20or%201=1--"}, "response": {"http_code": 403},
         "producer": {"modsecurity": "ModSecurity v3.0.9 (Linux)", "connector": "ModSecurity-nginx v1.0.3", "secrules_engine": "Enabled"},
         "messages": [message("942100", "SQL Injection Attack Detected"), message("949110", "Inbound Anomaly Score Exceeded")],
@@ -75,20 +76,17 @@ async fn measure(lab: &Lab, events: u32) -> Result<Values> {
     service.ready().await?;
     let (api, client) = (service.api().await?, systems::client(TIMEOUT)?);
     let usage = || Usage::of(service.pid().context("not running")?);
-    // Each event is later than the one before, so that each batch changes the object.
-    let first_ms = common::now_ms() - i64::from(events);
-    let send = async |numbers: std::ops::Range<u32>| {
-        for first in numbers.clone().step_by(BATCH as usize) {
+    let send = async |site: &str, events: u32| {
+        // Each event is later than the one before, so that each batch changes the object.
+        let first_ms = common::now_ms() - i64::from(events);
+        for first in (0..events).step_by(BATCH as usize) {
             let body: String = (first..first + BATCH)
-                .map(|number| line(number, first_ms + i64::from(number)))
+                .map(|number| line(site, number, first_ms + i64::from(number)))
                 .collect();
             let request = client.post(format!("{}/v1/hooks/modsecurity?agent=edge", api.url()));
             request.body(body).send().await?.error_for_status()?;
         }
-        let (last, path) = (
-            attacker(numbers.end - 1),
-            format!("/v1/objects/{SITE}/reports"),
-        );
+        let (last, path) = (attacker(events - 1), format!("/v1/objects/{site}/reports"));
         let look = async || {
             Ok(api
                 .request(Method::GET, &path, None)
@@ -101,10 +99,9 @@ async fn measure(lab: &Lab, events: u32) -> Result<Values> {
         })
         .await
     };
-    // The first request creates the producer.
-    send(0..BATCH).await?;
+    send("blog.example.com", WARM_UP).await?;
     let (began, before) = (Instant::now(), usage()?);
-    send(BATCH..BATCH + events).await?;
+    send("shop.example.com", events).await?;
     let (seconds, after) = (began.elapsed().as_secs_f64(), usage()?);
     drop(service);
     topic::delete_all(&app).await?;
