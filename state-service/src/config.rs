@@ -80,6 +80,15 @@ pub struct Config<S: Scenario> {
         hide_env_values = true
     )]
     pub notifier_urls: Vec<String>,
+    /// Application ids of all scenarios that one proxy serves at /scenarios/ID/, with commas between them; the page then covers
+    /// all of them
+    #[arg(
+        long,
+        env = "INSTALLED_SCENARIOS",
+        value_name = "ID",
+        value_delimiter = ','
+    )]
+    pub installed_scenarios: Vec<String>,
     /// TOML file that turns the webhook of a tool into reports; NAME.toml answers at /v1/hooks/NAME; repeatable
     #[arg(
         long = "mapping",
@@ -218,6 +227,16 @@ impl<S: Scenario> Validate for Config<S> {
                 "signing-keys: needs an --access-file, or the API would sign for everybody"
                     .to_owned(),
             );
+        }
+        let (all, own) = (&self.installed_scenarios, self.application_id());
+        let is_id = |id: &String| {
+            !id.is_empty()
+                && id
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        };
+        if !(all.is_empty() || all.iter().all(is_id) && all.iter().any(|id| id == own)) {
+            errors.push(format!("installed-scenarios: write application ids with commas between them, including {own}"));
         }
         errors
     }

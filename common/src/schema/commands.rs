@@ -9,7 +9,7 @@ pub trait Command: Serialize {
     /// Position of the command's schema in [`COMMAND_SCHEMAS`].
     const INDEX: usize;
 
-    /// The key of the record: the object that the command changes, unless it is about an agent.
+    /// The key of the record: the object that the command changes, unless it is for a whole partition.
     fn object_id(&self) -> &str;
 }
 
@@ -54,9 +54,9 @@ macro_rules! commands {
         }
 
         /// The Avro schemas of all commands.
-        pub const COMMAND_SCHEMAS: &[&str] = &[$($schema,)*];
+        pub const COMMAND_SCHEMAS: &[&str] = &[$($schema,)* SET_PATTERN_SILENCE];
 
-        /// Any command of an operator.
+        /// Any command of an operator except [`SetPatternSilence`]. A new variant would break programs that match on all.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum AnyCommand {
             $(
@@ -116,6 +116,50 @@ commands! {
     WithdrawVote.object_id: WITHDRAW_VOTE = "withdraw-vote.avsc",
     MuteAgent.key: MUTE_AGENT = "mute-agent.avsc",
     UnmuteAgent.key: UNMUTE_AGENT = "unmute-agent.avsc",
+}
+
+/// Avro schema of [`SetPatternSilence`].
+pub const SET_PATTERN_SILENCE: &str = include_str!("../../schemas/set-pattern-silence.avsc");
+
+/// Command of an operator: set, replace or end a silence for all objects that match some patterns, on one partition.
+///
+/// ```
+/// let tonight = common::schema::SetPatternSilence {
+///     key: "any key of the partition".into(),
+///     id: "new-database".into(),
+///     objects: vec!["*.acme.example".into()],
+///     starts_at_ms: 1_801_432_800_000,
+///     expires_at_ms: 1_801_440_000_000,
+///     issued_at_ms: common::now_ms(),
+///     ..Default::default()
+/// };
+/// ```
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetPatternSilence {
+    /// The record's key, which only chooses the partition.
+    pub key: String,
+    /// The name of the silence. The command replaces the silence with this name.
+    pub id: String,
+    /// The patterns, such as `*.example.com`. An empty list ends the silence.
+    pub objects: Vec<String>,
+    /// Name of the operator who sent the command.
+    pub operator: Option<String>,
+    /// The operator's reason.
+    pub note: Option<String>,
+    /// When the silence begins, in ms since 1970. If that is not after `issued_at_ms`, it begins at once.
+    pub starts_at_ms: i64,
+    /// When the silence ends, in ms since 1970.
+    pub expires_at_ms: i64,
+    /// When the operator sent the command, in ms since 1970.
+    pub issued_at_ms: i64,
+}
+
+impl Command for SetPatternSilence {
+    const INDEX: usize = COMMAND_SCHEMAS.len() - 1;
+
+    fn object_id(&self) -> &str {
+        &self.key
+    }
 }
 
 /// Avro schema of [`SetValue`].

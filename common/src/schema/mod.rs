@@ -12,6 +12,8 @@ mod check;
 mod commands;
 pub mod incident;
 mod mutes;
+#[doc(hidden)]
+pub mod pattern;
 mod site_attack;
 
 pub use check::{CheckCodec, CheckFields, InvalidCheck};

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 
-const ALL: [(&str, &str); 21] = [
+const ALL: [(&str, &str); 22] = [
     ("state", STATE),
     ("incident-event", INCIDENT_EVENT),
     ("incident-message", INCIDENT_MESSAGE),
@@ -23,6 +23,7 @@ const ALL: [(&str, &str); 21] = [
     ("mute-agent", MUTE_AGENT),
     ("unmute-agent", UNMUTE_AGENT),
     ("mutes-in-force", MUTES_IN_FORCE),
+    ("set-pattern-silence", SET_PATTERN_SILENCE),
     ("tick", TICK),
     ("set-value", SET_VALUE),
     ("source-position", SOURCE_POSITION),

@@ -180,11 +180,17 @@ impl<S: Scenario> TestDriver<S> {
         self.restart_with(move |processor| processor.with_forget_after(Some(forget_after_ms)));
     }
 
-    /// Processes any command of an operator. A command about an agent is also committed.
+    /// Processes any command of an operator. A command for the whole partition is also committed.
     pub fn command<C: Command>(&mut self, command: &C) {
         let value = self.encode_command(command);
         self.raw(Some(command.object_id().as_bytes()), Some(&value));
-        if [schema::MuteAgent::INDEX, schema::UnmuteAgent::INDEX].contains(&C::INDEX) {
+        if [
+            schema::MuteAgent::INDEX,
+            schema::UnmuteAgent::INDEX,
+            schema::SetPatternSilence::INDEX,
+        ]
+        .contains(&C::INDEX)
+        {
             self.commit();
             self.fire();
         }

@@ -8,6 +8,7 @@
 //! | `votes` | What a vote is, and how the votes and checks of one object are stored. |
 //! | `rules` | Ready-made decisions: majority, k of n, histogram. |
 //! | [`scenario`] | The traits that a scenario implements. |
+//! | `silences` | The silences for patterns, and what they mean for one object. |
 //! | [`agents`] | What is known about agents, apart from their votes: activity, mutes and signatures. |
 //! | [`object`] | The state of one object, and its stored row. |
 //! | [`processor`] | Applies reports, commands and timers to objects, and publishes their states. |
@@ -21,6 +22,8 @@ pub mod object;
 pub mod processor;
 mod rules;
 pub mod scenario;
+#[doc(hidden)]
+pub mod silences;
 #[doc(hidden)]
 pub mod snapshot;
 pub(crate) mod votes;

@@ -4,7 +4,6 @@
 //! [`list`] adds up what the instances know. The [`silence`] of expected agents survives restarts in a [`checkpoint`].
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering},
@@ -13,7 +12,6 @@ use std::{
 };
 
 use common::{
-    kafka::partitioner::partition_of,
     process::{recent::MAX_NAME_BYTES, time::now_ms},
     schema::Command,
 };
@@ -24,7 +22,6 @@ use engine::{
         object::EXCLUSIONS_LAYOUT,
     },
 };
-use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 
 use crate::{
@@ -45,8 +42,6 @@ use silence::AgentSilences;
 
 /// Path at which an instance answers with its [`InstanceAgents`].
 pub(crate) const INTERNAL_PATH: &str = "/v1/internal/agents";
-/// Number of partitions to which a command is written at the same time.
-const CONCURRENCY: usize = 64;
 
 /// The agents of a running scenario.
 pub(crate) struct AgentService<S: Scenario> {
@@ -137,8 +132,7 @@ impl<S: Scenario> AgentService<S> {
         Ok(known)
     }
 
-    /// Writes a command about an agent to each partition. `command` creates it from the key of its record. With a
-    /// `deadline`, waits until then. Returns `true` if all partitions are known to have applied it.
+    /// Executes a command about an agent, as [`ObjectService::execute_on_all_partitions`] does.
     pub(crate) async fn execute<C: Command>(
         &self,
         agent_id: &str,
@@ -150,26 +144,9 @@ impl<S: Scenario> AgentService<S> {
             return Err(ObjectError::Malformed(why));
         }
         self.check_upgraded()?;
-        let partitions = self.objects.cluster.query.view().borrow().partitions;
-        let write = |key: String| {
-            let value = self.objects.writer.encode(&command(key.clone()));
-            async move {
-                let value = value?;
-                self.objects.writer.check_size(&value)?;
-                self.objects
-                    .writer
-                    .write(&self.objects.cluster, &key, &value, deadline)
-                    .await
-            }
-        };
-        let writes = stream::iter(keys_of(partitions)).map(write);
-        // One failure must not cancel the other writes.
-        let mut receipts = writes
-            .buffer_unordered(CONCURRENCY)
-            .collect::<Vec<_>>()
+        self.objects
+            .execute_on_all_partitions(deadline, command)
             .await
-            .into_iter();
-        receipts.try_fold(true, |all, receipt| Ok(receipt?.is_applied && all))
     }
 
     fn check_upgraded(&self) -> ObjectResult<()> {
@@ -178,19 +155,6 @@ impl<S: Scenario> AgentService<S> {
         }
         Ok(())
     }
-}
-
-/// One key for each partition. A record with such a key stays on its partition, whichever tool copies it.
-pub(crate) fn keys_of(partitions: u32) -> Vec<String> {
-    let mut keys = BTreeMap::new();
-    for key in (0_u64..).map(|number| format!("agents-{number}")) {
-        if keys.len() == partitions as usize {
-            break;
-        }
-        keys.entry(partition_of(key.as_bytes(), partitions))
-            .or_insert(key);
-    }
-    keys.into_values().collect()
 }
 
 #[cfg(test)]

@@ -241,9 +241,9 @@ fn a_muted_agent_needs_no_attention_and_an_incomplete_mute_is_shown() {
 #[test]
 fn each_partition_has_a_key() {
     for partitions in [1, 8, 1_000] {
-        let found = keys_of(partitions)
+        let found = crate::objects::execute::keys_of(partitions)
             .into_iter()
-            .map(|key| partition_of(key.as_bytes(), partitions));
+            .map(|key| common::kafka::partitioner::partition_of(key.as_bytes(), partitions));
         assert!(found.eq(0..partitions));
     }
 }

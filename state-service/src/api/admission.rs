@@ -66,7 +66,15 @@ pub(super) async fn route(
 /// The memory for the page that a request reads; 0 if it reads none.
 fn page_bytes(request: &Request) -> usize {
     let path = request.uri().path();
-    let is_list = ["/v1/objects", "/v1/alarms", "/v1/routine", "/v1/agents"].contains(&path);
+    let is_list = [
+        "/v1/objects",
+        "/v1/alarms",
+        "/v1/routine",
+        "/v1/agents",
+        "/v1/silences",
+        "/v1/overrides",
+    ]
+    .contains(&path);
     if request.method() != Method::GET || !is_list && !path.starts_with("/v1/incidents") {
         0
     } else if is_list && request.headers().contains_key(HOP) {

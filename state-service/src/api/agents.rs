@@ -3,8 +3,8 @@
 use axum::{
     Json,
     extract::FromRequestParts,
-    http::{Method, StatusCode, Uri, request::Parts},
-    response::{IntoResponse, Response},
+    http::{Method, Uri, request::Parts},
+    response::Response,
 };
 use common::{
     http::{
@@ -15,11 +15,11 @@ use common::{
     schema::{MuteAgent, UnmuteAgent},
 };
 use engine::scenario::general::Scenario;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::{
     body::JsonBody,
-    commands::NoteBody,
+    commands::{NoteBody, WrittenToAll},
     context::ApiContext,
     error::{ApiResult, no_such_route},
     extract::{App, Params, PathParam, WriteRequest},
@@ -65,34 +65,13 @@ pub(super) async fn of_instance<S: Scenario>(
     Ok(Json(app.agents.of_instance(options.expected).await?))
 }
 
-/// Body of the answer to a command about an agent.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct AgentWritten {
-    /// Have all partitions applied the command before the answer was sent?
-    applied: bool,
-    /// Why the command may not have the effect that the client expects.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
-}
-
-impl IntoResponse for AgentWritten {
-    fn into_response(self) -> Response {
-        let status = if self.applied {
-            StatusCode::OK
-        } else {
-            StatusCode::ACCEPTED
-        };
-        (status, Json(self)).into_response()
-    }
-}
-
 /// PUT /v1/agents/{id}/mute
 pub(super) async fn mute<S: Scenario>(
     app: App<S>,
     PathParam(agent_id): PathParam,
     request: WriteRequest,
     JsonBody(body): JsonBody<NoteBody>,
-) -> ApiResult<AgentWritten> {
+) -> ApiResult<WrittenToAll> {
     let (given, issued_at_ms) = (CommandArguments::from(body), now_ms());
     let command = MuteAgent {
         key: String::new(),
@@ -109,7 +88,7 @@ pub(super) async fn mute<S: Scenario>(
     let written = app.agents.execute(&agent_id, request.deadline, with_key);
     let (applied, known) = tokio::join!(written, app.agents.list(false));
     let is_unknown = known.is_ok_and(|known| known.lacks(&agent_id));
-    Ok(AgentWritten {
+    Ok(WrittenToAll {
         applied: applied?,
         warning: is_unknown.then(|| format!("no agent {agent_id:?} is known: check the spelling")),
     })
@@ -120,7 +99,7 @@ pub(super) async fn unmute<S: Scenario>(
     app: App<S>,
     PathParam(agent_id): PathParam,
     request: WriteRequest,
-) -> ApiResult<AgentWritten> {
+) -> ApiResult<WrittenToAll> {
     let issued_at_ms = now_ms();
     let with_key = |key| UnmuteAgent {
         key,
@@ -128,7 +107,7 @@ pub(super) async fn unmute<S: Scenario>(
         operator: request.operator(None),
         issued_at_ms,
     };
-    Ok(AgentWritten {
+    Ok(WrittenToAll {
         applied: app
             .agents
             .execute(&agent_id, request.deadline, with_key)

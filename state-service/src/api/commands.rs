@@ -53,6 +53,29 @@ impl From<OverrideBody> for CommandArguments {
     }
 }
 
+/// Body of the answer to a command that is written to all partitions.
+#[derive(Debug, Serialize, Deserialize)]
+// Generated clients know the type under this name.
+#[serde(rename = "AgentWritten")]
+pub(super) struct WrittenToAll {
+    /// Have all partitions applied the command before the answer was sent?
+    pub(super) applied: bool,
+    /// Why the command may not have the effect that the client expects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) warning: Option<String>,
+}
+
+impl IntoResponse for WrittenToAll {
+    fn into_response(self) -> Response {
+        let status = if self.applied {
+            StatusCode::OK
+        } else {
+            StatusCode::ACCEPTED
+        };
+        (status, Json(self)).into_response()
+    }
+}
+
 /// Body of a request that acknowledges or silences an object, or mutes an agent.
 #[derive(Debug, Deserialize)]
 #[serde(rename = "Note", deny_unknown_fields)]

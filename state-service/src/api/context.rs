@@ -9,6 +9,7 @@ use common::{
 use engine::{scenario::general::Scenario, service::Service};
 use tokio::sync::watch::Receiver;
 
+use super::scenarios::InstalledScenarios;
 use crate::{
     agents::{AgentService, senders::SenderLog},
     budget::HttpBudget,
@@ -33,6 +34,7 @@ pub(crate) struct ScenarioApp<S: Scenario> {
     pub(crate) incidents: IncidentService<S>,
     pub(crate) feed: Arc<TransitionFeed>,
     pub(crate) notifier_urls: Vec<String>,
+    pub(crate) scenarios: InstalledScenarios,
 }
 
 /// The parts of a running service that does not vote.

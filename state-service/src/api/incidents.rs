@@ -18,6 +18,7 @@ use super::{
 use crate::{
     incidents::selection::{IncidentPage, IncidentQuery, IncidentStatus},
     objects::{
+        filter::IdFilter,
         list::{MAX_PAGE_SIZE, VerdictFilter},
         read::check_id,
     },
@@ -35,6 +36,11 @@ pub(super) struct IncidentOptions {
     verdict: Option<String>,
     /// Only incidents of this object.
     object: Option<String>,
+    /// Only objects that match this pattern, such as `*.example.com`.
+    #[serde(rename = "match")]
+    pattern: Option<String>,
+    /// Only objects that have this text in their name.
+    search: Option<String>,
     status: Option<IncidentStatus>,
     /// Only incidents that come after this one in the list. Clients take it from `next` of the previous page.
     after: Option<String>,
@@ -64,6 +70,7 @@ pub(super) async fn list<S: Scenario>(
         after: after.transpose()?,
         verdicts: VerdictFilter::parse::<S>(options.verdict.as_deref())?,
         object_id: None,
+        ids: IdFilter::parse(options.pattern, options.search)?,
         status: options.status,
         limit: options
             .limit

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     cluster::gather::{GatherScope, ReadTolerance},
     objects::{
+        filter::IdFilter,
         list::{ListQuery, Page, VerdictFilter},
         plain_list::{ListForm, ListPart, PlainQuery},
         summary::Summary,
@@ -37,6 +38,11 @@ pub(super) struct ListOptions {
     pub(super) verdict: Option<String>,
     /// Return only objects with an open incident.
     incident: Option<Open>,
+    /// Only objects that match this pattern, such as `*.example.com`.
+    #[serde(rename = "match")]
+    pattern: Option<String>,
+    /// Only objects that have this text in their name.
+    search: Option<String>,
     /// Return only objects whose id is greater than this one. Clients take it from `next` of the previous page.
     after: Option<String>,
     /// Maximum number of objects to return.
@@ -57,11 +63,20 @@ enum Open {
 }
 
 impl ListOptions {
+    pub(super) fn refuse_state_filters(&self) -> ApiResult<()> {
+        if self.verdict.is_some() || self.incident.is_some() {
+            let why = "only /v1/objects has the parameters verdict and incident";
+            return Err(Problem::bad_request(why));
+        }
+        Ok(())
+    }
+
     /// The query without the parameters `verdict` and `incident`, which only the list of states has.
     pub(super) fn into_query(self, scope: GatherScope) -> ApiResult<ListQuery> {
         let (stale, partial) = (stale(self.stale)?, self.partial);
         Ok(ListQuery {
             scope,
+            ids: IdFilter::parse(self.pattern, self.search)?,
             after: self.after,
             limit: self.limit,
             tolerance: ReadTolerance { stale, partial },
@@ -90,10 +105,7 @@ pub(super) async fn alarms<S: Scenario>(
     scope: GatherScope,
     Params(options): Params<ListOptions>,
 ) -> ApiResult<Json<Page<Alarm>>> {
-    if options.verdict.is_some() || options.incident.is_some() {
-        let why = "only /v1/objects has the parameters verdict and incident";
-        return Err(Problem::bad_request(why));
-    }
+    options.refuse_state_filters()?;
     Ok(Json(app.objects.alarms(&options.into_query(scope)?).await?))
 }
 

@@ -50,6 +50,8 @@ mod openapi;
 mod page;
 mod reports;
 pub(crate) mod routes;
+pub(crate) mod scenarios;
+mod silences;
 mod upload;
 pub(crate) mod values;
 mod watch;
@@ -137,6 +139,8 @@ async fn answer_or_hand_over<A: Send + Sync>(
         "/v1/incidents",
         "/v1/alarms",
         "/v1/routine",
+        "/v1/silences",
+        "/v1/overrides",
     ];
     let is_about_objects = starts.iter().any(|start| path.starts_with(start));
     let is_passed_on = is_read && is_about_objects && !headers.contains_key(HOP);

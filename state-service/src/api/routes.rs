@@ -23,8 +23,10 @@ use engine::{
 use futures_util::future::BoxFuture;
 
 use super::{
-    agents::{self, AgentOptions, AgentWritten},
-    commands::{self, NoteBody, OverrideBody, WithdrawalBody, with_body, without_body},
+    agents::{self, AgentOptions},
+    commands::{
+        self, NoteBody, OverrideBody, WithdrawalBody, WrittenToAll, with_body, without_body,
+    },
     context::{ApiContext, ScenarioApp},
     error::no_such_route,
     extract::{ReadOptions, WriteOptions},
@@ -32,7 +34,7 @@ use super::{
     lists::{self, ListOptions},
     notices, objects,
     openapi::{self, Operation},
-    page, reports, watch,
+    page, reports, scenarios, silences, watch,
 };
 use crate::{
     agents::{INTERNAL_PATH, list::AgentList},
@@ -42,6 +44,7 @@ use crate::{
         mapping::HookOptions,
         plain_list::PART_PATH,
         read::{History, ReportView, check_id},
+        silences::{OverriddenObject, SILENCES_PATH, SilencedObject},
         summary::Summary,
     },
 };
@@ -106,12 +109,22 @@ fn scenario_operations<S: Scenario>() -> Vec<Operation<ScenarioApp<S>>> {
             .commands(),
         Operation::new(M::PUT, "/v1/objects/{id}/withdrawal", with_body::<S, WithdrawVote, WithdrawalBody>, "Withdraw the vote of an agent")
             .commands().body::<WithdrawalBody>(),
+        Operation::new(M::GET, SilencedObject::PATH, silences::list::<S>, "List the silences for patterns and for single objects")
+            .query::<silences::SilenceOptions>(),
+        Operation::new(M::PUT, "/v1/silences/{id}", silences::set::<S>, "Silence a group of objects, now or later")
+            .writes().body::<silences::SilenceBody>().answers::<WrittenToAll>(),
+        Operation::new(M::DELETE, "/v1/silences/{id}", silences::end::<S>, "End the silence of a group")
+            .writes().answers::<WrittenToAll>(),
+        Operation::new(M::GET, OverriddenObject::PATH, silences::overrides::<S>, "List the overrides")
+            .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<OverriddenObject>>(),
+        Operation::new(M::GET, "/v1/scenarios", scenarios::list::<S>, "List the scenarios of the installation")
+            .answers::<scenarios::InstalledScenarios>(),
         Operation::new(M::GET, "/v1/agents", agents::list::<S>, "List the agents")
             .query::<AgentOptions>().answers::<AgentList>(),
         Operation::new(M::PUT, "/v1/agents/{id}/mute", agents::mute::<S>, "Stop counting the votes of an agent")
-            .writes().body::<NoteBody>().answers::<AgentWritten>(),
+            .writes().body::<NoteBody>().answers::<WrittenToAll>(),
         Operation::new(M::DELETE, "/v1/agents/{id}/mute", agents::unmute::<S>, "End the mute")
-            .writes().answers::<AgentWritten>(),
+            .writes().answers::<WrittenToAll>(),
     ]
 }
 
@@ -166,6 +179,7 @@ pub(crate) fn of_scenario<S: Scenario>() -> Routes<ScenarioApp<S>> {
         others: page::routes()
             .route(batches::PATH, post(objects::states::<S>))
             .route(PART_PATH, get(lists::plain_part::<S>))
+            .route(SILENCES_PATH, get(silences::of_instance::<S>))
             .route(INTERNAL_PATH, get(agents::of_instance::<S>)),
         fast_path: read_object::<S>,
     }

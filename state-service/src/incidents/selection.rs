@@ -6,7 +6,7 @@ use common::schema::{Event, Incident, IncidentEvent, Phase};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::objects::list::VerdictFilter;
+use crate::objects::{filter::IdFilter, list::VerdictFilter};
 
 /// An incident with its object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -58,6 +58,7 @@ pub(crate) struct IncidentQuery {
     pub(crate) after: Option<SortKey>,
     pub(crate) verdicts: VerdictFilter,
     pub(crate) object_id: Option<String>,
+    pub(crate) ids: IdFilter,
     pub(crate) status: Option<IncidentStatus>,
     /// Maximum number of incidents on the page.
     pub(crate) limit: usize,
@@ -81,6 +82,7 @@ impl IncidentQuery {
             && self.after.as_ref().is_none_or(is_next)
             && self.verdicts.has(&incident.verdict)
             && self.object_id.as_ref().is_none_or(|id| id == object_id)
+            && self.ids.has(object_id)
             && self
                 .status
                 .is_none_or(|status| (status == IncidentStatus::Over) == is_over)

@@ -11,7 +11,7 @@ use engine::{
 use super::{ObjectError, ObjectResult};
 
 /// The latest end that an override, an acknowledgement or a silence can have, in ms from now: a hundred years.
-const MAX_DURATION_MS: i64 = 36_525 * 24 * 3_600_000;
+pub(crate) const MAX_DURATION_MS: i64 = 36_525 * 24 * 3_600_000;
 
 /// What an operator sends with a command. Each command takes the arguments that it needs.
 #[derive(Debug, Clone, Default)]

@@ -1,12 +1,19 @@
 //! Executes the command of an operator: writes it to the reports topic, and waits for its outcome if the client asks.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
-use common::schema::IfVersion;
+use common::{
+    kafka::partitioner::partition_of,
+    schema::{ClearSilence, Command, IfVersion, SetSilence},
+};
 use engine::{
     runtime::{store::FIRST_OBJECT_LAYOUT, task::processor::Reason},
     scenario::general::Scenario,
 };
+use futures_util::{StreamExt as _, stream};
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
@@ -20,6 +27,8 @@ use crate::cluster::{
 
 /// How long a command with a condition is awaited by default. The client must learn whether the condition has held.
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of partitions to which a command is written at the same time.
+const CONCURRENCY: usize = 64;
 
 /// What must hold for a command to be applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +85,13 @@ impl<S: Scenario> ObjectService<S> {
         if C::SINCE_LAYOUT > self.cluster.query.object_layout().max(FIRST_OBJECT_LAYOUT) {
             return Err(ObjectError::EarlierRelease);
         }
+        if C::INDEX == SetSilence::INDEX
+            && id.contains('*')
+            && self.current_state(id).await?.is_none()
+        {
+            let why = "no object has this id; to silence a pattern, use PUT /v1/silences/{id}";
+            return Err(ObjectError::invalid(why));
+        }
         let mut if_version = None;
         if let Some(condition) = condition {
             // The owner checks the version when it applies the command. This earlier check only saves a dead letter.
@@ -88,8 +104,62 @@ impl<S: Scenario> ObjectService<S> {
             if_version,
         })?;
         self.writer.check_size(&value)?;
-        self.writer.write(&self.cluster, id, &value, deadline).await
+        let mut receipt = self
+            .writer
+            .write(&self.cluster, id, &value, deadline)
+            .await?;
+        if C::INDEX == ClearSilence::INDEX
+            && receipt.is_applied
+            && let Ok(Some(state)) = self.current_state(id).await
+            && state.silence.is_some()
+        {
+            receipt.warning = Some(
+                "a silence for a pattern still covers the object: see /v1/silences".to_owned(),
+            );
+        }
+        Ok(receipt)
     }
+
+    /// Writes a command to each partition. `command` creates it from the key of its record. With a `deadline`, waits until
+    /// then. Returns `true` if all partitions are known to have applied it.
+    pub(crate) async fn execute_on_all_partitions<C: Command>(
+        &self,
+        deadline: Option<Instant>,
+        command: impl Fn(String) -> C,
+    ) -> ObjectResult<bool> {
+        let partitions = self.cluster.query.view().borrow().partitions;
+        let write = |key: String| {
+            let value = self.writer.encode(&command(key.clone()));
+            async move {
+                let value = value?;
+                self.writer.check_size(&value)?;
+                self.writer
+                    .write(&self.cluster, &key, &value, deadline)
+                    .await
+            }
+        };
+        let writes = stream::iter(keys_of(partitions)).map(write);
+        // One failure must not cancel the other writes.
+        let mut receipts = writes
+            .buffer_unordered(CONCURRENCY)
+            .collect::<Vec<_>>()
+            .await
+            .into_iter();
+        receipts.try_fold(true, |all, receipt| Ok(receipt?.is_applied && all))
+    }
+}
+
+/// One key for each partition. A record with such a key stays on its partition, whichever tool copies it.
+pub(crate) fn keys_of(partitions: u32) -> Vec<String> {
+    let mut keys = BTreeMap::new();
+    for key in (0_u64..).map(|number| format!("agents-{number}")) {
+        if keys.len() == partitions as usize {
+            break;
+        }
+        keys.entry(partition_of(key.as_bytes(), partitions))
+            .or_insert(key);
+    }
+    keys.into_values().collect()
 }
 
 impl ReportsWriter {

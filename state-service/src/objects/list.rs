@@ -19,7 +19,7 @@ use engine::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{ObjectError, ObjectResult, ObjectService, idn, scan::PageScan};
+use super::{ObjectError, ObjectResult, ObjectService, filter::IdFilter, idn, scan::PageScan};
 use crate::cluster::{
     Cluster,
     gather::{GatherScope, ReadTolerance, gather},
@@ -30,11 +30,15 @@ pub(crate) const MAX_PAGE_SIZE: usize = 1_000;
 /// An instance adds no further object to a page when their rows have this many bytes.
 const MAX_PAGE_ROW_BYTES: usize = 1 << 20;
 
+/// The layout of the first release that understands an [`IdFilter`].
+const ID_FILTER_LAYOUT: u8 = 9;
+
 /// Selects a page of objects. The default is the first page of all objects.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ListQuery {
     pub(crate) scope: GatherScope,
     pub(crate) verdicts: VerdictFilter,
+    pub(crate) ids: IdFilter,
     /// Only objects with an open incident.
     pub(crate) with_incident: bool,
     /// Only objects whose id is greater than this one.
@@ -64,7 +68,7 @@ impl ListQuery {
         ] {
             query.extend_pairs(value.map(|value| (name, value)));
         }
-        query.finish()
+        query.extend_pairs(self.ids.parameters()).finish()
     }
 }
 
@@ -173,7 +177,7 @@ impl<S: Scenario> ObjectService<S> {
     /// A page of states.
     pub(crate) async fn list(&self, query: &ListQuery) -> ObjectResult<Page> {
         if query.with_incident {
-            self.require_incidents(query)?;
+            require_layout(&self.cluster, &query.scope, INCIDENT_LAYOUT)?;
         }
         if query.scope != GatherScope::Cluster
             || query.verdicts.0.len() < 2
@@ -201,7 +205,7 @@ impl<S: Scenario> ObjectService<S> {
 
     /// A page of the objects in trouble, with the present rate of each.
     pub(crate) async fn alarms(&self, query: &ListQuery) -> ObjectResult<Page<Alarm>> {
-        self.require_incidents(query)?;
+        require_layout(&self.cluster, &query.scope, INCIDENT_LAYOUT)?;
         let (scenario, codecs, now_ms) = (&self.encoder.scenario, &self.encoder.codecs, now_ms());
         let read = |id: &str, row: &[u8]| view::alarm::<S>(scenario, codecs, id, row, now_ms);
         collect(
@@ -231,16 +235,6 @@ impl<S: Scenario> ObjectService<S> {
         Ok(page)
     }
 
-    /// Refuses a client's request while an instance runs whose release has no incidents: it would not understand it.
-    fn require_incidents(&self, query: &ListQuery) -> ObjectResult<()> {
-        if query.scope == GatherScope::Cluster
-            && self.cluster.query.object_layout() < INCIDENT_LAYOUT
-        {
-            return Err(ObjectError::EarlierRelease);
-        }
-        Ok(())
-    }
-
     async fn states(&self, query: &ListQuery) -> ObjectResult<Page> {
         let filter = &query.verdicts;
         let read = |id: &str, row: &[u8]| {
@@ -264,6 +258,18 @@ impl<S: Scenario> ObjectService<S> {
     }
 }
 
+/// Refuses a client's request while an instance runs whose release is older than `layout`: it would not understand it.
+pub(super) fn require_layout(
+    cluster: &Cluster,
+    scope: &GatherScope,
+    layout: u8,
+) -> ObjectResult<()> {
+    if *scope == GatherScope::Cluster && cluster.query.object_layout() < layout {
+        return Err(ObjectError::EarlierRelease);
+    }
+    Ok(())
+}
+
 /// Merges pages with different objects. A page can be shorter than `limit`, so the result ends at the lowest `next`.
 fn merge<T: ListItem>(pages: Vec<Page<T>>, limit: usize) -> Page<T> {
     let end = pages.iter().filter_map(|page| page.next.clone()).min();
@@ -285,6 +291,9 @@ pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
     index: Option<IsMarked>,
     read: impl Fn(&str, &[u8]) -> Result<Option<T>, String>,
 ) -> ObjectResult<Page<T>> {
+    if query.ids.parameters().next().is_some() {
+        require_layout(cluster, &query.scope, ID_FILTER_LAYOUT)?;
+    }
     let asked = query.limit.unwrap_or(MAX_PAGE_SIZE);
     let limit = asked.clamp(
         1,
@@ -301,7 +310,13 @@ pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
             _ => MAX_PAGE_ROW_BYTES,
         },
         index,
-        read,
+        read: |id: &str, row: &[u8]| {
+            if query.ids.has(id) {
+                read(id, row)
+            } else {
+                Ok(None)
+            }
+        },
     };
     let read = |tasks: &[LocalTask]| {
         let (objects, has_more) = scan.run(tasks.iter().map(|task| &*task.store))?;

@@ -19,6 +19,7 @@ pub(crate) mod bulk;
 pub(crate) mod commands;
 pub(crate) mod execute;
 pub(crate) mod fields;
+pub(crate) mod filter;
 pub(crate) mod idn;
 pub(crate) mod ingest;
 pub(crate) mod list;
@@ -29,6 +30,7 @@ pub(crate) mod read;
 pub(crate) mod report;
 mod rollout;
 mod scan;
+pub(crate) mod silences;
 pub(crate) mod summary;
 mod times;
 pub(crate) mod values;
@@ -109,7 +111,7 @@ impl ObjectError {
         ClusterError::internal(error).into()
     }
 
-    fn invalid(error: impl std::fmt::Display) -> Self {
+    pub(crate) fn invalid(error: impl std::fmt::Display) -> Self {
         Self::Invalid(error.to_string())
     }
 }

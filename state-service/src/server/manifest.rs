@@ -24,7 +24,7 @@ use engine::{
         store::OBJECT,
         task::{replay::ReplayEnd, source_position::SourcePosition, stores::NamedKey},
     },
-    voting::snapshot::Vocabulary,
+    voting::{silences::PatternSilences, snapshot::Vocabulary},
 };
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
@@ -65,6 +65,8 @@ pub(crate) struct PreviousState {
     /// How far each partition of the reports topic was processed.
     pub(crate) ends: Vec<ReplayEnd>,
     pub(crate) mutes: MutesInForce,
+    #[serde(default)]
+    pub(crate) silences: PatternSilences,
     pub(crate) sources: Vec<SourcePosition>,
     /// Was the changelog deleted or emptied?
     pub(crate) is_lost: bool,

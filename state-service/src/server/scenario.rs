@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use super::{host::Host, object_gauges, schemas::RegisteredSchemas, topics::TopicLayout};
 use crate::{
     agents::{AgentService, checkpoint, keys::KeyFiles, monitor, senders::SenderLog},
-    api::{context::ScenarioApp, routes},
+    api::{context::ScenarioApp, routes, scenarios::InstalledScenarios},
     cluster::Cluster,
     config::Config,
     incidents::{
@@ -263,6 +263,10 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             incidents: IncidentService { objects, archive },
             feed: Arc::new(feed),
             notifier_urls: config.notifier_urls.clone(),
+            scenarios: InstalledScenarios::new(
+                &config.installed_scenarios,
+                config.application_id(),
+            ),
         })
     }
 }

@@ -28,6 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "voting::votes",
             "voting::rules",
             "voting::scenario",
+            "voting::silences",
             "voting::agents",
             "voting::object",
             "voting::processor",

@@ -192,6 +192,12 @@ pub trait Processor: Send + 'static {
     #[doc(hidden)]
     fn set_new_rules(&mut self, _since_ms: Option<i64>) {}
 
+    /// Like [`Self::needs_revisit`], for a value that a [change](Self::pending_change) has not reached.
+    #[doc(hidden)]
+    fn lacks_change(&self, _key: &[u8], _row: &[u8], _now_ms: i64) -> bool {
+        false
+    }
+
     /// After a [change](Self::pending_change), must this row be revisited before the others?
     #[doc(hidden)]
     fn is_urgent(&self, _row: &[u8]) -> bool {

@@ -59,7 +59,8 @@ impl RevisitScan {
                     ..Self::new(only_urgent)
                 });
             } else if (!only_urgent || processor.is_urgent(row))
-                && processor.needs_revisit(row, now_ms)
+                && (processor.needs_revisit(row, now_ms)
+                    || processor.lacks_change(&key[1..], row, now_ms))
             {
                 keys.push(key[1..].to_vec());
             }

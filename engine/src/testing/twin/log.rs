@@ -4,7 +4,8 @@ use common::{
     kafka::record::TopicRecord,
     schema::{
         CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence, DeleteObject, MuteAgent,
-        SetAcknowledgement, SetSilence, SetState, UnmuteAgent, Verdict as _, WithdrawVote,
+        SetAcknowledgement, SetPatternSilence, SetSilence, SetState, UnmuteAgent, Verdict as _,
+        WithdrawVote,
     },
 };
 
@@ -124,7 +125,7 @@ impl<S: Scenario> Twins<S> {
                 self.driver.encode_command(&$command { operator: None, issued_at_ms, $($fields)* })
             };
         }
-        match random.below(16) {
+        match random.below(20) {
             0 => encode!(SetState: object_id, verdict, note, expires_at_ms),
             1 | 2 => encode!(ClearOverride: object_id),
             3 | 4 => encode!(SetAcknowledgement: object_id, note, expires_at_ms),
@@ -134,6 +135,13 @@ impl<S: Scenario> Twins<S> {
             8 => encode!(DeleteObject: object_id),
             9 => encode!(WithdrawVote: object_id, agent_id, note, expires_at_ms),
             10..13 => encode!(MuteAgent: key: object_id, agent_id, note, expires_at_ms),
+            13..17 => {
+                let objects = random.pick(&[None, Some("*"), Some(&*object_id), Some(&*object_id)]);
+                let objects = Vec::from_iter(objects.map(str::to_owned));
+                let delay_ms = random.pick(&[0, end_ms - issued_at_ms]);
+                let (starts_at_ms, expires_at_ms) = (issued_at_ms + delay_ms, end_ms + delay_ms);
+                encode!(SetPatternSilence: key: object_id, id: agent_id, objects, note, starts_at_ms, expires_at_ms)
+            }
             _ => encode!(UnmuteAgent: key: object_id, agent_id),
         }
     }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::silences::PatternSilences;
 use crate::runtime::store::{Store, keys::PROCESSOR};
 
 pub mod activity;
@@ -11,23 +12,26 @@ pub mod signatures;
 /// First byte of a [`PartitionRow`].
 const ROW_LAYOUT: u8 = 1;
 
-/// What the processor stores about its whole partition. A partition that has never had a mute or a signed command has no
-/// such row.
+/// What the processor stores about its whole partition. A partition that has never had a mute, a silence for patterns or a
+/// signed command has no such row.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct PartitionRow {
     pub(crate) mutes: mutes::Mutes,
     pub(crate) replays: signatures::ReplayGuard,
     /// Stored after the other fields, where release 0.4 ignores it.
     #[serde(skip)]
-    pub(crate) progress: MuteProgress,
+    pub(crate) progress: ChangeProgress,
+    /// Stored after `progress`.
+    #[serde(skip)]
+    pub(crate) silences: PatternSilences,
 }
 
-/// Has the last change of the mutes reached all objects?
+/// Has the last change of the mutes or the silences reached all objects?
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MuteProgress {
+pub(crate) enum ChangeProgress {
     #[default]
     Done,
-    /// From the change to the next end of a mute, in ms since 1970.
+    /// From the change to the next end of a mute, or start or end of a silence, in ms since 1970.
     Pending(std::ops::Range<i64>),
     /// Release 0.4 or an import has written the row.
     Unknown,
@@ -35,7 +39,7 @@ pub(crate) enum MuteProgress {
 
 impl PartitionRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(&(self, &self.progress), vec![ROW_LAYOUT])
+        postcard::to_extend(&(self, &self.progress, &self.silences), vec![ROW_LAYOUT])
             .unwrap_or_else(|error| unreachable!("a row serialises: {error}"))
     }
 
@@ -45,8 +49,17 @@ impl PartitionRow {
             Some([ROW_LAYOUT, rest @ ..]) => {
                 let (row, rest) =
                     postcard::take_from_bytes::<Self>(rest).map_err(|e| e.to_string())?;
-                let progress = postcard::from_bytes(rest).unwrap_or(MuteProgress::Unknown);
-                Ok(Self { progress, ..row })
+                let (progress, rest) =
+                    postcard::take_from_bytes(rest).unwrap_or((ChangeProgress::Unknown, &[]));
+                let silences = match rest {
+                    [] => PatternSilences::default(),
+                    _ => postcard::from_bytes(rest).map_err(|e| e.to_string())?,
+                };
+                Ok(Self {
+                    progress,
+                    silences,
+                    ..row
+                })
             }
             Some(_) => Err("the row was written by another version of this service".to_owned()),
         }
@@ -62,6 +75,13 @@ pub fn mutes_in(store: &Store) -> anyhow::Result<mutes::Mutes> {
     Ok(row.map_err(anyhow::Error::msg)?.mutes)
 }
 
+/// Like [`mutes_in`], for the silences for patterns.
+#[doc(hidden)]
+pub fn silences_in(store: &Store) -> anyhow::Result<PatternSilences> {
+    let row = PartitionRow::decode(store.get(&[PROCESSOR])?.as_deref());
+    Ok(row.map_err(anyhow::Error::msg)?.silences)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,7 +93,7 @@ mod tests {
         let row = PartitionRow::decode(Some(written)).unwrap();
         assert_eq!(
             (row.mutes.len(), &row.progress),
-            (1, &MuteProgress::Unknown)
+            (1, &ChangeProgress::Unknown)
         );
         assert!(row.encode().starts_with(written));
     }

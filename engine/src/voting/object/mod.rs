@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     object::history::{StoredCommand, TransitionHistory},
     scenario::general::{Case, Previous, Scenario, VoteValue},
+    silences::SilenceSchedule,
     votes::{
         Ballot, Decision, Opinion, Tally as _, Votes, checks::Checks, expiry,
         first_report::AlarmVotes,
@@ -32,9 +33,9 @@ mod stored;
 pub use super::votes::checks::Event;
 pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES, is_routine, normal_vote};
 pub use exclusions::Withdrawal;
-pub(crate) use row::{
-    class_of_row, has_exclusions, has_incident, is_overridden, split_class, verdict_of_row,
-};
+pub(crate) use row::{class_of_row, has_exclusions, has_incident, split_class, verdict_of_row};
+#[doc(hidden)]
+pub use row::{has_silence, is_overridden};
 pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
 
 /// The layout of objects whose checks have events.
@@ -96,8 +97,10 @@ pub struct Object<S: Scenario> {
     pub override_: Option<Box<OverrideRow>>,
     /// The current acknowledgement.
     pub acknowledgement: Option<Box<Acknowledgement>>,
-    /// The current silence.
+    /// The object's own silence.
     pub silence: Option<Box<Silence>>,
+    /// `None` unless the object has a state, and matches a silence for patterns.
+    pub(crate) schedule: Option<Box<SilenceSchedule>>,
     /// What the agents measured since the verdict was last normal.
     pub evidence: Option<Box<Evidence>>,
     /// The open incident.
@@ -175,6 +178,7 @@ impl<S: Scenario> Default for Object<S> {
             override_: None,
             acknowledgement: None,
             silence: None,
+            schedule: None,
             evidence: None,
             incident: None,
             trouble: AlarmVotes::default(),
@@ -498,6 +502,14 @@ impl<S: Scenario> Object<S> {
         let current = self.current.as_ref();
         current.is_some_and(|current| current.verdict.is_some() && current.basis == Basis::Votes)
             && !self.is_normal()
+    }
+
+    /// The silence in the object's state: its own or one for a pattern, whichever ends later.
+    #[inline]
+    pub(crate) fn silence_in_force(&self) -> Option<&Silence> {
+        let by_pattern = self.schedule.as_ref().and_then(|one| one.active.as_ref());
+        let both = by_pattern.into_iter().chain(self.silence.as_deref());
+        both.max_by_key(|one| one.expires_at_ms)
     }
 
     /// Does the object exist only because it was silenced? Then it has no state.

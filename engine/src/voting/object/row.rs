@@ -23,6 +23,7 @@ use crate::{
     voting::{
         object::history::TransitionHistory,
         scenario::general::{Scenario, VoteValue as _},
+        silences::SilenceSchedule,
         votes::{
             Tally as _, Votes,
             checks::Checks,
@@ -49,6 +50,8 @@ const HAS_HISTORY: u8 = 4;
 const GRACE_SECTION: u8 = 1;
 /// The tag of the section with the [events](Checks::events) of the checks.
 const EVENTS_SECTION: u8 = 2;
+/// The tag of the section with the [`SilenceSchedule`].
+const SCHEDULE_SECTION: u8 = 3;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -69,7 +72,7 @@ impl<S: Scenario> Value for Object<S> {
         fn cannot<T>(error: postcard::Error) -> T {
             unreachable!("a row serialises: {error}")
         }
-        if self.grace.is_some() || self.checks.is_some() {
+        if self.grace.is_some() || self.checks.is_some() || self.schedule.is_some() {
             self.put_sections(out).unwrap_or_else(cannot);
         }
         if let Some(exclusions) = &self.exclusions {
@@ -138,6 +141,7 @@ impl<S: Scenario> Value for Object<S> {
             checks,
             exclusions,
             grace,
+            schedule,
         } = read(bytes)?;
         let (mut tally, mut trouble) = (S::Tally::default(), AlarmVotes::default());
         for vote in votes.iter().filter(|vote| vote.counted) {
@@ -165,6 +169,7 @@ impl<S: Scenario> Value for Object<S> {
             checks,
             exclusions,
             grace,
+            schedule,
             tally,
         })
     }
@@ -184,6 +189,7 @@ impl<S: Scenario> Value for Object<S> {
             + self.checks_bytes()
             + self.exclusions.as_ref().map_or(0, |all| all.bytes())
             + self.grace.as_ref().map_or(0, |grace| grace.bytes())
+            + self.schedule.as_ref().map_or(0, |one| one.bytes())
     }
 
     fn stored_bytes(&self) -> usize {
@@ -211,6 +217,10 @@ impl<S: Scenario> Object<S> {
         if let Some(events) = self.checks.as_ref().and_then(|checks| checks.events()) {
             sections.push(EVENTS_SECTION);
             packed::put_bytes(&mut sections, &postcard::to_allocvec(&events)?);
+        }
+        if let Some(schedule) = &self.schedule {
+            sections.push(SCHEDULE_SECTION);
+            packed::put_bytes(&mut sections, &postcard::to_allocvec(schedule)?);
         }
         if !sections.is_empty() {
             out.push(CLOCK_LAYOUT);
@@ -267,13 +277,23 @@ pub(crate) fn has_incident(row: &[u8]) -> bool {
     read_front(layout, &mut rest).map_or(true, |(.., parts)| parts & HAS_INCIDENT != 0)
 }
 
+/// Does the object in this row have a silence of its own? The votes are not decoded.
+#[must_use]
+pub fn has_silence(row: &[u8]) -> bool {
+    let Ok((layout @ LAYOUT_WITH_EXTRAS.., mut rest)) = split_layout(row) else {
+        return false;
+    };
+    read_front(layout, &mut rest).map_or(true, |(_, _, (_, silence, _), _)| silence.is_some())
+}
+
 fn head(row: &[u8]) -> Option<Head> {
     let (_, rest) = split_layout(row).ok()?;
     Some(postcard::take_from_bytes(rest).ok()?.0)
 }
 
 /// Has an operator set the verdict of the object in this row? The votes are not decoded.
-pub(crate) fn is_overridden(row: &[u8]) -> bool {
+#[must_use]
+pub fn is_overridden(row: &[u8]) -> bool {
     let current = head(row).and_then(|(_, current, _)| current);
     current.is_some_and(|current| current.basis == common::schema::Basis::Override)
 }
@@ -325,6 +345,12 @@ pub(crate) struct ObjectRow {
     pub(crate) checks: Option<Box<Checks>>,
     pub(crate) exclusions: Option<Box<Exclusions>>,
     pub(crate) grace: Option<Box<GracePeriod>>,
+    pub(crate) schedule: Option<Box<SilenceSchedule>>,
+}
+
+/// Can the object in this row have a part that is stored in a section?
+pub(crate) fn has_sections(row: &[u8]) -> bool {
+    row.first() == Some(&CLOCK_LAYOUT)
 }
 
 /// Does the object in this row have muted or withdrawn votes?
@@ -394,6 +420,8 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let grace = take_prefix(&mut sections, GRACE_SECTION)?;
     let grace = grace.map(|mut bytes| take(&mut bytes)).transpose()?;
     let events = take_prefix(&mut sections, EVENTS_SECTION)?;
+    let schedule = take_prefix(&mut sections, SCHEDULE_SECTION)?;
+    let schedule = schedule.map(|mut bytes| take(&mut bytes)).transpose()?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -429,5 +457,6 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         checks,
         exclusions,
         grace,
+        schedule,
     })
 }

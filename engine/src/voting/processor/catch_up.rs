@@ -1,4 +1,4 @@
-//! Brings an object up to date: applies a new mute or new rules, and fires its due timers, each at its own time.
+//! Brings an object up to date: applies new mutes, silences or rules, and fires its due timers, each at its own time.
 //!
 //! This is done before each event of the object. So the result does not depend on when the task gets to the object in the
 //! background, and a record need not wait for other objects.
@@ -22,19 +22,18 @@ impl<S: Scenario> ScenarioProcessor<S> {
         mut fired_ms: Option<i64>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
-        // All earlier timers have fired before the mute.
-        let mut mute_ms = self.partition.pending().map(|change| change.start);
+        // All earlier timers have fired before the change of the mutes or silences.
+        let mut change_ms = self.partition.pending().map(|change| change.start);
         let mut rules_ms = self.new_rules_ms.filter(|at_ms| *at_ms <= context.now_ms);
         while let Some(object) = context.objects.entry(key)?.get() {
-            let mutes = self.partition.mutes();
-            let muted_ms = mute_ms
+            let lagging_ms = change_ms
                 .take()
-                .filter(|at_ms| object.lags_behind(mutes, *at_ms));
+                .filter(|at_ms| self.partition.is_ahead_of(key, object, *at_ms));
             let due_ms = object.timer_ms.filter(|due_ms| *due_ms <= context.now_ms);
             let outdated_ms = rules_ms
-                .take_if(|at_ms| muted_ms.or(due_ms).is_none_or(|next_ms| next_ms > *at_ms))
+                .take_if(|at_ms| lagging_ms.or(due_ms).is_none_or(|next_ms| next_ms > *at_ms))
                 .filter(|at_ms| is_outdated(self, object, *at_ms));
-            let Some(at_ms) = muted_ms.or(outdated_ms).or(due_ms) else {
+            let Some(at_ms) = lagging_ms.or(outdated_ms).or(due_ms) else {
                 break;
             };
             let removed_ms = fired_ms.take();
@@ -66,7 +65,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 object.encode(&mut row);
                 self.is_neglected(&row, now_ms)
             };
-        if is_neglected || object.lags_behind(self.partition.mutes(), now_ms) {
+        if is_neglected || self.partition.is_ahead_of(key, object, now_ms) {
             let before = (object.timer_ms, object.current.clone());
             if let Some(timer_ms) = object.timer_ms {
                 context.timers.cancel(key, timer_ms);
@@ -143,6 +142,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let times = [
             expiry_ms,
             over_ms,
+            object.schedule.as_ref().map(|schedule| schedule.next_ms),
             self.processor.forgets_at_ms(object, self.now_ms),
         ];
         if let Some(next_ms) = times

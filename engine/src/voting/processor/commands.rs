@@ -20,6 +20,7 @@ use crate::{
             history::StoredCommand, verdict_index,
         },
         scenario::general::Scenario,
+        silences::PATTERN_SILENCES_LAYOUT,
     },
 };
 
@@ -30,6 +31,9 @@ pub(crate) fn process<S: Scenario>(
     context: &mut Context<'_, Object<S>>,
 ) -> Result<(), Failure> {
     let codecs = &processor.codecs;
+    if record.schema.name == codecs.silences.name() {
+        return set_pattern_silence(processor, record, context);
+    }
     let command = codecs.commands.decode(record.schema, record.datum);
     let Some(command) = command.map_err(Rejected::from)? else {
         let (name, expected) = (&record.schema.name, codecs.report.name());
@@ -41,46 +45,19 @@ pub(crate) fn process<S: Scenario>(
         };
         return Err(Rejected::new(Reason::UnexpectedType, why).into());
     };
-    let keys = processor.keys.as_ref();
-    let signature = keys.map(|keys| {
-        keys.read()
-            .check_command(record.value, context.record.signature)
-    });
-    let signature = signature.transpose()?;
-    if let AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) = command {
-        same_key::<S>(record.key, command.object_id())?;
-        // All that was due before must see the earlier mutes.
-        if context.timers.is_due(context.now_ms)
-            || processor.partition.pending().is_some()
-            || processor.new_rules_ms.is_some()
-        {
-            context.request = Some(TaskRequest::Defer);
-            return Ok(());
-        }
-    } else if is_for_another_key(record.key, command.object_id(), context)? {
+    let scope = match command {
+        AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) => CommandScope::Partition,
+        _ => CommandScope::Object,
+    };
+    let Some(conditions) = admit(processor, scope, command.object_id(), record, context)? else {
         return Ok(());
-    }
-    let conditions = record.read::<Conditions>()?;
-    if let Some(signature) = &signature {
-        // A command is noted even if it is then rejected, because its copy could succeed later.
-        let (replays, newest_ms) = (
-            processor.partition.replays_mut(),
-            context.commands.newest_ms(),
-        );
-        replays.admit_command(
-            signature,
-            conditions.issued_at_ms,
-            newest_ms,
-            context.now_ms,
-        )?;
-    }
-    check_conditions(&conditions, record, context)?;
+    };
     match &command {
         AnyCommand::MuteAgent(mute) => check_exclusion(record, mute.expires_at_ms, context.layout)?,
         AnyCommand::WithdrawVote(vote) => {
             check_exclusion(record, vote.expires_at_ms, context.layout)?;
         }
-        AnyCommand::DeleteObject(_) if signature.is_some() => {
+        AnyCommand::DeleteObject(_) if processor.keys.is_some() => {
             let longest_ms = processor
                 .max_validity_ms
                 .max(processor.scenario.freshness_ms());
@@ -92,7 +69,7 @@ pub(crate) fn process<S: Scenario>(
         }
         _ => {}
     }
-    if let AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) = command {
+    if scope == CommandScope::Partition {
         processor.partition.apply(&command, context.now_ms)?;
         context.request = Some(TaskRequest::Revisit);
     }
@@ -119,6 +96,87 @@ pub(crate) fn process<S: Scenario>(
         AnyCommand::WithdrawVote(command) => target.withdraw(&command),
         AnyCommand::MuteAgent(_) | AnyCommand::UnmuteAgent(_) => Ok(()),
     }
+}
+
+fn set_pattern_silence<S: Scenario>(
+    processor: &mut ScenarioProcessor<S>,
+    record: &Record<'_>,
+    context: &mut Context<'_, Object<S>>,
+) -> Result<(), Failure> {
+    let command = processor
+        .codecs
+        .silences
+        .decode(record.schema, record.datum);
+    let command = command.map_err(Rejected::from)?;
+    if admit(
+        processor,
+        CommandScope::Partition,
+        &command.key,
+        record,
+        context,
+    )?
+    .is_some()
+    {
+        check_storable(record, context.layout >= PATTERN_SILENCES_LAYOUT)?;
+        check_unit("starts_at_ms", Some(command.starts_at_ms))?;
+        check_end(Some(command.expires_at_ms))?;
+        processor.partition.set_silence(&command, context.now_ms)?;
+        context.request = Some(TaskRequest::Revisit);
+    }
+    Ok(())
+}
+
+/// What a command changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CommandScope {
+    Object,
+    Partition,
+}
+
+/// Checks the signature, the key and the conditions of a command. `key` is the one in its value. Returns `None` if the record
+/// will be processed later, or under another key.
+fn admit<S: Scenario>(
+    processor: &mut ScenarioProcessor<S>,
+    scope: CommandScope,
+    key: &str,
+    record: &Record<'_>,
+    context: &mut Context<'_, Object<S>>,
+) -> Result<Option<Conditions>, Failure> {
+    let keys = processor.keys.as_ref();
+    let signature = keys.map(|keys| {
+        keys.read()
+            .check_command(record.value, context.record.signature)
+    });
+    let signature = signature.transpose()?;
+    if scope == CommandScope::Partition {
+        same_key::<S>(record.key, key)?;
+        // All that was due before must see the earlier mutes and silences.
+        if context.timers.is_due(context.now_ms)
+            || processor.partition.pending().is_some()
+            || processor.new_rules_ms.is_some()
+        {
+            context.request = Some(TaskRequest::Defer);
+            return Ok(None);
+        }
+    } else if is_for_another_key(record.key, key, context)? {
+        return Ok(None);
+    }
+    let conditions = record.read::<Conditions>()?;
+    if let Some(signature) = &signature {
+        // A command is noted even if it is then rejected, because its copy could succeed later.
+        let (replays, newest_ms) = (
+            processor.partition.replays_mut(),
+            context.commands.newest_ms(),
+        );
+        replays.admit_command(
+            signature,
+            conditions.issued_at_ms,
+            newest_ms,
+            context.now_ms,
+        )?;
+    }
+    check_conditions(&conditions, record, context)?;
+    Ok(Some(conditions))
 }
 
 /// The fields of any command that say whether it may be applied.
@@ -346,10 +404,14 @@ fn check_exclusion(
 /// Rejects an expiry that seems to be in another unit than milliseconds. The command would expire at once, or much too
 /// late.
 fn check_end(expires_at_ms: Option<i64>) -> Result<(), Rejected> {
-    let Some(unit) = expires_at_ms.and_then(other_unit) else {
+    check_unit("expires_at_ms", expires_at_ms)
+}
+
+fn check_unit(field: &str, at_ms: Option<i64>) -> Result<(), Rejected> {
+    let Some(unit) = at_ms.and_then(other_unit) else {
         return Ok(());
     };
-    let why = format!("expires_at_ms seems to be in {unit}: it must be in milliseconds since 1970");
+    let why = format!("{field} seems to be in {unit}: it must be in milliseconds since 1970");
     Err(Rejected::new(Reason::Malformed, why))
 }
 

@@ -5,7 +5,8 @@ use std::{cell::Cell, ops::Range, sync::Arc};
 use common::{
     avro::{AvroError, Decoder, Encoder, registry::Registry},
     schema::{
-        self, CheckCodec, CommandDecoder, IncidentEvent, MutesInForce, State, incident::CALM_FOR_MS,
+        self, CheckCodec, CommandDecoder, IncidentEvent, MutesInForce, SetPatternSilence, State,
+        incident::CALM_FOR_MS,
     },
 };
 
@@ -41,6 +42,7 @@ mod reconcile;
 mod reports;
 #[doc(hidden)]
 pub mod routine;
+mod silences;
 mod update;
 pub mod view;
 
@@ -55,6 +57,7 @@ pub struct Codecs<S: Scenario> {
     pub(crate) report: Decoder<S::Report>,
     pub(crate) checks: CheckCodec,
     pub(crate) commands: CommandDecoder,
+    silences: Decoder<SetPatternSilence>,
     pub(crate) state: Encoder<State>,
     /// `None` if the application has no archive of incidents.
     pub(crate) events: Option<Encoder<IncidentEvent>>,
@@ -74,6 +77,7 @@ impl<S: Scenario> Codecs<S> {
             report: Decoder::new(S::report_schema())?,
             checks: CheckCodec::new(S::report_schema())?,
             commands: CommandDecoder::new()?,
+            silences: Decoder::new(schema::SET_PATTERN_SILENCE)?,
             state,
             events: None,
             mutes: None,
@@ -418,8 +422,11 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
             Object::decode(row).map_or(true, |one| new_rules::is_outdated(self, &one, at_ms))
         };
         self.watches_idle_objects() && self.is_neglected(row, now_ms)
-            || self.partition.is_ahead_of::<S>(row, now_ms)
             || self.new_rules_ms.is_some_and(is_outdated)
+    }
+
+    fn lacks_change(&self, key: &[u8], row: &[u8], now_ms: i64) -> bool {
+        self.partition.is_ahead_of_row::<S>(key, row, now_ms)
     }
 
     fn is_urgent(&self, row: &[u8]) -> bool {

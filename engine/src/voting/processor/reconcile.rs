@@ -32,12 +32,13 @@ pub(super) fn reconcile<S: Scenario>(
     if let Some(state) = &published {
         update.now_ms = update.now_ms.max(state.since_ms);
         adopt_notes(object, state, update.now_ms);
+        update.adopt_silence(object, state);
     }
     if object.current.is_none() && object.override_.is_none() {
         if let Some(open) = object.incident.take() {
             update.end_incident(*open, Event::Deleted, None);
         }
-        object.acknowledgement = None;
+        (object.acknowledgement, object.schedule) = (None, None);
         if outputs.published.is_some() {
             update.outputs.emit(outputs.key, None);
         }
@@ -75,7 +76,7 @@ fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]) -> Option
     read.or_else(|| codecs.state.schema().read(datum).ok())
 }
 
-/// Gives the object the override, the acknowledgement, the silence and the open incident of the published state.
+/// Gives the object the override, the acknowledgement and the open incident of the published state.
 fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, now_ms: i64) {
     let lasts = |end_ms: Option<i64>| end_ms.is_none_or(|end_ms| end_ms > now_ms);
     let set = state
@@ -91,8 +92,6 @@ fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, now_ms: i64) 
             expires_at_ms: set.expires_at_ms,
         }))
     });
-    let silence = state.silence.clone();
-    object.silence = (silence.filter(|one| lasts(Some(one.expires_at_ms)))).map(Box::new);
     let open = state.incident.clone().filter(|one| !one.is_over(now_ms));
     let acknowledgement = state.acknowledgement.clone();
     let is_over = state.incident.is_some() && open.is_none();
@@ -152,6 +151,25 @@ fn continue_from<S: Scenario>(
 }
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
+    /// Gives the object the published silence. One for a pattern must not become the object's own, or it would outlast its deletion.
+    fn adopt_silence(&self, object: &mut Object<S>, state: &State) {
+        let published = state
+            .silence
+            .as_ref()
+            .filter(|one| one.expires_at_ms > self.now_ms);
+        match self
+            .processor
+            .partition
+            .silences()
+            .schedule(self.key, self.now_ms)
+        {
+            Some(schedule) if published.is_some() && schedule.active.as_ref() == published => {
+                object.schedule = Some(Box::new(schedule));
+            }
+            _ => object.silence = published.cloned().map(Box::new),
+        }
+    }
+
     /// Publishes an unchanged state. It has its verdict as the previous one, so that consumers do not take it for a transition.
     fn repeat(&mut self, object: &mut Object<S>) {
         let before = object.current.clone();

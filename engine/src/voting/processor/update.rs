@@ -128,13 +128,21 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         } else if object.timer_ms < Some(self.soon_ms()) {
             self.postpone_timer(object);
         }
-        let (mutes, mut is_by_mute) = (self.processor.partition.mutes(), false);
+        let (partition, mut is_by_operator) = (&self.processor.partition, false);
+        if (is_due || object.current.is_none())
+            && has_state
+            && (object.schedule.is_some() || !partition.silences().is_empty())
+        {
+            must_publish |= self.follow_silences(object, cause);
+            is_by_operator = self.command.is_some();
+        }
+        let mutes = partition.mutes();
         if object.may_exclude(mutes) {
             let applied = object.apply_exclusions(mutes, scenario.freshness_ms(), now_ms);
             first_expiry_ms = first_expiry_ms.into_iter().chain(applied.next_ms).min();
             self.has_excluded_trouble |= applied.has_removed_trouble;
             self.has_trouble_ended |= self.has_excluded_trouble;
-            is_by_mute = applied.has_changed && cause == Cause::Expiry;
+            is_by_operator |= applied.has_changed && cause == Cause::Expiry;
         }
         if object.grace.is_some() {
             // A report or an exclusion may have removed the last awaited vote.
@@ -150,7 +158,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let replaced = has_state.then(|| object.decide(scenario, cause, now_ms, must_publish));
         let replaced = replaced.flatten();
         if let Some(replaced) = &replaced {
-            if let Some(current) = object.current.as_mut().filter(|_| is_by_mute) {
+            if let Some(current) = object.current.as_mut().filter(|_| is_by_operator) {
                 current.cause = Cause::Override;
             }
             object.remember(replaced, self.command.take(), self.upgraded);
@@ -177,6 +185,10 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             self.set_timer(object, first_ms);
             active_ms = now_ms;
         }
+        // This does not count as activity. Otherwise, a long silence for `*` would keep all objects from being forgotten.
+        if let Some(next_ms) = object.schedule.as_ref().map(|schedule| schedule.next_ms) {
+            self.set_timer(object, next_ms);
+        }
         // An idle object may still have a later timer, for example that of an override which was removed.
         if let Some(at_ms) = self.processor.forgets_at_ms(object, active_ms) {
             self.set_timer(object, at_ms);
@@ -198,6 +210,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         // These have times that are not among the expiries.
         let has_other_times = object.incident.is_some()
             || object.checks.is_some()
+            || object.schedule.is_some()
             || object.exclusions.is_some()
             || scenario.decides_every_ms().is_some();
         if has_other_times || object.votes.len() > MAX_VOTES_TO_POSTPONE {

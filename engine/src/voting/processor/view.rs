@@ -61,7 +61,7 @@ fields! { |id, current, object, why, votes|
     severity: severity::<S>(current.verdict),
     evidence: object.evidence.as_deref(),
     acknowledgement: object.acknowledgement.as_deref(),
-    silence: object.silence.as_deref(),
+    silence: object.silence_in_force(),
     verdict_since_ms: object.verdict_since_ms(),
     incident: object.incident.as_deref(),
     why: why,

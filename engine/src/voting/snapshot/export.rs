@@ -32,6 +32,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         checks,
         exclusions,
         grace: stored_grace,
+        schedule,
         first: _,
         votes: _,
     } = row;
@@ -55,6 +56,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         }),
         acknowledgement,
         silence,
+        silence_schedule: schedule,
         evidence,
         incident,
         history: stored_history.map(|all| history(&all, names)).transpose()?,

@@ -104,6 +104,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         object.timer_ms = exported.timer_ms;
         object.acknowledgement = exported.acknowledgement;
         object.silence = exported.silence;
+        object.schedule = exported.silence_schedule;
         object.evidence = exported.evidence;
         object.exclusions = exported.exclusions;
         object.incident = exported.incident;

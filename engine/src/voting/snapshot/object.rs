@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::voting::{
     object::{exclusions::Exclusions, history::StoredCommand},
+    silences::SilenceSchedule,
     votes::checks::{Events, Recurrence, Validity},
 };
 
@@ -25,6 +26,8 @@ pub struct ExportedObject {
     pub(super) acknowledgement: Option<Box<Acknowledgement>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) silence: Option<Box<Silence>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) silence_schedule: Option<Box<SilenceSchedule>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) evidence: Option<Box<Evidence>>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -22,7 +22,10 @@ use crate::{
             replay::ReplayEnd,
         },
     },
-    voting::agents::{MuteProgress, PartitionRow, signatures::ReplayGuard},
+    voting::{
+        agents::{ChangeProgress, PartitionRow, signatures::ReplayGuard},
+        silences::PatternSilences,
+    },
 };
 
 /// A partition in an export file.
@@ -35,6 +38,8 @@ pub struct ExportedPartition {
     /// Its own partition of the reports topic, and the added ones that it reads.
     positions: Vec<ExportedPosition>,
     mutes: MutesInForce,
+    #[serde(default)]
+    pub silences: PatternSilences,
     commands: CommandTimes,
     signed_commands: ReplayGuard,
     /// A partition with this is incomplete, and so is never exported.
@@ -85,6 +90,7 @@ impl ExportedPartition {
             clock: time.map(|time| time.clock).unwrap_or_default(),
             positions: Vec::new(),
             mutes: own.mutes.0,
+            silences: own.silences,
             commands: CommandTimes::default(),
             signed_commands: own.replays,
         };
@@ -120,13 +126,14 @@ impl ExportedPartition {
 
     /// A partition that has processed nothing yet.
     #[must_use]
-    pub fn empty(number: u32, mutes: MutesInForce) -> Self {
+    pub fn empty(number: u32, mutes: MutesInForce, silences: PatternSilences) -> Self {
         Self {
             number,
             clock: LogClock::default(),
             interrupted: false,
             positions: Vec::new(),
             mutes,
+            silences,
             commands: CommandTimes::default(),
             signed_commands: ReplayGuard::default(),
             replay: None,
@@ -207,6 +214,8 @@ impl ImportTarget<'_> {
         let all = self.exported.iter();
         let mut merged = all.clone().max_by_key(|one| one.mutes.changed_ms)?.clone();
         mute_key.clone_into(&mut merged.mutes.key);
+        let silences = all.clone().map(|one| &one.silences);
+        merged.silences = silences.max_by_key(|all| all.changed_ms)?.clone();
         merged.clock = LogClock::interrupted(all.clone().map(|one| &one.clock));
         merged.signed_commands = ReplayGuard::merged(all.clone().map(|one| &one.signed_commands));
         merged.commands = all
@@ -236,8 +245,9 @@ impl ImportTarget<'_> {
             .context("the file has no partitions")?;
         let own = PartitionRow {
             mutes: from.mutes.into(),
+            silences: from.silences,
             replays: from.signed_commands,
-            progress: MuteProgress::Unknown,
+            progress: ChangeProgress::Unknown,
         };
         let own = own.encode();
         let mut time = ClockRow {

@@ -10,6 +10,7 @@ mod mutes;
 mod operators;
 mod rows;
 mod signatures;
+mod silences;
 mod time;
 
 use common::schema::{

@@ -44,6 +44,10 @@ const PARAMETERS: &[(&str, &str)] = &[
         "Continues after this event, like the header `Last-Event-ID`.",
     ),
     ("limit", "The maximum number of items, at most 1,000."),
+    (
+        "match",
+        "Only objects that match this pattern, such as `*.example.com` or `192.0.2.0/24`.",
+    ),
     ("object", "The id of an object."),
     (
         "operator",
@@ -52,6 +56,10 @@ const PARAMETERS: &[(&str, &str)] = &[
     (
         "partial",
         "Leaves out objects for which no instance answers.",
+    ),
+    (
+        "search",
+        "Only objects that have this text in their name, in any case.",
     ),
     (
         "since",

@@ -5,7 +5,7 @@ use common::process::time::now_ms;
 use super::{roles::restricted, *};
 
 /// Reads until `holds` accepts the answer. Votes are counted, and mutes reach objects, a moment after their records.
-async fn until(
+pub(super) async fn until(
     request: impl Fn() -> reqwest::RequestBuilder,
     holds: impl Fn(&Value) -> bool,
 ) -> Value {

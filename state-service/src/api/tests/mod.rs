@@ -14,6 +14,7 @@ mod list;
 mod reads;
 mod reports;
 mod roles;
+mod silences;
 mod watch;
 
 pub(crate) use app::starting;

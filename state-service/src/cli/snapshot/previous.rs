@@ -59,7 +59,7 @@ pub(super) fn find(replacement: &Replacement<'_>) -> Result<PreviousState> {
     Ok(state)
 }
 
-/// Adds the mutes and the positions in source topics to `state`. Returns the ends that the changelog knows, by partition.
+/// Adds the mutes, the silences and the positions in source topics to `state`. Returns the ends that the changelog knows, by partition.
 fn read_changelog(
     application: &FoundApp<'_>,
     state: &mut PreviousState,
@@ -91,6 +91,9 @@ fn read_changelog(
         ends.extend(partition.ends(topic_id));
         if partition.mutes().changed_ms > state.mutes.changed_ms {
             state.mutes = partition.mutes().clone();
+        }
+        if partition.silences.changed_ms > state.silences.changed_ms {
+            state.silences = partition.silences;
         }
     }
     Ok(ends)

@@ -305,17 +305,19 @@ fn write_empty_state(
     }
     let mut empty = Vec::new();
     for ((number, first_ms), end) in (0..).zip(start.first_ms).zip(&mut previous.ends) {
-        // The other mutes begin when their commands are replayed.
-        let mut mutes = previous.mutes.mutes.clone();
-        mutes.retain(|mute| {
-            first_ms.is_some_and(|first_ms| mute.set_at_ms <= first_ms + MUTE_DELAY_MS)
-        });
+        // The other mutes and silences begin when their commands are replayed.
+        let is_earlier =
+            |set_at_ms| first_ms.is_some_and(|first_ms| set_at_ms <= first_ms + MUTE_DELAY_MS);
+        let (mut mutes, mut silences) = (previous.mutes.mutes.clone(), previous.silences.clone());
+        mutes.retain(|mute| is_earlier(mute.set_at_ms));
+        silences.retain(|silence| is_earlier(silence.set_at_ms));
         empty.push(ExportedPartition::empty(
             number,
             MutesInForce {
                 mutes,
                 ..previous.mutes.clone()
             },
+            silences,
         ));
         if end.until_ms == 0 {
             end.until_ms = first_ms.unwrap_or(0);

@@ -16,7 +16,7 @@ use super::{
     changelog::ChangelogScan,
     export::MemoryArgs,
 };
-use crate::agents::keys_of;
+use crate::objects::execute::keys_of;
 
 pub(super) fn writer(application: &FoundApp<'_>) -> Result<RecordWriter> {
     let mut config = application.kafka.producer("import");

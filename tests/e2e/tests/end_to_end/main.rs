@@ -32,6 +32,7 @@ mod installation;
 mod logs;
 mod mail;
 mod mail_faults;
+mod maintenance;
 mod many;
 mod metrics;
 mod million;

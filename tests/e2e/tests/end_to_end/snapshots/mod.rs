@@ -161,7 +161,7 @@ fn sites(count: usize) -> Vec<String> {
         .collect()
 }
 
-/// Gives the sites an acknowledged alarm, an open one, an override, a silence, a deletion, and the votes of a muted agent.
+/// Gives the sites an acknowledged alarm, an open one, an override, silences, a deletion, and the votes of a muted agent.
 async fn fill(service: &Service, sites: &[String]) -> Result<()> {
     service.ready().await?;
     put(service, "agents/broken/mute", json!({"operator": "ann"})).await?;
@@ -185,6 +185,17 @@ async fn fill(service: &Service, sites: &[String]) -> Result<()> {
         "objects/site-003.example/silence",
         json!({"expires_in": "1h"}),
     )
+    .await?;
+    put(
+        service,
+        "silences/group",
+        json!({"objects": ["site-004.*"], "expires_in": "1h"}),
+    )
+    .await?;
+    let look = async || get(service, "objects/site-004.example").await;
+    until("the silence", TIMEOUT, look, |state| {
+        state["silence"].is_object()
+    })
     .await?;
     vote(service, &["deleted.example"], "edge", "CLEAR").await?;
     service

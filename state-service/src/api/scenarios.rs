@@ -1,0 +1,41 @@
+//! Tells the page which scenarios are behind the same proxy.
+
+use axum::Json;
+use engine::scenario::general::Scenario;
+use serde::{Deserialize, Serialize};
+
+use super::extract::App;
+
+/// The scenarios of an installation, in the order of `--installed-scenarios`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct InstalledScenarios {
+    scenarios: Vec<InstalledScenario>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct InstalledScenario {
+    /// Its application id.
+    name: String,
+    /// The path of its page and its API.
+    url: String,
+    /// Is it the one that answers?
+    current: bool,
+}
+
+impl InstalledScenarios {
+    pub(crate) fn new(names: &[String], own: &str) -> Self {
+        let scenario = |name: &String| InstalledScenario {
+            name: name.clone(),
+            url: format!("/scenarios/{name}/"),
+            current: name == own,
+        };
+        Self {
+            scenarios: names.iter().map(scenario).collect(),
+        }
+    }
+}
+
+/// GET /v1/scenarios
+pub(super) async fn list<S: Scenario>(app: App<S>) -> Json<InstalledScenarios> {
+    Json(app.scenarios.clone())
+}
