@@ -1,5 +1,7 @@
 //! Which agents are named as silent or as disagreeing.
 
+use std::collections::BTreeMap;
+
 use common::schema::{Mute, SiteAttackReport, SiteAttackVerdict};
 use engine::{
     scenario::majority::{self, KOfN},

@@ -21,7 +21,7 @@ pub(crate) struct PartitionRow {
     /// Stored after the other fields, where release 0.4 ignores it.
     #[serde(skip)]
     pub(crate) progress: ChangeProgress,
-    /// Stored after `progress`.
+    /// Stored after `progress`, if the partition has ever had one.
     #[serde(skip)]
     pub(crate) silences: PatternSilences,
 }
@@ -39,8 +39,11 @@ pub(crate) enum ChangeProgress {
 
 impl PartitionRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(&(self, &self.progress, &self.silences), vec![ROW_LAYOUT])
-            .unwrap_or_else(|error| unreachable!("a row serialises: {error}"))
+        let mut row = postcard::to_extend(&(self, &self.progress), vec![ROW_LAYOUT]);
+        if !self.silences.is_empty() || self.silences.changed_ms != 0 {
+            row = row.and_then(|row| postcard::to_extend(&self.silences, row));
+        }
+        row.unwrap_or_else(|error| unreachable!("a row serialises: {error}"))
     }
 
     pub(crate) fn decode(row: Option<&[u8]>) -> Result<Self, String> {
