@@ -56,6 +56,16 @@ USER 65534
 EXPOSE 8080
 CMD ["sh", "-c", "echo Open http://127.0.0.1:${API_PORT:-8080} && exec socat TCP-LISTEN:8080,fork,reuseaddr TCP:state-service:8080"]
 
+# The proxy of deploy/compose, which mounts its settings. It has the programs' user, to read what their set-up writes.
+FROM debian:bookworm-slim AS proxy
+RUN apt-get update \
+ && apt-get install -y --no-install-recommends nginx \
+ && rm -rf /var/lib/apt/lists/*
+USER 10001:10001
+EXPOSE 8080
+HEALTHCHECK --interval=5s --timeout=3s CMD ["bash", "-c", "</dev/tcp/127.0.0.1/8080"]
+CMD ["nginx"]
+
 # What a program needs around it: TLS, certificates, a user without rights, a folder for state. Kubernetes checks
 # only users that are numbers. OpenShift starts a container with any user in the group 0.
 FROM debian:bookworm-slim AS runtime

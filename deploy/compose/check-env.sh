@@ -92,11 +92,13 @@ must_match() { # arguments: the name, a pattern for a value that is not empty, a
 }
 require_match() { require "$1" "$3" && must_match "$@"; }
 
-require SCENARIO "write site-down, site-attack, address-ban, or the name of a rule file in the folder config"
-case $(get SCENARIO) in
-  '' | site-down | site-attack | address-ban) ;;
-  *) [ -f "$folder/$(get SCENARIO)" ] || error "SCENARIO is neither site-down, site-attack, address-ban, nor the name of a file in $folder" ;;
-esac
+shipped='site-down, site-attack, site-flood, site-slow, address-ban'
+require_match SCENARIO '[^,[:blank:]]' "write one or more of $shipped, or the names of rule files in the folder config"
+while read -r entry; do
+  if [ -n "$entry" ] && [[ ", $shipped," != *", $entry,"* ]] && [ ! -f "$folder/$entry" ]; then
+    error "an entry of SCENARIO is neither $shipped, nor the name of a file in $folder; separate entries by commas"
+  fi
+done <<<"$(get SCENARIO | tr , '\n')"
 for name in NOTIFIER_ROUTES SMTP_CA_FILE SMTP_PASSWORD_FILE SMTP_TOKEN_FILE NOTIFIER_WEBHOOK_CA_FILE; do
   if [ -n "$(get $name)" ] && [ ! -f "$folder/$(get $name)" ]; then error "$name is not the name of a file in $folder"; fi
 done
@@ -138,9 +140,12 @@ if [ -n "$(get AGENT_TOKENS | tr -d ' \t' | tr , '\n' | cut -s -d : -f 2 | sort 
   error "AGENT_TOKENS has the same token twice: the two agents would have only one vote"
 fi
 
-for name in ACCESS_FILE ADVERTISE CONFIG INSTANCE_ID KAFKA_BOOTSTRAP LISTEN NOTIFIER_API_URL NOTIFIER_CONFIG \
-  NOTIFIER_LISTEN NOTIFIER_SERVICE_URL NOTIFIER_URL SCHEMA_REGISTRY_URL STATE_DIR; do
-  if [ -n "$(get $name)" ]; then error "$name is set by the installation itself: remove it"; fi
+reserved=' ACCESS_FILE ADVERTISE CONFIG INSTALLED_SCENARIOS INSTANCE_ID KAFKA_BOOTSTRAP LISTEN NOTIFIER_API_URL NOTIFIER_APPLICATIONS'
+reserved+=' NOTIFIER_CONFIG NOTIFIER_LISTEN NOTIFIER_SERVICE_URL NOTIFIER_URL SCHEMA_REGISTRY_URL STATE_DIR '
+for name in "${names[@]:-none}"; do
+  if [[ $reserved == *" ${name##*__} "* || $name == *__SCENARIO ]] && [[ $name == *__* || -n $(get "$name") ]]; then
+    error "$name is set by the installation itself: remove it"
+  fi
 done
 
 finish

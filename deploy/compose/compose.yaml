@@ -26,11 +26,12 @@ x-environment: &environment
   NO_PROXY: registry
   ACCESS_FILE: /etc/shared-state/access.toml
   # The programs need only the hashes in the access file.
+  ADMIN_USER: ""
   ADMIN_PASSWORD: ""
   AGENT_TOKENS: ""
 
 services:
-  # Two instances, so that each partition has a standby.
+  # Two instances, so that each partition has a standby. up.sh adds a copy of this service for each further scenario.
   state-service:
     <<: [*service, *program]
     build: { <<: *build, target: state-service }
@@ -46,14 +47,12 @@ services:
     deploy: { replicas: 2 }
     stop_grace_period: 30s
 
-  # One address for both instances. It is the only published port, because Kafka and the registry have no login.
+  # The only published port, because Kafka and the registry have no login.
   api:
     <<: *service
-    build: { <<: *build, target: api }
-    command: [socat, "TCP-LISTEN:8080,fork,reuseaddr", "TCP:state-service:8080"]
+    build: { <<: *build, target: proxy }
     ports: ["${PUBLISH_AT:-127.0.0.1:8080}:8080"]
-    depends_on:
-      state-service: { condition: service_healthy }
+    volumes: ["generated:/etc/shared-state:ro", "./nginx.conf:/etc/nginx/nginx.conf:ro"]
 
   notifier:
     <<: [*service, *program]
@@ -61,10 +60,7 @@ services:
     environment:
       <<: *environment
       NOTIFIER_CONFIG: /etc/shared-state/notifier.toml
-      NOTIFIER_SERVICE_URL: http://state-service:8080
     volumes: ["generated:/etc/shared-state:ro", "./config:/config:ro"]
-    depends_on:
-      state-service: { condition: service_healthy }
     stop_grace_period: 30s
 
   # Only up.sh runs this.
@@ -73,7 +69,7 @@ services:
     profiles: [setup]
     build: { <<: *build, target: setup }
     entrypoint: [bash, /setup.sh, /etc/shared-state]
-    volumes: ["generated:/etc/shared-state", "./config:/config:ro", "./setup.sh:/setup.sh:ro"]
+    volumes: ["generated:/etc/shared-state", "./config:/config:ro", "./setup.sh:/setup.sh:ro", "./scenarios.sh:/scenarios.sh:ro"]
 
   kafka:
     <<: *service

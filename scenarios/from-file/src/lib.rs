@@ -28,7 +28,7 @@ use thresholds::Thresholds;
 #[command(next_help_heading = "Vote")]
 #[group(skip)]
 pub struct Rules {
-    /// TOML file that describes the scenario, or a shipped one: site-down or address-ban
+    /// TOML file that describes the scenario, or a shipped one: site-down, site-flood, site-slow or address-ban
     #[arg(long, env = "SCENARIO", value_name = "FILE", value_parser = |name: &str| File::open(name).map(Arc::new).map_err(|mistakes| mistakes.join("; ")))]
     pub scenario: Arc<File>,
     /// How long a report counts; default: as in the scenario's file

@@ -149,7 +149,7 @@ impl Invocation {
              {program} COMMAND --help explains a command."
         );
         if self.offered.contains(&CliCommand::Check) {
-            after_help += "\n\nWith --scenario FILE, site-down or address-ban, the program runs that scenario instead of its own.";
+            after_help += "\n\nWith --scenario FILE, site-down, site-flood, site-slow or address-ban, the program runs that scenario instead of its own.";
         }
         let commands = self
             .offered

@@ -16,8 +16,10 @@ use crate::{
 };
 
 /// The scenarios that need no file, by name.
-const SHIPPED: [(&str, &str); 2] = [
+const SHIPPED: [(&str, &str); 4] = [
     ("site-down", include_str!("../../site-down.toml")),
+    ("site-flood", include_str!("../../site-flood.toml")),
+    ("site-slow", include_str!("../../site-slow.toml")),
     ("address-ban", include_str!("../../address-ban.toml")),
 ];
 /// The fields that all reports have. `verdict` is left out if agents report numbers.

@@ -27,7 +27,8 @@ async fn setup(app: &Application, changes: &[(&str, &str)]) -> Result<Result<Str
         ("AGENT_TOKENS", &tokens),
     ];
     let variables = [&valid, changes].concat();
-    let names: Vec<_> = variables.iter().map(|(name, _)| *name).collect();
+    let names = variables.iter().map(|(name, _)| *name);
+    let names = Vec::from_iter(names.filter(|name| !name.starts_with("SETUP_")));
     let program = binary("notifier")?;
     let programs = program.parent().context("no folder")?.display();
     fs::create_dir_all(app.folder().join("generated"))?;
@@ -62,6 +63,9 @@ async fn a_wrong_setting_is_named_and_nothing_is_written() -> Result<()> {
             ),
             (("SCENARIO", "rules.toml"), "rules.toml: line 2"),
             (("NOTIFIER_TO", "ops"), "NOTIFIER_TO"),
+            (("SCENARIO", "site-down,site-down"), "two scenarios"),
+            (("SITE_SLOW__QUORUM", "1"), "unknown variables"),
+            (("SITE_DOWN__QUORUM", "two"), "settings of site-down"),
             (("QUORUM", "two"), "QUORUM"),
             (("MAPPING", "missing.toml"), "missing.toml"),
             (("NOTIFIER_TEMPLATES", "missing"), "--templates missing"),
@@ -106,7 +110,7 @@ async fn the_test_mail_is_sent_once_and_the_logins_work() -> Result<()> {
         }
         let generated = app.folder().join("generated");
         let notifier = fs::read_to_string(generated.join("notifier.toml"))?;
-        ensure!(notifier.contains("application-id = \"mine\""), "{notifier}");
+        ensure!(notifier.contains("\"mine=http://state-service:8080\""), "{notifier}");
 
         let access = generated.join("access.toml").display().to_string();
         let service = app.state_service("a", &[("access-file", &access)])?;
@@ -121,6 +125,58 @@ async fn the_test_mail_is_sent_once_and_the_logins_work() -> Result<()> {
         let state: Value = read.send().await?.json().await?;
         ensure!(state["votes"][0]["agent_id"] == "berlin", "{state}");
         Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scenarios_are_added_but_another_installation_is_left_alone() -> Result<()> {
+    run_test("setup-scenarios", async |app| {
+        let mail = MailCatcher::start(MailOptions::default()).await?;
+        let smtp = format!("smtp://localhost:{}", mail.port());
+        let base = [
+            ("SMTP_URL", smtp.as_str()),
+            ("SCENARIO", "site-down, address-ban"),
+            ("SETUP_FOLDER", "/first"),
+        ];
+        let other_tokens = ("AGENT_TOKENS", "rome:fedcba9876543210");
+        let check = async |changes: &[_], expected: Result<&str, &str>| match (
+            setup(app, &[&base, changes].concat()).await?,
+            expected,
+        ) {
+            (Ok(said), Ok(text)) | (Err(said), Err(text)) if said.contains(text) => Ok(()),
+            (said, _) => anyhow::bail!("{changes:?}: {said:?}"),
+        };
+        for (change, expected) in [
+            (
+                ("ADDRESS_BAN__FRESHNESS", "1h"),
+                Ok("address-ban\n      FRESHNESS: ${ADDRESS_BAN__FRESHNESS}"),
+            ),
+            (("FRESHNESS", "1h"), Err("SITE_DOWN__FRESHNESS")),
+            (
+                ("SCENARIO", "address-ban,site-down"),
+                Err("keep site-down as the first"),
+            ),
+            (("SETUP_HAS_OVERRIDE", "1"), Err("COMPOSE_FILE")),
+            (("SETUP_RESTORES", "1"), Err("not a backup")),
+            (("SETUP_FOLDER", "/second"), Err("belong to /first")),
+            (("SCENARIO", "site-flood"), Ok("# replace: state-service")),
+        ] {
+            check(&[change], expected).await?;
+        }
+        // Release 0.4 did not note the folder.
+        fs::remove_file(app.folder().join("generated/owner"))?;
+        check(&[other_tokens], Err("--take-over")).await?;
+        check(
+            &[],
+            Ok("# services: state-service state-service-address-ban"),
+        )
+        .await?;
+        check(
+            &[("SETUP_FOLDER", "/second"), ("SETUP_IS_OWNER", "1")],
+            Ok("valid"),
+        )
+        .await
     })
     .await
 }
