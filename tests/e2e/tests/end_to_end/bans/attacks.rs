@@ -149,7 +149,10 @@ async fn scanners_raise_nothing_and_fifty_attackers_one_mail() -> Result<()> {
                 end.subject(),
                 end.text()
             );
-            ensure!(end.subject().contains(SHOP) && read(SHOP).await?["incident"].is_null());
+            ensure!(end.subject().contains(SHOP));
+            // The notifier knows the time of the end in advance, so its mail can come before the service's commit.
+            let is_over = |state: &Value| state["incident"].is_null();
+            until("the end", TIMEOUT, async || read(SHOP).await, is_over).await?;
             ensure!(catcher.messages().len() == 2 && read(BLOG).await?["version"] == 1);
             Ok(())
         };

@@ -271,6 +271,7 @@ impl Edge {
         .await?;
 
         let shipper = self.local(block(WAF_GUIDE, "/etc/syslog-ng/conf.d/waf.conf")?);
+        let shipper = shipper.replace("disk-buffer(", &format!("disk-buffer(dir({root:?}) "));
         let shipper = self.write(
             "/etc/syslog-ng/syslog-ng.conf",
             &format!("@version: current\n{shipper}"),
