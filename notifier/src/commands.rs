@@ -19,7 +19,7 @@ use common::{
 };
 
 use crate::{
-    config::Config,
+    config::{Config, settings::NotifierSettings},
     delivery::{Dispatcher, SendResult, dead_letters::MAIL_REFUSED},
     leader::journal::read_to_end,
     policy::{notice::Notice, recipient::Delivery},
@@ -57,7 +57,7 @@ struct RoutesArgs {
     #[arg(long, value_name = "VERDICT")]
     normal: Vec<String>,
     #[command(flatten)]
-    settings: Config,
+    settings: NotifierSettings,
 }
 
 impl Validate for RoutesArgs {
@@ -73,12 +73,12 @@ struct RefusedArgs {
     #[arg(value_name = "PLACE")]
     places: Vec<String>,
     #[command(flatten)]
-    settings: Config,
+    settings: NotifierSettings,
 }
 
 impl Validate for RefusedArgs {
     fn validate(&self) -> Vec<String> {
-        self.settings.errors()
+        self.settings.config.errors()
     }
 }
 
@@ -114,7 +114,7 @@ fn help() -> clap::Command {
         let about = value.get_help().cloned().unwrap_or_default();
         clap::Command::new(value.get_name().to_owned()).about(about)
     });
-    let help = Config::command().subcommands(commands);
+    let help = NotifierSettings::command().subcommands(commands);
     help.disable_help_subcommand(true)
 }
 
@@ -123,9 +123,13 @@ fn block_on(command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode>
 }
 
 /// Reads the routes. Commands have no log, so this prints the warnings about them.
-fn routes_of(config: &Config) -> Result<Routes> {
-    let routes = config.routes()?;
-    config.warnings(&routes).iter().for_each(output::complain);
+fn routes_of(settings: &NotifierSettings) -> Result<Routes> {
+    let routes = settings.routes()?;
+    let warnings = [
+        settings.config.warnings(&routes),
+        settings.warnings(&routes),
+    ];
+    warnings.iter().flatten().for_each(output::complain);
     Ok(routes)
 }
 
@@ -133,9 +137,12 @@ fn routes_of(config: &Config) -> Result<Routes> {
 async fn test(args: Vec<OsString>) -> Result<ExitCode> {
     let mut texts = args.iter().filter_map(|arg| arg.to_str());
     let has_to = texts.any(|arg| arg == "--to" || arg.starts_with("--to="));
-    let mut config: Config = parse_from(args);
-    config.routes.take_if(|_| has_to);
-    let (dispatcher, routes) = (Dispatcher::new(&config)?, routes_of(&config)?);
+    let mut settings: NotifierSettings = parse_from(args);
+    settings.config.routes.take_if(|_| has_to);
+    let (dispatcher, routes) = (
+        Dispatcher::new(&settings.configs()[0])?,
+        routes_of(&settings)?,
+    );
     let mut has_failed = false;
     for to in routes.contacts() {
         let notice = Notice::test(&to.address, &routes, now_ms());
@@ -168,7 +175,20 @@ fn routes(args: &RoutesArgs) -> Result<ExitCode> {
         _ if normal.iter().any(|normal| normal == verdict) => Level::Normal,
         _ => Level::named(verdict),
     };
-    let found = routes_of(&args.settings)?.explain(&args.object, change, level_of);
+    let (routes, configs) = (routes_of(&args.settings)?, args.settings.configs());
+    let mut found = Vec::new();
+    for Config {
+        application_id: id, ..
+    } in &configs
+    {
+        let own = routes
+            .of_applications(&[id])
+            .explain(&args.object, change, level_of);
+        found.extend(own.into_iter().map(|(to, routes)| match configs.len() {
+            1 => (to, routes),
+            _ => (format!("{id}: {to}"), routes),
+        }));
+    }
     for verdict in change.verdicts().into_iter().flatten() {
         if level_of(verdict) == Level::Alarm && verdict != "UNDER_ATTACK" {
             let hint = format!("if it is none, add --normal {verdict}");
@@ -193,9 +213,9 @@ fn change(text: &str) -> Result<TransitionPattern, String> {
 
 /// Prints a line for each message that was refused for good.
 async fn refused(args: RefusedArgs) -> Result<ExitCode> {
-    for (place, letter) in read_refused(&args).await? {
+    for RefusedMessage { place, letter, .. } in read_refused(&args).await? {
         let at = jiff::Timestamp::from_millisecond(letter.failed_at_ms)?;
-        let at = at.to_zoned(args.settings.zone(None));
+        let at = at.to_zoned(args.settings.config.zone(None));
         let at = at.strftime("%Y-%m-%d %H:%M:%S %Z");
         writeln!(io::stdout(), "{place}  {at}  {}", letter.detail)?;
     }
@@ -204,10 +224,21 @@ async fn refused(args: RefusedArgs) -> Result<ExitCode> {
 
 /// Sends refused messages again, and prints the answers.
 async fn resend(args: RefusedArgs) -> Result<ExitCode> {
-    let (dispatcher, routes) = (Dispatcher::new(&args.settings)?, args.settings.routes()?);
+    let (first, routes) = (
+        Dispatcher::new(&args.settings.config)?,
+        args.settings.routes()?,
+    );
+    let configs = args.settings.configs();
+    let dispatchers =
+        Result::<Vec<_>>::from_iter(configs.iter().map(|config| first.for_application(config)))?;
     let mut has_failed = false;
-    for (place, letter) in read_refused(&args).await? {
-        let sent = send_again(&dispatcher, &routes, letter).await;
+    for RefusedMessage {
+        application,
+        place,
+        letter,
+    } in read_refused(&args).await?
+    {
+        let sent = send_again(&dispatchers[application], &routes, letter).await;
         has_failed |= !(sent.iter()).any(|(_, answer)| answer.is_accepted());
         output::say(match sent {
             Ok((to, answer)) => format!("{place}  {to}: {answer}"),
@@ -217,9 +248,40 @@ async fn resend(args: RefusedArgs) -> Result<ExitCode> {
     Ok(u8::from(has_failed).into())
 }
 
-/// Reads the selected refused messages, oldest first. Each has its place in the dead letters, as `partition:offset`.
-async fn read_refused(args: &RefusedArgs) -> Result<Vec<(String, DeadLetter)>> {
-    let (config, places) = (&args.settings, &args.places);
+struct RefusedMessage {
+    /// An index into the list of applications.
+    application: usize,
+    /// `partition:offset` in the dead letters. For all applications but the first, `id:partition:offset`.
+    place: String,
+    letter: DeadLetter,
+}
+
+/// Reads the selected refused messages of all applications, oldest first.
+async fn read_refused(args: &RefusedArgs) -> Result<Vec<RefusedMessage>> {
+    let (places, mut found) = (&args.places, Vec::new());
+    for (application, config) in args.settings.configs().iter().enumerate() {
+        for (mut place, letter) in refused_of(config).await? {
+            if application > 0 {
+                place = format!("{}:{place}", config.application_id);
+            }
+            found.push(RefusedMessage {
+                application,
+                place,
+                letter,
+            });
+        }
+    }
+    let is_missing = |place: &&String| found.iter().all(|message| message.place != **place);
+    if let Some(missing) = places.iter().find(is_missing) {
+        bail!("there is no refused message at {missing}: `notifier refused` lists all places");
+    }
+    found.retain(|message| places.is_empty() || places.contains(&message.place));
+    found.sort_by_key(|message| message.letter.failed_at_ms);
+    Ok(found)
+}
+
+/// The refused messages of one application, each with its `partition:offset`.
+async fn refused_of(config: &Config) -> Result<Vec<(String, DeadLetter)>> {
     let reader: ValueDecoder<DeadLetter> =
         ValueDecoder::new(DEAD_LETTER, Registry::new(&config.registry)?)?;
     let (mut records, mut found) = (Vec::new(), Vec::new());
@@ -231,12 +293,6 @@ async fn read_refused(args: &RefusedArgs) -> Result<Vec<(String, DeadLetter)>> {
         let letter = letter.map_err(|error| anyhow!("dead letter {place}: {error:?}"))?;
         found.extend((letter.reason == MAIL_REFUSED).then_some((place, letter)));
     }
-    let is_missing = |place: &&String| found.iter().all(|(found, _)| found != *place);
-    if let Some(missing) = places.iter().find(is_missing) {
-        bail!("there is no refused message at {missing}: `notifier refused` lists all places");
-    }
-    found.retain(|(place, _)| places.is_empty() || places.contains(place));
-    found.sort_by_key(|(_, letter)| letter.failed_at_ms);
     Ok(found)
 }
 

@@ -28,13 +28,17 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::{
-    metrics,
+    config::Config,
+    metrics::{self, ApplicationLabels},
     routing::{
         Address,
         contact::{ContactPoint, RecipientKind},
         routes::{Route, Routes, RoutesWatch},
     },
 };
+
+/// The active notifier counts as stuck if it has not been up to date with the states topic for this time.
+const MAX_READ_PAUSE: Duration = Duration::from_secs(5);
 
 /// A dependency that must work so that notices can be sent, with its position and its name on `/readyz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +57,8 @@ impl Component {
     pub(crate) const DEAD_LETTERS: Self = Self(4, "dead letters");
     /// Works if the file had no mistake when it was last read.
     pub(crate) const ROUTES: Self = Self(5, "routes file");
+    /// Works unless the watchdog has found that alarms cannot get through.
+    pub(crate) const OUTAGE: Self = Self(6, "outage");
 }
 
 /// What the active notifier works on.
@@ -80,7 +86,7 @@ pub(crate) struct NoticeBacklog {
     pub problems: Vec<String>,
 }
 
-/// The parts that do not work, and the notices that wait. Clones share their state.
+/// For one application: the parts that do not work, and the notices that wait. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Health {
     /// Why parts do not work, and when that was last noticed.
@@ -91,6 +97,11 @@ pub(crate) struct Health {
     was_ready: Arc<AtomicBool>,
     /// `problems` is empty in this copy. [`Self::notices`] fills it from `parts`.
     notices: Arc<Mutex<NoticeBacklog>>,
+    /// When the leader loop had last processed all states.
+    up_to_date: Arc<Mutex<Option<Instant>>>,
+    /// Has an attempt failed since the backlog was last empty?
+    is_retrying: Arc<AtomicBool>,
+    labels: ApplicationLabels,
 }
 
 impl Health {
@@ -99,6 +110,15 @@ impl Health {
         let health = Self::default();
         health.set_failed(Component::KAFKA, &"not a member of the group yet");
         health
+    }
+
+    /// Sets the labels of the application's metrics.
+    pub(crate) fn with_labels(self, labels: ApplicationLabels) -> Self {
+        Self { labels, ..self }
+    }
+
+    pub(crate) fn labels(&self) -> ApplicationLabels {
+        self.labels.clone()
     }
 
     /// Records that `part` works.
@@ -161,19 +181,61 @@ impl Health {
         let (mut notices, is_active) = (self.notices.lock(), load.is_some());
         let load = load.unwrap_or_default();
         (notices.is_active, notices.waiting) = (is_active, load.waiting.len());
+        self.is_retrying
+            .fetch_and(notices.waiting > 0, Ordering::Relaxed);
         notices.waiting_since_ms = load.waiting.into_iter().min();
         let age_ms = (notices.waiting_since_ms).map_or(0, |at| (now_ms() - at).max(0));
-        gauge!(metrics::ACTIVE).set(u8::from(is_active));
-        gauge!(metrics::PARTITIONS).set(load.partitions as f64);
-        gauge!(metrics::INCIDENTS).set(load.incidents as f64);
-        gauge!(metrics::RECORDS_WAITING).set(notices.waiting as f64);
-        gauge!(metrics::OLDEST_RECORD_AGE).set(age_ms as f64 / 1_000.0);
+        gauge!(metrics::ACTIVE, self.labels()).set(u8::from(is_active));
+        gauge!(metrics::PARTITIONS, self.labels()).set(load.partitions as f64);
+        gauge!(metrics::INCIDENTS, self.labels()).set(load.incidents as f64);
+        gauge!(metrics::RECORDS_WAITING, self.labels()).set(notices.waiting as f64);
+        gauge!(metrics::OLDEST_RECORD_AGE, self.labels()).set(age_ms as f64 / 1_000.0);
+    }
+
+    /// Records that the leader loop has processed all states.
+    pub(crate) fn set_up_to_date(&self, now: Instant) {
+        *self.up_to_date.lock() = Some(now);
+    }
+
+    /// Is this notifier a member of the group, but not the active one?
+    pub(crate) fn is_standby(&self) -> bool {
+        self.is_working(Component::KAFKA) && !self.notices.lock().is_active
+    }
+
+    /// Why new states do not reach this notifier; `None` if they do, or if it stands by.
+    pub(crate) fn read_problem(&self, now: Instant) -> Option<String> {
+        let problem = |part| self.parts.lock().get(&part).map(|(line, _)| line.clone());
+        let is_late = self
+            .up_to_date
+            .lock()
+            .is_none_or(|at| now - at > MAX_READ_PAUSE);
+        let is_stuck = is_late && self.notices.lock().is_active;
+        let stuck = is_stuck.then(|| {
+            let why = problem(Component::REGISTRY).or(problem(Component::DEAD_LETTERS));
+            why.unwrap_or_else(|| "the notifier is behind the states topic".to_owned())
+        });
+        problem(Component::KAFKA)
+            .or(stuck)
+            .or(problem(Component::STATES))
+    }
+
+    /// Do the mail server and the webhooks accept messages, as far as known?
+    pub(crate) fn can_deliver(&self) -> bool {
+        self.is_working(Component::SMTP)
+            && self.webhooks.lock().is_empty()
+            && !self.is_retrying.load(Ordering::Relaxed)
+    }
+
+    /// Counts an attempt after which a notice is sent again.
+    pub(crate) fn retried(&self, kind: &'static str) {
+        self.is_retrying.store(true, Ordering::Relaxed);
+        ::metrics::counter!(metrics::MAIL_RETRIES, self.labels().with("kind", kind)).increment(1);
     }
 
     /// Counts a notice that was refused for good.
     pub(crate) fn refused(&self) {
         self.notices.lock().refused += 1;
-        ::metrics::counter!(metrics::MAILS_REFUSED).increment(1);
+        ::metrics::counter!(metrics::MAILS_REFUSED, self.labels()).increment(1);
     }
 
     /// What has not reached its recipients.
@@ -182,26 +244,44 @@ impl Health {
         notices.problems = self.problems();
         notices
     }
+}
 
-    /// Answers requests until `stop`.
-    pub(crate) async fn serve(
-        self,
-        socket: TcpListener,
-        routes: RoutesWatch,
-        access: access::Access,
-        stop: Shutdown,
-    ) {
+/// Answers requests until `stop`. Each application has its routes under `/applications/<id>`. The root has the notices of
+/// the first application, and the readiness of all.
+pub(crate) async fn serve(
+    applications: Vec<(Config, Health)>,
+    socket: TcpListener,
+    routes: RoutesWatch,
+    access: access::Access,
+    stop: Shutdown,
+) {
+    let all = Vec::from_iter(
+        applications
+            .into_iter()
+            .map(|(config, health)| (config.application_id, health)),
+    );
+    let router_of = |applications: &[(String, Health)]| {
+        let (id, health) = applications[0].clone();
         let rules = (access.clone(), access::Internal(&[]));
-        let router = Router::new()
+        Router::new()
             .route("/livez", get(async || "alive\n"))
-            .route("/readyz", get(ready))
+            .route("/readyz", get(ready).with_state(applications.to_vec()))
             .route("/metrics", get(async || recorder().render()))
-            .route("/v1/notices", get(notices))
-            .route("/v1/notices/routes", get(advice).with_state(routes))
-            .with_state(self)
-            .layer(middleware::from_fn_with_state(rules, access::check));
-        server::serve(socket, router, server::Limits::of_process(), access, stop).await;
+            .route("/v1/notices", get(notices).with_state(health))
+            .route(
+                "/v1/notices/routes",
+                get(advice).with_state((id, routes.clone())),
+            )
+            .layer(middleware::from_fn_with_state(rules, access::check))
+    };
+    let mut router = router_of(&all);
+    for application @ (id, _) in &all {
+        router = router.nest(
+            &format!("/applications/{id}"),
+            router_of(std::slice::from_ref(application)),
+        );
     }
+    server::serve(socket, router, server::Limits::of_process(), access, stop).await;
 }
 
 async fn notices(State(health): State<Health>) -> Json<NoticeBacklog> {
@@ -216,11 +296,12 @@ struct ObjectQuery {
 /// Returns the runbooks and contacts in the routes of an object. Recipients are left out, because a URL can be a
 /// secret.
 async fn advice(
-    State(routes): State<RoutesWatch>,
+    State((application_id, routes)): State<(String, RoutesWatch)>,
     Query(about): Query<ObjectQuery>,
 ) -> Json<Value> {
+    let routes = routes.borrow().of_applications(&[application_id]);
     let show = |Route { settings: s, .. }: &Route| json!({"name": s.name, "runbook": s.runbook, "contact": s.contact});
-    Json(json!({"routes": Vec::from_iter(routes.borrow().of_object(&about.object).map(show))}))
+    Json(json!({"routes": Vec::from_iter(routes.of_object(&about.object).map(show))}))
 }
 
 #[derive(Default, Deserialize)]
@@ -231,13 +312,28 @@ struct ReadyQuery {
 }
 
 async fn ready(
-    State(health): State<Health>,
+    State(applications): State<Vec<(String, Health)>>,
     Query(query): Query<ReadyQuery>,
 ) -> (StatusCode, String) {
-    let is_enough = query.once && health.was_ready.load(Ordering::Relaxed);
-    match health.problems().join("\n") {
-        lines if lines.is_empty() || is_enough => (StatusCode::OK, "ready\n".to_owned()),
-        lines => (StatusCode::SERVICE_UNAVAILABLE, lines + "\n"),
+    let mut lines = String::new();
+    for (id, health) in &applications {
+        if query.once && health.was_ready.load(Ordering::Relaxed) {
+            continue;
+        }
+        lines.extend(
+            health
+                .problems()
+                .iter()
+                .map(|problem| match applications.len() {
+                    1 => format!("{problem}\n"),
+                    _ => format!("{id}: {problem}\n"),
+                }),
+        );
+    }
+    if lines.is_empty() {
+        (StatusCode::OK, "ready\n".to_owned())
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, lines)
     }
 }
 

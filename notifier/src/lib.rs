@@ -9,31 +9,30 @@
 //! | `config` | The flags. |
 //! | `delivery` | Turns a notice into a mail or an HTTP request, sends it, and classifies the reply. |
 //! | `leader` | Leader election, the loop of the active notifier, and its journal. |
+//! | `watchdog` | Reports outages of Kafka and the state services, and calls the heartbeat URL. |
 //!
 //! After a crash, another notifier continues from the journal. No incident is lost, and only a message whose outcome is
 //! unknown is sent again.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result};
 use common::{
-    avro::registry::Registry,
     http::access::Access,
-    kafka::{
-        record::ValueDecoder,
-        topics::{self, TopicNames},
+    process::{
+        logging,
+        shutdown::{self, Shutdown},
     },
-    process::shutdown::Shutdown,
 };
+use futures_util::future::join_all;
 use tokio::{
     signal::unix::{SignalKind, signal},
-    sync::{mpsc, watch},
-    time::{sleep, timeout},
+    sync::watch,
+    time::timeout,
 };
+use tracing::{Instrument as _, Span};
 
+mod application;
 pub mod commands;
 mod config;
 mod delivery;
@@ -43,32 +42,39 @@ pub mod metrics;
 mod policy;
 mod routing;
 mod validation;
+mod watchdog;
 
+use application::{DRAIN_TIMEOUT, ProcessContext};
 pub use config::Config;
-use delivery::{
-    Dispatcher, archive,
-    dead_letters::DeadLetters,
-    senders::{SendContext, Senders},
-};
+use config::settings::NotifierSettings;
+use delivery::Dispatcher;
 use health::{Component, Health};
-use routing::{
-    contact::RecipientKind,
-    routes::{Routes, RoutesWatch},
-};
+use leader::rate_limits::SharedRateLimits;
+use routing::routes::Routes;
+use watchdog::Watchdog;
 
-/// After the shutdown signal, how long the notifier may take to finish the current mails, commit its offsets and leave
-/// the group. Calls of librdkafka can block for longer. Docker kills a container after 10 s.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
-/// At shutdown, how long the HTTP server may take to finish its requests, and the archive to write its queue.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum duration of one attempt to send a notice. A problem on `/readyz` is outdated if no attempt has confirmed it
-/// within this time plus `--retry-pause-max`.
-const MAX_ATTEMPT_DURATION: Duration = Duration::from_mins(15);
-/// Time between two test logins at the mail server while it works. They reveal an expired password before an alarm
-/// needs it.
-const LOGIN_CHECK_INTERVAL: Duration = Duration::from_mins(15);
 /// Time between two checks whether the routes file has changed.
 const ROUTES_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The `notifier` program, which has more settings than [`Config`].
+#[doc(hidden)]
+pub fn main() -> Result<ExitCode> {
+    common::process::panics::end_the_process();
+    if let Some(ended) = commands::run(std::env::args_os().collect()) {
+        return ended;
+    }
+    shutdown::survive_hang_ups();
+    let settings: NotifierSettings = common::process::config::parse();
+    logging::init(&settings.config.telemetry);
+    shutdown::run(async |shutdown| {
+        logging::reload_on_hang_up(|settings: &NotifierSettings| &settings.config.telemetry)
+            .context("signal handlers")?;
+        common::kafka::certificates::restart_on_renewal(shutdown, async |stop| {
+            run_all(settings, stop).await
+        })
+        .await
+    })
+}
 
 /// Runs a notifier until `shutdown`. Then it finishes the current mails within 5 s, commits, and leaves its group. It
 /// returns at most 9 s after `shutdown`. A thread may still wait for Kafka then.
@@ -77,27 +83,58 @@ const ROUTES_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The notifier cannot start (an address is in use, a file cannot be read, a topic has wrong settings), or an error
 /// occurs that a retry cannot repair.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
-    metrics::define(&config.application_id);
+    run_all(NotifierSettings::of(config), shutdown).await
+}
+
+async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> Result<()> {
+    let applications = with_health(settings.configs());
+    let (config, _) = &applications[0];
     let journal = leader::journal::settings(&config.kafka, &config.journal());
     config.kafka.tell_overwritten(&journal);
-    let health = Health::starting();
     let listener = common::http::server::listen(config.listen).await;
     let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
     let address = listener.local_addr()?;
     tracing::info!(%address, "listening");
     let access = Access::read(&config.access)?;
     // The file can change while this notifier waits for Kafka.
-    let routes_text = read_file(&config);
-    let current = watch::Sender::new(config.routes()?);
+    let routes_text = read_file(config);
+    let (current, routes) = watch::channel(settings.routes()?);
+    let dispatcher = Arc::new(Dispatcher::new(config)?);
+    let watchdog = Watchdog::new(
+        &settings,
+        &applications,
+        &access,
+        routes.clone(),
+        Arc::clone(&dispatcher),
+    )?;
     // Health checks are answered until the last mail is finished.
     let closed = Shutdown::new();
-    let server = tokio::spawn(health.clone().serve(
+    let server = tokio::spawn(health::serve(
+        applications.clone(),
         listener,
-        current.subscribe(),
+        routes.clone(),
         access.clone(),
         closed.clone(),
     ));
-    let notified = notify(config, access, routes_text, current, health, shutdown).await;
+    let process = ProcessContext {
+        access,
+        routes,
+        dispatcher,
+        rate_limits: SharedRateLimits::new(),
+    };
+    let healths = Vec::from_iter(applications.iter().map(|(_, health)| health.clone()));
+    let reloading = reload_routes(
+        &settings,
+        routes_text,
+        &current,
+        &healths,
+        ROUTES_POLL_INTERVAL,
+    );
+    let notified = tokio::select! {
+        notified = notify(&applications, &process, &shutdown) => notified,
+        failed = reloading => failed.context("signal handlers"),
+        Some(never) = shutdown.run_until_cancelled(watchdog.run()) => match never {},
+    };
     closed.cancel();
     match timeout(DRAIN_TIMEOUT, server).await {
         Ok(ended) => ended.context("the HTTP server")?,
@@ -106,117 +143,42 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     notified
 }
 
+/// Creates the health and the metrics of each application.
+fn with_health(configs: Vec<Config>) -> Vec<(Config, Health)> {
+    metrics::define();
+    let has_several = configs.len() > 1;
+    let start = |config: Config| {
+        let mut labels = metrics::ApplicationLabels::default();
+        if has_several {
+            labels = labels.with("application", config.application_id.clone());
+        }
+        metrics::start(&config.application_id, &labels);
+        (config, Health::starting().with_labels(labels))
+    };
+    configs.into_iter().map(start).collect()
+}
+
+/// Runs all applications until `shutdown`. If one fails, the others stop too, so that the failure cannot go unnoticed.
 async fn notify(
-    config: Config,
-    access: Access,
-    routes_text: Option<Vec<u8>>,
-    current: watch::Sender<Routes>,
-    health: Health,
-    shutdown: Shutdown,
+    applications: &[(Config, Health)],
+    process: &ProcessContext,
+    shutdown: &Shutdown,
 ) -> Result<()> {
-    let parts = tokio::select! {
-        parts = start(&config, access, current.subscribe(), &health) => parts?,
-        () = shutdown.cancelled() => return Ok(()),
-    };
-    let (shared, longest) = (Arc::clone(&parts.shared), config.retry_pause_max);
-    tokio::spawn(check_servers(current.subscribe(), shared, longest));
-    let (records, queue) = mpsc::channel(archive::MAX_QUEUED);
-    let archive = tokio::spawn(archive::run(config.clone(), queue));
-    let (senders, stop) = (Senders::new(&parts.shared, records), shutdown.clone());
-    let working = async {
-        let worked = tokio::task::spawn_blocking(move || leader::run(&parts, senders, &stop)).await;
-        drop(timeout(DRAIN_TIMEOUT, archive).await);
-        worked.context("the thread of the notifier")?
-    };
-    tokio::select! {
-        worked = working => worked,
-        failed = reload_routes(&config, routes_text, &current, &health, ROUTES_POLL_INTERVAL) => failed.context("signal handlers"),
-        () = async { shutdown.cancelled().await; sleep(SHUTDOWN_TIMEOUT).await } => {
-            tracing::warn!("leaving the consumer group takes too long; the last mails may be sent again");
-            Ok(())
-        }
+    let (stop, mut running) = (&shutdown.child_token(), Vec::new());
+    for (config, health) in applications {
+        let span = match applications.len() {
+            1 => Span::none(),
+            // With this level, the span is enabled for every line that is logged.
+            _ => tracing::error_span!("notify", application = config.application_id),
+        };
+        running.push(async move {
+            let _stop_all = stop.clone().drop_guard();
+            application::run(config, health, process, stop)
+                .instrument(span)
+                .await
+        });
     }
-}
-
-/// Waits for the topics, and creates the parts of the notifier.
-async fn start(
-    config: &Config,
-    access: Access,
-    routes: RoutesWatch,
-    health: &Health,
-) -> Result<leader::LeaderContext> {
-    let registry = Registry::new(&config.registry)?;
-    let dispatcher = Dispatcher::new(config)?;
-    let waiting = |why: &str| health.set_failed(Component::KAFKA, &why);
-    let create = || leader::journal::create_topics(config);
-    config.kafka.patiently(create, waiting).await?;
-    let shared = Arc::new(SendContext {
-        dispatcher,
-        dead_letters: DeadLetters::new(config, registry.clone())?,
-        health: health.clone(),
-        timeouts: config::TIMEOUTS,
-    });
-    // Register the schema in advance, so that dead letters can be written while the registry does not answer.
-    let early = Arc::clone(&shared);
-    tokio::spawn(async move { _ = early.dead_letters.encoder().await });
-    let topic = TopicNames::of(&config.application_id).states;
-    waiting(&format!("waiting for topic {topic}"));
-    topics::wait_for(&config.kafka.client("notifier"), &topic).await?;
-    waiting("not a member of the group yet");
-    health.set_failed(Component::SMTP, &"not connected yet");
-    Ok(leader::LeaderContext {
-        config: config.clone(),
-        access,
-        topic,
-        reader: ValueDecoder::of_states(registry)?,
-        routes,
-        shared,
-    })
-}
-
-/// Checks the mail server with test logins, and removes outdated problems from `/readyz`.
-///
-/// The first login is at the start, and another one follows each change of the routes. A failed login is retried soon.
-/// A problem is outdated if no route needs the server any more, or if no notice is sent to it any more. `longest` is
-/// the maximum backoff between two attempts to send a notice.
-async fn check_servers(mut routes: RoutesWatch, shared: Arc<SendContext>, longest: Duration) {
-    let health = &shared.health;
-    let pause = longest + MAX_ATTEMPT_DURATION;
-    let is_outdated = |part| health.is_outdated(part, pause);
-    // A server can accept logins and still refuse mails. Skip the test login then, because its success would remove the
-    // problem from `/readyz`.
-    let is_due =
-        |at: Instant| at.elapsed() > LOGIN_CHECK_INTERVAL && health.is_working(Component::SMTP);
-    // When the last check succeeded; `None` if another one is due.
-    let mut checked: Option<Instant> = None;
-    loop {
-        if routes.has_changed().unwrap_or(false) {
-            checked = None;
-        }
-        let current = routes.borrow_and_update().clone();
-        health.forget_webhooks(&current, pause);
-        if !current
-            .contacts()
-            .any(|to| to.kind == RecipientKind::Person)
-        {
-            health.set_ok(Component::SMTP);
-        } else if checked.is_none_or(is_due) || is_outdated(Component::SMTP) {
-            let connected = shared.dispatcher.mails.check().await;
-            checked = connected.is_ok().then(Instant::now);
-            match connected {
-                Ok(()) => health.set_ok(Component::SMTP),
-                Err(answer) => {
-                    tracing::warn!("cannot connect or log in to the mail server: {answer}");
-                    ::metrics::counter!(metrics::CONNECT_FAILURES).increment(1);
-                    health.set_failed(Component::SMTP, &answer);
-                }
-            }
-        }
-        if is_outdated(Component::DEAD_LETTERS) {
-            health.set_ok(Component::DEAD_LETTERS);
-        }
-        sleep(longest.min(Duration::from_secs(10))).await;
-    }
+    join_all(running).await.into_iter().collect()
 }
 
 /// The content of the routes file; `None` if it cannot be read.
@@ -227,33 +189,37 @@ fn read_file(config: &Config) -> Option<Vec<u8>> {
 /// Reads the routes file again at each SIGHUP and after each change. `known` is its content when it was last read. Returns
 /// only if the signal handler cannot be installed.
 async fn reload_routes(
-    config: &Config,
+    settings: &NotifierSettings,
     mut known: Option<Vec<u8>>,
     current: &watch::Sender<Routes>,
-    health: &Health,
+    healths: &[Health],
     interval: Duration,
 ) -> std::io::Result<()> {
     let mut hang_ups = signal(SignalKind::hangup())?;
     let mut is_missing = false;
     loop {
         let is_asked = timeout(interval, hang_ups.recv()).await.is_ok();
-        let found = read_file(config);
+        let found = read_file(&settings.config);
         // While an editor replaces the file, it may be missing for a moment.
         let was_missing = std::mem::replace(&mut is_missing, found.is_none());
         if !is_asked && (found == known || is_missing && !was_missing) {
             continue;
         }
         known = found;
-        match config.routes() {
+        match settings.routes() {
             Ok(new) => {
                 current.send_replace(new);
-                health.set_ok(Component::ROUTES);
+                for health in healths {
+                    health.set_ok(Component::ROUTES);
+                }
                 tracing::info!("the routes were read again");
             }
             Err(errors) => {
                 tracing::error!(mistakes = %errors, "the routes file is invalid, keeping the old routes");
                 // With this file, the notifier could not start again.
-                health.set_failed(Component::ROUTES, &errors);
+                for health in healths {
+                    health.set_failed(Component::ROUTES, &errors);
+                }
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The metrics of the notifier: one table, which `docs/reference/metrics.md` shows to operators.
 
 use common::process::metrics::{Metric, MetricKind, recorder};
+use metrics::{IntoLabels, Label};
 
 /// Declares a constant with the name of each metric, and the table of all metrics.
 macro_rules! table {
@@ -38,20 +39,57 @@ table! {
         "1 if this notifier is the active one, 0 while it stands by";
     INCIDENTS: Gauge = "notifier_incidents",
         "Open incidents, and those whose end must still be told or repeated";
+    OUTAGE: Gauge = "notifier_outage",
+        "1 during an outage of Kafka or the application, in which alarms cannot get through";
+    HEARTBEATS: Counter = "notifier_heartbeats_total",
+        "Requests to the heartbeat URL, by outcome: accepted or failed";
     BUILD_INFO: Gauge = "notifier_build_info",
         "1, with the version and the application id as labels";
 }
 
-/// Registers the metrics at the recorder of this process, and starts the counters at 0.
-pub(crate) fn define(application_id: &str) {
-    let recorder = recorder();
-    recorder.define(METRICS);
-    for counter in [ALARMS_UNHEARD, MAILS_SENT, MAILS_REFUSED, CONNECT_FAILURES] {
-        metrics::counter!(counter).increment(0);
+/// The labels of an application's series. A notifier with only one application has none.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ApplicationLabels(Vec<Label>);
+
+impl ApplicationLabels {
+    pub(crate) fn with(
+        mut self,
+        name: &'static str,
+        value: impl Into<metrics::SharedString>,
+    ) -> Self {
+        self.0.push(Label::new(name, value));
+        self
     }
-    let outcomes = ["mailed", "no-mail", "tombstone", "dead-letter"];
-    recorder.start_at_zero(RECORDS, "outcome", outcomes);
-    recorder.start_at_zero(MAIL_RETRIES, "kind", ["retry", "unknown"]);
-    recorder.start_at_zero(UNDECODABLE, "reason", common::kafka::record::REASONS);
+}
+
+impl IntoLabels for ApplicationLabels {
+    fn into_labels(self) -> Vec<Label> {
+        self.0
+    }
+}
+
+/// Registers the metrics at the recorder of this process.
+pub(crate) fn define() {
+    recorder().define(METRICS);
+    recorder().start_at_zero(HEARTBEATS, "outcome", ["accepted", "failed"]);
+}
+
+/// Starts the counters of an application at 0.
+pub(crate) fn start(application_id: &str, labels: &ApplicationLabels) {
+    for counter in [ALARMS_UNHEARD, MAILS_SENT, MAILS_REFUSED, CONNECT_FAILURES] {
+        metrics::counter!(counter, labels.clone()).increment(0);
+    }
+    let start_each = |counter: &'static str, name, values: &[&'static str]| {
+        for value in values {
+            metrics::counter!(counter, labels.clone().with(name, *value)).increment(0);
+        }
+    };
+    start_each(
+        RECORDS,
+        "outcome",
+        &["mailed", "no-mail", "tombstone", "dead-letter"],
+    );
+    start_each(MAIL_RETRIES, "kind", &["retry", "unknown"]);
+    start_each(UNDECODABLE, "reason", &common::kafka::record::REASONS);
     metrics::gauge!(BUILD_INFO, "version" => common::RELEASE, "application" => application_id.to_owned()).set(1);
 }

@@ -1,8 +1,12 @@
-use common::process::config::try_parse;
+use common::{avro::registry::Registry, process::config::try_parse};
 use rdkafka::mocking::MockCluster;
+use tokio::time::sleep;
 
 use super::*;
-use crate::delivery::smtp::tests::TestServer;
+use crate::{
+    application::check_servers,
+    delivery::{dead_letters::DeadLetters, senders::SendContext, smtp::tests::TestServer},
+};
 
 pub(crate) fn shared(config: &Config, health: &Health) -> SendContext {
     let registry = Registry::new(&config.registry).unwrap();
@@ -34,7 +38,14 @@ async fn a_routes_file_that_is_gone_is_reported() {
     let known = read_file(&config);
     let seen = health.clone();
     tokio::spawn(async move {
-        reload_routes(&config, known, &current, &health, Duration::from_millis(20)).await
+        reload_routes(
+            &NotifierSettings::of(config),
+            known,
+            &current,
+            &[health],
+            Duration::from_millis(20),
+        )
+        .await
     });
     for is_gone in [true, false] {
         if is_gone {
@@ -72,7 +83,12 @@ async fn only_a_mail_server_that_a_route_needs_must_answer() {
     let shared = shared(&config, &health);
     let (current, watched) = watch::channel(pages.clone());
     let pause = Duration::from_millis(10);
-    tokio::spawn(check_servers(watched, Arc::new(shared), pause));
+    tokio::spawn(check_servers(
+        config.application_id,
+        watched,
+        Arc::new(shared),
+        pause,
+    ));
     for (routes, is_needed) in [(pages.clone(), false), (mails, true), (pages, false)] {
         current.send_replace(routes);
         let waiting = async {

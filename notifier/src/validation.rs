@@ -1,11 +1,12 @@
 //! Checks the settings, and reads the routes that they name.
 
 use common::process::config::Validate;
+use itertools::Itertools as _;
 use jiff::tz::TimeZone;
 use lettre::message::Mailbox;
 
 use crate::{
-    config::Config,
+    config::{Config, settings::NotifierSettings},
     delivery::templates,
     leader::journal,
     policy::notice::Notice,
@@ -90,6 +91,73 @@ impl Validate for Config {
         let mut errors = self.errors();
         if self.to.is_empty() && self.routes.is_none() {
             errors.insert(0, "there are no recipients: give --to or --routes".into());
+        }
+        errors
+    }
+}
+
+impl NotifierSettings {
+    /// Like [`Config::routes`], and also logs the [warnings](Self::warnings) that depend on the applications.
+    pub(crate) fn routes(&self) -> anyhow::Result<Routes> {
+        let routes = self.config.routes()?;
+        for warning in self.warnings(&routes) {
+            tracing::warn!("{warning}");
+        }
+        Ok(routes)
+    }
+
+    /// Warnings in addition to [`Config::warnings`]. An unknown application is no error, because notifiers can share a file.
+    pub(crate) fn warnings(&self, routes: &Routes) -> Vec<String> {
+        let ids = self
+            .configs()
+            .into_iter()
+            .map(|config| config.application_id)
+            .collect_vec();
+        let mut warnings = Vec::new();
+        for route in routes.settings() {
+            let name = &route.name;
+            if route.applications.as_ref().is_some_and(Vec::is_empty) {
+                warnings.push(format!(
+                    "route {name:?}: applications is empty, so nothing matches"
+                ));
+            }
+            for id in route
+                .applications
+                .iter()
+                .flatten()
+                .filter(|id| !ids.contains(id))
+            {
+                warnings.push(format!(
+                    "route {name:?}: this notifier has no application {id:?}"
+                ));
+            }
+        }
+        for id in ids.iter().filter(|_| !self.outage_after.is_zero()) {
+            let mut own = routes
+                .contacts()
+                .flat_map(|to| routes.of_outage(&to.address, Some(id)));
+            if own.next().is_none() {
+                warnings.push(format!(
+                    "no route reports outages of {id}: add `outages = true` to one"
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+impl Validate for NotifierSettings {
+    fn validate(&self) -> Vec<String> {
+        let mut errors = self.config.validate();
+        let repeated = self
+            .applications
+            .iter()
+            .map(|application| &application.id)
+            .duplicates();
+        errors.extend(repeated.map(|id| format!("--applications: name {id} only once")));
+        errors.extend(self.heartbeat_url().err().map(|error| format!("{error:#}")));
+        if self.heartbeat_interval.is_zero() {
+            errors.push("--heartbeat-interval: must be above 0".into());
         }
         errors
     }

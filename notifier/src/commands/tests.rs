@@ -34,7 +34,7 @@ fn routes_takes_a_change_and_normal_verdicts_among_the_settings() {
     assert_eq!(args.object, "test");
     assert_eq!(args.change.verdicts(), [Some("UP"), Some("DOWN")]);
     assert_eq!(args.normal, ["UP", "IDLE"]);
-    assert_eq!(args.settings.to.len(), 1);
+    assert_eq!(args.settings.config.to.len(), 1);
 }
 
 #[test]

@@ -21,6 +21,7 @@ use crate::{
 };
 
 pub(crate) mod server;
+pub(crate) mod settings;
 pub(crate) mod smtp;
 
 use smtp::SmtpArgs;
@@ -121,8 +122,9 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub api_url: Option<String>,
-    /// Address at which the notifier reaches the state service, for its expected agents and the present rates
-    /// in reminders. It logs in with the token of the instances in --access-file. Default: --api-url, without a login
+    /// Address at which the notifier reaches the state service, for its health, its expected agents and the present
+    /// rates in reminders. It logs in with the token of the instances in --access-file. Default: --api-url, without
+    /// a login and without health checks
     #[arg(long, env = "NOTIFIER_SERVICE_URL", value_name = "URL", value_parser = api_url, help_heading = "Mail")]
     pub service_url: Option<String>,
     /// Time zone in mails, as in Europe/Berlin; a route can have its own
@@ -211,6 +213,11 @@ pub(crate) fn api_url(text: &str) -> Result<String, String> {
     }
 }
 
+/// A duration in ms, as the policy takes it.
+pub(crate) fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
 impl Config {
     /// The first time zone that this system has: `own`, that of the settings, or UTC.
     pub(crate) fn zone(&self, own: Option<&str>) -> TimeZone {
@@ -232,13 +239,12 @@ impl Config {
 
     /// How long notices wait, from the settings.
     pub(crate) fn timing(&self) -> Timing {
-        let ms = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         Timing {
-            group_wait_ms: ms(self.group_wait),
-            group_interval_ms: ms(self.group_interval),
-            keep_firing_ms: self.keep_firing_for.map(ms),
-            repeat_ms: ms(self.repeat_interval),
-            retry_ms: (ms(self.retry_pause), ms(self.retry_pause_max)),
+            group_wait_ms: millis(self.group_wait),
+            group_interval_ms: millis(self.group_interval),
+            keep_firing_ms: self.keep_firing_for.map(millis),
+            repeat_ms: millis(self.repeat_interval),
+            retry_ms: (millis(self.retry_pause), millis(self.retry_pause_max)),
             unknown_pause_ms: 5 * 60_000,
         }
     }

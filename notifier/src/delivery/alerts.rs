@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::view::{ZonedClock, about_agent};
+use super::view::{ZonedClock, link, sentences};
 use crate::{
     config::Config,
     policy::{
         agents,
         notice::{AlertIdentity, Notice, NoticeItem},
     },
-    routing::{HttpEndpoint, Level, page_of},
+    routing::{HttpEndpoint, Level},
 };
 
 /// Alertmanager ends an open alert if it is not sent again within this time, in ms. An outage of Kafka must not end it.
@@ -46,13 +46,26 @@ pub(super) fn encode(config: &Config, to: &HttpEndpoint, notice: &Notice) -> Val
     let id = &config.application_id;
     let is_firing = notice.others_open > 0 || notice.covers.iter().any(|cover| cover.is_open);
     if is_hook {
+        let name = notice.items.first().map(|item| &item.state.scenario);
+        // Outages are a group of their own, so that their end does not resolve the group of the incidents.
+        let (group_key, group_labels) = if notice.is_about_outages() {
+            (
+                format!("{{}}:{{watchdog={id:?}}}"),
+                json!({"alertname": name}),
+            )
+        } else {
+            (
+                format!("{{}}:{{application={id:?}}}"),
+                json!({"alertname": name, "application": id}),
+            )
+        };
         json!({
             "version": "4",
-            "groupKey": format!("{{}}:{{application={id:?}}}"),
+            "groupKey": group_key,
             "truncatedAlerts": notice.left_out,
             "status": if is_firing { "firing" } else { "resolved" },
             "receiver": notice.receiver.clone().unwrap_or(format!("{id}.notifier")),
-            "groupLabels": {"alertname": notice.items.first().map(|item| &item.state.scenario), "application": id},
+            "groupLabels": group_labels,
             "commonLabels": common(&alerts, "labels"),
             "commonAnnotations": common(&alerts, "annotations"),
             "externalURL": config.api_url.as_deref().unwrap_or_default(),
@@ -97,9 +110,23 @@ fn describe(
         } else {
             "disagrees"
         };
-        let about = about_agent(item, &ZonedClock(config.zone(None)));
+        let about = sentences(item, &ZonedClock(config.zone(None)));
         annotations.extend([
             ("summary", Some(format!("agent {} {what}", agent.agent_id))),
+            ("description", Some(about.join(" "))),
+            ("agents", None),
+        ]);
+    }
+    if let Some(outage) = &item.outage {
+        if let Some(id) = outage.scope.application_id() {
+            labels.insert("application".to_owned(), id.to_owned());
+        }
+        let about = sentences(item, &ZonedClock(config.zone(None)));
+        annotations.extend([
+            (
+                "summary",
+                Some(format!("alerting is interrupted: {object_id}")),
+            ),
             ("description", Some(about.join(" "))),
             ("agents", None),
         ]);
@@ -111,7 +138,7 @@ fn describe(
         "startsAt": time(Some(item.started_ms)),
         // Alertmanager refuses an alert that ends before it begins.
         "endsAt": time(ends_ms.map(|ms| ms.max(item.started_ms))),
-        "generatorURL": config.api_url.as_ref().map_or(String::new(), |base| page_of(base, object_id)),
+        "generatorURL": link(config, item).unwrap_or_default(),
     });
     (body, fingerprint(&labels))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use itertools::Itertools as _;
 use reqwest::{Certificate, Response, header::RETRY_AFTER, redirect::Policy};
 use serde_json::Value;
@@ -24,6 +24,8 @@ use answer::HttpAnswer;
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 /// Timeout for connecting. If no connection is made, the server certainly does not have the message.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the answer to a heartbeat.
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pauses in seconds before one of several requests is sent again. Together they outlast a limit of requests per minute.
 const BACKOFF_SECONDS: [u64; 6] = [1, 2, 4, 8, 16, 32];
 /// The reading of an answer ends after this number of bytes. ntfy repeats the whole message in its answer.
@@ -142,6 +144,31 @@ impl WebhookClient {
     }
 
     async fn post(&self, url: &Url, body: &Value) -> reqwest::Result<Response> {
+        self.client(url)
+            .await?
+            .post(url.clone())
+            .json(body)
+            .send()
+            .await
+    }
+
+    /// Sends a GET request. Errors do not have the URL.
+    pub(super) async fn ping(&self, url: &Url) -> Result<()> {
+        let request = self
+            .client(url)
+            .await?
+            .get(url.clone())
+            .timeout(PING_TIMEOUT);
+        let status = request
+            .send()
+            .await
+            .map_err(reqwest::Error::without_url)?
+            .status();
+        ensure!(status.is_success(), "the server answers {status}");
+        Ok(())
+    }
+
+    async fn client(&self, url: &Url) -> reqwest::Result<&reqwest::Client> {
         let is_local = is_loopback(url);
         let make = || async {
             // After other redirects than 307 and 308, the client would send a GET request without the body.
@@ -159,7 +186,7 @@ impl WebhookClient {
             client.tls_certs_merge(self.authorities.clone()).build()
         };
         let client = self.clients[usize::from(is_local)].get_or_try_init(make);
-        client.await?.post(url.clone()).json(body).send().await
+        client.await
     }
 }
 

@@ -25,6 +25,11 @@ const LOGIN_BACKOFF: Duration = Duration::from_mins(3);
 /// Writes mails and sends them.
 pub(crate) struct Mailer {
     pub(super) writer: MailWriter,
+    server: Arc<MailServer>,
+}
+
+/// The connections to the mail server and their limits, which all applications share.
+struct MailServer {
     smtp: SmtpClient,
     /// A permit for each connection that may be open.
     turns: Semaphore,
@@ -77,19 +82,29 @@ impl Mailer {
     pub(super) fn new(config: &Config) -> anyhow::Result<Self> {
         Ok(Self {
             writer: MailWriter::new(config)?,
-            smtp: SmtpClient::new(&config.smtp)?,
-            turns: Semaphore::new(config.smtp.smtp_connections),
-            waiting: Arc::default(),
-            idle: Mutex::default(),
-            refusals: Mutex::default(),
-            logins: Mutex::default(),
+            server: Arc::new(MailServer {
+                smtp: SmtpClient::new(&config.smtp)?,
+                turns: Semaphore::new(config.smtp.smtp_connections),
+                waiting: Arc::default(),
+                idle: Mutex::default(),
+                refusals: Mutex::default(),
+                logins: Mutex::default(),
+            }),
+        })
+    }
+
+    /// A mailer for another application, with the same connections.
+    pub(super) fn for_application(&self, config: &Config) -> anyhow::Result<Self> {
+        Ok(Self {
+            writer: MailWriter::new(config)?,
+            server: Arc::clone(&self.server),
         })
     }
 
     /// Waits until the caller may use a connection.
     pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        let _waiting = Arc::clone(&self.waiting);
-        self.turns.acquire().await.ok()
+        let _waiting = Arc::clone(&self.server.waiting);
+        self.server.turns.acquire().await.ok()
     }
 
     /// Checks that the server accepts a connection and the login.
@@ -101,24 +116,25 @@ impl Mailer {
 
     /// Keeps a connection that works if a task waits for it, and otherwise closes it.
     async fn pass_on(&self, connection: SmtpConnection) {
-        if self.idle.lock().len() + 1 < Arc::strong_count(&self.waiting) {
-            return self.idle.lock().push((connection, Instant::now()));
+        if self.server.idle.lock().len() + 1 < Arc::strong_count(&self.server.waiting) {
+            return self.server.idle.lock().push((connection, Instant::now()));
         }
         connection.quit().await;
     }
 
     /// A connection that was passed on. Otherwise connects and logs in, unless the server has just refused several logins.
     async fn connect(&self) -> Result<SmtpConnection, SendResult> {
-        self.idle
+        self.server
+            .idle
             .lock()
             .retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
-        if let Some((connection, _)) = self.idle.lock().pop() {
+        if let Some((connection, _)) = self.server.idle.lock().pop() {
             return Ok(connection);
         }
-        self.logins.lock().begin(Instant::now())?;
-        let connected = self.smtp.connect().await;
+        self.server.logins.lock().begin(Instant::now())?;
+        let connected = self.server.smtp.connect().await;
         let failure = connected.as_ref().err();
-        self.logins.lock().end(failure, Instant::now());
+        self.server.logins.lock().end(failure, Instant::now());
         connected
     }
 
@@ -151,7 +167,7 @@ impl Mailer {
             Delivery::Unknown => {}
             _ => connection.quit().await,
         }
-        let mut refusals = self.refusals.lock();
+        let mut refusals = self.server.refusals.lock();
         refusals.judge(to.email.as_ref(), phase, answer, Instant::now())
     }
 }

@@ -1,7 +1,11 @@
 //! Turns notices into mails and HTTP requests and sends them. Accepted messages are archived, and refused ones become
 //! dead letters.
 
-use std::{fmt, path::Path, time::Duration};
+use std::{
+    fmt,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -86,6 +90,45 @@ impl Dispatcher {
             mails: mailer::Mailer::new(config)?,
             http: http::WebhookClient::new(config)?,
         })
+    }
+
+    /// A dispatcher for another application. Both share the limits of the mail server.
+    pub(crate) fn for_application(&self, config: &Config) -> Result<Self> {
+        Ok(Self {
+            mails: self.mails.for_application(config)?,
+            http: http::WebhookClient::new(config)?,
+        })
+    }
+
+    /// Calls a heartbeat URL. Errors do not have the URL.
+    pub(crate) async fn ping(&self, url: &url::Url) -> Result<()> {
+        self.http.ping(url).await
+    }
+
+    /// Like [`Self::send`], but a mail first waits for a free connection. An attempt that takes longer than `slow` stops
+    /// counting towards the limit of connections, and calls `on_slow`. Also returns the duration of the attempt.
+    pub(crate) async fn send_in_turn(
+        &self,
+        to: &ContactPoint,
+        notice: &Notice,
+        slow: Duration,
+        on_slow: impl FnOnce(),
+    ) -> (Attempt, Duration) {
+        let permit = match to.receiver {
+            Receiver::Mail(_) => self.mails.turn().await,
+            Receiver::Http(_) => None,
+        };
+        let started = Instant::now();
+        let mut sending = std::pin::pin!(self.send(to, notice));
+        let attempt = match tokio::time::timeout(slow, &mut sending).await {
+            Ok(attempt) => attempt,
+            Err(_) => {
+                drop(permit);
+                on_slow();
+                sending.await
+            }
+        };
+        (attempt, started.elapsed())
     }
 
     /// Tries once to send `notice`.

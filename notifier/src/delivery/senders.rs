@@ -1,10 +1,11 @@
 //! Sends notices. Each recipient gets one notice at a time, in a task of its own.
 
-use std::{collections::HashMap, sync::Arc, time::Instant};
+use std::{collections::HashMap, sync::Arc};
 
 use ::metrics::{counter, histogram};
 use common::{now_ms, schema::IncidentMessage};
 use tokio::{sync::mpsc, task::JoinSet};
+use tracing::Instrument as _;
 
 use super::{Attempt, Dispatcher, SendResult, dead_letters::DeadLetters};
 use crate::{
@@ -70,8 +71,9 @@ impl Senders {
             return;
         }
         let (shared, archive) = (Arc::clone(&self.shared), self.archive.clone());
+        let span = tracing::Span::current();
         self.tasks.spawn(async move {
-            let answer = shared.send(&to, &notice).await;
+            let answer = shared.send(&to, &notice).instrument(span).await;
             let stories = notice.covers.into_iter().filter_map(|cover| cover.story);
             for (incident_id, news) in stories {
                 let news = match answer.delivery {
@@ -122,22 +124,19 @@ impl Senders {
 impl SendContext {
     /// Sends `notice`, and reports the outcome to the log, the metrics and `/readyz`.
     async fn send(&self, to: &ContactPoint, notice: &Notice) -> SendResult {
-        let (kind, mut permit) = match to.kind {
-            RecipientKind::Person => ("mail", self.dispatcher.mails.turn().await),
-            _ => ("alert", None),
+        let kind = match to.kind {
+            RecipientKind::Person => "mail",
+            _ => "alert",
         };
-        let (started, slow) = (Instant::now(), self.timeouts.slow_server);
-        let mut sending = std::pin::pin!(self.dispatcher.send(to, notice));
-        let attempt = tokio::select! {
-            attempt = &mut sending => attempt,
-            () = tokio::time::sleep(slow) => {
-                drop(permit.take());
-                self.health.set_contact(to, Some(&format!("no answer for {slow:?}")));
-                sending.await
-            }
+        let slow = self.timeouts.slow_server;
+        let on_slow = || {
+            self.health
+                .set_contact(to, Some(&format!("no answer for {slow:?}")));
         };
-        // Let other mails use the connection now, because writing a dead letter takes long if Kafka does not answer.
-        drop(permit);
+        let (attempt, duration) = self
+            .dispatcher
+            .send_in_turn(to, notice, slow, on_slow)
+            .await;
         let Attempt { answer, title, .. } = &attempt;
         let problem = answer.is_general.then_some(answer.detail.as_str());
         self.health.set_contact(to, problem);
@@ -147,8 +146,8 @@ impl SendContext {
                     Delivery::Accepted => tracing::info!(recipient = %to, title, "{kind} sent"),
                     _ => tracing::info!(recipient = %to, title, "{kind} handed over: {answer}"),
                 }
-                histogram!(metrics::MAIL_SECONDS).record(started.elapsed());
-                counter!(metrics::MAILS_SENT).increment(1);
+                histogram!(metrics::MAIL_SECONDS, self.health.labels()).record(duration);
+                counter!(metrics::MAILS_SENT, self.health.labels()).increment(1);
             }
             Delivery::Refused => return self.give_up(to, attempt).await,
             Delivery::Rejected if notice.needs_dead_letter => {
@@ -158,7 +157,7 @@ impl SendContext {
                 let is_unknown = answer.delivery == Delivery::Unknown;
                 let kind = if is_unknown { "unknown" } else { "retry" };
                 tracing::warn!(recipient = %to, title, kind, "notice not accepted, trying again: {answer}");
-                counter!(metrics::MAIL_RETRIES, "kind" => kind).increment(1);
+                self.health.retried(kind);
             }
         }
         attempt.answer

@@ -12,9 +12,10 @@ use super::view::TemplateData;
 use crate::{config::Config, policy::notice::Notice};
 
 /// Name and text of each built-in template.
-const BUILT_IN: [(&str, &str); 8] = [
+const BUILT_IN: [(&str, &str); 9] = [
     ("mail.txt", include_str!("../../templates/mail.txt")),
     ("mail.html", include_str!("../../templates/mail.html")),
+    ("outage.txt", include_str!("../../templates/outage.txt")),
     ("chat.txt", include_str!("../../templates/chat.txt")),
     ("slack", include_str!("../../templates/slack.j2")),
     ("mattermost", include_str!("../../templates/mattermost.j2")),

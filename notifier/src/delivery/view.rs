@@ -17,6 +17,8 @@ use crate::{
     routing::{AGENT_PREFIX, DELETED, Level, page_of},
 };
 
+mod outage;
+
 /// Maximum number of characters of a text from outside.
 const MAX_TEXT_CHARS: usize = 200;
 /// Like [`MAX_TEXT_CHARS`], for the reason of a verdict. It can also name events and muted agents.
@@ -66,7 +68,7 @@ struct Group {
     /// Does the recipient know these incidents? Always `false` in a reminder, where it is true for all groups.
     is_known: bool,
     colour: &'static str,
-    /// What the group counts: `object`, or `agent` for expected agents.
+    /// What the group counts: `object`, `agent` for expected agents, or `component` for outages.
     noun: &'static str,
     count: usize,
     /// The sum of the rates, the kinds, the beginning, and who took the incidents. Empty for a single object.
@@ -125,7 +127,7 @@ struct ObjectData {
     reason: String,
     /// The part of `reason` that the scenario has given, such as the number of votes and the attackers.
     why: Option<String>,
-    /// Only for an expected agent: sentences about it. The first says what is wrong, or why that has ended.
+    /// Only for an expected agent or an outage: sentences about it. The first says what is wrong, or why that has ended.
     about_agent: Vec<String>,
     #[serde(rename = "override")]
     override_: Option<OperatorAction>,
@@ -210,6 +212,8 @@ fn groups(
                 is_known,
                 noun: if cover.object_id.starts_with(AGENT_PREFIX) {
                     "agent"
+                } else if notice.is_about_outages() {
+                    "component"
                 } else {
                     "object"
                 },
@@ -230,7 +234,7 @@ fn groups(
         (group.count, group.more) = (items.len() + others.len(), others.len());
         let names = group.objects.iter().map(|object| &object.name);
         group.names = some_of(names.chain(&others));
-        if items.len() > 1 && items[0].agent.is_none() {
+        if items.len() > 1 && items[0].is_object() {
             group.totals = totals(&items, group.more > 0, clock);
         }
         group
@@ -346,7 +350,7 @@ impl ObjectData {
             let measured = measured.map_or(String::new(), |measured| format!(", {measured}"));
             format!("{count} incident{s}, from {from} to {until}{measured}")
         });
-        let about_agent = about_agent(item, clock);
+        let about_agent = sentences(item, clock);
         Self {
             object_id: one_line(&state.object_id),
             name: name(&state.object_id),
@@ -380,13 +384,13 @@ impl ObjectData {
                 _ if is_fresh => measured,
                 _ => measured.map(|text| format!("{text} up to {}", clock.show(state.since_ms))),
             },
-            agents: agents(state, item.votes()).filter(|_| item.agent.is_none()),
+            agents: agents(state, item.votes()).filter(|_| item.is_object()),
             reason: match &why {
-                _ if item.agent.is_some() => about_agent.join(" "),
+                _ if !item.is_object() => about_agent.join(" "),
                 Some(why) => format!("{}: {why}", reason(item)),
                 None => reason(item).to_owned(),
             },
-            why: why.filter(|_| item.agent.is_none()),
+            why: why.filter(|_| item.is_object()),
             about_agent,
             override_: state.override_.as_ref().map(|o| OperatorAction {
                 verdict: Some(words(&o.verdict)),
@@ -396,12 +400,21 @@ impl ObjectData {
                 .map(|a| clock.order(&a.operator, &a.note, (a.set_at_ms, a.expires_at_ms))),
             runbook: item.runbook.clone(),
             contact: item.contact.clone(),
-            url: (config.api_url.as_ref()).map(|base| page_of(base, &state.object_id)),
+            url: link(config, item),
             header,
             more_votes: item.agents.1.saturating_sub(votes.len()),
             votes,
         }
     }
+}
+
+/// The page about `item`; `None` without `--api-url`.
+pub(super) fn link(config: &Config, item: &NoticeItem) -> Option<String> {
+    let base = config.api_url.as_ref()?;
+    Some(match item.outage {
+        Some(_) => base.clone(),
+        None => page_of(base, &item.state.object_id),
+    })
 }
 
 /// See [`ObjectData::key`]. Open alerts are resolved by their key, so this must not change between releases.
@@ -411,6 +424,9 @@ fn key(config: &Config, item: &NoticeItem) -> String {
     if let Some(alert) = item.alert.as_ref().filter(|alert| alert.since_ms.is_some()) {
         let parts = serde_json::json!([alert.since_ms, alert.verdict, alert.labels]);
         key = Uuid::new_v5(&key, parts.to_string().as_bytes());
+    }
+    if item.outage.is_some() {
+        key = Uuid::new_v5(&key, b"outage");
     }
     key.to_string()
 }
@@ -450,8 +466,11 @@ fn reason(item: &NoticeItem) -> &'static str {
     }
 }
 
-/// Sentences about the expected agent that `item` stands for; none for an object.
-pub(super) fn about_agent(item: &NoticeItem, clock: &ZonedClock) -> Vec<String> {
+/// Sentences about the expected agent or the outage that `item` stands for; none for an object.
+pub(super) fn sentences(item: &NoticeItem, clock: &ZonedClock) -> Vec<String> {
+    if let Some(outage) = &item.outage {
+        return outage::sentences(outage, clock);
+    }
     let Some(agent) = item.agent.as_deref() else {
         return Vec::new();
     };

@@ -1,16 +1,20 @@
 use super::*;
 use crate::routing::routes::tests::contact;
 
+fn only(health: &Health) -> State<Vec<(String, Health)>> {
+    State(vec![("a".to_owned(), health.clone())])
+}
+
 #[tokio::test]
 async fn says_why_it_is_not_ready() {
     let health = Health::starting();
-    let (status, text) = ready(State(health.clone()), Query::default()).await;
+    let (status, text) = ready(only(&health), Query::default()).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(text, "kafka: not a member of the group yet\n");
     health.set_ok(Component::KAFKA);
     health.set_failed(Component::SMTP, &"connection refused");
     health.set_failed(Component::REGISTRY, &"timed out");
-    let (_, text) = ready(State(health.clone()), Query::default()).await;
+    let (_, text) = ready(only(&health), Query::default()).await;
     assert_eq!(
         text,
         "smtp: connection refused\nschema registry: timed out\n"
@@ -18,7 +22,7 @@ async fn says_why_it_is_not_ready() {
     health.set_ok(Component::SMTP);
     health.set_ok(Component::REGISTRY);
     assert_eq!(
-        ready(State(health), Query::default()).await.0,
+        ready(only(&health), Query::default()).await.0,
         StatusCode::OK
     );
 }
@@ -69,7 +73,7 @@ async fn tells_the_page_what_waits_while_it_is_active() {
 async fn a_rollout_waits_until_kafka_and_the_mail_server_have_worked_once() {
     let health = Health::starting();
     let status = async || {
-        ready(State(health.clone()), Query(ReadyQuery { once: true }))
+        ready(only(&health), Query(ReadyQuery { once: true }))
             .await
             .0
     };
@@ -99,4 +103,37 @@ fn each_webhook_has_its_own_health() {
     );
     health.forget_webhooks(&only(&chat), Duration::MAX);
     assert!(health.problems().is_empty());
+}
+
+#[test]
+fn an_active_notifier_that_stops_reading_has_a_problem() {
+    let (health, now) = (Health::starting(), Instant::now());
+    let later = now + 2 * MAX_READ_PAUSE;
+    assert!(!health.is_standby() && health.read_problem(now).is_some());
+    health.set_ok(Component::KAFKA);
+    assert!(health.is_standby() && health.read_problem(later).is_none());
+    health.set_load(Some(LeaderLoad::default()));
+    health.set_up_to_date(now);
+    assert!(!health.is_standby() && health.read_problem(now).is_none());
+    assert!(health.read_problem(later).is_some());
+    health.set_failed(Component::REGISTRY, &"timed out");
+    assert_eq!(
+        health.read_problem(later).unwrap(),
+        "schema registry: timed out"
+    );
+}
+
+#[test]
+fn delivery_fails_from_a_retry_until_nothing_waits() {
+    let health = Health::default();
+    health.retried("retry");
+    for (waiting, can_deliver) in [(vec![1], false), (vec![], true), (vec![1], true)] {
+        health.set_load(Some(LeaderLoad {
+            waiting,
+            ..LeaderLoad::default()
+        }));
+        assert_eq!(health.can_deliver(), can_deliver);
+    }
+    health.set_failed(Component::SMTP, &"connection refused");
+    assert!(!health.can_deliver());
 }

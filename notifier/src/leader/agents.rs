@@ -8,6 +8,7 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
+use tracing::Instrument as _;
 
 use super::service::ServiceClient;
 use crate::{config::Config, policy::agents::AgentList};
@@ -20,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn poll(config: &Config, access: &Access) -> watch::Receiver<AgentList> {
     let (answers, receiver) = watch::channel(AgentList::default());
     let (config, access) = (config.clone(), access.clone());
-    tokio::spawn(async move {
+    let polling = async move {
         let mut has_warned = false;
         // After an error, a new client is created, because the token or the certificates may have changed.
         while let Err(error) = until_error(&config, &access, &answers, &mut has_warned).await
@@ -33,7 +34,8 @@ pub(super) fn poll(config: &Config, access: &Access) -> watch::Receiver<AgentLis
             }
             sleep(RETRY_DELAY).await;
         }
-    });
+    };
+    tokio::spawn(polling.in_current_span());
     receiver
 }
 

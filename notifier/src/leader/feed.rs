@@ -144,6 +144,11 @@ impl<'a> StatesFeed<'a> {
         Ok(false)
     }
 
+    /// Does a record block all later ones?
+    pub(super) fn is_blocked(&self) -> bool {
+        self.held.is_some()
+    }
+
     /// The offsets for the consumer group. They are after the ends of transactions, or Kafka's tools would show a lag.
     pub(super) fn group_offsets(&self) -> Positions {
         let mut offsets = self.positions.clone();
@@ -200,7 +205,7 @@ impl<'a> StatesFeed<'a> {
                 return Ok(false);
             }
         };
-        counter!(metrics::RECORDS, "outcome" => outcome).increment(1);
+        counter!(metrics::RECORDS, health.labels().with("outcome", outcome)).increment(1);
         Ok(true)
     }
 
@@ -228,7 +233,7 @@ impl<'a> StatesFeed<'a> {
         policy.published(&object_id, since_ms, published_ms, now_ms);
         if is_first && policy.is_unrouted(&object_id) {
             tracing::warn!(object_id, "no route reports this alarm to any recipient");
-            counter!(metrics::ALARMS_UNHEARD).increment(1);
+            counter!(metrics::ALARMS_UNHEARD, self.parts.shared.health.labels()).increment(1);
         }
         let mut outcome = "no-mail";
         for (to, reason, wait) in policy.explain(&object_id, now_ms) {
@@ -287,7 +292,11 @@ impl<'a> StatesFeed<'a> {
         };
         written??;
         shared.health.set_ok(Component::DEAD_LETTERS);
-        counter!(metrics::UNDECODABLE, "reason" => reason).increment(1);
+        counter!(
+            metrics::UNDECODABLE,
+            shared.health.labels().with("reason", reason)
+        )
+        .increment(1);
         Ok(true)
     }
 

@@ -19,13 +19,15 @@ mod agents;
 mod election;
 mod feed;
 pub(crate) mod journal;
+pub(crate) mod rate_limits;
 mod rates;
-mod service;
+pub(crate) mod service;
 mod stalls;
 
 use election::LeaderElection;
 use feed::StatesFeed;
 use journal::{Journal, TopicChange};
+use rate_limits::{RateEvent, SharedRateLimits};
 use rates::LiveRates;
 
 use crate::{
@@ -53,7 +55,9 @@ pub(crate) struct LeaderContext {
     /// The states topic.
     pub topic: String,
     pub reader: ValueDecoder<State>,
+    /// The routes of all applications.
     pub routes: RoutesWatch,
+    pub rate_limits: SharedRateLimits,
     pub shared: Arc<SendContext>,
 }
 
@@ -134,7 +138,9 @@ fn work(
     let mut feed = StatesFeed::open(parts, election, stored.positions)?;
     feed.bookmarks = stored.bookmarks;
     let mut routes = parts.routes.clone();
-    let latest = routes.borrow_and_update().clone();
+    let latest = routes
+        .borrow_and_update()
+        .of_applications(&[&config.application_id]);
     let mut policy = NotificationPolicy::new(config.timing(), latest, stored.rows);
     for outcome in &senders.unstored {
         apply(outcome, &mut policy);
@@ -151,10 +157,15 @@ fn work(
     let [mut checkpointed, mut committed, mut checked] = [Instant::now(); 3];
     let mut rates = LiveRates::new(config, &parts.access);
     let mut agents = agents::poll(config, &parts.access);
+    let mut rate_limits = parts.rate_limits.join(&config.application_id);
     let mut stopping: Option<Instant> = None;
     while election.check(Duration::ZERO)? {
         if routes.has_changed().unwrap_or(false) {
-            policy.set_routes(routes.borrow_and_update().clone());
+            policy.set_routes(
+                routes
+                    .borrow_and_update()
+                    .of_applications(&[&config.application_id]),
+            );
         }
         // At the end, wait for the outcomes of the current notices, so that the next notifier does not repeat them.
         stopping = stopping.or(shutdown.is_cancelled().then(Instant::now));
@@ -163,6 +174,9 @@ fn work(
         let is_up_to_date = stopping.is_none() && feed.read(&mut policy)?;
         if stopping.is_some() {
             std::thread::sleep(POLL_TIMEOUT);
+        }
+        if is_up_to_date && !feed.is_blocked() {
+            health.set_up_to_date(Instant::now());
         }
         if is_up_to_date && agents.has_changed().unwrap_or(false) {
             let list = agents.borrow_and_update().clone();
@@ -175,8 +189,15 @@ fn work(
         }
         while let Some(outcome) = senders.outcome() {
             apply(&outcome, &mut policy);
+            if let Some(until_ms) = outcome.retry_ms {
+                rate_limits.announce(&outcome.to, RateEvent::Paused { until_ms });
+            }
         }
+        rate_limits.update(&mut policy);
         let notices = is_up_to_date.then(|| policy.due(now_ms(), |notice| rates.complete(notice)));
+        for (to, _) in notices.iter().flatten() {
+            rate_limits.announce(&to.address, RateEvent::Sent { at_ms: now_ms() });
+        }
         let is_time = has_passed(&mut checkpointed, CHECKPOINT_INTERVAL) || is_last;
         if feed.past.is_none() {
             if policy.has_changed() || is_time && feed.has_moved {

@@ -1,13 +1,13 @@
 //! Requests to the API of the state service.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use common::{http::access::Access, process::config::secret::Secret};
 use serde::de::DeserializeOwned;
 
 use crate::config::Config;
 
 /// A client with the certificate authorities and the token that the access file had when it was created.
-pub(super) struct ServiceClient {
+pub(crate) struct ServiceClient {
     client: reqwest::Client,
     base: String,
     token: Option<Secret>,
@@ -15,7 +15,7 @@ pub(super) struct ServiceClient {
 
 impl ServiceClient {
     /// `None` if the settings have no address of the service.
-    pub(super) fn new(config: &Config, access: &Access) -> Result<Option<Self>> {
+    pub(crate) fn new(config: &Config, access: &Access) -> Result<Option<Self>> {
         let Some(base) = config.service_url.as_ref().or(config.api_url.as_ref()) else {
             return Ok(None);
         };
@@ -30,8 +30,27 @@ impl ServiceClient {
         }))
     }
 
+    /// Fails with the reason that `/readyz` gives. There is no timeout.
+    pub(crate) async fn check_ready(&self) -> Result<()> {
+        let answer = self
+            .client
+            .get(format!("{}/readyz", self.base))
+            .send()
+            .await;
+        let answer = answer.map_err(reqwest::Error::without_url)?;
+        let status = answer.status();
+        if status.is_success() {
+            return Ok(());
+        }
+        let problem: serde_json::Value = answer.json().await.unwrap_or_default();
+        match problem["detail"].as_str() {
+            Some(why) => bail!("{why}"),
+            None => bail!("/readyz answers {status}"),
+        }
+    }
+
     /// Reads `path`, which may have a query. `after` is the cursor of a page. There is no timeout.
-    pub(super) async fn get<T: DeserializeOwned>(
+    pub(crate) async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
         after: Option<&str>,

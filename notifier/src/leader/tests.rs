@@ -90,6 +90,7 @@ impl Fixture {
             topic: "a.states".to_owned(),
             reader: ValueDecoder::of_states(self.registry.clone()).unwrap(),
             routes: routes.subscribe(),
+            rate_limits: SharedRateLimits::new(),
             shared: Arc::clone(&shared),
         };
         if let Some(new) = new_routes {

@@ -11,6 +11,7 @@
 //! | [`pager`] | Which event does a pager need about the object? |
 //! | [`recipient`] | When does the recipient get its next notice? |
 //! | [`notice`] | What does the notice say? |
+//! | [`outage`] | When can alarms not get through, and who is told so? |
 //!
 //! The journal stores the incidents and, like Alertmanager's notification log, what each recipient was last sent. The
 //! pending updates are not stored, but computed from these two.
@@ -28,6 +29,7 @@ pub(crate) mod agents;
 mod catch_up;
 pub(crate) mod incident;
 pub(crate) mod notice;
+pub(crate) mod outage;
 mod pager;
 pub(crate) mod pending;
 pub(crate) mod recipient;
@@ -408,6 +410,13 @@ impl NotificationPolicy {
     pub(crate) fn pause(&mut self, to: &Address, until_ms: i64) {
         if let Some(recipient) = self.recipients.get_mut(to) {
             recipient.pause(until_ms);
+        }
+    }
+
+    /// Counts a message of another application towards the rate limit of its recipient.
+    pub(crate) fn sent_elsewhere(&mut self, to: &Address, at_ms: i64) {
+        if let Some(recipient) = self.recipients.get_mut(to) {
+            recipient.sent_elsewhere(at_ms);
         }
     }
 

@@ -10,6 +10,7 @@ use super::{
     Timing,
     agents::AgentStatus,
     incident::{TrackedIncident, normal_state},
+    outage::Outage,
     pending::{MissedIncidents, NotificationLogEntry, NotifyReason, OVER, Pending, RecipientCase},
 };
 use crate::routing::{
@@ -119,6 +120,9 @@ pub(crate) struct NoticeItem {
     /// The expected agent that the object stands for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<Box<AgentStatus>>,
+    /// The outage that the object stands for. Such a notice is never stored.
+    #[serde(skip)]
+    pub outage: Option<Box<Outage>>,
 }
 
 /// The parts by which pagers recognise an alert. They stay the same from its beginning to its end.
@@ -220,6 +224,7 @@ impl RecipientCase<'_> {
             replaced,
             is_acknowledgement: reason == NotifyReason::Acknowledged,
             agent: tracked.agent.clone(),
+            outage: None,
             state,
         };
         let is_same = known.verdict.as_ref() == Some(&item.state.verdict);
@@ -370,7 +375,7 @@ impl Notice {
     }
 
     /// A notice for `to` without objects.
-    fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
+    pub(super) fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
         let own = || routes.of(to).map(|route| &route.settings);
         Self {
             at_ms,
@@ -391,6 +396,11 @@ impl NoticeItem {
             (Basis::Votes, (0, all)) => (None, all),
             (_, (agree, all)) => (Some(agree), all),
         }
+    }
+
+    /// Is the item about a real object, and not about an agent or an outage?
+    pub(crate) fn is_object(&self) -> bool {
+        self.agent.is_none() && self.outage.is_none()
     }
 
     /// How serious the state is.

@@ -16,7 +16,7 @@ const MAX_GROUP_WAITS: i64 = 4;
 const RATE_LIMIT: usize = 3;
 const RATE_WINDOW_MS: i64 = 10 * 60_000;
 /// After this number of attempts with an unknown outcome, a recipient gets a new notice instead of the same one.
-const MAX_RESENDS: u32 = 5;
+pub(super) const MAX_RESENDS: u32 = 5;
 /// A notice with an unknown outcome is resent for at most this time. Then a new one is written, because the old one may
 /// be outdated.
 const MAX_RESEND_AGE_MS: u64 = 15 * 60_000;
@@ -56,6 +56,9 @@ impl Delivery {
 pub(crate) struct Recipient {
     /// The times of the last three notices, the newest first.
     lately_ms: Vec<i64>,
+    /// The same for the notices of the other applications.
+    #[serde(skip)]
+    elsewhere_ms: Vec<i64>,
     /// The time of the last reminder.
     reminded_ms: Option<i64>,
     /// The number of new alarms in the last notice that had any.
@@ -100,6 +103,7 @@ impl Recipient {
     pub(super) fn times(&mut self) -> impl Iterator<Item = &mut i64> {
         let attempts = &mut self.attempts;
         let past = self.lately_ms.iter_mut().chain(&mut self.reminded_ms);
+        let past = past.chain(&mut self.elsewhere_ms);
         let next = [&mut attempts.retry_ms, &mut attempts.update_ms];
         let past = past.chain(&mut attempts.rejected_ms);
         past.chain(&mut attempts.due_since_ms).chain(next)
@@ -123,7 +127,15 @@ impl Recipient {
             return Some(Delay::InFlight);
         }
         let bad = bad(updates, now_ms).count();
-        let had = |nth: usize, within_ms| self.lately_ms.get(nth) > Some(&(now_ms - within_ms));
+        let waited_ms = now_ms - attempts.due_since_ms.unwrap_or(now_ms);
+        // Updates cannot join the notices of another application. So those delay them for only one interval, or a busy
+        // application would hold them back for ever.
+        let is_shared = self.kind == RecipientKind::Pager || waited_ms < timing.group_interval_ms;
+        let had = |nth: usize, within_ms: i64| {
+            let elsewhere = self.elsewhere_ms.iter().filter(|_| is_shared);
+            let sent = self.lately_ms.iter().chain(elsewhere);
+            sent.filter(|at_ms| **at_ms > now_ms - within_ms).count() > nth
+        };
         if self.kind == RecipientKind::Pager {
             let is_limited = match attempts.rejected_ms {
                 // A rejected request counts towards the pager's limit, too.
@@ -146,7 +158,6 @@ impl Recipient {
         };
         let is_growing = (updates.iter()).any(|m| counts(m) && becomes_due(m, now_ms, soon_ms))
             || self::bad(updates, now_ms).any(|m| now_ms < m.fresh_until_ms);
-        let waited_ms = now_ms - attempts.due_since_ms.unwrap_or(now_ms);
         let may_wait = waited_ms < timing.group_wait_ms.saturating_mul(MAX_GROUP_WAITS);
         (is_growing && may_wait).then_some(Delay::TooEarly)
     }
@@ -211,6 +222,12 @@ impl Recipient {
         let notice = self.sending.take_if(|notice| is_free && is_old(notice))?;
         self.attempts.unknown = 0;
         Some(notice)
+    }
+
+    /// Notes a notice of another application.
+    pub(super) fn sent_elsewhere(&mut self, at_ms: i64) {
+        self.elsewhere_ms.insert(0, at_ms);
+        self.elsewhere_ms.truncate(RATE_LIMIT);
     }
 
     /// Makes no attempt before `until_ms`.

@@ -120,3 +120,66 @@ fn suspicious_settings_are_accepted_with_a_warning() {
         assert_eq!(config.zone(Some("Lost/City")), TimeZone::UTC);
     }
 }
+
+fn settings(flag: &str) -> Result<NotifierSettings, ConfigError> {
+    let args = [
+        "notifier",
+        "--to=a@localhost",
+        "--api-url=https://page.example/",
+        flag,
+    ];
+    try_parse(args.map(Into::into).into())
+}
+
+#[test]
+fn each_application_has_its_service_and_its_links() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "applications = ['b=http://b:1', 'a=a:2']").unwrap();
+    for flag in [
+        "--applications=b=http://b:1, a=a:2",
+        &format!("--config={}", file.path().display()),
+    ] {
+        let configs = settings(flag).unwrap().configs().into_iter();
+        let found = configs.map(|c| [c.application_id, c.service_url.unwrap(), c.api_url.unwrap()]);
+        let expected = [
+            ["b", "http://b:1", "https://page.example/"],
+            ["a", "http://a:2", "https://page.example/scenarios/a/"],
+        ];
+        assert_eq!(found.collect_vec(), expected);
+    }
+}
+
+#[test]
+fn wrong_applications_and_heartbeats_are_refused_without_their_urls() {
+    for (flag, expected) in [
+        ("--applications=http://me:s3cret@a", "write ID=URL"),
+        ("--applications=a/b=http://a", "an application id is"),
+        ("--applications=a=ftp://me:s3cret@a", "write http://"),
+        ("--applications=a=a:1,a=b:1", "name a only once"),
+        ("--heartbeat-url=ping.example/s3cret", "write https://"),
+        ("--heartbeat-url-file=no-such-file", "cannot read"),
+        ("--heartbeat-interval=0s", "above 0"),
+    ] {
+        let said = format!("{:?}", settings(flag).unwrap_err());
+        assert!(
+            said.contains(expected) && !said.contains("s3cret"),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn a_misspelt_application_gets_a_warning() {
+    let text = "[[routes]]\nname = 'r'\nrecipients = ['a@localhost']\napplications = ['a', 'bb']";
+    let routes = Routes::new(routes::tests::parse(text).unwrap());
+    let expected = [
+        "route \"r\": this notifier has no application \"bb\"",
+        "no route reports outages of b: add `outages = true` to one",
+    ];
+    assert_eq!(
+        settings("--applications=a=a,b=b")
+            .unwrap()
+            .warnings(&routes),
+        expected
+    );
+}

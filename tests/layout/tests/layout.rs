@@ -46,6 +46,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "health",
             "delivery",
             "leader",
+            "watchdog",
+            "application",
             "validation",
             "commands",
         ],

@@ -93,13 +93,15 @@ impl MailWriter {
     /// Writes the mail about `notice` for `to`.
     pub(crate) fn write(&self, notice: &Notice, to: &Mailbox) -> Result<Mail> {
         let view = TemplateData::of(&self.config, notice);
-        let text = self.render("mail.txt", &view)?;
-        let html = self.render("mail.html", &view)?;
         let boundary = format!("=_{}", self.id(to, notice.at_ms).simple());
-        let body = MultiPart::alternative()
-            .boundary(boundary)
-            .singlepart(SinglePart::plain(text))
-            .singlepart(SinglePart::html(html));
+        let body = MultiPart::alternative().boundary(boundary);
+        // The mail templates, and those of users, speak of objects and votes.
+        let body = if notice.is_about_outages() {
+            body.singlepart(SinglePart::plain(self.render("outage.txt", &view)?))
+        } else {
+            body.singlepart(SinglePart::plain(self.render("mail.txt", &view)?))
+                .singlepart(SinglePart::html(self.render("mail.html", &view)?))
+        };
         let first_ms = *notice.threads.first().unwrap_or(&notice.at_ms);
         let mut subject = view.subject;
         // Gmail and Outlook begin a new conversation for each subject.
@@ -108,9 +110,11 @@ impl MailWriter {
             subject = format!("[{}] incident of {time}", self.config.application_id);
         }
         // Some providers replace the Message-ID. So all mails about an incident, the first one too, also refer to a root.
-        let root = self.message_id(to, first_ms).replacen('<', "<root.", 1);
+        let root = self
+            .message_id(notice, to, first_ms)
+            .replacen('<', "<root.", 1);
         let threads = notice.threads.iter().take(10);
-        let threads: Vec<String> = threads.map(|ms| self.message_id(to, *ms)).collect();
+        let threads: Vec<String> = threads.map(|ms| self.message_id(notice, to, *ms)).collect();
         self.build(notice, to, subject, |message| {
             let message = message.in_reply_to(threads.first().unwrap_or(&root).clone());
             (message.references([vec![root], threads].concat().join(" "))).multipart(body)
@@ -137,8 +141,14 @@ impl MailWriter {
         Uuid::new_v5(&NAMESPACE, &name.unwrap_or_default())
     }
 
-    fn message_id(&self, to: &Mailbox, at_ms: i64) -> String {
-        format!("<{}@{}>", self.id(to, at_ms), self.sender().domain())
+    fn message_id(&self, notice: &Notice, to: &Mailbox, at_ms: i64) -> String {
+        // A notice about outages and one about objects can have the same time.
+        let kind = if notice.is_about_outages() {
+            "outage."
+        } else {
+            ""
+        };
+        format!("<{kind}{}@{}>", self.id(to, at_ms), self.sender().domain())
     }
 
     /// A mail with the headers that all mails have. `finish` adds its body.
@@ -149,7 +159,7 @@ impl MailWriter {
         subject: String,
         finish: impl FnOnce(MessageBuilder) -> Result<Message, lettre::error::Error>,
     ) -> Result<Mail> {
-        let message_id = self.message_id(to, notice.at_ms);
+        let message_id = self.message_id(notice, to, notice.at_ms);
         // The header can hold the years 1970 to 9999.
         let date_ms = notice.at_ms.clamp(0, 253_402_300_799_000).cast_unsigned();
         let message = Message::builder()

@@ -120,6 +120,7 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
             replaced: None,
             is_acknowledgement: false,
             agent: None,
+            outage: None,
             lost_alarm: None,
             earlier: None,
             evidence: state.evidence.clone(),

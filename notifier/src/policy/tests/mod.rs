@@ -743,3 +743,25 @@ fn the_largest_rows_fit_into_a_record() {
         assert!(bytes.unwrap().len() < common::kafka::topics::LARGEST_RECORD_BYTES * 9 / 10);
     }
 }
+
+#[test]
+fn a_busy_application_delays_the_ends_of_another_for_one_interval_and_no_alarm() {
+    let seconds = |is_busy: bool| {
+        let mut world = World::new(OPS);
+        world.verdict("shop", "UNDER_ATTACK");
+        for second in 1..400 {
+            if is_busy {
+                world
+                    .policy
+                    .sent_elsewhere(&"ops@example.com".into(), world.now_ms);
+            }
+            world.until(second);
+            if second == 100 {
+                world.verdict("shop", "CLEAR");
+            }
+        }
+        Vec::from_iter(world.accepted.iter().map(|(.., ms)| ms / SECOND))
+    };
+    let alone = seconds(false);
+    assert_eq!(seconds(true), [alone[0], alone[1] + 60]);
+}

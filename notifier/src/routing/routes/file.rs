@@ -33,6 +33,10 @@ pub(crate) struct RouteSettings {
     severity: Option<String>,
     /// Whether the recipients are told of expected agents; `None` for the default.
     pub agents: Option<bool>,
+    /// Whether the recipients are told when alarms cannot get through; `None` for the default.
+    pub outages: Option<bool>,
+    /// The ids of the applications that the route is limited to.
+    pub applications: Option<Vec<String>>,
     /// What to do: a text or a URL.
     pub runbook: Option<String>,
     /// Whom to ask.
@@ -66,7 +70,10 @@ impl RouteSettings {
             ("objects", &self.objects),
             ("transitions", &self.transitions),
         ] {
-            if list.as_ref().is_some_and(Vec::is_empty) && self.agents != Some(true) {
+            if list.as_ref().is_some_and(Vec::is_empty)
+                && self.agents != Some(true)
+                && self.outages != Some(true)
+            {
                 warnings.push(format!(
                     "{what} is empty, so nothing matches: remove the setting"
                 ));

@@ -52,6 +52,15 @@ impl Route {
         (self.settings.agents).unwrap_or(self.objects.is_none() && self.after_ms == 0)
     }
 
+    /// Are the recipients told when alarms cannot get through? Like a silent agent, that is a matter for the operators.
+    fn reports_outages(&self) -> bool {
+        self.settings.outages.unwrap_or(self.reports_agents())
+    }
+
+    fn has_application(&self, id: &str) -> bool {
+        (self.settings.applications.as_ref()).is_none_or(|ids| ids.iter().any(|own| own == id))
+    }
+
     /// Is this change the beginning of an incident for the recipients? `level` is the level of the verdict `to`.
     pub(crate) fn wants(&self, from: Option<&str>, to: &str, level: Level) -> bool {
         match &self.transitions {
@@ -88,6 +97,30 @@ impl Routes {
             contacts: Arc::new(contacts(&routes)),
             all: routes.into(),
         }
+    }
+
+    /// The routes that apply to one of these applications. Recipients keep their addresses, names and templates.
+    pub(crate) fn of_applications(&self, ids: &[impl AsRef<str>]) -> Self {
+        let applies = |route: &&Route| ids.iter().any(|id| route.has_application(id.as_ref()));
+        let all: Arc<[Route]> = self.all.iter().filter(applies).cloned().collect();
+        let recipients = all.iter().flat_map(|route| &route.recipients);
+        let contacts = recipients.map(|(to, _)| (to.clone(), Arc::clone(&self.contacts[to])));
+        Self {
+            contacts: Arc::new(contacts.collect()),
+            of_agents: self.of_agents.iter().filter(applies).cloned().collect(),
+            all,
+        }
+    }
+
+    /// The routes that tell `to` of an outage of this application, or of all applications for `None`.
+    pub(crate) fn of_outage(
+        &self,
+        to: &str,
+        application_id: Option<&str>,
+    ) -> impl Iterator<Item = &Route> {
+        self.of(to).filter(move |route| {
+            route.reports_outages() && application_id.is_none_or(|id| route.has_application(id))
+        })
     }
 
     /// All recipients, in the order of their addresses.

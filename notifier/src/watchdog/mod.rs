@@ -1,0 +1,155 @@
+//! Tells the operators when alarms cannot get through, and calls the heartbeat URL while they can.
+//!
+//! The watchdog runs beside the leader loops from the start of the process, and needs neither Kafka nor the schema
+//! registry. Its rules are in [`crate::policy::outage`].
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use ::metrics::gauge;
+use anyhow::Result;
+use common::{http::access::Access, now_ms};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+mod heartbeat;
+mod messages;
+mod probes;
+
+use heartbeat::Heartbeat;
+use messages::OutageMessages;
+use probes::{ApplicationProber, KafkaProber};
+
+use crate::{
+    config::{
+        Config, millis,
+        settings::{NotifierSettings, OUTAGE_AFTER},
+    },
+    delivery::Dispatcher,
+    health::{Component, Health},
+    metrics,
+    policy::{
+        Timing,
+        outage::{Outage, OutageDetector, ProbeRound},
+    },
+    routing::routes::RoutesWatch,
+};
+
+/// Bounds of the pause between two rounds of probes. Between them, it is a thirtieth of `--outage-after`.
+const MIN_PROBE_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PROBE_PAUSE: Duration = Duration::from_secs(2);
+
+/// Watches Kafka and all applications.
+pub(crate) struct Watchdog {
+    kafka: KafkaProber,
+    applications: Vec<ApplicationProber>,
+    pause: Duration,
+    detector: OutageDetector,
+    /// `None` with `--outage-after 0s`.
+    messages: Option<OutageMessages>,
+    heartbeat: Option<Heartbeat>,
+}
+
+impl Watchdog {
+    /// `dispatcher` is that of the first of the `applications`.
+    pub(crate) fn new(
+        settings: &NotifierSettings,
+        applications: &[(Config, Health)],
+        access: &Access,
+        routes: RoutesWatch,
+        dispatcher: Arc<Dispatcher>,
+    ) -> Result<Self> {
+        let sends = !settings.outage_after.is_zero();
+        let after = if sends {
+            settings.outage_after
+        } else {
+            OUTAGE_AFTER
+        };
+        let pause = (after / 30).clamp(MIN_PROBE_PAUSE, MAX_PROBE_PAUSE);
+        let timing = Timing {
+            // Services that stop together can be found in different rounds.
+            group_wait_ms: millis(2 * pause),
+            ..settings.config.timing()
+        };
+        let ids = applications
+            .iter()
+            .map(|(config, _)| config.application_id.clone());
+        let prober = |(config, health): &(Config, Health)| {
+            ApplicationProber::new(config, health, access, after / 2)
+        };
+        let heartbeat =
+            |url| Heartbeat::new(url, settings.heartbeat_interval, Arc::clone(&dispatcher));
+        Ok(Self {
+            kafka: KafkaProber::new(&applications[0].0),
+            applications: applications.iter().map(prober).collect(),
+            pause,
+            detector: OutageDetector::new(millis(after)),
+            heartbeat: settings.heartbeat_url()?.map(heartbeat),
+            messages: sends.then(|| OutageMessages::new(dispatcher, routes, ids.collect(), timing)),
+        })
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(mut self) -> Infallible {
+        let mut known = Vec::new();
+        loop {
+            let applications = join_all(self.applications.iter_mut().map(ApplicationProber::probe));
+            let (kafka, applications) = tokio::join!(self.kafka.probe(), applications);
+            let round = ProbeRound {
+                kafka,
+                applications,
+            };
+            let outages = self.detector.observe(&round, now_ms());
+            outages
+                .iter()
+                .filter(|outage| !known.contains(*outage))
+                .for_each(log);
+            self.publish(&round, &outages);
+            if let Some(messages) = &mut self.messages {
+                messages.send(&outages);
+            }
+            if let Some(heartbeat) = &mut self.heartbeat
+                && round.allows_heartbeat()
+                && self
+                    .applications
+                    .iter()
+                    .all(|prober| prober.health.can_deliver())
+                && !self.messages.iter().any(OutageMessages::is_failing)
+            {
+                heartbeat.beat();
+            }
+            known = outages;
+            sleep(self.pause).await;
+        }
+    }
+
+    /// Shows the open outages in the metrics, and on `/readyz` as long as the probes fail.
+    fn publish(&self, round: &ProbeRound, outages: &[Outage]) {
+        for (prober, probe) in self.applications.iter().zip(&round.applications) {
+            let is_own = |outage: &Outage| {
+                outage
+                    .scope
+                    .application_id()
+                    .is_none_or(|id| id == probe.id)
+            };
+            let is_open = outages
+                .iter()
+                .any(|outage| outage.is_open() && is_own(outage));
+            gauge!(metrics::OUTAGE, prober.health.labels()).set(u8::from(is_open));
+            match round.kafka.as_ref().and(probe.result.as_ref()) {
+                Err(failure) if is_open => {
+                    prober.health.set_failed(Component::OUTAGE, &failure.detail);
+                }
+                _ => prober.health.set_ok(Component::OUTAGE),
+            }
+        }
+    }
+}
+
+fn log(outage: &Outage) {
+    let (scope, why) = (outage.scope.name(), &outage.failure.detail);
+    if outage.is_open() {
+        tracing::warn!(scope, why, "alerting is interrupted");
+    } else {
+        tracing::info!(scope, "alerting is restored");
+    }
+}

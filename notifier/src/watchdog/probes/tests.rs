@@ -1,0 +1,78 @@
+use axum::{Json, Router, http::StatusCode, routing::get};
+use serde_json::json;
+
+use super::*;
+use crate::delivery::mail::tests::config;
+
+#[tokio::test]
+async fn the_answers_of_a_service_say_whether_alarms_get_through() {
+    // The answer to the list of agents, the status of `/readyz`, and the beginning of the failure.
+    for (status, list, ready, expected) in [
+        (
+            200,
+            json!({"behind_ms": 30_000, "partial": false}),
+            503,
+            "none",
+        ),
+        (200, json!({"partial": false}), 200, "none"),
+        (
+            200,
+            json!({"behind_ms": 31_000}),
+            200,
+            "a partition is 31 s behind",
+        ),
+        (
+            200,
+            json!({"behind_ms": null}),
+            200,
+            "a partition is not being",
+        ),
+        (
+            200,
+            json!({"behind_ms": 11_000, "partial": true}),
+            200,
+            "a partition is not being",
+        ),
+        (404, json!({}), 200, "none"),
+        (401, json!({}), 200, "none"),
+        (401, json!({}), 503, "state service: no registry"),
+        (503, json!({}), 503, "state service: no registry"),
+        (503, json!({}), 200, "state service: HTTP status"),
+    ] {
+        let answer = |status, body: Value| {
+            get(async move || (StatusCode::from_u16(status).unwrap(), Json(body)))
+        };
+        let router = Router::new()
+            .route("/v1/agents", answer(status, list.clone()))
+            .route("/readyz", answer(ready, json!({"detail": "no registry"})));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Some(format!(
+            "http://me:secret@{}",
+            listener.local_addr().unwrap()
+        ));
+        tokio::spawn(axum::serve(listener, router).into_future());
+        for (service_url, expected) in [(url.clone(), expected), (None, "none")] {
+            let config = Config {
+                service_url,
+                api_url: url.clone(),
+                ..config()
+            };
+            let mut prober = ApplicationProber::new(
+                &config,
+                &Health::default(),
+                &Access::open(),
+                Duration::from_secs(30),
+            );
+            let found = prober
+                .probe()
+                .await
+                .result
+                .err()
+                .map_or("none".to_owned(), |failure| failure.detail);
+            assert!(
+                found.starts_with(expected) && !found.contains("secret"),
+                "{status} {list}: {found}"
+            );
+        }
+    }
+}
