@@ -47,6 +47,7 @@ const LOGIN_CHECK_INTERVAL: Duration = Duration::from_mins(15);
 
 /// What the applications of a process share.
 pub(crate) struct ProcessContext {
+    pub configs: Vec<Config>,
     pub access: Access,
     pub routes: RoutesWatch,
     /// The dispatcher of the first application.
@@ -116,7 +117,10 @@ async fn start(
     topics::wait_for(&config.kafka.client("notifier"), &topic).await?;
     waiting("not a member of the group yet");
     health.set_failed(Component::SMTP, &"not connected yet");
+    let mut others = process.configs.clone();
+    others.retain(|other| other.application_id != config.application_id);
     Ok(leader::LeaderContext {
+        others,
         config: config.clone(),
         access: process.access.clone(),
         topic,

@@ -117,6 +117,7 @@ async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> Result<()> {
         closed.clone(),
     ));
     let process = ProcessContext {
+        configs: settings.configs(),
         access,
         routes,
         dispatcher,

@@ -45,9 +45,19 @@ pub(super) struct TemplateData {
     /// The number of objects that follow in the next mails.
     left_out: usize,
     others_open: usize,
+    /// Open incidents of other applications on the same hosts.
+    related: Vec<RelatedData>,
     api_url: Option<String>,
     /// For a webhook: the name of its receiver.
     receiver: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct RelatedData {
+    application_id: String,
+    name: String,
+    verdict: String,
+    url: Option<String>,
 }
 
 /// What the routes say about some of the objects.
@@ -165,6 +175,12 @@ impl TemplateData {
         let describe = |item: &NoticeItem| ObjectData::of(config, &clock, item, notice.at_ms);
         let groups = groups(notice, &clock, describe);
         let objects = groups.iter().flat_map(|group| &group.objects).collect_vec();
+        let related = notice.related.iter().map(|other| RelatedData {
+            application_id: other.application_id.clone(),
+            name: name(&other.object_id),
+            verdict: words(&other.verdict),
+            url: other.url.clone(),
+        });
         Self {
             application_id: config.application_id.clone(),
             subject: subject(notice, &groups),
@@ -175,6 +191,7 @@ impl TemplateData {
             single: objects.into_iter().exactly_one().ok().cloned(),
             groups,
             others_open: notice.others_open,
+            related: related.collect(),
             api_url: config.api_url.clone(),
             receiver: notice.receiver.clone(),
         }

@@ -21,6 +21,7 @@ mod feed;
 pub(crate) mod journal;
 pub(crate) mod rate_limits;
 mod rates;
+mod related;
 pub(crate) mod service;
 mod stalls;
 
@@ -29,6 +30,7 @@ use feed::StatesFeed;
 use journal::{Journal, TopicChange};
 use rate_limits::{RateEvent, SharedRateLimits};
 use rates::LiveRates;
+use related::OtherApplications;
 
 use crate::{
     config::Config,
@@ -50,6 +52,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// What the loop of the active notifier needs.
 pub(crate) struct LeaderContext {
     pub config: Config,
+    /// The settings of the other applications of this process.
+    pub others: Vec<Config>,
     /// The access file, with the token for requests to the state service.
     pub access: Access,
     /// The states topic.
@@ -156,6 +160,7 @@ fn work(
     health.set_ok(Component::KAFKA);
     let [mut checkpointed, mut committed, mut checked] = [Instant::now(); 3];
     let mut rates = LiveRates::new(config, &parts.access);
+    let mut others = OtherApplications::new(&parts.others, &parts.access);
     let mut agents = agents::poll(config, &parts.access);
     let mut rate_limits = parts.rate_limits.join(&config.application_id);
     let mut stopping: Option<Instant> = None;
@@ -194,7 +199,13 @@ fn work(
             }
         }
         rate_limits.update(&mut policy);
-        let notices = is_up_to_date.then(|| policy.due(now_ms(), |notice| rates.complete(notice)));
+        let notices = is_up_to_date.then(|| {
+            policy.due(now_ms(), |to, notice| {
+                rates.complete(notice);
+                let all_routes = routes.borrow().clone();
+                others.complete(notice, to, &all_routes);
+            })
+        });
         for (to, _) in notices.iter().flatten() {
             rate_limits.announce(&to.address, RateEvent::Sent { at_ms: now_ms() });
         }

@@ -83,7 +83,7 @@ mod tests {
         let (limits, to) = (SharedRateLimits::new(), "on-call@example.com".into());
         let (one, mut other, at_ms) = (limits.join("a"), limits.join("b"), state().since_ms);
         let mut policy = NotificationPolicy::new(Timing::default(), config().routes().unwrap(), []);
-        policy.due(at_ms, |_| ());
+        policy.due(at_ms, |_, _| ());
         for _ in 0..2 * MAX_QUEUED {
             one.announce(&to, RateEvent::Sent { at_ms });
         }
@@ -92,7 +92,7 @@ mod tests {
         other.update(&mut policy);
         policy.state(state(), at_ms);
         assert_eq!(
-            [until_ms - 1_000, until_ms].map(|ms| policy.due(ms, |_| ()).len()),
+            [until_ms - 1_000, until_ms].map(|ms| policy.due(ms, |_, _| ()).len()),
             [0, 1]
         );
     }

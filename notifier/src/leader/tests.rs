@@ -86,6 +86,7 @@ impl Fixture {
         let routes = watch::Sender::new(self.config.routes().unwrap());
         let parts = LeaderContext {
             config: self.config.clone(),
+            others: Vec::new(),
             access: Access::open(),
             topic: "a.states".to_owned(),
             reader: ValueDecoder::of_states(self.registry.clone()).unwrap(),

@@ -11,6 +11,7 @@
 //! | [`pager`] | Which event does a pager need about the object? |
 //! | [`recipient`] | When does the recipient get its next notice? |
 //! | [`notice`] | What does the notice say? |
+//! | [`related`] | Which incidents of other applications does it name? |
 //! | [`outage`] | When can alarms not get through, and who is told so? |
 //!
 //! The journal stores the incidents and, like Alertmanager's notification log, what each recipient was last sent. The
@@ -33,6 +34,7 @@ pub(crate) mod outage;
 mod pager;
 pub(crate) mod pending;
 pub(crate) mod recipient;
+pub(crate) mod related;
 
 use incident::{TrackedIncident, normal_state, worst};
 use notice::{AlertIdentity, MAX_REJECTIONS, Notice};
@@ -353,7 +355,7 @@ impl NotificationPolicy {
     pub(crate) fn due(
         &mut self,
         now_ms: i64,
-        mut complete: impl FnMut(&mut Notice),
+        mut complete: impl FnMut(&Address, &mut Notice),
     ) -> Vec<(Arc<ContactPoint>, Notice)> {
         match self.scanned_ms.map(|scanned_ms| now_ms - scanned_ms) {
             // Stored times can be in the future if the clock was set back, or another machine has written the journal.
@@ -385,7 +387,7 @@ impl NotificationPolicy {
                 let mut notice =
                     Notice::write(to, own, select_content, &self.routes, timing, now_ms);
                 if recipient.kind != RecipientKind::Alertmanager {
-                    complete(&mut notice);
+                    complete(to, &mut notice);
                 }
                 recipient.sending = Some(notice);
                 self.changed_recipients.insert(to.clone());

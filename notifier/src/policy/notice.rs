@@ -12,6 +12,7 @@ use super::{
     incident::{TrackedIncident, normal_state},
     outage::Outage,
     pending::{MissedIncidents, NotificationLogEntry, NotifyReason, OVER, Pending, RecipientCase},
+    related::RelatedIncident,
 };
 use crate::routing::{
     Level,
@@ -47,6 +48,9 @@ pub(crate) struct Notice {
     pub threads: Vec<i64>,
     /// The number of other open incidents that the recipient was told of.
     pub others_open: usize,
+    /// Open incidents of other applications on the same hosts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub related: Vec<RelatedIncident>,
     /// The number of objects that did not fit into this notice.
     pub left_out: usize,
     /// The time zone of the recipient, from its routes.

@@ -211,7 +211,7 @@ pub(crate) fn agent_notice(states: Vec<State>) -> Notice {
     for state in states {
         policy.state(state, SINCE + 1_000);
     }
-    policy.due(SINCE + 4_000, |_| ()).remove(0).1
+    policy.due(SINCE + 4_000, |_, _| ()).remove(0).1
 }
 
 /// Sixty sites are under attack, and an operator has taken some of them.

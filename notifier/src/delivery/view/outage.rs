@@ -55,6 +55,12 @@ mod tests {
         },
     };
 
+    /// The order of keys depends on the features of `serde_json`.
+    fn sorted(mut body: serde_json::Value) -> String {
+        body.sort_all_objects();
+        body.to_string()
+    }
+
     #[test]
     fn messages_about_outages_are_as_checked_in() {
         let hook = "webhook+https://a.example/#receiver=key";
@@ -72,10 +78,12 @@ mod tests {
                 (Receiver::Mail(to), _) => {
                     String::from_utf8(writer().write(&notice, to).unwrap().bytes).unwrap()
                 }
-                (Receiver::Http(to), None) => alerts::encode(&config(), to, &notice).to_string(),
-                (_, Some(text)) => {
-                    templates::requests(&config(), text, &notice).unwrap()[0].to_string()
-                }
+                (Receiver::Http(to), None) => sorted(alerts::encode(&config(), to, &notice)),
+                (_, Some(text)) => sorted(
+                    templates::requests(&config(), text, &notice)
+                        .unwrap()
+                        .remove(0),
+                ),
             };
             shown += "\n";
         }

@@ -108,7 +108,7 @@ fn the_journal_of_the_previous_release_is_continued() {
         NotificationPolicy::new(config.timing(), config.routes().unwrap(), stored.rows);
     let mut logged = Vec::new();
     for now_ms in (KILLED_MS..).step_by(1_000).take(90) {
-        for (to, notice) in policy.due(now_ms, |_| ()) {
+        for (to, notice) in policy.due(now_ms, |_, _| ()) {
             policy.answered(&to.address, notice.at_ms, Delivery::Accepted, now_ms);
             let items = notice.items.iter().map(|item| {
                 let labels = item.alert.iter().flat_map(|alert| alert.labels.values());

@@ -157,7 +157,7 @@ impl World {
 
     /// One pass of the notifier's loop. Returns the notices to send.
     fn tick(&mut self) -> Vec<(Address, Notice)> {
-        let due = self.policy.due(self.now_ms, |_| ());
+        let due = self.policy.due(self.now_ms, |_, _| ());
         self.commit();
         due.into_iter()
             .map(|(to, n)| (to.address.clone(), n))
