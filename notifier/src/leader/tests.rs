@@ -86,10 +86,12 @@ impl Fixture {
         let routes = watch::Sender::new(self.config.routes().unwrap());
         let parts = LeaderContext {
             config: self.config.clone(),
+            others: Vec::new(),
             access: Access::open(),
             topic: "a.states".to_owned(),
             reader: ValueDecoder::of_states(self.registry.clone()).unwrap(),
             routes: routes.subscribe(),
+            rate_limits: SharedRateLimits::new(),
             shared: Arc::clone(&shared),
         };
         if let Some(new) = new_routes {

@@ -10,7 +10,9 @@ use super::{
     Timing,
     agents::AgentStatus,
     incident::{TrackedIncident, normal_state},
+    outage::Outage,
     pending::{MissedIncidents, NotificationLogEntry, NotifyReason, OVER, Pending, RecipientCase},
+    related::RelatedIncident,
 };
 use crate::routing::{
     Level,
@@ -46,6 +48,9 @@ pub(crate) struct Notice {
     pub threads: Vec<i64>,
     /// The number of other open incidents that the recipient was told of.
     pub others_open: usize,
+    /// Open incidents of other applications on the same hosts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub related: Vec<RelatedIncident>,
     /// The number of objects that did not fit into this notice.
     pub left_out: usize,
     /// The time zone of the recipient, from its routes.
@@ -119,6 +124,9 @@ pub(crate) struct NoticeItem {
     /// The expected agent that the object stands for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<Box<AgentStatus>>,
+    /// The outage that the object stands for. Such a notice is never stored.
+    #[serde(skip)]
+    pub outage: Option<Box<Outage>>,
 }
 
 /// The parts by which pagers recognise an alert. They stay the same from its beginning to its end.
@@ -220,6 +228,7 @@ impl RecipientCase<'_> {
             replaced,
             is_acknowledgement: reason == NotifyReason::Acknowledged,
             agent: tracked.agent.clone(),
+            outage: None,
             state,
         };
         let is_same = known.verdict.as_ref() == Some(&item.state.verdict);
@@ -370,7 +379,7 @@ impl Notice {
     }
 
     /// A notice for `to` without objects.
-    fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
+    pub(super) fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
         let own = || routes.of(to).map(|route| &route.settings);
         Self {
             at_ms,
@@ -391,6 +400,11 @@ impl NoticeItem {
             (Basis::Votes, (0, all)) => (None, all),
             (_, (agree, all)) => (Some(agree), all),
         }
+    }
+
+    /// Is the item about a real object, and not about an agent or an outage?
+    pub(crate) fn is_object(&self) -> bool {
+        self.agent.is_none() && self.outage.is_none()
     }
 
     /// How serious the state is.

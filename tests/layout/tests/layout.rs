@@ -47,6 +47,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "health",
             "delivery",
             "leader",
+            "watchdog",
+            "application",
             "validation",
             "commands",
         ],

@@ -120,6 +120,7 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
             replaced: None,
             is_acknowledgement: false,
             agent: None,
+            outage: None,
             lost_alarm: None,
             earlier: None,
             evidence: state.evidence.clone(),
@@ -210,7 +211,7 @@ pub(crate) fn agent_notice(states: Vec<State>) -> Notice {
     for state in states {
         policy.state(state, SINCE + 1_000);
     }
-    policy.due(SINCE + 4_000, |_| ()).remove(0).1
+    policy.due(SINCE + 4_000, |_, _| ()).remove(0).1
 }
 
 /// Sixty sites are under attack, and an operator has taken some of them.
