@@ -80,15 +80,6 @@ pub struct Config<S: Scenario> {
         hide_env_values = true
     )]
     pub notifier_urls: Vec<String>,
-    /// Application ids of all scenarios that one proxy serves at /scenarios/ID/, with commas between them; the page then covers
-    /// all of them
-    #[arg(
-        long,
-        env = "INSTALLED_SCENARIOS",
-        value_name = "ID",
-        value_delimiter = ','
-    )]
-    pub installed_scenarios: Vec<String>,
     /// TOML file that turns the webhook of a tool into reports; NAME.toml answers at /v1/hooks/NAME; repeatable
     #[arg(
         long = "mapping",
@@ -228,7 +219,34 @@ impl<S: Scenario> Validate for Config<S> {
                     .to_owned(),
             );
         }
-        let (all, own) = (&self.installed_scenarios, self.application_id());
+        errors
+    }
+}
+
+// All settings of the program. Users can create a `Config` with a struct literal, so new fields go here. A doc comment would
+// replace the description in `--help`.
+#[derive(Parser)]
+#[command(name = program())]
+#[group(skip)]
+pub(crate) struct ProgramSettings<S: Scenario> {
+    #[command(flatten)]
+    pub(crate) config: Config<S>,
+    /// Application ids of all scenarios that one proxy serves at /scenarios/ID/, with commas between them; the page then covers
+    /// all of them
+    #[arg(
+        long,
+        env = "INSTALLED_SCENARIOS",
+        value_name = "ID",
+        value_delimiter = ',',
+        help_heading = "Page"
+    )]
+    pub(crate) installed_scenarios: Vec<String>,
+}
+
+impl<S: Scenario> Validate for ProgramSettings<S> {
+    fn validate(&self) -> Vec<String> {
+        let mut errors = self.config.validate();
+        let (all, own) = (&self.installed_scenarios, self.config.application_id());
         let is_id = |id: &String| {
             !id.is_empty()
                 && id

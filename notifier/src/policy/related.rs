@@ -1,10 +1,10 @@
 //! Selects the open incidents of other applications that a notice names, because they are on the same host.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::collections::BTreeMap;
 
+use common::schema::pattern::host_of;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
-use url::Url;
 
 use super::notice::Notice;
 use crate::routing::routes::Routes;
@@ -30,7 +30,7 @@ impl IncidentsByHost {
     pub(crate) fn new(incidents: impl IntoIterator<Item = RelatedIncident>) -> Self {
         let mut all = Self::default();
         for incident in incidents {
-            if let Some(host) = host(&incident.object_id) {
+            if let Some(host) = host_of(&incident.object_id) {
                 all.0.entry(host).or_default().push(incident);
             }
         }
@@ -46,7 +46,7 @@ impl IncidentsByHost {
     ) -> Vec<RelatedIncident> {
         let objects = notice.items.iter().filter(|item| item.is_object());
         let hosts = objects
-            .filter_map(|item| host(&item.state.object_id))
+            .filter_map(|item| host_of(&item.state.object_id))
             .unique();
         let found = hosts.filter_map(|host| self.0.get(&host)).flatten();
         let visible = found.filter(|other| {
@@ -55,40 +55,5 @@ impl IncidentsByHost {
                 .any(|route| route.has(to))
         });
         visible.take(MAX_RELATED).cloned().collect()
-    }
-}
-
-/// The host in an object id, in one spelling and without scheme, port and path.
-fn host(object_id: &str) -> Option<String> {
-    if let Ok(address) = object_id.parse::<IpAddr>() {
-        return Some(address.to_string());
-    }
-    let rest = match object_id.split_once("://") {
-        Some((scheme, rest)) if !scheme.contains('/') => rest,
-        _ => object_id,
-    };
-    let url = Url::parse(&format!("http://{rest}")).ok()?;
-    Some(url.host_str()?.trim_matches(['[', ']', '.']).to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_host_has_one_spelling() {
-        for (id, expected) in [
-            ("Shop.Example.", Some("shop.example")),
-            ("https://shop.example:8443/health?a=b", Some("shop.example")),
-            ("tcp://shop.example:25", Some("shop.example")),
-            ("shop.example/to/https://blog.example", Some("shop.example")),
-            ("münchen.example", Some("xn--mnchen-3ya.example")),
-            ("2001:DB8:0::1", Some("2001:db8::1")),
-            ("[2001:db8::1]:443", Some("2001:db8::1")),
-            ("the shop", None),
-            ("", None),
-        ] {
-            assert_eq!(host(id).as_deref(), expected, "{id}");
-        }
     }
 }

@@ -12,7 +12,7 @@ use engine::{
     },
 };
 
-use crate::{config::Config, incidents::rules::RuleFlags};
+use crate::{config::ProgramSettings, incidents::rules::RuleFlags};
 
 /// A scenario or another service. The type has the flags that decide about its rows. The defaults are for a service that does not
 /// vote.
@@ -83,7 +83,7 @@ impl<S: Scenario> StateKind for RuleFlags<S> {
     }
 
     fn service_command() -> clap::Command {
-        Config::<S>::command()
+        ProgramSettings::<S>::command()
     }
 
     fn vocabulary() -> Option<Vocabulary> {

@@ -16,7 +16,7 @@ use common::{
 use engine::scenario::general::Scenario;
 
 use self::kind::StateKind;
-use crate::{config::Config, incidents::rules::RuleFlags, server};
+use crate::{config::ProgramSettings, incidents::rules::RuleFlags, server};
 
 mod archived_rules;
 mod backtest;
@@ -84,10 +84,10 @@ impl Invocation {
             Some(CliCommand::Backtest) => backtest::main::<S>(&self.args),
             Some(CliCommand::Verify) => verify::main::<S>(self.args),
             Some(_) => self.run_offline::<RuleFlags<S>>(),
-            None => self.serve::<Config<S>>(
-                |config| &config.telemetry,
+            None => self.serve::<ProgramSettings<S>>(
+                |settings| &settings.config.telemetry,
                 async |config, stop| {
-                    let flags = common::process::config::texts::<Config<S>>();
+                    let flags = common::process::config::texts::<ProgramSettings<S>>();
                     server::scenario::run_with(
                         config,
                         flags.as_ref().map(RuleFlags::<S>::flags),

@@ -23,7 +23,7 @@ use crate::{
     agents::{AgentService, checkpoint, keys::KeyFiles, monitor, senders::SenderLog},
     api::{context::ScenarioApp, routes, scenarios::InstalledScenarios},
     cluster::Cluster,
-    config::Config,
+    config::{Config, ProgramSettings},
     incidents::{
         IncidentService,
         archive::IncidentArchive,
@@ -39,15 +39,20 @@ use crate::{
 /// The service cannot start or continue, for example because its address is in use, or a topic has wrong settings. If
 /// the brokers or the registry do not answer, the service waits instead of failing.
 pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::Result<()> {
-    run_with(config, None, shutdown).await
+    let settings = ProgramSettings {
+        config,
+        installed_scenarios: Vec::new(),
+    };
+    run_with(settings, None, shutdown).await
 }
 
-/// `flags` are the rules in `config` as texts, if they are known.
+/// `flags` are the rules in `settings` as texts, if they are known.
 pub(crate) async fn run_with<S: Scenario>(
-    config: Config<S>,
+    settings: ProgramSettings<S>,
     flags: Option<Vec<String>>,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
+    let config = &settings.config;
     let host = Host::open(
         config.common(),
         S::name(),
@@ -60,7 +65,7 @@ pub(crate) async fn run_with<S: Scenario>(
     // Dropping the set ends its tasks.
     let mut tasks = JoinSet::new();
     // Without optimisation, each caller would have a copy of this large future on its stack.
-    let starting = Box::pin(prepare(&config, scenario, flags, &host, &mut tasks));
+    let starting = Box::pin(prepare(&settings, scenario, flags, &host, &mut tasks));
     let count = |query| object_gauges::update::<S>(query, forgets);
     let result = host.run(starting, count).await;
     host.close().await;
@@ -69,12 +74,13 @@ pub(crate) async fn run_with<S: Scenario>(
 
 /// Waits for Kafka and the schema registry, and starts the engine.
 async fn prepare<S: Scenario>(
-    config: &Config<S>,
+    settings: &ProgramSettings<S>,
     scenario: Arc<S>,
     flags: Option<Vec<String>>,
     host: &Host<ScenarioApp<S>>,
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
+    let config = &settings.config;
     let mappings = config.read_mappings();
     let mappings = mappings.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
     let keys = read_keys(config, host, tasks)?;
@@ -122,7 +128,12 @@ async fn prepare<S: Scenario>(
     if rules_id != 0 {
         cluster.peers.set_rules(rules_id);
     }
-    let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
+    let app = parts.into_app(
+        Arc::clone(&cluster),
+        layout,
+        Arc::clone(&host.senders),
+        &settings.installed_scenarios,
+    )?;
     tasks.spawn(monitor::run(Arc::clone(&app.agents)));
     tasks.spawn(checkpoint::run(
         Arc::clone(&app.agents),
@@ -207,6 +218,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
         cluster: Arc<Cluster>,
         layout: TopicLayout,
         senders: Arc<SenderLog>,
+        installed_scenarios: &[String],
     ) -> anyhow::Result<ScenarioApp<S>> {
         let (config, schemas) = (self.config, self.schemas);
         let names = TopicNames::of(config.application_id());
@@ -263,10 +275,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             incidents: IncidentService { objects, archive },
             feed: Arc::new(feed),
             notifier_urls: config.notifier_urls.clone(),
-            scenarios: InstalledScenarios::new(
-                &config.installed_scenarios,
-                config.application_id(),
-            ),
+            scenarios: InstalledScenarios::new(installed_scenarios, config.application_id()),
         })
     }
 }

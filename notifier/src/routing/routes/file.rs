@@ -5,11 +5,10 @@
 use std::{collections::BTreeMap, path::Path};
 
 use common::process::config::{parse_toml, toml_mistake};
-use globset::GlobSetBuilder;
-use idna::uts46::AsciiDenyList;
+use common::schema::pattern::{ObjectPatterns, likely_mistake};
 use serde::Deserialize;
 
-use super::{Route, by_address, glob, host_name};
+use super::{Route, by_address};
 use crate::routing::{HttpEndpoint, Receiver, contact::Service};
 
 /// Maximum length of a runbook or a contact, in bytes. Each object in a notice has both, and the notice must fit into a
@@ -80,21 +79,8 @@ impl RouteSettings {
             }
         }
         for pattern in self.objects.iter().flatten() {
-            // `10.0.0.*` and `shop.*.com` are globs, but `.*` at the beginning or before a letter is a regular expression.
-            let has_any = |rest: &str| rest.starts_with(char::is_alphanumeric);
-            let is_regex = pattern.contains(['^', '$', '|', '('])
-                || pattern.starts_with(".*")
-                || pattern.split(".*").skip(1).any(has_any);
-            let why = match pattern.chars().next() {
-                _ if is_regex => "looks like a regular expression: write * for any text",
-                None | Some('.') => "matches no site: write it as *.example.com",
-                Some('!') => "does not exclude objects: name those that are to match",
-                _ if pattern.contains([',', ';']) && !pattern.contains('{') => {
-                    "is one name: put each name into quotes of its own"
-                }
-                _ => continue,
-            };
-            warnings.push(format!("objects: {pattern:?} {why}"));
+            warnings
+                .extend(likely_mistake(pattern).map(|why| format!("objects: {pattern:?} {why}")));
         }
         warnings
     }
@@ -182,30 +168,15 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
     } else if raw.pager {
         wrong("pager", "the route has no template".to_owned());
     }
-    let (mut objects, mut hosts) = (GlobSetBuilder::new(), GlobSetBuilder::new());
-    for text in raw.objects.iter().flatten().map(|text| text.trim()) {
-        match glob(text) {
-            Ok(glob) => drop(objects.add(glob)),
-            Err(error) => wrong("objects", error.to_string()),
-        }
-        // The state service removes `http://` from the id of a site.
-        if let Some(Ok(glob)) = text.strip_prefix("http://").map(glob) {
-            objects.add(glob);
-        }
-        if let Some(Ok(glob)) = host_name(text, AsciiDenyList::EMPTY).as_deref().map(glob) {
-            hosts.add(glob);
-        }
-    }
-    let [objects, hosts] = [objects, hosts].map(|globs| {
-        let built = globs.build().map_err(|e| wrong("objects", e.to_string()));
-        built.unwrap_or_default()
+    let objects = raw.objects.as_ref().map(|patterns| {
+        let compiled = ObjectPatterns::new(patterns).map_err(|e| wrong("objects", e.to_string()));
+        compiled.unwrap_or_default()
     });
     Route {
         recipients,
         transitions,
         after_ms: i64::try_from(after.unwrap_or_default().as_millis()).unwrap_or(i64::MAX),
-        objects: raw.objects.is_some().then_some(objects),
-        hosts,
+        objects,
         settings: raw,
     }
 }

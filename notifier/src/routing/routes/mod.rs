@@ -2,8 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use globset::{Glob, GlobSet};
-use idna::uts46::{AsciiDenyList, Hyphens, Uts46};
+use common::schema::pattern::ObjectPatterns;
 use itertools::Itertools as _;
 
 use super::{
@@ -28,9 +27,7 @@ pub(crate) struct Route {
     /// Reports only incidents that were not acknowledged within this time, in ms; 0 for all incidents.
     pub after_ms: i64,
     /// `None` for all objects.
-    objects: Option<GlobSet>,
-    /// The same patterns for host names, as [`host_name`] spells them.
-    hosts: GlobSet,
+    objects: Option<ObjectPatterns>,
 }
 
 impl Route {
@@ -149,16 +146,15 @@ impl Routes {
         found
     }
 
-    /// The routes of an object. If its id is a host name, patterns match it in any spelling. The rule is the same for all
-    /// scenarios.
+    /// The routes of an object.
     pub(crate) fn of_object(&self, object_id: &str) -> impl Iterator<Item = &Route> {
-        let host = host_name(object_id, AsciiDenyList::URL);
         let is_agent = object_id.starts_with(AGENT_PREFIX);
         let routes = if is_agent { &self.of_agents } else { &self.all };
         routes.iter().filter(move |route| {
-            let is_host = |host| route.hosts.is_match(host);
-            (route.objects.as_ref()).is_none_or(|objects| objects.is_match(object_id))
-                || host.as_ref().is_some_and(is_host)
+            route
+                .objects
+                .as_ref()
+                .is_none_or(|objects| objects.matches(object_id))
         })
     }
 
@@ -252,32 +248,6 @@ fn contacts(routes: &[Route]) -> BTreeMap<Address, Arc<ContactPoint>> {
 fn by_address(receivers: Vec<Receiver>) -> Vec<(Address, Receiver)> {
     let receivers = receivers.into_iter().unique_by(Receiver::address);
     receivers.map(|to| (to.address(), to)).collect()
-}
-
-/// One spelling for all spellings of a site, or of a pattern for sites: lower case, no Punycode, and no scheme, usual port,
-/// final dot or slash. `None` if `text` is not a site, for example because it has a character of `refused`.
-fn host_name(text: &str, refused: AsciiDenyList) -> Option<String> {
-    let rest = text
-        .strip_prefix("https://")
-        .or(text.strip_prefix("http://"));
-    let text = rest.unwrap_or(text).trim_end_matches('/');
-    let port = (text.rsplit_once(':')).and_then(|(name, port)| Some((name, port.parse().ok()?)));
-    let (text, port): (_, u16) = port.unwrap_or((text, 443));
-    let text = text.strip_suffix('.').unwrap_or(text);
-    let (name, valid) = Uts46::new().to_unicode(text.as_bytes(), refused, Hyphens::Allow);
-    valid.ok().map(|()| match port {
-        80 | 443 => name.into_owned(),
-        port => format!("{name}:{port}"),
-    })
-}
-
-/// The pattern in `text`. Brackets around an IPv6 address belong to the address. Other brackets are a set of characters.
-fn glob(text: &str) -> Result<Glob, globset::Error> {
-    let bracketed = text.strip_prefix('[').and_then(|text| text.split_once(']'));
-    match bracketed.filter(|(address, _)| address.contains(':')) {
-        Some((address, rest)) => Glob::new(&format!("\\[{address}\\]{rest}")),
-        None => Glob::new(text),
-    }
 }
 
 #[cfg(test)]

@@ -55,6 +55,7 @@ use crate::{
     budget::HttpBudget,
     cluster::Cluster,
     config::Config,
+    config::ProgramSettings,
     server::{scenario::ScenarioParts, schemas::RegisteredSchemas, topics::TopicLayout},
 };
 
@@ -101,7 +102,10 @@ impl TestApp {
             "--kafka",
             "log_level=3",
         ];
-        let config = Config::<SiteAttack>::parse_from(usual.iter().chain(flags));
+        let ProgramSettings {
+            config,
+            installed_scenarios,
+        } = ProgramSettings::<SiteAttack>::parse_from(usual.iter().chain(flags));
         let listeners = [listen().await, listen().await];
         let urls = listeners.each_ref().map(url);
         let store = Store::open(
@@ -127,7 +131,12 @@ impl TestApp {
             };
             let senders = Arc::<SenderLog>::default();
             let app = parts(&config, &activities[index])
-                .into_app(Arc::clone(&cluster), layout, Arc::clone(&senders))
+                .into_app(
+                    Arc::clone(&cluster),
+                    layout,
+                    Arc::clone(&senders),
+                    &installed_scenarios,
+                )
                 .unwrap();
             let stage = ServiceStage::Running(cluster, Arc::new(app));
             serve(

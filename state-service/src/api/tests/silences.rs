@@ -143,3 +143,16 @@ async fn the_scenarios_of_the_installation_are_listed() {
     assert_eq!(column(all, "current"), json!([false, true]));
     assert_eq!(all[0]["url"], "/scenarios/site-down/");
 }
+
+#[test]
+fn the_installed_scenarios_must_be_ids_and_include_the_own() {
+    use clap::Parser as _;
+    use common::process::config::Validate as _;
+
+    for list in ["site-down", "site-attack,a/b", "site-attack,"] {
+        let args = ["test", "--installed-scenarios", list];
+        let errors =
+            crate::config::ProgramSettings::<site_attack::SiteAttack>::parse_from(args).validate();
+        assert!(errors[0].contains("including site-attack"), "{errors:?}");
+    }
+}
