@@ -7,6 +7,7 @@
 mod access;
 mod agent_monitor;
 mod agents;
+mod applications;
 mod backtest;
 mod bad_input;
 mod bans;
@@ -68,6 +69,7 @@ mod timers;
 mod tutorial;
 mod verify;
 mod watch;
+mod watchdog;
 
 use common::schema::{SiteAttackReport, SiteAttackVerdict};
 

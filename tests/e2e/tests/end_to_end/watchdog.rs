@@ -1,0 +1,301 @@
+//! Tests the notifier's messages about outages, and its heartbeat.
+
+use anyhow::{Context as _, Result, ensure};
+use axum::{Router, http::StatusCode, routing::get};
+use common::schema::SiteAttackVerdict::UnderAttack;
+use e2e::{Application, Service, TIMEOUT, run_test, run_test_with, until};
+use faults::KafkaProxy;
+use test_servers::{MailCatcher, MailOptions};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    time::timeout,
+};
+
+use crate::report;
+
+/// Votes that expire during a test would cause further mails.
+const LASTING_VOTES: (&str, &str) = ("freshness", "1h");
+const ROUTES: &str = r#"
+[[routes]]
+name = "operators"
+recipients = ["ops@example.com"]
+
+[[routes]]
+name = "a customer"
+recipients = ["customer@example.com"]
+objects = ["*.customer.example"]
+"#;
+/// Kafka's error code for a disk that fails.
+const STORAGE_ERROR: i16 = 56;
+
+/// A mail server and a dead man's switch.
+struct Operators {
+    catcher: MailCatcher,
+    mails_read: usize,
+    heartbeat_url: String,
+    heartbeats: watch::Receiver<()>,
+}
+
+impl Operators {
+    async fn start() -> Result<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let heartbeat_url = format!("http://{}/s3cret", listener.local_addr()?);
+        let (called, heartbeats) = watch::channel(());
+        // The error makes the notifier log each heartbeat.
+        let answer = get(async move || {
+            called.send_replace(());
+            StatusCode::BAD_GATEWAY
+        });
+        tokio::spawn(axum::serve(listener, Router::new().route("/s3cret", answer)).into_future());
+        let catcher = MailCatcher::start(MailOptions::default()).await?;
+        Ok(Self {
+            catcher,
+            mails_read: 0,
+            heartbeat_url,
+            heartbeats,
+        })
+    }
+
+    fn notifier(&self, app: &Application, name: &str, flags: &[(&str, &str)]) -> Result<Service> {
+        let own = [
+            ("outage-after", "15s"),
+            ("heartbeat-url", &self.heartbeat_url),
+            ("heartbeat-interval", "100ms"),
+            ("retry-pause-max", "1s"),
+        ];
+        let smtp = format!("smtp://{}", self.catcher.address());
+        app.notifier(name, &smtp, ROUTES, &[&own, flags].concat())
+    }
+
+    async fn next_heartbeat(&mut self) -> Result<()> {
+        self.heartbeats.mark_unchanged();
+        Ok(timeout(TIMEOUT, self.heartbeats.changed())
+            .await
+            .context("no heartbeat")??)
+    }
+
+    /// Checks the very next mail, so that a surplus one fails the test.
+    async fn next_mail(&mut self, subject: &str, text: &str) -> Result<()> {
+        let mails = self
+            .catcher
+            .wait_for_count(self.mails_read + 1, 2 * TIMEOUT)
+            .await?;
+        let mail = &mails[self.mails_read];
+        self.mails_read += 1;
+        ensure!(mail.to == ["ops@example.com"], "{:?}", mail.to);
+        let found = (mail.subject(), mail.text());
+        ensure!(
+            found.0.starts_with(subject) && found.1.contains(text),
+            "{found:?}"
+        );
+        Ok(())
+    }
+}
+
+async fn attack(app: &Application) -> Result<()> {
+    let topics = app.topics()?;
+    for agent in ["waf-1", "waf-2"] {
+        topics
+            .report(&report("shop.example", agent, UnderAttack, 1))
+            .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_of_kafka_is_one_mail_for_all_applications_even_at_the_start() -> Result<()> {
+    run_test("no-kafka", async |app| {
+        let other = Application::at("no-kafka", app.bootstrap(), app.registry_url())?;
+        run_test_with(other, async |other| {
+            let (a, b) = (
+                app.state_service("a", &[LASTING_VOTES])?,
+                other.state_service("b", &[])?,
+            );
+            tokio::try_join!(a.ready(), b.ready())?;
+            let list = format!(
+                "{}={},{}={}",
+                app.id(),
+                a.url().await?,
+                other.id(),
+                b.url().await?
+            );
+            let (proxy, mut ops) = (
+                KafkaProxy::start(app.bootstrap()).await?,
+                Operators::start().await?,
+            );
+            proxy.cut().await;
+            ops.catcher.close();
+            let flags = [
+                ("bootstrap-servers", proxy.bootstrap()),
+                ("applications", &list),
+            ];
+            let notifier = ops.notifier(app, "notifier", &flags)?;
+            let retries = async || Ok(notifier.log().lines_with("outage message not accepted"));
+            until("a failed attempt", TIMEOUT, retries, |lines| {
+                !lines.is_empty()
+            })
+            .await?;
+            ops.catcher.open().await?;
+            ops.next_mail("ALERTING INTERRUPTED Kafka", "cannot reach Kafka")
+                .await?;
+            ensure!(!ops.heartbeats.has_changed()?, "a heartbeat without Kafka");
+            proxy.restore().await;
+            ops.next_mail(
+                "ALERTING RESTORED Kafka after",
+                "could not reach Kafka from",
+            )
+            .await?;
+            ops.next_heartbeat().await?;
+
+            proxy.freeze();
+            ops.next_mail("ALERTING INTERRUPTED Kafka", "").await?;
+            let log = notifier.log().text();
+            ensure!(log.contains("the heartbeat has failed") && !log.contains("s3cret"));
+            Ok(())
+        })
+        .await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_takeover_is_not_mailed_and_a_dead_service_only_by_the_active_notifier() -> Result<()> {
+    run_test("no-service", async |app| {
+        let flags = [LASTING_VOTES, ("restart-grace", "1s")];
+        let (mut a, mut b) = (
+            app.state_service("a", &flags)?,
+            app.state_service("b", &flags)?,
+        );
+        tokio::try_join!(a.ready(), b.ready())?;
+        let (url, mut ops) = (a.url().await?, Operators::start().await?);
+        let flags = [("service-url", &*url)];
+        let mut first = ops.notifier(app, "first", &flags)?;
+        ops.next_heartbeat().await?;
+        let second = ops.notifier(app, "second", &flags)?;
+        second.ready().await?;
+        b.kill().await?;
+        first.terminate().await?;
+        first.restart().await?;
+        first.ready().await?;
+        attack(app).await?;
+        ops.next_mail("UNDER ATTACK", "").await?;
+        ops.next_heartbeat().await?;
+
+        a.pause()?;
+        ops.next_mail(
+            &format!("ALERTING INTERRUPTED {}", app.id()),
+            "is unavailable",
+        )
+        .await?;
+        for notifier in [&first, &second] {
+            let gauge = async || Ok(notifier.metrics().await?.sum("notifier_outage", &[]));
+            until("the gauge", TIMEOUT, gauge, |value| *value > 0.5).await?;
+        }
+        a.resume()?;
+        ops.next_mail("ALERTING RESTORED", "may be missing").await?;
+        ops.next_heartbeat().await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stuck_partition_is_mailed() -> Result<()> {
+    run_test("stuck", async |app| {
+        let (proxy, mut ops) = (
+            KafkaProxy::start(app.bootstrap()).await?,
+            Operators::start().await?,
+        );
+        let service = app.state_service("a", &[("bootstrap-servers", proxy.bootstrap())])?;
+        service.ready().await?;
+        let _notifier = ops.notifier(app, "notifier", &[("service-url", &service.url().await?)])?;
+        ops.next_heartbeat().await?;
+        let partition = service
+            .api()
+            .await?
+            .cluster()
+            .await?
+            .partition_of("shop.example")
+            .try_into()?;
+        proxy.fail_fetches(partition, Some(STORAGE_ERROR));
+        attack(app).await?;
+        ops.next_mail("ALERTING INTERRUPTED", "is stuck").await
+    })
+    .await
+}
+
+/// A proxy for the registry, with its URL. It closes all connections while the switch is `false`.
+async fn registry_proxy(app: &Application) -> Result<(String, watch::Sender<bool>)> {
+    let address = app
+        .registry_url()
+        .split('/')
+        .nth(2)
+        .context("the registry's URL")?
+        .to_owned();
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = app
+        .registry_url()
+        .replace(&address, &listener.local_addr()?.to_string());
+    let (switch, is_up) = watch::channel(true);
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let (mut server, mut is_up) = (TcpStream::connect(&address).await?, is_up.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    _ = is_up.wait_for(|is_up| !is_up) => {}
+                    _ = copy_bidirectional(&mut client, &mut server) => {}
+                }
+            });
+        }
+        anyhow::Ok(())
+    });
+    Ok((url, switch))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_registry_is_mailed_when_the_notifier_needs_a_schema() -> Result<()> {
+    run_test("no-registry", async |app| {
+        let service = app.state_service("a", &[LASTING_VOTES])?;
+        service.ready().await?;
+        let ((url, switch), mut ops) = (registry_proxy(app).await?, Operators::start().await?);
+        switch.send(false)?;
+        let _notifier = ops.notifier(app, "notifier", &[("schema-registry-url", &url)])?;
+        ops.next_heartbeat().await?;
+        attack(app).await?;
+        ops.next_mail("ALERTING INTERRUPTED", "schema registry")
+            .await?;
+        switch.send(true)?;
+        ops.next_mail("UNDER ATTACK", "").await?;
+        ops.next_mail("ALERTING RESTORED", "could not read the states")
+            .await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_registry_is_mailed_when_the_service_needs_a_schema() -> Result<()> {
+    run_test("no-schema", async |app| {
+        let ((url, switch), mut ops) = (registry_proxy(app).await?, Operators::start().await?);
+        let service = app.state_service("a", &[("schema-registry-url", &url)])?;
+        service.ready().await?;
+        let _notifier = ops.notifier(app, "notifier", &[("service-url", &service.url().await?)])?;
+        ops.next_heartbeat().await?;
+        switch.send(false)?;
+        // The service does not know the schema with this id.
+        let value = [0, 0, 1, 2, 3, 0];
+        app.topics()?
+            .produce(
+                &app.names().reports,
+                None,
+                Some(b"shop.example"),
+                Some(&value),
+            )
+            .await?;
+        ops.next_mail("ALERTING INTERRUPTED", "is stuck").await?;
+        switch.send(true)?;
+        ops.next_mail("ALERTING RESTORED", "was stuck").await
+    })
+    .await
+}
