@@ -1,9 +1,12 @@
 // Calls the person who is not looking at the page: with a notification of the browser, and a sound.
 
-import { stored } from "./show.js";
+import { looks, stored } from "./show.js";
 
 /** During a storm, the bell rings at most this often. */
 const QUIET_MS = 30_000;
+
+/** Has an alarm begun, or has a warning become critical? Either row may be missing. */
+export const isWorse = (old, fresh) => looks(fresh?.severity).rank < Math.min(2, looks(old?.severity).rank);
 
 /** Keeps the browser from putting the tab to sleep. Browsers have locks only on HTTPS and on localhost. */
 export function stayAwake() {
@@ -24,7 +27,7 @@ export class Bell {
       globalThis.Notification?.permission !== "granted" && "The browser does not allow notifications.",
       this.#audio?.state !== "running" && "The browser allows the sound after a click on the page.",
     ];
-    return ["The bell rings when an alarm begins.", ...lacks.filter(Boolean)].join(" ");
+    return ["The bell rings when an alarm begins or becomes critical.", ...lacks.filter(Boolean)].join(" ");
   }
 
   /** Turns the bell on or off. Browsers ask for the permission only after a click. */

@@ -3,7 +3,7 @@
 import { Form, endButtons, objectChanged, operator, perform } from "./acts.js";
 import { AgentsView } from "./agents.js";
 import { Alarms } from "./alarms.js";
-import { Bell, stayAwake } from "./bell.js";
+import { Bell, isWorse, stayAwake } from "./bell.js";
 import { ClusterView, readNotices } from "./cluster.js";
 import { headline } from "./headline.js";
 import { showKeys } from "./help.js";
@@ -110,8 +110,7 @@ function transition(old, fresh) {
   if (fresh?.version !== old?.version) objectChanged((fresh ?? old).id, fresh?.version ?? null);
   if (old || fresh) page.alarms.take((fresh ?? old).id, fresh);
   if (fresh) page.incidents.take(fresh.id, fresh.incident);
-  const isAlarm = (row) => row && looks(row.severity).rank < 2;
-  if (page.watch.wasLive && isAlarm(fresh) && !isAlarm(old)) alarms.push(fresh);
+  if (page.watch.wasLive && isWorse(old, fresh)) alarms.push(fresh);
   if (fresh?.id === page.openId && fresh) panel?.read?.();
   changed();
 }
