@@ -1,6 +1,7 @@
 // What an operator can do with objects: acknowledge, silence, set a verdict, end these again, and undo all of that.
 
-import { ask, clock, count, fill, h, idText, stored, words } from "./show.js";
+import { readBan, releaseCommand } from "./bans.js";
+import { ask, canAlarm, clock, count, fill, h, idText, stored, verdictsOf, words } from "./show.js";
 
 /** Maximum number of objects in one request. */
 const AT_ONCE = 1_000;
@@ -11,6 +12,8 @@ const ACTS = {
   silence: { label: "Silence", done: "silenced", what: "silence", set: "SILENCE", clear: "CLEAR_SILENCE", end: "1h" },
   override: { label: "Override", done: "set", what: "override", set: "SET_STATE", clear: "CLEAR_OVERRIDE", end: "1h" },
 };
+/** A release is an override whose verdict and end the page chooses. */
+const CHOICES = { release: { ...ACTS.override, label: "Release", done: "released", end: "" }, ...ACTS };
 export const ENDS = { "15m": "for 15 min", "1h": "for 1 h", "2h": "for 2 h", "8h": "for 8 h", "1d": "for 1 day", "7d": "for 7 days" };
 
 /**
@@ -111,6 +114,21 @@ async function send(ids, order) {
   });
 }
 
+/** Releases each ban for as long as its votes last. Returns results like `send`. */
+async function release(ids, { operator, note }) {
+  const [results, commands] = [[], new Map()];
+  let error = null;
+  for (const id of ids) {
+    // The ban is read now, because agents may have prolonged it. After a failure, the other reads would only wait in vain.
+    const ban = !error && (await readBan(id).catch(({ message }) => void (error = `cannot read its end: ${message}`)));
+    const key = ban && JSON.stringify(releaseCommand(ban, verdictsOf.normal, note, clock.now()));
+    if (ban) commands.set(key, [...(commands.get(key) ?? []), id]);
+    else results.push({ id, error, isSkipped: true });
+  }
+  for (const [key, some] of commands) results.push(...(await send(some, { ...JSON.parse(key), operator })));
+  return results;
+}
+
 /**
  * The orders that give objects back what they had before an act, each with its `ids`. `results` are those of the objects
  * that the act has changed. `kind` is an entry of `ACTS`.
@@ -152,7 +170,7 @@ async function undo(kind, written, by) {
 }
 
 /**
- * Does the same with several objects. `act` is a key of `ACTS`, or `end` to end their `fields.what`. Objects that are
+ * Does the same with several objects. `act` is a key of `CHOICES`, or `end` to end their `fields.what`. Objects that are
  * already acknowledged are skipped when acknowledging, unless `fields.replaces` is set.
  *
  * Returns the ids that did not fail; null if the operator did not give a name.
@@ -161,7 +179,7 @@ export async function perform(ids, act, fields = {}) {
   const by = await name();
   if (by === undefined) return null;
   const isEnd = act === "end";
-  const kind = ACTS[act] ?? Object.values(ACTS).find(({ what }) => what === fields.what);
+  const kind = CHOICES[act] ?? Object.values(ACTS).find(({ what }) => what === fields.what);
   const order = isEnd ? { action: kind.clear, operator: by } : {
     action: kind.set, operator: by, note: fields.note || null, expires_in: fields.end || null, take_over: fields.replaces,
     verdict: act === "override" ? fields.verdict : null,
@@ -169,7 +187,7 @@ export async function perform(ids, act, fields = {}) {
   const idle = ids.filter((id) => !attempts.get(id)?.isBusy);
   for (const id of idle) attempts.set(id, { isBusy: true });
   operator.changed();
-  const results = await send(idle, order);
+  const results = await (act === "release" ? release : send)(idle, order);
   const what = { override: `Set to ${words(fields.verdict)}`, end: `End the ${fields.what}` }[act] ?? kind.label;
   for (const { id, error, isUncertain } of results) {
     if (error) attempts.set(id, { what, error, isUncertain, repeat: () => perform([id], act, fields) });
@@ -180,7 +198,7 @@ export async function perform(ids, act, fields = {}) {
   const skipped = handled.length - written.length;
   const text = [
     written.length > 0 && (isEnd ? `✓ ${count(written.length, kind.what)} ended` : `✓ ${count(written.length, "object")} ${kind.done}`),
-    skipped > 0 && `${count(skipped, "object")} skipped: already acknowledged`,
+    skipped > 0 && `${count(skipped, "object")} skipped: already ${kind.done}`,
   ].filter(Boolean).join(", ");
   tell(text, results, written.length ? () => undo(kind, written, by) : null);
   return handled.map(({ id }) => id);
@@ -198,9 +216,14 @@ export function endButtons(rows) {
 export class Form {
   #ids;
   #page;
-  #act = "acknowledge";
+  #act = null;
+  /** The act that the operator has chosen. While it is not possible, the form shows the first one that is. */
+  #wanted = null;
   #isBusy = false;
   #replaces;
+  #labels;
+  /** Have all its objects a routine verdict? The owner of the form sets this. */
+  isRoutine = false;
 
   /**
    * `ids` returns the ids of the selected objects. With `replaces`, objects that are already acknowledged can be
@@ -210,7 +233,8 @@ export class Form {
     this.#page = page;
     this.#ids = ids;
     this.#replaces = replaces;
-    const choose = (act) => h("label", {}, h("input", { type: "radio", name: "act", value: act, onchange: () => this.choose(act) }), ACTS[act].label);
+    const choose = (act) => h("label", {}, h("input", { type: "radio", name: "act", value: act, onchange: () => this.choose(act) }), CHOICES[act].label);
+    this.#labels = new Map(Object.keys(CHOICES).map((act) => [act, choose(act)]));
     this.verdict = h("select", { name: "verdict", "aria-label": "Verdict", onchange: () => this.render() });
     this.note = h("input", { name: "note", placeholder: "Reason", "aria-label": "Reason", autocomplete: "off", maxlength: "2000" });
     this.end = h("select", { name: "end", "aria-label": "How long" });
@@ -219,24 +243,36 @@ export class Form {
     this.output = h("output", {});
     this.element = h(
       "form", { class: "act", onsubmit: (event) => this.#submit(event) },
-      h("div", { class: "choice", role: "radiogroup", "aria-label": "What to do" }, Object.keys(ACTS).map(choose), this.by),
+      h("div", { class: "choice", role: "radiogroup", "aria-label": "What to do" }, [...this.#labels.values()], this.by),
       h("div", { class: "fields" }, this.verdict, this.note, this.end, this.button), this.output,
     );
-    this.choose(this.#act);
+    this.render();
   }
 
+  /** Returns whether this act is possible. */
   choose(act) {
+    [this.#wanted, this.#act] = [act, null];
+    this.render();
+    return this.#act === act;
+  }
+
+  #show(act) {
     this.#act = act;
     this.element.elements.act.value = act;
     const open = { acknowledge: "until the incident is over", override: "until it is ended" }[act];
     const ends = Object.entries(ENDS).map(([value, text]) => h("option", { value }, text));
     this.end.replaceChildren(...(open ? [h("option", { value: "" }, open)] : []), ...ends);
-    this.end.value = ACTS[act].end;
-    this.render();
+    this.end.value = CHOICES[act].end;
+    this.end.hidden = act === "release";
   }
 
   /** Shows the current number of objects, and why the last attempt has failed. */
   render() {
+    const { summary } = this.#page;
+    const offered = { release: this.isRoutine, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), override: true, silence: true };
+    for (const [act, label] of this.#labels) label.hidden = !offered[act];
+    const act = offered[this.#wanted] ? this.#wanted : Object.keys(offered).find((one) => offered[one]);
+    if (act !== this.#act) this.#show(act);
     const verdicts = Object.entries(this.#page.summary?.severities ?? {}).filter(([, severity]) => severity);
     const chosen = this.verdict.value;
     fill(this.verdict, verdicts.map(([verdict]) => h("option", { value: verdict }, words(verdict))));
@@ -244,7 +280,7 @@ export class Form {
     this.verdict.hidden = this.#act !== "override";
     const ids = this.#ids();
     const many = ids.length > 1 ? ` ${count(ids.length, "object")}` : "";
-    const label = this.#act === "override" ? `Set${many} to ${words(this.verdict.value)}` : `${ACTS[this.#act].label}${many}`;
+    const label = this.#act === "override" ? `Set${many} to ${words(this.verdict.value)}` : `${CHOICES[this.#act].label}${many}`;
     this.button.textContent = this.#isBusy ? "Sending…" : label;
     this.button.disabled = this.#isBusy || !mayOperate() || !ids.length;
     this.button.title = mayOperate() ? "" : "You may only read";

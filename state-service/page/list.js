@@ -3,7 +3,7 @@
 import { attempts, objectChanged } from "./acts.js";
 import { stored, written } from "./names.js";
 import { groupRow, objectRow } from "./row.js";
-import { ago, ask, count, fill, h, morph, number, objectPath, time, unit, words } from "./show.js";
+import { ago, ask, canAlarm, count, fill, h, morph, number, objectPath, time, unit, words } from "./show.js";
 import { ORDERS, lines } from "./storm.js";
 import { row } from "./watch.js";
 
@@ -74,6 +74,11 @@ export class List {
     setInterval(() => this.#readAgain(), REREAD_MS);
   }
 
+  /** Shows the result of an act in a list that is not watched. */
+  refresh() {
+    this.#readAgain(true);
+  }
+
   /** Clears the list after the filter has changed. */
   reset() {
     this.#limit = STEP;
@@ -112,6 +117,7 @@ export class List {
     this.#draw(pinned);
     fill(document.getElementById("rest"), this.#rest(all, isWatched));
     document.getElementById("objects").hidden = !this.shown.length;
+    document.getElementById("objects").className = isRoutine(this.#page) ? "bans" : "";
     fill(document.getElementById("arrange"), isWatched && rows.length > 1 ? this.#switches(Boolean(all[0].members)) : []);
   }
 
@@ -165,10 +171,11 @@ export class List {
       onchange: () => this.pickAll(),
     });
     all.indeterminate = picked > 0 && picked < rows.length;
+    const [kind, since, taken] = isRoutine(this.#page) ? ["Reason", "Ends", "Action"] : ["Kind", "Since", "Taken by"];
     const head = (name, text) => h("th", { class: name, scope: "col" }, text);
     return h(
       "tr", {}, h("th", { class: "pick", scope: "col" }, all), head("name", "Object"), head("rate", unit.isRate() ? "Rate" : "Value"), head("curve", "Trend"),
-      head("kind", "Kind"), head("since", isRoutine(this.#page) ? "Ends" : "Since"), head("agents", "Agents"), head("taken", "Taken by"),
+      head("kind", kind), head("since", since), head("agents", "Agents"), head("taken", taken),
     );
   }
 
@@ -263,13 +270,14 @@ export class List {
   }
 
   /** Without a watch, new attacks and bans are seen only if the first page is read again. */
-  async #readAgain() {
+  async #readAgain(isAfterAct = false) {
     const old = this.#read;
-    if (document.hidden || !old || !(old.isRoutine || this.#page.isLost()) || old.isBusy || old.rows.length > PAGE) return;
-    const fresh = this.#begin();
-    await this.#load(fresh);
+    if (document.hidden || !old || !(old.isRoutine || this.#page.isLost()) || old.isBusy || (old.rows.length > PAGE && !isAfterAct)) return;
+    const [fresh, { length }] = [this.#begin(), old.rows];
+    do await this.#load(fresh);
+    while (!fresh.error && fresh.next && fresh.rows.length < length);
     // The operator may have clicked "Show more" while this was reading.
-    if (fresh.error || old !== this.#read || old.isBusy || old.rows.length > PAGE) return;
+    if (fresh.error || old !== this.#read || old.isBusy || old.rows.length > length) return;
     this.#read = fresh;
     const ids = new Set(fresh.rows.map((row) => row.id));
     for (const id of this.selected) if (!ids.has(id)) this.selected.delete(id);
@@ -382,8 +390,7 @@ export class List {
 
 /** The verdict that the list shows; null for all that need attention. A scenario without alarms shows its routine verdicts. */
 function chosen({ filter, summary: { routine, severities } }) {
-  const hasAlarms = Object.values(severities).some((severity) => severity && severity !== "NORMAL");
-  return filter.verdict ?? (hasAlarms ? null : routine.join() || null);
+  return filter.verdict ?? (canAlarm(severities) ? null : routine.join() || null);
 }
 
 const isRoutine = (page) => chosen(page)?.split(",").every((verdict) => page.summary.routine.includes(verdict));

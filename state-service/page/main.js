@@ -11,7 +11,7 @@ import { Incidents, endMs } from "./incidents.js";
 import { List } from "./list.js";
 import { NIGHT_MS, Night, caveat } from "./night.js";
 import { ObjectView } from "./object.js";
-import { ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, time, unit, words } from "./show.js";
+import { ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, shade, time, unit, verdictsOf, words } from "./show.js";
 import { status } from "./status.js";
 import { IncidentView } from "./story.js";
 import { Timeline, fit } from "./timeline.js";
@@ -199,8 +199,10 @@ function draw() {
   const isInUse = list.selected.size > 0 || document.activeElement === selection.note;
   element("selected").hidden = !isInUse;
   if (!isInUse) return;
+  const selected = list.all.filter((row) => list.selected.has(row.id));
+  selection.isRoutine = selected.length > 0 && selected.every((row) => summary.routine.includes(row.verdict));
   selection.render();
-  fill(element("ends"), endButtons(list.all.filter((row) => list.selected.has(row.id))));
+  fill(element("ends"), endButtons(selected));
 }
 
 /** Draws the icon, the title and the headline. */
@@ -320,7 +322,7 @@ function path() {
 }
 
 function drawVerdicts(counts) {
-  const { severities } = page.summary;
+  const severity = (verdict) => shade(verdict, page.summary.severities[verdict]);
   const { verdict: chosen } = page.filter;
   const link = (verdict, ...text) => {
     const isChosen = (chosen ?? null) === verdict;
@@ -328,9 +330,9 @@ function drawVerdicts(counts) {
     const filter = { ...page.filter, verdict: isChosen ? null : verdict };
     return h("a", { href: `#${path()}${query(filter)}`, "aria-current": isChosen && "true", class: verdict && !counts[verdict] ? "none" : null }, ...text);
   };
-  const verdicts = Object.keys(counts).sort((a, b) => looks(severities[a]).rank - looks(severities[b]).rank);
+  const verdicts = Object.keys(counts).sort((a, b) => looks(severity(a)).rank - looks(severity(b)).rank);
   fill(element("verdicts"), verdicts.map((verdict) =>
-    link(verdict, badge(severities[verdict], h("b", {}, number(counts[verdict])), " ", h("span", { class: "word" }, words(verdict))))));
+    link(verdict, badge(severity(verdict), h("b", {}, number(counts[verdict])), " ", h("span", { class: "word" }, words(verdict))))));
 }
 
 /** Reads the counts, and watches all verdicts that are not normal. */
@@ -341,6 +343,8 @@ async function readSummary() {
     unit.text = body.unit ?? "/s";
     page.summary = { scenario: body.scenario, objects: by("objects"), severities: by("severity"), late: body.late ?? [], idle: body.idle ?? 0, behindMs: body.behind_ms };
     page.summary.routine = body.verdicts.filter((one) => one.routine).map(({ verdict }) => verdict);
+    verdictsOf.routine = page.summary.routine;
+    verdictsOf.normal = body.verdicts.find((one) => one.severity === "NORMAL" && !one.routine)?.verdict;
     page.watch.severities = page.summary.severities;
     const watched = body.verdicts.filter(({ verdict, severity, objects }) => {
       // A verdict that is already watched has twice the limit. Otherwise, the page could start and stop watching it all
@@ -415,7 +419,7 @@ function act(what) {
     navigate();
   }
   const form = isBulk ? selection : panel.form;
-  form.choose(what);
+  if (!form.choose(what)) return;
   if (what === "acknowledge") return form.element.requestSubmit();
   // The form of a new selection is still hidden, and hidden elements cannot have the focus.
   draw();
@@ -488,6 +492,7 @@ Object.assign(operator, {
   acted() {
     // The watch does not tell of objects whose verdict stays normal.
     page.alarms.hurry();
+    list.refresh();
     if (panel instanceof AgentsView) panel.read();
     operator.changed();
   },

@@ -2,9 +2,10 @@
 
 import { Form, objectChanged, perform } from "./acts.js";
 import { orderedBy, withdrawButton } from "./agents.js";
+import { readBan } from "./bans.js";
 import { curve } from "./row.js";
 import {
-  ago, agreeing, amount, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, perSecond, time, words,
+  ago, agreeing, amount, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, perSecond, shade, time, words,
 } from "./show.js";
 import { Story, steps } from "./story.js";
 import { row } from "./watch.js";
@@ -116,6 +117,7 @@ export class ObjectView {
   /** The version of the state that the history belongs to. */
   #historyVersion = null;
   #needed = {};
+  #ban = null;
   /** The routes of the notifier that this object belongs to. */
   #routes = [];
   /** The story of the open incident, which says who was told. */
@@ -158,13 +160,14 @@ export class ObjectView {
       const isNew = state.version !== this.#state?.version;
       if (isNew && this.#state) objectChanged(this.#id, state.version);
       const wantsReports = isNew || Date.now() - this.#reportsMs >= REPORTS_MS;
-      const [reports, votes, agents, history] = await Promise.all([
+      const [reports, votes, agents, history, ban] = await Promise.all([
         wantsReports ? ask(`${path}/reports${query}`).catch(() => null) : null,
         wantsReports ? ask(`${path}/votes-needed${query}`).catch(() => null) : null,
         wantsReports ? ask(`${path}/agents-needed${query}`).catch(() => null) : null,
         state.version !== this.#historyVersion ? ask(`${path}/history${query}`).catch(() => null) : null,
+        shade(state.verdict) !== "ROUTINE" ? null : wantsReports || !this.#ban ? readBan(this.#id).catch(() => null) : this.#ban,
       ]);
-      this.#state = state;
+      [this.#state, this.#ban] = [state, ban];
       if (reports) [this.#reports, this.#reportsMs] = [reports.body, Date.now()];
       if (votes) this.#needed = { votes: votes.body, agents: agents?.body };
       if (history) [this.#history, this.#historyVersion] = [history.body.transitions, state.version];
@@ -185,8 +188,9 @@ export class ObjectView {
   }
 
   render() {
-    this.form.render();
     const state = this.#state;
+    this.form.isRoutine = shade(state?.verdict) === "ROUTINE";
+    this.form.render();
     const close = h("a", { class: "close", href: `#/${this.#page.query()}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
     const title = h("h1", { dir: "ltr", translate: "no" }, idText(this.#id));
     if (!state) {
@@ -202,6 +206,7 @@ export class ObjectView {
     const since = state.verdict_since_ms ?? this.#page.watch.objects.get(this.#id)?.since ?? this.#since() ?? state.since_ms;
     const now = this.#page.alarms.present.get(this.#id);
     const { condition, alarm, kind, peak } = row(state, this.#page.watch.severities, now?.overruled);
+    const ban = this.#ban;
     const figure = (label, ...value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));
     const routes = this.#routes.flatMap((route) => [
       route.runbook && [h("dt", { title: route.name }, "Runbook"), h("dd", {}, runbook(route.runbook))],
@@ -215,12 +220,15 @@ export class ObjectView {
     return [
       // Whole names in another script can look alike, too.
       state.name && h("p", { class: "quiet", translate: "no" }, state.object_id),
-      h("p", { class: "verdict" }, badge(state.severity, h("b", {}, words(state.verdict))), ` for ${ago(since)}, since `, time(since, "second")),
+      h("p", { class: "verdict" }, badge(shade(state.verdict, state.severity), h("b", {}, words(state.verdict))), ` for ${ago(since)}, since `, time(since, "second")),
       h("p", { class: "warn" }, WARNINGS[condition]?.(words(alarm))),
       h("dl", { class: "figures" },
+        ban?.kind && figure("Reason", h("bdi", { translate: "no" }, ban.kind)),
+        ban && figure("Ends", ban.until_ms ? [time(ban.until_ms, "minute"), h("small", {}, ` in ${duration(ban.until_ms - clock.now())}`)] : "never"),
+        ban?.votes_until_ms && figure("A release lasts until", time(ban.votes_until_ms, "minute")),
         now?.rate != null && state.votes.length > 0 && figure("Now", amount(now.rate), curve(now.curve)),
         peak != null && figure("Peak", amount(Math.max(peak, now?.rate ?? 0))),
-        (now?.kind ?? kind) && figure("Kind", h("bdi", { translate: "no" }, now?.kind ?? kind))),
+        !ban && (now?.kind ?? kind) && figure("Kind", h("bdi", { translate: "no" }, now?.kind ?? kind))),
       h("dl", { class: "facts" }, routes),
       h("ul", { class: "orders" },
         acknowledgement && order("acknowledgement", "✓ Acknowledged by ", acknowledgement),
@@ -250,7 +258,8 @@ export class ObjectView {
     const verdicts = Object.keys(severities).filter((verdict) => severities[verdict]);
     const weight = (verdict) => votes.reduce((sum, vote) => sum + (vote.verdict === verdict ? vote.weight : 0), 0);
     const bars = verdicts.filter(weight).sort((a, b) => weight(b) - weight(a)).map((verdict) => {
-      const part = h("span", { class: looks(severities[verdict]).look }, `${looks(severities[verdict]).sign} ${words(verdict)} ${number(weight(verdict))}`);
+      const { look, sign } = looks(shade(verdict, severities[verdict]));
+      const part = h("span", { class: look }, `${sign} ${words(verdict)} ${number(weight(verdict))}`);
       part.style.flexGrow = weight(verdict);
       return part;
     });
@@ -295,7 +304,7 @@ export class ObjectView {
       const checks = one.excluded === "withdrawn" ? h("ul", {}, h("li", {}, orderedBy("Withdrawn", one.withdrawal))) : one.counts && openChecks(one.checks);
       return [h("tr", { class: one.counts ? null : "silent" },
         h("th", { scope: "row" }, h("bdi", { title: one.agent, translate: "no" }, one.agent)),
-        h("td", {}, one.verdict && (one.verdict in severities ? badge(severities[one.verdict], words(one.verdict)) : one.verdict)),
+        h("td", {}, one.verdict && (one.verdict in severities ? badge(shade(one.verdict, severities[one.verdict]), words(one.verdict)) : one.verdict)),
         weighs && h("td", {}, number(one.weight)),
         h("td", { class: "seen" }, one.seen && h("span", { title: time(one.seen).title },
           one.excluded || (one.counts ? `${ago(one.seen)} ago` : lateMs ? `${duration(lateMs)} late` : `silent ${ago(one.seen)}`))),
@@ -336,7 +345,7 @@ export class ObjectView {
     for (const one of past.toReversed()) if (runs.at(-1)?.verdict !== one.verdict) runs.push(one);
     const parts = runs.map((run, i) => {
       const end = runs[i + 1]?.at_ms ?? clock.now();
-      const { look, sign } = looks(severities[run.verdict]);
+      const { look, sign } = looks(shade(run.verdict, severities[run.verdict]));
       const lasted = duration(end - run.at_ms);
       const part = h("span", { class: look, title: `${words(run.verdict)} for ${lasted}` }, `${sign} ${lasted}`);
       // A long calm would leave no room for short attacks, so the parts grow with the logarithm.
@@ -346,7 +355,7 @@ export class ObjectView {
     return h("section", { "aria-label": "What happened" }, h("h2", {}, "What happened"),
       h("div", { class: "strip", "aria-hidden": "true" }, parts),
       h("ol", { class: "past" }, past.map((one, i) =>
-        h("li", {}, time(one.at_ms, "second"), badge(severities[one.verdict]),
+        h("li", {}, time(one.at_ms, "second"), badge(shade(one.verdict, severities[one.verdict])),
           h("span", {}, told(one, past[i + 1]), one.note && [": ", h("bdi", {}, one.note)])))));
   }
 }

@@ -1,7 +1,7 @@
 // Draws the lines of the list: the row of an object, and the line above a group.
 
 import { attempts, perform } from "./acts.js";
-import { ago, amount, badge, clock, count, h, idText, number, objectLink, svg, time, words } from "./show.js";
+import { ago, amount, badge, clock, count, h, idText, number, objectLink, shade, svg, time, words } from "./show.js";
 import { sumOfCurves, trend } from "./storm.js";
 
 /** An object is marked as new for this time. */
@@ -9,7 +9,7 @@ const NEW_MS = 60_000;
 /** Trouble that is not an alarm looks like this severity. */
 const SEVERITIES = { silent: "CRITICAL", tied: "CRITICAL", overruled: "WARNING" };
 
-const severity = (row) => SEVERITIES[row.condition] ?? row.severity;
+const severity = (row) => SEVERITIES[row.condition] ?? shade(row.verdict, row.severity);
 
 /** A small picture of the last rates, from zero to the highest, and an arrow if they rise or fall. */
 export function curve(rates = []) {
@@ -56,6 +56,8 @@ function taken(row) {
     const { operator, note } = acknowledgement;
     const name = h("b", {}, h("bdi", { translate: "no" }, operator ?? "somebody"));
     parts.push(h("span", { title: note }, "✓ ", name, note && [": ", h("bdi", {}, note)]));
+  } else if (!attempt?.repeat && severity(row) === "ROUTINE") {
+    parts.push(button("Release", idText(row.id), () => perform([row.id], "release")));
   } else if (!attempt?.repeat && mayBeTaken(row)) {
     parts.push(button("Acknowledge", idText(row.id), () => perform([row.id], "acknowledge")));
   }
@@ -78,7 +80,7 @@ export function objectRow(row, { isSelected, isOpen, query }) {
   ];
   const said = row.isOver ? `no longer ${words(row.verdict)}` : words(row.verdict);
   // Only a row with a routine verdict has `until`.
-  const end = row.until === null ? "no end" : row.until && ["until ", time(row.until)];
+  const end = row.until === null ? "no end" : row.until && ["until ", time(row.until, "minute")];
   const brief = [rate(row), end ?? ago(row.since), row.kind ?? agents(row)].filter(Boolean).map((part, i) => [i > 0 && " · ", part]);
   return h(
     "tr", { "data-id": row.id, class: classes.filter(Boolean).join(" ") || null },

@@ -147,9 +147,17 @@ const LOOKS = {
   CRITICAL: { rank: 0, sign: "▲", look: "critical" },
   WARNING: { rank: 1, sign: "◆", look: "warning" },
   null: { rank: 2, sign: "?", look: "unknown" },
-  NORMAL: { rank: 3, sign: "●", look: "normal" },
+  ROUTINE: { rank: 3, sign: "■", look: "routine" },
+  NORMAL: { rank: 4, sign: "●", look: "normal" },
 };
 export const looks = (severity) => LOOKS[severity] ?? LOOKS.null;
+
+/** The scenario's `routine` verdicts, such as a ban, and the `normal` one that a release sets. */
+export const verdictsOf = { routine: [], normal: null };
+/** The severity by which a verdict is drawn. In the API, a routine verdict is NORMAL. */
+export const shade = (verdict, severity) => (verdictsOf.routine.includes(verdict) ? "ROUTINE" : severity);
+/** Has a scenario with these severities any verdict that is an alarm? */
+export const canAlarm = (severities) => Object.values(severities).some((severity) => looks(severity).rank < 2);
 
 /** The sign of a severity, followed by text. */
 export function badge(severity, ...text) {

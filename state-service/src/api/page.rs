@@ -34,12 +34,13 @@ macro_rules! entry {
 }
 
 /// Each file of the page: its path, content type and content.
-const FILES: [(&str, &str, &str); 26] = [
+const FILES: [(&str, &str, &str); 27] = [
     ("/", HTML, include_str!("../../page/index.html")),
     entry!("page.css", CSS),
     entry!("acts.js", JAVASCRIPT),
     entry!("agents.js", JAVASCRIPT),
     entry!("alarms.js", JAVASCRIPT),
+    entry!("bans.js", JAVASCRIPT),
     entry!("bell.js", JAVASCRIPT),
     entry!("cluster.js", JAVASCRIPT),
     entry!("headline.js", JAVASCRIPT),
@@ -225,6 +226,6 @@ mod tests {
             assert_eq!(unpacked.unwrap(), content);
             bytes += body.len();
         }
-        assert!(bytes < 75_000, "{bytes} bytes");
+        assert!(bytes < 100_000, "{bytes} bytes");
     }
 }
