@@ -151,10 +151,10 @@ export function reversal(kind, results, by) {
 }
 
 /** Shows and says the result of an act. */
-export function tell(text, results, undo) {
+export function tell(text, results, undo, isFailed = false) {
   const failed = results.filter((one) => one.error);
   const all = [text, failed.length > 0 && `${count(failed.length, "object")} failed: ${failed[0].error}`].filter(Boolean).join(", ");
-  operator.last = all ? { text: all, isFailed: failed.length > 0, undo, atMs: Date.now() } : null;
+  operator.last = all ? { text: all, isFailed: isFailed || failed.length > 0, undo, atMs: Date.now() } : null;
   operator.say(all);
   operator.acted();
 }
@@ -269,7 +269,7 @@ export class Form {
   /** Shows the current number of objects, and why the last attempt has failed. */
   render() {
     const { summary } = this.#page;
-    const offered = { release: this.isRoutine, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), override: true, silence: true };
+    const offered = { release: this.isRoutine, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), silence: true, override: true };
     for (const [act, label] of this.#labels) label.hidden = !offered[act];
     const act = offered[this.#wanted] ? this.#wanted : Object.keys(offered).find((one) => offered[one]);
     if (act !== this.#act) this.#show(act);

@@ -1,7 +1,8 @@
 // The agents: when each was last heard, which are silent or disagree, and whose messages were refused. Also the dialogs
 // that mute an agent and withdraw a vote.
 
-import { ENDS, mayOperate, name, operator, tell } from "./acts.js";
+import { ENDS, mayOperate, name, tell } from "./acts.js";
+import { failure } from "./poll.js";
 import { ago, ask, count, duration, fill, h, idText, objectPath, time } from "./show.js";
 
 /**
@@ -62,8 +63,7 @@ async function command(method, path, fields, done, undo) {
     tell(status === 202 ? "Stored, but not applied within 10 s" : `✓ ${done}`, [], undo);
   } catch (error) {
     const { status, message } = /** @type {Error & {status?: number}} */ (error);
-    tell(`✕ ${status ? message : "No answer; it may still be applied"}`, [], null);
-    Object.assign(operator.last ?? {}, { isFailed: true });
+    tell(`✕ ${status ? message : "No answer; it may still be applied"}`, [], null, true);
   }
 }
 
@@ -141,6 +141,14 @@ function agentSection(agent, isCounted) {
     agent.last_refusal && h("p", { class: isRefused(agent) ? "failed" : null }, complaint("Refused", agent.last_refusal)),
     agent.last_warning && h("p", {}, complaint("Warned", agent.last_warning)));
 }
+
+/**
+ * Reads the expected and the muted agents of a scenario. `agentsError` says why they are missing or incomplete.
+ * @returns {Promise<{agents?: Agent[], agentsError: string}>}
+ */
+export const readAgents = (url = "") => ask(`${url}v1/agents?expected=true`).then(
+  ({ body }) => ({ agents: body.agents, agentsError: body.partial ? "an instance or a partition does not answer" : "" }),
+  (error) => ({ agentsError: failure(error) }));
 
 export class AgentsView {
   #page;

@@ -136,12 +136,12 @@ export class Alarms {
   }
 }
 
-async function readAll() {
+export async function readAll(url = "") {
   const query = new URLSearchParams({ stale: "1d", partial: true });
   const objects = [];
   let error = "";
   for (let page = 0; page < MOST_PAGES; page++) {
-    const { body } = await ask(`v1/alarms?${query}`);
+    const { body } = await ask(`${url}v1/alarms?${query}`);
     objects.push(...body.objects);
     if (body.partial) error = "some objects cannot be read";
     if (!body.next) return { objects, error };

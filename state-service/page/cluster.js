@@ -37,8 +37,8 @@ export function changes(old, fresh) {
 }
 
 /** What the notifier says, or why it does not, as `failed`. Null if the service knows no notifier. */
-export const readNotices = () =>
-  ask("v1/notices", { signal: AbortSignal.timeout(10_000) })
+export const readNotices = (url = "") =>
+  ask(`${url}v1/notices`, { signal: AbortSignal.timeout(10_000) })
     .then(({ body }) => body, (error) => (error.status === 404 ? null : { failed: error.message }));
 
 export class ClusterView {

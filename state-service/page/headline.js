@@ -4,7 +4,7 @@ import { ago, amount, h, idText, looks, number, time, unit } from "./show.js";
 import { census } from "./status.js";
 import { sumOfCurves, totals, trend } from "./storm.js";
 
-const SIGNS = { critical: "▲", warning: "◆", unknown: "?", normal: "●", lost: "✕" };
+export const SIGNS = { critical: "▲", warning: "◆", unknown: "?", normal: "●", lost: "✕" };
 const MOST_KINDS = 3;
 
 /** A long name must leave room for what is wrong. */
@@ -24,13 +24,19 @@ function storm(rows) {
 }
 
 /** The content of the headline. `status` comes from status.js. */
-export function headline({ look, headline, reasons }, { rows, counts, severities, query }) {
+export function headline({ look, headline, reasons }, { rows, counts, severities, query, mentions, scenarios }) {
   const [worst, ...others] = reasons;
-  const troubled = rows.filter((row) => row.condition && row.condition === worst?.name);
+  const troubled = (worst?.rows ?? rows).filter((row) => row.condition && row.condition === worst?.name);
   const hasAlarms = Object.keys(counts).some((verdict) => counts[verdict] && looks(severities[verdict]).rank < 2);
-  const facts = troubled.length ? storm(troubled) : [worst?.detail, worst?.name !== "nobody" && !hasAlarms && census(counts)];
-  const reason = ({ look, title, text, detail, link }) =>
-    h(link ? "a" : "span", { class: `chip ${look}`, title: detail ?? text, href: link && `#${link}${query()}` }, `${SIGNS[look]} ${title.replace(/[()]/g, "")}`);
+  const facts = worst?.url
+    ? [worst.detail, h("a", { href: `${worst.url}#${worst.link ?? "/"}` }, "Open that scenario")]
+    : troubled.length
+      ? storm(troubled)
+      : [worst?.detail, worst?.name !== "nobody" && !hasAlarms && census(counts), look === "normal" && scenarios > 1 && `no alarm in ${scenarios} scenarios`];
+  const reason = ({ look, title, text, detail, link, url }) => {
+    const href = url ? `${url}#${link ?? "/"}` : link && `#${link}${query()}`;
+    return h(href ? "a" : "span", { class: `chip ${look}`, title: detail ?? text, href }, `${SIGNS[look]} ${title.replace(/[()]/g, "")}`);
+  };
   // A single object is named.
   const [before, after] = headline.split(/(?<!\d|,)1 object\b/);
   const isOne = troubled.length === 1 && after !== undefined;
@@ -39,6 +45,6 @@ export function headline({ look, headline, reasons }, { rows, counts, severities
     h("span", { class: `emblem ${look}`, "aria-hidden": "true" }, SIGNS[look]),
     h("h1", { title: headline }, said),
     h("p", { class: "totals" }, facts.filter(Boolean).map((fact) => h("span", {}, fact))),
-    h("p", { class: "reasons" }, others.map(reason)),
+    h("p", { class: "reasons" }, others.map(reason), mentions.map((text) => h("a", { class: "chip mention", href: `#/silences${query()}` }, text))),
   ];
 }

@@ -9,6 +9,7 @@ const KEYS = [
   [["x", "*"], "select the row or the group; select all"],
   [["a"], "acknowledge"],
   [["s", "o"], "silence; override"],
+  [["m"], "plan maintenance"],
   [["u"], "undo"],
   [["/"], "find an object"],
   [["n"], "Last night"],

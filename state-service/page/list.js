@@ -1,8 +1,10 @@
 // The list of objects. Watched verdicts come from the watch; all others are read from the API, page by page.
 
 import { attempts, objectChanged } from "./acts.js";
-import { stored, written } from "./names.js";
+import { written } from "./names.js";
+import { firstSteps } from "./overview.js";
 import { groupRow, objectRow } from "./row.js";
+import { TYPING_MS, isPattern, searchFilter } from "./search.js";
 import { ago, ask, canAlarm, count, fill, h, morph, number, objectPath, time, unit, words } from "./show.js";
 import { ORDERS, lines } from "./storm.js";
 import { row } from "./watch.js";
@@ -93,7 +95,8 @@ export class List {
     const verdict = chosen(this.#page);
     const { watch } = this.#page;
     // If the page was never live and cannot show all current states, it shows those that the API can read.
-    const isWatched = (!verdict || watch.verdicts.includes(verdict)) && (watch.wasLive || !this.#page.isLost());
+    // Only the service knows what a pattern covers.
+    const isWatched = !isPattern(find) && (!verdict || watch.verdicts.includes(verdict)) && (watch.wasLive || !this.#page.isLost());
     let rows;
     if (isWatched) {
       if (this.#read) [this.#read, this.#limit] = [null, Math.max(STEP, this.#limit)];
@@ -104,7 +107,8 @@ export class List {
       for (const id of this.selected) if (!ids.has(id)) this.selected.delete(id);
     } else {
       if (!this.#read) this.#more();
-      rows = this.#read.rows;
+      const live = new Map(isPattern(find) && watch.live ? this.#page.rows.map((row) => [row.id, row]) : []);
+      rows = this.#read.rows.map((row) => live.get(row.id) ?? row);
     }
     const isStill = this.#isTouch && performance.now() - this.#arrangedMs < STILL_MS;
     const pinned = new Set([...this.#body.querySelectorAll(isStill ? "tr" : "tr:hover, tr:focus-within")].map((tr) => tr.dataset.id));
@@ -203,8 +207,11 @@ export class List {
   #rest(rows, isWatched) {
     const more = (act) => h("button", { type: "button", onclick: act }, "Show more");
     const { verdict, find } = this.#page.filter;
+    // The overview has the other hits of a search, and says if there are none.
+    const hasOverview = find && !verdict;
     if (!isWatched) {
       const { isBusy, error, next, atMs, isPartial } = this.#read;
+      if (hasOverview && !next && !isPartial) return [];
       if (isBusy) return [h("p", {}, "Reading…")];
       if (error) return [h("p", { class: "failed" }, `Cannot read the objects: ${error} `, more(() => this.#more()))];
       const text = [count(rows.length, "object"), " by name, as of ", time(atMs, "second"), ". ", isPartial && "Others cannot be read. "];
@@ -221,23 +228,25 @@ export class List {
     // Unless the page is live, an empty list does not mean that there are no such objects.
     if (!this.#page.watch.live) return this.#page.watch.wasLive ? [] : [this.#page.waiting()];
     if (this.#page.hasTrouble()) return [this.#page.waiting()];
+    if (hasOverview) return [];
     if (find) return [h("p", {}, "No such object here. Press Enter to look among all objects.")];
     if (verdict) return [h("p", {}, `No object is ${words(verdict)}.`)];
-    if (Object.values(this.#page.counts).some(Boolean)) return [h("p", { class: "empty" }, "Objects that need attention appear here at once.")];
-    return [h("p", { class: "empty" }, "Agents send their reports to Kafka, or with ", h("code", {}, "POST /v1/objects/{id}/reports"), ".")];
+    if (Object.values(this.#page.counts).some(Boolean)) return [];
+    return [firstSteps()];
   }
 
   /** Returns an empty list, which `#load` fills from the API. */
   #begin() {
-    const { watch, filter: { find: typed } } = this.#page;
-    const find = isSite(this.#page) ? stored(typed) : typed;
-    return { rows: [], isRoutine: isRoutine(this.#page), verdicts: chosen(this.#page) ?? watch.verdicts.join(), find, next: find && before(find) };
+    const { watch, filter: { find } } = this.#page;
+    return { rows: [], isRoutine: isRoutine(this.#page), verdicts: chosen(this.#page) ?? watch.verdicts.join(), find, next: null };
   }
 
   /** Shows the next page of a verdict that is not watched. */
   async #more() {
     const read = (this.#read ??= this.#begin());
     read.isBusy = true;
+    if (read.find && !read.next) await new Promise((resolve) => setTimeout(resolve, TYPING_MS));
+    if (read !== this.#read) return;
     await this.#load(read);
     read.isBusy = false;
     if (read === this.#read) this.#limit = read.rows.length;
@@ -248,21 +257,14 @@ export class List {
   async #load(read) {
     read.error = null;
     try {
-      const query = new URLSearchParams({ verdict: read.verdicts, limit: PAGE, stale: "1d", partial: true });
+      const query = new URLSearchParams({ verdict: read.verdicts, ...searchFilter(read.find), limit: PAGE, stale: "1d", partial: true });
       if (read.next) query.set("after", read.next);
       const { body } = await ask(`v1/${read.isRoutine ? "routine" : "objects"}?${query}`);
-      const fitting = body.objects.filter((one) => (one.state ?? one).object_id.startsWith(read.find));
-      const lower = read.find.toLowerCase();
-      if (!read.rows.length && !fitting.length && lower !== read.find) {
-        // Nothing begins with the text as typed. Most names are in lower case, so try that.
-        Object.assign(read, { find: lower, next: before(lower) });
-        return await this.#load(read);
-      }
       read.isPartial ||= body.partial;
       const { severities } = this.#page.watch;
       const toRow = (one) => (read.isRoutine ? { ...row(one.state, severities), until: one.until_ms, kind: one.kind } : row(one, severities));
-      read.rows = [...read.rows, ...fitting.map(toRow)];
-      read.next = fitting.length === body.objects.length ? body.next : null;
+      read.rows = [...read.rows, ...body.objects.map(toRow)];
+      read.next = body.next;
       read.atMs = Date.now();
     } catch (error) {
       read.error = error.message;
@@ -272,7 +274,8 @@ export class List {
   /** Without a watch, new attacks and bans are seen only if the first page is read again. */
   async #readAgain(isAfterAct = false) {
     const old = this.#read;
-    if (document.hidden || !old || !(old.isRoutine || this.#page.isLost()) || old.isBusy || (old.rows.length > PAGE && !isAfterAct)) return;
+    const changes = old && (old.isRoutine || isPattern(old.find) || this.#page.isLost());
+    if (document.hidden || !changes || old.isBusy || (old.rows.length > PAGE && !isAfterAct)) return;
     const [fresh, { length }] = [this.#begin(), old.rows];
     do await this.#load(fresh);
     while (!fresh.error && fresh.next && fresh.rows.length < length);
@@ -353,10 +356,8 @@ export class List {
   /** The id of the only object that fits the search; otherwise the text itself. */
   async onlyHit(text) {
     if (this.all.length) return this.all.length === 1 ? this.all[0].id : text;
-    const start = (isSite(this.#page) ? stored(text) : text).toLowerCase();
-    const query = new URLSearchParams({ after: before(start), limit: 2 });
-    const objects = await ask(`v1/objects?${query}`).then(({ body }) => body.objects, () => []);
-    const hits = objects.filter((state) => state.object_id.startsWith(start));
+    const query = new URLSearchParams({ ...searchFilter(text), limit: 2 });
+    const hits = await ask(`v1/objects?${query}`).then(({ body }) => body.objects, () => []);
     return hits.length === 1 ? hits[0].object_id : text;
   }
 
@@ -394,12 +395,3 @@ function chosen({ filter, summary: { routine, severities } }) {
 }
 
 const isRoutine = (page) => chosen(page)?.split(",").every((verdict) => page.summary.routine.includes(verdict));
-
-/** Are the objects host names? Other scenarios store ids as they are written. */
-const isSite = ({ summary }) => summary?.scenario.startsWith("site-");
-
-/** A name that comes just before all names that start with `text`, for the parameter `after`. */
-function before(text) {
-  const last = text.codePointAt(text.length - 1);
-  return last > 1 ? text.slice(0, -1) + String.fromCodePoint(last - 1) + "\u{10ffff}" : text;
-}

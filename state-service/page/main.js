@@ -1,17 +1,24 @@
 // Connects the parts of the page: the address, the header, the keys, and the views.
 
-import { Form, endButtons, objectChanged, operator, perform } from "./acts.js";
-import { AgentsView } from "./agents.js";
+import { Form, endButtons, mayOperate, objectChanged, operator, perform } from "./acts.js";
+import { AgentsView, readAgents } from "./agents.js";
 import { Alarms } from "./alarms.js";
 import { Bell, isWorse, stayAwake } from "./bell.js";
 import { ClusterView, readNotices } from "./cluster.js";
+import { otherAlarms, scenarioTabs } from "./elsewhere.js";
 import { headline } from "./headline.js";
 import { showKeys } from "./help.js";
 import { Incidents, endMs } from "./incidents.js";
 import { List } from "./list.js";
+import { planMaintenance } from "./maintenance.js";
 import { NIGHT_MS, Night, caveat } from "./night.js";
 import { ObjectView } from "./object.js";
-import { ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, shade, time, unit, verdictsOf, words } from "./show.js";
+import { Overview } from "./overview.js";
+import { Poll } from "./poll.js";
+import { Installation, summaryOf } from "./scenarios.js";
+import { isPattern } from "./search.js";
+import { ask, badge, canAlarm, clock, count, duration, fill, h, idText, looks, number, objectLink, shade, time, unit, verdictsOf, words } from "./show.js";
+import { Silences, SilencesView, isFromPattern, mentions } from "./silences.js";
 import { status } from "./status.js";
 import { IncidentView } from "./story.js";
 import { Timeline, fit } from "./timeline.js";
@@ -35,6 +42,9 @@ const OPERATOR_MS = 10_000;
 /** How long a text for screen readers stays. */
 const NEWS_MS = 10_000;
 
+/** The views in the panel that have a link in the header, by their path. */
+const PANELS = new Map([["/silences", SilencesView], ["/agents", AgentsView], ["/cluster", ClusterView]]);
+
 const element = (id) => document.getElementById(id);
 
 const page = {
@@ -52,8 +62,10 @@ const page = {
   notices: undefined,
   /** The last answer of GET /v1/cluster, which lists the other instances. The page needs it when this one has ended. */
   cluster: null,
-  /** At least the agents that are expected or muted; undefined until the first request has ended. */
+  /** At least the agents that are expected or muted; undefined until the first answer. */
   agents: undefined,
+  agentsError: "",
+  installation: new Installation({ changed, listed: () => page.silences.refresh(), alarmed: (rows) => alarms.push(...rows) }),
   watch: new Watch(transition),
   alarms: new Alarms(() => page.watch.severities, alarmsRead),
   incidents: new Incidents(changed),
@@ -68,7 +80,12 @@ const page = {
   isLost,
   hasTrouble: () => trouble !== "",
 };
+page.silences = new Silences(page.installation, () => {
+  panel?.render();
+  changed();
+});
 const list = new List(page);
+const overview = new Overview(page, element("overview"));
 const night = new Night(page, element("night"));
 const timeline = new Timeline(page.timelineActs);
 const bell = new Bell();
@@ -137,7 +154,7 @@ function decode(text) {
 /** Does the address show "Last night" instead of the list? */
 const isNight = () => panelPath === "/night" || panelPath.startsWith("/incidents/");
 
-/** Reads the address: `#/objects/<id>?verdict=CLEAR&find=shop`, `#/night?span=24h`, `#/incidents/<id>`, `#/agents`, `#/cluster` or `#/`. */
+/** Reads the address: `#/objects/<id>?verdict=CLEAR&find=shop`, `#/night?span=24h`, `#/incidents/<id>`, one of `PANELS`, or `#/`. */
 function navigate() {
   const [, path, search] = /^#?([^?]*)\??(.*)$/s.exec(location.hash);
   const given = new URLSearchParams(search);
@@ -153,15 +170,14 @@ function navigate() {
   if (path !== panelPath) {
     const { activeElement } = document;
     const wasInPanel = element("panel").contains(activeElement);
-    const [closed, closedId] = [panel, page.openId];
+    const [closed, closedId, closedPath] = [panel, page.openId, panelPath];
     panel?.close();
     panelPath = path;
     const idAfter = (start) => (path.startsWith(start) ? decode(path.slice(start.length)) : null);
     [page.openId, page.incidentId] = [idAfter("/objects/"), idAfter("/incidents/")];
     if (page.openId) panel = new ObjectView(page, page.openId);
     else if (page.incidentId) panel = new IncidentView(page, page.incidentId);
-    else if (path === "/agents") panel = new AgentsView(page);
-    else panel = path === "/cluster" ? new ClusterView(page) : null;
+    else panel = PANELS.has(path) ? new (PANELS.get(path))(page) : null;
     [element("list").hidden, element("night").hidden] = [isNight(), !isNight()];
     element("panel").hidden = !panel;
     element("panel").replaceChildren(...(panel?.elements ?? []));
@@ -169,7 +185,7 @@ function navigate() {
     // Hidden elements cannot have the focus.
     if (panel && (wasInPanel || !element(isNight() ? "night" : "list").clientWidth)) element("panel").focus();
     if (closed && !panel && (wasInPanel || activeElement === document.body)) {
-      (isNight() ? element("night") : closedId ? list.link(closedId) : element(closed instanceof AgentsView ? "to-agents" : "to-cluster")).focus();
+      (isNight() ? element("night") : closedId ? overview.link(closedId) ?? list.link(closedId) : element(PANELS.has(closedPath) ? `to-${closedPath.slice(1)}` : "to-now")).focus();
     }
   }
   changed();
@@ -190,10 +206,17 @@ function draw() {
   drawVerdicts(counts);
   drawStatus();
   if (document.hidden) return;
-  if (watch.away !== away.read) page.incidents.forget();
+  if (watch.away !== away.read) {
+    page.incidents.forget();
+    overview.forget();
+  }
   away.read = watch.away;
-  if (isNight()) return night.render();
+  if (isNight()) {
+    overview.hide();
+    return night.render();
+  }
   list.render();
+  drawOverview();
   drawTimeline();
   // Selected objects can leave the list while somebody types a reason. Without the field, the letters would be commands.
   const isInUse = list.selected.size > 0 || document.activeElement === selection.note;
@@ -202,26 +225,43 @@ function draw() {
   const selected = list.all.filter((row) => list.selected.has(row.id));
   selection.isRoutine = selected.length > 0 && selected.every((row) => summary.routine.includes(row.verdict));
   selection.render();
-  fill(element("ends"), endButtons(selected));
+  const withOwnSilence = (row) => (isFromPattern(row.silence, page.silences.value?.patterns) ? { ...row, silence: null } : row);
+  fill(element("ends"), endButtons(selected.map(withOwnSilence)));
 }
 
 /** Draws the icon, the title and the headline. */
 function drawStatus() {
-  const { summary: { scenario, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, alarms, watch } = page;
+  const { summary: { scenario, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, agentsError, alarms, watch, installation } = page;
   // The counts of verdicts that are not watched are some seconds old. So they can lack the objects whose alarms have ended.
   const isCounted = Object.values(counts).some(Boolean) || !Object.values(page.summary.objects).some(Boolean);
   const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && agents !== undefined && isCounted && !trouble;
-  const now = status({ scenario, severities, routine, late, behindMs, counts, rows, notices, cluster, agents, unread: alarms.error, isLost: isLost(), isComplete });
+  const own = { scenario, severities, routine, late, behindMs, counts, rows, notices, cluster, agents, agentsError, unread: alarms.error, isLost: isLost(), isComplete };
+  const now = status({ ...own, others: installation.others, othersError: installation.error, isComplete: isComplete && installation.isListed });
   document.title = now.title;
   const icon = `page/${now.icon}.svg`;
   if (element("icon").getAttribute("href") !== icon) element("icon").setAttribute("href", icon);
   element("headline").className = now.look;
-  fill(element("headline"), headline(now, { rows, counts, severities, query }));
+  fill(element("headline"), headline(now, { rows, counts, severities, query, mentions: isLost() ? [] : mentions(page.silences.value), scenarios: installation.all.length }));
+  element("scenarios").hidden = !installation.others.length;
+  fill(element("scenarios"), scenarioTabs(installation.all, own));
+}
+
+/** Draws what is below the list. While no object is in trouble, the overview takes the place of the timeline. */
+function drawOverview() {
+  const { filter: { verdict, find }, summary, counts, rows, watch, installation } = page;
+  const hasHistory = canAlarm(summary.severities);
+  const isCalm = ![...rows, ...list.shown].some((row) => row.condition);
+  timeline.element.hidden = !hasHistory || (isCalm && !verdict && (Boolean(find) || !list.shown.length));
+  fill(element("elsewhere"), verdict || find ? [] : [otherAlarms(installation.others)]);
+  const isShown = !verdict && (find || (hasHistory && isCalm && watch.wasLive && Object.values(counts).some(Boolean)));
+  if (isShown) overview.render(list.all.map((row) => row.id), hasHistory);
+  else overview.hide();
 }
 
 /** Draws the picture above the list: the present storm, or else the last night. */
 function drawTimeline() {
   const { incidents: store, alarms, watch } = page;
+  if (timeline.element.hidden) return;
   const nowMs = clock.now();
   // The list comes first, because reading the archive keeps the service busy.
   if (watch.live && alarms.isRead) store.need(nowMs - NIGHT_MS);
@@ -234,8 +274,8 @@ function drawTimeline() {
 
 /** Draws the links of the header, the bell, the result of the last act, and when the page was away. */
 function drawTools() {
-  const view = isNight() ? "night" : { "/agents": "agents", "/cluster": "cluster" }[panelPath] ?? "now";
-  for (const [name, path] of [["now", "/"], ["night", "/night"], ["agents", "/agents"], ["cluster", "/cluster"]]) {
+  const view = isNight() ? "night" : PANELS.has(panelPath) ? panelPath.slice(1) : "now";
+  for (const [name, path] of [["now", "/"], ["night", "/night"], ["silences", "/silences"], ["agents", "/agents"], ["cluster", "/cluster"]]) {
     element(`to-${name}`).href = `#${path}${query()}`;
     element(`to-${name}`).ariaCurrent = name === view ? "page" : null;
   }
@@ -303,13 +343,6 @@ async function readCluster() {
   setTimeout(readCluster, cluster ? CLUSTER_MS : 1_000);
 }
 
-/** Reads the agents for the headline regularly. After an error, the last answer stays. */
-async function readAgents() {
-  page.agents = await ask("v1/agents?expected=true").then(({ body }) => body.agents, () => page.agents ?? []);
-  changed();
-  setTimeout(readAgents, AGENTS_MS);
-}
-
 /**
  * Is the list hidden? A narrow screen shows either the list or the panel, so a change of the filter closes the panel
  * there.
@@ -339,10 +372,8 @@ function drawVerdicts(counts) {
 async function readSummary() {
   try {
     const { body } = await ask("v1/summary?stale=1d&partial=true");
-    const by = (field) => Object.fromEntries(body.verdicts.map((one) => [one.verdict, one[field]]));
     unit.text = body.unit ?? "/s";
-    page.summary = { scenario: body.scenario, objects: by("objects"), severities: by("severity"), late: body.late ?? [], idle: body.idle ?? 0, behindMs: body.behind_ms };
-    page.summary.routine = body.verdicts.filter((one) => one.routine).map(({ verdict }) => verdict);
+    page.summary = summaryOf(body);
     verdictsOf.routine = page.summary.routine;
     verdictsOf.normal = body.verdicts.find((one) => one.severity === "NORMAL" && !one.routine)?.verdict;
     page.watch.severities = page.summary.severities;
@@ -390,6 +421,7 @@ const KEYS = {
   a: () => act("acknowledge"),
   s: () => act("silence"),
   o: () => act("override"),
+  m: () => mayOperate() && page.installation.isListed && planMaintenance(page.installation, chosenNames()),
   g: () => (location.hash = `#/agents${query()}`),
   c: () => (location.hash = `#/cluster${query()}`),
   n: () => (location.hash = `#${isNight() ? "/" : "/night"}${query()}`),
@@ -403,6 +435,12 @@ const KEYS = {
     } else location.hash = `#${page.incidentId ? "/night" : "/"}${query()}`;
   },
 };
+
+/** What the form for maintenance begins with: the selection, the open object, or the pattern in the search. */
+function chosenNames() {
+  if (list.selected.size && !isListHidden()) return [...list.selected];
+  return page.openId ? [page.openId] : [page.filter.find].filter(isPattern);
+}
 
 /** Acknowledges at once. The other acts need more input, so this opens the form. */
 function act(what) {
@@ -463,7 +501,8 @@ element("find").addEventListener("keydown", async (event) => {
   if (event.key !== "Enter" || !text) return;
   // The list may not have the last letters yet.
   draw();
-  location.hash = objectLink(await list.onlyHit(text), query());
+  const id = await list.onlyHit(text);
+  if (!id.includes("*")) location.hash = objectLink(id, query());
 });
 element("bell").onclick = () => {
   bell.toggle().then(changed);
@@ -493,6 +532,8 @@ Object.assign(operator, {
     // The watch does not tell of objects whose verdict stays normal.
     page.alarms.hurry();
     list.refresh();
+    overview.refresh();
+    page.silences.refresh();
     if (panel instanceof AgentsView) panel.read();
     operator.changed();
   },
@@ -517,5 +558,5 @@ stayAwake();
 navigate();
 readSummary();
 readCluster();
-readAgents();
+new Poll(async () => Object.assign(page, await readAgents()), AGENTS_MS, changed);
 readOperator();

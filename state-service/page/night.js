@@ -59,7 +59,7 @@ export function caveat({ error, isCut }) {
 }
 
 /** A time as the value of a field, which has no time zone. */
-const local = (ms) => new Date(ms - new Date(ms).getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
+export const local = (ms) => new Date(ms - new Date(ms).getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
 
 export class Night {
   #page;

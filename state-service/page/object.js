@@ -3,16 +3,20 @@
 import { Form, objectChanged, perform } from "./acts.js";
 import { orderedBy, withdrawButton } from "./agents.js";
 import { readBan } from "./bans.js";
+import { readRelated, relatedIncidents } from "./elsewhere.js";
+import { Poll } from "./poll.js";
 import { curve } from "./row.js";
 import {
   ago, agreeing, amount, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, perSecond, shade, time, words,
 } from "./show.js";
+import { describeSilence, isFromPattern } from "./silences.js";
 import { Story, steps } from "./story.js";
 import { row } from "./watch.js";
 
 const READ_MS = 1_000;
 /** The reports can be large, so they are read more rarely than the state. */
 const REPORTS_MS = 3_000;
+const RELATED_MS = 5_000;
 /** Number of agents that are shown at first, and that each click on "Show more" adds. */
 const AGENTS = 200;
 /** Forms that are kept with what was typed into them, by object id. */
@@ -118,6 +122,9 @@ export class ObjectView {
   #historyVersion = null;
   #needed = {};
   #ban = null;
+  /** Polls of the other incidents of the site, and of the silences whose patterns cover the object. */
+  #related;
+  #silences;
   /** The routes of the notifier that this object belongs to. */
   #routes = [];
   /** The story of the open incident, which says who was told. */
@@ -136,6 +143,9 @@ export class ObjectView {
     this.form = forms.get(id);
     this.form.onDone = () => this.read();
     this.elements = [this.#top, this.form.element, this.#facts];
+    this.#related = new Poll(() => readRelated(page.installation, id), RELATED_MS, () => this.render());
+    const readSilences = async () => (await ask(`v1/silences?${new URLSearchParams({ object: id, limit: 1 })}`)).body.silences;
+    this.#silences = new Poll(readSilences, RELATED_MS, () => this.render());
     this.render();
     this.read();
     ask(`v1/notices/routes?${new URLSearchParams({ object: id })}`).then(({ body }) => (this.#routes = body.routes ?? []), () => {});
@@ -143,6 +153,8 @@ export class ObjectView {
 
   close() {
     this.#isOpen = false;
+    this.#related.stop();
+    this.#silences.stop();
     this.#story?.close();
     clearTimeout(this.#timer);
   }
@@ -159,6 +171,7 @@ export class ObjectView {
       if (state.object_id !== this.#id && this.#isOpen) return location.replace(objectLink(state.object_id, this.#page.query()));
       const isNew = state.version !== this.#state?.version;
       if (isNew && this.#state) objectChanged(this.#id, state.version);
+      if (isNew && this.#state) this.#silences.refresh();
       const wantsReports = isNew || Date.now() - this.#reportsMs >= REPORTS_MS;
       const [reports, votes, agents, history, ban] = await Promise.all([
         wantsReports ? ask(`${path}/reports${query}`).catch(() => null) : null,
@@ -199,7 +212,7 @@ export class ObjectView {
       return;
     }
     fill(this.#top, [h("div", { class: "title" }, title, close), ...this.#verdict(state)]);
-    fill(this.#facts, [this.#why(state), this.#agents(state), this.#told(), this.#past()]);
+    fill(this.#facts, [relatedIncidents(this.#related.value), this.#why(state), this.#agents(state), this.#told(), this.#past()]);
   }
 
   #verdict(state) {
@@ -233,7 +246,8 @@ export class ObjectView {
       h("ul", { class: "orders" },
         acknowledgement && order("acknowledgement", "✓ Acknowledged by ", acknowledgement),
         override && order("override", `Set to ${words(override.verdict)} by `, override),
-        silence && order("silence", "Silenced by ", silence)),
+        silence && !isFromPattern(silence, this.#silences.value) && order("silence", "Silenced by ", silence),
+        this.#silences.value?.map((one) => h("li", {}, describeSilence(one), " ", h("a", { href: `#/silences${this.#page.query()}` }, "Show the silence")))),
       this.#error && h("p", { class: "failed" }, `These values are old: ${this.#error}`),
     ].filter(Boolean);
   }

@@ -23,19 +23,19 @@ function mailTrouble(notices) {
 }
 
 /** All reasons not to be calm, the worst first. */
-function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], unread }) {
+function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], agentsError, unread }) {
   const found = [];
   const add = (name, look, title, text, more) => found.push({ name, look, title, text, ...more });
   const rank = (verdict) => looks(severities[verdict]).rank;
   for (const verdict of Object.keys(counts).filter((one) => counts[one] && rank(one) < 2).sort((a, b) => rank(a) - rank(b))) {
     const n = counts[verdict];
-    add("alarm", looks(severities[verdict]).look, `(${n}) ${words(verdict)}`, `${are(n)} ${words(verdict)}`);
+    add("alarm", looks(severities[verdict]).look, `(${n}) ${words(verdict)}`, `${are(n)} ${words(verdict)}`, { objects: n });
   }
   const hidden = (condition, look, title, text) => {
     const some = rows.filter((row) => row.condition === condition);
     if (!some.length) return;
     const [n, alarm] = [some.length, words(some[0].alarm)];
-    add(condition, look, `(${n}) ${title(alarm, some[0])}`, text(n, alarm, some[0]));
+    add(condition, look, `(${n}) ${title(alarm, some[0])}`, text(n, alarm, some[0]), { objects: n });
   };
   hidden("silent", "critical", (alarm) => `${alarm}, agents silent`, (n, alarm) => `${were(n)} ${alarm} when ${their(n)} agents fell silent`);
   hidden("tied", "critical", (alarm) => `${alarm}, agents tied`, (n, alarm) => `${were(n)} ${alarm}, and ${their(n)} agents are tied now`);
@@ -76,6 +76,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   const mails = mailTrouble(notices);
   if (mails) add("mails", "warning", "Mails cannot be sent", "Mails cannot be sent", { detail: mails, link: "/cluster" });
   if (unread) add("unread", "warning", "Incidents cannot be read", "Open incidents cannot be read", { detail: unread });
+  if (agentsError) add("unread", "warning", "Agents cannot be read", "The list of agents cannot be read", { detail: agentsError, link: "/agents" });
   const alone = cluster?.tasks.filter((task) => !task.standbys.length).length;
   if (alone) {
     const detail = `No other instance has a copy of ${count(alone, "partition")}, so a takeover would be slow.`;
@@ -90,6 +91,26 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   return found;
 }
 
+/** The reasons of another scenario. If it cannot be read, its last known alarms stay. */
+function reasonsOfOther({ name, url, facts, error }) {
+  const found = (facts ? reasons(facts) : []).filter((one) => !error || one.objects).map((one) => ({
+    ...one, url, rows: facts.rows, common: !one.objects && one.title,
+    title: `${one.title} in ${name}`, text: `${name}${error ? ", last known" : ""}: ${one.text}`,
+  }));
+  const text = `${name} cannot be read`;
+  return error ? [...found, { name: "scenario", look: "warning", title: text, text, detail: `Its alarms would not be seen: ${error}.`, url }] : found;
+}
+
+/** The reasons of all scenarios, the worst first. One that several have, such as "No standby", is given once. */
+function withOthers(own, { others = [], othersError }) {
+  const all = [...own];
+  const text = "The list of scenarios cannot be read";
+  if (othersError) all.push({ name: "scenario", look: "warning", title: text, text, detail: othersError });
+  for (const reason of others.flatMap(reasonsOfOther)) if (!all.some((one) => (one.common || one.title) === reason.common)) all.push(reason);
+  const rank = ({ look, objects, name }) => [look === "critical", objects > 0, name === "scenario", look === "warning", true].indexOf(true);
+  return all.sort((a, b) => rank(a) - rank(b));
+}
+
 /**
  * The status of the page: its `look`, `icon`, `title` and `headline`, and all `reasons` not to be calm. The facts are:
  *
@@ -98,7 +119,8 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
  * - `late`: the last reports that were too old to count
  * - `behindMs`: how far the state is behind the present, unless it is current
  * - `notices` and `cluster`: the answers of the API, or null
- * - `agents`: those of GET /v1/agents
+ * - `agents`: those of GET /v1/agents; `agentsError`: why they cannot be read
+ * - `others`: the other scenarios, from scenarios.js; `othersError`: why it is not known which there are
  * - `unread`: why open incidents cannot be read
  * - `isLost`: may news be missing? `isComplete`: have all facts arrived?
  */
@@ -107,8 +129,9 @@ export function status(facts) {
   // Incomplete counts can prove an alarm, but not that nobody reports.
   const known = reasons(facts).filter(({ name }) => isComplete || name !== "nobody");
   // While the service does not answer, other requests fail too. That says nothing about mails or incidents.
-  const all = known.filter(({ name }) => !isLost || !["mails", "unread", "behind"].includes(name));
-  const calm = isComplete && !isLost
+  const all = withOthers(known.filter(({ name }) => !isLost || !["mails", "unread", "behind"].includes(name)), facts)
+    .filter(({ name }) => !isLost || name !== "scenario");
+  const calm = isComplete && !isLost && (facts.others ?? []).every((other) => other.facts)
     ? { look: "normal", title: scenario, text: "All is calm" }
     : { look: "lost", title: scenario, text: isLost ? "The present state is not known" : "Reading…" };
   const worst = all[0] ?? calm;

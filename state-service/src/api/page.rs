@@ -34,7 +34,7 @@ macro_rules! entry {
 }
 
 /// Each file of the page: its path, content type and content.
-const FILES: [(&str, &str, &str); 27] = [
+const FILES: [(&str, &str, &str); 35] = [
     ("/", HTML, include_str!("../../page/index.html")),
     entry!("page.css", CSS),
     entry!("acts.js", JAVASCRIPT),
@@ -43,16 +43,24 @@ const FILES: [(&str, &str, &str); 27] = [
     entry!("bans.js", JAVASCRIPT),
     entry!("bell.js", JAVASCRIPT),
     entry!("cluster.js", JAVASCRIPT),
+    entry!("days.js", JAVASCRIPT),
+    entry!("elsewhere.js", JAVASCRIPT),
     entry!("headline.js", JAVASCRIPT),
     entry!("help.js", JAVASCRIPT),
     entry!("incidents.js", JAVASCRIPT),
     entry!("list.js", JAVASCRIPT),
     entry!("main.js", JAVASCRIPT),
+    entry!("maintenance.js", JAVASCRIPT),
     entry!("names.js", JAVASCRIPT),
     entry!("night.js", JAVASCRIPT),
     entry!("object.js", JAVASCRIPT),
+    entry!("overview.js", JAVASCRIPT),
+    entry!("poll.js", JAVASCRIPT),
     entry!("row.js", JAVASCRIPT),
+    entry!("scenarios.js", JAVASCRIPT),
+    entry!("search.js", JAVASCRIPT),
     entry!("show.js", JAVASCRIPT),
+    entry!("silences.js", JAVASCRIPT),
     entry!("status.js", JAVASCRIPT),
     entry!("storm.js", JAVASCRIPT),
     entry!("story.js", JAVASCRIPT),

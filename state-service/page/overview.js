@@ -1,0 +1,164 @@
+// The objects that need no attention, each with its last days: all of them on a calm day, or the hits of a search. It reads
+// one page of objects and one of incidents, so its cost does not depend on the number of objects.
+
+import { days, earliestMs, firstVerdictMs, midnights } from "./days.js";
+import { Poll } from "./poll.js";
+import { TYPING_MS, searchFilter } from "./search.js";
+import { ago, ask, badge, clock, count, duration, fill, h, idText, number, objectLink, shade, time, words } from "./show.js";
+
+/**
+ * @import {Age, Day, Incident} from "./days.js"
+ * @typedef {Age & {object_id: string, verdict: string, severity: ?string, override: ?object, silence: ?{expires_at_ms: number}}} State
+ * @typedef {object} Page
+ * @property {{find: string}} filter
+ * @property {Record<string, number>} counts
+ * @property {?string} openId
+ * @property {{between: (from: number, until: null) => Incident[]}} incidents
+ * @property {(filter?: object) => string} query
+ * @property {() => void} changed
+ */
+
+const DAYS = 30;
+/** Number of objects that are shown at first, and that each click on "Show more" adds. */
+const STEP = 48;
+const OBJECTS_MS = 10_000;
+/** Reading the archive is expensive, and the watch brings the new incidents. */
+const ARCHIVE_MS = 3_600_000;
+const DATE = new Intl.DateTimeFormat("en-GB", { weekday: "short", day: "numeric", month: "short" });
+
+/** @param {string} find @param {number} limit */
+async function readObjects(find, limit) {
+  /** @type {{objects: State[], next?: string}} */
+  const found = { objects: [] };
+  do {
+    const query = { ...searchFilter(find), ...(found.next && { after: found.next }), limit: String(limit - found.objects.length) };
+    const { body } = await ask(`v1/objects?${new URLSearchParams(query)}&stale=1d`);
+    found.objects.push(...body.objects);
+    found.next = body.next;
+  } while (found.next && found.objects.length < limit);
+  return found;
+}
+
+/** @returns {Promise<{incidents: Incident[], next?: string}>} */
+const readArchive = async () => (await ask(`v1/incidents?since=${midnights(DAYS, clock.now())[0]}`, { signal: AbortSignal.timeout(30_000) })).body;
+
+/** @param {number} incidents @param {number} alarmMs */
+const total = (incidents, alarmMs) => (incidents ? `${count(incidents, "incident")}, ${duration(alarmMs)}` : "no incident");
+
+/** What a new installation shows in place of objects. */
+export const firstSteps = () => h("div", { class: "first-steps" }, h("h2", {}, "Waiting for the first report"),
+  h("p", {}, "Objects need no set-up. Each one appears here when an agent reports about it."),
+  h("dl", {},
+    h("dt", {}, "From a monitor's webhook"), h("dd", {}, h("code", {}, `POST ${location.pathname}v1/hooks/{tool}`)),
+    h("dt", {}, "From your own script"), h("dd", {}, h("code", {}, `POST ${location.pathname}v1/objects/{id}/reports`), ", or through Kafka")),
+  h("p", {}, h("a", { href: "#/agents" }, "Agents"), " shows who was heard, and why a report was refused."));
+
+export class Overview {
+  #page;
+  #element;
+  #find = "";
+  #limit = STEP;
+  /** @type {?Poll<Awaited<ReturnType<typeof readObjects>>>} */
+  #objects = null;
+  /** @type {?Poll<Awaited<ReturnType<typeof readArchive>>>} */
+  #archive = null;
+  /** What the cards were drawn from. They have thousands of elements, and the page is drawn every second. @type {unknown[]} */
+  #drawn = [];
+
+  /** @param {Page} page @param {HTMLElement} element */
+  constructor(page, element) {
+    this.#page = page;
+    this.#element = element;
+  }
+
+  refresh() {
+    this.#objects?.refresh();
+  }
+
+  /** Makes `render` read the archive again. */
+  forget() {
+    this.#archive?.stop();
+    this.#archive = null;
+  }
+
+  /** The link of an object, if it is shown. @param {string} id */
+  link(id) {
+    return this.#element.querySelector(`[data-key="${CSS.escape(id)}"] a`);
+  }
+
+  hide() {
+    this.#objects?.stop();
+    this.forget();
+    [this.#objects, this.#drawn] = [null, []];
+    fill(this.#element, []);
+  }
+
+  /** @param {string[]} listed the ids that the list above shows @param {boolean} hasHistory can the scenario have incidents? */
+  render(listed, hasHistory) {
+    const { filter: { find }, counts, openId, query, changed } = this.#page;
+    if (!this.#objects || find !== this.#find) {
+      this.#objects?.stop();
+      [this.#find, this.#limit] = [find, STEP];
+      this.#objects = new Poll(() => readObjects(find, this.#limit), OBJECTS_MS, changed, find ? TYPING_MS : 0);
+    }
+    if (hasHistory) this.#archive ??= new Poll(readArchive, ARCHIVE_MS, changed);
+    const { value, error } = this.#objects;
+    const inputs = [value, error, this.#archive?.value, this.#archive?.error, listed.join(), openId, query()];
+    if (inputs.every((one, i) => one === this.#drawn[i])) return;
+    this.#drawn = inputs;
+
+    const states = value?.objects.filter((state) => !listed.includes(state.object_id)) ?? [];
+    const showMore = () => {
+      this.#limit += STEP;
+      this.refresh();
+    };
+    const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
+    const caveats = [error && `Cannot read the objects: ${error}.`, this.#archive?.error && `Cannot read the last days: ${this.#archive.error}.`];
+    const legend = [["normal", "no incident"], ["warning", "warning"], ["critical", "critical"], ["blank", "no data"]];
+    fill(this.#element, [
+      h("div", { class: "title", hidden: !states.length },
+        h("h2", {}, find ? (listed.length ? "Other matches" : "Matches") : `The last ${DAYS} days`),
+        hasHistory && h("p", { class: "legend" }, legend.map(([look, text]) => h("span", {}, h("i", { class: `key ${look}` }), text)))),
+      h("p", { class: "failed" }, caveats.filter(Boolean).join(" ")),
+      h("ul", { class: "cards" }, this.#cards(states)),
+      h("p", { class: "quiet" },
+        !value && !error && "Reading…",
+        value && find && !states.length && !listed.length && "No object matches.",
+        value?.next && [`The first ${number(value.objects.length)}${find ? "" : ` of ${number(all)}`} by name. `,
+          h("button", { type: "button", onclick: showMore }, "Show more")]),
+    ]);
+  }
+
+  /** @param {State[]} states */
+  #cards(states) {
+    const { incidents: recent, openId, query } = this.#page;
+    const nowMs = clock.now();
+    const bounds = midnights(DAYS, nowMs);
+    const dates = bounds.map((ms) => DATE.format(ms));
+    const archive = this.#archive?.value;
+    const incidents = [...new Map([...(archive?.incidents ?? []), ...recent.between(bounds[0], null)].map((one) => [one.id, one])).values()];
+    // If the archive has more than one page, the day of the oldest incident that was read is incomplete.
+    const cutMs = archive?.next && midnights(1, earliestMs([], archive.incidents))[1];
+    const knownSinceMs = archive ? cutMs || earliestMs(states, incidents) : Infinity;
+    /** @param {Day} day @param {number} i */
+    const bar = ({ fromMs, look, incidents, alarmMs }, i) => h(incidents ? "a" : "i", {
+      class: look,
+      title: `${dates[i]}: ${look === "blank" ? "no data" : total(incidents, alarmMs)}`,
+      href: incidents > 0 && `#/night${query({ from: fromMs, until: bounds[i + 1] })}`,
+    });
+    return states.map((state) => {
+      const { object_id: id, verdict, severity, silence, override } = state;
+      const own = incidents.filter((one) => one.object_id === id);
+      const [whole] = days(own, [bounds[0], bounds[DAYS]], knownSinceMs, nowMs);
+      const orders = [override && "overridden", override && silence && ", ", silence && ["silenced until ", time(silence.expires_at_ms, "minute")]];
+      return h("li", { "data-key": id, class: id === openId && "open" },
+        h("p", {},
+          h("a", { href: objectLink(id, query()), title: idText(id) }, h("bdi", { dir: "ltr", translate: "no" }, idText(id))),
+          badge(shade(verdict, severity), words(verdict))),
+        this.#archive && h("div", { class: "days" }, days(own, bounds, Math.max(knownSinceMs, firstVerdictMs(state)), nowMs).map(bar)),
+        h("p", { class: "quiet" },
+          h("span", {}, whole.look !== "blank" && (!cutMs || whole.incidents > 0) && [cutMs && "at least ", total(whole.incidents, whole.alarmMs)]),
+          override || silence ? h("b", {}, orders) : h("span", {}, `${words(verdict)} for ${ago(state.verdict_since_ms ?? state.since_ms)}`)));
+    });
+  }
+}
