@@ -2,7 +2,7 @@
 
 import { SIGNS } from "./headline.js";
 import { hostOf } from "./search.js";
-import { ago, ask, badge, h, idText, number, objectLink, words } from "./show.js";
+import { ago, ask, badge, fill, h, idText, number, objectLink, words } from "./show.js";
 import { status } from "./status.js";
 import { ORDERS } from "./storm.js";
 import { row } from "./watch.js";
@@ -12,9 +12,12 @@ import { row } from "./watch.js";
 /** Number of objects that the first page names for each other scenario, and that a site's view names. */
 const [MAX_ALARMS, MAX_RELATED] = [5, 20];
 
-/** @param {Scenario[]} scenarios @param {object} ownFacts those of the current one, for status.js */
-export function scenarioTabs(scenarios, ownFacts) {
-  return scenarios.map(({ name, url, current, facts, error }) => {
+/** @param {HTMLElement} element @param {Scenario[]} scenarios @param {object} ownFacts those of the current one, for status.js */
+export function drawTabs(element, scenarios, ownFacts) {
+  const wasHidden = element.hidden;
+  element.hidden = scenarios.length < 2;
+  if (element.hidden) return;
+  fill(element, scenarios.map(({ name, url, current, facts, error }) => {
     const { look, headline, reasons } = current || (facts && !error)
       ? status(current ? ownFacts : { ...facts, isComplete: true })
       : { look: "lost", headline: error ? `Cannot be read: ${error}` : "Reading…", reasons: [] };
@@ -22,7 +25,9 @@ export function scenarioTabs(scenarios, ownFacts) {
     return h("a", { href: `${url}#/`, class: look, title: headline, "aria-current": current && "page" },
       h("span", { class: "sign", role: "img", "aria-label": headline }, SIGNS[/** @type {keyof SIGNS} */ (look)]),
       h("bdi", { translate: "no" }, name), troubled > 0 && h("b", {}, number(troubled)));
-  });
+  }));
+  // A phone has no room for all tabs.
+  if (wasHidden) element.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 }
 
 /** @param {Scenario} scenario @param {Row} row */

@@ -5,7 +5,7 @@ import { AgentsView, readAgents } from "./agents.js";
 import { Alarms } from "./alarms.js";
 import { Bell, isWorse, stayAwake } from "./bell.js";
 import { ClusterView, readNotices } from "./cluster.js";
-import { otherAlarms, scenarioTabs } from "./elsewhere.js";
+import { drawTabs, otherAlarms } from "./elsewhere.js";
 import { headline } from "./headline.js";
 import { showKeys } from "./help.js";
 import { Incidents, endMs } from "./incidents.js";
@@ -65,7 +65,7 @@ const page = {
   /** At least the agents that are expected or muted; undefined until the first answer. */
   agents: undefined,
   agentsError: "",
-  installation: new Installation({ changed, listed: () => page.silences.refresh(), alarmed: (rows) => alarms.push(...rows) }),
+  installation: new Installation({ changed, alarmed: (rows) => alarms.push(...rows) }),
   watch: new Watch(transition),
   alarms: new Alarms(() => page.watch.severities, alarmsRead),
   incidents: new Incidents(changed),
@@ -242,8 +242,7 @@ function drawStatus() {
   if (element("icon").getAttribute("href") !== icon) element("icon").setAttribute("href", icon);
   element("headline").className = now.look;
   fill(element("headline"), headline(now, { rows, counts, severities, query, mentions: isLost() ? [] : mentions(page.silences.value), scenarios: installation.all.length }));
-  element("scenarios").hidden = !installation.others.length;
-  fill(element("scenarios"), scenarioTabs(installation.all, own));
+  drawTabs(element("scenarios"), installation.all, own);
 }
 
 /** Draws what is below the list. While no object is in trouble, the overview takes the place of the timeline. */

@@ -79,9 +79,13 @@ export class Installation {
   /** Has the service said which scenarios there are? */
   isListed = false;
   #poll;
+  /** @type {(value?: unknown) => void} */
+  #endWait = () => {};
+  /** Resolves after the first attempt to list the scenarios. */
+  #firstAttempt = new Promise((resolve) => (this.#endWait = resolve));
   #listeners;
 
-  /** @param {{changed: () => void, listed: () => void, alarmed: (rows: Row[]) => void}} listeners */
+  /** @param {{changed: () => void, alarmed: (rows: Row[]) => void}} listeners */
   constructor(listeners) {
     this.#listeners = listeners;
     this.#poll = new Poll(() => this.#read(), READ_MS, listeners.changed);
@@ -102,6 +106,7 @@ export class Installation {
    * @returns {Promise<{scenario: Scenario, value?: T, error?: string}[]>}
    */
   async readEach(read) {
+    await this.#firstAttempt;
     const results = [];
     for (const scenario of this.all) {
       const { url, error } = scenario;
@@ -112,7 +117,7 @@ export class Installation {
 
   async #read() {
     // The others are still read while this page's own service is down.
-    await this.#list().catch((error) => this.isListed || Promise.reject(error));
+    await this.#list().finally(this.#endWait).catch((error) => this.isListed || Promise.reject(error));
     for (const scenario of this.others) {
       try {
         const facts = await readFacts(scenario.url);
@@ -133,6 +138,5 @@ export class Installation {
     this.isListed = true;
     if (listed.map((one) => one.name).join() === this.all.map((one) => one.name).join()) return;
     this.all = listed.map((one) => (one.current ? { ...one, url: "" } : one));
-    this.#listeners.listed();
   }
 }

@@ -39,7 +39,7 @@ test("new and more serious alarms of another scenario ring", () => {
 
 test("a scenario that fails is named, also in the view of a site", async () => {
   answers.set("GET /v1/scenarios", [503, { detail: "starting" }]);
-  const installation = new Installation({ changed() {}, listed() {} });
+  const installation = new Installation({ changed() {} });
   await pass(0);
   assert.equal(installation.error, "starting");
   answers.set("GET /v1/scenarios", [200, { scenarios: [{ name: "a", url: "/a/", current: true }, { name: "b", url: "/b/", current: false }] }]);
