@@ -4,7 +4,10 @@
 use common::schema::{Cause, State, Verdict as _, VoteValue as _};
 use serde::{Deserialize, Serialize};
 
-use super::{Codecs, view::to_state};
+use super::{
+    Codecs,
+    view::{name, to_state, vote_label},
+};
 use crate::{
     runtime::task::processor::Value as _,
     voting::{
@@ -23,6 +26,8 @@ pub struct Routine {
     pub state: State,
     /// When the verdict ends unless agents report again, in ms since 1970; `None` if it has no end.
     pub until_ms: Option<i64>,
+    /// When the last vote for the verdict expires, in ms since 1970; `None` without such votes. This can be after `until_ms`.
+    pub votes_until_ms: Option<i64>,
     /// What the agents that vote for the verdict have detected.
     pub kind: Option<String>,
 }
@@ -63,6 +68,12 @@ impl Routine {
         });
         Ok(Some(Self {
             until_ms: end_ms(object, scenario),
+            votes_until_ms: votes_end_ms(
+                Object::<S>::decode(row)?,
+                scenario,
+                &state.verdict,
+                now_ms,
+            ),
             state,
             kind,
         }))
@@ -79,16 +90,45 @@ pub fn until_ms<S: Scenario>(scenario: &S, row: &[u8]) -> Option<i64> {
 /// Lets the votes and the override of an object expire one after another, until its verdict changes.
 fn end_ms<S: Scenario>(mut object: Object<S>, scenario: &S) -> Option<i64> {
     let verdict = |object: &Object<S>| object.current.as_ref().map(|current| current.verdict);
-    let (first, freshness_ms) = (verdict(&object), scenario.freshness_ms());
+    let first = verdict(&object);
     for _ in 0..MAX_EXPIRIES {
-        let at_ms = object.first_expiry_ms(freshness_ms)?;
-        object.expire(freshness_ms, at_ms);
-        object.expire_checks(freshness_ms, at_ms);
-        object.end_grace(at_ms);
-        object.decide(scenario, Cause::Expiry, at_ms, false);
+        let at_ms = expire_next(&mut object, scenario)?;
         if verdict(&object) != first {
             return Some(at_ms);
         }
     }
     None
+}
+
+/// Lets the votes of an object expire, until none is for `verdict`. Votes that are numbers are for the verdict that they decide.
+fn votes_end_ms<S: Scenario>(
+    mut object: Object<S>,
+    scenario: &S,
+    verdict: &str,
+    now_ms: i64,
+) -> Option<i64> {
+    if object.override_.take().is_some() {
+        object.decide(scenario, Cause::Expiry, now_ms, false);
+    }
+    let mut end_ms = None;
+    for _ in 0..MAX_EXPIRIES {
+        let has_vote = (object.votes.iter())
+            .any(|vote| vote.counted && vote_label::<S>(vote.verdict) == verdict);
+        if !has_vote && name::<S>(object.current.as_ref()?.verdict) != verdict {
+            break;
+        }
+        end_ms = Some(expire_next(&mut object, scenario)?);
+    }
+    end_ms
+}
+
+/// Applies the next expiry of an object, and returns its time.
+fn expire_next<S: Scenario>(object: &mut Object<S>, scenario: &S) -> Option<i64> {
+    let freshness_ms = scenario.freshness_ms();
+    let at_ms = object.first_expiry_ms(freshness_ms)?;
+    object.expire(freshness_ms, at_ms);
+    object.expire_checks(freshness_ms, at_ms);
+    object.end_grace(at_ms);
+    object.decide(scenario, Cause::Expiry, at_ms, false);
+    Some(at_ms)
 }

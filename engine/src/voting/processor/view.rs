@@ -444,7 +444,7 @@ pub(crate) fn name<S: Scenario>(index: Option<u8>) -> &'static str {
 }
 
 /// What an agent has voted for, as text.
-fn vote_label<S: Scenario>(index: u8) -> Cow<'static, str> {
+pub(super) fn vote_label<S: Scenario>(index: u8) -> Cow<'static, str> {
     let value = S::Vote::from_index(index);
     value.map_or(UNDETERMINED.into(), VoteValue::label)
 }
