@@ -12,7 +12,9 @@ trap 'rm -rf "$PICTURES"' EXIT
 # Compile first. Otherwise, the servers wait while the test compiles all programs.
 cargo build --locked --workspace --bins
 cargo test --locked --workspace --test end_to_end --no-run
-cargo run --locked -q -p test-servers -- exec -- cargo test --locked --workspace --test end_to_end -- --ignored page::pictures::
+cargo run --locked -q -p test-servers -- exec -- cargo test --locked --workspace --test end_to_end -- --ignored page::pictures:: page::team_pictures::
+# The manual does not show these.
+rm "$PICTURES"/page-{nobody,maintenance,silences,ban,released}-phone.png.base64
 for picture in "$PICTURES"/*.base64; do
   base64 -d "$picture" > "docs/pictures/$(basename "$picture" .base64)"
 done

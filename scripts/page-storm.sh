@@ -11,4 +11,4 @@ export STORM_MINUTES=${1:-60}
 flags=(--locked --workspace "${@:2}")
 cargo build "${flags[@]}" --bins
 cargo test "${flags[@]}" --test end_to_end --no-run
-cargo run --locked -q "${@:2}" -p test-servers -- exec -- cargo test "${flags[@]}" --test end_to_end -- --ignored --nocapture page::storm::
+cargo run --locked -q "${@:2}" -p test-servers -- exec -- cargo test "${flags[@]}" --test end_to_end -- --ignored --nocapture --test-threads 1 page::storm::

@@ -130,9 +130,9 @@ async fn acknowledges(browser: &Browser, api: &Api) -> Result<()> {
     Ok(())
 }
 
-/// The page must find normal objects by the beginning of their names. It reads them from the API.
+/// The page must find normal objects by any part of their names. It reads them from the API.
 async fn normal_objects_are_found(browser: &Browser) -> Result<()> {
-    let find = "location.hash = '#/?verdict=CLEAR&find=Three'";
+    let find = "location.hash = '#/?verdict=CLEAR&find=hRee'";
     browser.run(find, json!([])).await?;
     shows(browser, "#rows", "three.example").await?;
     // Enter opens the only hit.

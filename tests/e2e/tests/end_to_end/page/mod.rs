@@ -13,11 +13,14 @@ mod acting;
 mod agents;
 mod bans;
 mod calm;
+mod installation;
 mod night;
 mod outages;
 mod phone;
 mod pictures;
+mod scenarios;
 mod storm;
+mod team_pictures;
 mod units;
 
 const SCREEN: (u32, u32) = (1600, 1000);
@@ -54,6 +57,20 @@ pub(crate) async fn shows(browser: &Browser, selector: &str, wanted: &str) -> Re
     let what = format!("{selector} shows {wanted:?}");
     let look = async || browser.text(selector).await;
     until(&what, TIMEOUT, look, |text| text.contains(wanted)).await
+}
+
+/// Waits until a script returns `wanted`.
+async fn gives(browser: &Browser, script: &str, wanted: Value) -> Result<()> {
+    let look = async || browser.run(script, json!([])).await;
+    until(script, TIMEOUT, look, |seen| *seen == wanted)
+        .await
+        .map(drop)
+}
+
+/// Sets fields of the open dialog, by their names.
+async fn fill_in(browser: &Browser, fields: Value) -> Result<()> {
+    let script = "for (const [name, value] of Object.entries(arguments[0])) document.querySelector(`dialog [name=${name}]`).value = value";
+    browser.run(script, json!([fields])).await.map(drop)
 }
 
 async fn go_to(browser: &Browser, address: &str) -> Result<()> {

@@ -3,9 +3,9 @@
 use anyhow::{Context as _, Result, ensure};
 use e2e::{Browser, TIMEOUT, until};
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{ESCAPE, attack, emulate, go_to, run_page_test, shows};
+use super::{ESCAPE, attack, emulate, gives, go_to, run_page_test, shows};
 
 /// After a reload, the page has the incidents from the archive: as a picture, a table and timelines.
 pub(super) async fn last_night(browser: &Browser) -> Result<()> {
@@ -34,14 +34,6 @@ pub(super) async fn last_night(browser: &Browser) -> Result<()> {
     browser.press("n?").await?;
     shows(browser, "dialog", "undo").await?;
     browser.press(ESCAPE).await
-}
-
-/// Waits until a script returns `wanted`.
-async fn gives(browser: &Browser, script: &str, wanted: Value) -> Result<()> {
-    let look = async || browser.run(script, json!([])).await;
-    until(script, TIMEOUT, look, |seen| *seen == wanted)
-        .await
-        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

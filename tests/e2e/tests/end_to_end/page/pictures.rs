@@ -12,7 +12,7 @@ use super::{agents::give_reason, be_a_phone, emulate, go_to, run_page_test, send
 use crate::{cluster::shared, report};
 
 /// Writes a picture of the page to the folder in the environment variable `PICTURES`, encoded as Base64.
-async fn picture(browser: &Browser, name: &str) -> Result<()> {
+pub(super) async fn picture(browser: &Browser, name: &str) -> Result<()> {
     let folder = env::var("PICTURES").context("run scripts/page-pictures.sh")?;
     let picture = browser.ask(Method::GET, "/screenshot", None).await?;
     let file = Path::new(&folder).join(format!("page-{name}.png.base64"));
@@ -103,9 +103,8 @@ async fn pictures() -> Result<()> {
             api.request(Method::PATCH, "/v1/objects?wait=10s", Some(&order)).await
         };
         be_a_desk().await?;
-        take("nobody", "#/", "#headline", "Nobody reports").await?;
         storm(app, 0).await?;
-        take("calm", "#/", "#headline", "130 objects are clear").await?;
+        shows(browser, "#headline", "130 objects are clear").await?;
 
         // The storm needs real time, because the pictures show its course.
         let mut steps = tokio::time::interval(Duration::from_secs(3));
