@@ -542,6 +542,8 @@ addEventListener("hashchange", () => {
   // A view was not drawn while it was hidden, so its content is old.
   draw();
 });
+// A page that the browser keeps for its Back button must not hold one of the six connections that all scenarios share.
+addEventListener("pagehide", () => page.watch.suspend());
 document.addEventListener("visibilitychange", () => {
   page.watch.check();
   changed();

@@ -121,6 +121,11 @@ export class Watch {
     this.#changed();
   }
 
+  /** Frees the connection. If the page runs again, `check` opens a new one. */
+  suspend() {
+    this.#source?.close();
+  }
+
   /** Notices silence. Timers can be late after a suspend of the computer, so this compares the time. */
   check() {
     if (Date.now() - (this.heardMs ?? this.#begunMs) < SILENCE_MS) return;

@@ -67,3 +67,12 @@ test("the page knows when it was away", async () => {
   send("live");
   assert.deepEqual(watch.away, { from, until: from + 90_000 });
 });
+
+test("a suspended watch frees its connection, and connects again when the page runs on", async () => {
+  const watch = new Watch(() => {});
+  watch.follow(["DOWN"]);
+  watch.suspend();
+  assert.equal(streams[0].readyState, EventSource.CLOSED);
+  await pass(10_000);
+  assert.equal(streams.length, 2);
+});
