@@ -34,24 +34,33 @@ macro_rules! entry {
 }
 
 /// Each file of the page: its path, content type and content.
-const FILES: [(&str, &str, &str); 26] = [
+const FILES: [(&str, &str, &str); 35] = [
     ("/", HTML, include_str!("../../page/index.html")),
     entry!("page.css", CSS),
     entry!("acts.js", JAVASCRIPT),
     entry!("agents.js", JAVASCRIPT),
     entry!("alarms.js", JAVASCRIPT),
+    entry!("bans.js", JAVASCRIPT),
     entry!("bell.js", JAVASCRIPT),
     entry!("cluster.js", JAVASCRIPT),
+    entry!("days.js", JAVASCRIPT),
+    entry!("elsewhere.js", JAVASCRIPT),
     entry!("headline.js", JAVASCRIPT),
     entry!("help.js", JAVASCRIPT),
     entry!("incidents.js", JAVASCRIPT),
     entry!("list.js", JAVASCRIPT),
     entry!("main.js", JAVASCRIPT),
+    entry!("maintenance.js", JAVASCRIPT),
     entry!("names.js", JAVASCRIPT),
     entry!("night.js", JAVASCRIPT),
     entry!("object.js", JAVASCRIPT),
+    entry!("overview.js", JAVASCRIPT),
+    entry!("poll.js", JAVASCRIPT),
     entry!("row.js", JAVASCRIPT),
+    entry!("scenarios.js", JAVASCRIPT),
+    entry!("search.js", JAVASCRIPT),
     entry!("show.js", JAVASCRIPT),
+    entry!("silences.js", JAVASCRIPT),
     entry!("status.js", JAVASCRIPT),
     entry!("storm.js", JAVASCRIPT),
     entry!("story.js", JAVASCRIPT),
@@ -225,6 +234,6 @@ mod tests {
             assert_eq!(unpacked.unwrap(), content);
             bytes += body.len();
         }
-        assert!(bytes < 75_000, "{bytes} bytes");
+        assert!(bytes < 100_000, "{bytes} bytes");
     }
 }
