@@ -18,6 +18,8 @@ x-program: &program
   # So a file name in .env, such as SCENARIO=site-slow.toml, names a file in the folder `config`.
   working_dir: /config
   extra_hosts: ["host.docker.internal:host-gateway"]
+  # On a busy machine, the first start with several scenarios can take more than a minute.
+  healthcheck: { start_period: 3m }
 
 x-environment: &environment
   KAFKA_BOOTSTRAP: kafka:19092

@@ -21,7 +21,10 @@ services:
       KAFKA_SHARE_COORDINATOR_STATE_TOPIC_MIN_ISR: "1"
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: "0"
       KAFKA_AUTO_CREATE_TOPICS_ENABLE: "false"
-      KAFKA_HEAP_OPTS: -Xms256m -Xmx512m
+      KAFKA_HEAP_OPTS: -Xms128m -Xmx512m
+      # Enough to compact a million keys of a partition in one pass. The default takes 128 MiB of the heap.
+      KAFKA_LOG_CLEANER_DEDUPE_BUFFER_SIZE: "33554432"
+      MALLOC_ARENA_MAX: "2"
     healthcheck:
       test: [CMD, bash, -c, "</dev/tcp/localhost/19092"]
       interval: 2s
@@ -37,6 +40,9 @@ services:
       # Schemas are kept in Kafka: they are needed as long as the messages are.
       APICURIO_STORAGE_KIND: kafkasql
       APICURIO_KAFKASQL_BOOTSTRAP_SERVERS: kafka:19092
+      # The programs cache the schemas, so the registry is nearly idle, and needs no optimising compiler.
+      JAVA_TOOL_OPTIONS: -Xms32m -Xmx256m -XX:TieredStopAtLevel=1
+      MALLOC_ARENA_MAX: "2"
     healthcheck:
       test: [CMD, /bin/bash, /http-ok, "8080", /apis/ccompat/v7/subjects]
       interval: 2s

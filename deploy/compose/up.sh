@@ -92,8 +92,8 @@ fi
 # Instances of two scenarios must not answer under one name.
 if [ -n "$(planned replace)" ]; then docker compose rm --stop --force notifier "$(planned replace)"; fi
 for service in $services; do roll_out "$service" "$(replicas_of "$service")" || fail "$service"; done
-roll_out notifier 1 || fail "the notifier"
 update_proxy || fail "the proxy"
+roll_out notifier 1 || fail "the notifier"
 
 # The topics of a scenario that has left .env stay.
 known=$(docker compose --profile '*' config --services)

@@ -151,8 +151,7 @@ fn the_installed_scenarios_must_be_ids_and_include_the_own() {
 
     for list in ["site-down", "site-attack,a/b", "site-attack,"] {
         let args = ["test", "--installed-scenarios", list];
-        let errors =
-            crate::config::ProgramSettings::<site_attack::SiteAttack>::parse_from(args).validate();
+        let errors = crate::config::ProgramSettings::<SiteAttack>::parse_from(args).validate();
         assert!(errors[0].contains("including site-attack"), "{errors:?}");
     }
 }

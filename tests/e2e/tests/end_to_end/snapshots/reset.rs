@@ -74,7 +74,7 @@ async fn a_reset_with_all_reports_publishes_nothing_and_other_rules_only_their_c
         );
         run(app, "verify", 0, "Differences: 0").await?;
         // The silence for a pattern has not become an object's own.
-        let all = super::get(&service, "silences").await?;
+        let all = get(&service, "silences").await?;
         ensure!(
             all["silences"][0]["id"] == "group" && all["objects"][1].is_null(),
             "{all}"
