@@ -1,7 +1,7 @@
 use super::*;
 
 const DOWN: &str = SHIPPED[0].1;
-const BAN: &str = SHIPPED[1].1;
+const BAN: &str = SHIPPED[3].1;
 const FLOOD: &str = include_str!("../../site-flood.toml");
 const SLOW: &str = include_str!("../../site-slow.toml");
 
