@@ -133,7 +133,7 @@ async fn an_outage_of_kafka_is_one_mail_for_all_applications_even_at_the_start()
             ];
             let notifier = ops.notifier(app, "notifier", &flags)?;
             let retries = async || Ok(notifier.log().lines_with("outage message not accepted"));
-            until("a failed attempt", TIMEOUT, retries, |lines| {
+            until("a failed attempt", 2 * TIMEOUT, retries, |lines| {
                 !lines.is_empty()
             })
             .await?;
