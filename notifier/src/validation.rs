@@ -106,7 +106,8 @@ impl NotifierSettings {
         Ok(routes)
     }
 
-    /// Warnings in addition to [`Config::warnings`]. An unknown application is no error, because notifiers can share a file.
+    /// Warnings in addition to [`Config::warnings`]. A route may name an unknown application, because several notifiers
+    /// can share one routes file.
     pub(crate) fn warnings(&self, routes: &Routes) -> Vec<String> {
         let ids = self
             .configs()

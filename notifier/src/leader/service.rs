@@ -30,7 +30,7 @@ impl ServiceClient {
         }))
     }
 
-    /// Fails with the reason that `/readyz` gives. There is no timeout.
+    /// Fails with the reason that `/readyz` gives. The caller must set a timeout.
     pub(crate) async fn check_ready(&self) -> Result<()> {
         let answer = self
             .client

@@ -133,9 +133,9 @@ impl OutageDetector {
     pub(crate) fn observe(&mut self, round: &ProbeRound, now_ms: i64) -> Vec<Outage> {
         let before_ms = self.probed_ms.replace(now_ms).unwrap_or(now_ms);
         let step_ms = (now_ms - before_ms).clamp(0, MAX_STEP_MS);
-        // Without Kafka there is no election, so no notifier can rely on another one.
+        // The leader election needs Kafka, so standby notifiers report its outage too.
         let mut probes = vec![(OutageScope::Kafka, &round.kafka, false)];
-        // Without Kafka all applications fail, which is no outage of their own.
+        // While Kafka is down, every application fails too, so only Kafka is reported.
         for probe in round.applications.iter().filter(|_| round.kafka.is_ok()) {
             let scope = OutageScope::Application(probe.id.clone());
             probes.push((scope, &probe.result, probe.is_standby));
