@@ -4,7 +4,8 @@ import { parts } from "./timeline.js";
 
 /**
  * @typedef {{id: string, object_id: string, severity: string, began_ms: number}} Incident
- * @typedef {{version: number, previous_verdict: ?string, since_ms: number, verdict_since_ms: ?number}} Age the fields of a state
+ * @typedef {{verdict: string, at_ms: number}} Transition
+ * @typedef {[fromMs: number, untilMs: number]} Span
  * @typedef {{fromMs: number, look: "critical" | "warning" | "normal" | "blank", incidents: number, alarmMs: number}} Day
  */
 
@@ -14,20 +15,28 @@ export function midnights(count, nowMs) {
   return Array.from({ length: count + 1 }, (_, i) => new Date(now.getFullYear(), now.getMonth(), now.getDate() - count + 1 + i).getTime());
 }
 
-/** The earliest time at which the service is known to have run. @param {Age[]} states @param {Incident[]} incidents */
-export const earliestMs = (states, incidents) =>
-  Math.min(...states.map((state) => state.verdict_since_ms ?? state.since_ms), ...incidents.map((one) => one.began_ms));
-
-/** When an object got its first verdict. A state tells that only until it changes; then this is 0. @param {Age} state */
-export const firstVerdictMs = ({ version, previous_verdict, since_ms }) =>
-  version === 1 || (version === 2 && previous_verdict === "UNDETERMINED") ? since_ms : 0;
+/** When the first of these incidents began. @param {Incident[]} incidents */
+export const earliestMs = (incidents) => Math.min(...incidents.map((one) => one.began_ms));
 
 /**
- * The days between `bounds`. A day without an incident is blank if it ended before `knownSinceMs`.
- * @param {Incident[]} incidents of one object @param {number[]} bounds @param {number} knownSinceMs @param {number} nowMs
+ * The times from `sinceMs` on in which an object had a verdict. The service keeps only the last transitions, so the time
+ * between an earlier incident and the oldest transition counts too.
+ * @param {Transition[]} transitions the newest first @param {Incident[]} incidents of the object @param {number} sinceMs
+ * @returns {Span[]}
+ */
+export function monitored(transitions, incidents, sinceMs) {
+  return [...transitions, { verdict: "", at_ms: earliestMs(incidents) }].flatMap(({ verdict, at_ms }, i) => {
+    const [fromMs, untilMs] = [Math.max(at_ms, sinceMs), transitions[i - 1]?.at_ms ?? Infinity];
+    return verdict !== "UNDETERMINED" && fromMs < untilMs ? [/** @type {Span} */ ([fromMs, untilMs])] : [];
+  });
+}
+
+/**
+ * The days between `bounds`. A day without an incident is blank unless it overlaps a `known` span.
+ * @param {Incident[]} incidents of one object @param {number[]} bounds @param {Span[]} known @param {number} nowMs
  * @returns {Day[]}
  */
-export function days(incidents, bounds, knownSinceMs, nowMs) {
+export function days(incidents, bounds, known, nowMs) {
   const alarms = incidents.flatMap((incident) =>
     parts(incident, nowMs).filter(([look]) => look !== "pause").map(([, from, until]) => ({ incident, from, until })));
   return bounds.slice(1).map((untilMs, i) => {
@@ -36,7 +45,7 @@ export function days(incidents, bounds, knownSinceMs, nowMs) {
     const worst = during.some(({ incident }) => incident.severity === "CRITICAL") ? "critical" : "warning";
     return {
       fromMs,
-      look: during.length ? worst : untilMs > knownSinceMs ? "normal" : "blank",
+      look: during.length ? worst : known.some(([from, until]) => from < untilMs && until > fromMs) ? "normal" : "blank",
       incidents: new Set(during.map(({ incident }) => incident.id)).size,
       alarmMs: during.reduce((sum, { from, until }) => sum + Math.min(until, untilMs) - Math.max(from, fromMs), 0),
     };

@@ -24,15 +24,16 @@ function storm(rows) {
 }
 
 /** The content of the headline. `status` comes from status.js. */
-export function headline({ look, headline, reasons }, { rows, counts, severities, query, mentions, scenarios }) {
+export function headline({ look, headline, reasons, unused }, { rows, counts, severities, query, mentions, scenarios }) {
   const [worst, ...others] = reasons;
   const troubled = (worst?.rows ?? rows).filter((row) => row.condition && row.condition === worst?.name);
   const hasAlarms = Object.keys(counts).some((verdict) => counts[verdict] && looks(severities[verdict]).rank < 2);
+  const elsewhere = unused.length ? `no reports in ${unused.join(", ")}` : `no alarm in ${scenarios} scenarios`;
   const facts = worst?.url
     ? [worst.detail, h("a", { href: `${worst.url}#${worst.link ?? "/"}` }, "Open that scenario")]
     : troubled.length
       ? storm(troubled)
-      : [worst?.detail, worst?.name !== "nobody" && !hasAlarms && census(counts), look === "normal" && scenarios > 1 && `no alarm in ${scenarios} scenarios`];
+      : [worst?.detail, worst?.name !== "nobody" && !hasAlarms && census(counts), look === "normal" && scenarios > 1 && elsewhere];
   const reason = ({ look, title, text, detail, link, url }) => {
     const href = url ? `${url}#${link ?? "/"}` : link && `#${link}${query()}`;
     return h(href ? "a" : "span", { class: `chip ${look}`, title: detail ?? text, href }, `${SIGNS[look]} ${title.replace(/[()]/g, "")}`);

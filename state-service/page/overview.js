@@ -1,13 +1,14 @@
 // The objects that need no attention, each with its last days: all of them on a calm day, or the hits of a search. It reads
-// one page of objects and one of incidents, so its cost does not depend on the number of objects.
+// one page of objects, their histories and one page of incidents, so its cost does not depend on the number of objects.
 
-import { days, earliestMs, firstVerdictMs, midnights } from "./days.js";
+import { days, earliestMs, midnights, monitored } from "./days.js";
 import { Poll } from "./poll.js";
 import { TYPING_MS, searchFilter } from "./search.js";
-import { ago, ask, badge, clock, count, duration, fill, h, idText, number, objectLink, shade, time, words } from "./show.js";
+import { ago, ask, badge, clock, count, duration, fill, h, idText, number, objectLink, objectPath, shade, time, words } from "./show.js";
 
 /**
- * @import {Age, Day, Incident} from "./days.js"
+ * @import {Day, Incident, Transition} from "./days.js"
+ * @typedef {{version: number, since_ms: number, verdict_since_ms: ?number}} Age
  * @typedef {Age & {object_id: string, verdict: string, severity: ?string, override: ?object, silence: ?{expires_at_ms: number}}} State
  * @typedef {object} Page
  * @property {{find: string}} filter
@@ -42,6 +43,26 @@ async function readObjects(find, limit) {
 /** @returns {Promise<{incidents: Incident[], next?: string}>} */
 const readArchive = async () => (await ask(`v1/incidents?since=${midnights(DAYS, clock.now())[0]}`, { signal: AbortSignal.timeout(30_000) })).body;
 
+/** @param {State} state */
+const verdictSinceMs = (state) => state.verdict_since_ms ?? state.since_ms;
+/** A history is read again only after the verdict has changed. @param {State} state */
+const historyKey = (state) => `${verdictSinceMs(state)} ${state.object_id}`;
+
+/**
+ * Reads the transitions of the objects whose verdict may have changed in the last days, unless they are `cached`.
+ * @param {State[]} states @param {Map<string, Transition[]>} [cached]
+ */
+async function readHistories(states, cached) {
+  const [fromMs] = midnights(DAYS, clock.now());
+  /** @type {Map<string, Transition[]>} */
+  const histories = new Map();
+  for (const state of states.filter((one) => one.version > 1 && verdictSinceMs(one) > fromMs)) {
+    const key = historyKey(state);
+    histories.set(key, cached?.get(key) ?? (await ask(`${objectPath(state.object_id)}/history?stale=1d`)).body.transitions);
+  }
+  return histories;
+}
+
 /** @param {number} incidents @param {number} alarmMs */
 const total = (incidents, alarmMs) => (incidents ? `${count(incidents, "incident")}, ${duration(alarmMs)}` : "no incident");
 
@@ -62,6 +83,8 @@ export class Overview {
   #objects = null;
   /** @type {?Poll<Awaited<ReturnType<typeof readArchive>>>} */
   #archive = null;
+  /** @type {?Poll<Map<string, Transition[]>>} */
+  #histories = null;
   /** What the cards were drawn from. They have thousands of elements, and the page is drawn every second. @type {unknown[]} */
   #drawn = [];
 
@@ -75,10 +98,11 @@ export class Overview {
     this.#objects?.refresh();
   }
 
-  /** Makes `render` read the archive again. */
+  /** Makes `render` read the archive and the histories again. */
   forget() {
     this.#archive?.stop();
-    this.#archive = null;
+    this.#histories?.stop();
+    this.#archive = this.#histories = null;
   }
 
   /** The link of an object, if it is shown. @param {string} id */
@@ -103,7 +127,10 @@ export class Overview {
     }
     if (hasHistory) this.#archive ??= new Poll(readArchive, ARCHIVE_MS, changed);
     const { value, error } = this.#objects;
-    const inputs = [value, error, this.#archive?.value, this.#archive?.error, listed.join(), openId, query()];
+    if (value !== this.#drawn[0]) this.#histories?.refresh();
+    if (hasHistory) this.#histories ??= new Poll(() => readHistories(this.#objects?.value?.objects ?? [], this.#histories?.value), ARCHIVE_MS, changed);
+    const pastError = this.#archive?.error || this.#histories?.error;
+    const inputs = [value, error, this.#archive?.value, this.#histories?.value, pastError, listed.join(), openId, query()];
     if (inputs.every((one, i) => one === this.#drawn[i])) return;
     this.#drawn = inputs;
 
@@ -113,7 +140,7 @@ export class Overview {
       this.refresh();
     };
     const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
-    const caveats = [error && `Cannot read the objects: ${error}.`, this.#archive?.error && `Cannot read the last days: ${this.#archive.error}.`];
+    const caveats = [error && `Cannot read the objects: ${error}.`, pastError && `Cannot read the last days: ${pastError}.`];
     const legend = [["normal", "no incident"], ["warning", "warning"], ["critical", "critical"], ["blank", "no data"]];
     fill(this.#element, [
       h("div", { class: "title", hidden: !states.length },
@@ -138,8 +165,8 @@ export class Overview {
     const archive = this.#archive?.value;
     const incidents = [...new Map([...(archive?.incidents ?? []), ...recent.between(bounds[0], null)].map((one) => [one.id, one])).values()];
     // If the archive has more than one page, the day of the oldest incident that was read is incomplete.
-    const cutMs = archive?.next && midnights(1, earliestMs([], archive.incidents))[1];
-    const knownSinceMs = archive ? cutMs || earliestMs(states, incidents) : Infinity;
+    const cutMs = archive?.next && midnights(1, earliestMs(archive.incidents))[1];
+    const knownSinceMs = archive ? cutMs || 0 : Infinity;
     /** @param {Day} day @param {number} i */
     const bar = ({ fromMs, look, incidents, alarmMs }, i) => h(incidents ? "a" : "i", {
       class: look,
@@ -149,16 +176,18 @@ export class Overview {
     return states.map((state) => {
       const { object_id: id, verdict, severity, silence, override } = state;
       const own = incidents.filter((one) => one.object_id === id);
-      const [whole] = days(own, [bounds[0], bounds[DAYS]], knownSinceMs, nowMs);
+      const earlier = this.#histories?.value?.get(historyKey(state))?.filter((one) => one.at_ms <= verdictSinceMs(state)) ?? [];
+      const known = monitored([{ verdict, at_ms: verdictSinceMs(state) }, ...earlier], own, knownSinceMs);
+      const [whole] = days(own, [bounds[0], bounds[DAYS]], known, nowMs);
       const orders = [override && "overridden", override && silence && ", ", silence && ["silenced until ", time(silence.expires_at_ms, "minute")]];
       return h("li", { "data-key": id, class: id === openId && "open" },
         h("p", {},
           h("a", { href: objectLink(id, query()), title: idText(id) }, h("bdi", { dir: "ltr", translate: "no" }, idText(id))),
           badge(shade(verdict, severity), words(verdict))),
-        this.#archive && h("div", { class: "days" }, days(own, bounds, Math.max(knownSinceMs, firstVerdictMs(state)), nowMs).map(bar)),
+        this.#archive && h("div", { class: "days" }, days(own, bounds, known, nowMs).map(bar)),
         h("p", { class: "quiet" },
           h("span", {}, whole.look !== "blank" && (!cutMs || whole.incidents > 0) && [cutMs && "at least ", total(whole.incidents, whole.alarmMs)]),
-          override || silence ? h("b", {}, orders) : h("span", {}, `${words(verdict)} for ${ago(state.verdict_since_ms ?? state.since_ms)}`)));
+          override || silence ? h("b", {}, orders) : h("span", {}, `${words(verdict)} for ${ago(verdictSinceMs(state))}`)));
     });
   }
 }

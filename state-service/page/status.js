@@ -22,6 +22,9 @@ function mailTrouble(notices) {
   return failed ?? problems[0] ?? (waiting > 0 ? `${count(waiting, "change")} not told yet` : "");
 }
 
+/** Has a scenario no objects, although it should? Detectors that ban report only attackers, so there it is normal. */
+const isUnused = ({ counts, routine = [] }) => !routine.length && !Object.values(counts).some(Boolean);
+
 /** All reasons not to be calm, the worst first. */
 function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], agentsError, unread }) {
   const found = [];
@@ -56,8 +59,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
   const unknown = Object.keys(counts).reduce((sum, verdict) => sum + (severities[verdict] ? 0 : counts[verdict]), 0);
   const isUnwatched = unknown * 2 > all;
-  // Detectors that ban report only attackers.
-  if (!all && !routine.length) add("nobody", "warning", "Nobody reports", "Nobody reports", { detail: "No agent has reported yet, so an alarm would not be seen." });
+  if (isUnused({ counts, routine })) add("nobody", "warning", "Nobody reports", "Nobody reports", { detail: "No agent has reported yet, so an alarm would not be seen." });
   if (isUnwatched) {
     // Objects with a tie or too few votes have no verdict either, although some agents report.
     const text = unknown === all && !rows.some((row) => row.votes) ? "Nobody reports" : "Too few agents agree";
@@ -93,7 +95,9 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
 
 /** The reasons of another scenario. If it cannot be read, its last known alarms stay. */
 function reasonsOfOther({ name, url, facts, error }) {
-  const found = (facts ? reasons(facts) : []).filter((one) => !error || one.objects).map((one) => ({
+  // A team may install a scenario long before it connects agents. That is a warning only on the scenario's own tab.
+  const all = facts ? reasons(facts).filter((one) => one.name !== "nobody" || !isUnused(facts)) : [];
+  const found = all.filter((one) => !error || one.objects).map((one) => ({
     ...one, url, rows: facts.rows, common: !one.objects && one.title,
     title: `${one.title} in ${name}`, text: `${name}${error ? ", last known" : ""}: ${one.text}`,
   }));
@@ -112,7 +116,8 @@ function withOthers(own, { others = [], othersError }) {
 }
 
 /**
- * The status of the page: its `look`, `icon`, `title` and `headline`, and all `reasons` not to be calm. The facts are:
+ * The status of the page: its `look`, `icon`, `title` and `headline`, all `reasons` not to be calm, and the names of the
+ * other scenarios that are `unused`. The facts are:
  *
  * - `scenario`, `counts` and `severities` by verdict, and the `rows` of all objects that need attention
  * - `routine`: the verdicts that are findings, but need no person
@@ -142,5 +147,6 @@ export function status(facts) {
     title: isLost ? `Not live: ${worst.title}` : worst.title,
     headline: isLost && all.length ? `Last known: ${worst.text}` : worst.text,
     reasons: all,
+    unused: (facts.others ?? []).filter((other) => other.facts && isUnused(other.facts)).map((other) => other.name),
   };
 }

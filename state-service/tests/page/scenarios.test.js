@@ -29,6 +29,18 @@ test("the headline has the worst reason of all scenarios, and is not calm while 
   }
 });
 
+test("another scenario without objects is named, but leaves the page calm", () => {
+  for (const [facts, headline, unused] of [
+    [{ counts: { UP: 0 } }, "All is calm", ["b"]],
+    [{ counts: { UP: 0 }, routine: ["BANNED"] }, "All is calm", []],
+    [{ counts: { UP: 0 }, agents: [{ agent_id: "oslo", silent: true }] }, "b: Agent oslo is silent", ["b"]],
+    [{ counts: { UNDETERMINED: 3 } }, "b: Nobody reports", []],
+  ]) {
+    const now = status({ ...CALM, others: [other("b", facts)] });
+    assert.deepEqual([now.headline, now.unused], [headline, unused]);
+  }
+});
+
 test("new and more serious alarms of another scenario ring", () => {
   // A capital letter is a critical alarm.
   const facts = (ids, alarmCount = ids.length) => ({ alarmCount, rows: [...ids].map((id) => ({ id: id.toLowerCase(), severity: id < "a" ? "CRITICAL" : "WARNING" })) });

@@ -30,6 +30,7 @@ async fn one_page_covers_all_scenarios_and_plans_maintenance() -> Result<()> {
         shows(&browser, "#rest", "Waiting for the first report").await?;
         let sites = [HEALTH, "blog.acme.example", "other.example"];
         report_all(down, &sites, json!({"verdict": "UP"})).await?;
+        shows(&browser, "#headline.normal", "no reports in").await?;
         let load = async |rate: u32| {
             report_all(
                 flood,
@@ -39,7 +40,7 @@ async fn one_page_covers_all_scenarios_and_plans_maintenance() -> Result<()> {
             .await
         };
         load(10).await?;
-        shows(&browser, "#headline", "All is calm").await?;
+        shows(&browser, "#headline.normal", "no alarm in 2 scenarios").await?;
         refuse(&browser, Some("v1/agents")).await?;
         shows(&browser, "#headline h1", "list of agents cannot be read").await?;
         refuse(&browser, None).await?;
