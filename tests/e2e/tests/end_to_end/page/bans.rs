@@ -4,8 +4,11 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_are_listed_with_their_end_and_released_while_their_votes_last() -> Result<()> {
-    run_page_test("page-bans", &[("scenario", "address-ban")], async |app, service, browser| {
-        let _standby = app.state_service("b", &[("scenario", "address-ban")])?;
+    let flags = [("scenario", "address-ban"), ("partitions", "2")];
+    run_page_test("page-bans", &flags, async |app, service, browser| {
+        let _standby = app.state_service("b", &flags)?;
+        // A release could fail while a partition moves.
+        crate::cluster::shared(&service.api().await?, &[("a", 1), ("b", 1)]).await?;
         shows(browser, "#headline", "All is calm").await?;
         let (api, until_ms) = (service.api().await?, common::now_ms() + 600_000);
         let last_ms = until_ms + 4 * 3_600_000;

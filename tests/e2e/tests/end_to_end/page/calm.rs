@@ -76,7 +76,7 @@ async fn the_page_is_not_calm_when_nothing_is() -> Result<()> {
         // The override comes before the attack, so there is neither a transition nor an incident.
         let order = json!({"objects": ["shop.example"], "action": "SET_STATE", "verdict": "CLEAR"});
         let set = api
-            .request(Method::PATCH, "/v1/objects?wait=10s", Some(&order))
+            .request(Method::PATCH, "/v1/objects?wait=30s", Some(&order))
             .await?;
         ensure!(set.body["results"][0]["status"] == 200, "{set:?}");
         vote("shop.example", UnderAttack, 0).await?;

@@ -12,6 +12,8 @@ use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
+use crate::cluster::shared;
+
 pub(super) struct Installation {
     /// The proxy's address.
     pub(super) url: String,
@@ -28,8 +30,7 @@ impl Installation {
         let installed = ids.join(",");
         let (mut services, mut apis, mut proxy) = (Vec::new(), Vec::new(), Router::new());
         for (scenario, id) in scenarios.iter().zip(&ids) {
-            let root = env!("CARGO_MANIFEST_DIR");
-            let file = format!("{root}/../../scenarios/from-file/{scenario}.toml");
+            let file = scenario_file(scenario);
             let flags = [
                 ("scenario", file.as_str()),
                 ("application-id", id),
@@ -54,6 +55,10 @@ impl Installation {
                 app.state_service(&format!("{scenario}-b"), &flags)?,
             ]);
         }
+        // While a partition moves, requests can fail.
+        for (api, name) in apis.iter().zip(scenarios) {
+            shared(api, &[(name, 1), (&format!("{name}-b"), 1)]).await?;
+        }
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);
         tokio::spawn(axum::serve(listener, proxy).into_future());
@@ -63,6 +68,11 @@ impl Installation {
             services,
         })
     }
+}
+
+pub(super) fn scenario_file(name: &str) -> String {
+    let root = env!("CARGO_MANIFEST_DIR");
+    format!("{root}/../../scenarios/from-file/{name}.toml")
 }
 
 async fn forward(client: &Client, url: &str, request: Request) -> Result<Response> {

@@ -35,6 +35,10 @@ const REFUSE: &str = "const send = window.fetch; window.fetch = (path, options) 
     `${options?.method ?? 'GET'} ${path}`.includes(window.refused) \
     ? Promise.resolve(Response.json({detail: 'refused by the test'}, {status: 503})) : send(path, options)";
 
+/// A script that keeps the announcements for screen readers. The page removes them after 10 s, so a slow test would miss them.
+const KEEP_NEWS: &str = "const news = document.getElementById('news'); \
+    news.append = (line) => news.appendChild(line.cloneNode(true))";
+
 /// Runs a test with a browser that shows the page of the first instance.
 pub(crate) async fn run_page_test(
     name: &str,

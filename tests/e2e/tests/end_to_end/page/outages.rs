@@ -1,13 +1,11 @@
 //! Tests the page while instances end and come back.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Result, ensure};
 use e2e::{TIMEOUT, api::Answer, until};
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 
-use super::{attack, run_page_test, shows};
+use super::{KEEP_NEWS, attack, run_page_test, shows};
 use crate::cluster::shared;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,17 +34,15 @@ async fn the_page_shows_a_takeover_an_outage_and_when_it_is_not_live() -> Result
         shows(browser, "#rows tr:nth-child(99)", "shop-").await?;
 
         a.pause()?;
-        let paused = Instant::now();
+        // `watch.test.js` checks with a simulated clock that this takes 5 s.
         shows(browser, "#live", "NOT LIVE, last news").await?;
-        // The page notices the silence after 5 s. The limit is longer, for slow machines.
-        let silence = paused.elapsed();
-        ensure!(silence < Duration::from_secs(20), "seen after {silence:?}");
         let look = "const style = (one) => getComputedStyle(document.querySelector(one)); \
             const isSeen = (one) => style(one).color !== style(one).backgroundColor; \
             return [style('main').filter, isSeen('#to-cluster'), isSeen('#find')]";
         let seen = browser.run(look, json!([])).await?;
         ensure!(seen == json!(["grayscale(1)", true, true]), "{seen}");
         // After the interruption, the page must announce an alarm that it has missed.
+        browser.run(KEEP_NEWS, json!([])).await?;
         attack(app, ["late.example".to_owned()]).await?;
         a.resume()?;
         shows(browser, "#live", "● live").await?;

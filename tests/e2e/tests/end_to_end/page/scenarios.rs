@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::{
-    REFUSE, SCREEN, fill_in, gives, go_to,
+    KEEP_NEWS, REFUSE, SCREEN, fill_in, gives, go_to,
     installation::{Installation, report_all, write},
     refuse, shows,
 };
@@ -57,6 +57,7 @@ async fn one_page_covers_all_scenarios_and_plans_maintenance() -> Result<()> {
         maintenance(&browser, down, flood).await?;
 
         go_to(&browser, "#/").await?;
+        browser.run(KEEP_NEWS, json!([])).await?;
         load(500).await?;
         shows(
             &browser,
