@@ -1,17 +1,19 @@
 //! Makes the manual's pictures of an installation with several scenarios. Its sites and their past incidents are made up.
 
-use anyhow::Result;
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
 use common::{
     now_ms,
     schema::{INCIDENT_EVENT, IncidentEvent},
 };
-use e2e::{Api, Application, Browser, TIMEOUT, run_test, until};
+use e2e::{Application, Browser, run_test};
 use reqwest::Method;
 use serde_json::json;
 
 use super::{
     SCREEN, be_a_phone, emulate, fill_in, gives, go_to,
-    installation::{Installation, report_all, write},
+    installation::{Installation, report_all, scenario_file, write},
     pictures::picture,
     shows,
 };
@@ -29,22 +31,63 @@ async fn take(browser: &Browser, name: &str, selector: &str, text: &str) -> Resu
     picture(browser, name).await
 }
 
-/// Writes a month of outages to the archive of `site-down`.
-async fn past(app: &Application, api: &Api, sites: &[String]) -> Result<()> {
+const DAY_MS: i64 = 86_400_000;
+
+/// The index of a site, how many days ago it was down, and for how many minutes. The oldest comes first.
+const OUTAGES: [(usize, i64, i64); 8] = [
+    (3, 27, 4),
+    (9, 22, 12),
+    (0, 17, 3),
+    (1, 17, 3),
+    (6, 11, 47),
+    (12, 8, 2),
+    (6, 4, 9),
+    (19, 2, 6),
+];
+
+/// Imports sites that have been monitored for weeks into `site-down`, which must be stopped. Reports cannot create such a past.
+async fn import_sites(app: &Application, sites: &[String]) -> Result<()> {
+    let scenario = scenario_file("site-down");
+    let run = async |command: &[&str]| {
+        let flags = [
+            "sites.jsonl",
+            "--application-id=site-down",
+            "--scenario",
+            &scenario,
+        ];
+        let (code, output) = app
+            .command("state-service", &[command, &flags].concat())
+            .await?;
+        ensure!(code == Some(0), "{output}");
+        Ok(())
+    };
+    run(&["export"]).await?;
+    let file = app.folder().join("sites.jsonl");
+    let mut lines = Vec::from_iter(fs::read_to_string(&file)?.lines().map(str::to_owned));
+    *lines.last_mut().context("the export is empty")? = "{\"end\":{}}\n".to_owned();
+    for (site, id) in sites.iter().enumerate() {
+        let age_days = if id.starts_with("status.") { 12 } else { 64 };
+        let first_ms = now_ms() - age_days * DAY_MS;
+        let outage = OUTAGES.iter().rfind(|(down, ..)| *down == site);
+        let since_ms = outage.map_or(first_ms, |(_, days, minutes)| {
+            now_ms() - days * DAY_MS + minutes * 60_000
+        });
+        let first = json!({"version": 1, "at_ms": first_ms, "verdict": "UP", "basis": "VOTES", "cause": "VOTE"});
+        let state = json!({"version": 3, "since_ms": since_ms, "verdict": "UP", "basis": "VOTES", "cause": "VOTE"});
+        let history = json!({"verdict_since_ms": since_ms, "transitions": [first]});
+        let object = json!({"id": id, "state": state, "history": history, "votes": []});
+        lines.insert(1, json!({"object": object}).to_string());
+    }
+    fs::write(file, lines.join("\n"))?;
+    run(&["import", "--replace"]).await
+}
+
+/// Writes [`OUTAGES`] to the archive of `site-down`.
+async fn archive_outages(app: &Application, sites: &[String]) -> Result<()> {
     let (topics, topic) = (app.topics()?, "site-down.incidents");
     let encoder = topics.registry().encoder(topic, INCIDENT_EVENT).await;
-    let outages = [
-        (3, 29, 4),
-        (9, 22, 12),
-        (0, 17, 3),
-        (1, 17, 3),
-        (6, 11, 47),
-        (14, 8, 2),
-        (6, 4, 9),
-        (19, 2, 6),
-    ];
-    for (site, days, minutes) in outages {
-        let began_ms = now_ms() - days * 86_400_000;
+    for (site, days, minutes) in OUTAGES {
+        let began_ms = now_ms() - days * DAY_MS;
         let (id, end_ms) = (
             format!("{began_ms}-{site:016x}"),
             began_ms + minutes * 60_000,
@@ -65,39 +108,36 @@ async fn past(app: &Application, api: &Api, sites: &[String]) -> Result<()> {
             )
             .await?;
     }
-    // A state that has never changed would show that its site is new.
-    let silence =
-        json!({"objects": sites, "action": "SILENCE", "expires_in": "1h", "operator": "bob"});
-    write(api, Method::PATCH, "objects", silence).await?;
-    write(
-        api,
-        Method::PATCH,
-        "objects",
-        json!({"objects": sites, "action": "CLEAR_SILENCE", "operator": "bob"}),
-    )
-    .await
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "makes pictures in docs/guides/page.md: run scripts/page-pictures.sh"]
 async fn pictures() -> Result<()> {
     run_test("team-pictures", async |app| {
-        let installation = Installation::start(app, "", &["site-down", "site-flood", "address-ban"]).await?;
-        let (url, [down, flood, bans]) = (&installation.url, [0, 1, 2].map(|n| &installation.apis[n]));
+        let scenarios = ["site-down", "site-flood", "address-ban"];
+        let empty = Installation::start(app, "", &scenarios).await?;
         let browser = &Browser::open(app, SCREEN, &[]).await?;
-        browser.go(url).await?;
-        browser.run("localStorage.setItem('operator', 'ann')", json!([])).await?;
+        browser.go(&empty.url).await?;
         shows(browser, "#scenarios .normal", "address-ban").await?;
         take(browser, "nobody", "#headline", "Nobody reports").await?;
+        browser.go("about:blank").await?;
+        for mut service in empty.services {
+            service.terminate().await?;
+        }
 
         let hosts = ["api", "blog", "cdn", "docs", "login", "mail", "pay", "shop", "status", "www"];
         let sites = hosts.map(|host| ["acme", "globex"].map(|name| format!("{host}.{name}.example"))).concat();
+        import_sites(app, &sites).await?;
+        let installation = Installation::start(app, "", &scenarios).await?;
+        let (url, [down, flood, bans]) = (&installation.url, [0, 1, 2].map(|n| &installation.apis[n]));
         report_all(down, &sites, json!({"verdict": "UP", "latency_ms": 84})).await?;
         report_all(flood, &sites, json!({"requests_per_second": 20})).await?;
-        past(app, down, &sites).await?;
+        archive_outages(app, &sites).await?;
         let silence = json!({"objects": ["docs.globex.example"], "expires_in": "2h", "operator": "bob", "note": "moving to the new CMS"});
         write(down, Method::PUT, "silences/docs", silence).await?;
-        browser.go(&format!("{url}/?again#/silences")).await?;
+        browser.go(&format!("{url}/#/silences")).await?;
+        browser.run("localStorage.setItem('operator', 'ann')", json!([])).await?;
         shows(browser, ".cards", "2 incidents").await?;
         shows(browser, "#headline", "All is calm").await?;
         browser.press("m").await?;
@@ -108,11 +148,13 @@ async fn pictures() -> Result<()> {
         fill_in(browser, json!({"objects": objects, "start": start, "end": end, "note": "database upgrade"})).await?;
         take(browser, "maintenance", "dialog", "All 3 scenarios").await?;
         browser.point("dialog .go", true).await?;
-        take(browser, "silences", "[aria-label=Planned]", "all scenarios").await?;
         browser.point("#headline", false).await?;
+        take(browser, "silences", "[aria-label=Planned]", "all scenarios").await?;
         browser.go(url).await?;
         shows(browser, ".cards", "2 incidents").await?;
         shows(browser, "#headline", "planned").await?;
+        // Only the two newest sites have days without data, once the histories have been read.
+        gives(browser, "return document.querySelectorAll('.days:has(.blank)').length", json!(2)).await?;
         take(browser, "calm", "#headline", "All is calm").await?;
 
         for (n, reason) in (1..).zip(["http-probing", "ssh-brute-force", "sql-injection", "http-flood"]) {
@@ -131,8 +173,7 @@ async fn pictures() -> Result<()> {
         report_all(flood, &["shop.acme.example", "www.acme.example"], json!({"requests_per_second": 480})).await?;
         shows(browser, "#elsewhere", "www.acme.example").await?;
         report_all(down, &["shop.acme.example"], json!({"verdict": "DOWN", "reason": "timeout", "latency_ms": 10_000})).await?;
-        let look = async || browser.text("#rows .curve:has(svg) ~ .since").await;
-        until("a curve", TIMEOUT, look, |text| !text.is_empty()).await?;
+        shows(browser, "#rows", "shop.acme.example").await?;
         go_to(browser, "#/objects/shop.acme.example").await?;
         shows(browser, "#panel", "No message").await?;
         take(browser, "flood", "#panel .elsewhere", "under attack").await
