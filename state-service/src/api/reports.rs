@@ -2,7 +2,7 @@
 
 use axum::{
     Extension, Json,
-    http::StatusCode,
+    http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
 use common::{avro::recording, http::Problem, process::time::now_ms, schema::CheckFields};
@@ -275,7 +275,10 @@ impl IntoResponse for Received {
             };
             Extension(Problem::new(status, detail))
         });
-        (self.status(), problem, Json(self)).into_response()
+        let status = self.status();
+        let retry =
+            (status == StatusCode::SERVICE_UNAVAILABLE).then_some([(header::RETRY_AFTER, "1")]);
+        (status, retry, problem, Json(self)).into_response()
     }
 }
 
@@ -336,7 +339,12 @@ mod tests {
                 refused,
                 ..Received::default()
             };
-            assert_eq!(received.status().as_u16(), expected);
+            let answer = received.into_response();
+            assert_eq!(answer.status(), expected);
+            assert_eq!(
+                answer.headers().contains_key(header::RETRY_AFTER),
+                expected == 503
+            );
         }
     }
 }
