@@ -21,11 +21,12 @@ use crate::{
 };
 
 /// All notices wait for the answers, but at most for this time.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Answers are cached for this time, so that the recipients of one alarm cause one request.
 const MAX_AGE: Duration = Duration::from_secs(1);
-/// After a failed request, its service is not asked for this time.
-const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// After a failed request, its service is not asked for this many times the duration of that request. So a service
+/// that hangs delays few notices, and one that has only restarted is in the next one again.
+const BACKOFF_FACTOR: u32 = 10;
 
 /// The first page of `GET /v1/incidents`, which has the 1,000 newest.
 #[derive(Deserialize)]
@@ -51,7 +52,7 @@ struct OtherService<'a> {
     config: &'a Config,
     /// Replaced after a failure, because the token or the certificates may have changed.
     client: Option<ServiceClient>,
-    failed: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 impl<'a> OtherApplications<'a> {
@@ -59,7 +60,7 @@ impl<'a> OtherApplications<'a> {
         let service = |config| OtherService {
             config,
             client: None,
-            failed: None,
+            retry_at: None,
         };
         Self {
             services: configs.iter().map(service).collect(),
@@ -91,13 +92,15 @@ impl<'a> OtherApplications<'a> {
 
 impl OtherService<'_> {
     async fn incidents(&mut self, access: &Access) -> Vec<RelatedIncident> {
-        if self.failed.is_some_and(|at| at.elapsed() < RETRY_DELAY) {
+        let start = Instant::now();
+        if self.retry_at.is_some_and(|at| start < at) {
             return Vec::new();
         }
         self.ask(access).await.unwrap_or_else(|error| {
             let id = &self.config.application_id;
             tracing::warn!("a message lacks the open incidents of {id}: {error:#}");
-            (self.client, self.failed) = (None, Some(Instant::now()));
+            self.client = None;
+            self.retry_at = Some(Instant::now() + BACKOFF_FACTOR * start.elapsed());
             Vec::new()
         })
     }
