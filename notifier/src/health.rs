@@ -80,6 +80,8 @@ pub(crate) struct NoticeBacklog {
     pub waiting: usize,
     /// When the oldest of these changes happened, in ms since 1970.
     pub waiting_since_ms: Option<i64>,
+    /// Has an attempt failed since no change was waiting? Otherwise, the changes only wait for their turn.
+    pub is_retrying: bool,
     /// Notices that were refused for good since this notifier has started.
     pub refused: u64,
     /// A line for each part of the notifier that does not work.
@@ -99,8 +101,6 @@ pub(crate) struct Health {
     notices: Arc<Mutex<NoticeBacklog>>,
     /// When the leader loop had last processed all states.
     up_to_date: Arc<Mutex<Option<Instant>>>,
-    /// Has an attempt failed since the backlog was last empty?
-    is_retrying: Arc<AtomicBool>,
     labels: ApplicationLabels,
 }
 
@@ -181,8 +181,7 @@ impl Health {
         let (mut notices, is_active) = (self.notices.lock(), load.is_some());
         let load = load.unwrap_or_default();
         (notices.is_active, notices.waiting) = (is_active, load.waiting.len());
-        self.is_retrying
-            .fetch_and(notices.waiting > 0, Ordering::Relaxed);
+        notices.is_retrying &= notices.waiting > 0;
         notices.waiting_since_ms = load.waiting.into_iter().min();
         let age_ms = (notices.waiting_since_ms).map_or(0, |at| (now_ms() - at).max(0));
         gauge!(metrics::ACTIVE, self.labels()).set(u8::from(is_active));
@@ -223,12 +222,12 @@ impl Health {
     pub(crate) fn can_deliver(&self) -> bool {
         self.is_working(Component::SMTP)
             && self.webhooks.lock().is_empty()
-            && !self.is_retrying.load(Ordering::Relaxed)
+            && !self.notices.lock().is_retrying
     }
 
     /// Counts an attempt after which a notice is sent again.
     pub(crate) fn retried(&self, kind: &'static str) {
-        self.is_retrying.store(true, Ordering::Relaxed);
+        self.notices.lock().is_retrying = true;
         ::metrics::counter!(metrics::MAIL_RETRIES, self.labels().with("kind", kind)).increment(1);
     }
 

@@ -114,10 +114,10 @@ export class ClusterView {
 
   /** Which mails wait or were refused, and why. */
   #mails() {
-    const { failed, waiting, waiting_since_ms: since, refused, problems } = this.#notices;
+    const { failed, waiting, waiting_since_ms: since, is_retrying: isRetrying = true, refused, problems } = this.#notices;
     if (failed) return h("p", { class: "failed" }, `✕ ${failed}`);
     const lines = [
-      waiting > 0 && h("p", { class: "failed" }, `✕ ${count(waiting, "change")} not told yet, since `, time(since, "minute")),
+      waiting > 0 && h("p", { class: isRetrying && "failed" }, `${isRetrying ? "✕" : "●"} ${count(waiting, "change")} not told yet, since `, time(since, "minute")),
       refused > 0 && h("p", { class: "failed" }, `✕ ${count(refused, "mail")} refused for good: see \`notifier refused\``),
       ...problems.map((problem) => h("p", { class: "failed" }, problem)),
     ].filter(Boolean);

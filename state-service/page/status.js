@@ -18,8 +18,8 @@ export function census(counts) {
 /** Why mails cannot be sent; empty if they can, or if the service knows no notifier. */
 function mailTrouble(notices) {
   if (!notices) return "";
-  const { failed, problems = [], waiting } = notices;
-  return failed ?? problems[0] ?? (waiting > 0 ? `${count(waiting, "change")} not told yet` : "");
+  const { failed, problems = [], waiting, is_retrying: isRetrying = true } = notices;
+  return failed ?? problems[0] ?? (waiting > 0 && isRetrying ? `${count(waiting, "change")} not told yet` : "");
 }
 
 /** Has a scenario no objects, although it should? Detectors that ban report only attackers, so there it is normal. */

@@ -52,11 +52,14 @@ async fn tells_the_page_what_waits_while_it_is_active() {
         ..LeaderLoad::default()
     }));
     health.refused();
+    assert!(!health.notices().is_retrying);
+    health.retried("retry");
     let Json(shown) = notices(State(health.clone())).await;
     let expected = NoticeBacklog {
         is_active: true,
         waiting: 3,
         waiting_since_ms: Some(1_000),
+        is_retrying: true,
         refused: 1,
         problems: vec!["smtp: connection refused".to_owned()],
     };

@@ -547,7 +547,8 @@ impl NotificationPolicy {
             let updates = object.told.iter().filter_map(|(_, known)| known.pending);
             let is_late = move |m: &Pending| m.is_due(now_ms) || m.was_rejected && m.due.is_ok();
             let due = updates.filter(Pending::is_change).filter(is_late);
-            due.map(|_| object.tracked.changed_ms)
+            // The end of a silence or an acknowledgement is a change too.
+            due.map(|_| object.tracked.changed_ms.max(object.tracked.unattended_ms))
         })
     }
 

@@ -20,6 +20,7 @@ test("the worst reason decides the icon and the title", () => {
   let facts = CALM;
   for (const [more, icon, title] of [
     [{}, "calm", "site-attack"],
+    [{ notices: { waiting: 3, is_retrying: false, problems: [] } }, "calm", "site-attack"],
     [{ counts: { CLEAR: 9, UNDETERMINED: 1 } }, "warning", "1 object without a verdict"],
     [{ cluster: { tasks: [{ standbys: [] }] } }, "warning", "No standby"],
     [{ unread: "an earlier release is running" }, "warning", "Incidents cannot be read"],

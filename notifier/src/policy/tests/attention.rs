@@ -372,3 +372,13 @@ fn an_alarm_is_unheard_only_if_no_route_reports_it() {
         assert_eq!(world.policy.is_unrouted("shop"), is_unrouted, "{setting}");
     }
 }
+
+#[test]
+fn the_time_of_a_silence_does_not_count_as_a_delay() {
+    let mut world = World::new(ESCALATION);
+    world.verdict("shop", "UNDER_ATTACK");
+    world.change("shop", |s| s.silence = Some(silence()));
+    world.until(600);
+    world.change("shop", |s| s.silence = None);
+    assert_eq!(world.policy.backlog(620 * SECOND).min(), Some(600 * SECOND));
+}
