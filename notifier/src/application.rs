@@ -31,6 +31,7 @@ use crate::{
     leader::{self, rate_limits::SharedRateLimits},
     metrics,
     routing::{contact::RecipientKind, routes::RoutesWatch},
+    watchdog::checkpoints::SharedCheckpoints,
 };
 
 /// After the shutdown signal, how long the notifier may take to finish the current mails, commit its offsets and leave
@@ -53,6 +54,7 @@ pub(crate) struct ProcessContext {
     /// The dispatcher of the first application.
     pub dispatcher: Arc<Dispatcher>,
     pub rate_limits: SharedRateLimits,
+    pub checkpoints: SharedCheckpoints,
 }
 
 /// Notifies of the application in `config` until `shutdown`.
@@ -127,6 +129,7 @@ async fn start(
         reader: ValueDecoder::of_states(registry)?,
         routes: process.routes.clone(),
         rate_limits: process.rate_limits.clone(),
+        checkpoints: process.checkpoints.clone(),
         shared,
     })
 }

@@ -122,6 +122,7 @@ async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> Result<()> {
         routes,
         dispatcher,
         rate_limits: SharedRateLimits::new(),
+        checkpoints: watchdog.checkpoints.clone(),
     };
     let healths = Vec::from_iter(applications.iter().map(|(_, health)| health.clone()));
     let reloading = reload_routes(

@@ -28,7 +28,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     config::Config,
-    policy::{JournalRow, TrackedObject, recipient::Recipient},
+    policy::{
+        JournalRow, TrackedObject, outage::checkpoint::OutageCheckpoint, recipient::Recipient,
+    },
     routing::Receiver,
 };
 
@@ -60,12 +62,12 @@ struct Versioned<T> {
     row: T,
     /// Only beside the positions.
     #[serde(flatten)]
-    origin: PositionsOrigin,
+    metadata: PositionsMetadata,
 }
 
-/// What the positions refer to. Releases that do not know a field ignore it.
+/// What is stored beside the positions. Earlier releases ignore an unknown field, while they refuse an unknown key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PositionsOrigin {
+pub(super) struct PositionsMetadata {
     /// The id of the states topic, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     topic_id: Option<String>,
@@ -75,6 +77,8 @@ pub(super) struct PositionsOrigin {
     /// The last processed record of each partition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     bookmarks: Vec<(i32, Bookmark)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    watchdog: Option<OutageCheckpoint>,
 }
 
 /// What has happened to the states topic since the positions were stored.
@@ -90,7 +94,7 @@ pub(super) enum TopicChange {
 pub(super) struct Journal {
     topic: String,
     pub(super) producer: kafka::Producer,
-    origin: PositionsOrigin,
+    metadata: PositionsMetadata,
 }
 
 /// Creates the journal and the dead letters if they do not exist, and checks all permissions of the notifier.
@@ -161,11 +165,11 @@ impl Journal {
             };
         })?;
         let moved = remove_urls(&mut rows)?;
-        let (stored, origin) = decode_all(rows)?;
+        let (stored, metadata) = decode_all(rows)?;
         let journal = Self {
             topic: topic.to_owned(),
             producer,
-            origin,
+            metadata,
         };
         if !moved.is_empty() {
             journal.producer.begin_transaction()?;
@@ -188,13 +192,22 @@ impl Journal {
             let earlier = id.and_then(|id| stored.replace(format!("{id:032x}")));
             earlier.is_some() && earlier != *stored
         };
-        let is_copy = is_other(&self.topic, &mut self.origin.journal_id);
+        let is_copy = is_other(&self.topic, &mut self.metadata.journal_id);
         let change = if is_copy {
             TopicChange::Copied
         } else {
             TopicChange::Recreated
         };
-        is_other(states, &mut self.origin.topic_id).then_some(change)
+        is_other(states, &mut self.metadata.topic_id).then_some(change)
+    }
+
+    pub(super) fn checkpoint(&self) -> Option<OutageCheckpoint> {
+        self.metadata.watchdog.clone()
+    }
+
+    /// Sets the watchdog's checkpoint for the next write. Returns `true` if it has changed.
+    pub(super) fn set_checkpoint(&mut self, checkpoint: Option<OutageCheckpoint>) -> bool {
+        std::mem::replace(&mut self.metadata.watchdog, checkpoint) != self.metadata.watchdog
     }
 
     /// Writes `rows` and `positions` in one transaction. Blocks. After an error, the journal must be opened again, because
@@ -210,20 +223,20 @@ impl Journal {
             let (key, value) = match row {
                 JournalRow::Object(id, row) => (
                     INCIDENT.to_owned() + &id,
-                    row.map(|r| encode(&r, PositionsOrigin::default())),
+                    row.map(|r| encode(&r, PositionsMetadata::default())),
                 ),
                 JournalRow::Recipient(to, row) => (
                     RECIPIENT.to_owned() + &to,
-                    Some(encode(&row, PositionsOrigin::default())),
+                    Some(encode(&row, PositionsMetadata::default())),
                 ),
             };
             self.send(&key, value.transpose()?)?;
         }
-        let origin = PositionsOrigin {
+        let metadata = PositionsMetadata {
             bookmarks: bookmarks.clone().into_iter().collect(),
-            ..self.origin.clone()
+            ..self.metadata.clone()
         };
-        self.send(POSITIONS, Some(encode(positions, origin)?))?;
+        self.send(POSITIONS, Some(encode(positions, metadata)?))?;
         self.commit()
     }
 
@@ -268,11 +281,11 @@ fn explain(id: &str, error: KafkaError) -> anyhow::Error {
     anyhow::Error::new(error).context("cannot take over the journal")
 }
 
-fn encode<T: Serialize>(row: &T, origin: PositionsOrigin) -> serde_json::Result<Vec<u8>> {
+fn encode<T: Serialize>(row: &T, metadata: PositionsMetadata) -> serde_json::Result<Vec<u8>> {
     serde_json::to_vec(&Versioned {
         version: VERSION,
         row,
-        origin,
+        metadata,
     })
 }
 
@@ -319,7 +332,7 @@ fn remove_urls(rows: &mut HashMap<String, Vec<u8>>) -> Result<Vec<(String, Optio
             let key = RECIPIENT.to_owned() + &to.address();
             // Encoding the row again drops the secrets in its notice.
             let row: Recipient = decode(&key, &value)?.row;
-            let value = encode(&row, PositionsOrigin::default())?;
+            let value = encode(&row, PositionsMetadata::default())?;
             rows.insert(key.clone(), value.clone());
             records.extend([(key, Some(value)), (old_key, None)]);
         }
@@ -327,14 +340,16 @@ fn remove_urls(rows: &mut HashMap<String, Vec<u8>>) -> Result<Vec<(String, Optio
     Ok(records)
 }
 
-/// The content of the journal, and what its positions refer to.
-fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, PositionsOrigin)> {
-    let (mut stored, mut origin) = (JournalContent::default(), PositionsOrigin::default());
+/// The content of the journal, and what is stored beside its positions.
+fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, PositionsMetadata)> {
+    let (mut stored, mut metadata) = (JournalContent::default(), PositionsMetadata::default());
     for (key, value) in rows {
         if key == POSITIONS {
             let positions = decode(&key, &value)?;
-            (stored.positions, origin) = (Some(positions.row), positions.origin);
-            stored.bookmarks = std::mem::take(&mut origin.bookmarks).into_iter().collect();
+            (stored.positions, metadata) = (Some(positions.row), positions.metadata);
+            stored.bookmarks = std::mem::take(&mut metadata.bookmarks)
+                .into_iter()
+                .collect();
         } else if let Some(id) = key.strip_prefix(INCIDENT) {
             let mut row: Box<TrackedObject> = decode(&key, &value)?.row;
             // The policy writes each object again after its start.
@@ -351,7 +366,7 @@ fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, Positio
             bail!("the journal has the unknown key {key}");
         }
     }
-    Ok((stored, origin))
+    Ok((stored, metadata))
 }
 
 #[cfg(test)]

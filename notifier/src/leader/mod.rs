@@ -38,6 +38,7 @@ use crate::{
     health::{Component, LeaderLoad},
     policy::NotificationPolicy,
     routing::routes::RoutesWatch,
+    watchdog::checkpoints::SharedCheckpoints,
 };
 
 /// How long one pass of the loop waits for the next record or outcome.
@@ -62,6 +63,7 @@ pub(crate) struct LeaderContext {
     /// The routes of all applications.
     pub routes: RoutesWatch,
     pub rate_limits: SharedRateLimits,
+    pub checkpoints: SharedCheckpoints,
     pub shared: Arc<SendContext>,
 }
 
@@ -139,6 +141,9 @@ fn work(
         }
         None => {}
     }
+    if let Some(checkpoint) = journal.checkpoint() {
+        parts.checkpoints.load(&config.application_id, checkpoint);
+    }
     let mut feed = StatesFeed::open(parts, election, stored.positions)?;
     feed.bookmarks = stored.bookmarks;
     let mut routes = parts.routes.clone();
@@ -211,7 +216,9 @@ fn work(
         }
         let is_time = has_passed(&mut checkpointed, CHECKPOINT_INTERVAL) || is_last;
         if feed.past.is_none() {
-            if policy.has_changed() || is_time && feed.has_moved {
+            let has_checkpoint =
+                journal.set_checkpoint(parts.checkpoints.current(&config.application_id));
+            if policy.has_changed() || has_checkpoint || is_time && feed.has_moved {
                 journal.write(policy.changes(), &feed.positions, &feed.bookmarks)?;
                 (feed.has_moved, *is_renewed) = (false, false);
             }

@@ -85,6 +85,7 @@ impl Fixture {
         let shared = Arc::new(shared(&self.config, &self.health));
         let routes = watch::Sender::new(self.config.routes().unwrap());
         let parts = LeaderContext {
+            checkpoints: SharedCheckpoints::default(),
             config: self.config.clone(),
             others: Vec::new(),
             access: Access::open(),

@@ -1,4 +1,4 @@
-//! Sends the messages about outages. Unlike those about incidents, they have no journal, archive or dead letters.
+//! Sends the messages about outages. Unlike those about incidents, they have no archive or dead letters.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,10 +11,18 @@ use crate::{
     policy::{
         Timing,
         notice::Notice,
-        outage::{Outage, outbox::OutageOutbox},
+        outage::{
+            Outage, OutageDetector,
+            checkpoint::{OutageCheckpoint, StoredOutage},
+            outbox::OutageOutbox,
+        },
         recipient::Delivery,
     },
-    routing::{Address, contact::ContactPoint, routes::RoutesWatch},
+    routing::{
+        Address,
+        contact::ContactPoint,
+        routes::{Routes, RoutesWatch},
+    },
 };
 
 pub(super) struct OutageMessages {
@@ -54,11 +62,9 @@ impl OutageMessages {
                 outbox.answered(answer.delivery, pause_ms, self.timing, now_ms());
             }
         }
-        let routes = self.routes.borrow().of_applications(&self.application_ids);
-        self.outboxes.retain(|to, _| routes.contact(to).is_some());
+        let routes = self.update_recipients(outages);
         for to in routes.contacts() {
-            let outbox = self.outboxes.entry(to.address.clone());
-            let outbox = outbox.or_insert_with(|| OutageOutbox::new(outages));
+            let outbox = self.outboxes.entry(to.address.clone()).or_default();
             if let Some(notice) = outbox.due(outages, to, &routes, self.timing, now_ms()) {
                 self.attempts.spawn(attempt(
                     Arc::clone(&self.dispatcher),
@@ -67,6 +73,53 @@ impl OutageMessages {
                 ));
             }
         }
+    }
+
+    /// Gives each recipient of the current routes an outbox, and returns these routes.
+    fn update_recipients(&mut self, outages: &[Outage]) -> Routes {
+        let routes = self.routes.borrow().of_applications(&self.application_ids);
+        self.outboxes.retain(|to, _| routes.contact(to).is_some());
+        for to in routes.contacts() {
+            let outbox = self.outboxes.entry(to.address.clone());
+            outbox.or_insert_with(|| OutageOutbox::new(outages));
+        }
+        routes
+    }
+
+    /// Continues the outages and the messages in the `checkpoint` of an application.
+    pub(super) fn restore(
+        &mut self,
+        id: &str,
+        checkpoint: &OutageCheckpoint,
+        detector: &mut OutageDetector,
+    ) {
+        // This comes first, because a new outbox skips the outages that have ended.
+        self.update_recipients(&detector.outages());
+        for stored in detector.restore(checkpoint, id, &self.application_ids, now_ms()) {
+            for (to, receipt) in stored.receipts {
+                if let Some(outbox) = self.outboxes.get_mut(&to) {
+                    outbox.restore(&stored.outage, receipt);
+                }
+            }
+        }
+    }
+
+    /// Those of the `outages` about which this notifier has yet to send something.
+    pub(super) fn unfinished(&self, outages: &[Outage]) -> Vec<StoredOutage> {
+        let is_unfinished = |outage: &&Outage| {
+            let is_waiting = self
+                .outboxes
+                .values()
+                .any(|outbox| outbox.is_waiting_with(outage));
+            outage.is_ours && (outage.is_open() || is_waiting)
+        };
+        let store = |outage: &Outage| StoredOutage {
+            outage: outage.clone(),
+            receipts: (self.outboxes.iter())
+                .filter_map(|(to, outbox)| Some((to.clone(), outbox.receipt(outage)?)))
+                .collect(),
+        };
+        outages.iter().filter(is_unfinished).map(store).collect()
     }
 
     /// Does a message wait for a retry?

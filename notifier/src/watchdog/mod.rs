@@ -11,10 +11,12 @@ use common::{http::access::Access, now_ms};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
+pub(crate) mod checkpoints;
 mod heartbeat;
 mod messages;
 mod probes;
 
+use checkpoints::SharedCheckpoints;
 use heartbeat::Heartbeat;
 use messages::OutageMessages;
 use probes::{ApplicationProber, KafkaProber};
@@ -29,7 +31,7 @@ use crate::{
     metrics,
     policy::{
         Timing,
-        outage::{Outage, OutageDetector, ProbeRound},
+        outage::{Outage, OutageDetector, ProbeRound, checkpoint::OutageCheckpoint},
     },
     routing::routes::RoutesWatch,
 };
@@ -44,6 +46,8 @@ pub(crate) struct Watchdog {
     applications: Vec<ApplicationProber>,
     pause: Duration,
     detector: OutageDetector,
+    pub(crate) checkpoints: SharedCheckpoints,
+    checkpoint_interval_ms: i64,
     /// `None` with `--outage-after 0s`.
     messages: Option<OutageMessages>,
     heartbeat: Option<Heartbeat>,
@@ -83,6 +87,8 @@ impl Watchdog {
             applications: applications.iter().map(prober).collect(),
             pause,
             detector: OutageDetector::new(millis(after)),
+            checkpoints: SharedCheckpoints::default(),
+            checkpoint_interval_ms: millis(after / 6),
             heartbeat: settings.heartbeat_url()?.map(heartbeat),
             messages: sends.then(|| OutageMessages::new(dispatcher, routes, ids.collect(), timing)),
         })
@@ -98,15 +104,12 @@ impl Watchdog {
                 kafka,
                 applications,
             };
-            let outages = self.detector.observe(&round, now_ms());
+            let outages = self.process(&round);
             outages
                 .iter()
                 .filter(|outage| !known.contains(*outage))
                 .for_each(log);
             self.publish(&round, &outages);
-            if let Some(messages) = &mut self.messages {
-                messages.send(&outages);
-            }
             if let Some(heartbeat) = &mut self.heartbeat
                 && round.allows_heartbeat()
                 && self
@@ -120,6 +123,31 @@ impl Watchdog {
             known = outages;
             sleep(self.pause).await;
         }
+    }
+
+    /// Updates the outages, their messages and the checkpoint. Returns the outages.
+    fn process(&mut self, round: &ProbeRound) -> Vec<Outage> {
+        self.checkpoints.exchange(|loaded, latest| {
+            let Some(messages) = &mut self.messages else {
+                return self.detector.observe(round, now_ms());
+            };
+            for (id, checkpoint) in &loaded {
+                messages.restore(id, checkpoint, &mut self.detector);
+            }
+            let outages = self.detector.observe(round, now_ms());
+            messages.send(&outages);
+            let new = OutageCheckpoint {
+                at_ms: now_ms(),
+                outages: messages.unfinished(&outages),
+            };
+            if latest.as_ref().is_none_or(|old| {
+                let is_due = (new.at_ms - old.at_ms).abs() >= self.checkpoint_interval_ms;
+                new.outages != old.outages || is_due && round.kafka.is_ok()
+            }) {
+                *latest = Some(new);
+            }
+            outages
+        })
     }
 
     /// Shows the open outages in the metrics, and on `/readyz` as long as the probes fail.

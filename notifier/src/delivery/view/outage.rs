@@ -21,6 +21,8 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
             format!("A partition of {name} {is} stuck or far behind")
         }
         OutageCause::StatesUnreadable => format!("The notifier {cannot} read the states of {name}"),
+        OutageCause::Unwatched => "The notifier was stopped or could not write to Kafka".to_owned(),
+        OutageCause::Removed => format!("The notifier no longer watches {name}. Its outage lasted"),
     };
     let Some(ended_ms) = outage.ended_ms else {
         return vec![

@@ -10,7 +10,7 @@ fn decoded(key: &str, value: &[u8]) -> Result<JournalContent> {
 #[test]
 fn rows_are_read_as_written_and_later_ones_refused() {
     let incident = attack(0);
-    let value = encode(&incident, PositionsOrigin::default()).unwrap();
+    let value = encode(&incident, PositionsMetadata::default()).unwrap();
     let row = JournalRow::Object("shop".to_owned(), Some(Box::new(incident)));
     assert_eq!(decoded("incident/shop", &value).unwrap().rows, [row]);
     // Rows of earlier versions do not have these fields.
@@ -28,7 +28,7 @@ fn rows_are_read_as_written_and_later_ones_refused() {
     let positions = Positions::from([(0, 7), (3, 1)]);
     let stored = decoded(
         "positions",
-        &encode(&positions, PositionsOrigin::default()).unwrap(),
+        &encode(&positions, PositionsMetadata::default()).unwrap(),
     )
     .unwrap();
     assert_eq!(stored.positions, Some(positions));
@@ -49,9 +49,9 @@ fn positions_keep_their_format_with_and_without_the_id_of_the_topic() {
             Some("ab".to_owned()),
         ),
     ] {
-        let id = PositionsOrigin {
+        let id = PositionsMetadata {
             topic_id: id,
-            ..PositionsOrigin::default()
+            ..PositionsMetadata::default()
         };
         assert_eq!(encode(&positions, id.clone()).unwrap(), text.as_bytes());
         let (stored, found) = decode_all([(POSITIONS.into(), text.into())].into()).unwrap();
@@ -131,4 +131,18 @@ fn the_journal_of_the_previous_release_is_continued() {
         60 down@example.com: CLEAR paused
         60 webhook at chat (--to): AGENTS SILENT silent, CLEAR paused, CLEAR ended, UNDER ATTACK taken
     "#]].assert_eq(&logged.concat());
+}
+
+#[test]
+fn the_checkpoint_of_the_watchdog_keeps_its_format() {
+    let text = concat!(
+        r#"{"version":1,"row":{"0":7},"watchdog":{"at_ms":9,"outages":[{"outage":{"scope":{"application":"a"},"#,
+        r#""failure":{"cause":{"partition_stuck":{"for_ms":1}},"detail":"why"},"began_ms":2,"ended_ms":null,"is_ours":true},"#,
+        r#""receipts":{"ops@example.com":{"thread_ms":3,"has_end":false}}}]}}"#
+    );
+    let (stored, metadata) = decode_all([(POSITIONS.into(), text.into())].into()).unwrap();
+    assert_eq!(
+        encode(&stored.positions, metadata).unwrap(),
+        text.as_bytes()
+    );
 }

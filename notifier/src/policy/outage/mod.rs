@@ -1,9 +1,12 @@
 //! Decides when failed probes are an outage, during which alarms cannot get through, and when that is over.
 //!
-//! Nothing here is stored in the journal, because Kafka may be what is missing. Times are in ms since 1970.
+//! Times are in ms since 1970.
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
+pub(crate) mod checkpoint;
 mod notice;
 pub(crate) mod outbox;
 
@@ -15,7 +18,8 @@ const FLAPPING_WINDOW_MS: i64 = 30 * 60_000;
 const MAX_DOUBLINGS: u32 = 5;
 
 /// What an outage affects.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum OutageScope {
     /// All applications.
     Kafka,
@@ -36,7 +40,8 @@ impl OutageScope {
 }
 
 /// Why alarms cannot get through.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum OutageCause {
     KafkaUnreachable,
     ServiceUnavailable,
@@ -46,10 +51,14 @@ pub(crate) enum OutageCause {
     },
     /// The notifier does not get the states, for example because it waits for a schema.
     StatesUnreadable,
+    /// No notifier has written the journal. It is not known whether one was running.
+    Unwatched,
+    /// The application was removed from the settings during its outage.
+    Removed,
 }
 
 /// The result of a failed probe.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProbeFailure {
     pub cause: OutageCause,
     /// The error, for people. It can come from outside.
@@ -81,7 +90,7 @@ impl ProbeRound {
 }
 
 /// A period in which alarms could not get through.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outage {
     pub scope: OutageScope,
     /// The failure with which the outage was declared.
@@ -102,6 +111,8 @@ impl Outage {
 #[derive(Debug)]
 pub(crate) struct OutageDetector {
     after_ms: i64,
+    /// The times of the first and the latest round.
+    started_ms: Option<i64>,
     probed_ms: Option<i64>,
     scopes: BTreeMap<OutageScope, ScopeHistory>,
 }
@@ -116,6 +127,8 @@ struct ScopeHistory {
     /// When the probes began to succeed, and for how long they have.
     recovery: Option<(i64, i64)>,
     doublings: u32,
+    /// The open outage may have begun at this earlier time. Only the message about its end says so.
+    gap_began_ms: Option<i64>,
     latest: Option<Outage>,
 }
 
@@ -124,40 +137,56 @@ impl OutageDetector {
     pub(crate) fn new(after_ms: i64) -> Self {
         Self {
             after_ms,
+            started_ms: None,
             probed_ms: None,
             scopes: BTreeMap::new(),
         }
     }
 
-    /// Takes the next round. Returns the latest outage of each scope that has had one.
+    /// Takes the next round. Returns [`Self::outages`].
     pub(crate) fn observe(&mut self, round: &ProbeRound, now_ms: i64) -> Vec<Outage> {
+        self.started_ms.get_or_insert(now_ms);
         let before_ms = self.probed_ms.replace(now_ms).unwrap_or(now_ms);
         let step_ms = (now_ms - before_ms).clamp(0, MAX_STEP_MS);
-        // The leader election needs Kafka, so standby notifiers report its outage too.
-        let mut probes = vec![(OutageScope::Kafka, &round.kafka, false)];
+        let mut probes = Vec::new();
         // While Kafka is down, every application fails too, so only Kafka is reported.
         for probe in round.applications.iter().filter(|_| round.kafka.is_ok()) {
             let scope = OutageScope::Application(probe.id.clone());
             probes.push((scope, &probe.result, probe.is_standby));
         }
+        // The leader election needs Kafka, so standby notifiers report its outage too.
+        probes.push((OutageScope::Kafka, &round.kafka, false));
+        // Alerting is not restored with Kafka alone. Each application must work again, or have an outage of its own.
+        let mut is_recovering = false;
         for (scope, result, is_standby) in probes {
             let history = self.scopes.entry(scope.clone()).or_default();
             // It is not known when between two probes the result has changed, so that time does not count.
             let was_failing = std::mem::replace(&mut history.is_failing, result.is_err());
             let step_ms = (was_failing == result.is_err()).then_some(step_ms);
             match result {
-                Ok(()) => history.succeed(step_ms.unwrap_or(0), self.after_ms, now_ms),
+                Ok(()) => {
+                    history.succeed(step_ms.unwrap_or(0), now_ms);
+                    if scope != OutageScope::Kafka || !is_recovering {
+                        history.end_if_stable(self.after_ms);
+                    }
+                }
                 Err(failure) => {
                     history.fail(failure.cause, step_ms, now_ms);
                     if history.downtime_ms >= self.after_ms && history.open().is_none() {
                         history.declare(scope, failure.clone());
                     }
+                    is_recovering |= history.open().is_none();
                 }
             }
             if let Some(outage) = history.open() {
                 outage.is_ours |= !is_standby;
             }
         }
+        self.outages()
+    }
+
+    /// The latest outage of each scope that has had one.
+    pub(crate) fn outages(&self) -> Vec<Outage> {
         let histories = self.scopes.values();
         histories
             .filter_map(|history| history.latest.clone())
@@ -199,13 +228,20 @@ impl ScopeHistory {
         });
     }
 
-    fn succeed(&mut self, step_ms: i64, after_ms: i64, now_ms: i64) {
+    fn succeed(&mut self, step_ms: i64, now_ms: i64) {
         self.downtime_ms = (self.downtime_ms - step_ms).max(0);
         let (since_ms, uptime_ms) = self.recovery.unwrap_or((now_ms, 0));
         self.recovery = Some((since_ms, uptime_ms + step_ms));
-        if uptime_ms + step_ms >= (after_ms / 2).saturating_mul(1 << self.doublings)
-            && let Some(outage) = self.open()
+    }
+
+    fn end_if_stable(&mut self, after_ms: i64) {
+        if let Some((since_ms, uptime_ms)) = self.recovery
+            && uptime_ms >= (after_ms / 2).saturating_mul(1 << self.doublings)
+            && let Some(outage) = self.latest.as_mut().filter(|outage| outage.is_open())
         {
+            if let Some(began_ms) = self.gap_began_ms.take() {
+                outage.began_ms = outage.began_ms.min(began_ms);
+            }
             outage.ended_ms = Some(since_ms);
             self.downtime_ms = 0;
         }

@@ -2,13 +2,16 @@
 
 use common::schema::Severity;
 
-use super::Outage;
+use super::{Outage, OutageCause, OutageScope};
 use crate::{
     policy::{
         incident::normal_state,
         notice::{AlertIdentity, Notice, NoticeEntry, NoticeItem},
     },
-    routing::{contact::ContactPoint, routes::Routes},
+    routing::{
+        contact::{ContactPoint, RecipientKind},
+        routes::Routes,
+    },
 };
 
 const INTERRUPTED: &str = "ALERTING_INTERRUPTED";
@@ -44,7 +47,16 @@ impl Notice {
 
 fn item(outage: &Outage, to: &ContactPoint, routes: &Routes) -> NoticeItem {
     let changed_ms = outage.ended_ms.unwrap_or(outage.began_ms);
-    let mut state = normal_state(outage.scope.name(), ALERT_NAME, RESTORED, changed_ms);
+    let name = match (&outage.scope, outage.failure.cause, to.kind) {
+        // Kafka may have worked. Other recipients need its name to resolve the alert.
+        (
+            OutageScope::Kafka,
+            OutageCause::Unwatched,
+            RecipientKind::Person | RecipientKind::Chat,
+        ) => "notifier",
+        (scope, ..) => scope.name(),
+    };
+    let mut state = normal_state(name, ALERT_NAME, RESTORED, changed_ms);
     if outage.is_open() {
         (state.verdict, state.severity) = (INTERRUPTED.to_owned(), Some(Severity::Critical));
     }

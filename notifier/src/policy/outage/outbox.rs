@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Outage, OutageScope};
+use super::{Outage, OutageCause, OutageScope, checkpoint::OutageReceipt};
 use crate::{
     policy::{
         Timing,
@@ -42,6 +42,32 @@ impl OutageOutbox {
             delivered: ended.map(|o| (o.scope.clone(), (o.clone(), 0))).collect(),
             ..Self::default()
         }
+    }
+
+    /// What was delivered about `outage`.
+    pub(crate) fn receipt(&self, outage: &Outage) -> Option<OutageReceipt> {
+        Some(OutageReceipt {
+            thread_ms: self.thread(outage)?,
+            has_end: !self.delivered[&outage.scope].0.is_open(),
+        })
+    }
+
+    /// Records what another notifier has delivered about `outage`.
+    pub(crate) fn restore(&mut self, outage: &Outage, receipt: OutageReceipt) {
+        let mut sent = outage.clone();
+        sent.ended_ms.take_if(|_| !receipt.has_end);
+        self.delivered
+            .insert(outage.scope.clone(), (sent, receipt.thread_ms));
+    }
+
+    /// Does news about `outage` wait to be sent, as of the last call of [`Self::due`]?
+    pub(crate) fn is_waiting_with(&self, outage: &Outage) -> bool {
+        self.due_ms.is_some() && self.is_new(outage)
+    }
+
+    fn is_new(&self, outage: &Outage) -> bool {
+        let delivered = self.delivered.get(&outage.scope);
+        delivered.is_none_or(|(sent, _)| sent != outage)
     }
 
     /// The notice to send at `now_ms`, if any. Call [`Self::answered`] with its outcome.
@@ -91,25 +117,24 @@ impl OutageOutbox {
     ) -> Vec<Outage> {
         let is_wanted = |outage: &&Outage| {
             let mut own = routes.of_outage(&to.address, outage.scope.application_id());
+            // One message covers the gap of all applications, but a pager can have an open alert for each.
+            let is_covered = outage.failure.cause == OutageCause::Unwatched
+                && outage.scope != OutageScope::Kafka
+                && to.kind != RecipientKind::Pager;
             outage.is_ours
                 && outage
                     .ended_ms
                     .is_none_or(|ms| now_ms - ms < MAX_END_AGE_MS)
-                && (own.next().is_some() || self.thread(outage).is_some())
+                && (own.next().is_some() && !is_covered || self.thread(outage).is_some())
         };
         let mut content = Vec::from_iter(outages.iter().filter(is_wanted).cloned());
-        let is_new = |outage: &Outage| {
-            self.delivered
-                .get(&outage.scope)
-                .is_none_or(|(sent, _)| sent != outage)
-        };
-        let has_news = content.iter().any(is_new);
+        let has_news = content.iter().any(|outage| self.is_new(outage));
         let repeats_open = match to.kind {
             RecipientKind::Webhook => has_news,
             RecipientKind::Alertmanager => has_news || now_ms - self.latest.1 >= REPEAT_MS,
             _ => false,
         };
-        content.retain(|outage| is_new(outage) || repeats_open && outage.is_open());
+        content.retain(|outage| self.is_new(outage) || repeats_open && outage.is_open());
         content.sort_by_key(|outage| outage.ended_ms);
         if to.kind == RecipientKind::Pager {
             content.truncate(1);
@@ -120,7 +145,8 @@ impl OutageOutbox {
     /// The time of the first delivered notice about `outage`.
     fn thread(&self, outage: &Outage) -> Option<i64> {
         let (sent, at_ms) = self.delivered.get(&outage.scope)?;
-        (sent.began_ms == outage.began_ms).then_some(*at_ms)
+        // The beginning of an outage can move back, when a gap before it is found.
+        (sent.began_ms >= outage.began_ms).then_some(*at_ms)
     }
 
     /// Takes the outcome of an attempt. `retry_after_ms` is the pause that the server has asked for, or 0.

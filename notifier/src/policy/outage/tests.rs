@@ -1,6 +1,10 @@
 use itertools::Itertools as _;
 
-use super::{outbox::OutageOutbox, *};
+use super::{
+    checkpoint::{OutageCheckpoint, StoredOutage},
+    outbox::OutageOutbox,
+    *,
+};
 use crate::{
     policy::{Timing, recipient::Delivery},
     routing::routes::{Routes, tests::parse},
@@ -77,7 +81,7 @@ fn failures_become_outages() {
         (
             "a service does not",
             "kkkkkkkaaaaaaa",
-            "60: Kafka 0-, 100: Kafka 0-70, 130: a 70-",
+            "60: Kafka 0-, 130: Kafka 0-70, 130: a 70-",
         ),
         (
             "Kafka ends no outage",
@@ -104,6 +108,111 @@ fn failures_become_outages() {
         ),
     ] {
         assert_eq!(reported(rounds).join(", "), expected, "{case}");
+    }
+}
+
+/// The outages of a notifier that starts at second 200, and opens the journal of `id` at the `|` in `rounds`.
+fn restored(id: &str, checkpoint_s: i64, stored: Option<Outage>, rounds: &str) -> String {
+    let store = |outage| StoredOutage {
+        outage,
+        receipts: BTreeMap::new(),
+    };
+    let checkpoint = OutageCheckpoint {
+        at_ms: checkpoint_s * 1_000,
+        outages: stored.map(store).into_iter().collect(),
+    };
+    let (mut detector, mut now_ms) = (OutageDetector::new(60_000), 200_000);
+    for letter in rounds.chars() {
+        if letter == '|' {
+            detector.restore(&checkpoint, id, &["a".into(), "b".into()], now_ms);
+        } else {
+            detector.observe(&round(letter), now_ms);
+            now_ms += 10_000;
+        }
+    }
+    let show = |outage: &Outage| {
+        let ended = outage.ended_ms.iter().map(|ms| ms / 1_000).join("");
+        format!(
+            "{} {}-{ended}",
+            outage.scope.name(),
+            outage.began_ms / 1_000
+        )
+    };
+    detector
+        .outages()
+        .iter()
+        .filter(|o| o.is_ours)
+        .map(show)
+        .join(", ")
+}
+
+#[test]
+fn a_successor_finishes_the_stored_outages() {
+    for (case, id, name, rounds, expected) in [
+        ("it goes on", "a", "a", "|aaaaaaaa", "a 0-"),
+        ("it ends", "a", "a", "|aa....", "a 0-220"),
+        ("a standby saw its end", "b", "b", "__|..", "b 0-200"),
+        ("a second opening", "a", "a", "|....|.", "a 0-200"),
+        ("Kafka", "a", "Kafka", "|....", "Kafka 0-200"),
+        ("a removed application", "a", "c", "|.", "c 0-200"),
+        ("it has its own journal", "a", "b", "|....", ""),
+        ("Kafka is in the first", "b", "Kafka", "|....", ""),
+    ] {
+        assert_eq!(
+            restored(id, 195, Some(outage(name, None)), rounds),
+            expected,
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn a_gap_between_checkpoints_is_an_outage() {
+    for (case, checkpoint_s, rounds, expected) in [
+        ("a restart", 150, "|.", ""),
+        ("a reboot", 50, "|.|.", "Kafka 50-200, a 50-200"),
+        (
+            "a restart without Kafka",
+            50,
+            "kkkkkkk|....",
+            "Kafka 50-270, a 50-270",
+        ),
+        (
+            "a late journal",
+            50,
+            "kkkkkkk....|",
+            "Kafka 50-270, a 50-310",
+        ),
+        ("a short failure that it saw", 200, ".kkkkk..|.", ""),
+    ] {
+        assert_eq!(
+            restored("a", checkpoint_s, None, rounds),
+            expected,
+            "{case}"
+        );
+    }
+    let undelivered = Some(outage("b", Some(40_000)));
+    assert_eq!(restored("b", 50, undelivered, "|."), "b 0-200");
+}
+
+#[test]
+fn a_gap_is_one_mail_and_resolves_each_alert_of_a_pager() {
+    let pager = "recipients = ['webhook+http://a.example']\ntemplate = 'pagerduty'";
+    let mut gaps = ["Kafka", "a"].map(|name| outage(name, Some(1)));
+    for gap in &mut gaps {
+        gap.failure.cause = OutageCause::Unwatched;
+    }
+    for (route, expected) in [(MAIL, "notifier"), (pager, "Kafka a")] {
+        let routes = Routes::new(parse(&format!("[[routes]]\nname = 'r'\n{route}")).unwrap());
+        let (to, timing) = (routes.contacts().next().unwrap(), Timing::default());
+        let (mut outbox, mut names) = (OutageOutbox::default(), Vec::new());
+        for now_ms in (0..600_000).step_by(1_000) {
+            if let Some(notice) = outbox.due(&gaps, to, &routes, timing, now_ms) {
+                names.extend(notice.covers.into_iter().map(|entry| entry.object_id));
+                outbox.answered(Delivery::Accepted, 0, timing, now_ms);
+            }
+        }
+        assert_eq!(names.join(" "), expected);
     }
 }
 

@@ -201,6 +201,58 @@ async fn a_takeover_is_not_mailed_and_a_dead_service_only_by_the_active_notifier
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_an_outage_is_mailed_although_the_notifier_was_replaced() -> Result<()> {
+    run_test("replaced", async |app| {
+        let mut service = app.state_service("a", &[])?;
+        service.ready().await?;
+        let (proxy, mut ops) = (
+            KafkaProxy::start(app.bootstrap()).await?,
+            Operators::start().await?,
+        );
+        let url = service.url().await?;
+        let flags = [
+            ("service-url", &*url),
+            ("bootstrap-servers", proxy.bootstrap()),
+        ];
+        let (topics, journal) = (app.topics()?, format!("{}.notifier", app.id()));
+        let checkpoint = async || {
+            let last = topics.read(&journal).await?.pop().and_then(|row| row.value);
+            Ok(String::from_utf8(last.unwrap_or_default())?)
+        };
+        let mut first = ops.notifier(app, "first", &flags)?;
+        ops.next_heartbeat().await?;
+        let mut second = ops.notifier(app, "second", &flags)?;
+        second.ready().await?;
+
+        service.pause()?;
+        ops.next_mail("ALERTING INTERRUPTED", "is unavailable")
+            .await?;
+        until("the receipt", TIMEOUT, checkpoint, |row| {
+            row.contains("ops@")
+        })
+        .await?;
+        first.kill().await?;
+        service.resume()?;
+        ops.next_mail("ALERTING RESTORED", "was unavailable from")
+            .await?;
+        until("the end", TIMEOUT, checkpoint, |row| {
+            !row.contains("outages")
+        })
+        .await?;
+
+        // This outage cannot be stored.
+        proxy.cut().await;
+        ops.next_mail("ALERTING INTERRUPTED Kafka", "").await?;
+        second.kill().await?;
+        proxy.restore().await;
+        second.restart().await?;
+        ops.next_mail("ALERTING RESTORED", "could not write to Kafka from")
+            .await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stuck_partition_is_mailed() -> Result<()> {
     run_test("stuck", async |app| {
         let (proxy, mut ops) = (

@@ -1,0 +1,111 @@
+//! What the next active notifier needs to finish the messages about outages.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Outage, OutageCause, OutageDetector, OutageScope, ProbeFailure};
+use crate::routing::Address;
+
+/// The state of the watchdog, as the journal stores it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OutageCheckpoint {
+    /// Renewed regularly. An outage of Kafka cannot be stored while it lasts, but it leaves this time behind.
+    pub at_ms: i64,
+    /// The outages that are open, or whose end is not delivered yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<StoredOutage>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredOutage {
+    pub outage: Outage,
+    pub receipts: BTreeMap<Address, OutageReceipt>,
+}
+
+/// What a recipient was sent about one outage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OutageReceipt {
+    /// The time of the first notice, which later mails refer to.
+    pub thread_ms: i64,
+    pub has_end: bool,
+}
+
+impl OutageDetector {
+    /// Continues from the `checkpoint` in the journal of the application `id`. Returns the outages that it has adopted.
+    ///
+    /// The journal of the first of `all_ids` also speaks for Kafka, and for applications that were removed.
+    pub(crate) fn restore(
+        &mut self,
+        checkpoint: &OutageCheckpoint,
+        id: &str,
+        all_ids: &[String],
+        now_ms: i64,
+    ) -> Vec<StoredOutage> {
+        let is_first = all_ids.first().is_some_and(|first| first == id);
+        let mut scopes = vec![OutageScope::Application(id.to_owned())];
+        scopes.extend(is_first.then_some(OutageScope::Kafka));
+        let mut adopted = checkpoint.outages.clone();
+        adopted.retain_mut(|StoredOutage { outage, .. }| {
+            let is_unknown = |id| all_ids.iter().all(|known| known != id);
+            let is_removed = outage.scope.application_id().is_some_and(is_unknown);
+            if is_removed && outage.is_open() {
+                (outage.failure.cause, outage.ended_ms) = (OutageCause::Removed, Some(now_ms));
+            }
+            (scopes.contains(&outage.scope) || is_first && is_removed) && self.adopt(outage)
+        });
+        let has_watched = self.started_ms.is_some_and(|ms| ms <= checkpoint.at_ms);
+        if !has_watched && now_ms - checkpoint.at_ms >= self.after_ms {
+            for scope in scopes {
+                self.add_gap(scope, checkpoint.at_ms, now_ms);
+            }
+        }
+        adopted
+    }
+
+    /// Returns `false` if this notifier already reports the same outage, or a later one.
+    fn adopt(&mut self, outage: &Outage) -> bool {
+        let history = self.scopes.entry(outage.scope.clone()).or_default();
+        if (history.latest.iter()).any(|own| own.is_reported_after(outage.began_ms)) {
+            return false;
+        }
+        // A standby does not see the failures of the active notifier's reader.
+        history
+            .recovery
+            .take_if(|(since_ms, _)| *since_ms <= outage.began_ms);
+        history.latest = Some(outage.clone());
+        true
+    }
+
+    /// Reports a period without checkpoints. Its message also resolves an alert that was triggered in that period.
+    fn add_gap(&mut self, scope: OutageScope, began_ms: i64, now_ms: i64) {
+        let history = self.scopes.entry(scope.clone()).or_default();
+        match &mut history.latest {
+            Some(own) if own.is_open() => history.gap_began_ms = Some(began_ms),
+            Some(own) if own.is_reported_after(began_ms) => {
+                own.began_ms = own.began_ms.min(began_ms);
+            }
+            latest => {
+                // An adopted outage whose end is not delivered yet becomes part of the gap.
+                let earlier_ms = latest.as_ref().map_or(began_ms, |outage| outage.began_ms);
+                *latest = Some(Outage {
+                    scope,
+                    failure: ProbeFailure {
+                        cause: OutageCause::Unwatched,
+                        detail: String::new(),
+                    },
+                    began_ms: began_ms.min(earlier_ms),
+                    ended_ms: Some(now_ms),
+                    is_ours: true,
+                });
+            }
+        }
+    }
+}
+
+impl Outage {
+    /// Does this notifier report the outage, and did it last beyond this time?
+    fn is_reported_after(&self, at_ms: i64) -> bool {
+        self.is_ours && self.ended_ms.is_none_or(|ms| ms >= at_ms)
+    }
+}
