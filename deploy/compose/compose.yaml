@@ -77,6 +77,8 @@ services:
     <<: *service
     extends: { file: servers.yaml, service: kafka }
     volumes: ["kafka:/var/lib/kafka/data"]
+    # On a busy machine, the many instances that wait for Kafka would otherwise slow down its start.
+    cpu_shares: 8192
 
   registry:
     <<: *service

@@ -8,14 +8,24 @@ containers_of() { docker compose ps --all --quiet "$1" | while read -r id; do
   # Those of `docker compose run` are not instances.
   if [ "$(docker inspect --format '{{index .Config.Labels "com.docker.compose.oneoff"}}' "$id")" != True ]; then echo "$id"; fi
 done; }
-is_healthy() { [ "$(docker inspect --format '{{.State.Status}} {{with .State.Health}}{{.Status}}{{else}}healthy{{end}}' "$1")" = 'running healthy' ]; }
+status_of() { docker inspect --format '{{.State.Status}} {{with .State.Health}}{{.Status}}{{else}}healthy{{end}}' "$1"; }
+is_healthy() { [ "$(status_of "$1")" = 'running healthy' ]; }
 remove() { docker stop "$1" >/dev/null && docker rm "$1" >/dev/null; }
+
+# `docker compose up --wait` fails at once for an unhealthy container, which may only be recovering from an outage.
+await_recovery() {
+  local id deadline=$((SECONDS + 120))
+  for id in $(containers_of "$1"); do
+    while [ "$(status_of "$id")" = 'running unhealthy' ] && [ $SECONDS -lt $deadline ]; do sleep 2; done
+  done
+}
 
 settings_of() { # arguments: the service, and the files and folders that it reads at its start
   local service=$1
   shift
   {
-    docker compose config "$service"
+    # Each container has all variables of .env. One for a single scenario counts only there, under its name without the prefix.
+    docker compose config "$service" | grep -vE "^ +(${scenario_variables:-none}):"
     docker compose config --images "$service" | sort | xargs docker image inspect --format '{{.RootFS.Layers}}'
     # The programs apply a new access file without a restart.
     find -L "$@" -type f ! -name access.toml -exec cksum {} + | sort
@@ -26,6 +36,7 @@ settings_of() { # arguments: the service, and the files and folders that it read
 scale_to() { # arguments: the service, the number, and the settings
   local before id status=0
   before=$(containers_of "$1")
+  await_recovery "$1"
   docker compose up --wait --no-deps --no-recreate --scale "$1=$2" "$1" || status=1
   for id in $(containers_of "$1"); do
     if [[ $before == *"$id"* ]]; then continue; fi

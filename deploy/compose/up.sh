@@ -64,6 +64,7 @@ plan=$(docker compose run --rm --no-TTY -e "SETUP_FOLDER=$(pwd -P)" -e "SETUP_IS
   -e "SETUP_HAS_OVERRIDE=$has_own_override" setup "$test_mail" "$names" <"${backup:-/dev/null}") || die "nothing was started or changed"
 planned() { sed -n "s/^# $1: //p" <<<"$plan"; }
 services=$(planned services)
+scenario_variables=$(sed -n 's/.*: [$]{\(.*\)}$/\1/p' <<<"$plan" | paste -sd '|' -)
 if grep -q '^services:' <<<"$plan"; then
   { echo "$heading" && grep -v '^#' <<<"$plan"; } >$override
   # A new scenario needs the image under its own name.
@@ -79,7 +80,10 @@ fail() {
 export COMPOSE_IGNORE_ORPHANS=true
 if [ -n "$take_over" ]; then docker compose down --remove-orphans; fi
 forget_removed_containers
-docker compose up --wait kafka registry || fail "Kafka or the registry"
+for service in kafka registry; do
+  await_recovery $service
+  docker compose up --wait $service || fail $service
+done
 
 if [ -n "$backup" ]; then
   docker compose stop notifier "$(planned restore)"

@@ -1,4 +1,4 @@
-//! Runs `deploy/compose/setup.sh` with the real programs, outside of its container, and then uses what it has written.
+//! Tests the parts of `deploy/compose`: its set-up and its proxy outside of their containers, and its rollout in Docker.
 
 // The script needs the bash and the crypt() of its image.
 #![cfg(target_os = "linux")]
@@ -6,9 +6,14 @@
 use std::{env, fs, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::{Application, api::client_builder, binary, run_test};
+use e2e::{Application, TIMEOUT, api::client_builder, binary, eventually, run_test};
 use serde_json::{Value, json};
-use test_servers::{MailCatcher, MailOptions, mail::Tls};
+use test_servers::{
+    MailCatcher, MailOptions,
+    mail::Tls,
+    port::Port,
+    process::{Process, Program},
+};
 use tokio::process::Command;
 
 const PASSWORD: &str = "pa$s \"wörd\" #1 it's";
@@ -179,4 +184,113 @@ async fn scenarios_are_added_but_another_installation_is_left_alone() -> Result<
         .await
     })
     .await
+}
+
+/// Starts nginx with the installation's settings. Only the addresses and the folders are replaced.
+fn start_proxy(app: &Application, port: &Port, first: &str, upstreams: &str) -> Result<Process> {
+    let settings = include_str!("../../../../deploy/compose/nginx.conf")
+        .replace("/tmp/", "")
+        .replace(
+            "listen 8080",
+            &format!("listen 127.0.0.1:{}", port.number()),
+        )
+        .replace("state-service:8080", first)
+        .replace("include /etc/shared-state/upstreams.conf;", upstreams);
+    fs::write(
+        app.folder().join("nginx.conf"),
+        settings + "master_process off;",
+    )?;
+    Process::start(Program {
+        name: "nginx".to_owned(),
+        executable: e2e::installed("nginx")?.1,
+        arguments: "-p . -e stderr -c nginx.conf"
+            .split(' ')
+            .map(str::to_owned)
+            .collect(),
+        environment: Vec::new(),
+        log: app.folder().join("nginx.log"),
+        folder: app.folder().to_owned(),
+        leftover: None,
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_proxy_finds_the_scenario_and_keeps_the_object_id() -> Result<()> {
+    run_test("setup-proxy", async |app| {
+        let service = app.state_service("a", &[])?;
+        service.ready().await?;
+        let address = service.url().await?.replace("http://", "");
+        let (port, closed) = (Port::reserve()?, Port::reserve()?);
+        let upstreams = format!(
+            "/scenarios/up {address}; /scenarios/down 127.0.0.1:{};",
+            closed.number()
+        );
+        let _proxy = start_proxy(app, &port, &address, &upstreams)?;
+        let (client, url) = (
+            client_builder().build()?,
+            format!("http://127.0.0.1:{}", port.number()),
+        );
+        let get = async |path: &str| anyhow::Ok(client.get(format!("{url}{path}")).send().await?);
+        eventually("the proxy listens", TIMEOUT, async || get("/").await).await?;
+
+        let object = "/v1/objects/shop.example%2Fa%2F%2Fb";
+        let report = client.post(format!("{url}/scenarios/up{object}/reports?wait=30s"));
+        let report = report.json(&json!({"agent_id": "berlin", "verdict": "CLEAR"}));
+        report.send().await?.error_for_status()?;
+        let state: Value = get(object).await?.json().await?;
+        ensure!(state["object_id"] == "shop.example/a//b", "{state}");
+
+        let page = get("/scenarios/up").await?.error_for_status()?;
+        ensure!(page.url().path() == "/scenarios/up/", "{page:?}");
+        for (name, status) in [("down", 503), ("unknown", 404)] {
+            let answer = get(&format!("/scenarios/{name}/v1/objects")).await?;
+            ensure!(answer.status() == status, "{answer:?}");
+            ensure!(answer.json::<Value>().await?["status"] == status);
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "needs Docker and the image debian:bookworm-slim"]
+async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() -> Result<()> {
+    let folder = tempfile::Builder::new().prefix("rollout-").tempdir()?;
+    let service = json!({
+        "image": "debian:bookworm-slim", "network_mode": "none", "init": true, "command": "sleep 600",
+        "healthcheck": {"test": "$SETTING && ! rm $$(ls /fail-* | head -n 1)", "interval": "1s"},
+    });
+    fs::write(
+        folder.path().join("compose.yaml"),
+        json!({"services": {"app": service}}).to_string(),
+    )?;
+    let steps = r#"
+        trap 'docker compose down' EXIT
+        export SETTING=true
+        mkdir config
+        forget_removed_containers
+        apply() {
+          before=$(containers_of app)
+          roll_out app 2 >&2 || printf 'failed, '
+          echo "kept $(containers_of app | grep -cxF "$before") of $(containers_of app | wc -l)"
+        }
+        apply
+        # This container fails its next 15 checks, as if it recovered from an outage.
+        sick=$(containers_of app | tail -n 1)
+        docker exec "$sick" touch /fail-{1..15}
+        while is_healthy "$sick"; do :; done
+        touch config/access.toml && apply
+        SETTING=false apply
+        touch config/rules.toml && apply"#;
+    let script = include_str!("../../../../deploy/compose/rollout.sh").to_owned() + steps;
+    let output = Command::new("bash")
+        .args(["-euo", "pipefail", "-c", &script])
+        .current_dir(&folder)
+        .output()
+        .await?;
+    ensure!(
+        output.stdout == b"kept 0 of 2\nkept 2 of 2\nfailed, kept 2 of 2\nkept 0 of 2\n",
+        "{output:?}"
+    );
+    Ok(())
 }
