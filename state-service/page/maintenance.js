@@ -95,6 +95,7 @@ export function planMaintenance(installation, objects) {
     h("label", {}, "Names or patterns, one on each line", h("textarea", {
       name: "objects", rows: "5", required: true, autocapitalize: "off", spellcheck: "false", placeholder: "shop.example.com\n*.acme.example\n192.0.2.0/24",
     }, objects.join("\n"))),
+    h("p", { class: "quiet" }, "For a whole site, write only its host, without a port or a path."),
     h("div", { class: "period" }, moment("Start", "start", clock.now()), moment("End", "end", clock.now() + DEFAULT_MS)),
     h("p", { class: "quiet" }, `Time zone: ${new Intl.DateTimeFormat().resolvedOptions().timeZone}`),
     h("label", {}, "Reason", h("input", { name: "note", autocomplete: "off", maxlength: "2000" })),
