@@ -111,10 +111,8 @@ impl Store {
             std::fs::create_dir_all(&path)
                 .map_err(|e| StoreError::io(&path, "cannot create the directory", e))?;
         }
-        let options = shared.options();
-        // Reading many rows at once needs a handle of the column family.
-        let family = (DEFAULT_COLUMN_FAMILY_NAME, options.clone());
-        let db = DB::open_cf_with_opts(&options, &path, [family])
+        let db = shared
+            .open_database(&path)
             .map_err(|source| StoreError::opening(&path, source))?;
         let memtables = Memtables::new(shared.rows.open());
         let store = Self {

@@ -1,14 +1,17 @@
 //! The memory that all stores of a process share.
 
 use std::{
-    path::PathBuf,
+    collections::{HashMap, hash_map::Entry},
+    path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicUsize},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompactionStyle, DBCompressionType, Env,
-    LruCacheOptions, Options, UniversalCompactOptions, WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType,
+    DEFAULT_COLUMN_FAMILY_NAME, Env, LruCacheOptions, Options, UniversalCompactOptions,
+    WriteBufferManager,
 };
 
 use super::{
@@ -27,6 +30,9 @@ const SORTED_RUNS: i32 = 8;
 /// With less memory than this for all stores, filters are partitioned: whole filters have some MiB each, and would
 /// evict each other from the block cache. With more memory, partitioned filters are slower.
 const SMALL: usize = 32 << 20;
+/// Where a store in memory lies in its own environment. The crate `rocksdb` creates this directory on the real disk too, so
+/// it must be one that always exists. Nothing is written there.
+const IN_MEMORY_DIRECTORY: &str = "/dev";
 
 /// Block cache, memory limits and environment of all stores of a process.
 #[derive(Clone)]
@@ -36,10 +42,11 @@ pub struct StoreResources {
     pub(super) rows: MemoryPool,
     /// Whether filters are partitioned.
     partition_filters: bool,
-    env: Option<Env>,
+    /// The files of each store in memory, by the path of the store.
+    environments: Arc<Mutex<HashMap<PathBuf, Env>>>,
     /// A store that was incomplete for longer than this, in ms, may have missed deletions.
     max_offline_ms: i64,
-    /// `false` in tests without a disk: stores are kept in memory only.
+    /// `false` in tests and replays: stores are kept in memory only.
     pub(super) on_disk: bool,
     /// Number of stores that were found damaged while they were open.
     pub(super) damaged: Arc<AtomicUsize>,
@@ -50,19 +57,15 @@ impl StoreResources {
     /// for RocksDB's block cache and memtables.
     #[must_use]
     pub fn on_disk(bytes: usize) -> Self {
-        Self::new(bytes, None)
+        Self::new(bytes, true)
     }
 
     /// Stores that are kept in memory only. They are lost when this value and its clones are dropped.
     ///
     /// # Errors
-    /// If RocksDB cannot create an environment in memory.
+    /// None. Errors of RocksDB appear when a store is opened.
     pub fn in_memory() -> Result<Self, StoreError> {
-        let env = Env::mem_env().map_err(|source| StoreError::RocksDb {
-            path: PathBuf::from("(memory)"),
-            source,
-        })?;
-        Ok(Self::new(64 << 20, Some(env)))
+        Ok(Self::new(64 << 20, false))
     }
 
     /// Sets how long the changelog keeps tombstones (`delete.retention.ms`). Without this call, the time is Kafka's
@@ -80,7 +83,7 @@ impl StoreResources {
         is_older(complete_ms, now_ms, self.max_offline_ms)
     }
 
-    fn new(bytes: usize, env: Option<Env>) -> Self {
+    fn new(bytes: usize, on_disk: bool) -> Self {
         let rows = bytes / 3 * 2;
         let mut cache = LruCacheOptions::default();
         cache.set_capacity(bytes - rows);
@@ -100,9 +103,9 @@ impl StoreResources {
             rows: MemoryPool::of(rows),
             partition_filters: bytes < SMALL,
             max_offline_ms: MAX_OFFLINE_MS,
-            on_disk: env.is_none(),
+            on_disk,
             damaged: Arc::default(),
-            env,
+            environments: Arc::default(),
         }
     }
 
@@ -112,7 +115,18 @@ impl StoreResources {
         &self.rows
     }
 
-    pub(super) fn options(&self) -> Options {
+    /// Opens the database of the store at `path`.
+    pub(super) fn open_database(&self, mut path: &Path) -> Result<DB, rocksdb::Error> {
+        let options = self.options(path)?;
+        if !self.on_disk {
+            path = Path::new(IN_MEMORY_DIRECTORY);
+        }
+        // Reading many rows at once needs a handle of the column family.
+        let family = (DEFAULT_COLUMN_FAMILY_NAME, options.clone());
+        DB::open_cf_with_opts(&options, path, [family])
+    }
+
+    pub(super) fn options(&self, path: &Path) -> Result<Options, rocksdb::Error> {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&self.cache);
         table.set_bloom_filter(10.0, false);
@@ -140,16 +154,19 @@ impl StoreResources {
         options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
         options.set_keep_log_file_num(2);
         options.create_if_missing(true);
-        if let Some(env) = &self.env {
-            options.set_env(env);
+        if !self.on_disk {
+            options.set_env(match self.environments.lock().entry(path.to_owned()) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(Env::mem_env()?),
+            });
         }
-        options
+        Ok(options)
     }
 
     /// Options for SST files that are ingested. The files are not compressed.
-    pub(super) fn file_options(&self) -> Options {
-        let mut options = self.options();
+    pub(super) fn file_options(&self, path: &Path) -> Result<Options, rocksdb::Error> {
+        let mut options = self.options(path)?;
         options.set_bottommost_compression_type(DBCompressionType::None);
-        options
+        Ok(options)
     }
 }

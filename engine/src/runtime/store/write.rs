@@ -256,7 +256,10 @@ impl Store {
         rows: impl IntoIterator<Item = (impl AsRef<[u8]>, Option<&'r [u8]>)>,
     ) -> Result<(), StoreError> {
         let path = self.path.join(FILE);
-        let file_options = self.shared.file_options();
+        let file_options = self
+            .shared
+            .file_options(&self.path)
+            .map_err(|e| self.error(e))?;
         let mut writer = SstFileWriter::create(&file_options);
         let written = writer.open(&path).and_then(|()| {
             put_all(&mut writer, as_rows(&meta_rows(checkpoint, complete_ms)))?;

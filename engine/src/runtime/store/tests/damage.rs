@@ -58,8 +58,8 @@ fn flip(file: &Path, from: usize, count: usize) {
 
 fn garbage(key: &[u8], value: &[u8]) -> impl Fn(&Path) {
     move |dir| {
-        let options = StoreResources::options(&shared());
         let path = dir.join("0");
+        let options = shared().options(&path).unwrap();
         DB::open(&options, path).unwrap().put(key, value).unwrap();
     }
 }

@@ -54,6 +54,21 @@ fn refuses_the_directory_of_another_store() {
 }
 
 #[test]
+fn stores_in_memory_are_separate_and_leave_the_disk_alone() {
+    let (dir, shared) = (
+        tempfile::tempdir().unwrap(),
+        StoreResources::in_memory().unwrap(),
+    );
+    let open = |partition| Store::open(&shared, dir.path(), "app", partition).unwrap();
+    let (first, second) = (open(0), open(1));
+    first.apply_rows(&[row("a", Some("1"))], 1).unwrap();
+    drop(first);
+    assert_eq!(open(0).get(b"oa").unwrap(), Some(b"1".to_vec()));
+    assert!(second.is_empty().unwrap());
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
 fn scans_one_prefix_in_order() {
     let store = Store::open(
         &StoreResources::in_memory().unwrap(),
