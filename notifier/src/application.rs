@@ -28,10 +28,9 @@ use crate::{
         senders::{SendContext, Senders},
     },
     health::{Component, Health},
-    leader::{self, rate_limits::SharedRateLimits},
+    leader::{self, checkpoints::SharedCheckpoints, rate_limits::SharedRateLimits},
     metrics,
     routing::{contact::RecipientKind, routes::RoutesWatch},
-    watchdog::checkpoints::SharedCheckpoints,
 };
 
 /// After the shutdown signal, how long the notifier may take to finish the current mails, commit its offsets and leave

@@ -16,6 +16,7 @@ use common::{
 use rdkafka::producer::Producer as _;
 
 mod agents;
+pub(crate) mod checkpoints;
 mod election;
 mod feed;
 pub(crate) mod journal;
@@ -25,6 +26,7 @@ mod related;
 pub(crate) mod service;
 mod stalls;
 
+use checkpoints::SharedCheckpoints;
 use election::LeaderElection;
 use feed::StatesFeed;
 use journal::{Journal, TopicChange};
@@ -38,7 +40,6 @@ use crate::{
     health::{Component, LeaderLoad},
     policy::NotificationPolicy,
     routing::routes::RoutesWatch,
-    watchdog::checkpoints::SharedCheckpoints,
 };
 
 /// How long one pass of the loop waits for the next record or outcome.

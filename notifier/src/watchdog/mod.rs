@@ -11,12 +11,10 @@ use common::{http::access::Access, now_ms};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-pub(crate) mod checkpoints;
 mod heartbeat;
 mod messages;
 mod probes;
 
-use checkpoints::SharedCheckpoints;
 use heartbeat::Heartbeat;
 use messages::OutageMessages;
 use probes::{ApplicationProber, KafkaProber};
@@ -28,6 +26,7 @@ use crate::{
     },
     delivery::Dispatcher,
     health::{Component, Health},
+    leader::checkpoints::SharedCheckpoints,
     metrics,
     policy::{
         Timing,

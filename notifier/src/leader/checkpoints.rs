@@ -35,7 +35,7 @@ impl SharedCheckpoints {
 
     /// Calls `step` with the loaded checkpoints, and with the latest one to update. It holds the lock, so that no
     /// journal is overwritten by a checkpoint that lacks its outages.
-    pub(super) fn exchange<T>(
+    pub(crate) fn exchange<T>(
         &self,
         step: impl FnOnce(BTreeMap<String, OutageCheckpoint>, &mut Option<OutageCheckpoint>) -> T,
     ) -> T {
