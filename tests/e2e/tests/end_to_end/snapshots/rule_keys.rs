@@ -61,6 +61,16 @@ const OF_VOTES: &[Change<'_>] = &[
         "'other'\n",
         Ok("DOWN DOWN DOWN"),
     ),
+    ("freshness", "'2h'", "'30m'", Ok("UNDETERMINED")),
+    // An expired vote does not come back, so these rows come after that one.
+    (
+        "without_votes",
+        "'undetermined'",
+        "'normal'",
+        Ok("UNDETERMINED"),
+    ),
+    ("forget_after", "'30d'", "'1s'", Ok("UNDETERMINED")),
+    // Refused starts can add up to an outage, after which an object would keep its verdict although its votes expire.
     (
         "verdicts",
         "{ name = 'DOWN'",
@@ -73,15 +83,6 @@ const OF_VOTES: &[Change<'_>] = &[
         "'DEAD'",
         Err("DOWN would be read as DEAD"),
     ),
-    ("freshness", "'2h'", "'30m'", Ok("UNDETERMINED")),
-    // An expired vote does not come back, so these rows come last.
-    (
-        "without_votes",
-        "'undetermined'",
-        "'normal'",
-        Ok("UNDETERMINED"),
-    ),
-    ("forget_after", "'30d'", "'1s'", Ok("UNDETERMINED")),
 ];
 const OF_NUMBERS: &[Change<'_>] = &[
     ("from", "from = 500", "from = 700", Ok("LOW 200 400")),
