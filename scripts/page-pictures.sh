@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Creates the pictures in docs/guides/page.md: the real page in Chromium, with real servers.
-# The pictures have the font of the package fonts-inter, if it is installed.
+# The pictures have the font Inter only if the packages chromium and fonts-inter are installed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -9,13 +9,6 @@ target=$(cargo metadata --no-deps --locked --format-version 1 | sed 's/.*"target
 PICTURES=$(mktemp -d)
 export PICTURES
 trap 'rm -rf "$PICTURES"' EXIT
-
-# The launcher of an unpacked Chromium hides the system's fonts, so use a copy of it that does not.
-chromium=$(command -v chromium)
-if [[ $chromium = */launchers/* ]] && fc-list -q Inter 2>/dev/null; then
-  sed 's|FONTCONFIG_FILE=[^ ]*|FONTCONFIG_FILE=/etc/fonts/fonts.conf|' "$chromium" | install -D /dev/stdin "$PICTURES/usr/launchers/chromium"
-  PATH=$PICTURES/usr/launchers:$PATH
-fi
 
 # Compile first. Otherwise, the servers wait while the test compiles all programs.
 cargo build --locked --workspace --bins
