@@ -1,5 +1,6 @@
 // Sums up the incidents of an object by calendar day. This module is pure.
 
+import { endMs } from "./incidents.js";
 import { parts } from "./timeline.js";
 
 /**
@@ -32,20 +33,36 @@ export function monitored(transitions, incidents, sinceMs) {
 }
 
 /**
- * The days between `bounds`. A day without an incident is blank unless it overlaps a `known` span.
- * @param {Incident[]} incidents of one object @param {number[]} bounds @param {Span[]} known @param {number} nowMs
+ * The times of the alarms that belong to none of the incidents, for example because Kafka has deleted their records.
+ * @param {Transition[]} transitions the newest first @param {Incident[]} incidents of the object
+ * @param {(verdict: string) => boolean} isAlarm
+ * @returns {Span[]}
+ */
+export function unarchived(transitions, incidents, isAlarm) {
+  return transitions.flatMap(({ verdict, at_ms: fromMs }, i) => {
+    const untilMs = transitions[i - 1]?.at_ms ?? Infinity;
+    const hasIncident = incidents.some((one) => one.began_ms <= untilMs && (endMs(one) ?? Infinity) >= fromMs);
+    return isAlarm(verdict) && !hasIncident ? [/** @type {Span} */ ([fromMs, untilMs])] : [];
+  });
+}
+
+/**
+ * The days between `bounds`. A day without an incident is normal if it overlaps a `known` span and none of the `gaps`.
+ * @param {Incident[]} incidents of one object @param {number[]} bounds @param {Span[]} known @param {number} nowMs @param {Span[]} gaps
  * @returns {Day[]}
  */
-export function days(incidents, bounds, known, nowMs) {
+export function days(incidents, bounds, known, nowMs, gaps = []) {
   const alarms = incidents.flatMap((incident) =>
     parts(incident, nowMs).filter(([look]) => look !== "pause").map(([, from, until]) => ({ incident, from, until })));
   return bounds.slice(1).map((untilMs, i) => {
     const fromMs = bounds[i];
     const during = alarms.filter(({ from, until }) => from < untilMs && (until > fromMs || from >= fromMs));
     const worst = during.some(({ incident }) => incident.severity === "CRITICAL") ? "critical" : "warning";
+    /** @param {Span} span */
+    const overlaps = ([from, until]) => from < untilMs && until > fromMs;
     return {
       fromMs,
-      look: during.length ? worst : known.some(([from, until]) => from < untilMs && until > fromMs) ? "normal" : "blank",
+      look: during.length ? worst : known.some(overlaps) && !gaps.some(overlaps) ? "normal" : "blank",
       incidents: new Set(during.map(({ incident }) => incident.id)).size,
       alarmMs: during.reduce((sum, { from, until }) => sum + Math.min(until, untilMs) - Math.max(from, fromMs), 0),
     };

@@ -1,10 +1,10 @@
 // The objects that need no attention, each with its last days: all of them on a calm day, or the hits of a search. It reads
 // one page of objects, their histories and one page of incidents, so its cost does not depend on the number of objects.
 
-import { days, earliestMs, midnights, monitored } from "./days.js";
+import { days, earliestMs, midnights, monitored, unarchived } from "./days.js";
 import { Poll } from "./poll.js";
 import { TYPING_MS, searchFilter } from "./search.js";
-import { ago, ask, badge, clock, count, duration, fill, h, idText, number, objectLink, objectPath, shade, time, words } from "./show.js";
+import { ago, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, shade, time, words } from "./show.js";
 
 /**
  * @import {Day, Incident, Transition} from "./days.js"
@@ -13,6 +13,7 @@ import { ago, ask, badge, clock, count, duration, fill, h, idText, number, objec
  * @typedef {object} Page
  * @property {{find: string}} filter
  * @property {Record<string, number>} counts
+ * @property {{severities: Record<string, ?string>}} summary
  * @property {?string} openId
  * @property {{between: (from: number, until: null) => Incident[]}} incidents
  * @property {(filter?: object) => string} query
@@ -158,7 +159,7 @@ export class Overview {
 
   /** @param {State[]} states */
   #cards(states) {
-    const { incidents: recent, openId, query } = this.#page;
+    const { incidents: recent, summary, openId, query } = this.#page;
     const nowMs = clock.now();
     const bounds = midnights(DAYS, nowMs);
     const dates = bounds.map((ms) => DATE.format(ms));
@@ -177,16 +178,19 @@ export class Overview {
       const { object_id: id, verdict, severity, silence, override } = state;
       const own = incidents.filter((one) => one.object_id === id);
       const earlier = this.#histories?.value?.get(historyKey(state))?.filter((one) => one.at_ms <= verdictSinceMs(state)) ?? [];
-      const known = monitored([{ verdict, at_ms: verdictSinceMs(state) }, ...earlier], own, knownSinceMs);
+      const transitions = [{ verdict, at_ms: verdictSinceMs(state) }, ...earlier];
+      const known = monitored(transitions, own, knownSinceMs);
+      const gaps = unarchived(transitions, own, (one) => looks(summary.severities[one]).rank < 2);
+      const isPartial = Boolean(cutMs) || gaps.some(([, untilMs]) => untilMs > bounds[0]);
       const [whole] = days(own, [bounds[0], bounds[DAYS]], known, nowMs);
       const orders = [override && "overridden", override && silence && ", ", silence && ["silenced until ", time(silence.expires_at_ms, "minute")]];
       return h("li", { "data-key": id, class: id === openId && "open" },
         h("p", {},
           h("a", { href: objectLink(id, query()), title: idText(id) }, h("bdi", { dir: "ltr", translate: "no" }, idText(id))),
           badge(shade(verdict, severity), words(verdict))),
-        this.#archive && h("div", { class: "days" }, days(own, bounds, known, nowMs).map(bar)),
+        this.#archive && h("div", { class: "days" }, days(own, bounds, known, nowMs, gaps).map(bar)),
         h("p", { class: "quiet" },
-          h("span", {}, whole.look !== "blank" && (!cutMs || whole.incidents > 0) && [cutMs && "at least ", total(whole.incidents, whole.alarmMs)]),
+          h("span", {}, whole.look !== "blank" && (!isPartial || whole.incidents > 0) && [isPartial && "at least ", total(whole.incidents, whole.alarmMs)]),
           override || silence ? h("b", {}, orders) : h("span", {}, `${words(verdict)} for ${ago(verdictSinceMs(state))}`)));
     });
   }

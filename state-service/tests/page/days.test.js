@@ -33,7 +33,8 @@ async function show(state) {
   answers.set("GET /v1/objects", [200, { objects: [{ object_id: "a.example", verdict: "UP", version: 1, since_ms: 1, ...state }] }]);
   const element = new Node();
   const changed = () => overview.render([], true);
-  const overview = new Overview({ filter: { find: "" }, counts: {}, incidents: { between: () => [] }, query: () => "", changed }, element);
+  const overview = new Overview({ filter: { find: "" }, counts: {}, summary: { severities: { UP: "NORMAL", DOWN: "CRITICAL" } },
+    incidents: { between: () => [] }, query: () => "", changed }, element);
   changed();
   await pass(60_000);
   const all = (node) => [node, ...node.childNodes.flatMap(all)];
@@ -63,6 +64,7 @@ test("a day is green only if the object had a verdict then", async () => {
     ["new, and silenced since", [["UP", 1], ["UP", 2]], [other], 3, 1],
     ["old", [["UP", 40], ["DOWN", 41]], [], 30, 0],
     ["old, with a recent outage", [["UP", 2], ["DOWN", 2], ["UP", 90]], [outage(2)], 29, 1],
+    ["its incident was deleted from the archive", [["UP", 10], ["DOWN", 12], ["UP", 90]], [], 27, 1],
     ["its agents were away", [["UP", 2], ["UNDETERMINED", 8], ["UP", 90]], [], 25, 1],
     ["its agents are away", [["UNDETERMINED", 8], ["UP", 90]], [], 22, 1],
     ["an incident is older than its history", [["UP", 1], ["UP", 2]], [outage(9), other], 9, 1],
@@ -74,6 +76,15 @@ test("a day is green only if the object had a verdict then", async () => {
     const shown = await show({ verdict: transitions[0].verdict, since_ms: transitions[0].at_ms, version: history.length });
     assert.deepEqual([shown.green, requests.filter(({ url }) => `${url}`.includes("/history")).length], [green, reads], why);
   }
+});
+
+test("the total says so if the archive lacks an incident", async () => {
+  const transitions = [["UP", 1], ["DOWN", 2], ["UP", 10], ["DOWN", 12]].map(([verdict, age]) => ({ verdict, at_ms: daysAgo(age) }));
+  answers.set("GET /v1/incidents", [200, { incidents: [outage(2)] }]);
+  answers.set("GET /v1/objects/a.example/history", [200, { transitions }]);
+  assert.match((await show({ version: 4, since_ms: transitions[0].at_ms })).text, /at least 1 incident/);
+  answers.set("GET /v1/incidents", [200, { incidents: [outage(2), outage(12)] }]);
+  assert.doesNotMatch((await show({ version: 4, since_ms: transitions[0].at_ms })).text, /at least/);
 });
 
 test("without its history, an object is green only since its last change", async () => {
