@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use axum::{Json, Router, routing::get};
 use serde_json::json;
 
@@ -19,6 +21,11 @@ const ROUTES: &str = r#"
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mail_names_the_incidents_on_its_host_although_a_service_hangs() {
+    static HANGING: AtomicUsize = AtomicUsize::new(0);
+    let hang = || {
+        HANGING.fetch_add(1, Ordering::Relaxed);
+        std::future::pending::<()>()
+    };
     let ids = ["blog.example.com", "shop.example.com/mine<b>\nx"].map(str::to_owned);
     let ids = ids
         .into_iter()
@@ -26,7 +33,7 @@ async fn a_mail_names_the_incidents_on_its_host_although_a_service_hangs() {
     let page = json!({"incidents": Vec::from_iter(ids.map(|id| json!({"object_id": id, "verdict": "DOWN"})))});
     let router = Router::new()
         .route("/site-down/v1/incidents", get(async move || Json(page)))
-        .route("/hangs/v1/incidents", get(std::future::pending::<()>));
+        .route("/hangs/v1/incidents", get(hang));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(axum::serve(listener, router).into_future());
@@ -43,7 +50,10 @@ async fn a_mail_names_the_incidents_on_its_host_although_a_service_hangs() {
     for (to, count) in [("ops@example.com", 10), ("customer@example.com", 1)] {
         tokio::task::block_in_place(|| others.complete(&mut notice, to, &routes));
         assert_eq!(notice.related.len(), count, "{to}");
+        // Lets the cached answers expire.
+        others.asked = None;
     }
+    assert_eq!(HANGING.load(Ordering::Relaxed), 1, "no backoff");
     let mail = writer()
         .write(&notice, &"customer@example.com".parse().unwrap())
         .unwrap();

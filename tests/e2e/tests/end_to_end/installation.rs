@@ -258,6 +258,7 @@ async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() ->
     let folder = tempfile::Builder::new().prefix("rollout-").tempdir()?;
     let service = json!({
         "image": "debian:bookworm-slim", "network_mode": "none", "init": true, "command": "sleep 600",
+        "environment": {"OTHER__QUORUM": "${OTHER__QUORUM:-1}"},
         "healthcheck": {"test": "$SETTING && ! rm $$(ls /fail-* | head -n 1)", "interval": "1s"},
     });
     fs::write(
@@ -266,7 +267,7 @@ async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() ->
     )?;
     let steps = r#"
         trap 'docker compose down' EXIT
-        export SETTING=true
+        export SETTING=true scenario_variables=OTHER__QUORUM
         mkdir config
         forget_removed_containers
         apply() {
@@ -279,7 +280,7 @@ async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() ->
         sick=$(containers_of app | tail -n 1)
         docker exec "$sick" touch /fail-{1..15}
         while is_healthy "$sick"; do :; done
-        touch config/access.toml && apply
+        touch config/access.toml && OTHER__QUORUM=2 apply
         SETTING=false apply
         touch config/rules.toml && apply"#;
     let script = include_str!("../../../../deploy/compose/rollout.sh").to_owned() + steps;
