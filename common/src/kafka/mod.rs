@@ -22,7 +22,7 @@ mod writer;
 #[doc(hidden)]
 pub use crate::compat::in_kafka::*;
 pub use connection_errors::last_connection_error;
-pub use reconnect::await_connection;
+pub use reconnect::{await_connection, without_rebootstrap};
 pub use writer::RecordWriter;
 
 use std::{

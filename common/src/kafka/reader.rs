@@ -88,7 +88,7 @@ impl TopicReader {
     /// # Errors
     /// The topic does not exist, Kafka does not answer in time, or the Kafka settings are invalid.
     pub fn connect(settings: &ClientConfig, topic: &str) -> anyhow::Result<Self> {
-        let mut settings = settings.clone();
+        let mut settings = kafka::without_rebootstrap(settings);
         settings.set("enable.partition.eof", "true");
         let consumer: kafka::Consumer = kafka::create(&settings)?;
         let mut partitions = partitions(consumer.client(), topic)?;

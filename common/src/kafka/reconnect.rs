@@ -15,7 +15,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rdkafka::{
-    ClientContext,
+    ClientConfig, ClientContext,
     bindings::{
         self,
         rd_kafka_resp_err_t::{RD_KAFKA_RESP_ERR__TIMED_OUT, RD_KAFKA_RESP_ERR_NO_ERROR},
@@ -49,6 +49,20 @@ impl ConnectionCheck {
     pub(super) fn due_in(time: Duration) -> Self {
         Self(Mutex::new(Some(Instant::now() + time - CHECK_INTERVAL)))
     }
+}
+
+/// The settings for a consumer that is checked with [`KafkaContext::reconnect`](super::KafkaContext::reconnect). They turn
+/// off librdkafka's own recovery, unless the user has chosen one.
+///
+/// Without a broker, a consumer tries to connect about 75 times per second. At each attempt, that recovery would start a
+/// thread, report an error, and parse the addresses that all earlier checks have added.
+#[doc(hidden)]
+#[must_use]
+pub fn without_rebootstrap(config: &ClientConfig) -> ClientConfig {
+    const STRATEGY: &str = "metadata.recovery.strategy";
+    let mut changed = config.clone();
+    changed.set(STRATEGY, config.get(STRATEGY).unwrap_or("none"));
+    changed
 }
 
 /// Checks whether the client reaches a broker. If not, gives it the addresses in `bootstrap.servers` again.
@@ -100,7 +114,7 @@ pub fn await_connection<C: ClientContext>(client: &Client<C>) {
 
 #[cfg(test)]
 mod tests {
-    use rdkafka::{ClientConfig, mocking::MockCluster, producer::Producer as _};
+    use rdkafka::{mocking::MockCluster, producer::Producer as _};
 
     use super::*;
     use crate::kafka::{Producer, create};

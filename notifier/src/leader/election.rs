@@ -87,7 +87,8 @@ impl LeaderElection {
     /// Joins the group.
     pub(super) fn join(config: &Config, states: &str, health: &Health) -> Result<Self> {
         let group_id = config.journal();
-        let mut settings = config.kafka.consumer("notifier", &group_id);
+        let mut settings =
+            kafka::without_rebootstrap(&config.kafka.consumer("notifier", &group_id));
         // With `group.protocol=consumer`, the brokers define these settings, and librdkafka refuses them.
         let by_brokers = settings.get("group.protocol") == Some("consumer");
         let own = [

@@ -79,7 +79,7 @@ impl Fetcher {
     /// # Errors
     /// If librdkafka rejects the configuration.
     pub fn new(config: &ClientConfig, batch: usize) -> KafkaResult<Self> {
-        let consumer: kafka::Consumer = kafka::create(config)?;
+        let consumer: kafka::Consumer = kafka::create(&kafka::without_rebootstrap(config))?;
         // SAFETY: the client is alive; the consumer queue lives until it is destroyed by `Queue`.
         let queue = unsafe { rdsys::rd_kafka_queue_get_consumer(consumer.client().native_ptr()) };
         if queue.is_null() {

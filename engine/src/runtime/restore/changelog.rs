@@ -70,7 +70,7 @@ struct Clients {
 
 impl Clients {
     fn new(config: &ClientConfig, topic: &str) -> anyhow::Result<Self> {
-        let mut uncommitted = config.clone();
+        let mut uncommitted = kafka::without_rebootstrap(config);
         uncommitted
             .set("isolation.level", "read_uncommitted")
             .set("enable.partition.eof", "false");
@@ -94,8 +94,9 @@ impl Clients {
     ) -> anyhow::Result<Vec<ChangelogOffsets>> {
         // This consumer reads no partition, so polling it only handles its errors.
         self.uncommitted.poll(Duration::ZERO);
-        let context = self.uncommitted.context();
-        context.reconnect(self.uncommitted.client());
+        for consumer in [&self.uncommitted, self.fetcher.consumer()] {
+            consumer.context().reconnect(consumer.client());
+        }
         let ends = self.look_up_ends(partitions, reached);
         if ends.is_err() {
             // Refresh the metadata: a client that reads nothing does not notice when the leader of a partition has left

@@ -88,6 +88,9 @@ async fn without_kafka_it_says_so_and_goes_on_when_it_is_back() -> Result<()> {
         })
         .await?;
 
+        // This starts the consumer that follows the archive.
+        api.request(Method::GET, "/v1/incidents", None).await?;
+
         // Stop the broker again, now while the service is running. Clients can still read the last known state with
         // `?stale`.
         kafka.stop_broker(0).await?;
@@ -111,6 +114,8 @@ async fn without_kafka_it_says_so_and_goes_on_when_it_is_back() -> Result<()> {
         shows(&browser, "#rows", bank).await?;
         shows(&browser, "#live", "NOT LIVE").await?;
         browser.close().await?;
+        let warnings = service.log().lines_with("cannot read the topic").len();
+        ensure!(warnings < 100, "{warnings} warnings flood the log");
 
         kafka.start_broker(0).await?;
         service.ready().await?;

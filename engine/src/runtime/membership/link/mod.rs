@@ -91,7 +91,7 @@ impl Link {
         // Longer than the time between two heartbeats, so that no fetch is empty. Other requests of this client to the same
         // broker wait behind a fetch.
         config.set("fetch.wait.max.ms", "500");
-        let tail_consumer: kafka::Consumer = kafka::create(&config)?;
+        let tail_consumer: kafka::Consumer = kafka::create(&kafka::without_rebootstrap(&config))?;
         // The end of a topic is reported with the response to a fetch, which waits for at most this time.
         config
             .set("fetch.wait.max.ms", "2")
