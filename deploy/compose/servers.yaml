@@ -44,7 +44,24 @@ services:
       JAVA_TOOL_OPTIONS: -Xms32m -Xmx256m -XX:TieredStopAtLevel=1
       MALLOC_ARENA_MAX: "2"
     healthcheck:
-      test: [CMD, /bin/bash, /http-ok, "8080", /apis/ccompat/v7/subjects]
+      # If Kafka is missing while Apicurio starts, it never loads its schemas, but can still answer as an empty registry.
+      # Docker ignores `depends_on` after a reboot, and restarts no unhealthy container. So this check stops a registry that
+      # listens and has not become ready within a minute. Docker empties /dev/shm at each start.
+      test:
+        - CMD
+        - /bin/bash
+        - -c
+        - |
+          cd /dev/shm || exit 1
+          if [ -e ready ] || bash /http-ok 9000 /health/ready; then
+            touch ready
+            exec bash /http-ok 8080 /apis/ccompat/v7/subjects
+          fi
+          : </dev/tcp/127.0.0.1/9000 || exit 1
+          read -r uptime _ </proc/uptime
+          [ -s listening ] || echo "$${uptime%.*}" >listening
+          if (($${uptime%.*} - $$(<listening) > 60)); then kill 1; fi
+          exit 1
       interval: 2s
       timeout: 3s
       start_period: 5m

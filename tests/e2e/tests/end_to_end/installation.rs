@@ -1,9 +1,9 @@
-//! Tests the parts of `deploy/compose`: its set-up and its proxy outside of their containers, and its rollout in Docker.
+//! Tests the parts of `deploy/compose`: its set-up and its proxy outside of their containers, and the rest in Docker.
 
 // The script needs the bash and the crypt() of its image.
 #![cfg(target_os = "linux")]
 
-use std::{env, fs, path::Path};
+use std::{env, fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::{Application, TIMEOUT, api::client_builder, binary, eventually, run_test};
@@ -294,4 +294,37 @@ async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() ->
         "{output:?}"
     );
     Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs Docker and the images of servers.yaml"]
+async fn a_registry_that_starts_before_kafka_recovers() -> Result<()> {
+    let compose = async |arguments: &str| {
+        let output = Command::new("docker")
+            .args(["compose", "--file=servers.yaml"])
+            .arg(format!("--project-name=servers-{}", std::process::id()))
+            .args(arguments.split(' '))
+            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/compose"))
+            .output()
+            .await?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    };
+    let answers = async |target: &str| {
+        let check = format!("exec -T registry bash /http-ok {target}");
+        eventually(target, Duration::from_mins(4), async || {
+            compose(&check).await
+        })
+        .await
+    };
+    let result = async {
+        compose("up --detach registry").await?;
+        answers("9000 /health/started").await?;
+        compose("up --wait kafka").await?;
+        answers("8080 /apis/ccompat/v7/subjects").await?;
+        compose("up --wait registry").await
+    }
+    .await;
+    compose("down --volumes").await?;
+    result
 }
