@@ -44,7 +44,7 @@ services:
       JAVA_TOOL_OPTIONS: -Xms32m -Xmx256m -XX:TieredStopAtLevel=1
       MALLOC_ARENA_MAX: "2"
     healthcheck:
-      # If Kafka is missing while Apicurio starts, it never loads its schemas, but can still answer as an empty registry.
+      # If Kafka is missing while Apicurio starts, it may keep running without its schemas, and answer as an empty registry.
       # Docker ignores `depends_on` after a reboot, and restarts no unhealthy container. So this check stops a registry that
       # listens and has not become ready within a minute. Docker empties /dev/shm at each start.
       test:
