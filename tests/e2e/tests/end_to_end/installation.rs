@@ -296,35 +296,35 @@ async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() ->
     Ok(())
 }
 
+/// Without Kafka, Apicurio gets stuck only sometimes. So here it runs in memory, and a failing probe stands for that state.
 #[tokio::test]
-#[ignore = "needs Docker and the images of servers.yaml"]
-async fn a_registry_that_starts_before_kafka_recovers() -> Result<()> {
-    let compose = async |arguments: &str| {
-        let output = Command::new("docker")
-            .args(["compose", "--file=servers.yaml"])
-            .arg(format!("--project-name=servers-{}", std::process::id()))
-            .args(arguments.split(' '))
-            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/compose"))
+#[ignore = "needs Docker and the registry's image"]
+async fn a_registry_that_does_not_become_ready_is_restarted() -> Result<()> {
+    let folder = tempfile::Builder::new().prefix("registry-").tempdir()?;
+    let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/compose/servers.yaml");
+    let file = json!({"services": {"registry": {
+        "extends": {"file": servers, "service": "registry"},
+        "environment": {"APICURIO_STORAGE_KIND": "sql"},
+        "volumes": ["./probe:/http-ok:ro"],
+    }}});
+    fs::write(folder.path().join("compose.yaml"), file.to_string())?;
+    fs::write(folder.path().join("probe"), "exit 1")?;
+    let run = async |script: &str| {
+        let mut bash = Command::new("bash");
+        let output = bash
+            .args(["-c", script])
+            .current_dir(&folder)
             .output()
             .await?;
         ensure!(output.status.success(), "{output:?}");
         Ok(())
     };
-    let answers = async |target: &str| {
-        let check = format!("exec -T registry bash /http-ok {target}");
-        eventually(target, Duration::from_mins(4), async || {
-            compose(&check).await
-        })
-        .await
-    };
-    let result = async {
-        compose("up --detach registry").await?;
-        answers("9000 /health/started").await?;
-        compose("up --wait kafka").await?;
-        answers("8080 /apis/ccompat/v7/subjects").await?;
-        compose("up --wait registry").await
-    }
+    run("docker compose up --detach").await?;
+    let restarted = "docker compose logs | sed -n '/ stopped in /,$p' | grep ' started in '";
+    let result = eventually("a restart", Duration::from_mins(4), async || {
+        run(restarted).await
+    })
     .await;
-    compose("down --volumes").await?;
+    run("docker compose down").await?;
     result
 }
