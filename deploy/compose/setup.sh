@@ -59,7 +59,7 @@ check_names() {
     grep -qxF "$name" <<<"$known" || grep -qsE "\\$\\{${name}[:}]" ./*.toml || unknown+=("$name")
   done
   if [ ${#unknown[@]} != 0 ]; then
-    die "unknown variables in .env: ${unknown[*]}; docs/reference/flags.md lists the known ones"
+    die "unknown variables in .env: ${unknown[*]}; --help of state-service and notifier lists the known ones (see docs/reference/configuration.md)"
   fi
 }
 

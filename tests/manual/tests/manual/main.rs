@@ -3,7 +3,6 @@
 #![cfg(test)]
 
 mod env_file;
-mod flags;
 mod links;
 mod metrics;
 mod release;
