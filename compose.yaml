@@ -188,7 +188,7 @@ services:
       kafka: { condition: service_healthy }
 
   mail:
-    image: axllent/mailpit:v1.27
+    image: axllent/mailpit:v1.31
     ports: ["127.0.0.1:${MAIL_PORT:-8025}:8025"]
     healthcheck:
       test: [CMD, /mailpit, readyz]

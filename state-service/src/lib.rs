@@ -3,7 +3,7 @@
 //! To build your own state service, write a scenario and call `state_service::main::<MyScenario>()`. For a service that
 //! does not vote, see [`processor`].
 
-/// The allocator of the whole process, including librdkafka and RocksDB. The allocator of glibc is slow if one thread
+/// The allocator of Rust code, and on Linux also of librdkafka and RocksDB. The allocator of glibc is slow if one thread
 /// allocates memory and another frees it, and this happens for each message.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
