@@ -112,3 +112,6 @@ pub async fn run(command: Command, shutdown: Shutdown) -> anyhow::Result<()> {
         Command::Record(config) => recorder::run(config, shutdown).await,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -99,3 +99,6 @@ pub use {clap, common::schema, humantime, serde};
 
 #[doc(hidden)]
 pub use compat::*;
+
+#[cfg(test)]
+mod tests;

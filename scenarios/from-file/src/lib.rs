@@ -271,3 +271,6 @@ impl Scenario for FromFile {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

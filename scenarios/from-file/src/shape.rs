@@ -13,7 +13,19 @@ use serde_json::{Value, json};
 
 use crate::{File, thresholds::rounded};
 
-static SHAPE: OnceLock<Shape> = OnceLock::new();
+#[cfg(not(test))]
+#[inline]
+fn adopted() -> &'static OnceLock<Shape> {
+    static SHAPE: OnceLock<Shape> = OnceLock::new();
+    &SHAPE
+}
+
+/// Tests of different files share a process. Each test has its own thread, so here each thread has a shape.
+#[cfg(test)]
+fn adopted() -> &'static OnceLock<Shape> {
+    thread_local!(static SHAPE: &'static OnceLock<Shape> = Box::leak(Box::default()));
+    SHAPE.with(|shape| *shape)
+}
 
 thread_local! {
     /// The file that this thread is replaying. Its thresholds can differ from those of the process.
@@ -26,7 +38,7 @@ thread_local! {
 /// If no file was adopted. [`FromFile`](crate::FromFile) adopts its file when it is checked or created.
 #[inline]
 pub(crate) fn shape() -> &'static Shape {
-    SHAPE
+    adopted()
         .get()
         .expect("a scenario's file is adopted before it is used")
 }
@@ -86,7 +98,7 @@ pub(crate) struct Shape {
 impl Shape {
     /// Makes this the shape of the process, unless it has one. Returns `false` if that one stores or reads other things.
     pub(crate) fn adopt(&self) -> bool {
-        let used = SHAPE.get_or_init(|| self.clone());
+        let used = adopted().get_or_init(|| self.clone());
         (
             &used.schema,
             &used.verdict_names,

@@ -15,3 +15,6 @@ pub use ask::ask;
 pub use disk::Disk;
 pub use leave_open::leave_open;
 pub use proxy::KafkaProxy;
+
+#[cfg(test)]
+mod tests;

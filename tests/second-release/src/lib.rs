@@ -2,8 +2,8 @@
 //! later release has broken the programs of its users.
 //!
 //! The three modules are that release's own examples with their tests: a `Scenario`, a `general::Scenario` and a `Service`.
-//! The functions are what a `main` calls. They need Kafka, so they are only compiled. `#[inline]` saves the time for
-//! generating their code.
+//! The functions are what a `main` calls. They need Kafka, so they are only compiled. They are private, which saves
+//! the time for generating their code.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -20,9 +20,8 @@ pub mod link_health;
 pub mod template;
 
 /// The `main` of each kind of program.
-#[inline]
-#[must_use]
-pub fn mains() -> [fn() -> ExitCode; 4] {
+#[expect(dead_code, reason = "only the compiler checks it")]
+fn mains() -> [fn() -> ExitCode; 4] {
     [
         state_service::main::<SiteAttack>,
         state_service::main::<template::MyScenario>,
@@ -35,8 +34,8 @@ pub fn mains() -> [fn() -> ExitCode; 4] {
 ///
 /// # Errors
 /// When one of them cannot go on.
-#[inline]
-pub async fn run(
+#[expect(dead_code, reason = "only the compiler checks it")]
+async fn run(
     links: state_service::Config<link_health::LinkHealth>,
     agents: processor::Config<agent_monitor::AgentMonitor>,
 ) -> anyhow::Result<()> {
@@ -53,3 +52,8 @@ pub fn site_attack() -> SiteAttack {
         weight: Vec::new(),
     })
 }
+
+// Checks the flags in this crate's `settings.txt`.
+#[cfg(test)]
+#[path = "../../first-release/src/settings.rs"]
+mod settings;

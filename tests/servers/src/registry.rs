@@ -147,3 +147,6 @@ fn arguments(application: &Path, folder: &Path, ports: &[Port; 2]) -> Vec<String
     ];
     JVM.map(str::to_owned).into_iter().chain(settings).collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -72,3 +72,6 @@ pub async fn run(options: Options) -> Result<ExitCode> {
     println!("repeat it with: {}", report.command);
     Ok(ExitCode::FAILURE)
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,6 +12,7 @@ mod rows;
 mod signatures;
 mod silences;
 mod time;
+mod verify;
 
 use common::schema::{
     Basis, Cause, SetState, SiteAttackReport, SiteAttackVerdict, UNDETERMINED, Verdict as _,

@@ -1,8 +1,7 @@
 //! End-to-end tests with real servers. Most of them share one Kafka and one schema registry, and each has its own
 //! application id. Tests that break a broker start their own.
 //!
-//! `make test-all` runs all of them, and `make test` those that `docs/explanations/reliability.md` names. To run only these:
-//! `cargo run -p test-servers -- exec -- cargo test -p e2e`.
+//! `make test-all` runs all of them. `CONTRIBUTING.md` says which ones the other targets run, and how to run a few.
 
 mod access;
 mod agent_monitor;
@@ -27,6 +26,7 @@ mod disk;
 mod expected_agents;
 mod fetching;
 mod group_lag;
+mod harness;
 mod headers;
 mod incidents;
 mod installation;

@@ -317,3 +317,6 @@ async fn accept(listener: TcpListener, certificate: Option<Arc<Certificate>>, sh
         });
     }
 }
+
+#[cfg(test)]
+mod tests;

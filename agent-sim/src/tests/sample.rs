@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use common::schema::SiteAttackReport;
 use common::schema::SiteAttackVerdict;
 
-const WAVE: &str = include_str!("../samples/wave.ndjson");
+const WAVE: &str = include_str!("../../samples/wave.ndjson");
 
 fn reports() -> Vec<SiteAttackReport> {
     WAVE.lines()

@@ -1,5 +1,4 @@
 //! Tests the mail catcher with a real SMTP client.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::time::{Duration, Instant};
 
@@ -7,10 +6,11 @@ use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
 use lettre::transport::smtp::client::{Certificate, Tls as ClientTls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
-use test_servers::mail::{At, Outcome, Tls};
-use test_servers::{Answer, MailCatcher, MailOptions};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+
+use crate::mail::{At, Outcome, Tls};
+use crate::{Answer, MailCatcher, MailOptions};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 type Transport = AsyncSmtpTransport<Tokio1Executor>;

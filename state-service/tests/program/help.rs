@@ -1,6 +1,6 @@
 //! Compares the help texts with the files in `golden/`.
 //!
-//! To accept a change: `UPDATE_EXPECT=1 cargo test -p state-service --test help`.
+//! To accept a change: `UPDATE_EXPECT=1 cargo test -p state-service help`.
 
 use std::{os::unix::process::CommandExt as _, process::Command};
 
@@ -18,14 +18,14 @@ fn help(program: &str, args: &[&str]) -> String {
 #[test]
 fn help_is_as_checked_in() {
     let help = help("state-service", &["--help"]);
-    expect_file!["../golden/state-service.help.txt"].assert_eq(&help);
+    expect_file!["../../golden/state-service.help.txt"].assert_eq(&help);
 }
 
 #[test]
 fn help_of_each_command_is_as_checked_in() {
     for command in "backtest verify dead-letters export import repartition reset".split(' ') {
         let help = help("state-service", &[command, "--help"]);
-        expect_file![format!("../golden/state-service-{command}.help.txt")].assert_eq(&help);
+        expect_file![format!("../../golden/state-service-{command}.help.txt")].assert_eq(&help);
     }
 }
 

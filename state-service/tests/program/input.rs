@@ -1,7 +1,5 @@
 //! Runs the program with settings and recordings that it could misread. No test here needs a server.
 
-#![cfg(test)]
-
 use std::{fs, process::Command};
 
 /// Returns the exit code and the output. The program runs in a folder that has `file` under the name `file`.

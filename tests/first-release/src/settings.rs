@@ -1,6 +1,5 @@
 //! Flags and environment variables of the first release still exist. Each program has a test that its help text is the
 //! one in its `golden` folder.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::{fs, path::Path};
 

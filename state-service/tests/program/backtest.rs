@@ -1,15 +1,13 @@
 //! Runs `backtest` on recordings, with each shipped rule file. No test here needs a server.
 
-#![cfg(test)]
-
 use std::{fs, process::Command};
 
 use serde_json::{Value, json};
 
-const ADDRESS_BAN: &str = include_str!("../../scenarios/from-file/address-ban.toml");
-const SITE_DOWN: &str = include_str!("../../scenarios/from-file/site-down.toml");
-const SITE_FLOOD: &str = include_str!("../../scenarios/from-file/site-flood.toml");
-const SITE_SLOW: &str = include_str!("../../scenarios/from-file/site-slow.toml");
+const ADDRESS_BAN: &str = include_str!("../../../scenarios/from-file/address-ban.toml");
+const SITE_DOWN: &str = include_str!("../../../scenarios/from-file/site-down.toml");
+const SITE_FLOOD: &str = include_str!("../../../scenarios/from-file/site-flood.toml");
+const SITE_SLOW: &str = include_str!("../../../scenarios/from-file/site-slow.toml");
 const NOON_MS: i64 = 1_769_860_800_000;
 
 /// Three agents report these values of `field` in turn, one each second.

@@ -1,7 +1,5 @@
 //! Checks, announced ends and new outages in site-down, as monitors report them.
 
-#![cfg(test)]
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::{
@@ -12,8 +10,9 @@ use engine::{
     },
     testing::{Random, TestDriver},
 };
-use from_file::{File, FromFile};
 use serde_json::json;
+
+use crate::{File, FromFile};
 
 const T0: i64 = 1_700_000_000_000;
 const MINUTE: i64 = 60_000;
@@ -167,7 +166,7 @@ fn a_clock_that_is_minutes_behind_never_ends_an_alarm() {
 
 #[test]
 fn a_repeated_report_does_not_bring_back_trouble_that_has_ended() {
-    let rules = include_str!("../site-down.toml").replace("24h", "10s");
+    let rules = include_str!("../../site-down.toml").replace("24h", "10s");
     // Each agent has a second check. It is older, or has the trouble's time and falls silent together with it.
     for (age_ms, other_ms, repeat_ms) in [
         (1, 0, 2 * MINUTE),
@@ -196,7 +195,7 @@ fn a_repeated_report_does_not_bring_back_trouble_that_has_ended() {
 
 #[test]
 fn a_check_that_is_over_when_it_arrives_does_not_hide_another_of_the_same_time() {
-    let rules = include_str!("../site-down.toml").replace("24h", "10s");
+    let rules = include_str!("../../site-down.toml").replace("24h", "10s");
     let scenario = FromFile::new(File::parse(&rules).unwrap().into());
     let (mut site, at_ms) = (Site(TestDriver::new(scenario, T0)), T0 - 30_000);
     for agent in ["a", "b"] {

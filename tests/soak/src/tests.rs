@@ -1,10 +1,11 @@
 //! Compares the help text with the file in `golden/`.
 //!
-//! To accept a change: `UPDATE_EXPECT=1 cargo test -p soak --test help`.
+//! To accept a change: `UPDATE_EXPECT=1 cargo test -p soak help`.
 
 use clap::CommandFactory as _;
 use expect_test::expect_file;
-use soak::Options;
+
+use crate::Options;
 
 #[test]
 fn help_is_as_checked_in() {

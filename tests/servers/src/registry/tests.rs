@@ -1,10 +1,10 @@
 //! Tests the schema registry while it is running, stopped and suspended.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::time::{Duration, Instant};
 
 use reqwest::{Client, Response};
-use test_servers::Registry;
+
+use crate::Registry;
 
 async fn subjects(client: &Client, registry: &Registry) -> reqwest::Result<Response> {
     client

@@ -1,10 +1,11 @@
 //! Compares the help texts with the files in `golden/`.
 //!
-//! To accept a change: `UPDATE_EXPECT=1 cargo test -p agent-sim --test help`.
+//! To accept a change: `UPDATE_EXPECT=1 cargo test -p agent-sim help`.
 
-use agent_sim::{Cli, recorder, replay, report, simulate};
 use clap::CommandFactory as _;
 use expect_test::expect_file;
+
+use crate::{Cli, recorder, replay, report, simulate};
 
 #[test]
 fn help_is_as_checked_in() {
@@ -21,7 +22,7 @@ fn help_is_as_checked_in() {
             .term_width(100)
             .mut_args(|arg| arg.hide_env_values(true));
         let help = command.render_long_help().to_string();
-        expect_file![format!("../golden/{name}.help.txt")].assert_eq(&help);
+        expect_file![format!("../../golden/{name}.help.txt")].assert_eq(&help);
     }
 }
 

@@ -1,16 +1,11 @@
 //! Tests a single broker, and the proxy in front of it, with librdkafka.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
 
 use std::time::{Duration, Instant};
 
-use common::{
+use super::clients::{
     PATIENCE, config, consume, consumer, create_topic, eventually, producer, send, told_ports,
     transactional,
 };
-use faults::KafkaProxy;
-use faults::proxy::{ApiKey, Direction};
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use rdkafka::admin::{AdminClient, AdminOptions, ResourceSpecifier};
 use rdkafka::client::DefaultClientContext;
@@ -20,6 +15,9 @@ use rdkafka::producer::Producer;
 use test_servers::{Kafka, KafkaOptions};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
+
+use crate::KafkaProxy;
+use crate::proxy::{ApiKey, Direction};
 
 static KAFKA: OnceCell<Kafka> = OnceCell::const_new();
 
@@ -160,7 +158,7 @@ async fn a_request_takes_one_round_trip_and_a_new_connection_another() {
     let mut stream = TcpStream::connect(proxy.bootstrap()).await.unwrap();
     for least_ms in [600, 300] {
         let request = ApiVersionsRequest::default();
-        let _: ApiVersionsResponse = faults::ask(&mut stream, 0, &request).await.unwrap();
+        let _: ApiVersionsResponse = crate::ask(&mut stream, 0, &request).await.unwrap();
         let took = started.elapsed();
         assert!(took.as_millis() >= least_ms, "{took:?}");
         started = Instant::now();

@@ -11,7 +11,9 @@ use common::{
     avro::{Encoder, Schema, wire},
     schema::DEAD_LETTER,
 };
-use engine::runtime::{
+use proptest::prelude::*;
+
+use crate::runtime::{
     store::{Store, StoreResources, memory::MemoryPool},
     task::{
         ProcessOutcome, Schemas, Task, TaskSettings,
@@ -20,7 +22,6 @@ use engine::runtime::{
         processor::{Context, Event, Failure, Processor, Value},
     },
 };
-use proptest::prelude::*;
 
 const SCHEMA: u32 = 1;
 const ARM: u8 = b'a';

@@ -1,14 +1,12 @@
 //! Tests a cluster of three brokers through the proxy, also while one broker is down.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod common;
 
 use std::time::Instant;
 
-use common::{PATIENCE, consume, create_topic, producer, send, told_ports, transactional};
-use faults::KafkaProxy;
+use super::clients::{PATIENCE, consume, create_topic, producer, send, told_ports, transactional};
 use rdkafka::producer::Producer;
 use test_servers::{Kafka, KafkaOptions};
+
+use crate::KafkaProxy;
 
 // These are one test, because each step needs the state that the step before it leaves.
 

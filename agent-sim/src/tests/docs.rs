@@ -1,14 +1,14 @@
 //! Checks the profile in `docs/guides/agents.md`.
 
-use agent_sim::{
+use crate::{
     profile::{Profile, Settings},
     schema::Schema,
 };
 
-const PAGE: &str = include_str!("../../docs/guides/agents.md");
+const PAGE: &str = include_str!("../../../docs/guides/agents.md");
 
 /// The schema of the reports that the profile is for.
-const SCHEMA: &str = include_str!("../../scenarios/link-health/report.avsc");
+const SCHEMA: &str = include_str!("../../../scenarios/link-health/report.avsc");
 
 #[test]
 fn the_profile_in_the_manual_is_complete_and_right() {

@@ -1,7 +1,5 @@
 //! The same cases for site-down as a file, and as a compiled scenario.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::{borrow::Cow, time::Duration};
 
 use engine::{
@@ -13,9 +11,10 @@ use engine::{
     schema::State,
     testing::{Random, TestDriver, compare, twin::Twins},
 };
-use from_file::{File, FromFile, Rules};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+use crate::{File, FromFile, Rules};
 
 const T0: i64 = 1_700_000_000_000;
 const DAY_MS: i64 = 86_400_000;
@@ -192,7 +191,7 @@ fn two_decide<S: Scenario<Report: Clone>>(scenario: fn() -> S) {
 #[test]
 fn two_votes_decide_in_random_histories() {
     two_decide(|| {
-        let text = include_str!("../site-down.toml").replace("without_votes", "# without_votes");
+        let text = include_str!("../../site-down.toml").replace("without_votes", "# without_votes");
         FromFile::new(File::parse(&text).unwrap().into())
     });
     two_decide(compiled);
@@ -232,7 +231,7 @@ fn a_timer_that_is_due_comes_before_a_report() {
 fn a_wrong_report_is_explained() {
     from_file();
     let wrong = |fields: Value| {
-        serde_json::from_value::<from_file::Report>(fields)
+        serde_json::from_value::<crate::Report>(fields)
             .unwrap_err()
             .to_string()
     };
@@ -250,7 +249,7 @@ fn flags_are_checked_and_a_process_has_one_shape() {
     assert!(FromFile::check(&rules).is_empty());
     rules.votes_for.push(("UP".to_owned(), 3));
     assert_eq!(FromFile::check(&rules).len(), 1);
-    let other = File::parse(include_str!("../site-slow.toml")).unwrap();
+    let other = File::parse(include_str!("../../site-slow.toml")).unwrap();
     assert!(FromFile::check(&other.into())[0].contains("must have the same"));
 }
 

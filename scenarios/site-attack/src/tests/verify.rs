@@ -1,7 +1,5 @@
 //! The verifier of single objects accepts all that a task publishes, and finds what is changed.
 
-#![cfg(test)]
-
 use std::{ops::Range, sync::Arc};
 
 use common::{
@@ -26,7 +24,8 @@ use engine::{
         processor::{Codecs, ScenarioProcessor},
     },
 };
-use site_attack::SiteAttack;
+
+use crate::SiteAttack;
 
 const SITE: &str = "shop.example.com";
 const START_MS: i64 = 1_800_000_000_000;

@@ -1,19 +1,18 @@
 //! The rule file site-flood, which adds up the rates of its agents.
 
-#![cfg(test)]
-
 use engine::{
     scenario::general::Scenario as _,
     schema::{Phase, State},
     testing::{TestDriver, twin::Twins},
 };
-use from_file::{File, FromFile};
 use serde_json::json;
+
+use crate::{File, FromFile};
 
 const SITE: &str = "shop.example.com";
 
 fn driver() -> TestDriver<FromFile> {
-    let file = File::parse(include_str!("../site-flood.toml")).unwrap();
+    let file = File::parse(include_str!("../../site-flood.toml")).unwrap();
     TestDriver::new(FromFile::new(file.into()), 1_700_000_000_000)
 }
 
@@ -78,7 +77,7 @@ fn a_flood_whose_edges_fall_silent_stays_open() {
 #[test]
 fn twins_agree() {
     let scenario = FromFile::new(
-        File::parse(include_str!("../site-flood.toml"))
+        File::parse(include_str!("../../site-flood.toml"))
             .unwrap()
             .into(),
     );

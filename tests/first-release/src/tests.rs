@@ -1,5 +1,4 @@
-//! The programs of [`first_release`] do what they did.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! The programs of the first release do what they did.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -16,7 +15,8 @@ use engine::{
     task::{Progress, Schemas, Settings, Task},
     testing::{MAX_SKEW_MS, TestDriver},
 };
-use first_release::{
+
+use crate::{
     links::{LinkHealth, LinkReport, Rules},
     visits::{Counter, GONE_AFTER_MS},
 };

@@ -3,7 +3,7 @@
 
 use std::{borrow::Cow, cell::Cell, time::Duration};
 
-use engine::{
+use crate::{
     scenario::{
         Decision, Opinion,
         general::{Case, Scenario},
@@ -18,13 +18,13 @@ const T0: i64 = 1_700_000_000_000;
 const MINUTE: i64 = 60_000;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(crate = "engine::serde")]
+#[serde(crate = "crate::serde")]
 struct Report {
     object_id: String,
     observed_at_ms: i64,
 }
 
-engine::verdicts! {
+crate::verdicts! {
     /// The state of a door.
     pub enum Door { Closed = "CLOSED" Normal, Open = "OPEN" Warning }
 }

@@ -1,14 +1,13 @@
 //! The shipped rule file address-ban.
 
-#![cfg(test)]
-
 use engine::{
     scenario::general::Scenario as _,
     schema::{CheckFields, SetState, Severity},
     testing::{Random, TestDriver, twin::Twins},
 };
-use from_file::{File, FromFile};
 use serde_json::json;
+
+use crate::{File, FromFile};
 
 const T0: i64 = 1_700_000_000_000;
 const MINUTE: i64 = 60_000;

@@ -1,0 +1,4 @@
+//! Tests with scenarios and processors that use only the public interface.
+
+mod decisions;
+mod timers;

@@ -1,0 +1,6 @@
+//! Tests the shipped rule files.
+
+mod address_ban;
+mod checks;
+mod site_down;
+mod site_flood;

@@ -1,0 +1,7 @@
+//! Tests that start the program `state-service`, and need no Kafka.
+
+#![cfg(test)]
+
+mod backtest;
+mod help;
+mod input;
