@@ -26,7 +26,7 @@ struct Report {
 
 crate::verdicts! {
     /// The state of a door.
-    pub enum Door { Closed = "CLOSED" Normal, Open = "OPEN" Warning }
+    enum Door { Closed = "CLOSED" Normal, Open = "OPEN" Warning }
 }
 
 thread_local! {

@@ -45,6 +45,7 @@ impl Fixture {
             "notifier",
             "--to=a@example.com",
             "--application-id=a",
+            "--group-wait=0s",
             "--group-interval=0s",
             "--bootstrap-servers",
             &bootstrap,

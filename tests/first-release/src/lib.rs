@@ -6,7 +6,7 @@
 
 pub mod links;
 // Private, so that the compiler checks the calls without generating the code of a whole service.
-#[expect(dead_code, unreachable_pub, reason = "only the compiler checks it")]
+#[expect(dead_code, reason = "only the compiler checks it")]
 mod programs;
 pub mod visits;
 

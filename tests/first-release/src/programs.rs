@@ -18,7 +18,7 @@ use crate::{links::LinkHealth, visits::Counter};
 
 /// The `main` of a state service with a scenario of one's own.
 #[must_use]
-pub fn main() -> ExitCode {
+fn main() -> ExitCode {
     state_service::main::<LinkHealth>()
 }
 
@@ -26,7 +26,7 @@ pub fn main() -> ExitCode {
 ///
 /// # Errors
 /// When one of them cannot go on.
-pub async fn both(
+async fn both(
     state_service: state_service::Config<LinkHealth>,
     notifier: notifier::Config,
 ) -> anyhow::Result<()> {
@@ -42,11 +42,7 @@ pub async fn both(
 ///
 /// # Errors
 /// When it cannot start, or ends.
-pub async fn count(
-    kafka: kafka::Args,
-    registry: Registry,
-    task: task::Settings,
-) -> anyhow::Result<()> {
+async fn count(kafka: kafka::Args, registry: Registry, task: task::Settings) -> anyhow::Result<()> {
     let shares = Shares::of(256, 1);
     let instance = Instance::start(instance::Settings {
         kafka,

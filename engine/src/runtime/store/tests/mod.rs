@@ -5,6 +5,7 @@ use crate::runtime::store::rows::Row;
 
 mod compaction;
 mod damage;
+#[cfg(target_os = "linux")]
 mod full;
 mod ingest;
 mod memtable;
