@@ -38,7 +38,7 @@ macro_rules! commands {
     ($($command:ident.$key:ident: $schema:ident = $file:literal,)*) => {
         $(
             #[doc = concat!("Avro schema of [`", stringify!($command), "`].")]
-            pub const $schema: &str = include_str!(concat!("../../schemas/", $file));
+            pub const $schema: &str = include_schema!($file);
 
             impl Command for $command {
                 const INDEX: usize = Index::$command as usize;
@@ -119,7 +119,7 @@ commands! {
 }
 
 /// Avro schema of [`SetPatternSilence`].
-pub const SET_PATTERN_SILENCE: &str = include_str!("../../schemas/set-pattern-silence.avsc");
+pub const SET_PATTERN_SILENCE: &str = include_schema!("set-pattern-silence.avsc");
 
 /// Command of an operator: set, replace or end a silence for all objects that match some patterns, on one partition.
 ///
@@ -163,7 +163,7 @@ impl Command for SetPatternSilence {
 }
 
 /// Avro schema of [`SetValue`].
-pub const SET_VALUE: &str = include_str!("../../schemas/set-value.avsc");
+pub const SET_VALUE: &str = include_schema!("set-value.avsc");
 
 /// Command of an operator: set or delete a value of a service that does not vote. Scenarios refuse it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

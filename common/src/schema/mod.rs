@@ -2,6 +2,19 @@
 //!
 //! Each scenario has its own schema of reports. All other schemas are the same for all scenarios.
 
+/// The text of a file in `schemas/`. `build.rs` finds that folder.
+macro_rules! include_schema {
+    ($file:literal) => {
+        include_str!(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/",
+            env!("SCHEMAS_FOLDER"),
+            "/",
+            $file
+        ))
+    };
+}
+
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
@@ -28,13 +41,13 @@ pub use site_attack::{
 };
 
 /// Avro schema of [`State`].
-pub const STATE: &str = include_str!("../../schemas/state.avsc");
+pub const STATE: &str = include_schema!("state.avsc");
 /// Avro schema of the records with which the state service lets time pass on its reports topic.
-pub const TICK: &str = include_str!("../../schemas/tick.avsc");
+pub const TICK: &str = include_schema!("tick.avsc");
 /// Avro schema of the records with which a service notes how far it has copied its source topic.
-pub const SOURCE_POSITION: &str = include_str!("../../schemas/source-position.avsc");
+pub const SOURCE_POSITION: &str = include_schema!("source-position.avsc");
 /// Avro schema of [`DeadLetter`].
-pub const DEAD_LETTER: &str = include_str!("../../schemas/dead-letter.avsc");
+pub const DEAD_LETTER: &str = include_schema!("dead-letter.avsc");
 
 /// The key of the records in the incidents topic that say which rules and mutes are in force.
 pub const RULES_KEY: &str = "rules";

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// Avro schema of [`MutesInForce`].
-pub const MUTES_IN_FORCE: &str = include_str!("../../schemas/mutes-in-force.avsc");
+pub const MUTES_IN_FORCE: &str = include_schema!("mutes-in-force.avsc");
 
 /// The votes of an agent are stored, but do not count. Stores keep this type, so a change needs a new layout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::Verdict;
 
 /// Avro schema of [`SiteAttackReport`].
-pub const SITE_ATTACK_REPORT: &str = include_str!("../../schemas/site-attack-report.avsc");
+pub const SITE_ATTACK_REPORT: &str = include_schema!("site-attack-report.avsc");
 
 /// What an agent reports about a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]

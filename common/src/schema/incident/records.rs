@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use crate::{avro::put, schema::Severity};
 
 /// Avro schema of [`IncidentEvent`].
-pub const INCIDENT_EVENT: &str = include_str!("../../../schemas/incident-event.avsc");
+pub const INCIDENT_EVENT: &str = include_schema!("incident-event.avsc");
 /// Avro schema of [`IncidentMessage`].
-pub const INCIDENT_MESSAGE: &str = include_str!("../../../schemas/incident-message.avsc");
+pub const INCIDENT_MESSAGE: &str = include_schema!("incident-message.avsc");
 /// Avro schema of [`RulesInForce`].
-pub const RULES_IN_FORCE: &str = include_str!("../../../schemas/rules-in-force.avsc");
+pub const RULES_IN_FORCE: &str = include_schema!("rules-in-force.avsc");
 /// Avro schema of [`RuleFile`].
-pub const RULE_FILE: &str = include_str!("../../../schemas/rule-file.avsc");
+pub const RULE_FILE: &str = include_schema!("rule-file.avsc");
 
 /// An alarm with its pauses. It is over when the object has been normal for some time, by default a minute.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
