@@ -3,12 +3,17 @@
 //! The document takes the parameters and fields from the types that the handler reads. A new query parameter also needs a
 //! sentence in [`PARAMETERS`].
 
+use std::sync::Arc;
+
 use axum::{
     Router,
+    extract::{Request, State},
     handler::Handler,
     http::Method,
+    response::Response,
     routing::{MethodFilter, MethodRouter, on},
 };
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -83,6 +88,10 @@ const PARAMETERS: &[(&str, &str)] = &[
 /// Makes a JSON Schema.
 type Shape = fn() -> Value;
 
+/// A handler whose type is erased, so that axum's generic code is compiled once for all routes.
+type BoxedHandler<A> =
+    Arc<dyn Fn(Request, ApiContext<A>) -> BoxFuture<'static, Response> + Send + Sync>;
+
 /// A method of a path, with its handler and its description.
 pub(crate) struct Operation<A> {
     handler: MethodRouter<ApiContext<A>>,
@@ -117,6 +126,18 @@ impl<A: Send + Sync + 'static> Operation<A> {
         handler: impl Handler<T, ApiContext<A>>,
         summary: &'static str,
     ) -> Self {
+        let boxed: BoxedHandler<A> =
+            Arc::new(move |request, context| Box::pin(handler.clone().call(request, context)));
+        Self::with_boxed(method, path, boxed, summary)
+    }
+
+    fn with_boxed(
+        method: Method,
+        path: &'static str,
+        handler: BoxedHandler<A>,
+        summary: &'static str,
+    ) -> Self {
+        let handler = move |State(context), request: Request| handler(request, context);
         let filter = MethodFilter::try_from(method.clone()).expect("a method of HTTP itself");
         let doc = OperationDoc {
             method,
