@@ -12,7 +12,7 @@ use common::{
     kafka::record::ValueDecoder,
     now_ms,
     process::{
-        config::{Validate, installed, parse_from},
+        config::{Validate, installed, parse_from, with_short_help},
         output,
     },
     schema::{DEAD_LETTER, DeadLetter},
@@ -88,7 +88,9 @@ impl Validate for RefusedArgs {
 pub fn run(mut args: Vec<OsString>) -> Option<Result<ExitCode>> {
     let name = args.get(1)?.to_str()?;
     let Ok(command) = NotifierCommand::from_str(name, false) else {
-        let error = help().try_get_matches_from(args).err()?;
+        let error = with_short_help(help(), &args)
+            .try_get_matches_from(args)
+            .err()?;
         if matches!(
             error.kind(),
             ErrorKind::DisplayHelp | ErrorKind::InvalidSubcommand

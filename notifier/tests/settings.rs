@@ -127,3 +127,14 @@ async fn a_proxy_is_used_except_for_loopback() {
         while targets.try_recv().is_ok() {}
     }
 }
+
+#[test]
+fn short_help_fits_one_screen() {
+    let mut notifier = Command::new(env!("CARGO_BIN_EXE_notifier"));
+    let output = notifier.env_clear().arg("-h").output().unwrap();
+    let help = String::from_utf8(output.stdout).unwrap();
+    assert!(
+        help.lines().count() <= 36 && help.contains("--smtp-url <"),
+        "{help}"
+    );
+}

@@ -8,7 +8,7 @@ use common::{
     http::server::raise_file_limit,
     kafka::certificates,
     process::{
-        config::{Validate, installed, program},
+        config::{Validate, installed, program, with_short_help},
         logging, output,
         shutdown::{self, Shutdown},
     },
@@ -120,8 +120,7 @@ impl Invocation {
         run: impl AsyncFnOnce(C, Shutdown) -> anyhow::Result<()>,
     ) -> ExitCode {
         common::process::panics::end_the_process();
-        if let Err(error) = self
-            .with_commands(C::command())
+        if let Err(error) = with_short_help(self.with_commands(C::command()), &self.args)
             .try_get_matches_from(&self.args)
             && matches!(
                 error.kind(),
@@ -145,12 +144,12 @@ impl Invocation {
     fn with_commands(&self, service: clap::Command) -> clap::Command {
         let program = program();
         let mut after_help = format!(
-            "Example: {program} --bootstrap-servers localhost:9092 --schema-registry-url http://localhost:8081\n\n\
-             {program} COMMAND --help explains a command."
+            "Example: {program} --bootstrap-servers kafka:9092 --listen 127.0.0.1:8080 --state-dir data"
         );
         if self.offered.contains(&CliCommand::Check) {
-            after_help += "\n\nWith --scenario FILE, site-down, site-flood, site-slow or address-ban, the program runs that scenario instead of its own.";
+            after_help += "\n\n--scenario selects other rules: a file, site-down, site-flood, site-slow or address-ban.";
         }
+        after_help += &format!("\n\n{program} COMMAND --help explains a command.");
         let commands = self
             .offered
             .iter()

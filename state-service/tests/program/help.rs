@@ -30,6 +30,24 @@ fn help_of_each_command_is_as_checked_in() {
 }
 
 #[test]
+fn short_help_fits_one_screen_and_has_the_flags_of_a_first_start() {
+    for (args, flag) in [
+        (&["-h"][..], "--listen <"),
+        (&["--scenario=site-down", "-h"], "--scenario <"),
+        (&["backtest", "-h"], "--since <"),
+        (&["import", "-h"], "<FILE>  "),
+        (&["repartition", "-h"], "--to <"),
+    ] {
+        let help = help("state-service", args);
+        assert!(help.lines().count() <= 32, "{help}");
+        assert!(
+            help.contains(flag) && help.contains("--bootstrap-servers <"),
+            "{help}"
+        );
+    }
+}
+
+#[test]
 fn help_names_the_program_that_runs() {
     for args in [&["--help"][..], &["reset", "--help"]] {
         let help = help("/usr/bin/link-health", args);

@@ -16,6 +16,7 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
+mod help;
 #[doc(hidden)]
 pub mod installed;
 mod list;
@@ -23,6 +24,7 @@ mod peek;
 pub mod secret;
 mod variables;
 
+pub use help::with_short_help;
 pub use list::split_amount;
 pub use peek::{accept_peeked, peek};
 
@@ -126,7 +128,7 @@ fn matches<T: Parser>(
     args: Vec<OsString>,
     whole: Option<&Command>,
 ) -> Result<ArgMatches, ConfigError> {
-    let asked = peek::with_peeked(T::command())
+    let asked = with_short_help(peek::with_peeked(T::command()), &args)
         .try_get_matches_from(&args)
         .err();
     let is_help =
