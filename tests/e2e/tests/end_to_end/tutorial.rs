@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/learn/tutorial.md` in bash, and compares their output with the page.
+//! Runs the commands of `README.md` and `docs/learn/tutorial.md` in bash, and compares their output with the page.
 //!
 //! Two things differ from what a reader does. Instead of `docker compose up`, the test starts the same programs on the
 //! test servers. And the port in the commands is replaced by the free port that the service has got.
@@ -8,6 +8,7 @@ use e2e::{TIMEOUT, eventually, run_test};
 use test_servers::{MailCatcher, MailOptions};
 use tokio::process::Command;
 
+const README: &str = include_str!("../../../../README.md");
 const TUTORIAL: &str = include_str!("../../../../docs/learn/tutorial.md");
 const COMPOSE: &str = include_str!("../../../../compose.yaml");
 
@@ -17,8 +18,8 @@ const URL: &str = "http://127.0.0.1:8183";
 const ROUTES: &str = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
 
 /// The language and the content of each code block.
-fn blocks() -> Vec<(&'static str, &'static str)> {
-    let blocks = TUTORIAL.split("```").skip(1).step_by(2);
+fn blocks(page: &str) -> Vec<(&str, &str)> {
+    let blocks = page.split("```").skip(1).step_by(2);
     let blocks = blocks.filter_map(|block| block.split_once('\n'));
     blocks
         .map(|(language, text)| (language, text.trim()))
@@ -58,13 +59,36 @@ async fn the_commands_of_the_tutorial_print_what_it_shows() -> Result<()> {
     ] {
         ensure!(COMPOSE.contains(setting), "compose.yaml lacks {setting}");
     }
-    let blocks = blocks();
+    let blocks = blocks(TUTORIAL);
     let [("sh", START), steps @ .., ("sh", STOP)] = &blocks[..] else {
         bail!("the tutorial must begin with `{START}`, and end with `{STOP}`");
     };
+    follow(steps, "site-down").await
+}
+
+/// The example must work with the shipped rules, and with the shorter file that the README shows.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_example_of_the_readme_prints_what_it_shows() -> Result<()> {
+    let blocks = blocks(README);
+    let [_make, ("sh", START), steps @ .., ("toml", rules), _diagram] = &blocks[..] else {
+        bail!("the example must begin with `{START}`, and end with a rule file");
+    };
+    ensure!(matches!(steps, [("sh", _), .., ("mail", _)]), "{steps:?}");
+    let file = tempfile::NamedTempFile::with_suffix(".toml")?;
+    std::fs::write(&file, rules)?;
+    let path = file.path().display().to_string();
+    tokio::try_join!(
+        Box::pin(follow(steps, "site-down")),
+        Box::pin(follow(steps, &path))
+    )?;
+    Ok(())
+}
+
+/// Starts `scenario` and a notifier, runs the commands in `steps`, and checks their output and the mails.
+async fn follow(steps: &[(&str, &str)], scenario: &str) -> Result<()> {
     run_test("tutorial", async |app| {
         let mail = MailCatcher::start(MailOptions::default()).await?;
-        let service = app.state_service("a", &[("scenario", "site-down")])?;
+        let service = app.state_service("a", &[("scenario", scenario)])?;
         service.ready().await?;
         let smtp = format!("smtp://{}", mail.address());
         let defaults = [
@@ -79,9 +103,13 @@ async fn the_commands_of_the_tutorial_print_what_it_shows() -> Result<()> {
         let mut steps = steps.iter();
         while let Some(&(language, text)) = steps.next() {
             if language == "mail" {
-                let subject = text.strip_prefix("Subject: ").context("no subject")?;
-                mail.wait_for(|mail| mail.subject() == subject, TIMEOUT)
+                let (subject, body) = text.split_once("\n\n").unwrap_or((text, "…"));
+                let subject = subject.strip_prefix("Subject: ").context("no subject")?;
+                let sent = mail
+                    .wait_for(|mail| mail.subject() == subject, TIMEOUT)
                     .await?;
+                let sent = sent.text().replace("\r\n", "\n");
+                ensure!(is_like(sent.trim(), body), "the mail is:\n{sent}");
                 continue;
             }
             let ("sh", Some(("text", expected))) = (language, steps.next()) else {
