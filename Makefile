@@ -1,11 +1,13 @@
 # Needs Rust, make and git; `make setup` sees to the rest. CARGO_TARGET_DIR, ROCKSDB_LIB_DIR and CI are honoured.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-servers check test test-all demo servers soak bench deny new-scenario package
+# The targets share one build folder.
+.NOTPARALLEL:
+.PHONY: help setup setup-servers check test test-operations test-all demo servers soak bench bench-page pictures deny new-scenario package
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-12s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' Makefile
 
 setup: ## Install what is missing; afterwards cargo and editors work as usual
 	@scripts/setup.sh
@@ -17,11 +19,14 @@ setup-servers:
 check: setup ## Check format and lints of one crate, and run its tests: make check CRATE=notifier
 	@scripts/check.sh $(CRATE)
 
-test: ## Check format and lints, and test the rules and each promise of the manual, on real servers
-	@scripts/setup.sh servers node && scripts/test.sh
+test: ## Check format and lints, and test the rules and each guarantee of the manual, on real servers
+	@scripts/test.sh
+
+test-operations: ## Test snapshots, services, the watchdog and the installation, on real servers
+	@scripts/test.sh operations
 
 test-all: ## Run every test, with random faults; needs more packages
-	@scripts/setup.sh servers tests && scripts/test.sh all
+	@scripts/test.sh all
 
 demo: setup-servers ## Start real servers and the services, and watch an attack being voted on and mailed
 	@scripts/demo.sh
@@ -37,6 +42,12 @@ soak: setup-servers ## Break a cluster on purpose and check every record (SOAK_A
 
 bench: ## Measure beside Kafka Streams, in under two hours (BENCH_ARGS="--only drain --rounds 3" for a part)
 	@scripts/bench.sh $(BENCH_ARGS)
+
+bench-page: setup-servers ## Measure the web page during an hour of storm (MINUTES=1 is quicker)
+	@scripts/page-storm.sh $(MINUTES)
+
+pictures: setup-servers ## Take the manual's pictures of the web page again
+	@scripts/page-pictures.sh
 
 package: ## Make Debian packages in target/debian (PROGRAMS=FOLDER takes programs that are already built)
 	@scripts/package.sh $(if $(PROGRAMS),"$(PROGRAMS)")

@@ -6,14 +6,15 @@
 #                                With the further argument mirror-maker, also the jars of MirrorMaker 2.
 #   scripts/fetch.sh libraries   RocksDB and librdkafka, ready to be linked. Prints their folder. Fails if there are none for
 #                                this machine, or none of the versions that Cargo.lock names.
+#   scripts/fetch.sh tools       the test runner, and the linter of workflows. Prints their folder.
 #
-# The cache is $SHARED_STATE_CACHE, or else shared-state/downloads in the user's cache. $MAVEN_REPOSITORY and $PYPI_INDEX
-# name mirrors. TEST_SERVERS_KAFKA=3.7 chooses the older Kafka of downloads.txt.
+# The cache is $SHARED_STATE_CACHE, or else shared-state/downloads in the user's cache. $MAVEN_REPOSITORY, $PYPI_INDEX
+# and $CONDA_FORGE name mirrors. TEST_SERVERS_KAFKA=3.7 chooses the older Kafka of downloads.txt.
 set -euo pipefail
 cd "$(dirname "$0")"
 what=${1:-}
-if [ "$what" != servers ] && [ "$what" != libraries ]; then
-  echo "usage: scripts/fetch.sh servers|libraries" >&2
+if [ "$what" != servers ] && [ "$what" != libraries ] && [ "$what" != tools ]; then
+  echo "usage: scripts/fetch.sh servers|libraries|tools" >&2
   exit 2
 fi
 
@@ -24,6 +25,7 @@ have() { command -v "$1" >/dev/null 2>&1; }
 cache=${SHARED_STATE_CACHE:-${XDG_CACHE_HOME:-${HOME:?set SHARED_STATE_CACHE to a folder for downloads}/.cache}/shared-state/downloads}
 maven=${MAVEN_REPOSITORY:-https://repo1.maven.org/maven2}
 pypi=${PYPI_INDEX:-https://pypi.org/simple}
+conda=${CONDA_FORGE:-https://conda.anaconda.org/conda-forge}
 
 # Give up on a server that sends nothing for 30 s.
 get() { curl --fail --silent --show-error --location --retry 3 --connect-timeout 15 --speed-limit 1 --speed-time 30 "$@"; }
@@ -62,7 +64,7 @@ while read -r for machines checksum size path; do
     checksums+=("$checksum") sizes+=("$size") paths+=("$path")
   fi
 done <downloads.txt
-[ ${#paths[@]} -gt 0 ] || die "there are none for $machine"
+[ ${#paths[@]} -gt 0 ] || [ "$what" = tools ] || die "there are none for $machine"
 
 mkdir -p "$cache" || die "cannot create the folder $cache: set SHARED_STATE_CACHE to another one"
 # One process downloads, and the others wait for it.
@@ -148,6 +150,29 @@ fetch_servers() {
     say "downloaded in $((SECONDS - started)) s"
   fi
   printf 'cache=%s\njava=%s\nclass_path=%s\nregistry=%s\n' "$cache" "$java" "$class_path" "$registry"
+}
+
+fetch_tools() {
+  local i version platform folder
+  folder=$cache/tools-$(grep '^tools ' downloads.txt | cksum | cut -d ' ' -f 1)
+  if [ -d "$folder" ]; then echo "$folder" && return; fi
+  say "downloading them to $folder"
+  mkdir "$work/bin"
+  if [ ${#paths[@]} -gt 0 ]; then
+    for i in "${!paths[@]}"; do
+      get --output "$work/package" "${conda%/}/${paths[$i]#*/}" && has_checksum "${checksums[$i]}" "$work/package" ||
+        die "cannot download ${paths[$i]}, or its SHA-256 is not ${checksums[$i]}. Check the network, or set CONDA_FORGE to a mirror"
+      unzip -p "$work/package" 'pkg-*.tar.zst' | zstd -dc >"$work/package.tar"
+      tar -xf "$work/package.tar" -C "$work"
+    done
+  else
+    # For other machines, take the same version of nextest from its authors. There is no checksum of it in downloads.txt.
+    case $machine in Darwin-*) platform=mac ;; Linux-aarch64) platform=linux-arm ;; *) die "there are none for $machine" ;; esac
+    version=$(sed -n 's/.*cargo-nextest-\([0-9.]*\)-.*/\1/p' downloads.txt)
+    get "https://get.nexte.st/$version/$platform" | tar -xzf - -C "$work/bin"
+  fi
+  mv "$work/bin" "$folder"
+  echo "$folder"
 }
 
 "fetch_$what"

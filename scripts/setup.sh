@@ -7,6 +7,9 @@
 #   scripts/setup.sh servers node    also for `make test`
 #   scripts/setup.sh servers tests   also for `make test-all`
 #   scripts/setup.sh npm python      also what installs the linters of JavaScript and Python
+#   scripts/setup.sh packages-only   ends before Rust and the libraries
+#
+# A tool that only some tests need is left out if it cannot be installed.
 #
 # RocksDB and librdkafka are not compiled: cargo links the official builds that Java and Python programs use. They are
 # compiled if there are none for this machine, or if one of these variables is set:
@@ -22,7 +25,7 @@ say() { printf 'setup: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
-servers='' node='' tests='' npm='' python='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
+servers='' node='' tests='' npm='' python='' packages_only='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
 for word in "$@"; do
   case $word in
     servers) servers=1 ;;
@@ -30,7 +33,8 @@ for word in "$@"; do
     tests) node=1 tests=1 python=1 ;;
     npm) npm=1 ;;
     python) python=1 ;;
-    *) die "usage: scripts/setup.sh [servers] [node] [tests] [npm] [python]" ;;
+    packages-only) packages_only=1 ;;
+    *) die "usage: scripts/setup.sh [servers] [node] [tests] [npm] [python] [packages-only]" ;;
   esac
 done
 
@@ -80,6 +84,10 @@ check() {
     have cmake || need "CMake (RocksDB)" cmake
     has_libclang || need "libclang (to read RocksDB's header)" libclang-dev
   fi
+  if [ -n "$node" ] && [ "$(uname -sm)" = "Linux x86_64" ]; then
+    have zstd || have cargo-nextest || need "zstd (unpacks the test runner)" zstd
+  fi
+  required=${#missing[@]}
   if [ -n "$node" ]; then
     has_node || need "Node.js 18 or newer (tests of the page)" nodejs
   fi
@@ -93,6 +101,9 @@ check() {
     has_valgrind || need "valgrind (tests count instructions)" valgrind
     have javac || need "a JDK (tests with Java clients)" default-jdk-headless
     /usr/bin/python3 -c 'import requests' 2>/dev/null || need "Python's requests (a test of that client)" python3-requests
+    if have apt-get && [ "$(id -u)" = 0 ]; then
+      have debootstrap && have dpkg-shlibdeps && have patchelf || need "Debian's tools (test of the packages)" debootstrap dpkg-dev patchelf
+    fi
   fi
 }
 
@@ -132,13 +143,14 @@ install_missing() {
   check
   if [ ${#missing[@]} = 0 ]; then return; fi
   for what in "${missing[@]}"; do say "missing: $what"; done
-  install
+  if [ "$required" != 0 ]; then install; elif have apt-get; then (install) || true; fi
   check
-  [ ${#missing[@]} = 0 ] || die "still missing after the installation: ${missing[*]}"
+  [ "$required" = 0 ] || die "still missing after the installation: ${missing[*]}"
 }
 install_missing
 
 download_servers
+if [ -n "$packages_only" ]; then exit; fi
 
 # ---- Rust
 # An image that brings its compiler has no such file.

@@ -4,10 +4,11 @@
 # Provides programs that tests need, and prints the folder to add to PATH. If a program is not installed, its Debian package
 # and the missing dependencies are unpacked into the user's cache. Unlike an installation, this needs no root, and starts
 # no service. To get newer versions, delete shared-state/debian in the cache.
+#
+# If some programs cannot be provided, a second line names them, and the exit code is 1.
 set -euo pipefail
 
 say() { printf 'unpack: %s\n' "$*" >&2; }
-die() { say "$*"; exit 1; }
 
 packages_of() {
   case $1 in
@@ -25,6 +26,28 @@ packages_of() {
   esac
 }
 
+major_version() { "$1" --version 2>/dev/null | grep -v snap | grep -oE '[0-9]+\.' | sed -n 1p; }
+
+# Chrome will do for Chromium, if chromedriver has its version. A snap cannot read the temporary folders of the tests.
+installed_browser() {
+  local browser driver
+  driver=$(major_version chromedriver) || return
+  for browser in chromium{,-browser} google-chrome{,-stable} "/Applications/Google Chrome.app/Contents/MacOS/Google Chrome"; do
+    if [ "$(major_version "$browser")" = "$driver" ]; then command -v "$browser" && return; fi
+  done
+  return 1
+}
+
+installed() { # prints the path of a program, which other systems may have under another name than Debian
+  case $1 in
+    chromium) installed_browser ;;
+    chromedriver) installed_browser >/dev/null && command -v "$1" ;;
+    prometheus-alertmanager) command -v "$1" || command -v alertmanager ;;
+    prometheus-blackbox-exporter) command -v "$1" || command -v blackbox_exporter ;;
+    *) command -v "$1" ;;
+  esac
+}
+
 # Which dependencies are missing depends on the installed packages, and a cache can outlive its machine.
 system=$({ dpkg-query --show --showformat '${Package} ' 'lib*' 2>/dev/null || true; cat "$0"; } | cksum)
 root=${XDG_CACHE_HOME:-$HOME/.cache}/shared-state/debian
@@ -32,18 +55,27 @@ launchers=$root/usr/launchers
 mkdir -p "$launchers"
 if command -v flock >/dev/null; then exec 9>"$root/lock" && flock 9; fi
 
-missing=() packages=()
+finish() { # arguments: the programs that cannot be provided
+  echo "$launchers"
+  if [ $# = 0 ]; then exit 0; fi
+  echo "$*"
+  say "install these programs, and put them into PATH: $*"
+  exit 1
+}
+
+for program in "$@"; do grep -sqxF "# $system" "$launchers/$program" || rm -f "$launchers/$program"; done
+missing=()
 for program in "$@"; do
-  if [ -e "$launchers/$program" ]; then
-    if grep -qxF "# $system" "$launchers/$program"; then continue; fi
-  elif command -v "$program" >/dev/null; then
-    continue
+  if [ -e "$launchers/$program" ]; then continue; fi
+  if ! path=$(installed "$program"); then
+    missing+=("$program")
+  elif [ "${path##*/}" != "$program" ]; then
+    printf '#!/usr/bin/env bash\nexec %q "$@"\n' "$path" >"$launchers/$program"
+    chmod +x "$launchers/$program"
   fi
-  read -ra names <<<"$(packages_of "$program")"
-  missing+=("$program") packages+=("${names[@]}")
 done
-if [ ${#missing[@]} = 0 ]; then echo "$launchers" && exit; fi
-command -v apt-get >/dev/null || die "install these programs, and put them into PATH: ${missing[*]}"
+if [ ${#missing[@]} = 0 ]; then finish; fi
+command -v apt-get >/dev/null || finish "${missing[@]}"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -56,17 +88,28 @@ Dir::State::Lists "$work/lists";
 Dir::State::extended_states "$work/extended_states";
 Dir::Cache "$work";
 Dir::Cache::archives "$work/archives";
+Dir::Cache::pkgcache "$work/pkgcache.bin";
 Dir::Log "$work";
 Debug::NoLocking "true";
 APT::Sandbox::User "$(id -un)";
 Acquire::Languages "none";
 Acquire::Retries "3";
 END
-say "downloading ${missing[*]} to $root"
-{
-  apt-get -c "$work/apt.conf" update &&
-    apt-get -c "$work/apt.conf" install --download-only --reinstall --no-install-recommends --yes "${packages[@]}"
-} >"$work/log" 2>&1 || { tail -n 20 "$work/log" >&2; die "the download failed; or install these programs yourself: ${missing[*]}"; }
+download() { apt-get -c "$work/apt.conf" "$@" >"$work/log" 2>&1 || { tail -n 20 "$work/log" >&2; finish "${missing[@]}"; }; }
+download update
+available=() unavailable=() packages=()
+for program in "${missing[@]}"; do
+  read -ra names <<<"$(packages_of "$program")"
+  # Ubuntu has Chromium only as a virtual package, which has no candidate.
+  if [[ $(LC_ALL=C apt-cache -c "$work/apt.conf" policy "${names[0]}") = *"Candidate: "[0-9]* ]]; then
+    available+=("$program") packages+=("${names[@]}")
+  else
+    unavailable+=("$program")
+  fi
+done
+if [ ${#available[@]} = 0 ]; then finish "${missing[@]}"; fi
+say "downloading ${available[*]} to $root"
+download install --download-only --reinstall --no-install-recommends --yes "${packages[@]}"
 for package in "$work"/archives/*.deb; do dpkg-deb --extract "$package" "$root"; done
 
 architecture=$(uname -m)-linux-gnu
@@ -97,11 +140,11 @@ END
   esac
 }
 
-for program in "${missing[@]}"; do
+for program in "${available[@]}"; do
   # Debian's /usr/bin/chromium is a script with absolute paths, so take the browser itself.
   path=$(PATH=$root/usr/lib/chromium:$root/usr/bin:$root/usr/sbin:$root/usr/lib/$architecture/libexec command -v "$program") ||
-    die "this system's packages have no $program: install it, and put it into PATH"
+    { unavailable+=("$program") && continue; }
   print_launcher "$path" >"$launchers/$program"
   chmod +x "$launchers/$program"
 done
-echo "$launchers"
+finish "${unavailable[@]}"

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Lints JavaScript, Python and shell files, and checks the types of JavaScript (JSDoc) and Python outside of tests.
 #
-#   scripts/lint/run.sh           all files that git does not ignore, except those in exempt.txt
-#   scripts/lint/run.sh FILE...   these files, relative to the current folder
+#   scripts/lint/run.sh                all files that git does not ignore, except those in exempt.txt
+#   scripts/lint/run.sh --only shell   those of one language: shell, javascript or python
+#   scripts/lint/run.sh FILE...        these files, relative to the current folder
 #
 # The tools for a language are installed when it first has a file to check.
 set -euo pipefail
@@ -13,6 +14,8 @@ python_packages=(ruff==0.17.8 mypy==2.5.0)
 versions=$(cksum <<<"${npm_packages[*]} ${python_packages[*]}" | cut -d ' ' -f 1)
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/shared-state/linters-$versions
 
+only=
+if [ "${1:-}" = --only ]; then only=$2 && shift 2; fi
 files=("$@")
 if [ $# = 0 ]; then
   cd "$here/../.."
@@ -35,13 +38,18 @@ for file in "${files[@]}"; do
       ;;
   esac
 done
+case $only in
+  shell) javascript=() python=() ;;
+  javascript) python=() shell=() ;;
+  python) javascript=() shell=() ;;
+esac
 
 without_tests() { printf '%s\n' "$@" | grep -vE '(^|/)tests/|\.test\.[cm]?js$|(^|/)test_[^/]*\.py$' || true; }
 
 lint_javascript() {
   local sources errors
   if [ ! -x "$tools/node_modules/.bin/tsc" ]; then
-    "$here/../setup.sh" npm
+    "$here/../setup.sh" packages-only npm
     npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$tools" "${npm_packages[@]}"
   fi
   # The settings must be beside the packages that they import.
@@ -66,7 +74,7 @@ END
 lint_python() {
   local sources file
   if [ ! -x "$tools/venv/bin/mypy" ]; then
-    "$here/../setup.sh" python
+    "$here/../setup.sh" packages-only python
     python3 -m venv "$tools/venv"
     "$tools/venv/bin/pip" install --quiet --disable-pip-version-check "${python_packages[@]}"
   fi
@@ -81,7 +89,7 @@ lint_python() {
 
 if [ ${#shell[@]} != 0 ]; then
   PATH=$PATH:$("$here/../unpack.sh" shellcheck)
-  shellcheck "${shell[@]}"
+  shellcheck --external-sources "${shell[@]}"
 fi
 if [ ${#javascript[@]} != 0 ]; then lint_javascript "${javascript[@]}"; fi
 if [ ${#python[@]} != 0 ]; then lint_python "${python[@]}"; fi

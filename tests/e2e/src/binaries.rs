@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 /// program, or for a test in the parent folder.
 ///
 /// Under `cargo test` and `cargo run`, builds all programs first. So a test never uses an outdated program.
+/// `scripts/test.sh` has built them already, and says so with `E2E_SKIP_BUILD`.
 ///
 /// # Errors
 /// The programs cannot be built, or there is none with this name.
@@ -18,8 +19,11 @@ pub fn binary(name: &str) -> Result<PathBuf> {
     static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
     let me = env::current_exe().context("the path of the running program")?;
     let folder = folder_of(&me).context("the running program is in no folder")?;
-    if let Some(cargo) = env::var_os("CARGO") {
-        let built = BUILT.get_or_init(|| build(cargo.as_ref(), folder).map_err(|e| e.to_string()));
+    if let Some(cargo) = env::var_os("CARGO")
+        && env::var_os("E2E_SKIP_BUILD").is_none()
+    {
+        let built = BUILT
+            .get_or_init(|| build(cargo.as_ref(), "--bins", folder).map_err(|e| e.to_string()));
         built.as_ref().map_err(|error| anyhow!("{error}"))?;
     }
     let path = folder.join(name);
@@ -32,10 +36,10 @@ pub fn binary(name: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Builds all programs into `folder`. If nothing has changed, this takes only a moment.
-fn build(cargo: &Path, folder: &Path) -> Result<()> {
+/// Builds the programs that the flag `programs` selects into `folder`. If nothing has changed, this takes only a moment.
+fn build(cargo: &Path, programs: &str, folder: &Path) -> Result<()> {
     let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--locked", "--workspace", "--bins"]);
+    build.args(["build", "--quiet", "--locked", "--workspace", programs]);
     if folder.ends_with("release") {
         build.arg("--release");
     }
@@ -103,7 +107,12 @@ mod tests {
     fn programs_are_built_before_they_are_used() {
         let program = binary("agent-sim").unwrap();
         std::fs::remove_file(&program).unwrap();
-        build(Path::new(env!("CARGO")), program.parent().unwrap()).unwrap();
+        build(
+            Path::new(env!("CARGO")),
+            "--bin=agent-sim",
+            program.parent().unwrap(),
+        )
+        .unwrap();
         assert!(program.is_file());
         let error = binary("no-such-program").unwrap_err().to_string();
         assert!(error.contains("no-such-program is missing"), "{error}");

@@ -253,7 +253,7 @@ async fn the_proxy_finds_the_scenario_and_keeps_the_object_id() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs Docker and the image debian:bookworm-slim"]
+#[ignore = "needs Docker and the image debian:bookworm-slim: run make test-all"]
 async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() -> Result<()> {
     let folder = tempfile::Builder::new().prefix("rollout-").tempdir()?;
     let service = json!({
@@ -298,7 +298,7 @@ async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() ->
 
 /// Without Kafka, Apicurio gets stuck only sometimes. So here it runs in memory, and a failing probe stands for that state.
 #[tokio::test]
-#[ignore = "needs Docker and the registry's image"]
+#[ignore = "needs Docker and the registry's image: run make test-all"]
 async fn a_registry_that_does_not_become_ready_is_restarted() -> Result<()> {
     let folder = tempfile::Builder::new().prefix("registry-").tempdir()?;
     let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/compose/servers.yaml");

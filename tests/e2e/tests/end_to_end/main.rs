@@ -23,6 +23,7 @@ mod config;
 mod connections;
 mod dead_letters;
 mod disk;
+mod example_programs;
 mod expected_agents;
 mod fetching;
 mod group_lag;

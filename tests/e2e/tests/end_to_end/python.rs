@@ -15,8 +15,8 @@ const SITE: &str = "shop.example.com";
 /// Returns the `python` of an environment with the packages that the example needs. The environment is created once, in
 /// the download cache.
 fn python(cache: &Path) -> Result<PathBuf> {
-    static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock();
+    let lock = std::fs::File::create(cache.join("python.lock"))?;
+    lock.lock()?;
     let example = example();
     let requirements = std::fs::read_to_string(example.join("requirements.txt"))?;
     let version: String = requirements

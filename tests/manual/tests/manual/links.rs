@@ -41,11 +41,14 @@ fn every_link_has_its_target() {
 
 #[test]
 fn the_index_has_every_page() {
-    let index = links(&fs::read_to_string(project_path("README.md")).unwrap());
-    let index: Vec<_> = index.iter().map(|target| project_path(target)).collect();
-    let mut missing = files(&project_path("docs"), ".md").unwrap();
-    missing.retain(|page| !index.contains(page) && !page.starts_with(project_path("docs/adr")));
-    assert!(missing.is_empty(), "README.md lacks {missing:#?}");
+    let (docs, index) = (project_path("docs"), project_path("docs/README.md"));
+    let targets = links(&fs::read_to_string(&index).unwrap());
+    let listed: Vec<_> = targets.iter().map(|target| docs.join(target)).collect();
+    let mut missing = files(&docs, ".md").unwrap();
+    missing.retain(|page| {
+        *page != index && !listed.contains(page) && !page.starts_with(docs.join("adr"))
+    });
+    assert!(missing.is_empty(), "docs/README.md lacks {missing:#?}");
 }
 
 #[test]

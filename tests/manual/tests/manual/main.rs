@@ -6,3 +6,4 @@ mod env_file;
 mod links;
 mod metrics;
 mod release;
+mod sources;

@@ -47,7 +47,7 @@ A series with the label `partition` exists only on the instance that has the par
 {}
 ## Old names
 
-The metrics of release 0.1 are still exported under their old names. In `reports_ignored_total`, the label `reason` is
+These metrics are also exported under their old names. In `reports_ignored_total`, the label `reason` is
 called `why`.
 
 | old name | name |

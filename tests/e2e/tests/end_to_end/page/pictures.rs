@@ -69,7 +69,7 @@ async fn storm(app: &Application, step: u32) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "makes the pictures in docs/guides/page.md: run scripts/page-pictures.sh"]
+#[ignore = "makes the pictures in docs/guides/page.md: run make pictures"]
 async fn pictures() -> Result<()> {
     let flags = [
         ("quorum", "2"),
@@ -159,7 +159,7 @@ async fn pictures() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "makes a picture in docs/guides/page.md: run scripts/page-pictures.sh"]
+#[ignore = "makes a picture in docs/guides/page.md: run make pictures"]
 async fn picture_of_agents() -> Result<()> {
     let expected = "waf-1=5m,waf-2=5m,waf-3=5m,waf-4=5m,probe-paris=5s";
     let flags = [("freshness", "10s"), ("expect-agent", expected)];

@@ -135,7 +135,7 @@ const CALM_PAGE: &str = "const look = () => document.querySelector('body:has(#he
     ? window.calmMs = Math.round(performance.now()) : requestAnimationFrame(look); look()";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "compares times: run scripts/page-storm.sh"]
+#[ignore = "compares times: run make bench-page"]
 async fn the_calm_page_loads_as_fast_with_100_000_objects_as_with_1_000() -> Result<()> {
     let flags = [("quorum", "1"), ("freshness", "2h")];
     run_page_test("calm-load", &flags, async |app, service, browser| {
@@ -195,7 +195,7 @@ async fn many_rows_fit_in_light_and_dark(browser: &Browser) -> Result<()> {
 /// In an hour of this storm, 1,000 sites are attacked at any time, and each of 12,000 attacks ends after five minutes.
 /// `STORM_MINUTES` says how long these events take; the default is the real hour.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes an hour: run scripts/page-storm.sh"]
+#[ignore = "takes an hour: run make bench-page"]
 async fn an_hour_of_storm_is_measured() -> Result<()> {
     const STEPS: u32 = 120;
     let minutes = std::env::var("STORM_MINUTES").map_or(Ok(60), |minutes| minutes.parse())?;

@@ -112,7 +112,7 @@ async fn archive_outages(app: &Application, sites: &[String]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "makes pictures in docs/guides/page.md: run scripts/page-pictures.sh"]
+#[ignore = "makes pictures in docs/guides/page.md: run make pictures"]
 async fn pictures() -> Result<()> {
     run_test("team-pictures", async |app| {
         let scenarios = ["site-down", "site-flood", "address-ban"];

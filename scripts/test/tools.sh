@@ -1,0 +1,85 @@
+# shellcheck shell=bash
+# Provides the tools of other projects that tests need, and notes those that this machine cannot get.
+
+# The commit whose state service runs beside today's.
+last_release=d8f33cf7
+
+edges='^bans::(attacks::|outage::|what_two_edges|a_flood)'
+browser='^page::|^clients::the_page|^outages::without_kafka'
+# Each line has a target that needs a tool (`all` needs every tool), where the tool comes from, the tool, and the
+# end-to-end tests that need it. `package` means scripts/unpack.sh, and `system` means `is_available`.
+tools="
+quick       system   node
+quick       system   npm
+quick       system   python3                       ^python::|$edges
+quick       system   actionlint
+quick       package  shellcheck
+quick       package  chromium                      $browser
+quick       package  chromedriver                  $browser
+quick       package  prometheus                    ^recipes::|^monitors::two_of_three
+quick       package  prometheus-blackbox-exporter  ^recipes::|^monitors::two_of_three
+quick       package  prometheus-alertmanager       ^recipes::|^night::
+operations  package  nginx                         ^installation::the_proxy|^clients::the_page|$edges
+all         package  promtool                      ^metrics::
+all         package  caddy                         ^clients::the_page
+all         package  postfix                       ^mail::postfix
+all         package  saslpasswd2                   ^mail::postfix
+all         package  dovecot                       ^receivers::dovecot
+all         package  crowdsec                      $edges
+all         package  cscli                         $edges
+all         package  fail2ban-client               $edges
+all         package  fail2ban-server               $edges
+all         package  nft                           $edges
+all         package  modsec-rules-check            ^bans::attacks::
+all         package  syslog-ng                     ^bans::attacks::
+all         system   root                          ^mail::postfix|^receivers::dovecot|$edges
+all         system   ntfy                          ^receivers::ntfy
+all         system   javac                         ^clients::curl|^brokers::settings::a_topic_does_without
+all         system   python3-requests              ^clients::curl
+all         system   valgrind
+all         system   docker
+all         system   debootstrap
+all         system   dpkg-shlibdeps
+all         system   patchelf
+all         system   systemd-analyze
+all         system   git-history
+"
+
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/shared-state
+
+is_available() {
+  case $1 in
+    node) node -e 'process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)' ;;
+    python3) python3 -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))' ;;
+    python3-requests) /usr/bin/python3 -c 'import requests' ;;
+    root) [ "$(id -u)" = 0 ] ;;
+    # Debian 12 has no package of it.
+    ntfy) command -v ntfy || micromamba create -y -q -p "$cache/ntfy" -c conda-forge ntfy ;;
+    # macOS has a `javac` that only asks for Java.
+    javac) javac -version ;;
+    # The accepted numbers of instructions are those of this kind of machine.
+    valgrind) [ "$(uname -sm)" = "Linux x86_64" ] && command -v valgrind ;;
+    docker) docker compose ls ;;
+    git-history) git cat-file -e "$last_release" ;;
+    *) command -v "$1" ;;
+  esac </dev/null >/dev/null 2>&1
+}
+
+provide_tools() { # argument: a target
+  local needed packages downloaded launchers unavailable source tool tests
+  needed=$(awk -v target="$1" 'NF && ($1 == target || target == "all")' <<<"$tools")
+  if downloaded=$(scripts/fetch.sh tools); then PATH=$downloaded:$PATH; fi
+  if ! command -v cargo-nextest >/dev/null; then
+    echo "the test runner cargo-nextest is missing: install it as https://nexte.st says" >&2
+    exit 1
+  fi
+  mapfile -t packages < <(awk '$2 == "package" { print $3 }' <<<"$needed")
+  # The second line is only there if programs are missing.
+  { read -r launchers; read -r unavailable || true; } < <(scripts/unpack.sh "${packages[@]}")
+  PATH=$launchers:$PATH:$cache/ntfy/bin
+  while read -r _ source tool tests; do
+    if [[ " $unavailable " = *" $tool "* ]] || { [ "$source" = system ] && ! is_available "$tool"; }; then
+      note_missing "$tool" "binary(end_to_end) & test(/${tests:-^$}/)"
+    fi
+  done <<<"$needed"
+}
