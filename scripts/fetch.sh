@@ -30,7 +30,8 @@ conda=${CONDA_FORGE:-https://conda.anaconda.org/conda-forge}
 # Give up on a server that sends nothing for 30 s.
 get() { curl --fail --silent --show-error --location --retry 3 --connect-timeout 15 --speed-limit 1 --speed-time 30 "$@"; }
 has_checksum() { # arguments: a checksum and a file
-  if have sha256sum; then echo "$1  $2" | sha256sum --check --status 2>/dev/null; else echo "$1  $2" | shasum -a 256 -c --status 2>/dev/null; fi
+  # The sha256sum of macOS cannot read a list of checksums from its input.
+  [ -f "$2" ] && [ "$(if have sha256sum; then sha256sum; else shasum -a 256; fi <"$2" | cut -c 1-64)" = "$1" ]
 }
 url_of() { # argument: a path as in downloads.txt
   local path=${1#*/} page link

@@ -88,6 +88,7 @@ check() {
     have zstd || have cargo-nextest || need "zstd (unpacks the test runner)" zstd
   fi
   required=${#missing[@]}
+  have apt-get || return 0
   if [ -n "$node" ]; then
     has_node || need "Node.js 18 or newer (tests of the page)" nodejs
   fi
@@ -101,7 +102,7 @@ check() {
     has_valgrind || need "valgrind (tests count instructions)" valgrind
     have javac || need "a JDK (tests with Java clients)" default-jdk-headless
     /usr/bin/python3 -c 'import requests' 2>/dev/null || need "Python's requests (a test of that client)" python3-requests
-    if have apt-get && [ "$(id -u)" = 0 ]; then
+    if [ "$(id -u)" = 0 ]; then
       have debootstrap && have dpkg-shlibdeps && have patchelf || need "Debian's tools (test of the packages)" debootstrap dpkg-dev patchelf
     fi
   fi
@@ -143,7 +144,7 @@ install_missing() {
   check
   if [ ${#missing[@]} = 0 ]; then return; fi
   for what in "${missing[@]}"; do say "missing: $what"; done
-  if [ "$required" != 0 ]; then install; elif have apt-get; then (install) || true; fi
+  if [ "$required" != 0 ]; then install; else (install) || true; fi
   check
   [ "$required" = 0 ] || die "still missing after the installation: ${missing[*]}"
 }

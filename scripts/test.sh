@@ -135,9 +135,9 @@ soak_beside_last_release() {
 
 if [ "$scope" != operations ]; then
   stage "format" cargo fmt --all --check
-  stage_with shellcheck "lints of shell" scripts/lint/run.sh --only shell
-  stage_with "node npm" "lints of JavaScript" scripts/lint/run.sh --only javascript
-  stage_with python3 "lints of Python" scripts/lint/run.sh --only python
+  stage_with "git-clone shellcheck" "lints of shell" scripts/lint/run.sh --only shell
+  stage_with "git-clone node npm" "lints of JavaScript" scripts/lint/run.sh --only javascript
+  stage_with "git-clone python3" "lints of Python" scripts/lint/run.sh --only python
   stage_with actionlint "lints of the workflow" actionlint .github/workflows/*.yml
   stage_with node "the modules of the page" limited node --test state-service/tests/page/*.test.js
   stage "the workspace without its code" try_skeleton
@@ -151,6 +151,7 @@ fi
 if [ "$scope" = quick ]; then exit 0; fi
 stage "snapshots, services, watchdog and installation, on real servers" end_to_end_tests "$operations"
 stage "the summary's own tests" limited scripts/test/stages.test.sh
+stage "the search for installed tools" scripts/test/unpack.test.sh
 if [ "$scope" = operations ]; then exit 0; fi
 
 stage_with promtool "alert rules" promtool test rules examples/monitoring/alerts.test.yml

@@ -20,6 +20,7 @@ files=("$@")
 if [ $# = 0 ]; then
   cd "$here/../.."
   mapfile -t files < <(git -c core.quotePath=off ls-files --cached --others --exclude-standard | grep -vxFf "$here/exempt.txt")
+  if [ ${#files[@]} = 0 ]; then echo "lint: git lists no files" >&2 && exit 1; fi
 fi
 
 javascript=() python=() shell=()

@@ -30,4 +30,5 @@ expect "files pass" good.py 'def twice(n: int) -> int:\n    return 2 * n'
 expect no-untyped-def untyped.py 'def twice(n):\n    return 2 * n'
 expect "files pass" tests/untyped.py 'def twice(n):\n    return 2 * n'
 expect F401 tests/unused.py 'import os'
+if GIT_DIR=$work "$here/run.sh" 2>/dev/null; then echo "run.sh passes without a list of files" >&2 && exit 1; fi
 echo "the linters find what they should"

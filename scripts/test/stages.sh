@@ -83,9 +83,16 @@ print_summary() {
   ran=$(wc -l <"$results/tests")
   failed=$(grep -c '^test: ' "$results/failed") || true
   printf '\ntests: %d passed, %d failed, %d skipped\n' $((ran - failed)) "$failed" "$(grep -vc '^stage: ' "$results/skipped")"
-  if [ -s "$results/failed" ]; then status=1 && echo "FAILED"; else echo "no stage has failed"; fi
+  if [ -s "$results/failed" ]; then
+    echo "FAILED"
+    status=1
+  elif [ -s "$results/skipped" ]; then
+    echo "passed, except for the skipped checks above"
+  else
+    echo "all stages passed"
+  fi
   rm -rf "$results"
   exit "$status"
 }
 trap print_summary EXIT
-trap 'exit 130' INT TERM
+trap 'exit 130' HUP INT TERM

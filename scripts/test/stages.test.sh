@@ -37,7 +37,8 @@ no_browser="note_missing browser 'test(browses)'"
 expect "$no_browser; stage a run_tests 'all()'; stage b false" 1 \
   "test: sample fails" "test: sample hangs (timed out)" "stage: b" "1 passed, 2 failed, 1 skipped"
 expect "$no_browser; stage a run_tests 'test(/passes|browses/)'; stage_with browser b false" 0 \
-  "browses (needs browser)" "stage: b (needs browser)" "1 passed, 0 failed, 1 skipped"
+  "browses (needs browser)" "stage: b (needs browser)" "1 passed, 0 failed, 1 skipped" "except for the skipped"
+expect "kill -HUP \$\$" 1 "ended early"
 expect "CI=true; $no_browser" 1 "CI skips no test"
 expect "stage a run_tests 'test(misspelt)'" 1 "stage: a"
 expect "steps() { false; true; }; required_stage a steps" 1 "stage: a" "ended early"

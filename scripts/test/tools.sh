@@ -9,6 +9,7 @@ browser='^page::|^clients::the_page|^outages::without_kafka'
 # Each line has a target that needs a tool (`all` needs every tool), where the tool comes from, the tool, and the
 # end-to-end tests that need it. `package` means scripts/unpack.sh, and `system` means `is_available`.
 tools="
+quick       system   git-clone
 quick       system   node
 quick       system   npm
 quick       system   python3                       ^python::|$edges
@@ -60,6 +61,7 @@ is_available() {
     # The accepted numbers of instructions are those of this kind of machine.
     valgrind) [ "$(uname -sm)" = "Linux x86_64" ] && command -v valgrind ;;
     docker) docker compose ls ;;
+    git-clone) git ls-files --error-unmatch Makefile ;;
     git-history) git cat-file -e "$last_release" ;;
     *) command -v "$1" ;;
   esac </dev/null >/dev/null 2>&1
