@@ -1,6 +1,6 @@
 //! The scenes of the demo. Each step checks what it shows. The first step that fails ends the demo.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use common::schema::{Basis, State, UNDETERMINED};
 use test_servers::mail::Message;
 
@@ -26,10 +26,7 @@ pub(crate) async fn tell(
     narrator.step(what, cast.enter(app)).await?;
     // The owner of the shop will be killed. So show the page of the other instance.
     let [a, _] = cast.apis().await?;
-    let cluster = a.cluster().await?;
-    let owner = cluster
-        .owner_of(SHOP)
-        .context("no instance owns the shop")?;
+    let owner = &takeover::owner_of_shop(&a).await?;
     let page = takeover::survivor(cast, owner).await?;
     narrator.note(&format!("watch it at {} in a browser", page.url()));
     for service in cast.instances() {
@@ -131,11 +128,10 @@ async fn mail(cast: &Cast, narrator: &mut Narrator, title: &str, verdict: &str) 
 async fn any_instance(cast: &Cast, narrator: &mut Narrator) -> Result<()> {
     narrator.chapter("Any instance answers for any site");
     let apis = cast.apis().await?;
-    let same =
-        async { takeover::goes_on(&apis[0].state(SHOP).await?, &apis[1].state(SHOP).await?) };
+    let same = takeover::same_at_both(&apis);
     let what = format!("GET /v1/objects/{SHOP} is the same at a and at b");
     narrator.step(&what, same).await?;
-    let owner = async {
+    let owner = async || {
         let (a, b) = (apis[0].cluster().await?, apis[1].cluster().await?);
         let owner = a.owner_of(SHOP).map(str::to_owned);
         // The lag of the standbys changes between the two requests.
@@ -144,7 +140,9 @@ async fn any_instance(cast: &Cast, narrator: &mut Narrator) -> Result<()> {
         Ok((a.partition_of(SHOP), owner))
     };
     let what = "both know who owns what";
-    let (partition, owner) = narrator.step(what, owner).await?;
+    let (partition, owner) = narrator
+        .step(what, eventually(what, TIMEOUT, owner))
+        .await?;
     let owner = narrator.strong(owner.as_deref().unwrap_or("nobody"));
     narrator.note(&format!(
         "{SHOP} is on partition {partition}, at instance {owner}"

@@ -11,12 +11,20 @@ use crate::scenes::UNDER_ATTACK;
 use e2e::api::{Api, Cluster};
 use e2e::{Application, TIMEOUT, eventually, until};
 
+/// Waits until `api` names the owner of the shop. An instance learns only from a heartbeat that another one has started a task.
+pub(crate) async fn owner_of_shop(api: &Api) -> Result<String> {
+    eventually("an instance owns the shop", TIMEOUT, async || {
+        let cluster = api.cluster().await?;
+        Ok(cluster.owner_of(SHOP).context("no owner")?.to_owned())
+    })
+    .await
+}
+
 /// Kills the instance that owns the attacked shop, and checks that the other instance takes over with the same state.
 /// Returns the name of the killed instance.
 pub(crate) async fn the_owner_dies(cast: &mut Cast, narrator: &mut Narrator) -> Result<String> {
     let [a, _] = cast.apis().await?;
-    let owner = a.cluster().await?;
-    let owner = owner.owner_of(SHOP).context("no instance owns the shop")?;
+    let owner = &owner_of_shop(&a).await?;
     narrator.chapter(&format!("kill -9 of instance {owner}, the owner of {SHOP}"));
     let what = format!("all agents agree that {SHOP} is {UNDER_ATTACK}");
     narrator.step(&what, agreement(&a)).await?;
@@ -92,14 +100,20 @@ pub(crate) async fn the_dead_come_back(
     narrator
         .step(what, eventually(what, TIMEOUT, shared))
         .await?;
-    let same = async { goes_on(&apis[0].state(SHOP).await?, &apis[1].state(SHOP).await?) };
+    let same = same_at_both(&apis);
     let what = format!("{SHOP} is the same at both");
     narrator.step(&what, same).await
 }
 
+/// Waits until both instances return the same state of the shop. A report between the two reads can change the state.
+pub(crate) async fn same_at_both([a, b]: &[Api; 2]) -> Result<()> {
+    let look = async || goes_on(&a.state(SHOP).await?, &b.state(SHOP).await?);
+    eventually("both instances have the same state", TIMEOUT, look).await
+}
+
 /// Checks that `after` is the same state as `before`. Votes may be newer, because agents keep reporting, but none may
 /// be older or missing.
-pub(crate) fn goes_on(before: &State, after: &State) -> Result<()> {
+fn goes_on(before: &State, after: &State) -> Result<()> {
     let without_votes = |state: &State| State {
         votes: Vec::new(),
         ..state.clone()
