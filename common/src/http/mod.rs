@@ -1,6 +1,7 @@
 //! What the HTTP servers of all programs share: connections, access control, and errors.
 
 pub mod access;
+pub mod alerting;
 mod problem;
 pub mod server;
 
