@@ -25,6 +25,8 @@ metrics! {
         "Records that the retention of the source topic deleted before they were read";
     TRUNCATED_RECORDS = Counter "shared_state_truncated_records_total",
         "Processed records that the source topic has lost, for example by an unclean leader election";
+    OUTPUTS_REPAIRED = Counter "shared_state_outputs_repaired_total",
+        "Objects for which the states topic differed from the store, because Kafka had lost records";
     MISROUTED_RECORDS = Counter "shared_state_misrouted_records_total",
         "Records that were sent on because their key belongs to another partition",
         formerly("misrouted_records_total");

@@ -212,6 +212,10 @@ impl<S: Scenario> ObjectService<S> {
 
     /// The scenario's fields of a stored report, and what it says about its check.
     async fn decode_report(&self, value: &[u8]) -> ObjectResult<(Value, CheckFields)> {
+        // A vote that was recovered from the states topic has no report.
+        if value.is_empty() {
+            return Ok(Default::default());
+        }
         let codecs = &self.encoder.codecs;
         let (schema_id, datum) = wire::split(value).map_err(ObjectError::internal)?;
         let writer = self.registry.resolve(schema_id).await;

@@ -106,6 +106,7 @@ pub(super) struct ReportOrigin<'r> {
 impl ReportOrigin<'_> {
     /// The sequence number of a report that has none, so that the later of two reports with the same time wins. It counts
     /// microseconds. A report takes longer than one, so the numbers of a request are below those of the client's next request.
+    /// By this number, the processor recognises a report that the API has dated.
     fn sequence(&self) -> i64 {
         self.arrived_ms * 1_000 + self.index.cast_signed() as i64
     }

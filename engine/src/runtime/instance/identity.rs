@@ -35,6 +35,12 @@ pub struct InstanceFolder {
 }
 
 impl InstanceFolder {
+    /// The folder of the stores.
+    #[must_use]
+    pub fn stores(&self) -> PathBuf {
+        self.folder.join(STORES)
+    }
+
     /// Deletes the stores. The instance keeps its id.
     ///
     /// # Errors
@@ -44,7 +50,7 @@ impl InstanceFolder {
         let Some(_lock) = try_lock(&self.folder)? else {
             bail!("{folder} is in use: stop the instance first");
         };
-        match fs::remove_dir_all(self.folder.join(STORES)) {
+        match fs::remove_dir_all(self.stores()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("cannot remove the stores in {folder}"))
             }

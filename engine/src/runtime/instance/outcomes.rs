@@ -2,9 +2,12 @@
 
 use std::collections::VecDeque;
 
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use crate::runtime::task::processor::Rejected;
+use crate::runtime::task::{
+    fates::Fates,
+    processor::{Reason, Rejected},
+};
 
 /// Number of dead letters to remember for each partition.
 const MAX_DEAD_LETTERS: usize = 1_000;
@@ -21,6 +24,47 @@ pub enum RecordOutcome {
     Unknown,
 }
 
+/// What has become of the last records of a partition.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct PartitionFates {
+    /// Records whose schema cannot be used. Their producer loses all its records, so other records do not count here.
+    pub unreadable: Fates,
+    /// Reports with a fault.
+    pub invalid: Fates,
+    /// Records that need not be from an agent.
+    pub foreign: Fates,
+}
+
+impl PartitionFates {
+    /// Takes an epoch with this number of `records`.
+    pub fn add(&mut self, records: u64, rejected: &[(i64, Rejected)], now_ms: i64) {
+        use Reason as R;
+        for (_, why) in rejected {
+            let fates = match why.reason {
+                R::UnknownSchema | R::UnexpectedType | R::Unresolvable => &mut self.unreadable,
+                R::Malformed
+                | R::KeyMismatch
+                | R::FromTheFuture
+                | R::TooLarge
+                | R::ObjectTooLarge
+                | R::EarlierRelease
+                | R::Panicked => &mut self.invalid,
+                R::WrongMagicByte | R::Truncated | R::InvalidObjectId | R::Refused => {
+                    &mut self.foreign
+                }
+                // These are answers to an operator.
+                R::UnknownVerdict | R::NothingToAcknowledge | R::VersionChanged => continue,
+            };
+            fates.lost(&why.detail, now_ms);
+        }
+        if records > rejected.len() as u64 {
+            self.invalid.counted(now_ms);
+            self.foreign.counted(now_ms);
+        }
+    }
+}
+
 /// The last dead letters of a running task.
 #[derive(Debug)]
 pub(crate) struct RecentOutcomes(Mutex<Recent>);
@@ -30,6 +74,7 @@ struct Recent {
     /// All dead letters from this source offset on are known.
     known_from: i64,
     rejected: VecDeque<(i64, Rejected)>,
+    fates: PartitionFates,
 }
 
 impl RecentOutcomes {
@@ -39,6 +84,7 @@ impl RecentOutcomes {
         Self(Mutex::new(Recent {
             known_from: from,
             rejected: VecDeque::new(),
+            fates: PartitionFates::default(),
         }))
     }
 
@@ -59,6 +105,10 @@ impl RecentOutcomes {
                 recent.known_from = offset + 1;
             }
         }
+    }
+
+    pub(crate) fn fates(&self) -> MappedMutexGuard<'_, PartitionFates> {
+        MutexGuard::map(self.0.lock(), |recent| &mut recent.fates)
     }
 
     /// The outcome of the record at `offset`. The record must have been processed.

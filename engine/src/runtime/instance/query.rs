@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use super::outcomes::RecentOutcomes;
-pub use super::outcomes::RecordOutcome;
+pub use super::outcomes::{PartitionFates, RecordOutcome};
 use crate::runtime::{
     membership::{
         InstanceId, PlanNumber, RestoreRow,
@@ -50,6 +50,13 @@ impl LocalTask {
         for (task, begun) in tasks.iter().zip(begun) {
             task.commits.clone().wait_for(begun).await;
         }
+    }
+
+    /// What has become of the last source records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fates(&self) -> PartitionFates {
+        self.outcomes.fates().clone()
     }
 
     /// The outcome of the source record at `offset`, which must be before [`Self::applied`].

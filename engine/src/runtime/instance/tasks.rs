@@ -162,6 +162,9 @@ impl LocalStores {
                     outcomes.restart(offset);
                 }
                 outcomes.add(epoch.outputs.rejected());
+                outcomes
+                    .fates()
+                    .add(epoch.records, epoch.outputs.rejected(), common::now_ms());
                 sender.send_replace(offset);
             }
         })

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::runtime::{
     membership::local::worker_of,
+    restore::RestoreResult,
     store::{
         Store,
         memory::MemoryPool,
@@ -73,13 +74,20 @@ impl<P: Processor> Workers<P> {
             settings: Arc::clone(settings),
             options,
             client,
-            report,
+            report: report.clone(),
             running: BTreeMap::new(),
             renewed: BTreeMap::new(),
             last_outputs: Arc::default(),
             layout: Arc::clone(&query.layout),
             shared: worker::WorkerOptions {
                 adapts_to_load: options.adapts_to_load,
+                abort_hanging: Some(Arc::new(move |partition| {
+                    drop(
+                        report.send(ControllerMessage::Restore(RestoreResult::LeftOpen(
+                            partition,
+                        ))),
+                    );
+                })),
                 waiters: query.waiters.clone(),
                 rows: Some(settings.shared.rows().clone()),
                 time: TimeSettings {

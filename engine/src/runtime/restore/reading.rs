@@ -1,7 +1,7 @@
 //! Decides from which offset and in which order changelogs are read, and passes the records to their stores.
 
 use std::{
-    mem,
+    io, mem,
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,10 @@ const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A transaction that is still open after this time counts as hanging. Its producer will not end it, because a restore
 /// starts only after the former owner was fenced or has given up the partition.
 const HANGING_AFTER: Duration = Duration::from_secs(5);
+
+/// The error about a store whose changelog has no records any more.
+pub(super) const LOST_CHANGELOG: &str = "Kafka has deleted the records of its changelog, so its state is lost: restore a backup with the \
+    command `import`, or run `reset` to build the state again from the reports that Kafka still has";
 
 /// One pass of reading.
 pub(super) struct ReadPass<'r> {
@@ -139,6 +143,14 @@ impl<'r> ReadPass<'r> {
             };
             let offset = match start_offset(position, ends.low, ends.high) {
                 Ok(offset) => offset,
+                // The store may be the last copy, so it must not be set aside.
+                Err(_) if ends.low == ends.high => {
+                    let error = reader
+                        .store
+                        .cannot("its changelog is empty", io::Error::other(LOST_CHANGELOG));
+                    self.errors.push((partition, RestoreError::Failed(error)));
+                    return Ok(());
+                }
                 Err(reason) => {
                     let (position, ChangelogOffsets { low, high, .. }) = (reader.position(), ends);
                     let why = format!(

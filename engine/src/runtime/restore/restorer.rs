@@ -18,7 +18,7 @@ use super::{
     },
     progress::{RestoreProgress, StoresProgress},
     reader::{ChangelogReader, RestoreMode},
-    reading::ReadPass,
+    reading::{LOST_CHANGELOG, ReadPass},
 };
 use crate::runtime::{
     store::{StoreError, StoreFolder, memory::MemoryPool},
@@ -299,11 +299,7 @@ impl Restorer {
     /// Ends the instance, because it would take an emptied changelog for that of a new application.
     fn report_loss(&mut self, partition: u32) {
         if let Some(RestoringStore { reader, .. }) = self.stop_restoring(partition) {
-            let error = reader.store.damaged(
-                "Kafka has deleted the records of its changelog, so its state is lost: restore a backup with the \
-                       command `import`, or run `reset` to build the state again from the reports that Kafka still has"
-                    .to_owned(),
-            );
+            let error = reader.store.damaged(LOST_CHANGELOG.to_owned());
             (self.done)(RestoreResult::Failed(partition, error));
         }
     }

@@ -7,7 +7,7 @@ use crate::runtime::{
         Store, StoreError, digest,
         keys::{CLOCK, PROCESSOR},
     },
-    task::{clock::LogClock, replay::ReplayEnd},
+    task::{clock::LogClock, published::OutputMark, replay::ReplayEnd},
 };
 
 /// First byte of the row.
@@ -22,7 +22,7 @@ pub(crate) enum Discontinuity {
     WallClock,
     /// An instance of a release without ticks was running.
     EarlierRelease,
-    /// The source topic has lost records, or was replaced.
+    /// A topic has lost records, or was replaced.
     LogChanged,
     /// Stored values were adapted to other settings.
     RulesChanged,
@@ -64,6 +64,7 @@ pub(crate) struct ClockRow {
     pub(crate) is_interrupted: bool,
     /// Set until a replay has published its differences.
     pub(crate) replay: Option<ReplayEnd>,
+    pub(crate) outputs: OutputMark,
 }
 
 /// The digest of the processor's own row; 0 if it has none.
@@ -80,9 +81,9 @@ impl ClockRow {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
         match row {
-            // A row may end before its last three fields. Zeros give them their defaults.
+            // A row may end before its last four fields. Zeros give them their defaults.
             [LAYOUT, rest @ ..] => {
-                postcard::from_bytes(&[rest, &[0; 3]].concat()).map_err(|e| e.to_string())
+                postcard::from_bytes(&[rest, &[0; 5]].concat()).map_err(|e| e.to_string())
             }
             _ => Err("the row was written by another version of this service".to_owned()),
         }

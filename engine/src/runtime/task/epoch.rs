@@ -210,6 +210,31 @@ impl Outputs {
         self.range(0..self.len())
     }
 
+    /// The last record for the output topic.
+    pub(crate) fn last_state(&self) -> Option<Output<'_>> {
+        let at = (self.to.iter()).rposition(|to| to.destination == Destination::States)?;
+        self.range(at..at + 1).next()
+    }
+
+    /// The number of records for the output topic.
+    pub(crate) fn state_count(&self) -> usize {
+        let all = self.to.iter();
+        all.filter(|to| to.destination == Destination::States)
+            .count()
+    }
+
+    /// Removes the records that are not wanted.
+    pub(crate) fn retain(&mut self, is_wanted: impl Fn(Output<'_>) -> bool) {
+        let mut old = std::mem::take(self);
+        let mut headers = std::mem::take(&mut old.headers);
+        for (index, output) in old.iter().enumerate().filter(|(_, one)| is_wanted(*one)) {
+            let moved = headers.remove(&index).map(|own| (self.len(), own));
+            self.headers.extend(moved);
+            self.push(output);
+        }
+        (self.rejected, self.header_bytes) = (old.rejected, old.header_bytes);
+    }
+
     /// The records in this range.
     pub fn range(&self, range: Range<usize>) -> impl Iterator<Item = Output<'_>> {
         let to = self.to[range.clone()].iter();

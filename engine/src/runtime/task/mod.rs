@@ -57,11 +57,14 @@ mod dead_letter;
 mod digests;
 pub mod epoch;
 mod epoch_size;
+#[doc(hidden)]
+pub mod fates;
 pub mod intake;
 pub mod lookup;
 pub mod objects;
 pub(crate) mod positions;
 pub mod processor;
+pub(crate) mod published;
 pub(crate) mod raw;
 #[doc(hidden)]
 pub mod replay;
@@ -166,6 +169,7 @@ pub struct Task<P: Processor> {
     /// The last key that was reconciled in each of the two stores of a [replay].
     reconciled_keys: [Vec<u8>; 2],
     extras: RecordExtras,
+    output_doubt: Option<published::OutputDoubt>,
     /// Why the processor's row or the clock could not be loaded again; [`Self::fire_timers`] then fails.
     load_error: Option<StoreError>,
     time: ClockRow,
@@ -195,6 +199,7 @@ impl<P: Processor> Task<P> {
             revisit: None,
             reconciled_keys: Default::default(),
             extras: RecordExtras::default(),
+            output_doubt: None,
             load_error: None,
             processor,
             objects: Objects::new(Arc::clone(&store), &settings.objects),
@@ -712,6 +717,7 @@ impl<P: Processor> Task<P> {
     /// Closes the current epoch and returns it for the commit; `None` if it is empty. The previous epoch must be
     /// committed.
     pub fn close_epoch(&mut self) -> Option<Arc<TaskEpoch>> {
+        self.mark_outputs();
         let digests = &mut self.digests;
         let mut rows = std::mem::take(&mut self.spare_rows);
         // Rows must be sorted by key: first objects and named stores, then the rows of the processor and the clock, then source offsets, then the digest.

@@ -15,8 +15,14 @@ use crate::runtime::{
     kafka::headers::{Headers, ORIGINAL_TIME},
     store::StoreError,
     task::{
-        clock::LogClock, epoch::Outputs, objects::Objects, positions::CommandTimes, raw::RawRecord,
-        stores::NamedStores, timers::Timers,
+        clock::LogClock,
+        epoch::Outputs,
+        objects::Objects,
+        positions::CommandTimes,
+        published::{Difference, Fingerprints},
+        raw::RawRecord,
+        stores::NamedStores,
+        timers::Timers,
     },
 };
 
@@ -125,6 +131,10 @@ pub trait Processor: Send + 'static {
     #[doc(hidden)]
     const CATCHES_UP: bool = false;
 
+    /// Set if the output topic has the latest value of each row, so that the two can be compared.
+    #[doc(hidden)]
+    const FINGERPRINTS: Option<Fingerprints> = None;
+
     /// Handles one event.
     ///
     /// # Errors
@@ -152,6 +162,24 @@ pub trait Processor: Send + 'static {
             context.outputs.emit(outputs.key, outputs.replayed);
         }
         Ok(())
+    }
+
+    /// Makes a row and the output topic agree, unless the row has changed since they were compared. The store may have lost
+    /// the changes from `lost_since_ms` on.
+    #[doc(hidden)]
+    fn repair(
+        &mut self,
+        _difference: &Difference,
+        _lost_since_ms: i64,
+        _context: &mut Context<'_, Self::Value>,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// The time in a record. It shows which clock is right if those of the broker and the instance differ.
+    #[doc(hidden)]
+    fn producer_time(&self, _schema: &Schema, _datum: &[u8]) -> Option<ProducerTime> {
+        None
     }
 
     /// Must the task read all rows, to find values that were stored under other settings, or that a
@@ -235,6 +263,15 @@ pub struct KeyOutputs<'a> {
     pub(crate) replayed: Option<&'a [u8]>,
     /// Must an equal output be published, too?
     pub(crate) republishes: bool,
+}
+
+/// The time in a record, in ms since 1970.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct ProducerTime {
+    pub(crate) at_ms: i64,
+    /// Has an instance of the application set it? Then it is no evidence for the clock of this instance.
+    pub(crate) is_by_instance: bool,
 }
 
 /// What a processor stores about the whole partition.

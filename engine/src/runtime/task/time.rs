@@ -2,11 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
+use common::{avro::wire, process::panics};
+
 use super::{
-    Task,
+    Schemas, Task,
     clock::MAX_GAP_MS,
     clock_row::{ClockRow, Discontinuity, processor_digest},
-    processor::{Context, Event, Failure, Processor, TaskRequest},
+    intake::SourceRecord,
+    processor::{Context, Event, Failure, Processor, ProducerTime, TaskRequest},
+    published::{NO_OUTPUT, OutputMark},
     revisit::RevisitScan,
     undo::TIMER_ATTEMPTS,
 };
@@ -29,6 +33,10 @@ impl<P: Processor> Task<P> {
         self.time = stored.unwrap_or_else(|| ClockRow {
             rules_id,
             created_ms: self.wall_ms,
+            outputs: OutputMark {
+                last: Some(NO_OUTPUT),
+                unverified_since_ms: None,
+            },
             ..ClockRow::default()
         });
         let time = &mut self.time;
@@ -51,6 +59,7 @@ impl<P: Processor> Task<P> {
             time.clock
                 .set_back(fired_ms.max(read_ms).max(time.clock.now_ms));
             time.note(Discontinuity::EarlierRelease);
+            time.outputs = OutputMark::default();
         } else if self.committed_offset != time.next_offset {
             time.note(Discontinuity::LogChanged);
         }
@@ -101,6 +110,19 @@ impl<P: Processor> Task<P> {
         self.time.clock.advance(wall_ms);
     }
 
+    /// The time that the producer has written into a record, if the processor can read it now.
+    #[cold]
+    pub(crate) fn producer_time(
+        &self,
+        record: &SourceRecord<'_>,
+        schemas: &mut impl Schemas,
+    ) -> Option<ProducerTime> {
+        let (id, datum) = wire::split(record.value?).ok()?;
+        let schema = schemas.lookup(id)?.ok()?;
+        // A panic is handled when the record is processed.
+        panics::catch(|| self.processor.producer_time(&schema, datum)).ok()?
+    }
+
     /// The wall clock decides only when digests and other repeated records are written.
     pub(crate) fn set_wall_clock(&mut self, wall_ms: i64) {
         self.wall_ms = wall_ms;
@@ -131,7 +153,7 @@ impl<P: Processor> Task<P> {
     }
 
     /// The time up to which timers may fire now.
-    fn timer_limit_ms(&self) -> i64 {
+    pub(super) fn timer_limit_ms(&self) -> i64 {
         let change = self.processor.pending_change();
         change
             .map_or(i64::MAX, |change| change.end - 1)
@@ -347,7 +369,7 @@ mod tests {
         driver.commit();
         let task = &mut driver.task;
         for _ in 0..TIMER_ATTEMPTS {
-            assert!(common::process::panics::catch(|| task.fire_timers(99)).is_err());
+            assert!(panics::catch(|| task.fire_timers(99)).is_err());
             assert_eq!(task.note_timer_panic().as_deref(), Some("bad"));
             task.abandon();
         }

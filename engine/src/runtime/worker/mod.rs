@@ -46,12 +46,14 @@ pub mod commit;
 mod epoch_memory;
 mod fetch_mode;
 mod messages;
+mod output_check;
 mod position;
 mod readiness;
 mod reading;
 mod running;
 pub(crate) mod schedule;
 mod settings;
+mod skew;
 mod source;
 mod stall;
 mod ticks;
@@ -126,6 +128,7 @@ struct Worker<P: Processor> {
     turn_ended: bool,
     timer_turns: timer_turns::TimerTurns,
     time: time::Timekeeper,
+    outputs: Option<output_check::OutputCheck>,
     consumed: metrics::Counter,
     report: Reporter,
 }
@@ -259,6 +262,7 @@ impl<P: Processor> Worker<P> {
                 &settings.names.reports,
                 settings.open_transaction_limit,
             ),
+            outputs: output_check::OutputCheck::new(&settings, options.abort_hanging.clone()),
             settings,
             source,
             tasks: BTreeMap::new(),
@@ -381,7 +385,10 @@ impl<P: Processor> Worker<P> {
         .with_layout(Arc::clone(&self.settings.layout))
         .with_origin(self.source.origin(), now_ms())?;
         self.source.assign(partition, &task)?;
-        let running = RunningTask::new(partition, task);
+        let mut running = RunningTask::new(partition, task);
+        if let Some(outputs) = &self.outputs {
+            outputs.begin(&mut running);
+        }
         self.tasks.insert(partition, running);
         self.schedule.refill(Instant::now());
         (self.report)(WorkerEvent::Running(partition));
@@ -482,6 +489,11 @@ impl<P: Processor> Worker<P> {
         {
             self.request(CommitRequest::ReleaseOutputs(partition))?;
         }
+        if let Some(outputs) = self.outputs.as_mut().filter(|_| !self.committing)
+            && outputs.poll(&mut self.tasks)?
+        {
+            return self.close_epoch(CommitScope::All);
+        }
         match self.due_scope(timers.waits) {
             Some(scope) => self.close_epoch(scope),
             None => Ok(()),
@@ -505,7 +517,12 @@ impl<P: Processor> Worker<P> {
         let waiting = self.tasks.iter().filter_map(|(partition, running)| {
             Some((running.waiting_since?.elapsed(), *partition))
         });
-        let lost = self.source.check.obstacle();
+        let unchecked = || {
+            self.tasks
+                .values()
+                .find_map(|one| one.check.as_ref()?.obstacle())
+        };
+        let lost = self.source.check.obstacle().or_else(unchecked);
         let progress = readiness::WorkerProgress {
             committing: self.committing.then(|| self.requested.elapsed()),
             waiting: waiting.max(),

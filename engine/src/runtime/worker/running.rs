@@ -9,6 +9,7 @@ use std::{
 
 use super::{
     Lag,
+    output_check::PartitionCheck,
     schedule::{CommitScope, CommitWaiters},
     time::PartitionTime,
     waiting::WaitingRecord,
@@ -43,6 +44,10 @@ pub(super) struct RunningTask<P: Processor> {
     pub(super) timer_backlogs: usize,
     /// When the task was opened; `None` once it [has started](Self::is_started).
     pub(super) starting_since: Option<Instant>,
+    /// The task does not start before this time, unless its outputs are checked earlier.
+    pub(super) held_until: Option<Instant>,
+    /// `None` if the outputs of the processor cannot be compared.
+    pub(super) check: Option<PartitionCheck>,
     /// Number of records in the epochs that the task has closed since it was opened.
     closed_records: u64,
     /// When to send the committed offset to the consumer group; `None` if the group has it.
@@ -58,6 +63,7 @@ impl<P: Processor> RunningTask<P> {
     pub(super) fn new(partition: u32, task: Task<P>) -> Self {
         Self {
             partition,
+            time: PartitionTime::new(task.time().clock.now_ms),
             task,
             last_frame: None,
             waiting: VecDeque::new(),
@@ -67,10 +73,11 @@ impl<P: Processor> RunningTask<P> {
             read: None,
             timer_backlogs: 0,
             starting_since: Some(Instant::now()),
+            held_until: None,
+            check: None,
             closed_records: 0,
             offset_due: Some(Instant::now() + REPEAT_OFFSET_AFTER),
             markers: 0..0,
-            time: PartitionTime::default(),
             lag: Lag::of(partition),
         }
     }

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::{
     RunningTask, WorkerSettings,
+    skew::{MAX_SKEW_MS, Readings, RecordTime, SkewJudge},
     source::SourceConsumer,
     ticks::{TickNeed, start_writer},
 };
@@ -18,7 +19,7 @@ use crate::runtime::{
     kafka::offsets::kafka_partition,
     store::keys::CLOCK_LAYOUT,
     task::{
-        Task,
+        Schemas, Task,
         clock::{MAX_GAP_MS, Tick},
         clock_row::Discontinuity,
         intake::SourceRecord,
@@ -26,8 +27,6 @@ use crate::runtime::{
     },
 };
 
-/// If the clock of a broker differs from that of the instance by more than this, in ms, its timestamps are not used.
-const MAX_SKEW_MS: i64 = 10_000;
 /// Time between two checks whether a partition needs a tick.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time between two warnings about the clock of a partition's broker, in ms.
@@ -47,26 +46,23 @@ pub(crate) struct TimeSettings {
 /// What a worker knows about the time of a partition, apart from the task's clock.
 #[derive(Debug, Default)]
 pub(super) struct PartitionTime {
-    /// Was the last tick stored with a time long before it was written?
-    is_broker_behind: bool,
+    judge: SkewJudge,
     warned_ms: i64,
     last_tick: Option<Tick>,
-    /// All records until this time were processed; `None` before the first answer of the brokers.
+    /// All records until this time were processed; `None` before the first answer of the brokers. Like the next
+    /// field, it goes by the instance's clock.
     read_until_ms: Option<i64>,
     /// The time that goes to [`CompleteTimes`] when the closed epoch is committed.
     closed_until_ms: Option<i64>,
 }
 
 impl PartitionTime {
-    /// The append time of a record, unless it cannot be right.
-    #[inline(always)]
-    fn append_time_ms(&mut self, record: &SourceRecord<'_>, wall_ms: i64) -> Option<i64> {
-        let at_ms = record.timestamp_ms?;
-        if let Some(tick) = Tick::of(record) {
-            self.is_broker_behind =
-                tick.issued_at_ms.min(wall_ms).saturating_sub(at_ms) > MAX_SKEW_MS;
+    /// `clock_ms` is the stored time of the partition.
+    pub(super) fn new(clock_ms: i64) -> Self {
+        Self {
+            judge: SkewJudge::new(clock_ms > 0),
+            ..Self::default()
         }
-        (at_ms <= wall_ms + MAX_SKEW_MS && !self.is_broker_behind).then_some(at_ms)
     }
 
     /// Moves the task's clock on to the time of `record`.
@@ -76,51 +72,113 @@ impl PartitionTime {
         task: &mut Task<impl Processor>,
         record: &SourceRecord<'_>,
         has_append_time: bool,
+        schemas: &mut impl Schemas,
         wall_ms: i64,
     ) {
-        if has_append_time && let Some(at_ms) = self.append_time_ms(record, wall_ms) {
-            task.advance(at_ms);
-            self.read_until_ms = Some(task.time().clock.now_ms);
+        let Some(broker_ms) = record.timestamp_ms.filter(|_| has_append_time) else {
+            Self::follow_wall_clock(task, wall_ms);
+            let written_ms = record.timestamp_ms.map(|at_ms| at_ms.min(wall_ms));
+            self.read_until_ms = self.read_until_ms.max(written_ms);
             return;
+        };
+        let now = Readings {
+            broker_ms,
+            wall_ms,
+            partition_ms: task.time().clock.now_ms,
+            tick_ms: Tick::of(record).map(|tick| tick.issued_at_ms),
+        };
+        if self.judge.is_plain(now) {
+            task.advance(broker_ms);
+            self.read_until_ms = Some(task.time().clock.now_ms);
+        } else {
+            self.advance_in_doubt(task, record, now, schemas);
         }
-        task.advance_by_wall_clock(wall_ms);
-        let written_ms = record.timestamp_ms.map(|at_ms| at_ms.min(wall_ms));
-        self.read_until_ms = self.read_until_ms.max(written_ms);
-        if has_append_time && (wall_ms - self.warned_ms).abs() >= WARNING_INTERVAL_MS {
-            self.warned_ms = wall_ms;
+    }
+
+    #[cold]
+    fn advance_in_doubt(
+        &mut self,
+        task: &mut Task<impl Processor>,
+        record: &SourceRecord<'_>,
+        now: Readings,
+        schemas: &mut impl Schemas,
+    ) {
+        let producer = now
+            .tick_ms
+            .is_none()
+            .then(|| task.producer_time(record, schemas));
+        let time = self.judge.judge(now, producer.flatten());
+        if time == RecordTime::Instance {
+            Self::follow_wall_clock(task, now.wall_ms);
+            self.read_until_ms = self.read_until_ms.max(Some(now.broker_ms.min(now.wall_ms)));
+        } else {
+            if time == RecordTime::BackToBroker {
+                Self::set_back(task, now.broker_ms);
+            }
+            task.advance(now.broker_ms);
+            self.read_until_ms = Some(self.by_instance(task.time().clock.now_ms));
+        }
+        if self.judge.has_skew() && (now.wall_ms - self.warned_ms).abs() >= WARNING_INTERVAL_MS {
+            self.warned_ms = now.wall_ms;
             tracing::warn!(
                 partition = task.partition,
-                timestamp_ms = record.timestamp_ms,
-                "the clocks of the broker and of this instance differ by more than 10 s, so reports count from when they are \
-                 processed: synchronise the clocks"
+                timestamp_ms = now.broker_ms,
+                trusted = if time == RecordTime::Instance {
+                    "instance"
+                } else {
+                    "broker"
+                },
+                "the clocks of the broker and of this instance differ by more than 10 s: synchronise the clocks"
             );
         }
+    }
+
+    #[inline(always)]
+    fn follow_wall_clock(task: &mut Task<impl Processor>, wall_ms: i64) {
+        if task.time().clock.now_ms > wall_ms + MAX_SKEW_MS {
+            Self::set_back(task, wall_ms);
+        }
+        task.advance_by_wall_clock(wall_ms);
+    }
+
+    /// A time of the partition, as the instance's clock shows it. `i64::MAX` stands for never.
+    fn by_instance(&self, at_ms: i64) -> i64 {
+        match at_ms {
+            i64::MAX => at_ms,
+            _ => at_ms.saturating_sub(self.judge.offset_ms()),
+        }
+    }
+
+    /// Are all records processed, but for those of the last seconds?
+    pub(super) fn is_current(&self, wall_ms: i64) -> bool {
+        self.read_until_ms >= Some(wall_ms - MAX_GAP_MS)
     }
 
     /// Notes how far the epoch that is being closed has come.
     pub(super) fn close_epoch(&mut self, task: &Task<impl Processor>) {
         // Before its first search, the task knows nothing about its timers.
         let timer_ms = Some(task.next_timer_ms()).filter(|at_ms| *at_ms > 0);
-        self.closed_until_ms = self.read_until_ms.min(timer_ms);
+        self.closed_until_ms = self
+            .read_until_ms
+            .min(timer_ms.map(|at_ms| self.by_instance(at_ms)));
     }
 
     /// Forgets the progress that was not committed.
     pub(super) fn abandon(&mut self) {
         (self.read_until_ms, self.closed_until_ms) = (None, None);
+        self.judge.rewind();
     }
 
-    /// Sets the clock back if it is in the future, because the wall clock of some owner was ahead.
-    fn correct_clock(task: &mut Task<impl Processor>, wall_ms: i64) {
+    #[cold]
+    fn set_back(task: &mut Task<impl Processor>, now_ms: i64) {
         let (partition, time) = (task.partition, task.time_mut());
-        if time.clock.now_ms > wall_ms + MAX_SKEW_MS {
-            tracing::warn!(
-                partition,
-                ahead_s = (time.clock.now_ms - wall_ms) / 1_000,
-                "the clock of the partition is ahead of this instance's, and is set back: synchronise the clocks"
-            );
-            time.clock.set_back(wall_ms);
-            time.note(Discontinuity::WallClock);
-        }
+        tracing::warn!(
+            partition,
+            ahead_s = (time.clock.now_ms - now_ms) / 1_000,
+            "the partition has followed a clock that was ahead, and is set back: synchronise the clocks"
+        );
+        time.clock.set_back(now_ms);
+        time.note(Discontinuity::WallClock);
     }
 
     /// Returns the tick that the partition needs now. Without `has_ticks`, its timers follow the wall clock instead, but
@@ -132,25 +190,25 @@ impl PartitionTime {
         has_ticks: bool,
         wall_ms: i64,
     ) -> Option<Tick> {
-        let (clock, timer_ms) = (&task.time().clock, task.next_timer_ms());
+        let (clock, timer_ms) = (&task.time().clock, self.by_instance(task.next_timer_ms()));
         let need = TickNeed {
             timer_ms,
-            clock_ms: clock.now_ms,
+            clock_ms: self.by_instance(clock.now_ms),
             is_at_end,
             is_announced: has_ticks && clock.expects_tick(),
             doubts_brokers: task.has_future_records,
         };
         self.read_until_ms = Some(match self.read_until_ms {
             // A connection that hangs looks like a quiet partition, but delivers no ticks.
-            _ if is_at_end && need.is_announced => wall_ms.min(clock.now_ms + MAX_GAP_MS),
+            _ if is_at_end && need.is_announced => wall_ms.min(need.clock_ms + MAX_GAP_MS),
             _ if is_at_end => wall_ms,
             Some(at_ms) => at_ms,
             None if clock.now_ms == 0 => wall_ms,
-            None => clock.now_ms,
+            None => need.clock_ms,
         });
         if !has_ticks {
             if is_at_end && (timer_ms <= wall_ms || clock.expects_tick()) {
-                task.advance_by_wall_clock(wall_ms);
+                Self::follow_wall_clock(task, wall_ms + self.judge.offset_ms());
             }
             return None;
         }
@@ -202,7 +260,6 @@ impl Timekeeper {
         let writer = self.ticks.as_ref().filter(|_| is_upgraded);
         let mut after_markers = None;
         for (partition, running) in tasks {
-            PartitionTime::correct_clock(&mut running.task, wall_ms);
             if !is_upgraded {
                 running.task.time_mut().note(Discontinuity::EarlierRelease);
             }
@@ -237,52 +294,5 @@ impl Timekeeper {
         let tasks = tasks.iter();
         let times = tasks.filter_map(|(at, running)| Some((*at, running.time.closed_until_ms?)));
         self.complete.lock().extend(times);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_timestamps_of_a_broker_whose_clock_jumps_are_not_used_until_it_is_right_again() {
-        const NOW: i64 = 1_700_000_000_000;
-        const HOUR: i64 = 3_600_000;
-        let mut time = PartitionTime::default();
-        for (what, at_ms, issued_at_ms, is_used) in [
-            ("a backlog", NOW - HOUR, None, true),
-            ("its tick", NOW - HOUR, Some(NOW - HOUR), true),
-            ("a tick that has waited", NOW, Some(NOW - HOUR), true),
-            ("a little ahead", NOW + MAX_SKEW_MS, None, true),
-            ("far ahead", NOW + HOUR, None, false),
-            ("right again", NOW, None, true),
-            (
-                "the tick of an instance that is ahead",
-                NOW,
-                Some(NOW + HOUR),
-                true,
-            ),
-            ("a tick shows that it is behind", 0, Some(NOW), false),
-            ("still behind", 1, None, false),
-            ("a tick shows that it is right", NOW, Some(NOW), true),
-        ] {
-            let tick = issued_at_ms.map(|issued_at_ms| Tick {
-                partition: 0,
-                issued_at_ms,
-                repeats: true,
-            });
-            let value = tick.map(|tick| tick.encode(1));
-            let record = SourceRecord {
-                offset: 0,
-                timestamp_ms: Some(at_ms),
-                key: tick.map(|_| Tick::KEY),
-                value: value.as_deref(),
-            };
-            assert_eq!(
-                time.append_time_ms(&record, NOW),
-                is_used.then_some(at_ms),
-                "{what}"
-            );
-        }
     }
 }

@@ -78,7 +78,11 @@ impl<P: Processor> RunningTask<P> {
             return;
         };
         let ids = self.task.time().schema_ids.iter();
-        if ids.filter(|id| lookup.lookup(**id).is_none()).count() == 0 {
+        let missing = ids.filter(|id| lookup.lookup(**id).is_none()).count();
+        if self.held_until.is_some_and(|until| Instant::now() < until) {
+            return;
+        }
+        if missing == 0 {
             self.starting_since = None;
         } else if since.elapsed() >= STORED_SCHEMAS_TIMEOUT {
             self.task.time_mut().note(Discontinuity::MissingSchema);
@@ -104,8 +108,13 @@ impl<P: Processor> RunningTask<P> {
         {
             self.last_frame = frame.filter(|frame| frame[0] == wire::MAGIC);
             self.task.set_signature(|| message.header(C_HEADER));
-            self.time
-                .advance(&mut self.task, record, message.has_append_time(), now_ms);
+            self.time.advance(
+                &mut self.task,
+                record,
+                message.has_append_time(),
+                lookup,
+                now_ms,
+            );
             self.task.set_headers(record, || message.headers());
             if self.task.offer(record, lookup)?.is_none() {
                 self.task.keep_headers(|| message.headers());
@@ -186,6 +195,7 @@ impl<P: Processor> RunningTask<P> {
             &mut self.task,
             &record,
             waiting.has_append_time,
+            lookup,
             waiting.bookmark.read_at_ms.min(now_ms),
         );
         self.task.set_signature(|| waiting.headers.last(C_HEADER));

@@ -8,7 +8,10 @@ use std::{
 use common::process::recent::RecentNames;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::runtime::{store::hash_index::hash, task::processor::Rejected};
+use crate::runtime::{
+    store::hash_index::hash,
+    task::{fates::Fates, processor::Rejected},
+};
 
 /// Size of [`AgentActivity::noted`]. Agents that share a slot only cost more time.
 const SLOTS: usize = 1 << 14;
@@ -32,36 +35,47 @@ pub struct AgentActivity {
     /// Hashes of an agent and an interval in which it was noted. They spare most reports the lock.
     noted: Box<[AtomicU64; SLOTS]>,
     agents: Mutex<RecentNames<Activity>>,
+    /// By the wall clock, which all partitions share.
+    fates: Mutex<RecentNames<Fates>>,
 }
 
 impl AgentActivity {
     /// The `expected` agents are never forgotten.
     #[must_use]
     pub fn new(expected: BTreeSet<String>) -> Self {
-        let mut agents = RecentNames::default();
+        let (mut agents, mut fates) = (RecentNames::default(), RecentNames::default());
+        fates.pin(expected.clone());
         agents.pin(expected);
         Self {
             noted: Box::new([const { AtomicU64::new(0) }; SLOTS]),
             agents: Mutex::new(agents),
+            fates: Mutex::new(fates),
         }
     }
 
     #[inline(always)]
-    pub(crate) fn heard(&self, agent_id: &str, observed_at_ms: i64, now_ms: i64) {
+    pub(crate) fn heard(&self, agent_id: &str, observed_at_ms: i64, is_fresh: bool, now_ms: i64) {
         let hash = hash(agent_id.as_bytes());
         let slot = &self.noted[hash.bucket(SLOTS) % SLOTS];
         let tag = hash.spread() ^ (now_ms.cast_unsigned() / INTERVAL_MS);
         if slot.load(Ordering::Relaxed) != tag {
             slot.store(tag, Ordering::Relaxed);
-            self.note(agent_id, observed_at_ms, now_ms);
+            self.note(agent_id, observed_at_ms, is_fresh, now_ms);
         }
     }
 
     #[inline(never)]
-    fn note(&self, agent_id: &str, observed_at_ms: i64, now_ms: i64) {
-        // Each partition has its own clock, and one that catches up must not set the time back.
+    fn note(&self, agent_id: &str, observed_at_ms: i64, is_fresh: bool, now_ms: i64) {
+        let wall_ms = common::now_ms();
+        if is_fresh && let Some(fates) = self.fates().entry(agent_id, wall_ms) {
+            fates.counted(wall_ms);
+        }
+        // Each partition has its own clock, and one that catches up must not set the time back. A time in the future is from
+        // a wrong clock.
         if let Some(agent) = self.agents().entry(agent_id, now_ms)
-            && agent.heard.is_none_or(|(at_ms, _)| at_ms <= now_ms)
+            && agent
+                .heard
+                .is_none_or(|(at_ms, _)| at_ms <= now_ms || at_ms > wall_ms)
         {
             agent.heard = Some((now_ms, observed_at_ms.saturating_sub(now_ms)));
         }
@@ -69,10 +83,28 @@ impl AgentActivity {
 
     #[cold]
     pub(crate) fn rejected(&self, agent_id: &str, rejected: &Rejected, now_ms: i64) {
+        self.lost(agent_id, &rejected.detail);
         let detail = &rejected.detail[..rejected.detail.floor_char_boundary(MAX_REASON_BYTES)];
         if let Some(agent) = self.agents().entry(agent_id, now_ms) {
             agent.rejected = Some((now_ms, detail.to_owned()));
         }
+    }
+
+    /// Notes a report that does not count.
+    #[cold]
+    pub(crate) fn lost(&self, agent_id: &str, reason: &str) {
+        // The next report must be noted, because it may count.
+        self.noted[hash(agent_id.as_bytes()).bucket(SLOTS) % SLOTS].store(0, Ordering::Relaxed);
+        let wall_ms = common::now_ms();
+        if let Some(fates) = self.fates().entry(agent_id, wall_ms) {
+            fates.lost(reason, wall_ms);
+        }
+    }
+
+    /// What has become of the reports of each agent. Processors wait while the caller holds the guard.
+    #[doc(hidden)]
+    pub fn fates(&self) -> MutexGuard<'_, RecentNames<Fates>> {
+        self.fates.lock()
     }
 
     /// The activity of each agent. Processors wait while the caller holds the guard.

@@ -51,13 +51,14 @@ impl<S: Scenario> Object<S> {
         checks.is_some_and(|checks| checks.of(agent).is_some())
     }
 
-    /// Returns what [`Self::apply_check`] must store for this report.
+    /// Returns what [`Self::apply_check`] must store for this report. No right clock shows more than `latest_ms`.
     pub(crate) fn admit_check(
         &self,
         agent_id: &str,
         mut new: Check,
         freshness_ms: i64,
         now_ms: i64,
+        latest_ms: i64,
     ) -> Result<Check, CheckRefusal> {
         let first;
         let agent = match self.checks.as_ref().and_then(|c| c.of(agent_id.as_bytes())) {
@@ -67,7 +68,7 @@ impl<S: Scenario> Object<S> {
                 &first
             }
         };
-        match agent.compare(&new) {
+        match agent.compare(&new, latest_ms) {
             Ordering::Less => return Err(CheckRefusal::Outdated),
             Ordering::Equal => return Err(CheckRefusal::Repeated),
             Ordering::Greater => {}
@@ -103,6 +104,10 @@ impl<S: Scenario> Object<S> {
         };
         let vote = self.votes.get(at);
         if !vote.counted && !self.is_held(vote.agent) {
+            return AgentChecks::after_expired_vote((vote.observed_at_ms, vote.sequence));
+        }
+        // A recovered vote has no report, and may have been about any check. So the next report replaces it.
+        if vote.report.iter().all(|part| part.is_empty()) {
             return AgentChecks::after_expired_vote((vote.observed_at_ms, vote.sequence));
         }
         agent.insert(Check {

@@ -213,6 +213,30 @@ impl<S: Scenario> Object<S> {
         }
     }
 
+    /// The position of an agent's vote, if that is dated after `latest_ms`. Such a vote was accepted while a clock was
+    /// ahead, and must not outdate the reports that come after it.
+    #[cold]
+    pub(crate) fn vote_from_the_future(
+        &self,
+        agent_id: &str,
+        latest_ms: i64,
+    ) -> Option<VotePosition> {
+        let position = self.position_of(agent_id);
+        (self.votes.head(position.vote.ok()?).observed_at_ms > latest_ms).then_some(position)
+    }
+
+    /// Stores a vote without its report, unless the agent's stored vote is as new.
+    pub(crate) fn recover_vote(&mut self, vote: &Opinion<'_, u8>) {
+        let agent_id = vote.agent_id;
+        let stored = self.votes.find(agent_id).map(|at| self.votes.head(at));
+        if !stored.is_ok_and(|own| {
+            (own.observed_at_ms, own.sequence) >= (vote.observed_at_ms, vote.sequence)
+        }) {
+            self.remove_checks_of(agent_id);
+            self.put_vote(self.position_of(agent_id), vote, true, &[]);
+        }
+    }
+
     /// The position of an agent's vote, existing or new.
     fn position_of(&self, agent_id: &str) -> VotePosition {
         let vote = self.votes.find(agent_id);

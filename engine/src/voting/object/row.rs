@@ -291,6 +291,11 @@ fn head(row: &[u8]) -> Option<Head> {
     Some(postcard::take_from_bytes(rest).ok()?.0)
 }
 
+/// The state in a row. The votes are not decoded.
+pub(crate) fn current_of_row(row: &[u8]) -> Option<CurrentState> {
+    head(row)?.1
+}
+
 /// Has an operator set the verdict of the object in this row? The votes are not decoded.
 #[must_use]
 pub fn is_overridden(row: &[u8]) -> bool {

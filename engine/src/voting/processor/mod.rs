@@ -21,9 +21,10 @@ use crate::{
     runtime::task::{
         epoch::Outputs,
         processor::{
-            Context, Event, Failure, KeyOutputs, Processor, ProcessorRow, Reason, Rejected,
-            TaskRequest, Value as _,
+            Context, Event, Failure, KeyOutputs, Processor, ProcessorRow, ProducerTime, Reason,
+            Rejected, TaskRequest, Value as _,
         },
+        published::{Difference, Fingerprints},
     },
 };
 
@@ -39,6 +40,7 @@ mod new_rules;
 mod numbers;
 mod partition;
 mod reconcile;
+mod repair;
 mod reports;
 #[doc(hidden)]
 pub mod routine;
@@ -353,6 +355,10 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     type Value = Object<S>;
 
     const CATCHES_UP: bool = true;
+    const FINGERPRINTS: Option<Fingerprints> = Some(Fingerprints {
+        of_row: repair::of_row::<S>,
+        of_output: repair::of_state,
+    });
 
     fn process(
         &mut self,
@@ -390,6 +396,28 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         reconcile::reconcile(self, outputs, context)
+    }
+
+    fn repair(
+        &mut self,
+        difference: &Difference,
+        lost_since_ms: i64,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Failure> {
+        repair::repair(self, difference, lost_since_ms, context)
+    }
+
+    fn producer_time(&self, schema: &common::avro::Schema, datum: &[u8]) -> Option<ProducerTime> {
+        let ((schema, datum), mut scratch) = (schema.branch(datum), Vec::new());
+        if schema.name != self.codecs.report.name() {
+            return None;
+        }
+        let report = self.codecs.read(schema, datum, &mut scratch).ok()?;
+        let opinion = self.scenario.opinion(&report).ok()?;
+        Some(ProducerTime {
+            at_ms: opinion.observed_at_ms,
+            is_by_instance: reports::is_dated_by_the_api(&opinion),
+        })
     }
 
     fn revisits(&self) -> bool {

@@ -61,15 +61,15 @@ pub(super) fn reconcile<S: Scenario>(
     if object.current.as_ref().map(|current| current.version) == version {
         if is_changed {
             update.publish(object);
-        } else if outputs.republishes {
-            update.repeat(object);
+        } else if let Some(own) = object.current.clone().filter(|_| outputs.republishes) {
+            update.publish_after(object, own.verdict);
         }
     }
     Ok(())
 }
 
 /// `None` if the value is not a state. Without its schema, the value is read as a state of this release.
-fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]) -> Option<State> {
+pub(super) fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]) -> Option<State> {
     let (codecs, (id, datum)) = (&processor.codecs, wire::split(value).ok()?);
     let writer = codecs.registry.as_ref().and_then(|all| all.known(id));
     let read = writer.and_then(|writer| writer.read(datum).ok());
@@ -103,21 +103,25 @@ fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, now_ms: i64) 
     }
 }
 
-/// Makes the object's state the published one, or its successor. Returns `true` for a successor.
-fn continue_from<S: Scenario>(
-    object: &mut Object<S>,
-    state: &State,
-    update: &ObjectUpdate<'_, S>,
-) -> bool {
+pub(super) fn current_of<S: Scenario>(state: &State) -> CurrentState {
     let index = |name: &String| S::Verdict::named(name).map(verdict_index);
-    let published = CurrentState {
+    CurrentState {
         verdict: index(&state.verdict),
         previous: state.previous_verdict.as_ref().map(index),
         basis: state.basis,
         cause: state.cause,
         since_ms: state.since_ms,
         version: state.version,
-    };
+    }
+}
+
+/// Makes the object's state the published one, or its successor. Returns `true` for a successor.
+fn continue_from<S: Scenario>(
+    object: &mut Object<S>,
+    state: &State,
+    update: &ObjectUpdate<'_, S>,
+) -> bool {
+    let published = current_of::<S>(state);
     let (replayed, acknowledgement) = (object.current.clone(), object.acknowledgement.take());
     object.decide(
         &update.processor.scenario,
@@ -170,11 +174,12 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
-    /// Publishes an unchanged state. It has its verdict as the previous one, so that consumers do not take it for a transition.
-    fn repeat(&mut self, object: &mut Object<S>) {
+    /// Publishes the state again, with the verdict that consumers have as the previous one. If that is the object's own
+    /// verdict, they do not take the state for a transition.
+    pub(super) fn publish_after(&mut self, object: &mut Object<S>, previous: Option<u8>) {
         let before = object.current.clone();
         if let Some(current) = &mut object.current {
-            current.previous = Some(current.verdict);
+            current.previous = Some(previous);
         }
         let why = object.why(&self.processor.scenario, self.now_ms);
         self.emit(object, why.as_deref());

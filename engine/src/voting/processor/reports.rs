@@ -39,12 +39,32 @@ impl<S: Scenario> ScenarioProcessor<S> {
         // The report is borrowed, because moving it out of the result would copy it.
         let report = report.as_ref().map_err(|e| Rejected::from(e.clone()))?;
         let opinion = self.scenario.opinion(report);
-        let opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
+        let mut opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
+        if opinion.observed_at_ms > context.now_ms {
+            opinion.observed_at_ms = self.corrected_time_ms(&opinion, context.now_ms);
+        }
         let result = self.vote(record, report, &opinion, context);
         if let (Err(Failure::Rejected(why)), Some(activity)) = (&result, &self.activity) {
             activity.rejected(opinion.agent_id, why, context.now_ms);
         }
         result
+    }
+
+    /// If the API has dated a report by a clock that is ahead, the agent is not to blame: the report counts from its arrival.
+    /// That does not hold for a signed report, because its copies would count, too.
+    #[inline(always)]
+    fn corrected_time_ms(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64) -> i64 {
+        let is_ahead = opinion.observed_at_ms > self.latest_ms(now_ms);
+        if is_ahead && self.keys.is_none() && is_dated_by_the_api(opinion) {
+            now_ms
+        } else {
+            opinion.observed_at_ms
+        }
+    }
+
+    /// The latest time that a report may have at `now_ms`.
+    fn latest_ms(&self, now_ms: i64) -> i64 {
+        now_ms.saturating_add(self.max_skew_ms)
     }
 
     #[inline(always)]
@@ -99,8 +119,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 return Ok(());
             }
             VoteOutcome::Outdated => {
-                self.counters.outdated.increment(1);
-                return Ok(());
+                let latest_ms = self.latest_ms(update.now_ms);
+                let Some(position) = object.vote_from_the_future(opinion.agent_id, latest_ms)
+                else {
+                    self.counters.outdated.increment(1);
+                    return Ok(());
+                };
+                position
             }
         };
         let (agent_id, now_ms) = (opinion.agent_id, update.now_ms);
@@ -112,9 +137,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         let object = entry.get_mut_or(Object::default);
         object.apply(position, opinion, freshness_ms, now_ms, record.value);
-        let is_excluded = self.note_stored(&mut update, object, opinion, Some(""));
         let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
+        let is_excluded = self.note_stored(
+            &mut update,
+            object,
+            opinion,
+            Some(""),
+            expires_at_ms.is_some(),
+        );
         if expires_at_ms.is_none() {
             self.count_late(opinion, now_ms);
             object.prune();
@@ -137,6 +168,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         object: &mut Object<S>,
         opinion: &Opinion<'_, S::Vote>,
         check_id: Option<&str>,
+        is_fresh: bool,
     ) -> bool {
         let now_ms = update.now_ms;
         if object.grace.is_some()
@@ -145,7 +177,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             object.note_awaited(opinion, check_id);
         }
         if let Some(activity) = &self.activity {
-            activity.heard(opinion.agent_id, opinion.observed_at_ms, now_ms);
+            activity.heard(opinion.agent_id, opinion.observed_at_ms, is_fresh, now_ms);
         }
         let mutes = self.partition.mutes();
         update.is_excluded_report =
@@ -249,7 +281,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
             return Ok(());
         }
         let admit = |object: &Object<S>| {
-            object.admit_check(agent_id, check, self.scenario.freshness_ms(), now_ms)
+            object.admit_check(
+                agent_id,
+                check,
+                self.scenario.freshness_ms(),
+                now_ms,
+                self.latest_ms(now_ms),
+            )
         };
         let admitted = match entry.get() {
             Some(object) => admit(object),
@@ -282,7 +320,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let awaited_id =
             (object.grace.is_some() && !check.overrules_report()).then(|| check.id.clone());
         let applied = object.apply_check(&self.scenario, agent_id, check, is_excluded, now_ms);
-        self.note_stored(update, object, opinion, awaited_id.as_deref());
+        self.note_stored(
+            update,
+            object,
+            opinion,
+            awaited_id.as_deref(),
+            applied.is_trouble.is_some(),
+        );
         update.has_trouble_ended = applied.has_trouble_ended;
         match applied.is_trouble {
             None => self.count_late(opinion, now_ms),
@@ -328,6 +372,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
         self.counters.late.increment(1);
         // After an outage of Kafka, very many reports are late. So note at most one in each ms.
         if self.late_added_ms.replace(now_ms) != now_ms {
+            if let Some(activity) = &self.activity {
+                activity.lost(
+                    opinion.agent_id,
+                    "the report is older than --freshness: check the agent's clock",
+                );
+            }
             self.late.add(LateReport {
                 agent_id: opinion.agent_id.to_owned(),
                 object_id: opinion.object_id.to_owned(),
@@ -350,6 +400,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
             );
         }
     }
+}
+
+/// The API gives a report without a time and a sequence number its time of arrival as both. The sequence number is in
+/// microseconds, plus the report's index in its request.
+pub(super) fn is_dated_by_the_api<V>(opinion: &Opinion<'_, V>) -> bool {
+    (0..1_000).contains(&(opinion.sequence / 1_000).saturating_sub(opinion.observed_at_ms))
 }
 
 /// Rejects an observation from the future, and a time that is not in milliseconds.

@@ -325,6 +325,25 @@ pub fn agents_needed<S: Scenario>(
     Ok(needed)
 }
 
+/// The smallest number of agents that can raise an alarm about a new object, if their weights are high enough. `None` if ten
+/// are too few, for example because the scenario also needs time.
+#[doc(hidden)]
+pub fn fewest_agents_for_alarm<S: Scenario>(scenario: &S, now_ms: i64) -> Option<usize> {
+    let with_vote = |value| {
+        let mut object = Object::<S>::default();
+        (1..=10).find(|agent: &usize| {
+            let agent_id = format!("\u{1}{agent}");
+            let vote = Opinion::new("", &agent_id, value, now_ms).with_weight(1_000);
+            try_vote(&mut object, scenario, &vote, now_ms);
+            object.is_alarm_by_votes()
+        })
+    };
+    (0..=u8::MAX)
+        .filter_map(S::Vote::from_index)
+        .filter_map(with_vote)
+        .min()
+}
+
 /// The verdicts that agents can vote for, each with its index and as a vote.
 fn votable<S: Scenario>() -> impl Iterator<Item = (S::Verdict, u8, S::Vote)> {
     S::Verdict::all().iter().filter_map(|verdict| {

@@ -94,7 +94,10 @@ fn votes(row: &ObjectRow, names: &Vocabulary) -> Result<Vec<ExportedVote>> {
             observed_at_ms: vote.observed_at_ms,
             sequence: vote.sequence,
             counted: vote.counted,
-            report: ExportedRecord::of(&vote.report.concat())?,
+            report: Some(vote.report.concat())
+                .filter(|report| !report.is_empty())
+                .map(|report| ExportedRecord::of(&report))
+                .transpose()?,
             first_trouble_ms: row
                 .first
                 .filter(|first| first.vote == position)

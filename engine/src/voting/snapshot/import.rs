@@ -198,7 +198,11 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         let Err(position) = object.votes.find(&vote.agent_id) else {
             bail!("it has two votes");
         };
-        let report = self.schemas.value(&vote.report)?;
+        let report = vote
+            .report
+            .as_ref()
+            .map(|report| self.schemas.value(report));
+        let report = report.transpose()?.unwrap_or_default();
         let bytes = object.votes.stored_bytes() + vote.agent_id.len() + report.len();
         ensure!(
             bytes < LARGEST_RECORD_BYTES,
@@ -217,7 +221,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
                 .get_or_insert_default()
                 .put(&vote.agent_id, agent);
         }
-        let index = self.vote(&vote.vote, Some(&vote.report), is_normal)?;
+        let index = self.vote(&vote.vote, vote.report.as_ref(), is_normal)?;
         // A row is shorter if the agent's id is a slice of the report.
         let mut slices = report.windows(vote.agent_id.len().max(1));
         let slice = slices.find(|slice| *slice == vote.agent_id.as_bytes());

@@ -75,7 +75,7 @@ impl ExportedObject {
     pub fn schema_ids(&self) -> impl Iterator<Item = u32> {
         let checks = self.votes.iter().flat_map(|vote| &vote.checks);
         let of_checks = checks.filter_map(|check| check.report.as_ref());
-        let of_votes = self.votes.iter().map(|vote| &vote.report);
+        let of_votes = self.votes.iter().filter_map(|vote| vote.report.as_ref());
         of_votes.chain(of_checks).map(|report| report.schema)
     }
 }
@@ -116,7 +116,8 @@ pub(super) struct ExportedVote {
     pub(super) observed_at_ms: i64,
     pub(super) sequence: i64,
     pub(super) counted: bool,
-    pub(super) report: ExportedRecord,
+    /// `None` if the vote was recovered from the states topic.
+    pub(super) report: Option<ExportedRecord>,
     /// Set for the agent that has reported the present trouble first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) first_trouble_ms: Option<i64>,

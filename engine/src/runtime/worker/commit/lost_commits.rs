@@ -23,7 +23,7 @@ use rdkafka::{
     error::KafkaError, producer::Producer as _,
 };
 
-use super::{CALL_TIMEOUT, Committer, ErrorAction, rounds::goes_on};
+use super::{CALL_TIMEOUT, Committer, ErrorAction, output_offsets::OutputOffsets, rounds::goes_on};
 use crate::runtime::{
     kafka::{
         offsets::{self, kafka_partition},
@@ -48,7 +48,10 @@ type Offsets = BTreeMap<i32, i64>;
 /// The outputs of each partition's last commit. They are kept when a worker ends, because the next worker may have to
 /// publish them again.
 #[derive(Debug, Default)]
-pub struct LastOutputs(Mutex<BTreeMap<u32, Epochs>>);
+pub struct LastOutputs {
+    epochs: Mutex<BTreeMap<u32, Epochs>>,
+    pub(crate) offsets: OutputOffsets,
+}
 
 /// The outputs of the last committed epoch, and those of the epoch whose commit is under way or has an unknown outcome.
 #[derive(Debug, Default)]
@@ -72,7 +75,7 @@ impl LastOutputs {
     /// Adds the outputs of an epoch that is about to be committed. `offset` is the offset of the last output; `None` if
     /// the epoch has no outputs.
     fn delivered(&self, task: &TaskEpoch, offset: Option<i64>) {
-        let mut partitions = self.0.lock();
+        let mut partitions = self.epochs.lock();
         let epochs = partitions.entry(task.partition).or_default();
         epochs.in_flight = match offset {
             Some(offset) => Some(Published {
@@ -90,14 +93,14 @@ impl LastOutputs {
 
     /// Call this when the epoch in flight is committed. Frees the outputs of the epoch before it.
     pub(super) fn committed(&self, partition: u32) {
-        if let Some(epochs) = self.0.lock().get_mut(&partition) {
+        if let Some(epochs) = self.epochs.lock().get_mut(&partition) {
             epochs.committed = epochs.in_flight.take();
         }
     }
 
     /// Call this when the epoch in flight is aborted. Returns the offset of the last committed output.
     fn aborted(&self, partition: u32) -> Option<i64> {
-        let mut partitions = self.0.lock();
+        let mut partitions = self.epochs.lock();
         let epochs = partitions.get_mut(&partition)?;
         epochs.in_flight = None;
         Some(epochs.committed.as_ref()?.offset)
@@ -105,7 +108,7 @@ impl LastOutputs {
 
     /// The offset of the last committed output.
     fn offset(&self, partition: u32) -> Option<i64> {
-        let partitions = self.0.lock();
+        let partitions = self.epochs.lock();
         let last = partitions.get(&partition)?.committed.as_ref()?;
         Some(last.offset)
     }
@@ -117,7 +120,7 @@ impl LastOutputs {
     }
 
     fn find(&self, partition: u32, digest: u64) -> Option<Published> {
-        let partitions = self.0.lock();
+        let partitions = self.epochs.lock();
         let epochs = partitions.get(&partition)?;
         let mut both = epochs.in_flight.iter().chain(&epochs.committed);
         both.find(|last| last.digest == digest).cloned()
@@ -126,7 +129,7 @@ impl LastOutputs {
     /// Finds a partition whose outputs take much memory and should be freed, because it has no newer ones. Returns the
     /// same partition again after [`IDLE`] at the earliest.
     pub(crate) fn find_idle(&self, is_owned: impl Fn(u32) -> bool) -> Option<u32> {
-        let mut partitions = self.0.lock();
+        let mut partitions = self.epochs.lock();
         partitions.iter_mut().find_map(|(partition, epochs)| {
             let last = epochs.committed.as_mut()?;
             let is_idle = last.checked.elapsed() >= IDLE
@@ -145,20 +148,20 @@ impl LastOutputs {
             committed: Some(last),
             in_flight: None,
         };
-        self.0.lock().insert(partition, epochs);
+        self.epochs.lock().insert(partition, epochs);
     }
 
     /// Simulates that the output topic has lost the last output of a partition.
     #[cfg(test)]
     pub(super) fn lose(&self, partition: u32) {
-        let mut partitions = self.0.lock();
+        let mut partitions = self.epochs.lock();
         let last = partitions.get_mut(&partition).unwrap().committed.as_mut();
         last.unwrap().offset += 1;
     }
 
     /// Frees the outputs that are kept for a partition.
     pub fn forget(&self, partition: u32) {
-        self.0.lock().remove(&partition);
+        self.epochs.lock().remove(&partition);
     }
 }
 
@@ -168,6 +171,10 @@ impl Committer {
         let _access = self.lock_stores()?;
         for task in &epoch.tasks {
             let end = self.position(self.topics.states, task);
+            if let Some(end) = end {
+                let offsets = &self.settings.last_outputs.offsets;
+                offsets.delivered(task.partition, task.outputs.state_count(), end);
+            }
             let offset = end.map(|end| end - 1);
             self.settings.last_outputs.delivered(task, offset);
         }

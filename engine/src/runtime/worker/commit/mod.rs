@@ -42,6 +42,7 @@ use crate::{
 mod barrier;
 mod errors;
 mod lost_commits;
+mod output_offsets;
 mod rounds;
 
 pub use crate::runtime::kafka::transactional::{claim_id, is_refused, transactional};

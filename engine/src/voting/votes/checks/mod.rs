@@ -220,13 +220,17 @@ impl AgentChecks {
         self.removed
     }
 
-    /// Compares a report with what is known about its check. It counts only if it is greater.
-    pub(crate) fn compare(&self, new: &Check) -> Ordering {
+    /// Compares a report with what is known about its check. It counts only if it is greater. A time after
+    /// `latest_ms` was stored while a clock was ahead, and outdates nothing.
+    pub(crate) fn compare(&self, new: &Check, latest_ms: i64) -> Ordering {
         match self.get(&new.id) {
             // Events count in any order.
             Some(old) if old.events.is_some() && new.events.is_some() => Ordering::Greater,
+            Some(old) if old.observed_at_ms > latest_ms => Ordering::Greater,
             Some(old) => new.order().cmp(&old.order()),
-            None if Some(new.order()) < self.removed => Ordering::Less,
+            None if Some(new.order()) < self.removed.filter(|(at_ms, _)| *at_ms <= latest_ms) => {
+                Ordering::Less
+            }
             None => Ordering::Greater,
         }
     }

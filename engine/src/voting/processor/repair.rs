@@ -1,0 +1,129 @@
+//! Makes an object and the states topic agree again, after Kafka has lost records. The side that knows more wins.
+
+use common::{
+    avro::wire,
+    schema::{Severity, State, Verdict as _},
+};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{ScenarioProcessor, reconcile, update::ObjectUpdate, view};
+use crate::{
+    runtime::task::{
+        processor::{Context, Failure, KeyOutputs},
+        published::Difference,
+    },
+    voting::{
+        object::{CurrentState, Object, row::current_of_row, verdict_index},
+        scenario::general::{Scenario, VoteValue as _},
+        votes::Opinion,
+    },
+};
+
+fn fingerprint(verdict: &[u8], since_ms: i64, version: i64) -> u64 {
+    xxh3_64_with_seed(
+        verdict,
+        (since_ms ^ version.rotate_left(44)).cast_unsigned(),
+    )
+}
+
+fn of_current<S: Scenario>(current: &CurrentState) -> u64 {
+    fingerprint(
+        view::name::<S>(current.verdict).as_bytes(),
+        current.since_ms,
+        current.version,
+    )
+}
+
+pub(super) fn of_row<S: Scenario>(row: &[u8]) -> Option<u64> {
+    current_of_row(row).as_ref().map(of_current::<S>)
+}
+
+/// Reads only the first fields of a state. All releases have the same ones, so this needs no registry.
+pub(super) fn of_state(value: &[u8]) -> Option<u64> {
+    fn long(rest: &mut &[u8]) -> Option<i64> {
+        let number;
+        // Postcard encodes signed numbers as Avro does.
+        (number, *rest) = postcard::take_from_bytes(rest).ok()?;
+        Some(number)
+    }
+    fn text<'v>(rest: &mut &'v [u8]) -> Option<&'v [u8]> {
+        let length = usize::try_from(long(rest)?).ok()?;
+        rest.split_off(..length)
+    }
+    let rest = &mut wire::split(value).ok()?.1;
+    let [_object_id, _scenario, verdict] = [text(rest)?, text(rest)?, text(rest)?];
+    let has_previous_verdict = long(rest)? == 1;
+    if has_previous_verdict {
+        text(rest)?;
+    }
+    let [_basis, _cause, since_ms, version] = [long(rest)?, long(rest)?, long(rest)?, long(rest)?];
+    Some(fingerprint(verdict, since_ms, version))
+}
+
+/// See [`Processor::repair`](crate::runtime::task::processor::Processor::repair).
+pub(super) fn repair<S: Scenario>(
+    processor: &ScenarioProcessor<S>,
+    difference: &Difference,
+    lost_since_ms: i64,
+    context: &mut Context<'_, Object<S>>,
+) -> Result<(), Failure> {
+    let (key, value) = (&difference.key[..], difference.published.as_deref());
+    let (mut update, objects) = ObjectUpdate::begin(processor, key, context);
+    let entry = objects.entry(key)?;
+    let current = entry.get().and_then(|object| object.current.clone());
+    if current.as_ref().map(of_current::<S>) != difference.stored {
+        return Ok(());
+    }
+    let published = value.and_then(|value| reconcile::decode(processor, value));
+    let published = published.filter(|state| state.object_id.as_bytes() == key);
+    let is_ahead = |state: &&State| match &current {
+        Some(own) => (state.since_ms, state.version) > (own.since_ms, own.version),
+        None => state.since_ms >= lost_since_ms,
+    };
+    if let Some(state) = published.as_ref().filter(is_ahead) {
+        let object = entry.get_mut_or(Object::default);
+        adopt_votes(object, state);
+        let is_normal = state.severity == Some(Severity::Normal);
+        object.evidence = state.evidence.clone().filter(|_| !is_normal).map(Box::new);
+        object
+            .current
+            .get_or_insert_with(|| reconcile::current_of::<S>(state));
+        let outputs = KeyOutputs {
+            key,
+            published: value,
+            replayed: None,
+            republishes: false,
+        };
+        return reconcile::reconcile(processor, &outputs, context);
+    }
+    match entry.get_mut().zip(current) {
+        Some((object, own)) => {
+            let known = published.map(|state| S::Verdict::named(&state.verdict).map(verdict_index));
+            update.publish_after(object, known.unwrap_or(own.verdict));
+        }
+        None => update.outputs.emit(key, None),
+    }
+    Ok(())
+}
+
+/// Takes over the votes whose reports Kafka has lost. Without them, the object would go back to an earlier verdict.
+fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &State) {
+    for vote in &state.votes {
+        if let Some(index) = vote_index::<S>(&vote.verdict) {
+            let opinion = Opinion::new("", &vote.agent_id, index, vote.observed_at_ms)
+                .with_weight(vote.weight.try_into().unwrap_or(1));
+            object.recover_vote(&opinion.with_sequence(vote.sequence));
+        }
+    }
+}
+
+/// The vote with this label. A state has numbers as the agents sent them, so a number becomes the step below it.
+fn vote_index<S: Scenario>(label: &str) -> Option<u8> {
+    let labels =
+        || (0..=u8::MAX).filter_map(|index| Some((index, S::Vote::from_index(index)?.label())));
+    let by_number = || {
+        let number: f64 = label.parse().ok()?;
+        labels().rfind(|(_, step)| step.parse().is_ok_and(|step: f64| step <= number))
+    };
+    Some(labels().find(|(_, own)| own == label).or_else(by_number)?.0)
+}
