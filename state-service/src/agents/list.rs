@@ -4,13 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::{
+    http::alerting::{AlertingStatus, ProblemReason},
     process::recent::{MAX_NAMES, RecentNames},
     schema::Mute,
 };
 use engine::voting::{agents::activity::Activity, processor::census::Census};
 use serde::{Deserialize, Serialize};
 
-use super::silence::AgentSilences;
+use super::{
+    alerting::{AlertingFacts, Application},
+    silence::AgentSilences,
+};
 use crate::cluster::lag::MAX_LAG_MS;
 
 /// After an outage of Kafka or of an instance, agents get at most this time to be heard again, in ms.
@@ -25,11 +29,15 @@ pub(crate) struct AgentRules {
     pub(crate) max_silence_ms: BTreeMap<String, i64>,
     /// An agent disagrees if it is alone for long in this many alarms.
     pub(crate) disagrees_at: u64,
+    /// The number of agents that an alarm needs; 0 if it is not known.
+    pub(crate) agents_needed: usize,
 }
 
 /// The agents of an application.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct AgentList {
+    /// Can an alarm get through?
+    alerting: AlertingStatus,
     /// Sorted by id.
     pub(crate) agents: Vec<Agent>,
     /// The last refusal for each address whose requests have no login or name, the newest first.
@@ -97,6 +105,8 @@ pub(crate) struct Fault {
 pub(crate) struct InstanceAgents {
     agents: BTreeMap<String, Agent>,
     pub(super) unknown_senders: Vec<Fault>,
+    /// `None` from an earlier release.
+    pub(super) alerting: Option<AlertingFacts>,
     partitions: BTreeSet<u32>,
     /// The partitions on which each agent is muted.
     muted_on: BTreeMap<String, BTreeSet<u32>>,
@@ -135,6 +145,10 @@ impl Agent {
         self.last_refusal = self.last_refusal.take().max(other.last_refusal);
     }
 
+    pub(super) fn is_muted(&self) -> bool {
+        self.mute.is_some()
+    }
+
     /// Expected and muted agents are always listed.
     fn is_pinned(&self, expected: &BTreeMap<String, i64>) -> bool {
         self.mute.is_some() || expected.contains_key(&self.agent_id)
@@ -146,6 +160,7 @@ impl InstanceAgents {
         Self {
             agents: BTreeMap::new(),
             unknown_senders: Vec::new(),
+            alerting: None,
             partitions: BTreeSet::new(),
             muted_on: BTreeMap::new(),
             counted_at_ms: Some(now_ms),
@@ -227,6 +242,14 @@ impl InstanceAgents {
         }
     }
 
+    /// Call this after all agents were added.
+    pub(super) fn set_alerting(&mut self, mut facts: AlertingFacts) {
+        self.agents
+            .values()
+            .for_each(|agent| facts.add_heard(agent));
+        self.alerting = Some(facts);
+    }
+
     /// Removes the agents that are neither `expected` nor muted.
     pub(super) fn keep_only(&mut self, expected: &BTreeMap<String, i64>) {
         self.agents.retain(|_, agent| agent.is_pinned(expected));
@@ -244,6 +267,9 @@ impl InstanceAgents {
                 .extend(partitions);
         }
         self.unknown_senders.extend(other.unknown_senders);
+        self.alerting
+            .get_or_insert_default()
+            .merge(other.alerting.unwrap_or_default());
         self.partitions.extend(other.partitions);
         self.counted_at_ms = self.counted_at_ms.min(other.counted_at_ms);
         self.is_truncated |= other.is_truncated;
@@ -314,6 +340,7 @@ impl AgentList {
         now_ms: i64,
     ) -> Self {
         let lacks_instance = parts.iter().any(Option::is_none);
+        let knows_all_agents = parts.iter().flatten().all(|part| part.alerting.is_some());
         let nothing = InstanceAgents::new(now_ms, 0, now_ms);
         let mut all = parts
             .into_iter()
@@ -352,15 +379,40 @@ impl AgentList {
             }
             agents.push(agent);
         }
+        // A missing partition could be further behind than the others.
+        let behind_ms = behind_ms.filter(|_| !partial || !is_current);
+        let alerting = all.alerting.unwrap_or_default().status(Application {
+            agents: &agents,
+            unknown_senders: &all.unknown_senders,
+            behind_ms: behind_ms.filter(|_| !partial),
+            agents_needed: if knows_all_agents {
+                rules.agents_needed
+            } else {
+                0
+            },
+        });
         Self {
+            alerting,
             agents,
             unknown_senders: all.unknown_senders,
             counted_at_ms: all.counted_at_ms,
-            // A missing partition could be further behind than the others.
-            behind_ms: behind_ms.filter(|_| !partial || !is_current),
+            behind_ms,
             truncated: all.is_truncated,
             partial,
         }
+    }
+
+    /// Agents that were last heard before a restart are known only from their votes. Until these are counted, it is too
+    /// early to say that there are too few. Removes that problem then, and returns `true`.
+    pub(super) fn defer_until_counted(&mut self) -> bool {
+        let problems = &mut self.alerting.problems;
+        let is_uncounted = self.counted_at_ms.is_none();
+        problems
+            .extract_if(.., |one| {
+                is_uncounted && one.reason == ProblemReason::TooFewAgents
+            })
+            .count()
+            > 0
     }
 
     /// Is it certain that the application knows no agent with this id?

@@ -2,6 +2,7 @@
 //!
 //! Each instance knows the votes on its partitions ([`counting`]), and the requests that it has received ([`senders`]).
 //! [`list`] adds up what the instances know. The [`silence`] of expected agents survives restarts in a [`checkpoint`].
+//! [`alerting`] concludes whether an alarm can get through.
 
 use std::{
     sync::{
@@ -12,7 +13,7 @@ use std::{
 };
 
 use common::{
-    process::{recent::MAX_NAME_BYTES, time::now_ms},
+    process::{panics, recent::MAX_NAME_BYTES, time::now_ms},
     schema::Command,
 };
 use engine::{
@@ -20,15 +21,17 @@ use engine::{
     voting::{
         agents::{activity::AgentActivity, mutes_in},
         object::EXCLUSIONS_LAYOUT,
+        processor::view::fewest_agents_for_alarm,
     },
 };
 use parking_lot::Mutex;
 
 use crate::{
-    cluster::ClusterError,
+    cluster::{ClusterError, lag::MAX_LAG_MS},
     objects::{ObjectError, ObjectResult, ObjectService},
 };
 
+mod alerting;
 pub(crate) mod checkpoint;
 pub(crate) mod counting;
 pub(crate) mod keys;
@@ -62,8 +65,12 @@ impl<S: Scenario> AgentService<S> {
         objects: Arc<ObjectService<S>>,
         activity: Arc<AgentActivity>,
         senders: Arc<senders::SenderLog>,
-        rules: AgentRules,
+        mut rules: AgentRules,
     ) -> Self {
+        // A scenario may not expect votes without reports.
+        let needed =
+            panics::catch(|| fewest_agents_for_alarm(&*objects.encoder.scenario, now_ms()));
+        rules.agents_needed = needed.ok().flatten().unwrap_or(0);
         let expected = rules.max_silence_ms.keys().cloned();
         senders.expect(expected.clone().collect());
         let (query, freshness_ms) = (
@@ -85,6 +92,17 @@ impl<S: Scenario> AgentService<S> {
     /// All agents. With `only_expected`, only those that are expected or muted.
     pub(crate) async fn list(&self, only_expected: bool) -> ObjectResult<AgentList> {
         self.check_upgraded()?;
+        let mut list = self.gather(only_expected).await?;
+        if list.defer_until_counted() && only_expected {
+            // The whole list starts a count on each instance.
+            self.gather(false).await?;
+            list = self.gather(true).await?;
+            list.defer_until_counted();
+        }
+        Ok(list)
+    }
+
+    async fn gather(&self, only_expected: bool) -> ObjectResult<AgentList> {
         let cluster = &self.objects.cluster;
         let path = format!("{INTERNAL_PATH}?expected={only_expected}");
         let (own, mut parts) =
@@ -112,7 +130,21 @@ impl<S: Scenario> AgentService<S> {
             self.interrupted_ms.load(Ordering::Relaxed),
             now_ms,
         );
-        for task in query.local_tasks() {
+        let (mut facts, tasks) = (alerting::AlertingFacts::default(), query.local_tasks());
+        let view = query.view().borrow().clone();
+        if let Some(why) = view.not_ready.filter(|_| !tasks.is_empty()) {
+            facts.add_not_ready(&view.instance, &why);
+        }
+        for (agent_id, fates) in self.activity.fates().iter(now_ms) {
+            facts.add_agent(agent_id, fates, now_ms);
+            facts.add_counted(
+                fates
+                    .counted_ms
+                    .filter(|at_ms| *at_ms <= now_ms + MAX_LAG_MS),
+            );
+        }
+        for task in tasks {
+            facts.add_partition(task.partition, &task.fates(), now_ms);
             let mutes = mutes_in(&task.store).map_err(ClusterError::internal)?;
             if query.is_current(&task, Duration::ZERO) {
                 let census = self.counter.latest(task.partition);
@@ -126,6 +158,8 @@ impl<S: Scenario> AgentService<S> {
             let agent = known.agent(&agent_id);
             agent.last_heard_ms = agent.last_heard_ms.max(silence.last_heard_ms);
         }
+        self.senders.add_losses(&mut facts, now_ms);
+        known.set_alerting(facts);
         if only_expected {
             known.keep_only(expected);
         }

@@ -9,9 +9,13 @@ use std::{
 };
 
 use common::process::recent::RecentNames;
+use engine::runtime::task::fates::Fates;
 use parking_lot::Mutex;
 
-use super::list::{Fault, InstanceAgents};
+use super::{
+    alerting::AlertingFacts,
+    list::{Fault, InstanceAgents},
+};
 use crate::objects::{login::Login, mapping::Speakers};
 
 /// Maximum number of addresses, and of senders, that are kept for one agent.
@@ -57,7 +61,8 @@ impl Seen {
 
 #[derive(Debug, Default)]
 struct Requests {
-    heard_ms: Option<i64>,
+    /// An accepted request counts here, whatever the processor makes of its reports.
+    fates: Fates,
     addresses: Seen,
     senders: Seen,
     warning: Option<Fault>,
@@ -141,7 +146,7 @@ impl SenderLog {
             let Some(known) = agents.entry(agent, now_ms) else {
                 continue;
             };
-            known.heard_ms = Some(now_ms);
+            known.fates.counted(now_ms);
             address
                 .iter()
                 .for_each(|one| known.addresses.add(one, now_ms));
@@ -187,6 +192,10 @@ impl SenderLog {
             let (agents, log) = &mut *self.agents.lock();
             if let Some(known) = agents.entry(agent, now_ms) {
                 known.refusal = Some(fault.clone());
+                // After other answers, the agent should try again.
+                if (400..500).contains(&status) && ![408, 429].contains(&status) {
+                    known.fates.lost(reason, now_ms);
+                }
             }
             log.allows(agent, &fault)
         } else {
@@ -208,6 +217,12 @@ impl SenderLog {
         }
     }
 
+    pub(super) fn add_losses(&self, facts: &mut AlertingFacts, now_ms: i64) {
+        for (agent_id, known) in self.agents.lock().0.iter(now_ms) {
+            facts.add_agent(agent_id, &known.fates, now_ms);
+        }
+    }
+
     pub(super) fn add_to(&self, all: &mut InstanceAgents, now_ms: i64) {
         let (addresses, _) = &*self.by_address.lock();
         let refusals = addresses.iter(now_ms).filter_map(|(_, last)| last.clone());
@@ -216,7 +231,7 @@ impl SenderLog {
         all.is_truncated |= agents.is_truncated(now_ms);
         for (agent_id, known) in agents.iter(now_ms) {
             let agent = all.agent(agent_id);
-            agent.last_heard_ms = agent.last_heard_ms.max(known.heard_ms);
+            agent.last_heard_ms = agent.last_heard_ms.max(known.fates.counted_ms);
             agent.addresses = known.addresses.recent(now_ms).collect();
             agent.senders = known.senders.recent(now_ms).collect();
             agent.last_warning.clone_from(&known.warning);

@@ -24,6 +24,7 @@ fn rules(agents: &[&str], max_silence_ms: i64) -> AgentRules {
             .map(|id| ((*id).to_owned(), max_silence_ms))
             .collect(),
         disagrees_at: 5,
+        agents_needed: 0,
     }
 }
 
