@@ -31,7 +31,7 @@ pub(crate) enum ServiceStage<A> {
 pub(crate) struct ScenarioApp<S: Scenario> {
     pub(crate) objects: Arc<ObjectService<S>>,
     pub(crate) agents: Arc<AgentService<S>>,
-    pub(crate) incidents: IncidentService<S>,
+    pub(crate) incidents: Arc<IncidentService<S>>,
     pub(crate) feed: Arc<TransitionFeed>,
     pub(crate) notifier_urls: Vec<String>,
     pub(crate) scenarios: InstalledScenarios,

@@ -86,6 +86,15 @@ impl IncidentArchive {
         read: impl FnOnce(&mut ArchiveReader<'_>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         self.indexing.call_once(|| self.start_indexing());
+        self.open_unindexed(since_ms, read).await
+    }
+
+    /// Like [`Self::open`], but does not start the thread that builds the index.
+    pub(super) async fn open_unindexed<T>(
+        &self,
+        since_ms: i64,
+        read: impl FnOnce(&mut ArchiveReader<'_>) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let turn = tokio::time::timeout(READ_TIMEOUT, self.readers.acquire()).await;
         let _turn = turn.context("too many requests read the archive")?;
         let deadline = Instant::now() + READ_TIMEOUT;

@@ -11,6 +11,7 @@ use crate::objects::{ObjectError, ObjectService, list::ListQuery};
 pub(crate) mod archive;
 mod index;
 mod markdown;
+pub(crate) mod repair;
 pub(crate) mod rules;
 pub(crate) mod selection;
 mod timeline;

@@ -141,10 +141,11 @@ impl<A: Send + Sync + 'static> Host<A> {
     /// granted. Only a service that votes has a `vocabulary`, and gets a topic for incidents.
     ///
     /// # Errors
-    /// A topic has wrong settings.
+    /// A topic has wrong settings, or Kafka has lost the state.
     pub(crate) async fn topics(
         &self,
         vocabulary: Option<Vocabulary>,
+        identity: &Identity,
     ) -> anyhow::Result<TopicLayout> {
         let settings = &self.settings;
         let wanted = RequiredTopics {
@@ -156,9 +157,10 @@ impl<A: Send + Sync + 'static> Host<A> {
             has_incidents: vocabulary.is_some(),
         };
         let waiting = |why: &str| self.wait_for(format!("waiting for Kafka: {why}"));
-        let layout = settings
-            .kafka
-            .patiently(|| wanted.ensure(vocabulary.as_ref()), waiting);
+        let layout = settings.kafka.patiently(
+            || wanted.ensure(vocabulary.as_ref(), &identity.stores),
+            waiting,
+        );
         let layout = layout.await?;
         tracing::debug!("the topics are there");
         self.wait_for("waiting for the schema registry".to_owned());

@@ -43,6 +43,9 @@ pub(crate) struct Manifest {
     pub(crate) vocabulary: Option<Vocabulary>,
     /// Kafka's id of the changelog, in hexadecimal. With another id, the topic was deleted.
     pub(crate) changelog_id: Option<String>,
+    /// Has an instance begun with this changelog when it was empty? Then it does not continue any earlier state.
+    #[serde(default)]
+    pub(crate) began_empty: bool,
     /// Set if an import has made the earlier records of the reports topic useless for a reset.
     pub(crate) replay_from: Option<ReplayStart>,
     /// Set while the rows are being replaced.
@@ -197,12 +200,23 @@ impl ManifestStore<'_> {
 
     /// Kafka's id of a topic; `None` if the topic is missing, or the brokers do not tell it.
     pub(crate) async fn topic_id(self, topic: &str) -> Result<Option<u128>> {
+        Ok(self.ids(topic).await?.1)
+    }
+
+    /// The id of the cluster, and [that of a topic](Self::topic_id).
+    pub(super) async fn ids(self, topic: &str) -> Result<(Option<String>, Option<u128>)> {
         let (config, topic) = (self.consumer(), topic.to_owned());
         let look = move || {
             let client: kafka::Consumer = kafka::create(&config)?;
             let found = access::topics(client.client(), &[&topic], REQUEST_TIMEOUT);
+            let cluster_id = found
+                .is_ok()
+                .then(|| client.client().fetch_cluster_id(REQUEST_TIMEOUT));
             spawn_blocking(move || drop(client));
-            Ok(found?.first().and_then(|topic| topic.id))
+            Ok((
+                cluster_id.flatten(),
+                found?.first().and_then(|topic| topic.id),
+            ))
         };
         spawn_blocking(look).await?
     }
@@ -233,11 +247,11 @@ impl ManifestStore<'_> {
     /// a new changelog.
     pub(super) async fn adopt(
         self,
-        mut manifest: Manifest,
+        manifest: &mut Manifest,
         own: Option<&Vocabulary>,
     ) -> Result<()> {
         let stored = manifest.vocabulary.clone();
-        manifest.vocabulary = own.cloned().or(manifest.vocabulary);
+        manifest.vocabulary = own.cloned().or(stored.clone());
         let mut is_changed = stored != manifest.vocabulary;
         if manifest.changelog_id.is_none() {
             let changelog = TopicNames::of(self.application_id).changelog;
@@ -257,7 +271,7 @@ impl ManifestStore<'_> {
                 program()
             );
         }
-        self.write(&manifest).await
+        self.write(manifest).await
     }
 }
 

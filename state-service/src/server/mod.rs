@@ -1,6 +1,7 @@
 //! Starts and stops a service. [`host`] has what all services do; [`scenario`] and [`service`] add the parts of their kind.
 
 mod host;
+pub(crate) mod last_copy;
 pub(crate) mod manifest;
 mod memory_limit;
 mod object_gauges;

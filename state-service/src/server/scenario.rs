@@ -27,6 +27,7 @@ use crate::{
     incidents::{
         IncidentService,
         archive::IncidentArchive,
+        repair,
         rules::{self, as_ms},
     },
     objects::{ObjectService, mapping::Mappings, report::ReportEncoder, writer::ReportsWriter},
@@ -87,7 +88,10 @@ async fn prepare<S: Scenario>(
     let identity = host.claim()?;
     let names = &host.names;
     let registered = async { RegisteredSchemas::register(names, host.registry().await?).await };
-    let (schemas, layout) = tokio::try_join!(registered, host.topics(Some(Vocabulary::of::<S>())))?;
+    let (schemas, layout) = tokio::try_join!(
+        registered,
+        host.topics(Some(Vocabulary::of::<S>()), &identity)
+    )?;
     let (registry, dead_letters) = (schemas.registry.clone(), schemas.dead_letters.clone());
     let rules_id =
         (flags.as_ref()).map_or(0, |flags| rules::fingerprint(flags, scenario.rule_file()));
@@ -137,6 +141,11 @@ async fn prepare<S: Scenario>(
     tasks.spawn(monitor::run(Arc::clone(&app.agents)));
     tasks.spawn(checkpoint::run(
         Arc::clone(&app.agents),
+        config.kafka.clone(),
+        host.application_id.clone(),
+    ));
+    tasks.spawn(repair::run(
+        Arc::clone(&app.incidents),
         config.kafka.clone(),
         host.application_id.clone(),
     ));
@@ -272,7 +281,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
         Ok(ScenarioApp {
             agents: Arc::new(agents),
             objects: Arc::clone(&objects),
-            incidents: IncidentService { objects, archive },
+            incidents: Arc::new(IncidentService { objects, archive }),
             feed: Arc::new(feed),
             notifier_urls: config.notifier_urls.clone(),
             scenarios: InstalledScenarios::new(installed_scenarios, config.application_id()),

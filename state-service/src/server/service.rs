@@ -64,7 +64,7 @@ async fn prepare<S: Service>(
         anyhow::Ok((registry, values, dead_letters))
     };
     let ((registry, values, dead_letters), layout) =
-        tokio::try_join!(registered, host.topics(None))?;
+        tokio::try_join!(registered, host.topics(None, &identity))?;
     let (kafka, application) = (&host.settings.kafka, &host.settings.application);
     let name = format!("{}-source", host.application_id);
     let commands = registry.encoder(&names.reports, schema::SET_VALUE).await;

@@ -1,6 +1,6 @@
 //! Creates the missing topics of the application, and checks the existing ones.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use anyhow::bail;
 use common::kafka::{
@@ -17,7 +17,10 @@ use engine::runtime::{
 use engine::voting::snapshot::Vocabulary;
 use rdkafka::producer::Producer as _;
 
-use super::manifest::{Manifest, ManifestStore, hex};
+use super::{
+    last_copy::{Changelog, StoreOrigin},
+    manifest::{Manifest, ManifestStore, hex},
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -58,14 +61,15 @@ impl RequiredTopics<'_> {
     /// Creates missing topics, and checks existing ones, the permissions, and that the stored rows fit the `vocabulary`.
     ///
     /// # Errors
-    /// A topic has wrong settings, a permission is missing, the rows are incomplete or do not fit, or the brokers do not answer.
+    /// A topic has wrong settings, a permission is missing, the rows are lost, incomplete or do not fit, or the brokers do not answer.
     pub(crate) async fn ensure(
         &self,
         vocabulary: Option<&Vocabulary>,
+        stores: &Path,
     ) -> anyhow::Result<TopicLayout> {
         let kafka = self.kafka.client(&format!("{}-admin", self.application_id));
         let topics = TopicAdmin::look(&kafka, REQUEST_TIMEOUT).await?;
-        let found = self.check_and_create(&topics).await;
+        let found = self.check_and_create(&topics, stores).await;
         // A missing permission can be the reason for an error here. So first report all missing permissions together,
         // and the error only if there are none.
         let needs = needs(self.application_id, self.names);
@@ -79,8 +83,10 @@ impl RequiredTopics<'_> {
             });
         }
         topics.close();
-        let (manifest, layout) = found?;
-        self.manifests().adopt(manifest, vocabulary).await?;
+        let (mut manifest, mut origin, layout) = found?;
+        self.manifests().adopt(&mut manifest, vocabulary).await?;
+        origin.changelog_id = manifest.changelog_id;
+        origin.write(stores)?;
         Ok(layout)
     }
 
@@ -94,20 +100,32 @@ impl RequiredTopics<'_> {
     async fn check_and_create(
         &self,
         topics: &TopicAdmin,
-    ) -> anyhow::Result<(Manifest, TopicLayout)> {
+        stores: &Path,
+    ) -> anyhow::Result<(Manifest, StoreOrigin, TopicLayout)> {
         let store = self.manifests();
-        let (manifest, changelog_id) =
-            tokio::join!(store.read(topics), store.topic_id(&self.names.changelog));
-        let mut manifest = manifest?;
+        let (manifest, ids) = tokio::join!(store.read(topics), store.ids(&self.names.changelog));
+        let (mut manifest, (cluster_id, changelog_id)) = (manifest?, ids.unwrap_or_default());
         manifest.check_complete()?;
         if self
-            .has_lost_its_changelog(topics, &mut manifest, changelog_id.unwrap_or(None))
+            .has_lost_its_changelog(topics, &mut manifest, changelog_id)
             .await?
         {
             bail!(deleted_changelog(&self.names.changelog));
         }
         let state = topics.partitions(&self.names.changelog);
-        Ok((manifest, self.find_or_create(topics, state).await?))
+        let changelog = match manifest.changelog_id {
+            _ if state.is_none() => Changelog::Missing,
+            None if store.is_changelog_empty().await? => Changelog::Unused,
+            Some(_) if manifest.began_empty => Changelog::BeganEmpty,
+            _ => Changelog::Filled,
+        };
+        manifest.began_empty = changelog != Changelog::Filled;
+        let origin = StoreOrigin {
+            cluster_id,
+            changelog_id: hex(changelog_id),
+        };
+        origin.check(stores, &self.names.changelog, changelog)?;
+        Ok((manifest, origin, self.find_or_create(topics, state).await?))
     }
 
     /// Creates only the topic that holds the manifest.

@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 use crate::{
     cli::offline::OfflineApp,
     server::{
+        last_copy,
         manifest::{Manifest, ManifestStore, UnfinishedImport},
         topics::{RequiredTopics, TopicLayout},
     },
@@ -160,6 +161,7 @@ impl Replacement<'_> {
     pub(super) fn begin(&self, import: UnfinishedImport) -> Result<(TopicLayout, ResetPlan)> {
         let (found, names) = (self.application, &self.application.offline.names);
         block_on(self.required().ensure_plans(&found.topics))?;
+        let is_lost = import.previous.is_lost || found.partitions().is_err();
         let unfinished = Manifest {
             unfinished: Some(import),
             ..found.manifest.clone()
@@ -175,6 +177,9 @@ impl Replacement<'_> {
                 return block_on(found.manifests().write(&found.manifest)).and(Err(error));
             }
         };
+        for slot in plan.slots.iter().filter(|_| is_lost) {
+            last_copy::keep_aside(&slot.stores())?;
+        }
         let mut old = vec![&names.changelog];
         old.extend(Some(&names.states).filter(|states| self.is_too_small(states)));
         Ok((self.recreate(&old, &mut plan)?, plan))

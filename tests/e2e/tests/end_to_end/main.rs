@@ -29,6 +29,7 @@ mod fetching;
 mod group_lag;
 mod harness;
 mod headers;
+mod healing;
 mod incidents;
 mod installation;
 mod logs;
