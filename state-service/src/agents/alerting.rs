@@ -25,6 +25,8 @@ type LossLimits = (LossRate, &'static [LossRate]);
 const OF_AGENT: LossLimits = (rate(1, 2), &[rate(3, 3), rate(10, 60)]);
 /// For reports of any agent, of which stray ones add up.
 const OF_PARTITION: LossLimits = (rate(1, 2), &[rate(5, 5), rate(10, 60)]);
+/// For records with an unusable schema, while other reports count.
+const OF_SCHEMA: LossLimits = (rate(5, 5), &[rate(5, 5)]);
 /// For records that need not be reports.
 const OF_FOREIGN: LossLimits = (rate(3, 2), &[rate(10, 2)]);
 
@@ -66,7 +68,7 @@ impl AlertingFacts {
 
     pub(super) fn add_partition(&mut self, partition: u32, all: &PartitionFates, now_ms: i64) {
         for (fates, limits) in [
-            (&all.unreadable, OF_PARTITION),
+            (&all.unreadable, OF_SCHEMA),
             (&all.invalid, OF_PARTITION),
             (&all.foreign, OF_FOREIGN),
         ] {
@@ -154,7 +156,8 @@ impl AlertingFacts {
             problems.extend((!agent_id.as_deref().is_some_and(is_muted)).then_some(problem));
         }
         problems.sort_by_cached_key(|one| (!one.blocks_alarms, one.reason, one.detail.clone()));
-        problems.dedup();
+        let mut details = BTreeSet::new();
+        problems.retain(|one| details.insert(one.detail.clone()));
         problems.truncate(MAX_PROBLEMS);
         let mut status = AlertingStatus::default();
         (status.problems, status.last_counted_ms) = (problems, self.last_counted_ms);
@@ -326,6 +329,8 @@ mod tests {
     fn dead_letters_block_alarms_if_their_producer_cannot_be_heard() {
         for (reason, every_s, good, blocks) in [
             (Reason::UnknownSchema, 60, 5, Some(true)),
+            (Reason::UnknownSchema, 300, 5, Some(false)),
+            (Reason::UnknownSchema, 300, 0, Some(true)),
             (Reason::Malformed, 300, 0, Some(true)),
             (Reason::Malformed, 1, 1, Some(false)),
             (Reason::WrongMagicByte, 5, 0, Some(true)),

@@ -30,7 +30,7 @@ pub enum RecordOutcome {
 pub struct PartitionFates {
     /// Records whose schema cannot be used. Their producer loses all its records, so other records do not count here.
     pub unreadable: Fates,
-    /// Reports with a fault.
+    /// Reports with any fault.
     pub invalid: Fates,
     /// Records that need not be from an agent.
     pub foreign: Fates,
@@ -42,7 +42,10 @@ impl PartitionFates {
         use Reason as R;
         for (_, why) in rejected {
             let fates = match why.reason {
-                R::UnknownSchema | R::UnexpectedType | R::Unresolvable => &mut self.unreadable,
+                R::UnknownSchema | R::UnexpectedType | R::Unresolvable => {
+                    self.unreadable.lost(&why.detail, now_ms);
+                    &mut self.invalid
+                }
                 R::Malformed
                 | R::KeyMismatch
                 | R::FromTheFuture
