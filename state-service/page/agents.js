@@ -143,12 +143,17 @@ function agentSection(agent, isCounted) {
 }
 
 /**
- * Reads the expected and the muted agents of a scenario. `agentsError` says why they are missing or incomplete.
- * @returns {Promise<{agents?: Agent[], agentsError: string}>}
+ * Reads the expected and the muted agents of a scenario, and why alarms may not get through. `agentsError` says why
+ * the agents are missing or incomplete.
+ * @returns {Promise<{agents?: Agent[], problems: object[], agentsError: string}>}
  */
 export const readAgents = (url = "") => ask(`${url}v1/agents?expected=true`).then(
-  ({ body }) => ({ agents: body.agents, agentsError: body.partial ? "an instance or a partition does not answer" : "" }),
-  (error) => ({ agentsError: failure(error) }));
+  ({ body }) => ({
+    agents: body.agents,
+    problems: body.alerting?.problems ?? [],
+    agentsError: body.partial ? "an instance or a partition does not answer" : "",
+  }),
+  (error) => ({ problems: [], agentsError: failure(error) }));
 
 export class AgentsView {
   #page;

@@ -1,6 +1,7 @@
 // The cluster: which instance processes which partition, how far standbys and restores are, and which mails wait.
 
 import { ask, count, duration, fill, h, number, time } from "./show.js";
+import { unroutedText } from "./status.js";
 
 const READ_MS = 1_000;
 const MOST_CHANGES = 50;
@@ -114,11 +115,12 @@ export class ClusterView {
 
   /** Which mails wait or were refused, and why. */
   #mails() {
-    const { failed, waiting, waiting_since_ms: since, is_retrying: isRetrying = true, refused, problems } = this.#notices;
+    const { failed, waiting, waiting_since_ms: since, is_retrying: isRetrying = true, refused, problems, unrouted } = this.#notices;
     if (failed) return h("p", { class: "failed" }, `✕ ${failed}`);
     const lines = [
       waiting > 0 && h("p", { class: isRetrying && "failed" }, `${isRetrying ? "✕" : "●"} ${count(waiting, "change")} not told yet, since `, time(since, "minute")),
       refused > 0 && h("p", { class: "failed" }, `✕ ${count(refused, "mail")} refused for good: see \`notifier refused\``),
+      unrouted && h("p", { class: "failed" }, `✕ ${unroutedText(unrouted)}`),
       ...problems.map((problem) => h("p", { class: "failed" }, problem)),
     ].filter(Boolean);
     return lines.length ? lines : h("p", {}, "● Everybody has been told.");

@@ -65,6 +65,8 @@ const page = {
   /** At least the agents that are expected or muted; undefined until the first answer. */
   agents: undefined,
   agentsError: "",
+  /** Why an alarm may not get through. */
+  problems: [],
   installation: new Installation({ changed, alarmed: (rows) => alarms.push(...rows) }),
   watch: new Watch(transition),
   alarms: new Alarms(() => page.watch.severities, alarmsRead),
@@ -231,11 +233,11 @@ function draw() {
 
 /** Draws the icon, the title and the headline. */
 function drawStatus() {
-  const { summary: { scenario, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, agentsError, alarms, watch, installation } = page;
+  const { summary: { scenario, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, agentsError, problems, alarms, watch, installation } = page;
   // The counts of verdicts that are not watched are some seconds old. So they can lack the objects whose alarms have ended.
   const isCounted = Object.values(counts).some(Boolean) || !Object.values(page.summary.objects).some(Boolean);
   const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && agents !== undefined && isCounted && !trouble;
-  const own = { scenario, severities, routine, late, behindMs, counts, rows, notices, cluster, agents, agentsError, unread: alarms.error, isLost: isLost(), isComplete };
+  const own = { scenario, severities, routine, late, behindMs, counts, rows, notices, cluster, agents, agentsError, problems, unread: alarms.error, isLost: isLost(), isComplete };
   const now = status({ ...own, others: installation.others, othersError: installation.error, isComplete: isComplete && installation.isListed });
   document.title = now.title;
   const icon = `page/${now.icon}.svg`;

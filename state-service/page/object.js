@@ -345,10 +345,12 @@ export class ObjectView {
     if (!this.#story) return h("section", { hidden: true });
     const { id, incident, error } = this.#story;
     const told = incident?.story.filter((step) => step.event === "TOLD") ?? [];
+    const isUnrouted = this.#page.notices?.unrouted?.objects.includes(this.#id);
     const why = incident ? "No message is recorded yet." : error ? `Not known: ${error}` : "Reading…";
     return h("section", { "aria-label": "Who was told" },
       h("h2", {}, "Who was told ", h("a", { href: `#/incidents/${encodeURIComponent(id)}` }, "Story of the incident")),
-      told.length ? steps(told) : h("p", { class: "quiet" }, why));
+      told.length > 0 && steps(told),
+      isUnrouted ? h("p", { class: "failed" }, "No route covers this alarm, so nobody is told.") : !told.length && h("p", { class: "quiet" }, why));
   }
 
   #past() {

@@ -3,7 +3,15 @@
 import { count, duration, idText, looks, number, words } from "./show.js";
 
 const ICONS = { critical: "alarm", warning: "warning", unknown: "warning", normal: "calm", lost: "lost" };
-const MOST_AGENTS = 3;
+const MOST_NAMED = 3;
+/** The headline for each reason in `alerting` of GET /v1/agents. */
+const PROBLEMS = new Map([
+  ["partition_stopped", "Some reports are not processed"],
+  ["partition_behind", "The state is behind"],
+  ["reports_lost", "Reports are being lost"],
+  ["too_few_agents", "Too few agents report"],
+  ["login_refused", "A login is refused"],
+]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;
 const were = (n) => `${count(n, "object")} ${n === 1 ? "was" : "were"}`;
@@ -13,6 +21,12 @@ const their = (n) => (n === 1 ? "its" : "their");
 export function census(counts) {
   const said = Object.entries(counts).filter(([, n]) => n);
   return said.map(([verdict, n]) => `${are(n)} ${words(verdict)}`).join(", ");
+}
+
+/** Names the alarms in `unrouted` of GET /v1/notices. */
+export function unroutedText({ count: all, objects }) {
+  const more = all > MOST_NAMED ? ` and ${number(all - MOST_NAMED)} more` : "";
+  return `No route covers ${objects.slice(0, MOST_NAMED).map((id) => idText(id)).join(", ")}${more}, so nobody is told.`;
 }
 
 /** Why mails cannot be sent; empty if they can, or if the service knows no notifier. */
@@ -26,7 +40,7 @@ function mailTrouble(notices) {
 const isUnused = ({ counts, routine = [] }) => !routine.length && !Object.values(counts).some(Boolean);
 
 /** All reasons not to be calm, the worst first. */
-function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], agentsError, unread }) {
+function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], agentsError, problems = [], unread }) {
   const found = [];
   const add = (name, look, title, text, more) => found.push({ name, look, title, text, ...more });
   const rank = (verdict) => looks(severities[verdict]).rank;
@@ -45,20 +59,29 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   hidden("overruled", "warning", (_, row) => `set to ${words(row.verdict)} against the agents`,
     (n, alarm, row) => `${are(n)} set to ${words(row.verdict)}, but ${their(n)} agents say ${alarm}`);
 
+  const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
+  const unknown = Object.keys(counts).reduce((sum, verdict) => sum + (severities[verdict] ? 0 : counts[verdict]), 0);
+  const isUnwatched = unknown * 2 > all;
+  // The reasons "behind", "late" and "nobody" say the same in more detail. Only an outage for lost reports replaces "late".
+  const isLosing = problems.some((one) => one.reason === "reports_lost" && one.blocks_alarms);
+  const isSaid = { partition_behind: behindMs, reports_lost: late.length && !isLosing, too_few_agents: isUnwatched || isUnused({ counts, routine }) };
+  for (const reason of new Set(problems.map((one) => one.reason))) {
+    if (isSaid[reason]) continue;
+    const text = PROBLEMS.get(reason) ?? "Alarms may not get through";
+    const detail = problems.filter((one) => one.reason === reason).slice(0, MOST_NAMED).map((one) => one.detail).join(" ");
+    add("alerting", "warning", text, text, { detail, link: reason.startsWith("partition") ? "/cluster" : "/agents" });
+  }
   if (behindMs) {
     const detail = "Reports wait in Kafka, so the page shows the past.";
     add("behind", "warning", `${duration(behindMs)} behind`, `The state is ${duration(behindMs)} behind`, { detail });
   }
   // This comes before "Nobody reports", because it can be the cause of that.
-  if (late.length) {
+  if (late.length && !isLosing) {
     const [{ agent_id, age_ms }] = late.toSorted((a, b) => b.age_ms - a.age_ms);
     const others = late.length > 1 ? `, like ${count(late.length - 1, "other agent")}` : "";
     const detail = `${agent_id} reports ${duration(age_ms)} late${others}: a clock is behind, or the reports have waited in Kafka.`;
     add("late", "warning", "Reports come too late", "Reports come too late to count", { detail });
   }
-  const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
-  const unknown = Object.keys(counts).reduce((sum, verdict) => sum + (severities[verdict] ? 0 : counts[verdict]), 0);
-  const isUnwatched = unknown * 2 > all;
   if (isUnused({ counts, routine })) add("nobody", "warning", "Nobody reports", "Nobody reports", { detail: "No agent has reported yet, so an alarm would not be seen." });
   if (isUnwatched) {
     // Objects with a tie or too few votes have no verdict either, although some agents report.
@@ -67,18 +90,24 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   }
   const named = (name, look, some, one, many) => {
     if (!some.length) return;
-    const names = some.slice(0, MOST_AGENTS).map((agent) => idText(agent.agent_id)).join(", ");
-    const more = some.length > MOST_AGENTS ? ` and ${number(some.length - MOST_AGENTS)} more` : "";
+    const names = some.slice(0, MOST_NAMED).map((agent) => idText(agent.agent_id)).join(", ");
+    const more = some.length > MOST_NAMED ? ` and ${number(some.length - MOST_NAMED)} more` : "";
     const text = some.length === 1 ? `Agent ${names} ${one}` : `Agents ${names}${more} ${many}`;
     add(name, look, text, text, { link: "/agents" });
   };
   const expected = agents.filter((agent) => agent.max_silence_ms !== null);
   named("agents silent", "warning", expected.filter((agent) => agent.silent), "is silent", "are silent");
   named("agents disagree", "warning", expected.filter((agent) => agent.disagrees), "disagrees", "disagree");
+  if (notices?.unrouted) {
+    const text = `${count(notices.unrouted.count, "alarm")} without a route`;
+    add("unrouted", "warning", text, text, { detail: unroutedText(notices.unrouted), link: "/cluster" });
+  }
   const mails = mailTrouble(notices);
   if (mails) add("mails", "warning", "Mails cannot be sent", "Mails cannot be sent", { detail: mails, link: "/cluster" });
   if (unread) add("unread", "warning", "Incidents cannot be read", "Open incidents cannot be read", { detail: unread });
-  if (agentsError) add("unread", "warning", "Agents cannot be read", "The list of agents cannot be read", { detail: agentsError, link: "/agents" });
+  // A stopped partition also makes the list of agents partial.
+  const isStopped = problems.some((one) => one.reason === "partition_stopped");
+  if (agentsError && !isStopped) add("unread", "warning", "Agents cannot be read", "The list of agents cannot be read", { detail: agentsError, link: "/agents" });
   const alone = cluster?.tasks.filter((task) => !task.standbys.length).length;
   if (alone) {
     const detail = `No other instance has a copy of ${count(alone, "partition")}, so a takeover would be slow.`;
@@ -125,6 +154,7 @@ function withOthers(own, { others = [], othersError }) {
  * - `behindMs`: how far the state is behind the present, unless it is current
  * - `notices` and `cluster`: the answers of the API, or null
  * - `agents`: those of GET /v1/agents; `agentsError`: why they cannot be read
+ * - `problems`: why an alarm may not get through, from `alerting` in the same answer
  * - `others`: the other scenarios, from scenarios.js; `othersError`: why it is not known which there are
  * - `unread`: why open incidents cannot be read
  * - `isLost`: may news be missing? `isComplete`: have all facts arrived?
@@ -134,7 +164,7 @@ export function status(facts) {
   // Incomplete counts can prove an alarm, but not that nobody reports.
   const known = reasons(facts).filter(({ name }) => isComplete || name !== "nobody");
   // While the service does not answer, other requests fail too. That says nothing about mails or incidents.
-  const all = withOthers(known.filter(({ name }) => !isLost || !["mails", "unread", "behind"].includes(name)), facts)
+  const all = withOthers(known.filter(({ name }) => !isLost || !["mails", "unread", "behind", "alerting"].includes(name)), facts)
     .filter(({ name }) => !isLost || name !== "scenario");
   const calm = isComplete && !isLost && (facts.others ?? []).every((other) => other.facts)
     ? { look: "normal", title: scenario, text: "All is calm" }

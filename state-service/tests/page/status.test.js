@@ -55,3 +55,28 @@ test("bans are calm, and so is a time without any", () => {
     assert.equal(status({ ...bans, counts }).headline, "All is calm");
   }
 });
+
+test("each problem of alerting is one reason", () => {
+  const late = [{ agent_id: "waf-1", age_ms: 7_200_000 }];
+  for (const [reason, blocks_alarms, more, title] of [
+    ["login_refused", false, {}, "A login is refused"],
+    ["of_a_later_release", true, {}, "Alarms may not get through"],
+    ["partition_stopped", true, { agentsError: "partial" }, "Some reports are not processed"],
+    ["partition_behind", true, {}, "The state is behind"],
+    ["partition_behind", true, { behindMs: 300_000 }, "5 min behind"],
+    ["reports_lost", false, { late }, "Reports come too late"],
+    ["reports_lost", true, { late }, "Reports are being lost"],
+    ["too_few_agents", false, {}, "Too few agents report"],
+    ["too_few_agents", false, { counts: {} }, "Nobody reports"],
+  ]) {
+    const problem = { reason, blocks_alarms, detail: "Why." };
+    const { icon, reasons } = status({ ...CALM, ...more, problems: [problem, problem] });
+    assert.deepEqual([icon, reasons.map((one) => one.title)], ["warning", [title]]);
+  }
+});
+
+test("alarms without a route are named", () => {
+  const notices = { unrouted: { count: 200, objects: ["a", "b", "c", "d"] } };
+  const [, { title, detail }] = status({ ...CALM, counts: { UNDER_ATTACK: 200 }, notices }).reasons;
+  assert.deepEqual([title, detail], ["200 alarms without a route", "No route covers a, b, c and 197 more, so nobody is told."]);
+});
