@@ -145,7 +145,7 @@ try_to_start() {
 # A test goes to every recipient, pagers included. So it is repeated only after a change that concerns the delivery.
 send_test_mail() {
   {
-    env | grep -E '^(SMTP_|NOTIFIER_(TO|FROM|ROUTES)=)' | sort
+    env | grep -E '^(SMTP_|NOTIFIER_(TO|FROM|ROUTES|HEARTBEAT_URL|HEARTBEAT_URL_FILE)=)' | sort
     if [ -n "${NOTIFIER_ROUTES:-}" ]; then cat "$NOTIFIER_ROUTES"; fi
   } | sha256 >"$draft/tested"
   if [ -f "$generated/tested" ] && [ "$(<"$draft/tested")" = "$(<"$generated/tested")" ]; then return; fi

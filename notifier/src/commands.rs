@@ -35,7 +35,7 @@ use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
 /// What the program can do instead of running the notifier.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum NotifierCommand {
-    /// Send a test to each recipient of the routes, or only to those of --to, and show the answers
+    /// Send a test to each recipient of the routes, or only to those of --to, call the heartbeat URL, and show the answers
     Test,
     /// Show who is notified of a change of an object, and by which routes
     Routes,
@@ -166,6 +166,14 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
             }
             _ => true,
         };
+    }
+    if let Some(url) = settings.heartbeat_url()? {
+        let answer = dispatcher.ping(&url).await;
+        has_failed |= answer.is_err();
+        output::say(match answer {
+            Ok(()) => "heartbeat: accepted".to_owned(),
+            Err(error) => format!("heartbeat: {error:#}; check --heartbeat-url"),
+        });
     }
     Ok(u8::from(has_failed).into())
 }

@@ -22,6 +22,7 @@ use common::{
     now_ms,
     process::{metrics::recorder, shutdown::Shutdown},
 };
+use itertools::Itertools as _;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -31,7 +32,7 @@ use crate::{
     config::Config,
     metrics::{self, ApplicationLabels},
     routing::{
-        Address,
+        Address, RouteTarget,
         contact::{ContactPoint, RecipientKind},
         routes::{Route, Routes, RoutesWatch},
     },
@@ -39,6 +40,9 @@ use crate::{
 
 /// The active notifier counts as stuck if it has not been up to date with the states topic for this time.
 const MAX_READ_PAUSE: Duration = Duration::from_secs(5);
+
+/// Maximum number of ids in [`UnroutedAlarms`].
+const MAX_UNROUTED_IDS: usize = 100;
 
 /// A dependency that must work so that notices can be sent, with its position and its name on `/readyz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,6 +73,30 @@ pub(crate) struct LeaderLoad {
     pub incidents: usize,
     /// For each notification that is due and not delivered yet: the time of the change, in ms since 1970.
     pub waiting: Vec<i64>,
+    pub unrouted: Option<UnroutedAlarms>,
+}
+
+/// The present alarms that no route reports to any recipient.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct UnroutedAlarms {
+    count: usize,
+    /// The first ids, sorted.
+    objects: Vec<String>,
+}
+
+impl UnroutedAlarms {
+    /// `None` without `ids`.
+    pub(crate) fn of<'a>(ids: impl Iterator<Item = &'a String>) -> Option<Self> {
+        let ids = ids.collect_vec();
+        (!ids.is_empty()).then(|| Self {
+            count: ids.len(),
+            objects: ids
+                .into_iter()
+                .k_smallest(MAX_UNROUTED_IDS)
+                .cloned()
+                .collect(),
+        })
+    }
 }
 
 /// What has not reached its recipients.
@@ -86,6 +114,8 @@ pub(crate) struct NoticeBacklog {
     pub refused: u64,
     /// A line for each part of the notifier that does not work.
     pub problems: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unrouted: Option<UnroutedAlarms>,
 }
 
 /// For one application: the parts that do not work, and the notices that wait. Clones share their state.
@@ -97,6 +127,8 @@ pub(crate) struct Health {
     webhooks: Arc<Mutex<BTreeMap<Address, (String, Instant)>>>,
     /// Have Kafka and the mail server both worked at some time since the start?
     was_ready: Arc<AtomicBool>,
+    /// Has the group chosen this notifier? It may not have opened the journal yet.
+    is_elected: Arc<AtomicBool>,
     /// `problems` is empty in this copy. [`Self::notices`] fills it from `parts`.
     notices: Arc<Mutex<NoticeBacklog>>,
     /// When the leader loop had last processed all states.
@@ -181,6 +213,7 @@ impl Health {
         let (mut notices, is_active) = (self.notices.lock(), load.is_some());
         let load = load.unwrap_or_default();
         (notices.is_active, notices.waiting) = (is_active, load.waiting.len());
+        notices.unrouted = load.unrouted;
         notices.is_retrying &= notices.waiting > 0;
         notices.waiting_since_ms = load.waiting.into_iter().min();
         let age_ms = (notices.waiting_since_ms).map_or(0, |at| (now_ms() - at).max(0));
@@ -198,7 +231,15 @@ impl Health {
 
     /// Is this notifier a member of the group, but not the active one?
     pub(crate) fn is_standby(&self) -> bool {
-        self.is_working(Component::KAFKA) && !self.notices.lock().is_active
+        self.is_working(Component::KAFKA) && !self.is_in_charge()
+    }
+
+    pub(crate) fn set_elected(&self, is_elected: bool) {
+        self.is_elected.store(is_elected, Ordering::Relaxed);
+    }
+
+    fn is_in_charge(&self) -> bool {
+        self.is_elected.load(Ordering::Relaxed) || self.notices.lock().is_active
     }
 
     /// Why new states do not reach this notifier; `None` if they do, or if it stands by.
@@ -208,7 +249,7 @@ impl Health {
             .up_to_date
             .lock()
             .is_none_or(|at| now - at > MAX_READ_PAUSE);
-        let is_stuck = is_late && self.notices.lock().is_active;
+        let is_stuck = is_late && self.is_in_charge();
         let stuck = is_stuck.then(|| {
             let why = problem(Component::REGISTRY).or(problem(Component::DEAD_LETTERS));
             why.unwrap_or_else(|| "the notifier is behind the states topic".to_owned())
@@ -300,7 +341,9 @@ async fn advice(
 ) -> Json<Value> {
     let routes = routes.borrow().of_applications(&[application_id]);
     let show = |Route { settings: s, .. }: &Route| json!({"name": s.name, "runbook": s.runbook, "contact": s.contact});
-    Json(json!({"routes": Vec::from_iter(routes.of_object(&about.object).map(show))}))
+    Json(
+        json!({"routes": Vec::from_iter(routes.of_target(RouteTarget::parse(&about.object)).map(show))}),
+    )
 }
 
 #[derive(Default, Deserialize)]

@@ -11,7 +11,7 @@ use crate::{
     leader::journal,
     policy::notice::Notice,
     routing::{
-        Receiver,
+        Receiver, RouteTarget,
         routes::{self, Route, Routes},
     },
 };
@@ -134,9 +134,7 @@ impl NotifierSettings {
             }
         }
         for id in ids.iter().filter(|_| !self.outage_after.is_zero()) {
-            let mut own = routes
-                .contacts()
-                .flat_map(|to| routes.of_outage(&to.address, Some(id)));
+            let mut own = routes.of_target(RouteTarget::Outage(Some(id)));
             if own.next().is_none() {
                 warnings.push(format!(
                     "no route reports outages of {id}: add `outages = true` to one"

@@ -84,3 +84,40 @@ fn resend_takes_places_and_needs_no_recipient() {
     assert_eq!(args.places, ["0:17", "0:9"]);
     assert!(parsed::<RefusedArgs>(&[]).unwrap().places.is_empty());
 }
+
+#[tokio::test]
+async fn the_test_fails_unless_the_heartbeat_arrives() {
+    use axum::{
+        Router,
+        response::{Html, Redirect},
+        routing::{any, get},
+    };
+    let router = Router::new()
+        .route("/beat", any(async || "ok"))
+        .route("/login", get(async || Html("Sign in")))
+        .route("/moved", get(async || Redirect::to("/beat")))
+        .route("/guarded", get(async || Redirect::to("/login")))
+        .route("/loop", get(async || Redirect::to("/loop")));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let base = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, router).into_future());
+    for (path, code) in [
+        ("beat", 0),
+        ("moved", 0),
+        ("typo", 1),
+        ("guarded", 1),
+        ("loop", 1),
+    ] {
+        let args = [
+            "notifier",
+            &format!("--to=webhook+{base}/beat"),
+            &format!("--heartbeat-url={base}/{path}"),
+        ]
+        .map(Into::into);
+        assert_eq!(
+            test(args.into()).await.unwrap(),
+            ExitCode::from(code),
+            "{path}"
+        );
+    }
+}

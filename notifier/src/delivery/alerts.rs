@@ -103,7 +103,7 @@ fn describe(
         ("runbook_url", item.runbook.clone()),
         ("contact", item.contact.clone()),
     ]);
-    if let Some(agent) = &item.agent {
+    if let Some(agent) = item.subject.agent() {
         labels.insert("agent".to_owned(), agent.agent_id.clone());
         let what = if alert.verdict == agents::SILENT {
             "is silent"
@@ -117,7 +117,7 @@ fn describe(
             ("agents", None),
         ]);
     }
-    if let Some(outage) = &item.outage {
+    if let Some(outage) = item.subject.outage() {
         if let Some(id) = outage.scope.application_id() {
             labels.insert("application".to_owned(), id.to_owned());
         }

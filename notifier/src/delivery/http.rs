@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use itertools::Itertools as _;
-use reqwest::{Certificate, Response, header::RETRY_AFTER, redirect::Policy};
+use reqwest::{
+    Certificate, Response,
+    header::{CONTENT_TYPE, LOCATION, RETRY_AFTER},
+    redirect::Policy,
+};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 use url::{Host, Url};
@@ -26,6 +30,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the answer to a heartbeat.
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum number of redirects that a heartbeat follows.
+const MAX_REDIRECTS: usize = 5;
 /// Pauses in seconds before one of several requests is sent again. Together they outlast a limit of requests per minute.
 const BACKOFF_SECONDS: [u64; 6] = [1, 2, 4, 8, 16, 32];
 /// The reading of an answer ends after this number of bytes. ntfy repeats the whole message in its answer.
@@ -152,20 +158,39 @@ impl WebhookClient {
             .await
     }
 
-    /// Sends a GET request. Errors do not have the URL.
+    /// Sends a GET request, and follows redirects. Errors do not have the URL.
     pub(super) async fn ping(&self, url: &Url) -> Result<()> {
-        let request = self
-            .client(url)
-            .await?
-            .get(url.clone())
-            .timeout(PING_TIMEOUT);
-        let status = request
-            .send()
-            .await
-            .map_err(reqwest::Error::without_url)?
-            .status();
-        ensure!(status.is_success(), "the server answers {status}");
-        Ok(())
+        let mut next = url.clone();
+        for _ in 0..=MAX_REDIRECTS {
+            let request = self
+                .client(&next)
+                .await?
+                .get(next.clone())
+                .timeout(PING_TIMEOUT);
+            let reply = request.send().await.map_err(reqwest::Error::without_url)?;
+            let (status, header) = (reply.status(), |name| {
+                reply.headers().get(name)?.to_str().ok()
+            });
+            if let Some(location) = header(LOCATION).filter(|_| status.is_redirection()) {
+                // Only `next` has the login of the URL, which a relative redirect keeps.
+                if reply.url().origin() == next.origin() {
+                    next.set_path(reply.url().path());
+                } else {
+                    next = reply.url().clone();
+                }
+                next = next.join(location).context("the redirect is invalid")?;
+                continue;
+            }
+            ensure!(status.is_success(), "the server answers {status}");
+            let is_page = header(CONTENT_TYPE).is_some_and(|kind| kind.starts_with("text/html"));
+            let is_elsewhere = !reply.url().path().contains(url.path());
+            ensure!(
+                !(is_page && is_elsewhere),
+                "the server redirects to a web page, probably for a login"
+            );
+            return Ok(());
+        }
+        bail!("the server redirects more than {MAX_REDIRECTS} times")
     }
 
     async fn client(&self, url: &Url) -> reqwest::Result<&reqwest::Client> {

@@ -9,10 +9,10 @@ use tracing::Instrument as _;
 
 use super::{Attempt, Dispatcher, SendResult, dead_letters::DeadLetters};
 use crate::{
-    config::Timeouts,
+    config::{Timeouts, millis},
     health::{Component, Health},
     metrics,
-    policy::{notice::Notice, recipient::Delivery},
+    policy::{NotificationPolicy, notice::Notice, recipient::Delivery},
     routing::{
         Address,
         contact::{ContactPoint, RecipientKind},
@@ -39,6 +39,26 @@ pub(crate) struct SendOutcome {
     pub delivery: Delivery,
     /// The end of the pause that the server has asked for.
     pub retry_ms: Option<i64>,
+}
+
+impl SendOutcome {
+    pub(crate) fn new(to: &ContactPoint, at_ms: i64, answer: &SendResult) -> Self {
+        Self {
+            to: to.address.clone(),
+            at_ms,
+            delivery: answer.delivery,
+            retry_ms: answer
+                .retry_after
+                .map(|pause| now_ms().saturating_add(millis(pause))),
+        }
+    }
+
+    pub(crate) fn apply(&self, policy: &mut NotificationPolicy) {
+        policy.answered(&self.to, self.at_ms, self.delivery, now_ms());
+        if let Some(until_ms) = self.retry_ms {
+            policy.pause(&self.to, until_ms);
+        }
+    }
 }
 
 /// Starts a task for each notice, and collects the outcomes. Must be used in the context of a tokio runtime.
@@ -89,13 +109,7 @@ impl Senders {
                     at_ms: now_ms(),
                 }));
             }
-            let pause_ms = |pause: std::time::Duration| i64::try_from(pause.as_millis()).ok();
-            SendOutcome {
-                to: to.address.clone(),
-                at_ms: notice.at_ms,
-                delivery: answer.delivery,
-                retry_ms: (answer.retry_after.and_then(pause_ms)).map(|ms| now_ms() + ms),
-            }
+            SendOutcome::new(&to, notice.at_ms, &answer)
         });
     }
 

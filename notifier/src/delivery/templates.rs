@@ -12,10 +12,9 @@ use super::view::TemplateData;
 use crate::{config::Config, policy::notice::Notice};
 
 /// Name and text of each built-in template.
-const BUILT_IN: [(&str, &str); 9] = [
+const BUILT_IN: [(&str, &str); 8] = [
     ("mail.txt", include_str!("../../templates/mail.txt")),
     ("mail.html", include_str!("../../templates/mail.html")),
-    ("outage.txt", include_str!("../../templates/outage.txt")),
     ("chat.txt", include_str!("../../templates/chat.txt")),
     ("slack", include_str!("../../templates/slack.j2")),
     ("mattermost", include_str!("../../templates/mattermost.j2")),
@@ -63,7 +62,7 @@ pub(super) fn samples(one: Notice) -> [Notice; 2] {
 }
 
 /// The bodies of the requests about `notice`: each JSON value that `template` writes.
-pub(super) fn requests(config: &Config, template: &str, notice: &Notice) -> Result<Vec<Value>> {
+pub(crate) fn requests(config: &Config, template: &str, notice: &Notice) -> Result<Vec<Value>> {
     let view = Serde(TemplateData::of(config, notice));
     values(
         built_in()?

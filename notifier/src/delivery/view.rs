@@ -13,8 +13,9 @@ use crate::{
     policy::{
         agents::{self, AgentStatus},
         notice::{Notice, NoticeItem},
+        subject::Subject,
     },
-    routing::{AGENT_PREFIX, DELETED, Level, page_of},
+    routing::{DELETED, Level, RouteTarget, STATE_LOST, page_of},
 };
 
 mod outage;
@@ -207,6 +208,10 @@ fn groups(
     let mut found: Vec<(Group, Vec<&NoticeItem>, Vec<String>)> = Vec::new();
     for (at, cover) in notice.covers.iter().enumerate() {
         let (verdict, item) = (words(&cover.verdict), notice.items.get(at));
+        let target = match item {
+            Some(item) => item.subject.target(&cover.object_id),
+            None => RouteTarget::parse(&cover.object_id),
+        };
         let title = item.map(|item| one_line(&item.title()));
         // A notice with changes can also carry reminders. Those get a group of their own.
         let is_told =
@@ -227,14 +232,16 @@ fn groups(
                 title: title.unwrap_or(verdict.clone()),
                 verdict,
                 is_known,
-                noun: if cover.object_id.starts_with(AGENT_PREFIX) {
-                    "agent"
-                } else if notice.is_about_outages() {
-                    "component"
-                } else {
-                    "object"
+                noun: match target {
+                    RouteTarget::Object(_) => "object",
+                    RouteTarget::Agent(_) => "agent",
+                    RouteTarget::Outage(_) => "component",
                 },
-                colour: colour(level, item.and_then(|item| item.state.severity)),
+                colour: colour(
+                    &cover.verdict,
+                    level,
+                    item.and_then(|item| item.state.severity),
+                ),
                 ..Group::default()
             };
             found.push((group, Vec::new(), Vec::new()));
@@ -377,7 +384,7 @@ impl ObjectData {
             title: one_line(&item.title()),
             paused: item.paused_ms.map(|ms| clock.show(ms)),
             taken,
-            colour: colour(item.level(), state.severity),
+            colour: colour(&state.verdict, item.level(), state.severity),
             is_over,
             is_acknowledgement: item.is_acknowledgement,
             known: item.known.as_deref().map(words),
@@ -428,9 +435,10 @@ impl ObjectData {
 /// The page about `item`; `None` without `--api-url`.
 pub(super) fn link(config: &Config, item: &NoticeItem) -> Option<String> {
     let base = config.api_url.as_ref()?;
-    Some(match item.outage {
-        Some(_) => base.clone(),
-        None => page_of(base, &item.state.object_id),
+    Some(match item.subject {
+        Subject::Outage(_) => base.clone(),
+        Subject::Agent(_) => format!("{}/#/agents", base.trim_end_matches('/')),
+        Subject::Object => page_of(base, &item.state.object_id),
     })
 }
 
@@ -442,17 +450,17 @@ fn key(config: &Config, item: &NoticeItem) -> String {
         let parts = serde_json::json!([alert.since_ms, alert.verdict, alert.labels]);
         key = Uuid::new_v5(&key, parts.to_string().as_bytes());
     }
-    if item.outage.is_some() {
+    if item.subject.outage().is_some() {
         key = Uuid::new_v5(&key, b"outage");
     }
     key.to_string()
 }
 
 /// Colours with enough contrast on white and on black, for mail programs that change only the background.
-fn colour(level: Level, severity: Option<Severity>) -> &'static str {
+fn colour(verdict: &str, level: Level, severity: Option<Severity>) -> &'static str {
     match (level, severity) {
-        (Level::Normal, _) => "#1a8f42",
-        (Level::Unknown, _) | (_, Some(Severity::Warning)) => "#a86700",
+        (Level::Normal, _) if verdict != STATE_LOST => "#1a8f42",
+        (Level::Normal | Level::Unknown, _) | (_, Some(Severity::Warning)) => "#a86700",
         (Level::Alarm, _) => "#e02f3a",
     }
 }
@@ -460,7 +468,7 @@ fn colour(level: Level, severity: Option<Severity>) -> &'static str {
 /// What the votes say; see [`NoticeItem::votes`].
 fn agents(state: &State, votes: (Option<usize>, usize)) -> Option<String> {
     match (state.basis, votes) {
-        _ if state.verdict == DELETED => None,
+        _ if state.verdict == DELETED || state.verdict == STATE_LOST => None,
         (_, (_, 0)) => Some("none reporting".to_owned()),
         (Basis::Votes | Basis::Override, (Some(agree), all)) => {
             Some(format!("{agree} of {all} say so"))
@@ -472,6 +480,9 @@ fn agents(state: &State, votes: (Option<usize>, usize)) -> Option<String> {
 fn reason(item: &NoticeItem) -> &'static str {
     match item.state.basis {
         _ if item.state.verdict == DELETED => "an operator has deleted it",
+        _ if item.state.verdict == STATE_LOST => {
+            "the state service has lost this alarm, so check whether the trouble goes on"
+        }
         _ if item.paused_ms.is_some() => "the alarm pauses, and may come back",
         Basis::Override => "an operator has set it",
         Basis::Tie | Basis::NoQuorum if item.level() == Level::Normal => {
@@ -485,11 +496,10 @@ fn reason(item: &NoticeItem) -> &'static str {
 
 /// Sentences about the expected agent or the outage that `item` stands for; none for an object.
 pub(super) fn sentences(item: &NoticeItem, clock: &ZonedClock) -> Vec<String> {
-    if let Some(outage) = &item.outage {
-        return outage::sentences(outage, clock);
-    }
-    let Some(agent) = item.agent.as_deref() else {
-        return Vec::new();
+    let agent = match &item.subject {
+        Subject::Object => return Vec::new(),
+        Subject::Outage(outage) => return outage::sentences(outage, clock),
+        Subject::Agent(agent) => &**agent,
     };
     let AgentStatus { alone, mute, .. } = agent;
     let what = match item.state.verdict.as_str() {
@@ -535,7 +545,7 @@ fn evidence(evidence: &Evidence, amount: impl Fn(i64) -> String) -> Option<Strin
 
 /// An id as people write it. Only a valid host name in Punycode changes, and an agent loses its prefix.
 fn name(object_id: &str) -> String {
-    if let Some(agent_id) = object_id.strip_prefix(AGENT_PREFIX) {
+    if let RouteTarget::Agent(agent_id) = RouteTarget::parse(object_id) {
         return one_line(agent_id);
     }
     match idna::domain_to_unicode(object_id) {

@@ -61,6 +61,7 @@ async fn tells_the_page_what_waits_while_it_is_active() {
         waiting_since_ms: Some(1_000),
         is_retrying: true,
         refused: 1,
+        unrouted: None,
         problems: vec!["smtp: connection refused".to_owned()],
     };
     assert_eq!(shown, expected);
@@ -115,6 +116,8 @@ fn an_active_notifier_that_stops_reading_has_a_problem() {
     assert!(!health.is_standby() && health.read_problem(now).is_some());
     health.set_ok(Component::KAFKA);
     assert!(health.is_standby() && health.read_problem(later).is_none());
+    health.set_elected(true);
+    assert!(!health.is_standby() && health.read_problem(now).is_some());
     health.set_load(Some(LeaderLoad::default()));
     health.set_up_to_date(now);
     assert!(!health.is_standby() && health.read_problem(now).is_none());

@@ -15,9 +15,26 @@ struct Checkpoints {
     /// By application: what was read from its journal, until the watchdog has restored it.
     loaded: BTreeMap<String, OutageCheckpoint>,
     latest: Option<OutageCheckpoint>,
+    /// By application: since when Kafka may have lost records, until the watchdog has taken note.
+    losses: BTreeMap<String, i64>,
 }
 
 impl SharedCheckpoints {
+    /// Lets the watchdog tell the operators that records from about `since_ms` on may be lost.
+    pub(crate) fn report_loss(&self, application_id: &str, since_ms: i64, why: &str) {
+        tracing::warn!(why, "Kafka may have lost records");
+        let mut shared = self.0.lock();
+        let known_ms = shared
+            .losses
+            .entry(application_id.to_owned())
+            .or_insert(since_ms);
+        *known_ms = since_ms.min(*known_ms);
+    }
+
+    pub(crate) fn take_losses(&self) -> BTreeMap<String, i64> {
+        std::mem::take(&mut self.0.lock().losses)
+    }
+
     /// Takes the checkpoint of a journal that was just opened.
     pub(crate) fn load(&self, application_id: &str, checkpoint: OutageCheckpoint) {
         self.0

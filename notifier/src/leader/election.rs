@@ -20,6 +20,7 @@ use rdkafka::{
     config::RDKafkaLogLevel,
     consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext, Rebalance},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
+    metadata::Metadata,
 };
 
 use crate::{
@@ -38,8 +39,24 @@ struct ElectionContext {
     connection: KafkaContext,
     health: Health,
     is_active: AtomicBool,
+    /// Has the group given this notifier nothing, for a reason that is not known yet?
+    is_passed_over: AtomicBool,
     /// The last value of [`Self::is_active`] that was logged.
     logged: Mutex<Option<bool>>,
+}
+
+impl ElectionContext {
+    fn announce(&self, is_active: bool) {
+        self.health.set_ok(Component::KAFKA);
+        if self.logged.lock().replace(is_active) == Some(is_active) {
+            return;
+        }
+        if is_active {
+            tracing::info!("this notifier is active");
+        } else {
+            tracing::info!("another notifier is active, this one stands by");
+        }
+    }
 }
 
 impl ClientContext for ElectionContext {
@@ -56,6 +73,8 @@ impl ConsumerContext for ElectionContext {
     fn pre_rebalance(&self, _: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
         if !matches!(rebalance, Rebalance::Assign(_)) {
             self.is_active.store(false, Ordering::Release);
+            self.is_passed_over.store(false, Ordering::Release);
+            self.health.set_elected(false);
         }
     }
 
@@ -64,14 +83,10 @@ impl ConsumerContext for ElectionContext {
             Rebalance::Assign(_) => {
                 let is_active = consumer.assignment().is_ok_and(|list| list.count() > 0);
                 self.is_active.store(is_active, Ordering::Release);
-                self.health.set_ok(Component::KAFKA);
-                if self.logged.lock().replace(is_active) == Some(is_active) {
-                    return;
-                }
+                self.is_passed_over.store(!is_active, Ordering::Release);
+                self.health.set_elected(is_active);
                 if is_active {
-                    tracing::info!("this notifier is active");
-                } else {
-                    tracing::info!("another notifier is active, this one stands by");
+                    self.announce(true);
                 }
             }
             Rebalance::Revoke(_) | Rebalance::Error(_) => {
@@ -108,6 +123,7 @@ impl LeaderElection {
             connection: KafkaContext::of(&settings),
             health: health.clone(),
             is_active: AtomicBool::new(false),
+            is_passed_over: AtomicBool::new(false),
             logged: Mutex::new(None),
         };
         let consumer: BaseConsumer<ElectionContext> = kafka::create_with(&settings, context)
@@ -149,6 +165,35 @@ impl LeaderElection {
         Ok(context.is_active.load(Ordering::Acquire))
     }
 
+    /// Is the assignment empty, and [`Self::is_journal_lost`] has yet to find out why?
+    pub(super) fn is_passed_over(&self) -> bool {
+        self.consumer
+            .context()
+            .is_passed_over
+            .load(Ordering::Acquire)
+    }
+
+    /// Do the brokers say that the journal does not exist? Then no notifier is active. Only if it exists does an empty
+    /// assignment mean that another member has it.
+    pub(super) fn is_journal_lost(&self, within: Duration) -> bool {
+        let (context, topic) = (self.consumer.context(), &self.group_id);
+        let metadata = self.consumer.fetch_metadata(Some(topic), within);
+        let Some(found) = metadata.iter().flat_map(Metadata::topics).next() else {
+            return false;
+        };
+        if !found.partitions().is_empty() && context.is_passed_over.swap(false, Ordering::AcqRel) {
+            context.announce(false);
+        }
+        let is_lost =
+            found.error().map(Into::into) == Some(RDKafkaErrorCode::UnknownTopicOrPartition);
+        if is_lost {
+            context
+                .health
+                .set_failed(Component::KAFKA, &format!("topic {topic} does not exist"));
+        }
+        is_lost
+    }
+
     /// The offsets that the group has committed for these partitions of the states topic.
     pub(super) fn committed(&self, partitions: &[i32]) -> Result<Positions> {
         let list = self.list(partitions.iter().map(|p| (*p, Offset::Invalid)))?;
@@ -160,7 +205,16 @@ impl LeaderElection {
 
     /// The end of the committed records in these partitions of the states topic. Empty if Kafka does not answer in time.
     pub(super) fn ends(&self, partitions: &[i32], within: Duration) -> Positions {
-        let list = self.list(partitions.iter().map(|p| (*p, Offset::End)));
+        self.offsets_at(partitions.iter().map(|p| (*p, Offset::End)), within)
+    }
+
+    /// The first offset at or after a time, for each partition of the states topic that has one. Empty without an answer.
+    pub(super) fn offsets_at(
+        &self,
+        times: impl Iterator<Item = (i32, Offset)>,
+        within: Duration,
+    ) -> Positions {
+        let list = self.list(times);
         let found = list.and_then(|list| self.consumer.offsets_for_times(list, within));
         found.as_ref().map(positions).unwrap_or_default()
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use ::metrics::counter;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use common::{
     kafka::{
         bookmark::{self, Bookmark, CopySearch, PartitionLog as _, PartitionReader},
@@ -21,11 +21,11 @@ use itertools::Itertools as _;
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use super::{
-    LeaderContext, POLL_TIMEOUT, election::LeaderElection, journal::JournalContent,
-    stalls::StallTracker,
+    LeaderContext, POLL_TIMEOUT, cuts::suspected_cuts, election::LeaderElection,
+    journal::JournalContent, stalls::StallTracker,
 };
 use crate::{
-    config::Timeouts, health::Component, metrics, policy::NotificationPolicy, routing::AGENT_PREFIX,
+    config::Timeouts, health::Component, metrics, policy::NotificationPolicy, routing::RouteTarget,
 };
 
 /// Maximum number of records between two transactions.
@@ -38,7 +38,7 @@ pub(super) fn find_in_copy(parts: &LeaderContext, stored: &mut JournalContent) -
     let mut reader = PartitionReader::new(&parts.config.states_consumer(), &parts.topic)?;
     for (partition, next) in stored.positions.iter_mut().flatten() {
         let log = reader.partition(*partition);
-        let Some(last) = stored.bookmarks.get(partition) else {
+        let Some(last) = stored.bookmarks.get_mut(partition) else {
             // Release 0.3 has read the partition last. The mirror may have translated the group's offset.
             *next = log.group_offset()?.unwrap_or(0);
             continue;
@@ -50,6 +50,8 @@ pub(super) fn find_in_copy(parts: &LeaderContext, stored: &mut JournalContent) -
                 log.first_since(last.timestamp_ms)?.unwrap_or(searched_to)
             }
         };
+        // The copy can have later timestamps, which must not look like records after a cut.
+        (last.offset, last.read_at_ms) = (*next - 1, now_ms());
     }
     Ok(())
 }
@@ -175,10 +177,16 @@ impl<'a> StatesFeed<'a> {
 
     /// Returns `false` if the caller must call this again with the same record.
     fn process(&mut self, record: &TopicRecord, policy: &mut NotificationPolicy) -> Result<bool> {
+        // Beyond the end of a log, the consumer goes back by itself. After this error, the next start finds the cut.
+        let (partition, next) = (record.partition, self.positions.get(&record.partition));
+        ensure!(
+            next.is_none_or(|next| record.offset >= *next),
+            "partition {partition} of the states topic has become shorter"
+        );
         let (health, now_ms) = (&self.parts.shared.health, now_ms());
         let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
         // Any agent can create an object. With this id, it could end the warning about itself.
-        if key.starts_with(AGENT_PREFIX) {
+        if let RouteTarget::Agent(_) = RouteTarget::parse(&key) {
             tracing::warn!(object_id = %key, "ignoring an object whose id is reserved for expected agents");
             return Ok(true);
         }
@@ -301,14 +309,17 @@ impl<'a> StatesFeed<'a> {
     }
 
     /// Names the partitions on `/readyz` that have records, but have returned none for [`Timeouts::stall`].
-    pub(super) fn report_stalls(&mut self, election: &LeaderElection) {
+    /// Fails if a partition ends before its position.
+    pub(super) fn check_ends(&mut self, election: &LeaderElection) -> Result<()> {
         let error = self.states.take_error().map(|error| format!(": {error}"));
         // `is_up_to_date` covers the start. While a record is held, no partition is read.
         if !self.states.has_caught_up() || self.held.is_some() {
-            return;
+            return Ok(());
         }
         let (health, now) = (&self.parts.shared.health, Instant::now());
         let ends = election.ends(self.states.partitions(), self.timeouts.topic_check);
+        let cuts = suspected_cuts(&self.positions, &ends, &Positions::new());
+        ensure!(cuts.is_empty(), "the states topic has become shorter");
         self.stalls.compare(&self.states.positions(), &ends, now);
         let stalled = self
             .stalls
@@ -316,10 +327,12 @@ impl<'a> StatesFeed<'a> {
             .iter()
             .join(", ");
         if stalled.is_empty() {
-            return health.set_ok(Component::STATES);
+            health.set_ok(Component::STATES);
+            return Ok(());
         }
         let why = format!("partition {stalled} cannot be read") + &error.unwrap_or_default();
         tracing::warn!(topic = self.parts.topic, "{why}");
         health.set_failed(Component::STATES, &why);
+        Ok(())
     }
 }

@@ -22,6 +22,7 @@ use common::kafka::{
 use rdkafka::{
     ClientConfig,
     error::{KafkaError, RDKafkaErrorCode},
+    metadata::Metadata,
     producer::{BaseRecord, Producer as _},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -79,6 +80,19 @@ pub(super) struct PositionsMetadata {
     bookmarks: Vec<(i32, Bookmark)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     watchdog: Option<OutageCheckpoint>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    writer: Option<JournalWriter>,
+}
+
+/// Who has written a transaction. This shows the next reader whether later ones can be missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct JournalWriter {
+    /// When the process started, in ms since 1970.
+    pub started_ms: i64,
+    /// Grows with each transaction.
+    pub sequence: i64,
+    /// Is this the last transaction before a shutdown?
+    pub has_stopped: bool,
 }
 
 /// What has happened to the states topic since the positions were stored.
@@ -94,6 +108,8 @@ pub(super) enum TopicChange {
 pub(super) struct Journal {
     topic: String,
     pub(super) producer: kafka::Producer,
+    /// The offset and the timestamp of the last record at the opening.
+    pub(super) last_read: Option<(i64, i64)>,
     metadata: PositionsMetadata,
 }
 
@@ -157,7 +173,9 @@ impl Journal {
         let fenced = producer.init_transactions(REQUEST_TIMEOUT);
         fenced.map_err(|error| explain(topic, error))?;
         let (settings, mut rows) = (kafka.consumer("notifier-journal", topic), HashMap::new());
+        let mut last_read = None;
         read_to_end(settings, topic, |record| {
+            last_read = Some((record.offset, record.timestamp_ms.unwrap_or(0)));
             let key = String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned();
             match record.value {
                 Some(value) => rows.insert(key, value),
@@ -169,6 +187,7 @@ impl Journal {
         let journal = Self {
             topic: topic.to_owned(),
             producer,
+            last_read,
             metadata,
         };
         if !moved.is_empty() {
@@ -199,6 +218,38 @@ impl Journal {
             TopicChange::Recreated
         };
         is_other(states, &mut self.metadata.topic_id).then_some(change)
+    }
+
+    /// Does more than one broker store the journal? Without an answer, that is assumed.
+    pub(super) fn is_replicated(&self, within: Duration) -> bool {
+        let found = self
+            .producer
+            .client()
+            .fetch_metadata(Some(&self.topic), within);
+        let mut topics = found.iter().flat_map(Metadata::topics);
+        topics.all(|topic| {
+            topic
+                .partitions()
+                .iter()
+                .all(|one| one.replicas().len() > 1)
+        })
+    }
+
+    pub(super) fn writer(&self) -> Option<JournalWriter> {
+        self.metadata.writer
+    }
+
+    /// Names the writer of the next transaction.
+    pub(super) fn sign(&mut self, started_ms: i64, has_stopped: bool) {
+        // An earlier release drops the sequence. It then begins again at the clock, which has run ahead of it.
+        let sequence = self
+            .writer()
+            .map_or_else(common::now_ms, |last| last.sequence + 1);
+        self.metadata.writer = Some(JournalWriter {
+            started_ms,
+            sequence,
+            has_stopped,
+        });
     }
 
     pub(super) fn checkpoint(&self) -> Option<OutageCheckpoint> {

@@ -14,9 +14,12 @@ use common::{
     schema::State,
 };
 use rdkafka::producer::Producer as _;
+use tokio::runtime::Handle;
 
 mod agents;
 pub(crate) mod checkpoints;
+mod comparison;
+mod cuts;
 mod election;
 mod feed;
 pub(crate) mod journal;
@@ -27,17 +30,19 @@ pub(crate) mod service;
 mod stalls;
 
 use checkpoints::SharedCheckpoints;
+use comparison::Comparison;
+use cuts::JournalIntegrity;
 use election::LeaderElection;
 use feed::StatesFeed;
-use journal::{Journal, TopicChange};
+use journal::{Journal, JournalContent, JournalWriter, TopicChange};
 use rate_limits::{RateEvent, SharedRateLimits};
 use rates::LiveRates;
 use related::OtherApplications;
 
 use crate::{
     config::Config,
-    delivery::senders::{SendContext, SendOutcome, Senders},
-    health::{Component, LeaderLoad},
+    delivery::senders::{SendContext, Senders},
+    health::{Component, LeaderLoad, UnroutedAlarms},
     policy::NotificationPolicy,
     routing::routes::RoutesWatch,
 };
@@ -50,6 +55,9 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 /// After the shutdown signal, how long to wait for the outcomes of the current notices.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+/// After a crash, an older checkpoint suggests that more than the notifier was down.
+const MAX_TAKEOVER_MS: i64 = 30_000;
 
 /// What the loop of the active notifier needs.
 pub(crate) struct LeaderContext {
@@ -68,6 +76,24 @@ pub(crate) struct LeaderContext {
     pub shared: Arc<SendContext>,
 }
 
+impl LeaderContext {
+    fn report_loss(&self, since_ms: i64, why: &str) {
+        self.checkpoints
+            .report_loss(&self.config.application_id, since_ms, why);
+    }
+}
+
+/// What a process remembers between two openings of the journal.
+struct LeaderMemory {
+    /// When the process started, in ms since 1970.
+    started_ms: i64,
+    /// Its last committed transaction.
+    written: Option<JournalWriter>,
+    /// True from the replacement of an expired journal producer until the new one has committed. A second expiry in that
+    /// time counts as an error.
+    is_renewed: bool,
+}
+
 /// Stays in the consumer group until `shutdown`. Reads states and sends notices while this notifier is the active one.
 /// Blocks, and must be called on a thread for blocking work of a tokio runtime.
 pub(crate) fn run(
@@ -76,20 +102,32 @@ pub(crate) fn run(
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
     let health = &parts.shared.health;
-    let election = LeaderElection::join(&parts.config, &parts.topic, health)?;
-    // True from the replacement of an expired journal producer until the new one has committed. A second expiry in that
-    // time counts as an error.
-    let mut is_renewed = false;
+    let join = || LeaderElection::join(&parts.config, &parts.topic, health);
+    let (mut election, timeouts) = (join()?, parts.shared.timeouts);
+    let mut memory = LeaderMemory {
+        started_ms: now_ms(),
+        written: None,
+        is_renewed: false,
+    };
+    let mut checked = Instant::now();
     while !shutdown.is_cancelled() {
-        if !is_renewed {
+        if !memory.is_renewed {
             health.set_load(None);
         }
+        let is_in_doubt = election.is_passed_over()
+            || !health.is_working(Component::KAFKA)
+                && has_passed(&mut checked, timeouts.topic_check_interval);
+        if is_in_doubt && election.is_journal_lost(timeouts.topic_check) {
+            drop(election);
+            recreate_journal(&parts.config, shutdown);
+            election = join()?;
+        }
         if !election.check(Duration::from_millis(100))? {
-            is_renewed = false;
+            memory.is_renewed = false;
             senders.abort();
             continue;
         }
-        let ended = work(parts, &election, &mut senders, &mut is_renewed, shutdown);
+        let ended = work(parts, &election, &mut senders, &mut memory, shutdown);
         for part in [
             Component::STATES,
             Component::DEAD_LETTERS,
@@ -100,8 +138,8 @@ pub(crate) fn run(
         // After an error, the next pass opens the journal again, and continues from what was committed. A new producer
         // alone would not be safe, because another notifier may have written meanwhile.
         let cause = ended.as_ref().err().and_then(errors::cause);
-        is_renewed = !is_renewed && cause.is_some_and(errors::is_forgotten);
-        if is_renewed {
+        memory.is_renewed = !memory.is_renewed && cause.is_some_and(errors::is_forgotten);
+        if memory.is_renewed {
             tracing::info!("the journal's transactional id expired; starting a new producer");
         } else if let Err(error) = ended {
             let why = kafka::explain(&error);
@@ -113,18 +151,27 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Works until another notifier becomes active, the states topic is replaced, or `shutdown`.
-fn work(
+/// Creates the journal again, as a restart of the notifier would.
+fn recreate_journal(config: &Config, shutdown: &Shutdown) {
+    tracing::error!(
+        topic = config.journal(),
+        "the journal is lost, creating it again"
+    );
+    let creating = shutdown.run_until_cancelled(journal::create_topics(config));
+    if let Some(Err(error)) = Handle::current().block_on(creating) {
+        tracing::warn!("cannot create the journal, trying again: {error:#}");
+    }
+}
+
+/// Corrects the stored positions if the states topic was replaced, copied or cut. Returns `true` if it was cut.
+fn find_positions(
     parts: &LeaderContext,
     election: &LeaderElection,
-    senders: &mut Senders,
-    is_renewed: &mut bool,
-    shutdown: &Shutdown,
-) -> anyhow::Result<()> {
-    let (config, health, topic) = (&parts.config, &parts.shared.health, &parts.topic);
-    let timeouts = parts.shared.timeouts;
-    let (mut journal, mut stored) = Journal::open(&config.kafka, &config.journal())?;
-    match journal.topic_change(topic, timeouts.topic_check) {
+    journal: &mut Journal,
+    stored: &mut JournalContent,
+) -> anyhow::Result<bool> {
+    let topic = &parts.topic;
+    match journal.topic_change(topic, parts.shared.timeouts.topic_check) {
         Some(TopicChange::Recreated) => {
             tracing::warn!(
                 topic,
@@ -133,15 +180,47 @@ fn work(
             (stored.positions, stored.bookmarks) = (Some(Default::default()), Default::default());
         }
         Some(TopicChange::Copied) => {
-            feed::find_in_copy(parts, &mut stored)
+            feed::find_in_copy(parts, stored)
                 .context("cannot find the positions in the copied topic")?;
             tracing::warn!(
                 topic,
                 "the topic was copied from another cluster; continuing after the last processed states"
             );
         }
-        None => {}
+        None => {
+            if let Some(since_ms) = cuts::rewind_states(parts, election, stored)? {
+                parts.report_loss(since_ms, "the states topic has become shorter");
+                return Ok(true);
+            }
+        }
     }
+    Ok(false)
+}
+
+/// Works until another notifier becomes active, the states topic is replaced, or `shutdown`.
+fn work(
+    parts: &LeaderContext,
+    election: &LeaderElection,
+    senders: &mut Senders,
+    memory: &mut LeaderMemory,
+    shutdown: &Shutdown,
+) -> anyhow::Result<()> {
+    let (config, health, topic) = (&parts.config, &parts.shared.health, &parts.topic);
+    let timeouts = parts.shared.timeouts;
+    let (mut journal, mut stored) = Journal::open(&config.kafka, &config.journal())?;
+    let mut integrity =
+        JournalIntegrity::of(journal.writer(), stored.positions.is_none(), memory.written);
+    if integrity == JournalIntegrity::Cut {
+        let since_ms = journal.last_read.map_or_else(now_ms, |(_, at_ms)| at_ms);
+        parts.report_loss(since_ms, "the journal has become shorter");
+    }
+    let is_cut = find_positions(parts, election, &mut journal, &mut stored)?;
+    let written_ms = journal.checkpoint().map(|checkpoint| checkpoint.at_ms);
+    let has_gap = is_cut
+        || integrity == JournalIntegrity::Cut
+        || integrity == JournalIntegrity::InDoubt
+            && written_ms.is_some_and(|ms| now_ms() - ms > MAX_TAKEOVER_MS);
+    let mut comparison = Comparison::new(config, &parts.access, has_gap);
     if let Some(checkpoint) = journal.checkpoint() {
         parts.checkpoints.load(&config.application_id, checkpoint);
     }
@@ -153,7 +232,7 @@ fn work(
         .of_applications(&[&config.application_id]);
     let mut policy = NotificationPolicy::new(config.timing(), latest, stored.rows);
     for outcome in &senders.unstored {
-        apply(outcome, &mut policy);
+        outcome.apply(&mut policy);
     }
     let (partitions, incidents_open) = (feed.states.partitions().len(), policy.objects());
     tracing::info!(partitions, incidents_open, "partitions assigned");
@@ -161,6 +240,7 @@ fn work(
         partitions,
         incidents: policy.objects(),
         waiting: policy.backlog(now_ms()).collect(),
+        unrouted: UnroutedAlarms::of(policy.unrouted()),
     };
     health.set_load(Some(load(&policy)));
     health.set_ok(Component::KAFKA);
@@ -189,6 +269,15 @@ fn work(
         if is_up_to_date && !feed.is_blocked() {
             health.set_up_to_date(Instant::now());
         }
+        if is_up_to_date {
+            comparison.advance(&mut policy);
+        }
+        if let Some(since_ms) = policy.take_regression() {
+            parts.report_loss(
+                since_ms,
+                "the state service has gone back to an earlier state",
+            );
+        }
         if is_up_to_date && agents.has_changed().unwrap_or(false) {
             let list = agents.borrow_and_update().clone();
             for agent_id in policy.agents(list, now_ms()) {
@@ -199,7 +288,7 @@ fn work(
             }
         }
         while let Some(outcome) = senders.outcome() {
-            apply(&outcome, &mut policy);
+            outcome.apply(&mut policy);
             if let Some(until_ms) = outcome.retry_ms {
                 rate_limits.announce(&outcome.to, RateEvent::Paused { until_ms });
             }
@@ -219,9 +308,16 @@ fn work(
         if feed.past.is_none() {
             let has_checkpoint =
                 journal.set_checkpoint(parts.checkpoints.current(&config.application_id));
-            if policy.has_changed() || has_checkpoint || is_time && feed.has_moved {
+            if policy.has_changed() || has_checkpoint || is_last || is_time && feed.has_moved {
+                journal.sign(memory.started_ms, is_last);
                 journal.write(policy.changes(), &feed.positions, &feed.bookmarks)?;
-                (feed.has_moved, *is_renewed) = (false, false);
+                (feed.has_moved, memory.is_renewed) = (false, false);
+                memory.written = journal.writer();
+                if std::mem::replace(&mut integrity, JournalIntegrity::Whole)
+                    == JournalIntegrity::InDoubt
+                {
+                    cuts::check_broker(parts, &journal, memory.started_ms);
+                }
             }
             senders.unstored.clear();
             if has_passed(&mut committed, COMMIT_INTERVAL) || is_last {
@@ -243,18 +339,11 @@ fn work(
                 return Ok(());
             }
             feed.states.check_partitions(journal.producer.client())?;
-            feed.report_stalls(election);
+            feed.check_ends(election)?;
         }
     }
     senders.abort();
     Ok(())
-}
-
-fn apply(outcome: &SendOutcome, policy: &mut NotificationPolicy) {
-    policy.answered(&outcome.to, outcome.at_ms, outcome.delivery, now_ms());
-    if let Some(until_ms) = outcome.retry_ms {
-        policy.pause(&outcome.to, until_ms);
-    }
 }
 
 /// Returns `true` if `time` has passed since the instant `since`, and then resets that instant.

@@ -58,7 +58,7 @@ impl<'a> LiveRates<'a> {
     /// Adds the present rates to the open incidents of `notice`, unless all their states are new. Blocks.
     pub(super) fn complete(&mut self, notice: &mut Notice) {
         let mut open = Vec::from_iter(notice.items.iter_mut());
-        open.retain(|item| item.level() != Level::Normal && item.agent.is_none());
+        open.retain(|item| item.level() != Level::Normal && item.is_object());
         if (open.iter()).all(|item| notice.at_ms.abs_diff(item.state.since_ms) < MAX_AGE_MS) {
             return;
         }

@@ -6,7 +6,7 @@
 use common::schema::{Severity, incident::shortened};
 use serde::{Deserialize, Serialize};
 
-use super::{NotificationPolicy, incident::normal_state};
+use super::{NotificationPolicy, incident::normal_state, subject::Subject};
 use crate::routing::{AGENT_PREFIX, Level};
 
 pub(crate) const SILENT: &str = "AGENT_SILENT";
@@ -82,7 +82,11 @@ impl NotificationPolicy {
         }
         // An agent that a complete list lacks is no longer expected.
         if !list.truncated && !list.partial {
-            for known in self.objects.values().flat_map(|o| &o.tracked.agent) {
+            for known in self
+                .objects
+                .values()
+                .filter_map(|o| o.tracked.subject.agent())
+            {
                 if list.agents.iter().all(|a| a.agent_id != known.agent_id) {
                     list.agents.push(AgentStatus {
                         agent_id: known.agent_id.clone(),
@@ -103,16 +107,12 @@ impl NotificationPolicy {
             if is_warning(verdict) {
                 state.severity = Some(Severity::Warning);
             }
-            self.state(state, now_ms);
-            if self.is_unrouted(&id) {
-                unrouted.push(agent.agent_id.clone());
-            }
             if let Some(refusal) = &mut agent.last_refusal {
                 refusal.reason = shortened(&refusal.reason).to_owned();
             }
-            if let Some(object) = self.objects.get_mut(&id) {
-                object.tracked.agent = Some(Box::new(agent));
-            }
+            let agent_id = agent.agent_id.clone();
+            self.track(Subject::Agent(Box::new(agent)), state, now_ms);
+            unrouted.extend(self.is_unrouted(&id).then_some(agent_id));
         }
         unrouted
     }

@@ -12,7 +12,7 @@ use common::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Timing, agents::AgentStatus, catch_up::CatchUpHold};
+use super::{Timing, catch_up::CatchUpHold, subject::Subject};
 use crate::routing::Level;
 
 /// Maximum number of votes of a state that are kept. Messages show no more.
@@ -42,9 +42,11 @@ pub(crate) struct TrackedIncident {
     pub unattended_ms: i64,
     /// What the agents measured during the incident.
     pub evidence: Option<Evidence>,
-    /// If the object stands for an expected agent: its status when the verdict last changed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub agent: Option<Box<AgentStatus>>,
+    #[serde(default, rename = "agent", skip_serializing_if = "Subject::is_object")]
+    pub subject: Subject,
+    /// Set while notices wait for the [comparison](super::reconcile) with the state service, or for a probe.
+    #[serde(skip)]
+    pub is_unconfirmed: bool,
     /// Set while the latest state may be a stage of a replay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<CatchUpHold>,
@@ -73,7 +75,8 @@ impl TrackedIncident {
             changed_ms: started_ms,
             unattended_ms: now_ms,
             evidence: None,
-            agent: None,
+            subject: Subject::Object,
+            is_unconfirmed: false,
             hold: None,
             is_replayed: false,
         };
@@ -199,13 +202,18 @@ impl TrackedIncident {
         self.last_alarm.as_deref().filter(|_| is_lost)
     }
 
+    /// Does an alarm go on, or may it?
+    pub(crate) fn may_be_alarm(&self) -> bool {
+        self.level() == Level::Alarm || self.lost_alarm().is_some()
+    }
+
     /// Has an operator acknowledged or silenced the object?
     pub(crate) fn is_attended(&self) -> bool {
         self.state.acknowledgement.is_some() || self.state.silence.is_some()
     }
 }
 
-/// A normal state that no state service has published: that of a deleted object, an agent, or a test.
+/// A normal state that no state service has published: that of a deleted object, another [`Subject`], or a test.
 pub(super) fn normal_state(object_id: &str, scenario: &str, verdict: &str, since_ms: i64) -> State {
     State {
         object_id: object_id.to_owned(),

@@ -6,6 +6,8 @@
 //! |---|---|
 //! | [`agents`] | Which expected agent is silent or disagrees? |
 //! | [`catch_up`] | Which objects are on hold, because the state service replays a backlog? |
+//! | [`reconcile`] | Where does the journal differ from the present alarms, and which state is right? |
+//! | [`subject`] | Is an incident about an object, an agent or an outage? |
 //! | [`incident`] | What is the latest state of an object, and its incident? |
 //! | [`pending`] | What was a recipient last sent about the object, and which update does it still need? |
 //! | [`pager`] | Which event does a pager need about the object? |
@@ -34,15 +36,19 @@ pub(crate) mod outage;
 mod pager;
 pub(crate) mod pending;
 pub(crate) mod recipient;
+pub(crate) mod reconcile;
 pub(crate) mod related;
+pub(crate) mod subject;
 
 use incident::{TrackedIncident, normal_state, worst};
 use notice::{AlertIdentity, MAX_REJECTIONS, Notice};
 use pending::{Delay, MissedIncidents, NotificationLogEntry, NotifyReason, Pending, RecipientCase};
 use recipient::{Delivery, Recipient};
+use reconcile::Reconciliation;
+use subject::Subject;
 
 use crate::routing::{
-    Address, DELETED, Level,
+    Address, DELETED, Level, RouteTarget,
     contact::{ContactPoint, RecipientKind},
     routes::Routes,
 };
@@ -143,7 +149,7 @@ impl TrackedObject {
             tracked.hold.is_some() || tracked.is_replayed && tracked.level() != Level::Alarm;
         let tracked = &self.tracked;
         let mut told: HashMap<Address, NotificationLogEntry> = self.told.drain(..).collect();
-        let mut concerned = routes.recipients_of(&tracked.state.object_id);
+        let mut concerned = routes.recipients_of(tracked.subject.target(&tracked.state.object_id));
         // A pager whose routes no longer match the object still gets the end of its alert.
         for (to, known) in &mut told {
             if routes.kind(to) == RecipientKind::Pager && !concerned.contains_key(to) {
@@ -167,7 +173,7 @@ impl TrackedObject {
             }
             if kind == RecipientKind::Pager && !known.is_open {
                 // A pager is not told of an alarm that has ended before it could be reached.
-                known.is_owed &= tracked.level() == Level::Alarm || tracked.lost_alarm().is_some();
+                known.is_owed &= tracked.may_be_alarm();
                 known.alert = None;
             }
             if kind != RecipientKind::Person && known.is_open && known.alert.is_none() {
@@ -181,6 +187,17 @@ impl TrackedObject {
                 RecipientCase::new(tracked, &known, kind, &own_routes, timing).pending();
             self.told.push((to, known));
         }
+    }
+
+    /// Holds the notices back, or releases them. The journal does not store this.
+    fn set_unconfirmed(&mut self, is_unconfirmed: bool, routes: &Routes, timing: Timing) {
+        if std::mem::replace(&mut self.tracked.is_unconfirmed, is_unconfirmed) != is_unconfirmed {
+            self.compare(routes, timing);
+        }
+    }
+
+    fn is_unrouted(&self) -> bool {
+        self.tracked.level() == Level::Alarm && self.is_settled()
     }
 
     /// Is no recipient waiting for an update or a resolution?
@@ -228,6 +245,7 @@ pub(crate) struct NotificationPolicy {
     catch_up_end_ms: Option<i64>,
     /// Has the state service ever said how far it is behind?
     service_reports_lag: bool,
+    reconciliation: Reconciliation,
 }
 
 impl NotificationPolicy {
@@ -277,25 +295,42 @@ impl NotificationPolicy {
 
     /// Takes the next state of an object.
     pub(crate) fn state(&mut self, state: State, now_ms: i64) {
+        if let Some(state) = self.as_news(state, now_ms) {
+            self.track(Subject::Object, state, now_ms);
+        }
+    }
+
+    /// Takes the next state of any subject.
+    fn track(&mut self, subject: Subject, state: State, now_ms: i64) {
         let Some(object) = self.objects.get_mut(&state.object_id) else {
-            return self.insert(state, Vec::new(), now_ms);
+            return self.insert(subject, state, Vec::new(), now_ms);
         };
         self.changed_objects.insert(state.object_id.clone());
         // A notice that would have been due without the hold is owed, so that the summary has its incident.
+        object.set_unconfirmed(false, &self.routes, self.timing);
         let hold = object.tracked.hold.take();
         if hold.is_some() {
             object.compare(&self.routes, self.timing);
         }
         object.update(state, &self.routes, &self.timing, now_ms);
-        object.tracked.hold = hold;
+        (object.tracked.hold, object.tracked.subject) = (hold, subject);
         object.compare(&self.routes, self.timing);
     }
 
     /// Starts to track an object if it has an alarm or a recipient needs a notice. Most states are normal, and must not
     /// cause a write to the journal.
-    fn insert(&mut self, state: State, told: Vec<(Address, NotificationLogEntry)>, now_ms: i64) {
+    fn insert(
+        &mut self,
+        subject: Subject,
+        state: State,
+        told: Vec<(Address, NotificationLogEntry)>,
+        now_ms: i64,
+    ) {
         let object_id = state.object_id.clone();
-        let tracked = TrackedIncident::new(state, &self.timing, now_ms);
+        let tracked = TrackedIncident {
+            subject,
+            ..TrackedIncident::new(state, &self.timing, now_ms)
+        };
         let mut object = TrackedObject { tracked, told };
         object.compare(&self.routes, self.timing);
         if object.tracked.last_alarm.is_some() || !object.is_settled() {
@@ -313,7 +348,10 @@ impl NotificationPolicy {
         let began_ms = state.incident.as_ref().map(|incident| incident.began_ms);
         state.verdict_since_ms = began_ms.or(state.verdict_since_ms);
         let mut told = Vec::new();
-        for (to, routes) in self.routes.recipients_of(&state.object_id) {
+        for (to, routes) in self
+            .routes
+            .recipients_of(RouteTarget::Object(&state.object_id))
+        {
             // The first release has mailed the first state of an object only if a route had `NEW -> ...`.
             let is_mailed = state.previous_verdict.is_some()
                 || (routes.iter()).any(|route| route.wants(None, &state.verdict, Level::Unknown));
@@ -325,7 +363,7 @@ impl NotificationPolicy {
             };
             told.extend(was_told.then_some((to, known)));
         }
-        self.insert(state, told, now_ms);
+        self.insert(Subject::Object, state, told, now_ms);
     }
 
     /// At the first start, call this before [`Self::state`] for each state that the first release has not mailed. If
@@ -342,11 +380,12 @@ impl NotificationPolicy {
 
     /// Takes the deletion of an object at the time `deleted_ms`, which ends its incident.
     pub(crate) fn deleted(&mut self, object_id: &str, deleted_ms: i64, now_ms: i64) {
+        self.reconciliation.forget(object_id);
         if let Some(object) = self.objects.get(object_id) {
             let scenario = &object.tracked.state.scenario;
             let mut state = normal_state(object_id, scenario, DELETED, deleted_ms);
             state.unit.clone_from(&object.tracked.state.unit);
-            self.state(state, now_ms);
+            self.track(Subject::Object, state, now_ms);
         }
     }
 
@@ -368,6 +407,7 @@ impl NotificationPolicy {
         }
         self.scanned_ms = Some(now_ms);
         self.release_holds(now_ms);
+        self.release_unconfirmed(now_ms);
         self.forget_ended(now_ms);
         let outdated = (self.recipients.iter_mut())
             .filter_map(|(to, recipient)| Some((to.clone(), recipient.give_up(now_ms)?)));
@@ -538,7 +578,24 @@ impl NotificationPolicy {
     /// Does the object have an alarm of which no recipient was told or will be told?
     pub(crate) fn is_unrouted(&self, object_id: &str) -> bool {
         let object = self.objects.get(object_id);
-        object.is_some_and(|object| object.tracked.level() == Level::Alarm && object.is_settled())
+        object.is_some_and(|object| object.is_unrouted())
+    }
+
+    /// The ids of all objects that are [unrouted](Self::is_unrouted).
+    pub(crate) fn unrouted(&self) -> impl Iterator<Item = &String> {
+        let all = self.objects.iter();
+        all.filter(|(_, object)| object.tracked.subject.is_object() && object.is_unrouted())
+            .map(|(id, _)| id)
+    }
+
+    /// Does a change wait for a retry?
+    pub(crate) fn is_retrying(&self) -> bool {
+        let mut told = self.objects.values().flat_map(|object| &object.told);
+        told.any(|(to, known)| {
+            known.pending.is_some_and(|m| {
+                m.is_change() && (m.was_rejected || self.recipients[to].has_failed())
+            })
+        })
     }
 
     /// For each recipient and change that it should know at `now_ms`, the time of the change in ms since 1970.

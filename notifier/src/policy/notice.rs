@@ -8,11 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Timing,
-    agents::AgentStatus,
     incident::{TrackedIncident, normal_state},
-    outage::Outage,
     pending::{MissedIncidents, NotificationLogEntry, NotifyReason, OVER, Pending, RecipientCase},
     related::RelatedIncident,
+    subject::Subject,
 };
 use crate::routing::{
     Level,
@@ -121,12 +120,8 @@ pub(crate) struct NoticeItem {
     /// For a pager: does the notice only acknowledge `alert`?
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_acknowledgement: bool,
-    /// The expected agent that the object stands for.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub agent: Option<Box<AgentStatus>>,
-    /// The outage that the object stands for. Such a notice is never stored.
-    #[serde(skip)]
-    pub outage: Option<Box<Outage>>,
+    #[serde(default, rename = "agent", skip_serializing_if = "Subject::is_object")]
+    pub subject: Subject,
 }
 
 /// The parts by which pagers recognise an alert. They stay the same from its beginning to its end.
@@ -205,7 +200,7 @@ impl RecipientCase<'_> {
         }
         let is_open = Level::of(&state) != Level::Normal;
         let (alert, replaced) = self.alert(&state, reason);
-        let item = NoticeItem {
+        let mut item = NoticeItem {
             known: known.verdict.clone(),
             started_ms,
             changed_ms,
@@ -227,14 +222,13 @@ impl RecipientCase<'_> {
             alert: Some(alert).filter(|_| self.kind != RecipientKind::Person),
             replaced,
             is_acknowledgement: reason == NotifyReason::Acknowledged,
-            agent: tracked.agent.clone(),
-            outage: None,
+            subject: tracked.subject.clone(),
             state,
         };
         let is_same = known.verdict.as_ref() == Some(&item.state.verdict);
         let words = match reason {
-            // The archive has no incidents of agents.
-            _ if item.agent.is_some() => None,
+            // The archive has no incidents of agents or outages.
+            _ if !item.is_object() => None,
             NotifyReason::Repeat if is_same || !known.is_open => None,
             NotifyReason::Superseded => None,
             NotifyReason::Acknowledged => Some("acknowledged".to_owned()),
@@ -249,6 +243,9 @@ impl RecipientCase<'_> {
             started_ms: Some(tracked.started_ms),
             story: incident.map(|incident| incident.id).zip(words),
         };
+        if let Subject::Outage(outage) = &tracked.subject {
+            outage.describe(&mut item, self.kind);
+        }
         (cover, item)
     }
 
@@ -272,6 +269,8 @@ impl RecipientCase<'_> {
             since_ms: None,
         };
         match self.known.alert.clone() {
+            // This alert has no time in its identity, so that all notifiers trigger and resolve the same one.
+            _ if self.tracked.subject.outage().is_some() => (new, None),
             _ if self.kind == RecipientKind::Pager => (self.pager_alert(reason, new), None),
             Some(old) if old.is_milder_than(&new) => (new, Some(old)),
             old => (old.unwrap_or(new), None),
@@ -301,10 +300,11 @@ impl Notice {
                 .map(|pending| pending.reason);
             let is_silenced = tracked.state.silence.is_some();
             let is_wanted = reason.is_some() || known.is_open && gets_all && !is_silenced;
-            if is_wanted && tracked.hold.is_none() {
+            if is_wanted && tracked.hold.is_none() && !tracked.is_unconfirmed {
                 let rate = tracked.evidence.as_ref().and_then(|e| e.peak_rate);
                 // Open incidents of objects come before warnings about agents.
-                let is_urgent = tracked.agent.is_none() && tracked.level() != Level::Normal;
+                let is_urgent =
+                    tracked.subject.agent().is_none() && tracked.level() != Level::Normal;
                 let order = (
                     reason.is_none(),
                     (kind == RecipientKind::Pager).then_some((reason, known.rejections)),
@@ -336,8 +336,8 @@ impl Notice {
         let threads = chosen.iter().filter_map(|(_, _, known, _)| known.thread);
         notice.threads = threads.sorted().dedup().collect();
         for ((_, object_id), tracked, known, reason) in chosen {
-            let routes = routes.of_object(object_id).filter(|route| route.has(to));
-            let routes = routes.collect_vec();
+            let routes = routes.of_target(tracked.subject.target(object_id));
+            let routes = routes.filter(|route| route.has(to)).collect_vec();
             let case = RecipientCase::new(tracked, known, kind, &routes, timing);
             let (cover, mut item) = case.describe(reason.unwrap_or(NotifyReason::Repeat), at_ms);
             item.state.votes.retain(|_| is_alone);
@@ -369,6 +369,13 @@ impl Notice {
         }
     }
 
+    /// A notice has either outages or other subjects.
+    pub(crate) fn is_about_outages(&self) -> bool {
+        self.items
+            .first()
+            .is_some_and(|item| item.subject.outage().is_some())
+    }
+
     /// Adds the fields that are not stored.
     pub(crate) fn with_secrets_of(self, to: &ContactPoint) -> Self {
         Self {
@@ -379,7 +386,7 @@ impl Notice {
     }
 
     /// A notice for `to` without objects.
-    pub(super) fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
+    fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
         let own = || routes.of(to).map(|route| &route.settings);
         Self {
             at_ms,
@@ -404,7 +411,7 @@ impl NoticeItem {
 
     /// Is the item about a real object, and not about an agent or an outage?
     pub(crate) fn is_object(&self) -> bool {
-        self.agent.is_none() && self.outage.is_none()
+        self.subject.is_object()
     }
 
     /// How serious the state is.

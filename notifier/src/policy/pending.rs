@@ -9,7 +9,7 @@ use super::{
     incident::TrackedIncident,
     notice::{AlertIdentity, NoticeEntry, NoticeItem},
 };
-use crate::routing::{AGENT_PREFIX, Level, contact::RecipientKind, routes::Route};
+use crate::routing::{Level, contact::RecipientKind, routes::Route};
 
 /// Time between two repeats of an alert for an Alertmanager, which forgets its alerts when it restarts. This is the
 /// default of `--rules.alert.resend-delay` in Prometheus.
@@ -136,6 +136,8 @@ pub(crate) enum Delay {
     Acknowledged,
     /// The state service is catching up, so the state may be outdated.
     CatchingUp,
+    /// It is not confirmed yet that the state is the present one.
+    Unconfirmed,
     /// The notice is not due yet, or waits for more alarms to group with.
     TooEarly,
     /// The recipient has just had a notice, and this update can wait for `--group-interval`.
@@ -234,7 +236,11 @@ impl<'a> RecipientCase<'a> {
             (reason, None) if tracked.state.silence.is_some() => (reason?.0, Err(Delay::Silenced)),
             (reason, None) => reason?,
         };
-        let due = tracked.hold.map_or(due, |_| Err(Delay::CatchingUp));
+        let due = match tracked.hold {
+            Some(_) => Err(Delay::CatchingUp),
+            None if tracked.is_unconfirmed => Err(Delay::Unconfirmed),
+            None => due,
+        };
         let fresh_ms = if known.is_owed {
             tracked.changed_ms
         } else {
@@ -325,8 +331,7 @@ impl<'a> RecipientCase<'a> {
             || self.routes.iter().any(|route| self.follows(route));
         let since_ms = known.sent_ms.max(tracked.unattended_ms);
         // A warning about an agent cannot be acknowledged, so its reminders could not be stopped.
-        let needs_operator =
-            !tracked.is_attended() && !tracked.state.object_id.starts_with(AGENT_PREFIX);
+        let needs_operator = !tracked.is_attended() && tracked.subject.agent().is_none();
         (known.is_open && is_wanted && repeat_ms > 0 && needs_operator).then_some((
             NotifyReason::Reminder,
             Ok(since_ms.saturating_add(repeat_ms)),

@@ -16,7 +16,7 @@ const MAX_GROUP_WAITS: i64 = 4;
 const RATE_LIMIT: usize = 3;
 const RATE_WINDOW_MS: i64 = 10 * 60_000;
 /// After this number of attempts with an unknown outcome, a recipient gets a new notice instead of the same one.
-pub(super) const MAX_RESENDS: u32 = 5;
+const MAX_RESENDS: u32 = 5;
 /// A notice with an unknown outcome is resent for at most this time. Then a new one is written, because the old one may
 /// be outdated.
 const MAX_RESEND_AGE_MS: u64 = 15 * 60_000;
@@ -222,6 +222,11 @@ impl Recipient {
         let notice = self.sending.take_if(|notice| is_free && is_old(notice))?;
         self.attempts.unknown = 0;
         Some(notice)
+    }
+
+    /// Has the last attempt failed?
+    pub(super) fn has_failed(&self) -> bool {
+        self.attempts.failed > 0
     }
 
     /// Notes a notice of another application.

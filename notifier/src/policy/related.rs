@@ -7,7 +7,7 @@ use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
 use super::notice::Notice;
-use crate::routing::routes::Routes;
+use crate::routing::{RouteTarget, routes::Routes};
 
 /// Maximum number of related incidents in a notice.
 const MAX_RELATED: usize = 10;
@@ -51,7 +51,7 @@ impl IncidentsByHost {
         let found = hosts.filter_map(|host| self.0.get(&host)).flatten();
         let visible = found.filter(|other| {
             routes
-                .of_object(&other.object_id)
+                .of_target(RouteTarget::Object(&other.object_id))
                 .any(|route| route.has(to))
         });
         visible.take(MAX_RELATED).cloned().collect()

@@ -17,8 +17,28 @@ pub(crate) type Address = Arc<str>;
 /// The verdict of an object that was deleted.
 pub(crate) const DELETED: &str = "DELETED";
 
-/// An expected agent is tracked like an object whose id is this prefix and the agent's id.
+/// The verdict that ends an alarm which the state service no longer knows. It is not known whether the trouble is over.
+pub(crate) const STATE_LOST: &str = "STATE_LOST";
+
+/// In the journal, in alerts and on the command line, an expected agent has this prefix before its id.
 pub(crate) const AGENT_PREFIX: &str = "expected-agent:";
+
+/// What routes are selected for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RouteTarget<'a> {
+    Object(&'a str),
+    Agent(&'a str),
+    /// An outage of this application, or of all applications.
+    Outage(Option<&'a str>),
+}
+
+impl<'a> RouteTarget<'a> {
+    /// Reads an id that was stored or comes from outside; see [`AGENT_PREFIX`].
+    pub(crate) fn parse(id: &'a str) -> Self {
+        id.strip_prefix(AGENT_PREFIX)
+            .map_or(Self::Object(id), Self::Agent)
+    }
+}
 
 /// How serious a state is, for notifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +64,7 @@ impl Level {
     /// The level of a verdict whose severity is not known.
     pub(crate) fn named(verdict: &str) -> Self {
         match verdict {
-            DELETED | "CLEAR" => Self::Normal,
+            DELETED | STATE_LOST | "CLEAR" => Self::Normal,
             UNDETERMINED => Self::Unknown,
             _ => Self::Alarm,
         }
@@ -157,13 +177,18 @@ pub(crate) fn mailbox(text: &str) -> Result<Mailbox, AddressError> {
 /// The address at which the state service shows an object. There, the object can be acknowledged with one click. `base` is
 /// the URL of the service.
 pub(crate) fn page_of(base: &str, object_id: &str) -> String {
-    if object_id.starts_with(AGENT_PREFIX) {
-        return format!("{}/#/agents", base.trim_end_matches('/'));
-    }
+    format!(
+        "{}/#/objects/{}",
+        base.trim_end_matches('/'),
+        path_segment(object_id)
+    )
+}
+
+/// Percent-encodes an id for the path of a URL.
+pub(crate) fn path_segment(object_id: &str) -> String {
     let id: String = form_urlencoded::byte_serialize(object_id.as_bytes()).collect();
     // A plus stands for a space only in a query.
-    let id = id.replace('+', "%20");
-    format!("{}/#/objects/{id}", base.trim_end_matches('/'))
+    id.replace('+', "%20")
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use ::metrics::gauge;
 use anyhow::Result;
 use common::{http::access::Access, now_ms};
-use futures_util::future::join_all;
-use tokio::time::sleep;
+use futures_util::future::{join, join_all};
+use tokio::time::{sleep, timeout};
 
 mod heartbeat;
 mod messages;
@@ -28,9 +28,8 @@ use crate::{
     health::{Component, Health},
     leader::checkpoints::SharedCheckpoints,
     metrics,
-    policy::{
-        Timing,
-        outage::{Outage, OutageDetector, ProbeRound, checkpoint::OutageCheckpoint},
+    policy::outage::{
+        Outage, OutageDetector, OutageScope, ProbeRound, checkpoint::OutageCheckpoint, gap::Gap,
     },
     routing::routes::RoutesWatch,
 };
@@ -68,11 +67,8 @@ impl Watchdog {
             OUTAGE_AFTER
         };
         let pause = (after / 30).clamp(MIN_PROBE_PAUSE, MAX_PROBE_PAUSE);
-        let timing = Timing {
-            // Services that stop together can be found in different rounds.
-            group_wait_ms: millis(2 * pause),
-            ..settings.config.timing()
-        };
+        // Services that stop together can be found in different rounds.
+        let timing = settings.config.timing().for_outages(millis(2 * pause));
         let ids = applications
             .iter()
             .map(|(config, _)| config.application_id.clone());
@@ -95,19 +91,16 @@ impl Watchdog {
 
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) -> Infallible {
-        let mut known = Vec::new();
+        let mut known: Vec<Outage> = Vec::new();
         loop {
-            let applications = join_all(self.applications.iter_mut().map(ApplicationProber::probe));
-            let (kafka, applications) = tokio::join!(self.kafka.probe(), applications);
-            let round = ProbeRound {
-                kafka,
-                applications,
+            let mut round = self.probe().await;
+            let outages = self.process(&mut round);
+            let is_new = |new: &&Outage| {
+                !known
+                    .iter()
+                    .any(|old| old.scope == new.scope && old.ended_ms == new.ended_ms)
             };
-            let outages = self.process(&round);
-            outages
-                .iter()
-                .filter(|outage| !known.contains(*outage))
-                .for_each(log);
+            outages.iter().filter(is_new).for_each(log);
             self.publish(&round, &outages);
             if let Some(heartbeat) = &mut self.heartbeat
                 && round.allows_heartbeat()
@@ -115,7 +108,7 @@ impl Watchdog {
                     .applications
                     .iter()
                     .all(|prober| prober.health.can_deliver())
-                && !self.messages.iter().any(OutageMessages::is_failing)
+                && !self.messages.iter().any(|own| own.policy.is_retrying())
             {
                 heartbeat.beat();
             }
@@ -124,8 +117,28 @@ impl Watchdog {
         }
     }
 
+    /// Probes everything once. Meanwhile it keeps reading the clock, so that a slow probe is not taken for a paused process.
+    async fn probe(&mut self) -> ProbeRound {
+        let applications = join_all(self.applications.iter_mut().map(ApplicationProber::probe));
+        let mut probing = std::pin::pin!(join(self.kafka.probe(), applications));
+        loop {
+            let probed = timeout(Duration::from_secs(1), &mut probing).await;
+            self.detector.awake(now_ms());
+            if let Ok((kafka, applications)) = probed {
+                return ProbeRound {
+                    kafka,
+                    applications,
+                };
+            }
+        }
+    }
+
     /// Updates the outages, their messages and the checkpoint. Returns the outages.
-    fn process(&mut self, round: &ProbeRound) -> Vec<Outage> {
+    fn process(&mut self, round: &mut ProbeRound) -> Vec<Outage> {
+        for (id, since_ms) in self.checkpoints.take_losses() {
+            self.detector
+                .add_gap(OutageScope::Application(id), Gap::lost_records(since_ms));
+        }
         self.checkpoints.exchange(|loaded, latest| {
             let Some(messages) = &mut self.messages else {
                 return self.detector.observe(round, now_ms());
@@ -134,14 +147,15 @@ impl Watchdog {
                 messages.restore(id, checkpoint, &mut self.detector);
             }
             let outages = self.detector.observe(round, now_ms());
-            messages.send(&outages);
+            messages.send(&outages, round);
             let new = OutageCheckpoint {
                 at_ms: now_ms(),
-                outages: messages.unfinished(&outages),
+                outages: messages.policy.unfinished_outages(),
+                gaps: self.detector.gaps(),
             };
             if latest.as_ref().is_none_or(|old| {
                 let is_due = (new.at_ms - old.at_ms).abs() >= self.checkpoint_interval_ms;
-                new.outages != old.outages || is_due && round.kafka.is_ok()
+                new.outages != old.outages || new.gaps != old.gaps || is_due && round.kafka.is_ok()
             }) {
                 *latest = Some(new);
             }

@@ -3,8 +3,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use common::{http::access::Access, kafka};
+use common::{
+    http::{
+        access::Access,
+        alerting::{AlertingProblem, AlertingStatus, ProblemReason},
+    },
+    kafka,
+};
 use rdkafka::{ClientConfig, producer::Producer as _};
+use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -39,9 +46,9 @@ impl KafkaProber {
     }
 
     pub(super) async fn probe(&mut self) -> Result<(), ProbeFailure> {
-        self.ask().await.map_err(|error| ProbeFailure {
-            cause: OutageCause::KafkaUnreachable,
-            detail: kafka::last_connection_error().unwrap_or_else(|| error.to_string()),
+        self.ask().await.map_err(|error| {
+            let detail = kafka::last_connection_error().unwrap_or_else(|| error.to_string());
+            ProbeFailure::new(OutageCause::KafkaUnreachable, detail)
         })
     }
 
@@ -98,40 +105,47 @@ impl ApplicationProber {
         let answer = timeout(SERVICE_TIMEOUT, self.ask())
             .await
             .context("no answer");
-        let of_service = answer.flatten().unwrap_or_else(|error| {
-            Some(ProbeFailure {
-                cause: OutageCause::ServiceUnavailable,
+        let (of_service, alerting) = match answer.flatten() {
+            Ok(list) => {
+                // Earlier releases lack the field.
+                let alerting = AlertingStatus::deserialize(&list["alerting"]).ok();
+                let problems = alerting.as_ref().map_or(&[][..], |status| &status.problems);
+                (blocking_problem(&list, problems, self.max_lag_ms), alerting)
+            }
+            Err(error) => {
                 // Only the outer errors have the URL, which can have a password.
-                detail: format!("state service: {}", error.root_cause()),
-            })
-        });
+                let detail = format!("state service: {}", error.root_cause());
+                (
+                    Some(ProbeFailure::new(OutageCause::ServiceUnavailable, detail)),
+                    None,
+                )
+            }
+        };
         let of_reader = self
             .health
             .read_problem(Instant::now())
-            .map(|detail| ProbeFailure {
-                cause: OutageCause::StatesUnreadable,
-                detail,
-            });
+            .map(|detail| ProbeFailure::new(OutageCause::StatesUnreadable, detail));
         ApplicationProbe {
             id: self.config.application_id.clone(),
             result: of_service.or(of_reader).map_or(Ok(()), Err),
             is_standby: self.health.is_standby(),
+            last_counted_ms: alerting.map(|status| status.last_counted_ms.unwrap_or(0)),
         }
     }
 
-    /// Returns the failure of a partition, or an error if the service as a whole is unavailable.
-    async fn ask(&mut self) -> Result<Option<ProbeFailure>> {
+    /// Returns the answer of `GET /v1/agents`, or null if there is none to be had. Fails if the service is unavailable.
+    async fn ask(&mut self) -> Result<Value> {
         // `--api-url` is not probed: it is for people, and the notifier may never be able to reach it.
         if self.client.is_none() && self.config.service_url.is_some() {
             let client = ServiceClient::new(&self.config, &self.access)?;
             self.client = client.map(|client| (client, Instant::now()));
         }
         let Some((client, _)) = &self.client else {
-            return Ok(None);
+            return Ok(Value::Null);
         };
         // This answer covers all instances, while `/readyz` covers only one.
         let error = match client.get("/v1/agents?expected=true", None).await {
-            Ok(list) => return Ok(stuck_partition(&list, self.max_lag_ms)),
+            Ok(list) => return Ok(list),
             Err(error) => error.without_url(),
         };
         let ready = client.check_ready().await;
@@ -140,10 +154,36 @@ impl ApplicationProber {
         ready?;
         match error.status() {
             // The service has no such route, or the notifier has no login. Alarms get through nevertheless.
-            Some(status) if status.is_client_error() => Ok(None),
+            Some(status) if status.is_client_error() => Ok(Value::Null),
             _ => Err(error.into()),
         }
     }
+}
+
+/// Why alarms cannot get through, according to an answer of `GET /v1/agents` with these `problems`.
+fn blocking_problem(
+    list: &Value,
+    problems: &[AlertingProblem],
+    max_lag_ms: i64,
+) -> Option<ProbeFailure> {
+    let stuck = stuck_partition(list, max_lag_ms);
+    let blocking = problems.iter().filter(|problem| problem.blocks_alarms);
+    let failures = blocking.filter_map(|problem| {
+        let cause = match problem.reason {
+            // The notifier tolerates a longer lag than the service does.
+            ProblemReason::PartitionBehind => stuck.as_ref()?.cause,
+            ProblemReason::PartitionStopped => OutageCause::PartitionStuck { for_ms: 0 },
+            _ => OutageCause::ServiceUnavailable,
+        };
+        Some(ProbeFailure {
+            cause,
+            detail: problem.detail.clone(),
+            problem: Some(problem.reason),
+        })
+    });
+    // Lost reports come first, because the end of their outage needs a proof.
+    let worst = failures.min_by_key(|failure| failure.problem != Some(ProblemReason::ReportsLost));
+    worst.or(stuck)
 }
 
 /// Reads an answer of `GET /v1/agents`. Its `behind_ms` is null while a partition has not started, and missing in earlier releases.
@@ -155,10 +195,11 @@ fn stuck_partition(list: &Value, max_lag_ms: i64) -> Option<ProbeFailure> {
         }
         _ => return None,
     };
-    Some(ProbeFailure {
-        cause: OutageCause::PartitionStuck { for_ms },
-        detail: format!("a partition {detail}; see /readyz of the state service's instances"),
-    })
+    let detail = format!("a partition {detail}; see /readyz of the state service's instances");
+    Some(ProbeFailure::new(
+        OutageCause::PartitionStuck { for_ms },
+        detail,
+    ))
 }
 
 #[cfg(test)]

@@ -94,14 +94,10 @@ impl MailWriter {
     pub(crate) fn write(&self, notice: &Notice, to: &Mailbox) -> Result<Mail> {
         let view = TemplateData::of(&self.config, notice);
         let boundary = format!("=_{}", self.id(to, notice.at_ms).simple());
-        let body = MultiPart::alternative().boundary(boundary);
-        // The mail templates, and those of users, speak of objects and votes.
-        let body = if notice.is_about_outages() {
-            body.singlepart(SinglePart::plain(self.render("outage.txt", &view)?))
-        } else {
-            body.singlepart(SinglePart::plain(self.render("mail.txt", &view)?))
-                .singlepart(SinglePart::html(self.render("mail.html", &view)?))
-        };
+        let body = MultiPart::alternative()
+            .boundary(boundary)
+            .singlepart(SinglePart::plain(self.render("mail.txt", &view)?))
+            .singlepart(SinglePart::html(self.render("mail.html", &view)?));
         let first_ms = *notice.threads.first().unwrap_or(&notice.at_ms);
         let mut subject = view.subject;
         // Gmail and Outlook begin a new conversation for each subject.

@@ -1,5 +1,7 @@
 //! The words about an outage.
 
+use common::http::alerting::ProblemReason;
+
 use super::{ZonedClock, cut_line, lasted};
 use crate::policy::outage::{Outage, OutageCause};
 
@@ -16,7 +18,22 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
     };
     let what = match outage.failure.cause {
         OutageCause::KafkaUnreachable => format!("The notifier {cannot} reach Kafka"),
-        OutageCause::ServiceUnavailable => format!("The state service of {name} {is} unavailable"),
+        OutageCause::ServiceUnavailable => match outage.failure.problem {
+            None => format!("The state service of {name} {is} unavailable"),
+            Some(ProblemReason::ReportsLost) => {
+                format!("The state service of {name} {is} losing reports")
+            }
+            Some(ProblemReason::TooFewAgents) => {
+                format!("The state service of {name} {is} hearing too few agents for an alarm")
+            }
+            Some(ProblemReason::LoginRefused) => {
+                format!("The state service of {name} {is} refusing logins")
+            }
+            Some(_) => format!("The state service of {name} {cannot} raise alarms"),
+        },
+        OutageCause::Unwatched if outage.has_lost_records => {
+            format!("Alerting for {name} was unreliable")
+        }
         OutageCause::PartitionStuck { .. } => {
             format!("A partition of {name} {is} stuck or far behind")
         }
@@ -35,10 +52,18 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
         ];
     };
     let (ended, lasted) = (clock.show(ended_ms), lasted(ended_ms - outage.began_ms));
-    vec![
+    let mut sentences = vec![
         format!("{what} from {began} to {ended} ({lasted})."),
         "Reports from this period may be missing, so check your monitors for alarms that you did not get.".to_owned(),
-    ]
+    ];
+    if outage.has_lost_records {
+        sentences.push(
+            "Kafka may have lost its last records, as after a power cut. Messages may be repeated."
+                .to_owned(),
+        );
+        sentences.push("Resolve by hand any alert from this period that stays open in a pager after its incident.".to_owned());
+    }
+    sentences
 }
 
 #[cfg(test)]
@@ -49,12 +74,8 @@ mod tests {
             mail::tests::{config, writer},
             templates,
         },
-        policy::{notice::Notice, outage::tests::outage},
-        routing::{
-            Receiver,
-            contact::Service,
-            routes::{Routes, tests::contact},
-        },
+        policy::outage::tests::{outage, outbox},
+        routing::{Receiver, contact::Service},
     };
 
     /// The order of keys depends on the features of `serde_json`.
@@ -65,17 +86,24 @@ mod tests {
 
     #[test]
     fn messages_about_outages_are_as_checked_in() {
-        let hook = "webhook+https://a.example/#receiver=key";
-        let mut contacts = vec![contact("ops@example.com", ""), contact(hook, "")];
-        contacts.extend(Service::ALL.map(|(name, _)| contact(hook, name)));
+        let hook = "recipients = ['webhook+https://a.example/#receiver=key']";
+        let mut routes = vec![
+            "recipients = ['ops@example.com']".to_owned(),
+            hook.to_owned(),
+        ];
+        routes.extend(Service::ALL.map(|(name, _)| format!("{hook}\ntemplate = '{name}'")));
         let contents = [
             vec![outage("Kafka", None)],
             vec![outage("Kafka", Some(240_000))],
             vec![outage("site-down", None), outage("floods", None)],
         ];
         let mut shown = String::new();
-        for (to, outages) in itertools::iproduct!(&contacts, &contents) {
-            let notice = Notice::of_outages(outages, to, &Routes::default(), 300_000);
+        for (route, outages) in itertools::iproduct!(&routes, &contents) {
+            let mut policy = outbox(route);
+            for outage in outages {
+                policy.outage(outage, 290_000);
+            }
+            let (to, notice) = policy.due(300_000, |_, _| ()).remove(0);
             shown += &match (&to.receiver, &to.template) {
                 (Receiver::Mail(to), _) => {
                     String::from_utf8(writer().write(&notice, to).unwrap().bytes).unwrap()

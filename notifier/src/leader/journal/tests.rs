@@ -1,7 +1,13 @@
 use common::kafka::topics::TopicSettings;
 
 use super::*;
-use crate::policy::{NotificationPolicy, recipient::Delivery, tests::attack};
+use crate::{
+    delivery::templates,
+    policy::{
+        NotificationPolicy, agents::AgentList, outage::Outage, recipient::Delivery, tests::attack,
+    },
+    routing::routes::{Routes, tests::parse},
+};
 
 fn decoded(key: &str, value: &[u8]) -> Result<JournalContent> {
     Ok(decode_all([(key.to_owned(), value.to_vec())].into())?.0)
@@ -144,5 +150,95 @@ fn the_checkpoint_of_the_watchdog_keeps_its_format() {
     assert_eq!(
         encode(&stored.positions, metadata).unwrap(),
         text.as_bytes()
+    );
+}
+
+/// Written by release `d8f33cf7`, which had told a person and a pager of an alarm, a silent agent and an outage.
+fn rows_with_outage() -> HashMap<String, Vec<u8>> {
+    let lines = include_str!("../../../golden/journal-with-outage.txt").lines();
+    let rows = lines.filter_map(|line| line.split_once(' '));
+    rows.map(|(k, v)| (k.into(), v.into())).collect()
+}
+
+#[test]
+fn rows_of_all_subjects_are_written_as_the_earlier_release_wrote_them() {
+    fn again<T: Serialize + DeserializeOwned>(value: &[u8]) -> Vec<u8> {
+        let found = decode::<T>("", value).unwrap();
+        encode(&found.row, found.metadata).unwrap()
+    }
+    let json = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
+    for (key, value) in rows_with_outage() {
+        let written = match key.as_str() {
+            POSITIONS => again::<Positions>(&value),
+            _ if key.starts_with(INCIDENT) => again::<TrackedObject>(&value),
+            _ => again::<Recipient>(&value),
+        };
+        assert_eq!(json(&written), json(&value), "{key}");
+    }
+}
+
+#[test]
+fn the_alerts_of_the_earlier_release_are_resolved_and_not_repeated() {
+    const ROUTES: &str = "[[routes]]
+        name = 'all'
+        template = 'pagerduty'
+        recipients = ['ops@example.com', 'webhook+http://127.0.0.1:34623/v2/enqueue#receiver=0123456789abcdef0123456789abcdef']";
+    let args = ["notifier", "--application-id=sites", "--to=ops@example.com"];
+    let config: Config = common::process::config::try_parse(args.map(Into::into).into()).unwrap();
+    let (stored, metadata) = decode_all(rows_with_outage()).unwrap();
+    let (checkpoint, routes) = (
+        metadata.watchdog.unwrap(),
+        Routes::new(parse(ROUTES).unwrap()),
+    );
+    let mut leader = NotificationPolicy::new(config.timing(), routes.clone(), stored.rows);
+    let mut watchdog = NotificationPolicy::new(config.timing().for_outages(0), routes, []);
+    watchdog.restore_outage(&checkpoint.outages[0], checkpoint.at_ms);
+    assert_eq!(watchdog.unfinished_outages(), checkpoint.outages);
+    let end_ms = checkpoint.at_ms + 100_000;
+    assert_eq!(
+        [&mut leader, &mut watchdog].map(|policy| policy.due(end_ms, |_, _| ()).len()),
+        [0, 0]
+    );
+
+    leader.deleted("shop.example", end_ms, end_ms);
+    leader.agents(AgentList::default(), end_ms);
+    watchdog.outage(
+        &Outage {
+            ended_ms: Some(end_ms),
+            ..checkpoint.outages[0].outage.clone()
+        },
+        end_ms,
+    );
+    let (mut resolved, mut mailed) = (Vec::new(), Vec::new());
+    for mut policy in [leader, watchdog] {
+        for now_ms in (end_ms..).step_by(1_000).take(90) {
+            for (to, notice) in policy.due(now_ms, |_, _| ()) {
+                policy.answered(&to.address, notice.at_ms, Delivery::Accepted, now_ms);
+                let Some(text) = &to.template else {
+                    assert!(!notice.threads.is_empty());
+                    mailed.extend(notice.covers.into_iter().map(|cover| cover.verdict));
+                    continue;
+                };
+                let event = templates::requests(&config, text, &notice)
+                    .unwrap()
+                    .remove(0);
+                assert_eq!(event["event_action"], "resolve");
+                resolved.push(event["dedup_key"].as_str().unwrap().to_owned());
+            }
+        }
+    }
+    resolved.sort();
+    // The keys with which that release has triggered the alerts.
+    assert_eq!(
+        resolved,
+        [
+            "0c9e447a-6fa0-57db-8fcb-e27981927ec7",
+            "314cbbf2-2346-5e24-9280-888ceda8b497",
+            "8d549352-2411-51b0-a242-66a4b7e99f0c"
+        ]
+    );
+    assert_eq!(
+        mailed,
+        ["AGENT_NOT_EXPECTED", "DELETED", "ALERTING_RESTORED"]
     );
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Outage, OutageCause, OutageDetector, OutageScope, ProbeFailure};
+use super::{Outage, OutageCause, OutageDetector, OutageScope, gap::Gap};
 use crate::routing::Address;
 
 /// The state of the watchdog, as the journal stores it.
@@ -15,6 +15,8 @@ pub(crate) struct OutageCheckpoint {
     /// The outages that are open, or whose end is not delivered yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outages: Vec<StoredOutage>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<(OutageScope, Gap)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,12 +57,33 @@ impl OutageDetector {
             (scopes.contains(&outage.scope) || is_first && is_removed) && self.adopt(outage)
         });
         let has_watched = self.started_ms.is_some_and(|ms| ms <= checkpoint.at_ms);
+        let mut gaps = checkpoint.gaps.clone();
+        gaps.retain(|(scope, gap)| scopes.contains(scope) && !self.has_reported(scope, *gap));
         if !has_watched && now_ms - checkpoint.at_ms >= self.after_ms {
             for scope in scopes {
-                self.add_gap(scope, checkpoint.at_ms, now_ms);
+                // An adopted outage whose end is not delivered yet becomes part of the gap.
+                let own = adopted.iter().find(|stored| stored.outage.scope == scope);
+                let began_ms = own.map_or(checkpoint.at_ms, |stored| stored.outage.began_ms);
+                if !self.has_reported(&scope, Gap::unwatched(checkpoint.at_ms)) {
+                    gaps.push((scope, Gap::unwatched(began_ms)));
+                }
             }
         }
+        for (scope, gap) in gaps {
+            self.add_gap(scope, gap);
+        }
         adopted
+    }
+
+    /// Does the message about the end of an outage already cover `gap`?
+    fn has_reported(&self, scope: &OutageScope, gap: Gap) -> bool {
+        let latest = self.scopes.get(scope).and_then(|own| own.latest.as_ref());
+        latest.is_some_and(|own| {
+            let is_within = |ended_ms| (own.began_ms..=ended_ms).contains(&gap.began_ms);
+            own.is_ours
+                && own.ended_ms.is_some_and(is_within)
+                && (own.has_lost_records || !gap.has_lost_records)
+        })
     }
 
     /// Returns `false` if this notifier already reports the same outage, or a later one.
@@ -75,31 +98,6 @@ impl OutageDetector {
             .take_if(|(since_ms, _)| *since_ms <= outage.began_ms);
         history.latest = Some(outage.clone());
         true
-    }
-
-    /// Reports a period without checkpoints. Its message also resolves an alert that was triggered in that period.
-    fn add_gap(&mut self, scope: OutageScope, began_ms: i64, now_ms: i64) {
-        let history = self.scopes.entry(scope.clone()).or_default();
-        match &mut history.latest {
-            Some(own) if own.is_open() => history.gap_began_ms = Some(began_ms),
-            Some(own) if own.is_reported_after(began_ms) => {
-                own.began_ms = own.began_ms.min(began_ms);
-            }
-            latest => {
-                // An adopted outage whose end is not delivered yet becomes part of the gap.
-                let earlier_ms = latest.as_ref().map_or(began_ms, |outage| outage.began_ms);
-                *latest = Some(Outage {
-                    scope,
-                    failure: ProbeFailure {
-                        cause: OutageCause::Unwatched,
-                        detail: String::new(),
-                    },
-                    began_ms: began_ms.min(earlier_ms),
-                    ended_ms: Some(now_ms),
-                    is_ours: true,
-                });
-            }
-        }
     }
 }
 

@@ -4,11 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use common::http::alerting::ProblemReason;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod checkpoint;
-mod notice;
-pub(crate) mod outbox;
+pub(crate) mod gap;
+mod tracking;
+
+use gap::Gap;
 
 /// A longer time between two probes counts as this, because the clock has jumped or the process was suspended.
 const MAX_STEP_MS: i64 = 20_000;
@@ -39,7 +42,8 @@ impl OutageScope {
     }
 }
 
-/// Why alarms cannot get through.
+/// Why alarms cannot get through. Earlier releases refuse a journal with another variant, so further causes go into
+/// [`ProbeFailure::problem`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OutageCause {
@@ -63,6 +67,19 @@ pub(crate) struct ProbeFailure {
     pub cause: OutageCause,
     /// The error, for people. It can come from outside.
     pub detail: String,
+    /// The reason that the state service has given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<ProblemReason>,
+}
+
+impl ProbeFailure {
+    pub(crate) fn new(cause: OutageCause, detail: String) -> Self {
+        Self {
+            cause,
+            detail,
+            problem: None,
+        }
+    }
 }
 
 /// The results of probing everything once.
@@ -78,13 +95,22 @@ pub(crate) struct ApplicationProbe {
     pub result: Result<(), ProbeFailure>,
     /// Is another notifier known to be the active one?
     pub is_standby: bool,
+    /// When a report last counted, or 0 if none has. `None` if the service does not say.
+    pub last_counted_ms: Option<i64>,
 }
 
 impl ProbeRound {
+    /// Have all probes succeeded that alerting in `scope` depends on?
+    fn confirms(&self, scope: &OutageScope) -> bool {
+        let is_own =
+            |probe: &&ApplicationProbe| scope.application_id().is_none_or(|id| id == probe.id);
+        let mut own = self.applications.iter().filter(is_own);
+        self.kafka.is_ok() && own.all(|probe| probe.result.is_ok())
+    }
+
     /// Does this round allow a heartbeat? One from a standby would hide that the active notifier cannot deliver.
     pub(crate) fn allows_heartbeat(&self) -> bool {
-        self.kafka.is_ok()
-            && self.applications.iter().all(|probe| probe.result.is_ok())
+        self.confirms(&OutageScope::Kafka)
             && self.applications.iter().any(|probe| !probe.is_standby)
     }
 }
@@ -99,11 +125,48 @@ pub(crate) struct Outage {
     pub ended_ms: Option<i64>,
     /// Does this notifier send the messages? Once true, it stays so: the notifier that opens an alert also resolves it.
     pub is_ours: bool,
+    /// If reports were lost: the outage lasts until a report has counted after this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_counted_ms: Option<i64>,
+    /// See [`Gap::has_lost_records`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_records: bool,
 }
 
 impl Outage {
+    fn begin(scope: OutageScope, failure: ProbeFailure, began_ms: i64) -> Self {
+        Self {
+            scope,
+            failure,
+            began_ms,
+            ended_ms: None,
+            is_ours: false,
+            last_counted_ms: None,
+            has_lost_records: false,
+        }
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.ended_ms.is_none()
+    }
+
+    fn note_lost_reports(&mut self, probe: &ApplicationProbe, now_ms: i64) {
+        if let Err(failure) = &probe.result
+            && failure.problem == Some(ProblemReason::ReportsLost)
+        {
+            // A time in the future would keep the outage open after a wrong clock is corrected.
+            let counted_ms = probe.last_counted_ms.map(|ms| ms.min(now_ms));
+            self.last_counted_ms = self.last_counted_ms.or(counted_ms);
+        }
+    }
+
+    /// A restarted service has forgotten its losses. So after lost reports, `probe` fails until one has counted.
+    fn demand_proof(&self, probe: &mut ApplicationProbe) {
+        let counted = probe.last_counted_ms.zip(self.last_counted_ms);
+        if probe.result.is_ok() && counted.is_some_and(|(ms, before_ms)| ms <= before_ms) {
+            let detail = "reports were lost, and none has counted since".to_owned();
+            probe.result = Err(ProbeFailure::new(OutageCause::ServiceUnavailable, detail));
+        }
     }
 }
 
@@ -114,6 +177,8 @@ pub(crate) struct OutageDetector {
     /// The times of the first and the latest round.
     started_ms: Option<i64>,
     probed_ms: Option<i64>,
+    /// When the process was last seen running.
+    awake_ms: Option<i64>,
     scopes: BTreeMap<OutageScope, ScopeHistory>,
 }
 
@@ -127,8 +192,8 @@ struct ScopeHistory {
     /// When the probes began to succeed, and for how long they have.
     recovery: Option<(i64, i64)>,
     doublings: u32,
-    /// The open outage may have begun at this earlier time. Only the message about its end says so.
-    gap_began_ms: Option<i64>,
+    /// Reported when the probes succeed again. If an outage is open by then, the message about its end includes the gap.
+    gap: Option<Gap>,
     latest: Option<Outage>,
 }
 
@@ -139,47 +204,63 @@ impl OutageDetector {
             after_ms,
             started_ms: None,
             probed_ms: None,
+            awake_ms: None,
             scopes: BTreeMap::new(),
         }
     }
 
-    /// Takes the next round. Returns [`Self::outages`].
-    pub(crate) fn observe(&mut self, round: &ProbeRound, now_ms: i64) -> Vec<Outage> {
+    /// Takes the next round, and fails those of its probes that lack a proof. Returns [`Self::outages`].
+    pub(crate) fn observe(&mut self, round: &mut ProbeRound, now_ms: i64) -> Vec<Outage> {
         self.started_ms.get_or_insert(now_ms);
         let before_ms = self.probed_ms.replace(now_ms).unwrap_or(now_ms);
         let step_ms = (now_ms - before_ms).clamp(0, MAX_STEP_MS);
-        let mut probes = Vec::new();
-        // While Kafka is down, every application fails too, so only Kafka is reported.
-        for probe in round.applications.iter().filter(|_| round.kafka.is_ok()) {
+        let after_ms = self.after_ms;
+        let kafka = self.scopes.entry(OutageScope::Kafka).or_default();
+        // The wait lets gaps that are found one after another share a message, also with the end of Kafka's outage.
+        let gap_wait_ms = after_ms / if kafka.open().is_some() { 2 } else { 6 };
+        let mut recovering = None;
+        for probe in &mut round.applications {
             let scope = OutageScope::Application(probe.id.clone());
-            probes.push((scope, &probe.result, probe.is_standby));
-        }
-        // The leader election needs Kafka, so standby notifiers report its outage too.
-        probes.push((OutageScope::Kafka, &round.kafka, false));
-        // Alerting is not restored with Kafka alone. Each application must work again, or have an outage of its own.
-        let mut is_recovering = false;
-        for (scope, result, is_standby) in probes {
             let history = self.scopes.entry(scope.clone()).or_default();
-            // It is not known when between two probes the result has changed, so that time does not count.
-            let was_failing = std::mem::replace(&mut history.is_failing, result.is_err());
-            let step_ms = (was_failing == result.is_err()).then_some(step_ms);
-            match result {
-                Ok(()) => {
-                    history.succeed(step_ms.unwrap_or(0), now_ms);
-                    if scope != OutageScope::Kafka || !is_recovering {
-                        history.end_if_stable(self.after_ms);
-                    }
-                }
-                Err(failure) => {
-                    history.fail(failure.cause, step_ms, now_ms);
-                    if history.downtime_ms >= self.after_ms && history.open().is_none() {
-                        history.declare(scope, failure.clone());
-                    }
-                    is_recovering |= history.open().is_none();
-                }
+            // While Kafka is down, every application fails too, so only Kafka is reported.
+            if round.kafka.is_err() {
+                history.recovery = None;
+                continue;
             }
             if let Some(outage) = history.open() {
-                outage.is_ours |= !is_standby;
+                outage.demand_proof(probe);
+            }
+            history.take(&scope, &probe.result, step_ms, after_ms, now_ms);
+            history.end_if_stable(after_ms);
+            history.report_gap(scope, gap_wait_ms, probe.is_standby);
+            if let Some(outage) = history.open() {
+                outage.is_ours |= !probe.is_standby;
+                outage.note_lost_reports(probe, now_ms);
+            }
+            if history.is_failing || history.open().is_some() || history.gap.is_some() {
+                recovering = Some(probe.id.clone());
+            }
+        }
+        let kafka = self.scopes.entry(OutageScope::Kafka).or_default();
+        kafka.take(&OutageScope::Kafka, &round.kafka, step_ms, after_ms, now_ms);
+        // Alerting is not restored with Kafka alone.
+        if recovering.is_none() {
+            let is_standby = round
+                .applications
+                .first()
+                .is_some_and(|probe| probe.is_standby);
+            kafka.end_if_stable(after_ms);
+            kafka.report_gap(OutageScope::Kafka, gap_wait_ms, is_standby);
+        }
+        if let Some(outage) = kafka.open() {
+            // The leader election needs Kafka, so standby notifiers report its outage too.
+            outage.is_ours = true;
+            // Reminders must say what is wrong now.
+            if let Some(id) = recovering {
+                outage.failure.detail =
+                    format!("Kafka answers again, but {id} has not recovered yet");
+            } else if let Err(failure) = &round.kafka {
+                outage.failure.clone_from(failure);
             }
         }
         self.outages()
@@ -197,6 +278,27 @@ impl OutageDetector {
 impl ScopeHistory {
     fn open(&mut self) -> Option<&mut Outage> {
         self.latest.as_mut().filter(|outage| outage.is_open())
+    }
+
+    /// Takes the result of a probe, `step_ms` after the previous one.
+    fn take(
+        &mut self,
+        scope: &OutageScope,
+        result: &Result<(), ProbeFailure>,
+        step_ms: i64,
+        after_ms: i64,
+        now_ms: i64,
+    ) {
+        // It is not known when between two probes the result has changed, so that time does not count.
+        let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+        let step_ms = (was_failing == result.is_err()).then_some(step_ms);
+        let Err(failure) = result else {
+            return self.succeed(step_ms.unwrap_or(0), now_ms);
+        };
+        self.fail(failure.cause, step_ms, now_ms);
+        if self.downtime_ms >= after_ms && self.open().is_none() {
+            self.declare(scope.clone(), failure.clone());
+        }
     }
 
     /// `step_ms` is `None` if the previous probe has succeeded.
@@ -219,19 +321,15 @@ impl ScopeHistory {
             }
             _ => 0,
         };
-        self.latest = Some(Outage {
-            scope,
-            failure,
-            began_ms,
-            ended_ms: None,
-            is_ours: false,
-        });
+        self.latest = Some(Outage::begin(scope, failure, began_ms));
     }
 
     fn succeed(&mut self, step_ms: i64, now_ms: i64) {
         self.downtime_ms = (self.downtime_ms - step_ms).max(0);
-        let (since_ms, uptime_ms) = self.recovery.unwrap_or((now_ms, 0));
-        self.recovery = Some((since_ms, uptime_ms + step_ms));
+        self.recovery = Some(match self.recovery {
+            Some((since_ms, uptime_ms)) => (since_ms, uptime_ms + step_ms),
+            None => (now_ms, 0),
+        });
     }
 
     fn end_if_stable(&mut self, after_ms: i64) {
@@ -239,8 +337,9 @@ impl ScopeHistory {
             && uptime_ms >= (after_ms / 2).saturating_mul(1 << self.doublings)
             && let Some(outage) = self.latest.as_mut().filter(|outage| outage.is_open())
         {
-            if let Some(began_ms) = self.gap_began_ms.take() {
-                outage.began_ms = outage.began_ms.min(began_ms);
+            if let Some(gap) = self.gap.take() {
+                outage.began_ms = outage.began_ms.min(gap.began_ms);
+                outage.has_lost_records = gap.has_lost_records;
             }
             outage.ended_ms = Some(since_ms);
             self.downtime_ms = 0;

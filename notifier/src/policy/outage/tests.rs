@@ -2,17 +2,16 @@ use itertools::Itertools as _;
 
 use super::{
     checkpoint::{OutageCheckpoint, StoredOutage},
-    outbox::OutageOutbox,
     *,
 };
 use crate::{
-    policy::{Timing, recipient::Delivery},
+    policy::{NotificationPolicy, Timing, recipient::Delivery},
     routing::routes::{Routes, tests::parse},
 };
 
 fn failure(cause: OutageCause) -> ProbeFailure {
     let detail = "connection\nrefused".to_owned();
-    ProbeFailure { cause, detail }
+    ProbeFailure::new(cause, detail)
 }
 
 /// An outage of the application `name`, or of Kafka, that begins at the time 0.
@@ -25,43 +24,103 @@ pub(crate) fn outage(name: &str, ended_ms: Option<i64>) -> Outage {
         ),
     };
     Outage {
-        scope,
-        failure: failure(cause),
-        began_ms: 0,
         ended_ms,
         is_ours: true,
+        ..Outage::begin(scope, failure(cause), 0)
     }
 }
 
+/// The watchdog's policy, for one route with these keys.
+pub(crate) fn outbox(route: &str) -> NotificationPolicy {
+    let routes = Routes::new(parse(&format!("[[routes]]\nname = 'r'\n{route}")).unwrap());
+    let timing = Timing {
+        retry_ms: (10_000, 60_000),
+        repeat_ms: 3_600_000,
+        ..Timing::default()
+    };
+    NotificationPolicy::new(timing.for_outages(4_000), routes, [])
+}
+
+/// The attempts in these seconds, each as `second: +open -ended`. The server gives `answers` first.
+fn sent(
+    policy: &mut NotificationPolicy,
+    seconds: std::ops::Range<i64>,
+    answers: &mut std::slice::Iter<'_, Delivery>,
+) -> Vec<String> {
+    let mut log = Vec::new();
+    for now_ms in seconds.map(|second| second * 1_000) {
+        for (to, notice) in policy.due(now_ms, |_, _| ()) {
+            let sign = |is_open| if is_open { '+' } else { '-' };
+            let items = notice.covers.iter().zip(&notice.items);
+            let items =
+                items.map(|(c, item)| format!("{}{}", sign(c.is_open), item.state.object_id));
+            let copy = if notice.at_ms < now_ms { " again" } else { "" };
+            log.push(format!(
+                "{}: {}{copy}",
+                now_ms / 1_000,
+                items.sorted().join(" ")
+            ));
+            let answer = *answers.next().unwrap_or(&Delivery::Accepted);
+            policy.answered(&to.address, notice.at_ms, answer, now_ms);
+            assert_eq!(policy.is_retrying(), !answer.is_final());
+        }
+    }
+    log
+}
+
+fn accepted(policy: &mut NotificationPolicy, seconds: std::ops::Range<i64>) -> String {
+    sent(policy, seconds, &mut [].iter()).join(", ")
+}
+
 /// `.`: all works. `a`: the application `a` fails. `2`: `a` and `b` fail. `k`: Kafka and both applications fail.
-/// `_`, `A` and `K` are the same on a standby.
+/// `_`, `A` and `K` are the same on a standby. `l`: `a` loses reports. `r`: it has restarted, and none has counted.
+/// `o`: it works, and its last counted report is that of `l`.
 fn round(letter: char) -> ProbeRound {
     let result = |letters: &str, cause| match letters.find(letter) {
-        Some(_) => Err(failure(cause)),
+        Some(_) => Err(ProbeFailure {
+            problem: (letter == 'l').then_some(ProblemReason::ReportsLost),
+            ..failure(cause)
+        }),
         None => Ok(()),
     };
     let application = |(id, letters): (&str, _)| ApplicationProbe {
         id: id.to_owned(),
         result: result(letters, OutageCause::ServiceUnavailable),
         is_standby: "_AK".contains(letter),
+        last_counted_ms: Some(match letter {
+            'r' => 0,
+            'l' | 'o' => 1,
+            _ => 2,
+        }),
     };
     ProbeRound {
         kafka: result("kK", OutageCause::KafkaUnreachable),
-        applications: [("a", "aA2kK"), ("b", "2kK")].map(application).into(),
+        applications: [("a", "aA2kKl"), ("b", "2kK")].map(application).into(),
     }
 }
 
 /// The changes of outages that this notifier reports, with a round every 10 s. Each is `second: name began-ended`.
+/// At `z`, the process is paused. At `!`, it finds that records of `a` are lost, and the outage then has that sign.
 fn reported(rounds: &str) -> Vec<String> {
     let (mut detector, mut known, mut log) = (OutageDetector::new(60_000), Vec::new(), Vec::new());
     for (letter, second) in rounds.chars().zip((0..).step_by(10)) {
-        let outages = detector.observe(&round(letter), second * 1_000);
-        for outage in outages.iter().filter(|o| o.is_ours && !known.contains(*o)) {
+        match letter {
+            'z' => continue,
+            '!' => detector.add_gap(outage("a", None).scope, Gap::lost_records(0)),
+            _ => {}
+        }
+        detector.awake(second * 1_000);
+        let outages = detector.observe(&mut round(letter), second * 1_000);
+        for outage in outages.iter().filter(|o| o.is_ours) {
             let (name, began) = (outage.scope.name(), outage.began_ms / 1_000);
             let ended = outage.ended_ms.iter().map(|ms| ms / 1_000).join("");
-            log.push(format!("{second}: {name} {began}-{ended}"));
+            let sign = if outage.has_lost_records { "!" } else { "" };
+            let shown = format!("{name} {began}-{ended}{sign}");
+            if !known.contains(&shown) {
+                log.push(format!("{second}: {shown}"));
+                known.push(shown);
+            }
         }
-        known = outages;
     }
     log
 }
@@ -81,7 +140,7 @@ fn failures_become_outages() {
         (
             "a service does not",
             "kkkkkkkaaaaaaa",
-            "60: Kafka 0-, 130: Kafka 0-70, 130: a 70-",
+            "60: Kafka 0-, 130: a 70-",
         ),
         (
             "Kafka ends no outage",
@@ -91,6 +150,23 @@ fn failures_become_outages() {
         ("a crash loop", "aaaa.aaaa.aaaa", "80: a 0-"),
         ("a relapse", "aaaaaaa...a....", "60: a 0-, 140: a 0-110"),
         ("a standby", "AAAAAAAA____.", ""),
+        ("a short pause", ".zzzz...", ""),
+        ("a pause", ".zzzzzz...", "80: Kafka 0-70"),
+        ("a paused standby", "_zzzzzz___...", ""),
+        ("no service after a pause", ".zzzzzzaaaaaaa", "130: a 70-"),
+        ("lost records", ".!!...", "20: a 0-10!"),
+        (
+            "lost records in an outage",
+            ".aaaaaaa!...",
+            "70: a 10-, 110: a 0-80!",
+        ),
+        ("a few lost reports", "llrrrrrrrr", ""),
+        ("no report has counted", "lllllllooooorrrrr", "60: a 0-"),
+        (
+            "one has counted",
+            "lllllllrrrrr....",
+            "60: a 0-, 150: a 0-120",
+        ),
         (
             "a standby without Kafka",
             "KKKKKKK____",
@@ -119,6 +195,7 @@ fn restored(id: &str, checkpoint_s: i64, stored: Option<Outage>, rounds: &str) -
     };
     let checkpoint = OutageCheckpoint {
         at_ms: checkpoint_s * 1_000,
+        gaps: Vec::new(),
         outages: stored.map(store).into_iter().collect(),
     };
     let (mut detector, mut now_ms) = (OutageDetector::new(60_000), 200_000);
@@ -126,7 +203,7 @@ fn restored(id: &str, checkpoint_s: i64, stored: Option<Outage>, rounds: &str) -
         if letter == '|' {
             detector.restore(&checkpoint, id, &["a".into(), "b".into()], now_ms);
         } else {
-            detector.observe(&round(letter), now_ms);
+            detector.observe(&mut round(letter), now_ms);
             now_ms += 10_000;
         }
     }
@@ -170,7 +247,9 @@ fn a_successor_finishes_the_stored_outages() {
 fn a_gap_between_checkpoints_is_an_outage() {
     for (case, checkpoint_s, rounds, expected) in [
         ("a restart", 150, "|.", ""),
-        ("a reboot", 50, "|.|.", "Kafka 50-200, a 50-200"),
+        ("a reboot", 50, "|..|..", "Kafka 50-200, a 50-200"),
+        ("no probe yet", 50, "|", ""),
+        ("no service yet", 50, "|aaaaa", ""),
         (
             "a restart without Kafka",
             50,
@@ -180,8 +259,8 @@ fn a_gap_between_checkpoints_is_an_outage() {
         (
             "a late journal",
             50,
-            "kkkkkkk....|",
-            "Kafka 50-270, a 50-310",
+            "kkkkkkk2222|....",
+            "Kafka 50-310, a 50-310",
         ),
         ("a short failure that it saw", 200, ".kkkkk..|.", ""),
     ] {
@@ -192,7 +271,7 @@ fn a_gap_between_checkpoints_is_an_outage() {
         );
     }
     let undelivered = Some(outage("b", Some(40_000)));
-    assert_eq!(restored("b", 50, undelivered, "|."), "b 0-200");
+    assert_eq!(restored("b", 50, undelivered, "|.."), "b 0-200");
 }
 
 #[test]
@@ -202,18 +281,56 @@ fn a_gap_is_one_mail_and_resolves_each_alert_of_a_pager() {
     for gap in &mut gaps {
         gap.failure.cause = OutageCause::Unwatched;
     }
-    for (route, expected) in [(MAIL, "notifier"), (pager, "Kafka a")] {
-        let routes = Routes::new(parse(&format!("[[routes]]\nname = 'r'\n{route}")).unwrap());
-        let (to, timing) = (routes.contacts().next().unwrap(), Timing::default());
-        let (mut outbox, mut names) = (OutageOutbox::default(), Vec::new());
-        for now_ms in (0..600_000).step_by(1_000) {
-            if let Some(notice) = outbox.due(&gaps, to, &routes, timing, now_ms) {
-                names.extend(notice.covers.into_iter().map(|entry| entry.object_id));
-                outbox.answered(Delivery::Accepted, 0, timing, now_ms);
-            }
+    for (route, expected) in [(MAIL, "4: -notifier"), (pager, "4: -Kafka, 5: -a")] {
+        let mut policy = outbox(route);
+        for gap in &gaps {
+            policy.outage(gap, 0);
         }
-        assert_eq!(names.join(" "), expected);
+        assert_eq!(accepted(&mut policy, 0..600), expected);
+        assert_eq!(policy.objects(), 0);
     }
+}
+
+#[test]
+fn a_successor_reports_the_stored_gaps() {
+    let (scope, mut detector) = (outage("a", None).scope, OutageDetector::new(60_000));
+    let gaps = vec![(scope, Gap::lost_records(0))];
+    let checkpoint = OutageCheckpoint {
+        at_ms: 0,
+        outages: Vec::new(),
+        gaps,
+    };
+    for (now_ms, waiting) in [(10_000, 1), (20_000, 0), (30_000, 0)] {
+        detector.restore(&checkpoint, "a", &["a".into()], now_ms);
+        detector.observe(&mut round('.'), now_ms);
+        assert_eq!(detector.gaps().len(), waiting);
+    }
+    assert!(detector.outages()[0].has_lost_records);
+}
+
+#[test]
+fn an_outage_has_reminders_and_its_end_waits_for_the_probes() {
+    let (mut first, mut next) = (outbox(MAIL), outbox(MAIL));
+    first.outage(&outage("a", None), 0);
+    assert_eq!(accepted(&mut first, 0..4_000), "4: +a, 3604: +a");
+    next.restore_outage(&first.unfinished_outages()[0], 4_000_000);
+    assert_eq!(accepted(&mut next, 4_000..4_100), "");
+    next.outage(&outage("a", Some(4_070_000)), 4_100_000);
+    next.probed(&round('a'), 4_100_000);
+    assert_eq!(accepted(&mut next, 4_100..4_200), "");
+    assert_eq!(next.unfinished_outages().len(), 1);
+    next.probed(&round('.'), 4_200_000);
+    assert_eq!(accepted(&mut next, 4_200..4_300), "4200: -a");
+    assert_eq!(next.unfinished_outages(), []);
+}
+
+#[test]
+fn an_end_is_given_up_after_a_day() {
+    let mut policy = outbox(MAIL);
+    policy.outage(&outage("a", Some(0)), 0);
+    sent(&mut policy, 0..10, &mut [Delivery::Retry].iter());
+    policy.probed(&round('.'), 86_400_000);
+    assert!(!policy.is_retrying() && policy.objects() == 0);
 }
 
 #[test]
@@ -228,7 +345,7 @@ fn hours_of_flapping_are_a_few_messages() {
 fn a_jump_of_the_clock_is_no_outage() {
     let mut detector = OutageDetector::new(60_000);
     for now_ms in [0, 3_600_000, 1_000] {
-        assert_eq!(detector.observe(&round('k'), now_ms), []);
+        assert_eq!(detector.observe(&mut round('k'), now_ms), []);
     }
 }
 
@@ -243,44 +360,20 @@ fn only_a_healthy_active_notifier_sends_heartbeats() {
 /// The attempts for the route's recipient, each as `second: +open -ended`. `a` is away until second 100, and `b` from
 /// second 2 to 110. The server gives these `answers` first, and then accepts.
 fn attempts(route: &str, answers: &[Delivery]) -> String {
-    let routes = Routes::new(parse(&format!("[[routes]]\nname = 'r'\n{route}")).unwrap());
-    let to = routes.contacts().next().unwrap();
-    let timing = Timing {
-        group_wait_ms: 4_000,
-        retry_ms: (10_000, 60_000),
-        ..Timing::default()
-    };
-    let past = outage("Kafka", Some(0));
-    let mut outbox = OutageOutbox::new(std::slice::from_ref(&past));
-    let (mut answers, mut log) = (answers.iter(), Vec::new());
-    for now_ms in (0..600_000).step_by(1_000) {
-        let until = |name, end_ms| outage(name, (now_ms >= end_ms).then_some(end_ms));
-        let mut outages = vec![past.clone(), until("a", 100_000)];
-        outages.extend((now_ms >= 2_000).then(|| until("b", 110_000)));
-        let Some(notice) = outbox.due(&outages, to, &routes, timing, now_ms) else {
-            continue;
-        };
-        assert_eq!(outbox.due(&outages, to, &routes, timing, now_ms), None);
-        let sign = |is_open| if is_open { '+' } else { '-' };
-        let mut covers = notice
-            .covers
-            .iter()
-            .map(|c| format!("{}{}", sign(c.is_open), c.object_id));
-        let copy = if notice.at_ms < now_ms { " again" } else { "" };
-        log.push(format!("{}: {}{copy}", now_ms / 1_000, covers.join(" ")));
-        outbox.answered(
-            *answers.next().unwrap_or(&Delivery::Accepted),
-            0,
-            timing,
+    let (mut policy, mut answers, mut log) = (outbox(route), answers.iter(), Vec::new());
+    for (name, seconds) in [("a", 0..2), ("b", 2..100), ("a", 100..110), ("b", 110..160)] {
+        let now_ms = seconds.start * 1_000;
+        policy.outage(
+            &outage(name, (seconds.start >= 100).then_some(now_ms)),
             now_ms,
         );
+        log.extend(sent(&mut policy, seconds, &mut answers));
     }
-    assert!(!outbox.is_failing());
     log.join(", ")
 }
 
 const MAIL: &str = "recipients = ['ops@example.com']\n";
-const ALL_MAILS: &str = "4: +a +b, 104: -a, 114: -b";
+const ALL_MAILS: &str = "6: +a +b, 104: -a, 114: -b";
 
 #[test]
 fn operators_are_told_and_customers_are_not() {
@@ -305,13 +398,13 @@ fn each_kind_of_recipient_gets_a_trigger_and_a_resolve() {
         (
             "webhook",
             "template = 'pagerduty'",
-            "0: +a, 2: +b, 100: -a, 110: -b",
+            "4: +a, 5: +b, 104: -a, 114: -b",
         ),
-        ("webhook", "", "4: +a +b, 104: +b -a, 114: -b"),
+        ("webhook", "", "6: +a +b, 104: +b -a, 114: -b"),
         (
             "alertmanager",
             "",
-            "0: +a, 2: +a +b, 62: +a +b, 100: +b -a, 110: -b",
+            "0: +a, 2: +b, 60: +a, 62: +b, 100: -a, 110: -b",
         ),
     ] {
         let route = format!("recipients = ['{kind}+http://a.example']\n{keys}");
@@ -324,13 +417,12 @@ fn a_failed_message_is_retried_with_the_latest_state() {
     use Delivery::{Refused, Retry, Unknown};
     for (answers, expected) in [
         (&[Refused][..], ALL_MAILS),
-        (&[Unknown], "4: +a +b, 14: +a +b again, 104: -a, 114: -b"),
+        (&[Unknown], "6: +a +b, 16: +a +b again, 104: -a, 114: -b"),
         (
             &[Retry; 4],
-            "4: +a +b, 14: +a +b again, 34: +a +b again, 74: +a +b again, 134: -a -b",
+            "6: +a +b, 16: +a +b, 36: +a +b, 76: +a +b, 136: -a -b",
         ),
     ] {
         assert_eq!(attempts(MAIL, answers), expected, "{answers:?}");
     }
-    assert_eq!(attempts(MAIL, &[Unknown; 99]).matches("-a -b").count(), 5);
 }

@@ -15,6 +15,7 @@ mod incidents;
 mod outages;
 mod pagers;
 mod receivers;
+mod reconcile;
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;

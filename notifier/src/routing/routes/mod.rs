@@ -6,7 +6,7 @@ use common::schema::pattern::ObjectPatterns;
 use itertools::Itertools as _;
 
 use super::{
-    AGENT_PREFIX, Address, HttpEndpoint, Level, Receiver,
+    Address, HttpEndpoint, Level, Receiver, RouteTarget,
     contact::{ContactPoint, RecipientKind, name_in_fragment},
     transition::TransitionPattern,
 };
@@ -73,6 +73,8 @@ pub(crate) struct Routes {
     all: Arc<[Route]>,
     /// The routes that report expected agents, without their conditions on objects and verdicts.
     of_agents: Arc<[Route]>,
+    /// The same for outages, which are not delayed either.
+    of_outages: Arc<[Route]>,
     contacts: Arc<BTreeMap<Address, Arc<ContactPoint>>>,
 }
 
@@ -89,8 +91,16 @@ impl Routes {
             objects: None,
             ..route.clone()
         });
+        let of_outages = routes.iter().filter(|route| route.reports_outages());
+        let of_outages = of_outages.map(|route| Route {
+            transitions: None,
+            objects: None,
+            after_ms: 0,
+            ..route.clone()
+        });
         Self {
             of_agents: of_agents.collect(),
+            of_outages: of_outages.collect(),
             contacts: Arc::new(contacts(&routes)),
             all: routes.into(),
         }
@@ -105,19 +115,9 @@ impl Routes {
         Self {
             contacts: Arc::new(contacts.collect()),
             of_agents: self.of_agents.iter().filter(applies).cloned().collect(),
+            of_outages: self.of_outages.iter().filter(applies).cloned().collect(),
             all,
         }
-    }
-
-    /// The routes that tell `to` of an outage of this application, or of all applications for `None`.
-    pub(crate) fn of_outage(
-        &self,
-        to: &str,
-        application_id: Option<&str>,
-    ) -> impl Iterator<Item = &Route> {
-        self.of(to).filter(move |route| {
-            route.reports_outages() && application_id.is_none_or(|id| route.has_application(id))
-        })
     }
 
     /// All recipients, in the order of their addresses.
@@ -135,10 +135,10 @@ impl Routes {
         self.contact(to).map(|to| to.kind).unwrap_or_default()
     }
 
-    /// The recipients that are told of this object, with their routes.
-    pub(crate) fn recipients_of(&self, object_id: &str) -> BTreeMap<Address, Vec<&Route>> {
+    /// The recipients that are told of `target`, with their routes.
+    pub(crate) fn recipients_of(&self, target: RouteTarget<'_>) -> BTreeMap<Address, Vec<&Route>> {
         let mut found: BTreeMap<Address, Vec<&Route>> = BTreeMap::new();
-        for route in self.of_object(object_id) {
+        for route in self.of_target(target) {
             for (to, _) in &route.recipients {
                 found.entry(to.clone()).or_default().push(route);
             }
@@ -146,15 +146,17 @@ impl Routes {
         found
     }
 
-    /// The routes of an object.
-    pub(crate) fn of_object(&self, object_id: &str) -> impl Iterator<Item = &Route> {
-        let is_agent = object_id.starts_with(AGENT_PREFIX);
-        let routes = if is_agent { &self.of_agents } else { &self.all };
-        routes.iter().filter(move |route| {
-            route
-                .objects
-                .as_ref()
-                .is_none_or(|objects| objects.matches(object_id))
+    /// The routes that report `target`.
+    pub(crate) fn of_target(&self, target: RouteTarget<'_>) -> impl Iterator<Item = &Route> {
+        let routes = match target {
+            RouteTarget::Object(_) => &self.all,
+            RouteTarget::Agent(_) => &self.of_agents,
+            RouteTarget::Outage(_) => &self.of_outages,
+        };
+        routes.iter().filter(move |route| match target {
+            RouteTarget::Object(id) => route.objects.iter().all(|objects| objects.matches(id)),
+            RouteTarget::Outage(Some(id)) => route.has_application(id),
+            RouteTarget::Agent(_) | RouteTarget::Outage(None) => true,
         })
     }
 
@@ -187,7 +189,7 @@ impl Routes {
             Some((_, before)) => before == Level::Alarm && route.transitions.is_none(),
         };
         let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (to_whom, routes) in self.recipients_of(object_id) {
+        for (to_whom, routes) in self.recipients_of(RouteTarget::parse(object_id)) {
             let is_telling = |route: &&&Route| route.wants(from, to, level) || goes_on(route);
             let name = |route: &&Route| {
                 let (name, after) = (&route.settings.name, route.after_ms.unsigned_abs());

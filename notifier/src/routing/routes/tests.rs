@@ -172,7 +172,7 @@ fn the_shipped_example_is_good() {
         ]
     );
     let concerned = Routes::new(routes);
-    let count = |site| concerned.recipients_of(site).len();
+    let count = |site| concerned.recipients_of(RouteTarget::Object(site)).len();
     assert_eq!(count("eu.shop.example.com"), 7);
     assert_eq!(count("blog.example.com"), 6);
 }
@@ -210,7 +210,7 @@ fn patterns_match_a_host_name_in_any_spelling() {
     let matches = |pattern: &str, object: &str| {
         let route = format!("name = 'a'\nrecipients = ['a@example.com']\nobjects = ['{pattern}']");
         let routes = Routes::new(parse(&format!("[[routes]]\n{route}")).unwrap());
-        !routes.recipients_of(object).is_empty()
+        !routes.recipients_of(RouteTarget::Object(object)).is_empty()
     };
     for (pattern, object, expected) in cases {
         let found = matches(pattern, object);
@@ -355,7 +355,7 @@ fn teams_that_share_the_url_of_a_pager_are_paged_with_their_own_keys() {
     assert_eq!(routes.contacts().count(), 2);
     for (object, key) in teams {
         let to = routes
-            .recipients_of(object)
+            .recipients_of(RouteTarget::Object(object))
             .into_keys()
             .exactly_one()
             .unwrap();

@@ -6,6 +6,10 @@ use crate::delivery::mail::tests::config;
 
 #[tokio::test]
 async fn the_answers_of_a_service_say_whether_alarms_get_through() {
+    let problem = |reason, blocks_alarms, behind_ms| {
+        let problem = json!({"reason": reason, "blocks_alarms": blocks_alarms, "detail": "why"});
+        json!({"behind_ms": behind_ms, "alerting": {"problems": [problem]}})
+    };
     // The answer to the list of agents, the status of `/readyz`, and the beginning of the failure.
     for (status, list, ready, expected) in [
         (
@@ -33,6 +37,12 @@ async fn the_answers_of_a_service_say_whether_alarms_get_through() {
             200,
             "a partition is not being",
         ),
+        (200, problem("reports_lost", true, 0), 200, "why"),
+        (200, problem("reports_lost", false, 0), 200, "none"),
+        (200, problem("a_later_reason", true, 0), 200, "why"),
+        (200, problem("partition_stopped", true, 0), 200, "why"),
+        (200, problem("partition_behind", true, 30_000), 200, "none"),
+        (200, problem("partition_behind", true, 31_000), 200, "why"),
         (404, json!({}), 200, "none"),
         (401, json!({}), 200, "none"),
         (401, json!({}), 503, "state service: no registry"),

@@ -1,0 +1,78 @@
+use axum::{Json, Router, http::Uri};
+use serde_json::json;
+
+use super::*;
+use crate::delivery::mail::tests::{config, state};
+
+/// Asks a service that lists `agents`, and gives this answer for its second page of alarms and for the object `a/b`.
+async fn asked(
+    request: ComparisonRequest,
+    agents: Value,
+    (status, body): (u16, Value),
+) -> ComparisonAnswer {
+    let router = Router::new().fallback(async move |uri: Uri| {
+        let (status, body) = match uri.to_string().as_str() {
+            "/v1/agents?expected=true" => (200, agents),
+            "/v1/alarms" => (
+                200,
+                json!({"objects": [{"object_id": "a", "version": 2}], "next": "a"}),
+            ),
+            "/v1/alarms?after=a" | "/v1/objects/a%2Fb" => (status, body),
+            _ => (500, Value::Null),
+        };
+        (StatusCode::from_u16(status).unwrap(), Json(body))
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let service_url = Some(format!("http://{}", listener.local_addr().unwrap()));
+    tokio::spawn(axum::serve(listener, router).into_future());
+    let client = ServiceClient::new(
+        &Config {
+            service_url,
+            ..config()
+        },
+        &Access::open(),
+    );
+    let answer = ask(&client.unwrap().unwrap(), request).await;
+    answer.unwrap_or_else(|error| answer_of(&error))
+}
+
+#[tokio::test]
+async fn only_a_whole_and_current_list_counts() {
+    use ComparisonAnswer::{Alarms, Failed, Unsupported};
+    let listed =
+        |(id, version, is_alarm): (&str, _, _)| (id.to_owned(), ListedAlarm { version, is_alarm });
+    let both = Alarms([("a", 2, true), ("b", 3, false)].map(listed).into());
+    for (agents, status, partial, expected) in [
+        (json!({"behind_ms": 10_000}), 200, false, both),
+        (json!({"behind_ms": 10_001}), 200, false, Failed),
+        (json!({"behind_ms": null}), 200, false, Failed),
+        (json!({"behind_ms": 0, "partial": true}), 200, false, Failed),
+        (json!({"behind_ms": 0}), 200, true, Failed),
+        (json!({"behind_ms": 0}), 503, false, Failed),
+        (json!({"behind_ms": 0}), 401, false, Unsupported),
+        (json!({}), 200, false, Unsupported),
+    ] {
+        let page =
+            json!({"objects": [{"object_id": "b", "version": 3, "state": {}}], "partial": partial});
+        let answer = asked(ComparisonRequest::Alarms, agents.clone(), (status, page)).await;
+        assert_eq!(answer, expected, "{agents} {status} {partial}");
+    }
+}
+
+#[tokio::test]
+async fn an_unavailable_object_is_not_an_unknown_one() {
+    let state = State {
+        object_id: "a/b".to_owned(),
+        ..state()
+    };
+    let found = |state| ComparisonAnswer::States(vec![("a/b".to_owned(), state)]);
+    for (status, expected) in [
+        (200, found(Some(state.clone()))),
+        (404, found(None)),
+        (503, ComparisonAnswer::Failed),
+    ] {
+        let request = ComparisonRequest::States(vec!["a/b".to_owned()]);
+        let answer = asked(request, json!({"behind_ms": 0}), (status, json!(state))).await;
+        assert_eq!(answer, expected);
+    }
+}

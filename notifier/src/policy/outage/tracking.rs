@@ -1,0 +1,162 @@
+//! Tracks outages as incidents, so that they are grouped, retried and reminded of like any other subject.
+
+use common::schema::Severity;
+use itertools::Itertools as _;
+
+use super::{
+    Outage, OutageScope, ProbeRound,
+    checkpoint::{OutageReceipt, StoredOutage},
+};
+use crate::{
+    policy::{
+        NotificationPolicy, Timing, TrackedObject, incident::normal_state, notice::NoticeItem,
+        pending::NotificationLogEntry, subject::Subject,
+    },
+    routing::contact::RecipientKind,
+};
+
+const INTERRUPTED: &str = "ALERTING_INTERRUPTED";
+const RESTORED: &str = "ALERTING_RESTORED";
+const ALERT_NAME: &str = "alerting-outage";
+
+/// The message about an end is retried for this time.
+const MAX_END_AGE_MS: i64 = 24 * 60 * 60_000;
+
+impl Timing {
+    /// The times for outages. The detector has already waited before it ends one, so they are only grouped.
+    pub(crate) fn for_outages(self, group_wait_ms: i64) -> Self {
+        Self {
+            group_wait_ms,
+            group_interval_ms: 0,
+            keep_firing_ms: Some(0),
+            ..self
+        }
+    }
+}
+
+impl Outage {
+    /// Gives `item` the period of the outage, which is earlier than its detection.
+    pub(in crate::policy) fn describe(&self, item: &mut NoticeItem, kind: RecipientKind) {
+        item.started_ms = self.began_ms;
+        item.changed_ms = self.ended_ms.unwrap_or(self.began_ms);
+        // The advice in the routes is about their objects.
+        (item.runbook, item.contact) = (None, None);
+        // Kafka may have worked during a gap. Other recipients need its name to resolve the alert.
+        let is_for_people = matches!(kind, RecipientKind::Person | RecipientKind::Chat);
+        if is_for_people && self.is_plain_gap() && self.scope == OutageScope::Kafka {
+            "notifier".clone_into(&mut item.state.object_id);
+        }
+    }
+}
+
+impl NotificationPolicy {
+    /// Takes an outage that is new or has changed.
+    pub(crate) fn outage(&mut self, outage: &Outage, now_ms: i64) {
+        let (name, subject) = (outage.scope.name(), Subject::Outage(outage.clone().into()));
+        match self.objects.get_mut(name) {
+            Some(open) if open.tracked.may_be_alarm() => open.tracked.subject = subject.clone(),
+            ended => {
+                // A recipient that still waits for the end of the previous outage gets the end of this one.
+                let mut told = ended
+                    .map(|o| std::mem::take(&mut o.told))
+                    .unwrap_or_default();
+                told.retain(|(_, known)| known.is_open);
+                let mut state = normal_state(name, ALERT_NAME, INTERRUPTED, outage.began_ms);
+                state.severity = Some(Severity::Critical);
+                self.insert(subject.clone(), state, told, now_ms);
+            }
+        }
+        if outage.is_open() {
+            return;
+        }
+        self.track(
+            subject,
+            normal_state(name, ALERT_NAME, RESTORED, now_ms),
+            now_ms,
+        );
+        // One message covers the gap of all applications, but a pager can have an open alert for each.
+        let is_covered = outage.is_plain_gap() && outage.scope != OutageScope::Kafka;
+        if let Some(object) = self.objects.get_mut(name) {
+            for (to, known) in &mut object.told {
+                // Another notifier may have sent the beginning.
+                known.is_open |= !is_covered || self.routes.kind(to) == RecipientKind::Pager;
+                known.is_owed = false;
+            }
+            object.compare(&self.routes, self.timing);
+        }
+    }
+
+    /// Takes an outage of another notifier, with what that one has delivered.
+    pub(crate) fn restore_outage(&mut self, stored: &StoredOutage, now_ms: i64) {
+        self.outage(&stored.outage, now_ms);
+        let Some(object) = self.objects.get_mut(stored.outage.scope.name()) else {
+            return;
+        };
+        for (to, known) in &mut object.told {
+            if let Some(receipt) = stored.receipts.get(to) {
+                *known = NotificationLogEntry {
+                    verdict: Some(
+                        if receipt.has_end {
+                            RESTORED
+                        } else {
+                            INTERRUPTED
+                        }
+                        .to_owned(),
+                    ),
+                    is_open: !receipt.has_end,
+                    thread: Some(receipt.thread_ms),
+                    sent_ms: now_ms,
+                    ..NotificationLogEntry::default()
+                };
+            }
+        }
+        object.compare(&self.routes, self.timing);
+    }
+
+    /// Holds back the ends that `round` contradicts, and gives up those that are too old.
+    pub(crate) fn probed(&mut self, round: &ProbeRound, now_ms: i64) {
+        self.objects.retain(|_, object| {
+            let Some(Outage {
+                scope,
+                ended_ms: Some(_),
+                ..
+            }) = object.tracked.subject.outage()
+            else {
+                return true;
+            };
+            object.set_unconfirmed(!round.confirms(scope), &self.routes, self.timing);
+            now_ms - object.tracked.changed_ms < MAX_END_AGE_MS
+        });
+    }
+
+    /// The outages that are open, or whose end is not delivered yet.
+    pub(crate) fn unfinished_outages(&self) -> Vec<StoredOutage> {
+        let stored = self
+            .objects
+            .values()
+            .filter_map(|object| unfinished(object));
+        stored
+            .sorted_by_key(|one| one.outage.scope.clone())
+            .collect()
+    }
+}
+
+fn unfinished(object: &TrackedObject) -> Option<StoredOutage> {
+    let outage = object.tracked.subject.outage()?;
+    let delivered = object
+        .told
+        .iter()
+        .filter(|(_, known)| known.verdict.is_some());
+    let receipts = delivered.map(|(to, known)| {
+        let (thread_ms, has_end) = (known.thread.unwrap_or(known.sent_ms), !known.is_open);
+        (to.clone(), OutageReceipt { thread_ms, has_end })
+    });
+    let is_waiting = object
+        .told
+        .iter()
+        .any(|(_, known)| known.awaits_resolution());
+    (outage.is_open() || is_waiting).then(|| StoredOutage {
+        outage: outage.clone(),
+        receipts: receipts.collect(),
+    })
+}

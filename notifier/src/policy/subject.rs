@@ -1,0 +1,63 @@
+//! What a message can be about. All subjects share the rules for grouping, retries and threads.
+
+use serde::{Deserialize, Serialize};
+
+use super::{agents::AgentStatus, outage::Outage};
+use crate::routing::RouteTarget;
+
+/// The subject of an incident. It is stored as the optional field `agent`, which earlier releases can read. Outages are
+/// stored in the watchdog's checkpoint instead.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Option<Box<AgentStatus>>", into = "Option<Box<AgentStatus>>")]
+pub(crate) enum Subject {
+    /// An object of the state service.
+    #[default]
+    Object,
+    /// An expected agent, with its status when its verdict last changed.
+    Agent(Box<AgentStatus>),
+    Outage(Box<Outage>),
+}
+
+impl Subject {
+    pub(crate) fn is_object(&self) -> bool {
+        matches!(self, Self::Object)
+    }
+
+    pub(crate) fn agent(&self) -> Option<&AgentStatus> {
+        match self {
+            Self::Agent(agent) => Some(agent),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn outage(&self) -> Option<&Outage> {
+        match self {
+            Self::Outage(outage) => Some(outage),
+            _ => None,
+        }
+    }
+
+    /// What selects the routes of this subject, which is tracked under `id`.
+    pub(crate) fn target<'a>(&'a self, id: &'a str) -> RouteTarget<'a> {
+        match self {
+            Self::Object => RouteTarget::Object(id),
+            Self::Agent(agent) => RouteTarget::Agent(&agent.agent_id),
+            Self::Outage(outage) => RouteTarget::Outage(outage.scope.application_id()),
+        }
+    }
+}
+
+impl From<Option<Box<AgentStatus>>> for Subject {
+    fn from(agent: Option<Box<AgentStatus>>) -> Self {
+        agent.map_or(Self::Object, Self::Agent)
+    }
+}
+
+impl From<Subject> for Option<Box<AgentStatus>> {
+    fn from(subject: Subject) -> Self {
+        match subject {
+            Subject::Agent(agent) => Some(agent),
+            Subject::Object | Subject::Outage(_) => None,
+        }
+    }
+}
