@@ -159,11 +159,20 @@ impl Topics {
     /// The brokers refuse the request.
     pub async fn recreate(&self, topic: &str) -> Result<()> {
         let partitions = self.ends(topic).await?.len();
+        self.delete(topic).await?;
+        self.create(topic, i32::try_from(partitions)?).await
+    }
+
+    /// Deletes a topic.
+    ///
+    /// # Errors
+    /// The brokers refuse the request.
+    pub async fn delete(&self, topic: &str) -> Result<()> {
         let admin: AdminClient<DefaultClientContext> = self.kafka.client("e2e").create()?;
         for result in admin.delete_topics(&[topic], &AdminOptions::new()).await? {
             result.map_err(|(_, code)| anyhow::anyhow!("deleting {topic}: {code}"))?;
         }
-        self.create(topic, i32::try_from(partitions)?).await
+        Ok(())
     }
 
     /// Adds partitions to a topic, as an operator can. `count` is the new number of partitions.

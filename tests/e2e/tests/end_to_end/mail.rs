@@ -174,6 +174,17 @@ async fn an_alarm_without_a_recipient_is_logged_and_counted() -> Result<()> {
         let name = "notifier_alarms_without_recipient_total";
         let look = async || Ok(notifier.metrics().await?.sum(name, &[]));
         until(name, TIMEOUT, look, |alarms| *alarms > 0.5).await?;
+        let url = format!("{}/v1/notices", notifier.url().await?);
+        let look = async || {
+            Ok(reqwest::get(&url)
+                .await?
+                .json::<serde_json::Value>()
+                .await?)
+        };
+        until("the notices", TIMEOUT, look, |all| {
+            all["unrouted"]["objects"][0] == SITE
+        })
+        .await?;
         for words in ["looks like a regular expression", SITE] {
             ensure!(notifier.log().text().contains(words), "{words}");
         }

@@ -1,11 +1,13 @@
 //! Tests the notifier's messages about outages, and its heartbeat.
 
+use std::fs;
+
 use anyhow::{Context as _, Result, ensure};
 use axum::{Router, http::StatusCode, routing::get};
 use common::schema::SiteAttackVerdict::UnderAttack;
 use e2e::{Application, Service, TIMEOUT, run_test, run_test_with, until};
 use faults::KafkaProxy;
-use test_servers::{MailCatcher, MailOptions};
+use test_servers::{Kafka, MailCatcher, MailOptions};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -13,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::report;
+use crate::{brokers::own_kafka, notifiers::publish_attack, report};
 
 /// Votes that expire during a test would cause further mails.
 const LASTING_VOTES: (&str, &str) = ("freshness", "1h");
@@ -59,14 +61,15 @@ impl Operators {
     }
 
     fn notifier(&self, app: &Application, name: &str, flags: &[(&str, &str)]) -> Result<Service> {
-        let own = [
+        let mut own = vec![
             ("outage-after", "15s"),
             ("heartbeat-url", &self.heartbeat_url),
             ("heartbeat-interval", "100ms"),
             ("retry-pause-max", "1s"),
         ];
+        own.retain(|(name, _)| flags.iter().all(|(other, _)| other != name));
         let smtp = format!("smtp://{}", self.catcher.address());
-        app.notifier(name, &smtp, ROUTES, &[&own, flags].concat())
+        app.notifier(name, &smtp, ROUTES, &[own.as_slice(), flags].concat())
     }
 
     async fn next_heartbeat(&mut self) -> Result<()> {
@@ -273,6 +276,114 @@ async fn a_stuck_partition_is_mailed() -> Result<()> {
         proxy.fail_fetches(partition, Some(STORAGE_ERROR));
         attack(app).await?;
         ops.next_mail("ALERTING INTERRUPTED", "is stuck").await
+    })
+    .await
+}
+
+/// Notes how long `topic` is now. The returned function restarts the broker without the later records.
+fn power_cut(kafka: &Kafka, topic: &str) -> Result<impl AsyncFnOnce() -> Result<()>> {
+    let path = format!("broker-1/data/{topic}-0/00000000000000000000.log");
+    let file = fs::File::options()
+        .write(true)
+        .open(kafka.folder().join(path))?;
+    let bytes = file.metadata()?.len();
+    Ok(async move || {
+        kafka.kill_broker(0).await?;
+        file.set_len(bytes)?;
+        kafka.start_broker(0).await
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_that_kafka_has_lost_are_reported_and_hide_no_later_alarm() -> Result<()> {
+    let (kafka, app) = own_kafka("power-cut", 1, &[]).await?;
+    run_test_with(app, async |app| {
+        let (states, journal) = (app.names().states, format!("{}.notifier", app.id()));
+        app.topics()?.create(&states, 1).await?;
+        let mut ops = Operators::start().await?;
+        let mut notifier = ops.notifier(app, "notifier", &[("outage-after", "1m")])?;
+        ops.next_heartbeat().await?;
+
+        // The topic grows to the stored position again before the notifier looks.
+        let cut = power_cut(&kafka, &states)?;
+        publish_attack(app, "lost.example").await?;
+        ops.next_mail("UNDER ATTACK lost", "").await?;
+        notifier.terminate().await?;
+        cut().await?;
+        publish_attack(app, "new.example").await?;
+        notifier.restart().await?;
+        ops.next_mail("UNDER ATTACK new", "").await?;
+        ops.next_mail("ALERTING RESTORED", "may have lost").await?;
+        let topics = app.topics()?;
+        let checkpoint = async || {
+            let last = topics.read(&journal).await?.pop().and_then(|row| row.value);
+            Ok(String::from_utf8(last.unwrap_or_default())?)
+        };
+        until("the receipt", TIMEOUT, checkpoint, |row| {
+            !row.contains("has_lost_records")
+        })
+        .await?;
+
+        // Only the restart of the broker shows that the journal may have been longer.
+        let cut = power_cut(&kafka, &journal)?;
+        publish_attack(app, "twice.example").await?;
+        ops.next_mail("UNDER ATTACK twice", "").await?;
+        notifier.kill().await?;
+        cut().await?;
+        notifier.restart().await?;
+        ops.next_mail("UNDER ATTACK twice", "").await?;
+        ops.next_mail("ALERTING RESTORED", "Resolve by hand").await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_alarm_that_the_topic_lacks_is_mailed() -> Result<()> {
+    run_test("missed", async |app| {
+        let service = app.state_service("a", &[LASTING_VOTES])?;
+        service.ready().await?;
+        attack(app).await?;
+        let (topics, mut ops) = (app.topics()?, Operators::start().await?);
+        let last = async || Ok(topics.states_of("shop.example").await?.pop().flatten());
+        until("the alarm", TIMEOUT, last, |state| {
+            state.iter().any(|s| s.verdict == "UNDER_ATTACK")
+        })
+        .await?;
+        topics
+            .configure(&app.names().states, &[("cleanup.policy", "delete")])
+            .await?;
+        topics.empty(&app.names().states).await?;
+        let notifier = ops.notifier(app, "notifier", &[("service-url", &service.url().await?)])?;
+        ops.next_mail("UNDER ATTACK shop", "").await?;
+        ensure!(
+            notifier
+                .log()
+                .text()
+                .contains("the states topic lacks changes")
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_topics_are_an_outage_until_they_are_back() -> Result<()> {
+    run_test("lost-topics", async |app| {
+        let (topics, states) = (app.topics()?, app.names().states);
+        topics.create(&states, 1).await?;
+        let mut ops = Operators::start().await?;
+        let notifier = ops.notifier(app, "notifier", &[])?;
+        publish_attack(app, "before.example").await?;
+        ops.next_mail("UNDER ATTACK before", "").await?;
+        topics.delete(&states).await?;
+        topics.delete(&format!("{}.notifier", app.id())).await?;
+        ops.next_mail("ALERTING INTERRUPTED", "cannot read the states")
+            .await?;
+        topics.create(&states, 1).await?;
+        ops.next_mail("ALERTING RESTORED", "may have lost").await?;
+        ensure!(notifier.log().lines_with("stands by").is_empty());
+        publish_attack(app, "after.example").await?;
+        ops.next_mail("UNDER ATTACK after", "").await
     })
     .await
 }
