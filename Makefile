@@ -37,7 +37,7 @@ servers: setup-servers ## Start Kafka and a schema registry, and open a shell in
 new-scenario: setup ## Create a scenario of your own that works at once: make new-scenario NAME=cache-poisoning
 	@scripts/new-scenario.sh "$(NAME)" $(if $(FOLDER),"$(patsubst ~/%,$(HOME)/%,$(FOLDER))")
 
-soak: setup-servers ## Break a cluster on purpose and check every record (SOAK_ARGS="--minutes 10 --seed 7")
+soak: setup-servers ## Break a cluster on purpose and check every record (SOAK_ARGS="--minutes 10 --seed 7"; --chain for mail and pager)
 	@scripts/soak.sh $(SOAK_ARGS)
 
 bench: ## Measure beside Kafka Streams, in under two hours (BENCH_ARGS="--only drain --rounds 3" for a part)

@@ -4,6 +4,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 echo "soak: building the programs; the first time, some minutes" >&2
-cargo build --locked -p soak -p state-service
+cargo build --locked -p soak -p state-service -p notifier
 target=$(cargo metadata --no-deps --locked --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 exec "$target/debug/soak" "$@"

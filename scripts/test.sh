@@ -165,6 +165,7 @@ stage_with docker "the installation's containers" end_to_end_tests 'test(/^insta
 stage "the guarantees, on Kafka 3.7" test_guarantees_on_older_kafka
 stage "a cluster that is broken at random for 3 minutes" limited "$target/debug/soak" --minutes 3
 stage_with git-history "the same for 1 minute, beside the last release" soak_beside_last_release
+stage "mail, pager and page under random faults for 3 minutes" limited "$target/debug/soak" --chain --minutes 3
 stage_with "root debootstrap dpkg-shlibdeps patchelf systemd-analyze" "the Debian packages" try_packages
 stage "the documentation of the crates" env -u RUSTC_WORKSPACE_WRAPPER RUSTDOCFLAGS=-Dwarnings cargo doc "${workspace[@]}" --no-deps --lib --keep-going
 stage_with valgrind "instructions of a report" env -u RUSTC_WORKSPACE_WRAPPER scripts/instructions.sh

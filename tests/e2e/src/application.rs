@@ -181,6 +181,21 @@ impl Application {
         routes: &str,
         flags: &Pairs<'_>,
     ) -> Result<Service> {
+        self.start_notifier("notifier", name, smtp_url, routes, flags)
+    }
+
+    /// Like [`Self::notifier`], for any `program`: the name of one of ours, or an absolute path.
+    ///
+    /// # Errors
+    /// The program cannot be built or started.
+    pub fn start_notifier(
+        &self,
+        program: &str,
+        name: &str,
+        smtp_url: &str,
+        routes: &str,
+        flags: &Pairs<'_>,
+    ) -> Result<Service> {
         let file = self.folder().join(format!("{name}.routes.toml"));
         fs::write(&file, routes).with_context(|| format!("cannot write {}", file.display()))?;
         let file = file.display().to_string();
@@ -195,7 +210,7 @@ impl Application {
         ]);
         let mut arguments = command_line(&defaults, flags);
         arguments.retain(|argument| argument != "--keep-firing-for=");
-        Service::start(self.plan(name, "notifier", arguments))
+        Service::start(self.plan(name, program, arguments))
     }
 
     /// Starts `agent-sim` with these arguments, such as `["simulate", "--agents", "5"]`. `name` becomes the name of its

@@ -7,10 +7,9 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 
 const SHIM: &str = include_str!("disk/shim.c");
 /// Size of the shared file in bytes: mode (4), delay in microseconds (4), number of delayed or failed calls (8).
@@ -33,21 +32,8 @@ impl Disk {
     pub fn under(folder: &Path) -> Result<Self> {
         fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         let library = folder.with_added_extension("disk.so");
-        let source = folder.with_added_extension("disk.c");
         let control = folder.with_added_extension("disk");
-        fs::write(&source, SHIM).with_context(|| format!("cannot write {}", source.display()))?;
-        let compiled = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O1", "-o"])
-            .args([&library, &source])
-            .arg("-ldl")
-            .output()
-            .context("cannot run the C compiler, cc")?;
-        let said = String::from_utf8_lossy(&compiled.stderr);
-        ensure!(
-            compiled.status.success(),
-            "cannot compile {}: {said}",
-            source.display()
-        );
+        crate::preload::compile(SHIM, &library)?;
         fs::write(&control, [0; CONTROL])?;
         let file = OpenOptions::new().read(true).write(true).open(&control)?;
         Ok(Self {
@@ -113,7 +99,7 @@ impl Disk {
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
-    use std::time::Instant;
+    use std::{process::Command, time::Instant};
 
     use super::*;
 

@@ -5,11 +5,13 @@
 //! - [`model`]: a second implementation of the rules. [`checker`]: compares it with the topics, answers and stores.
 //! - [`world`] and [`instance`]: the cluster. [`probes`]: measure pauses of partitions.
 //! - [`soak`]: a whole run. [`report`]: its output.
+//! - [`chain`]: another kind of run, which checks what people are told.
 
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 
+pub mod chain;
 pub mod checker;
 mod dump;
 pub mod faults;
@@ -41,6 +43,9 @@ pub async fn run(options: Options) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let seed = options.seed.unwrap_or_else(|| now_ms().unsigned_abs());
+    if options.chain.chain.is_some() {
+        return Box::pin(chain::run(&options, seed)).await;
+    }
     let kinds = options.kinds();
     ensure!(
         !kinds.is_empty(),

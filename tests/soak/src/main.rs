@@ -10,8 +10,14 @@ use soak::Options;
 async fn main() -> ExitCode {
     let options = Options::parse();
     // These are the logs of the soak's own Kafka clients. Its results go to standard output.
+    // The clients of the chain lose their broker in most rounds.
+    let level = if options.chain.chain.is_some() {
+        "error"
+    } else {
+        "warn"
+    };
     logging::init(&LogArgs {
-        log: std::env::var("SOAK_LOG").unwrap_or_else(|_| "warn".to_owned()),
+        log: std::env::var("SOAK_LOG").unwrap_or_else(|_| level.to_owned()),
         log_format: logging::LogFormat::Text,
     });
     match soak::run(options).await {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Parser;
 
+use crate::chain::ChainOptions;
 use crate::faults::{Fault, Kind};
 
 /// Break a cluster at random moments, and check that nothing was lost, doubled or wrong
@@ -75,6 +76,9 @@ pub struct Options {
     /// Keep the folder with states and logs, also without findings
     #[arg(long, env = "SOAK_KEEP")]
     pub keep: bool,
+    /// The options of the whole chain.
+    #[command(flatten)]
+    pub chain: ChainOptions,
 }
 
 impl Options {

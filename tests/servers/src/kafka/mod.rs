@@ -81,10 +81,24 @@ impl Kafka {
     /// A download fails, or a broker does not start. In the latter case, the message contains the end of the broker's
     /// log, and the temporary folder is kept, so that you can look for the cause.
     pub async fn start(options: KafkaOptions) -> Result<Self> {
+        Self::start_in(options, Vec::new()).await
+    }
+
+    /// Like [`Self::start`], with further environment variables for the brokers.
+    ///
+    /// # Errors
+    /// Fails like [`Self::start`].
+    pub async fn start_in(
+        options: KafkaOptions,
+        environment: Vec<(String, String)>,
+    ) -> Result<Self> {
         ensure!(options.brokers > 0, "a Kafka needs at least one broker");
         let files = Files::fetch().await?;
         let home = Home::new(options.folder.clone(), "test-servers-kafka-")?;
-        let brokers = settings::layout(&options, &home, &files)?;
+        let mut brokers = settings::layout(&options, &home, &files)?;
+        for broker in &mut brokers {
+            broker.program.environment.clone_from(&environment);
+        }
         let bootstrap = brokers
             .iter()
             .map(|broker| broker.address.as_str())

@@ -1,0 +1,258 @@
+//! The sites, and the two agents that watch each. An agent retries a report until the service or Kafka has accepted it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::{Result, ensure};
+use common::{
+    avro::Encoder,
+    kafka::{KafkaArgs, RecordWriter},
+    schema::{SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackVerdict},
+};
+use parking_lot::Mutex;
+use rdkafka::{ClientConfig, producer::FutureRecord};
+use serde_json::{Value, json};
+use tokio::{
+    task::{JoinSet, spawn_blocking},
+    time::sleep,
+};
+
+use super::installation::{Installation, token};
+use crate::now_ms;
+
+/// Time between two reports of an agent that repeats itself, in ms.
+const REPEAT_MS: i64 = 4_000;
+/// No route covers this site.
+pub(super) const UNROUTED: &str = "forgotten.test";
+
+/// Two agents of one kind, and their sites.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AgentPair {
+    name: &'static str,
+    pub(super) uses_http: bool,
+    /// Otherwise, they report only changes.
+    repeats: bool,
+}
+
+pub(super) const PAIRS: [AgentPair; 4] = [
+    AgentPair {
+        name: "http-repeats",
+        uses_http: true,
+        repeats: true,
+    },
+    AgentPair {
+        name: "http-changes",
+        uses_http: true,
+        repeats: false,
+    },
+    AgentPair {
+        name: "kafka-repeats",
+        uses_http: false,
+        repeats: true,
+    },
+    AgentPair {
+        name: "kafka-changes",
+        uses_http: false,
+        repeats: false,
+    },
+];
+
+impl AgentPair {
+    pub(super) fn agents(self) -> [String; 2] {
+        ["berlin", "paris"].map(|place| format!("{}-{place}", self.name))
+    }
+
+    pub(super) fn routed_sites(self) -> [String; 4] {
+        [1, 2, 3, 4].map(|number| format!("{}-{number}.example", self.name))
+    }
+}
+
+/// What one agent says about one site.
+#[derive(Debug, Default)]
+struct Opinion {
+    has_alarm: bool,
+    /// When its last report was accepted; `None` if one is due.
+    accepted_ms: Option<i64>,
+}
+
+struct Agent {
+    name: String,
+    pair: AgentPair,
+    opinions: Mutex<BTreeMap<String, Opinion>>,
+}
+
+pub(super) struct Fleet {
+    agents: Vec<Agent>,
+    /// The agent that has a wrong token.
+    pub(super) locked_out: Mutex<Option<String>>,
+    client: reqwest::Client,
+    url: String,
+    topic: String,
+    /// Like real agents, these keep the schema id that they got at their start.
+    encoder: Encoder<SiteAttackReport>,
+    producer: ClientConfig,
+    writer: Mutex<RecordWriter>,
+}
+
+impl Fleet {
+    pub(super) async fn start(
+        installation: &Installation,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Arc<Self>> {
+        let mut agents = Vec::new();
+        for pair in PAIRS {
+            for name in pair.agents() {
+                let unrouted = (pair.uses_http && pair.repeats).then(|| UNROUTED.to_owned());
+                let sites = pair.routed_sites().into_iter().chain(unrouted);
+                let opinions = Mutex::new(sites.map(|site| (site, Opinion::default())).collect());
+                agents.push(Agent {
+                    name,
+                    pair,
+                    opinions,
+                });
+            }
+        }
+        let app = &installation.app;
+        let kafka = KafkaArgs {
+            bootstrap_servers: app.bootstrap().to_owned(),
+            kafka: Vec::new(),
+        };
+        let mut producer = kafka.producer("agents");
+        producer
+            .set("enable.idempotence", "false")
+            .set("reconnect.backoff.ms", "500")
+            .set("message.timeout.ms", "5000");
+        // With another text, the schema has an id that the service must look up.
+        let schema = SITE_ATTACK_REPORT.replace("Who reports.", "The agent.");
+        let topic = app.names().reports;
+        let fleet = Arc::new(Self {
+            agents,
+            locked_out: Mutex::default(),
+            client: installation.client.clone(),
+            url: installation.url.clone(),
+            encoder: app.topics()?.registry().encoder(&topic, &schema).await,
+            topic,
+            writer: Mutex::new(RecordWriter::new(&producer)?),
+            producer,
+        });
+        for index in 0..fleet.agents.len() {
+            let fleet = Arc::clone(&fleet);
+            tasks.spawn(async move { fleet.run(&fleet.agents[index]).await });
+        }
+        Ok(fleet)
+    }
+
+    /// Makes the site's agents report now: this verdict, or with `None` their last one.
+    pub(super) fn report(&self, site: &str, has_alarm: Option<bool>) {
+        for agent in &self.agents {
+            if let Some(opinion) = agent.opinions.lock().get_mut(site) {
+                opinion.has_alarm = has_alarm.unwrap_or(opinion.has_alarm);
+                opinion.accepted_ms = None;
+            }
+        }
+    }
+
+    /// The sites of agents that report only changes, with the time when the last report was accepted.
+    pub(super) fn single_reports(&self) -> BTreeMap<String, i64> {
+        let mut all = BTreeMap::new();
+        for agent in self.agents.iter().filter(|agent| !agent.pair.repeats) {
+            for (site, opinion) in agent.opinions.lock().iter() {
+                let latest_ms = opinion.accepted_ms.max(all.get(site).copied());
+                all.extend(latest_ms.map(|ms| (site.clone(), ms)));
+            }
+        }
+        all
+    }
+
+    async fn run(&self, agent: &Agent) {
+        loop {
+            sleep(Duration::from_millis(250)).await;
+            let reports = agent.due_reports();
+            if reports.is_empty() {
+                continue;
+            }
+            if let Err(error) = self.send(agent, &reports).await {
+                tracing::debug!(
+                    agent = agent.name,
+                    "reports were not accepted, retrying: {error:#}"
+                );
+                sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+            for report in reports {
+                if let Some(opinion) = agent.opinions.lock().get_mut(&report.object_id)
+                    && opinion.has_alarm == (report.verdict == SiteAttackVerdict::UnderAttack)
+                {
+                    opinion.accepted_ms = Some(now_ms());
+                }
+            }
+        }
+    }
+
+    async fn send(&self, agent: &Agent, reports: &[SiteAttackReport]) -> Result<()> {
+        if agent.pair.uses_http {
+            let is_locked_out = self.locked_out.lock().as_ref() == Some(&agent.name);
+            let body = reports
+                .iter()
+                .map(|one| json!({"object_id": one.object_id, "verdict": one.verdict}));
+            return self
+                .post(
+                    if is_locked_out { "former" } else { &agent.name },
+                    body.collect(),
+                )
+                .await;
+        }
+        for report in reports {
+            self.produce(&report.object_id, &self.encoder.encode(report)?)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Sends reports by HTTP, with the token of `login`.
+    pub(super) async fn post(&self, login: &str, body: Value) -> Result<()> {
+        let request = self.client.post(format!("{}/v1/reports", self.url));
+        let answer = request.bearer_auth(token(login)).json(&body).send().await?;
+        let answer: Value = answer.error_for_status()?.json().await?;
+        ensure!(answer["refused"] == json!([]), "{answer}");
+        Ok(())
+    }
+
+    /// Writes a record to the reports topic.
+    pub(super) async fn produce(&self, site: &str, value: &[u8]) -> Result<()> {
+        let writer = self.writer.lock().clone();
+        let written = writer
+            .write(FutureRecord::to(&self.topic).key(site).payload(value))
+            .await;
+        if written.is_err() {
+            // A producer may not recover from a cluster that has lost its topics. Closing one blocks.
+            *self.writer.lock() = RecordWriter::new(&self.producer)?;
+            spawn_blocking(move || drop(writer));
+        }
+        Ok(written.map(drop)?)
+    }
+}
+
+impl Agent {
+    fn due_reports(&self) -> Vec<SiteAttackReport> {
+        let (opinions, now_ms) = (self.opinions.lock(), now_ms());
+        let is_old = |ms| self.pair.repeats && now_ms / REPEAT_MS > ms / REPEAT_MS;
+        let due = opinions
+            .iter()
+            .filter(|(_, one)| one.accepted_ms.is_none_or(is_old));
+        let reports = due.map(|(site, opinion)| SiteAttackReport {
+            object_id: site.clone(),
+            agent_id: self.name.clone(),
+            verdict: if opinion.has_alarm {
+                SiteAttackVerdict::UnderAttack
+            } else {
+                SiteAttackVerdict::Clear
+            },
+            observed_at_ms: now_ms,
+            sequence: now_ms,
+            attack_kind: None,
+            requests_per_second: None,
+            detail: None,
+        });
+        reports.collect()
+    }
+}

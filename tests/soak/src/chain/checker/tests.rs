@@ -1,0 +1,101 @@
+//! Histories of one site, with a limit of three minutes.
+
+use super::{Breach::*, Channel::*, Observation::*, Warning::*, *};
+
+/// Runs words such as `5:attack`, each with its time in seconds. Heartbeats come each second, except from `mute` to `beat`.
+fn breaches(history: &str) -> Vec<Breach> {
+    let (mut checker, site) = (ChainChecker::new(180_000), || "s".to_owned());
+    checker.add_site("s", &[Mail, Pager, Page]);
+    let (mut now_ms, mut beats) = (0, true);
+    for (seconds, word) in history.split(' ').map(|one| one.split_once(':').unwrap()) {
+        while now_ms < seconds.parse::<i64>().unwrap() * 1_000 {
+            now_ms += 1_000;
+            checker.advance(now_ms);
+            let repeated = checker.to_repeat().into_iter().map(Repeated);
+            for observation in repeated.chain(beats.then_some(Heartbeat)) {
+                checker.observe(observation, now_ms);
+            }
+        }
+        let shown = |channel, has_alarm| Shown(channel, site(), Some(has_alarm));
+        beats = word == "beat" || beats && word != "mute";
+        let observations = match word {
+            "attack" => vec![Said(site(), true), shown(Page, true), shown(Pager, true)],
+            "mail" | "mail-clear" => vec![shown(Mail, word == "mail")],
+            "trigger" | "resolve" => vec![shown(Pager, word == "trigger")],
+            "no-page" => vec![Shown(Page, site(), None)],
+            "fault" | "token" => vec![FaultBegan {
+                page_suffices: word == "token",
+            }],
+            "mended" => vec![FaultEnded],
+            "dead" => vec![ServiceRuns(false)],
+            "lost" => vec![Lost(site(), now_ms)],
+            "hint" => vec![Warned(PageHint, true)],
+            "blocked" => vec![Warned(PageBlocked, true)],
+            "outage" => vec![Warned(OutageMail, true)],
+            "restored" => vec![Warned(OutageMail, false), Restored(100_000..=now_ms)],
+            "mute" | "beat" | "end" => vec![],
+            other => panic!("unknown word {other}"),
+        };
+        for observation in observations {
+            checker.observe(observation, now_ms);
+        }
+    }
+    checker.breaches.into_iter().collect()
+}
+
+#[test]
+fn right_or_told_is_no_breach() {
+    for history in [
+        "0:attack 180:mail 900:end",
+        "0:fault 0:attack 170:outage 900:mended 950:restored 960:mail 2000:end",
+        "0:fault 0:attack 0:mute 900:end",
+        "0:token 0:attack 9:hint 900:end",
+        "0:hint 900:blocked 930:end",
+        "0:attack 1:mail-clear 2:mail 9:resolve 11:trigger 900:end",
+        "0:fault 90:attack 90:lost 91:mail 99:mail-clear 160:outage 400:restored 550:mail",
+    ] {
+        assert_eq!(breaches(history), [], "{history}");
+    }
+}
+
+#[test]
+fn each_breach_is_found() {
+    let unmailed = || Disagrees(Mail, "s".to_owned());
+    let false_clear = |channel| FalseAllClear(channel, "s".to_owned());
+    for (history, breach) in [
+        ("0:attack 181:mail", unmailed()),
+        ("0:mail 181:end", unmailed()),
+        ("0:no-page 181:end", Disagrees(Page, "s".to_owned())),
+        ("0:fault 0:attack 181:outage", unmailed()),
+        ("0:fault 0:attack 9:hint 9:blocked 181:end", unmailed()),
+        ("0:token 0:attack 9:hint 20:mended 181:end", unmailed()),
+        (
+            "0:fault 0:attack 160:outage 400:restored 470:end",
+            unmailed(),
+        ),
+        ("0:fault 0:attack 0:mute 400:beat 470:end", unmailed()),
+        (
+            "0:fault 0:attack 0:lost 160:outage 400:restored 550:mail",
+            unmailed(),
+        ),
+        (
+            "0:fault 0:attack 1:mail 2:outage 3:mail-clear",
+            false_clear(Mail),
+        ),
+        ("0:attack 1:mail 9:resolve 40:end", false_clear(Pager)),
+        ("0:fault 0:dead 30:end", HeartbeatWithoutService),
+        ("0:fault 0:dead 0:mute 200:restored", RestoredWithoutService),
+        ("9:outage", FalseWarning(OutageMail)),
+        ("200:restored", FalseWarning(OutageMail)),
+        ("0:fault 1:mended 190:outage", FalseWarning(OutageMail)),
+        (
+            "0:fault 1:outage 2:mended 1200:end",
+            FalseWarning(OutageMail),
+        ),
+        ("0:fault 1:mute 2:mended 400:end", FalseWarning(NoHeartbeat)),
+        ("0:mute 70:end", FalseWarning(NoHeartbeat)),
+        ("0:blocked 70:end", FalseWarning(PageBlocked)),
+    ] {
+        assert_eq!(breaches(history), [breach], "{history}");
+    }
+}

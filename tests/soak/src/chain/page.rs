@@ -1,0 +1,68 @@
+//! Reads the API as the page does, and turns its answers into observations.
+
+use std::{sync::Arc, time::Duration};
+
+use common::http::alerting::{AlertingStatus, ProblemReason};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::{
+    agents::{AgentPair, PAIRS, UNROUTED},
+    checker::{Channel, Observation, Warning},
+    installation::{READER, token},
+    timeline::Timeline,
+};
+
+/// Never returns.
+pub(super) async fn watch(client: reqwest::Client, url: String, timeline: Arc<Timeline>) {
+    let mut noted = Vec::new();
+    loop {
+        let get = |path| get(&client, &url, path);
+        let (objects, agents, notices) =
+            tokio::join!(get("objects"), get("agents"), get("notices"));
+        let routed = PAIRS.into_iter().flat_map(AgentPair::routed_sites);
+        for site in routed.chain([UNROUTED.to_owned()]) {
+            let mut states = objects["objects"].as_array().into_iter().flatten();
+            let state = states.find(|state| state["object_id"] == site);
+            let shown = match state.and_then(|state| state["verdict"].as_str()) {
+                Some("UNDER_ATTACK") => Some(true),
+                Some("CLEAR") => Some(false),
+                _ => None,
+            };
+            timeline.add(Observation::Shown(Channel::Page, site, shown));
+        }
+        let is_named = notices.to_string().contains(UNROUTED);
+        timeline.add(Observation::Shown(
+            Channel::NoRouteHint,
+            UNROUTED.to_owned(),
+            Some(is_named),
+        ));
+        let problems = AlertingStatus::deserialize(&agents["alerting"])
+            .unwrap_or_default()
+            .problems;
+        let reasons: Vec<_> = problems.iter().map(|one| one.reason).collect();
+        let hints = [ProblemReason::LoginRefused, ProblemReason::TooFewAgents];
+        timeline.add(Observation::Warned(
+            Warning::PageHint,
+            hints.iter().any(|one| reasons.contains(one)),
+        ));
+        timeline.add(Observation::Warned(
+            Warning::PageBlocked,
+            problems.iter().any(|one| one.blocks_alarms),
+        ));
+        if reasons != noted {
+            timeline.note(&format!("page: {problems:?}"));
+            noted = reasons;
+        }
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+}
+
+/// The answer to `GET /v1/{path}`; null if there is none.
+async fn get(client: &reqwest::Client, url: &str, path: &str) -> Value {
+    let request = client
+        .get(format!("{url}/v1/{path}"))
+        .bearer_auth(token(READER));
+    let answer = async { request.send().await?.error_for_status()?.json().await };
+    answer.await.unwrap_or_default()
+}

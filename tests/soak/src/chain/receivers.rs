@@ -1,0 +1,239 @@
+//! The mailbox, the pager and the dead man's switch. They turn what the notifier sends into observations.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use anyhow::Result;
+use axum::{
+    Json, Router,
+    extract::State,
+    http::StatusCode,
+    routing::{get, post},
+};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use test_servers::{MailCatcher, MailOptions, mail::Message};
+use tokio::{net::TcpListener, task::JoinSet};
+
+use super::{
+    agents::{AgentPair, PAIRS},
+    checker::{Channel, Observation, Warning},
+    pager::{Pager, PagerError, ROUTING_KEY},
+    timeline::Timeline,
+};
+use crate::now_ms;
+
+pub(super) struct Receivers {
+    timeline: Arc<Timeline>,
+    pub(super) mailbox: MailCatcher,
+    /// The pager is at `/pager`, and the dead man's switch at `/heartbeat`.
+    pub(super) url: String,
+    pager: Mutex<Pager>,
+    /// The alerts that were open when Kafka lost the notifier's journal.
+    orphans: Mutex<BTreeMap<String, String>>,
+    /// The number of mails and of the pager's events.
+    pub(super) messages: AtomicUsize,
+    /// The number of mails about outages.
+    pub(super) outage_mails: AtomicUsize,
+}
+
+fn sites() -> impl Iterator<Item = String> {
+    PAIRS.into_iter().flat_map(AgentPair::routed_sites)
+}
+
+impl Receivers {
+    pub(super) async fn start(
+        timeline: Arc<Timeline>,
+        app: &e2e::Application,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Arc<Self>> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let options = MailOptions {
+            folder: Some(app.folder().join("mail")),
+            ..MailOptions::default()
+        };
+        let receivers = Arc::new(Self {
+            timeline,
+            mailbox: MailCatcher::start(options).await?,
+            url: format!("http://{}", listener.local_addr()?),
+            pager: Mutex::default(),
+            orphans: Mutex::default(),
+            messages: 0.into(),
+            outage_mails: 0.into(),
+        });
+        let beat = async |State(all): State<Arc<Self>>| all.timeline.add(Observation::Heartbeat);
+        let page = async |State(all): State<Arc<Self>>, Json(event): Json<Value>| all.page(&event);
+        let router = Router::new()
+            .route("/heartbeat", get(beat))
+            .route("/pager", post(page));
+        let server = axum::serve(listener, router.with_state(Arc::clone(&receivers)));
+        tasks.spawn(async { drop(server.await) });
+        tasks.spawn(Arc::clone(&receivers).read_mails(app.id().to_owned()));
+        Ok(receivers)
+    }
+
+    /// The routes of the notifier. Each site has a recipient of its own, so that the subject of a mail says all.
+    pub(super) fn routes(&self) -> String {
+        let route = |name: &str, to: &str, rest: &str| {
+            format!("[[routes]]\nname = '{name}'\nrecipients = ['{to}']\n{rest}\n")
+        };
+        let pager = format!("webhook+{}/pager#receiver={ROUTING_KEY}", self.url);
+        let of_site = |site: String| {
+            route(
+                &site,
+                &format!("desk@{site}"),
+                &format!("objects = ['{site}']"),
+            )
+        };
+        let others = [
+            route(
+                "pager",
+                &pager,
+                "template = 'pagerduty'\nobjects = ['*.example']\nagents = true",
+            ),
+            route(
+                "operators",
+                "ops@example.com",
+                "objects = []\nagents = true",
+            ),
+        ];
+        sites().map(of_site).chain(others).collect()
+    }
+
+    fn page(&self, event: &Value) -> Result<(StatusCode, Json<Value>), StatusCode> {
+        self.messages.fetch_add(1, Relaxed);
+        let (action, key, summary) = (
+            &event["event_action"],
+            &event["dedup_key"],
+            &event["payload"]["summary"],
+        );
+        self.timeline
+            .note(&format!("pager: {action} {key} {summary}"));
+        let mut pager = self.pager.lock();
+        let accepted = pager.accept(event, now_ms());
+        self.show_alerts(&pager);
+        match accepted {
+            Ok(()) => {
+                let body =
+                    json!({"status": "success", "message": "Event processed", "dedup_key": key});
+                Ok((StatusCode::ACCEPTED, Json(body)))
+            }
+            Err(PagerError::RateLimited) => Err(StatusCode::TOO_MANY_REQUESTS),
+            Err(PagerError::Invalid(field)) => {
+                self.timeline
+                    .add(Observation::PagerRefused(field.to_owned()));
+                Err(StatusCode::BAD_REQUEST)
+            }
+        }
+    }
+
+    fn show_alerts(&self, pager: &Pager) {
+        let mut sources: BTreeSet<_> = pager.open.values().collect();
+        for site in sites() {
+            let is_open = sources.remove(&site);
+            self.timeline
+                .add(Observation::Shown(Channel::Pager, site, Some(is_open)));
+        }
+        self.timeline.add(Observation::Warned(
+            Warning::OutageAlert,
+            !sources.is_empty(),
+        ));
+    }
+
+    /// Notes that the notifier may have lost the keys of the open alerts.
+    pub(super) fn orphan_alerts(&self) {
+        self.orphans.lock().clone_from(&self.pager.lock().open);
+    }
+
+    /// Resolves the site's orphaned alerts, as an operator does by hand when its attack is over.
+    pub(super) fn resolve_orphans(&self, site: &str) {
+        let (orphans, mut pager) = (self.orphans.lock(), self.pager.lock());
+        pager
+            .open
+            .retain(|key, source| source != site || !orphans.contains_key(key));
+        self.show_alerts(&pager);
+    }
+
+    async fn read_mails(self: Arc<Self>, application_id: String) {
+        let (mut read, mut interrupted) = (0, BTreeSet::new());
+        loop {
+            let mails = self
+                .mailbox
+                .wait_for_count(read + 1, Duration::from_hours(1))
+                .await;
+            for mail in mails.unwrap_or_default().iter().skip(read) {
+                read += 1;
+                self.read_mail(
+                    mail,
+                    ["Kafka", "notifier", &application_id],
+                    &mut interrupted,
+                );
+            }
+        }
+    }
+
+    fn read_mail<'c>(
+        &self,
+        mail: &Message,
+        components: [&'c str; 3],
+        interrupted: &mut BTreeSet<&'c str>,
+    ) {
+        self.messages.fetch_add(1, Relaxed);
+        let subject = mail.subject();
+        self.timeline
+            .note(&format!("mail {}: {subject}", mail.number));
+        if let Some(site) = mail.to.iter().find_map(|to| to.strip_prefix("desk@")) {
+            let says = |verdict| subject.contains(&format!("{verdict} {site}"));
+            let shown = (says("UNDER ATTACK") || says("CLEAR")).then(|| says("UNDER ATTACK"));
+            return self
+                .timeline
+                .add(Observation::Shown(Channel::Mail, site.to_owned(), shown));
+        }
+        self.outage_mails.fetch_add(1, Relaxed);
+        let text = mail.text();
+        self.timeline
+            .note(&text.split_whitespace().collect::<Vec<_>>().join(" "));
+        for part in subject.split("; ") {
+            let named = components.into_iter().filter(|name| part.contains(name));
+            if part.contains("ALERTING RESTORED") {
+                named.for_each(|name| _ = interrupted.remove(name));
+            } else {
+                interrupted.extend(named);
+            }
+        }
+        self.timeline.add(Observation::Warned(
+            Warning::OutageMail,
+            !interrupted.is_empty(),
+        ));
+        if subject.contains("ALERTING RESTORED") {
+            self.timeline
+                .add(Observation::Restored(period(&text).unwrap_or(0..=0)));
+        }
+    }
+}
+
+/// From the earliest to the latest time in the text of a mail.
+fn period(text: &str) -> Option<RangeInclusive<i64>> {
+    let words: Vec<_> = text.split_whitespace().collect();
+    let times = words
+        .windows(2)
+        .filter_map(|pair| format!("{}T{}Z", pair[0], pair[1]).parse().ok());
+    let times_ms = times.map(jiff::Timestamp::as_millisecond);
+    Some(times_ms.clone().min()?..=times_ms.max()?)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_period_of_an_outage_is_read() {
+        let text = "It was stuck from 1970-01-01 00:00:01 UTC to 1970-01-01 00:04:00 UTC (4 min).";
+        assert_eq!(super::period(text), Some(1_000..=240_000));
+    }
+}
