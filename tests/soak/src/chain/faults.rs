@@ -137,17 +137,13 @@ impl ChainRun {
 
     /// Another team then registers `foreign` schemas.
     async fn lose_schemas(&mut self, foreign: usize) -> Result<()> {
-        let topics = self.installation.app.topics()?;
-        self.installation.registry.stop().await?;
+        *self.installation.registry.schemas.lock() = None;
         self.change_sites(25);
-        self.installation.registry.restart().await?;
-        for number in 0..foreign {
-            let schema = json!({"type": "record", "name": format!("Order{number}"), "fields": [{"name": "id", "type": "long"}]});
-            topics
-                .registry()
-                .register("orders", &schema.to_string())
-                .await?;
-        }
+        self.wait(self.outage_after / 3).await?;
+        let fields = json!([{"name": "id", "type": "long"}]);
+        let order = |n| json!({"type": "record", "name": format!("Order{n}"), "fields": fields});
+        let orders = (0..foreign).map(|number| order(number).to_string());
+        *self.installation.registry.schemas.lock() = Some(orders.collect());
         for index in 0..=NOTIFIER {
             if index == 0 || self.random.percent(50) {
                 self.restart(index).await?;

@@ -6,13 +6,14 @@ use ::faults::WallClock;
 use anyhow::Result;
 use e2e::{Application, Service, until};
 use sha2::{Digest as _, Sha256};
-use test_servers::{Kafka, KafkaOptions, Registry, port::Port};
+use test_servers::{Kafka, KafkaOptions, port::Port};
 use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{
     agents::{AgentPair, PAIRS},
     balancer,
     receivers::Receivers,
+    registry::MemoryRegistry,
 };
 
 pub(super) const PARTITIONS: u32 = 2;
@@ -29,7 +30,7 @@ pub(super) fn token(login: &str) -> String {
 pub(super) struct Installation {
     pub(super) programs: Vec<Service>,
     pub(super) kafka: Kafka,
-    pub(super) registry: Registry,
+    pub(super) registry: MemoryRegistry,
     /// The clocks of the instances.
     pub(super) clocks: [WallClock; 2],
     pub(super) broker_clock: WallClock,
@@ -68,16 +69,14 @@ impl Installation {
                 .into(),
             ..KafkaOptions::default()
         };
-        let (kafka, registry) = tokio::try_join!(
-            Kafka::start_in(options, broker_clock.environment()),
-            Registry::start()
-        )?;
+        let kafka = Kafka::start_in(options, broker_clock.environment()).await?;
+        let registry = MemoryRegistry::start(tasks).await?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         // With a connection for each request, both instances get reports.
         let client = e2e::api::client_builder().pool_max_idle_per_host(0);
         let mut installation = Self {
             programs: Vec::new(),
-            app: Application::at("chain", kafka.bootstrap(), registry.url())?,
+            app: Application::at("chain", kafka.bootstrap(), &registry.url)?,
             kafka,
             registry,
             clocks: [clock("a")?, clock("b")?],

@@ -12,6 +12,7 @@ mod installation;
 mod page;
 mod pager;
 mod receivers;
+mod registry;
 mod run;
 mod timeline;
 

@@ -98,6 +98,7 @@ pub(super) struct ChainChecker {
     sites: BTreeMap<String, SiteTruth>,
     /// The present warnings, with their beginnings.
     warnings: BTreeMap<Warning, i64>,
+    started_ms: Option<i64>,
     heartbeat_ms: Option<i64>,
     /// Until when the last fault may have effects; `i64::MAX` while it lasts.
     disturbed_until_ms: Option<i64>,
@@ -198,7 +199,8 @@ impl ChainChecker {
     /// Lets time pass. Must be called about once a second.
     pub(super) fn advance(&mut self, now_ms: i64) {
         let (after_ms, in_flight_ms) = (self.outage_after_ms(), self.in_flight_ms());
-        if now_ms - *self.heartbeat_ms.get_or_insert(now_ms) > after_ms {
+        let first_due_ms = *self.started_ms.get_or_insert(now_ms) + self.limit_ms;
+        if now_ms > self.heartbeat_ms.map_or(first_due_ms, |ms| ms + after_ms) {
             self.warnings.entry(Warning::NoHeartbeat).or_insert(now_ms);
         }
         let is_open = self.warnings.contains_key(&Warning::OutageMail);

@@ -48,7 +48,7 @@ fn right_or_told_is_no_breach() {
     for history in [
         "0:attack 180:mail 900:end",
         "0:fault 0:attack 170:outage 900:mended 950:restored 960:mail 2000:end",
-        "0:fault 0:attack 0:mute 900:end",
+        "0:fault 0:attack 1:mute 900:end",
         "0:token 0:attack 9:hint 900:end",
         "0:hint 900:blocked 930:end",
         "0:attack 1:mail-clear 2:mail 9:resolve 11:trigger 900:end",
@@ -73,7 +73,7 @@ fn each_breach_is_found() {
             "0:fault 0:attack 160:outage 400:restored 470:end",
             unmailed(),
         ),
-        ("0:fault 0:attack 0:mute 400:beat 470:end", unmailed()),
+        ("0:fault 0:attack 1:mute 400:beat 470:end", unmailed()),
         (
             "0:fault 0:attack 0:lost 160:outage 400:restored 550:mail",
             unmailed(),
@@ -84,7 +84,7 @@ fn each_breach_is_found() {
         ),
         ("0:attack 1:mail 9:resolve 40:end", false_clear(Pager)),
         ("0:fault 0:dead 30:end", HeartbeatWithoutService),
-        ("0:fault 0:dead 0:mute 200:restored", RestoredWithoutService),
+        ("0:fault 0:dead 1:mute 200:restored", RestoredWithoutService),
         ("9:outage", FalseWarning(OutageMail)),
         ("200:restored", FalseWarning(OutageMail)),
         ("0:fault 1:mended 190:outage", FalseWarning(OutageMail)),
@@ -93,7 +93,7 @@ fn each_breach_is_found() {
             FalseWarning(OutageMail),
         ),
         ("0:fault 1:mute 2:mended 400:end", FalseWarning(NoHeartbeat)),
-        ("0:mute 70:end", FalseWarning(NoHeartbeat)),
+        ("1:mute 70:end", FalseWarning(NoHeartbeat)),
         ("0:blocked 70:end", FalseWarning(PageBlocked)),
     ] {
         assert_eq!(breaches(history), [breach], "{history}");
