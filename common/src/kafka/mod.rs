@@ -373,10 +373,11 @@ impl KafkaArgs {
         config
             .set("bootstrap.servers", &self.bootstrap_servers)
             .set("client.id", client_id)
-            // Reconnect to a restarted broker within 1 s instead of the default of 10 s. A new client waits half of
+            // Reconnect to a restarted broker within 2 s instead of the default of 10 s. With 1 s, the clients of an instance
+            // would together make more than 30 connections a second. A new client waits half of
             // `reconnect.backoff.ms` before it opens its permanent connection.
             .set("reconnect.backoff.ms", "20")
-            .set("reconnect.backoff.max.ms", "1000")
+            .set("reconnect.backoff.max.ms", "2000")
             .set("topic.metadata.refresh.fast.interval.ms", "100")
             // Do not send metrics of the client to the brokers (KIP-714): they take 100 KB for each connection, and few
             // brokers collect them.

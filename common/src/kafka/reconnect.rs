@@ -51,11 +51,11 @@ impl ConnectionCheck {
     }
 }
 
-/// The settings for a consumer that is checked with [`KafkaContext::reconnect`](super::KafkaContext::reconnect). They turn
+/// The settings for a client that is checked with [`KafkaContext::reconnect`](super::KafkaContext::reconnect). They turn
 /// off librdkafka's own recovery, unless the user has chosen one.
 ///
-/// Without a broker, a consumer tries to connect about 75 times per second. At each attempt, that recovery would start a
-/// thread, report an error, and parse the addresses that all earlier checks have added.
+/// After each failed connection, that recovery forgets the broker and its backoff, so a client connects up to 75 times per
+/// second. Each time, it starts a thread, reports an error, and parses the addresses that all earlier checks have added.
 #[doc(hidden)]
 #[must_use]
 pub fn without_rebootstrap(config: &ClientConfig) -> ClientConfig {

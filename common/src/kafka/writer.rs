@@ -31,7 +31,7 @@ impl RecordWriter {
     pub fn new(config: &ClientConfig) -> KafkaResult<Self> {
         let connection = KafkaContext::of(config);
         Ok(Self {
-            producer: super::create_with(config, connection.clone())?,
+            producer: super::create_with(&super::without_rebootstrap(config), connection.clone())?,
             connection,
         })
     }

@@ -60,7 +60,7 @@ pub(super) fn start_writer(
     topic: String,
     schema_id: u32,
 ) -> anyhow::Result<mpsc::Sender<Tick>> {
-    let mut config = kafka.client("ticks");
+    let mut config = kafka::without_rebootstrap(&kafka.client("ticks"));
     // A lost tick is replaced by the next one.
     config
         .set("enable.idempotence", "false")

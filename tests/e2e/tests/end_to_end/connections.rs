@@ -1,10 +1,18 @@
 //! Tests broken connections to Kafka during transactions. No report may be lost or counted twice.
 
+use std::{collections::BTreeMap, time::Duration};
+
 use anyhow::{Result, ensure};
 use e2e::{Application, TIMEOUT, run_test, run_test_with, until};
 use faults::{KafkaProxy, proxy::ApiKey};
 use reqwest::{Method, StatusCode};
 use test_servers::{Kafka, KafkaOptions};
+use tokio::{
+    io::AsyncReadExt as _,
+    net::TcpListener,
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
 
 use crate::rounds::{applied, exactly, flip};
 
@@ -152,6 +160,69 @@ async fn frozen_connections_cost_their_owner_its_tasks_and_double_nothing() -> R
         flip(&topics, 4).await?;
         applied(&api, 4).await?;
         exactly(app, 4).await
+    })
+    .await
+}
+
+/// Closes each connection after its first request, like a load balancer without a broker. Counts them by client id.
+async fn count_connections(listener: &TcpListener, seconds: u64) -> BTreeMap<String, u64> {
+    let (end, mut requests) = (
+        Instant::now() + Duration::from_secs(seconds),
+        JoinSet::new(),
+    );
+    while let Ok(Ok((mut client, _))) = timeout_at(end, listener.accept()).await {
+        requests.spawn(async move {
+            let mut request = [0; 512];
+            drop(timeout_at(end, client.read(&mut request)).await);
+            String::from_utf8_lossy(&request[14..][..request[13].into()]).into_owned()
+        });
+    }
+    let mut counts = BTreeMap::new();
+    for client_id in requests.join_all().await {
+        *counts.entry(client_id).or_default() += 1;
+    }
+    counts
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_broker_an_instance_makes_at_most_30_connections_a_second() -> Result<()> {
+    run_test("backoff", async |app| {
+        let proxy = KafkaProxy::start(app.bootstrap()).await?;
+        let flags = [
+            ("quorum", "1"),
+            ("freshness", "1h"),
+            ("partitions", "2"),
+            ("expect-agent", "waf-1=1h"),
+            ("bootstrap-servers", proxy.bootstrap()),
+        ];
+        let a = app.state_service("a", &flags)?;
+        a.ready().await?;
+        // Standbys, ticks, commands, watchers and the archive each have Kafka clients of their own.
+        let b = app.state_service("b", &flags[..4])?;
+        b.ready().await?;
+        let (topics, api) = (app.topics()?, a.api().await?);
+        let tasks = async || Ok(api.cluster().await?.running_at("b"));
+        until("both have a task", TIMEOUT, tasks, |count| *count == 1).await?;
+        flip(&topics, 1).await?;
+        applied(&api, 1).await?;
+        api.delete("unknown.example").await?;
+        api.request(Method::GET, "/v1/incidents", None).await?;
+        let watch = e2e::api::client_builder()
+            .build()?
+            .get(format!("{}/v1/watch", api.url()));
+        let _watcher = watch.send().await?;
+
+        proxy.cut().await;
+        let listener = TcpListener::bind(proxy.bootstrap()).await?;
+        // The backoff needs some attempts to reach its maximum.
+        count_connections(&listener, 8).await;
+        let counts = count_connections(&listener, 10).await;
+        eprintln!("connections in 10 s: {counts:?}");
+        ensure!((1..=300).contains(&counts.values().sum::<u64>()));
+        drop(listener);
+        proxy.restore().await;
+        a.ready().await?;
+        api.delete("unknown.example").await.map(drop)
     })
     .await
 }

@@ -49,7 +49,15 @@ impl Heartbeats {
             // Rows are written one at a time, and a repeated row does no harm. An idempotent producer would need a
             // producer id before the first row, which can take half a second.
             .set("enable.idempotence", "false");
-        let producer: kafka::Producer = kafka::create(&config)?;
+        // After an outage of Kafka, heartbeats must be back before another instance takes this one for dead.
+        if !kafka
+            .kafka
+            .iter()
+            .any(|own| own.key.starts_with("reconnect.backoff"))
+        {
+            config.set("reconnect.backoff.max.ms", "1000");
+        }
+        let producer: kafka::Producer = kafka::create(&kafka::without_rebootstrap(&config))?;
         let row = Arc::new(Mutex::new(OwnRow::new(row)));
         let (wake, woken) = mpsc::channel();
         let writer = RowWriter {
