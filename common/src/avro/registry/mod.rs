@@ -3,6 +3,8 @@
 //! It works with any registry that has Confluent's REST API. A topic has records of several types, so subjects
 //! are named `<topic>-<full record name>` (TopicRecordNameStrategy).
 
+#[doc(hidden)]
+pub mod pins;
 mod plain;
 
 use std::{
@@ -134,6 +136,9 @@ pub struct Registry {
     /// `None` without a registry.
     plain: Option<Arc<PlainClient>>,
     missing: Arc<Mutex<UnknownIds>>,
+    /// `None` unless [`Self::pin`] was called.
+    pins: Arc<Mutex<Option<pins::PinState>>>,
+    refilling: Arc<tokio::sync::Mutex<()>>,
     /// The last error when a schema could not be registered; empty if there was none.
     trouble: watch::Sender<String>,
 }
@@ -219,6 +224,8 @@ impl Registry {
             plain: Some(Arc::new(PlainClient::new(args, password)?)),
             known: Arc::default(),
             missing: Arc::default(),
+            pins: Arc::default(),
+            refilling: Arc::default(),
             trouble: watch::Sender::default(),
         })
     }
@@ -234,6 +241,8 @@ impl Registry {
             plain: None,
             known: Arc::default(),
             missing: Arc::default(),
+            pins: Arc::default(),
+            refilling: Arc::default(),
             trouble: watch::Sender::default(),
         }
     }
@@ -261,18 +270,25 @@ impl Registry {
         subject: String,
         text: &str,
     ) -> Result<Arc<Schema>, RegistryError> {
-        let registered = self.ask(SrCall::PostNew(&subject, &body(text))).await;
-        let id = match registered.and_then(|found| id_of(&found)) {
-            Ok(id) => id,
-            Err(refused) => self.find(&subject, text).await.ok_or_else(|| {
+        if self.pins.lock().is_some() {
+            return Box::pin(self.register_pinned(subject, text)).await;
+        }
+        self.remember(self.post(&subject, text).await?, text)
+    }
+
+    /// Registers a schema without caching it, and returns its id.
+    async fn post(&self, subject: &str, text: &str) -> Result<u32, RegistryError> {
+        let registered = self.ask(SrCall::PostNew(subject, &body(text))).await;
+        match registered.and_then(|found| id_of(&found)) {
+            Ok(id) => Ok(id),
+            Err(refused) => self.find(subject, text).await.ok_or_else(|| {
                 let why = self.explain(&format!("register {subject}"), &refused);
                 match status(&refused) {
                     Some(409 | 422) => RegistryError::Refused(why),
                     _ => RegistryError::Unavailable(why),
                 }
-            })?,
-        };
-        self.remember(id, text)
+            }),
+        }
     }
 
     /// Returns the id of the schema `text` if it is registered under `subject`, in any version.
