@@ -1,7 +1,11 @@
 //! What all services have in common, whether they vote or not: they answer requests from the start on, wait for Kafka,
 //! run an instance of the engine, and hand over when they stop.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use common::{
@@ -29,7 +33,8 @@ use engine::voting::snapshot::Vocabulary;
 use tokio::{runtime::Handle, sync::watch};
 
 use super::{
-    memory_limit, schemas,
+    manifest::ManifestStore,
+    memory_limit, schema_pins, schemas,
     topics::{RequiredTopics, TopicLayout},
 };
 use crate::{
@@ -56,6 +61,8 @@ pub(crate) struct Host<A> {
     pub(crate) names: TopicNames,
     pub(crate) access: Access,
     pub(crate) senders: Arc<SenderLog>,
+    /// Set by [`Self::pin_schemas`]: the client of the registry, and the ids that the manifest had.
+    pinned: OnceLock<(Registry, Vec<u32>)>,
     bound: SocketAddr,
     stage: watch::Sender<ServiceStage<A>>,
     stopping: Shutdown,
@@ -117,6 +124,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             settings,
             access,
             senders,
+            pinned: OnceLock::new(),
             bound,
             stage,
             stopping,
@@ -187,6 +195,15 @@ impl<A: Send + Sync + 'static> Host<A> {
             }
         });
         Ok(registry)
+    }
+
+    /// Gives the stored schemas to `registry`, and waits until they can be used. Call this before registering a schema.
+    pub(crate) async fn pin_schemas(&self, registry: &Registry, layout: &TopicLayout) {
+        registry.pin(layout.schemas.clone());
+        self.pinned
+            .get_or_init(|| (registry.clone(), registry.pinned_ids()));
+        let waiting = |why: &str| self.wait_for(format!("waiting for the schema registry: {why}"));
+        schema_pins::wait_until_usable(registry, waiting).await;
     }
 
     /// Shows in `/readyz` what the service waits for.
@@ -283,7 +300,17 @@ impl<A: Send + Sync + 'static> Host<A> {
             // This fails when the instance has ended.
             drop(view.wait_for(|view| view.is_leaving).await);
         };
+        let (registry, stored) = self.pinned.get().context("the schemas are not pinned")?;
+        let manifests = ManifestStore {
+            kafka: &self.settings.kafka,
+            application_id: &self.application_id,
+        };
         tokio::select! {
+            () = Box::pin(schema_pins::store(registry, stored.clone(), manifests, &cluster.query)) => Ok(()),
+            ambiguous = Box::pin(schema_pins::watch(registry, &cluster.query)) => {
+                self.stopping.cancel();
+                instance.stop().await.and(Err(ambiguous))
+            }
             () = work(instance.query()) => Ok(()),
             () = cluster.peers.watch(&cluster.client, &cluster.query) => Ok(()),
             ended = instance.ended() => ended,

@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use common::{
+    avro::registry::pins::PinnedSchemas,
     kafka::{
         self, KafkaArgs, RecordWriter, access,
         reader::{TopicReader, offline_settings},
@@ -47,6 +48,9 @@ pub(crate) struct Manifest {
     pub(crate) replay_from: Option<ReplayStart>,
     /// Set while the rows are being replaced.
     pub(crate) unfinished: Option<UnfinishedImport>,
+    /// What the schema ids in the topics and in the stored reports mean.
+    #[serde(default)]
+    pub(crate) schemas: PinnedSchemas,
 }
 
 /// Where a reset begins to read.
@@ -125,10 +129,15 @@ impl ManifestStore<'_> {
     }
 
     pub(crate) async fn read(self, topics: &TopicAdmin) -> Result<Manifest> {
-        let (config, topic) = (self.consumer(), TopicNames::of(self.application_id).plans);
-        if topics.partitions(&topic).is_none() {
-            return Ok(Manifest::default());
+        match topics.partitions(&TopicNames::of(self.application_id).plans) {
+            Some(_) => self.read_existing().await,
+            None => Ok(Manifest::default()),
         }
+    }
+
+    /// The plans topic must exist.
+    pub(super) async fn read_existing(self) -> Result<Manifest> {
+        let (config, topic) = (self.consumer(), TopicNames::of(self.application_id).plans);
         let read = move || {
             let consumer: kafka::Consumer = kafka::create(&config)?;
             let found = last_in(&consumer, &topic);

@@ -5,6 +5,7 @@ pub(crate) mod manifest;
 mod memory_limit;
 mod object_gauges;
 pub(crate) mod scenario;
+mod schema_pins;
 pub(crate) mod schemas;
 pub(crate) mod service;
 mod source_topic;

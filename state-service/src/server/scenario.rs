@@ -86,8 +86,10 @@ async fn prepare<S: Scenario>(
     let keys = read_keys(config, host, tasks)?;
     let identity = host.claim()?;
     let names = &host.names;
-    let registered = async { RegisteredSchemas::register(names, host.registry().await?).await };
-    let (schemas, layout) = tokio::try_join!(registered, host.topics(Some(Vocabulary::of::<S>())))?;
+    let (registry, layout) =
+        tokio::try_join!(host.registry(), host.topics(Some(Vocabulary::of::<S>())))?;
+    host.pin_schemas(&registry, &layout).await;
+    let schemas = RegisteredSchemas::register(names, registry).await?;
     let (registry, dead_letters) = (schemas.registry.clone(), schemas.dead_letters.clone());
     let rules_id =
         (flags.as_ref()).map_or(0, |flags| rules::fingerprint(flags, scenario.rule_file()));

@@ -51,20 +51,15 @@ async fn prepare<S: Service>(
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
     let identity = host.claim()?;
     let names = &host.names;
-    let registered = async {
-        let settings = &host.settings.registry;
-        let registry = host.registry().await?;
-        let dead_letters = registry.encoder(&names.dead_letters, schema::DEAD_LETTER);
-        let dead_letters = dead_letters.await;
-        // The registry has just answered. If it does not list its schemas, the service starts without this check.
-        let published = registry::records_in(settings, &names.states).await;
-        check_kind::<S>(&host.application_id, &published.unwrap_or_default())?;
-        let values = registry.encoder(&names.states, S::VALUE_SCHEMA).await;
-        super::schemas::add_default_subjects(&registry, names, S::VALUE_SCHEMA);
-        anyhow::Ok((registry, values, dead_letters))
-    };
-    let ((registry, values, dead_letters), layout) =
-        tokio::try_join!(registered, host.topics(None))?;
+    let (registry, layout) = tokio::try_join!(host.registry(), host.topics(None))?;
+    host.pin_schemas(&registry, &layout).await;
+    let dead_letters = registry.encoder(&names.dead_letters, schema::DEAD_LETTER);
+    let dead_letters = dead_letters.await;
+    // The registry has just answered. If it does not list its schemas, the service starts without this check.
+    let published = registry::records_in(&host.settings.registry, &names.states).await;
+    check_kind::<S>(&host.application_id, &published.unwrap_or_default())?;
+    let values = registry.encoder(&names.states, S::VALUE_SCHEMA).await;
+    super::schemas::add_default_subjects(&registry, names, S::VALUE_SCHEMA);
     let (kafka, application) = (&host.settings.kafka, &host.settings.application);
     let name = format!("{}-source", host.application_id);
     let commands = registry.encoder(&names.reports, schema::SET_VALUE).await;

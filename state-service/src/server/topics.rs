@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use common::avro::registry::pins::PinnedSchemas;
 use common::kafka::{
     self,
     access::Operation,
@@ -40,6 +41,8 @@ pub(crate) struct TopicLayout {
     pub(crate) tombstone_retention: Option<Duration>,
     /// Can incidents be archived? If not, the text says why.
     pub(crate) archive: Result<(), String>,
+    /// The schemas in the manifest.
+    pub(crate) schemas: PinnedSchemas,
 }
 
 /// What the application requires from Kafka.
@@ -79,7 +82,8 @@ impl RequiredTopics<'_> {
             });
         }
         topics.close();
-        let (manifest, layout) = found?;
+        let (manifest, mut layout) = found?;
+        layout.schemas.clone_from(&manifest.schemas);
         self.manifests().adopt(manifest, vocabulary).await?;
         Ok(layout)
     }
@@ -153,6 +157,7 @@ impl RequiredTopics<'_> {
             partitions,
             tombstone_retention: tombstone_retention.map(Duration::from_millis),
             archive: archive?,
+            schemas: PinnedSchemas::new(),
         })
     }
 

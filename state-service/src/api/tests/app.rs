@@ -128,6 +128,7 @@ impl TestApp {
                 partitions: 1,
                 tombstone_retention: None,
                 archive: Ok(()),
+                schemas: [].into(),
             };
             let senders = Arc::<SenderLog>::default();
             let app = parts(&config, &activities[index])

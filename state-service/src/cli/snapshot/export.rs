@@ -80,6 +80,7 @@ pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
         .application
         .run(("export", K::name()), ExitCode::FAILURE, |offline| {
             let application = FoundApp::look(offline, &config.application.kafka)?;
+            offline.registry.pin(application.manifest.schemas.clone());
             let export = Export::prepare::<K>(&application, &config.memory)?;
             if config.file == Path::new("-") {
                 export.write_to(&mut std::io::stdout())?;

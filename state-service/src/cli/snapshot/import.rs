@@ -235,6 +235,8 @@ impl Import {
         let manifest = Manifest {
             vocabulary: self.vocabulary.clone(),
             replay_from: self.replay_start(replacement, &load.target)?,
+            // A repartition keeps the ids. An import has changed them to those of the registry.
+            schemas: offline.registry.pinned(),
             ..Manifest::default()
         };
         replacement.finish(plan, &manifest)?;

@@ -69,6 +69,10 @@ pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
 
 fn run<K: StateKind>(config: &RepartitionConfig<K>, application: &FoundApp<'_>) -> Result<()> {
     let (names, to) = (&application.offline.names, config.to);
+    application
+        .offline
+        .registry
+        .pin(application.manifest.schemas.clone());
     let command = format!("repartition --to {to} --execute");
     let unfinished =
         (application.manifest.unfinished.as_ref()).filter(|import| import.command == command);

@@ -109,6 +109,7 @@ fn run<K: StateKind>(config: &ResetConfig, application: &FoundApp<'_>) -> Result
     write_empty_state(&replacement, previous, start, &config.memory)?;
     let manifest = Manifest {
         replay_from: application.manifest.replay_from.clone(),
+        schemas: application.manifest.schemas.clone(),
         ..Manifest::default()
     };
     replacement.finish(plan, &manifest)?;
