@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::bail;
+use common::avro::registry::pins::PinnedSchemas;
 use common::kafka::{
     self,
     access::Operation,
@@ -43,6 +44,8 @@ pub(crate) struct TopicLayout {
     pub(crate) tombstone_retention: Option<Duration>,
     /// Can incidents be archived? If not, the text says why.
     pub(crate) archive: Result<(), String>,
+    /// The schemas in the manifest.
+    pub(crate) schemas: PinnedSchemas,
 }
 
 /// What the application requires from Kafka.
@@ -83,7 +86,8 @@ impl RequiredTopics<'_> {
             });
         }
         topics.close();
-        let (mut manifest, mut origin, layout) = found?;
+        let (mut manifest, mut origin, mut layout) = found?;
+        layout.schemas.clone_from(&manifest.schemas);
         self.manifests().adopt(&mut manifest, vocabulary).await?;
         origin.changelog_id = manifest.changelog_id;
         origin.write(stores)?;
@@ -171,6 +175,7 @@ impl RequiredTopics<'_> {
             partitions,
             tombstone_retention: tombstone_retention.map(Duration::from_millis),
             archive: archive?,
+            schemas: PinnedSchemas::new(),
         })
     }
 
