@@ -133,6 +133,7 @@ async fn ask(client: &ServiceClient, request: ComparisonRequest) -> Result<Compa
     if let Some(refusal) = unless_current(client).await? {
         return Ok(refusal);
     }
+    client.check_application().await?;
     let ComparisonRequest::States(ids) = request else {
         return Ok(ComparisonAnswer::Alarms(alarms(client).await?));
     };

@@ -1,6 +1,8 @@
 //! Requests to the API of the state service.
 
-use anyhow::{Result, bail};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use anyhow::{Result, bail, ensure};
 use common::{http::access::Access, process::config::secret::Secret};
 use serde::de::DeserializeOwned;
 
@@ -11,6 +13,9 @@ pub(crate) struct ServiceClient {
     client: reqwest::Client,
     base: String,
     token: Option<Secret>,
+    application_id: String,
+    /// Has the service named that application?
+    is_confirmed: AtomicBool,
 }
 
 impl ServiceClient {
@@ -27,7 +32,25 @@ impl ServiceClient {
             // The token of the instances allows everything. So it is sent only to `--service-url`, and never to
             // `--api-url`, which may be a proxy.
             token: (config.service_url.as_ref()).and(access.instance_token()),
+            application_id: config.application_id.clone(),
+            is_confirmed: false.into(),
         }))
+    }
+
+    /// Fails if the service says that it runs another application. The caller must set a timeout.
+    pub(crate) async fn check_application(&self) -> Result<()> {
+        if !self.is_confirmed.load(Relaxed)
+            && let Ok(cluster) = self.get::<serde_json::Value>("/v1/cluster", None).await
+            && let Some(found) = cluster["application_id"].as_str()
+        {
+            let wanted = &self.application_id;
+            ensure!(
+                found == wanted,
+                "--service-url leads to application {found}, not to {wanted}"
+            );
+            self.is_confirmed.store(true, Relaxed);
+        }
+        Ok(())
     }
 
     /// Fails with the reason that `/readyz` gives. The caller must set a timeout.

@@ -12,7 +12,7 @@ async fn asked(
 ) -> ComparisonAnswer {
     let router = Router::new().fallback(async move |uri: Uri| {
         let (status, body) = match uri.to_string().as_str() {
-            "/v1/agents?expected=true" => (200, agents),
+            "/v1/agents?expected=true" | "/v1/cluster" => (200, agents),
             "/v1/alarms" => (
                 200,
                 json!({"objects": [{"object_id": "a", "version": 2}], "next": "a"}),
@@ -50,6 +50,12 @@ async fn only_a_whole_and_current_list_counts() {
         (json!({"behind_ms": 0}), 200, true, Failed),
         (json!({"behind_ms": 0}), 503, false, Failed),
         (json!({"behind_ms": 0}), 401, false, Unsupported),
+        (
+            json!({"behind_ms": 0, "application_id": "other"}),
+            200,
+            false,
+            Failed,
+        ),
         (json!({}), 200, false, Unsupported),
     ] {
         let page =
