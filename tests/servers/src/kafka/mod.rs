@@ -118,10 +118,14 @@ impl Kafka {
     }
 
     async fn start_all(&self) -> Result<()> {
+        // 16 bytes in Base64. With the id of an earlier cluster, an instance would conclude that Kafka has lost its topics.
+        let mut random = [0; 8];
+        openssl::rand::rand_bytes(&mut random)?;
+        let id = format!("test-{:016x}A", u64::from_be_bytes(random));
         let formats = self
             .brokers
             .iter()
-            .map(|broker| self.format(broker))
+            .map(|broker| self.format(broker, &id))
             .collect::<Result<Vec<_>>>()?;
         for format in formats {
             let output = format.wait_with_output().await?;
@@ -143,9 +147,7 @@ impl Kafka {
     }
 
     /// Starts to format the storage of a broker. Dropping the returned process kills it.
-    fn format(&self, broker: &Broker) -> Result<tokio::process::Child> {
-        // All clusters can use the same id, because each has its own folders and ports.
-        let id = "ZGV2a2l0LWNsdXN0ZXItMQ";
+    fn format(&self, broker: &Broker, id: &str) -> Result<tokio::process::Child> {
         tokio::process::Command::from(self.tool("kafka.tools.StorageTool"))
             .args([
                 "format",
