@@ -98,8 +98,7 @@ impl ChainRun {
         Ok(())
     }
 
-    /// A cut that is not long can be over before `--outage-after`. It spares the reports topic, because a report can vanish
-    /// there without a trace, and only the mail about an outage tells people to check their monitors.
+    /// A cut that is not long can be over before `--outage-after`.
     async fn cut_power(&mut self, is_long: bool) -> Result<()> {
         let data = self.installation.broker_data();
         let mut moments = vec![SegmentSizes::of(&data)?];
@@ -113,7 +112,7 @@ impl ChainRun {
         self.kill_instances().await?;
         let reports = self.installation.app.names().reports;
         for partition in broker_files::partitions(&data)? {
-            let is_spared = self.random.percent(35) || !is_long && partition.starts_with(&reports);
+            let is_spared = self.random.percent(35);
             let Some(moment) = self.random.pick(&moments).filter(|_| !is_spared) else {
                 continue;
             };
@@ -260,7 +259,9 @@ impl ChainRun {
     async fn make_noise(&mut self) -> Result<()> {
         let garbage: [&[u8]; 3] = [b"{\"not\": \"avro\"}", b"\0\0\x0f\0\0unknown id", b"\0\0"];
         for (index, value) in garbage.into_iter().enumerate() {
-            let ([site, ..], [agent, _]) = (PAIRS[index].routed_sites(), PAIRS[index % 2].agents());
+            // An agent that sends nothing but garbage is no noise. So those that report only changes send it rarely.
+            let sender = PAIRS[usize::from(index == 1 && self.random.percent(15))];
+            let ([site, ..], [agent, _]) = (PAIRS[index].routed_sites(), sender.agents());
             drop(self.fleet.produce(&site, value).await);
             for (login, verdict) in [("stranger", "UNDER_ATTACK"), (&agent, "NONSENSE")] {
                 drop(

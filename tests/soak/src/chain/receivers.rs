@@ -191,7 +191,8 @@ impl Receivers {
             .note(&format!("mail {}: {subject}", mail.number));
         if let Some(site) = mail.to.iter().find_map(|to| to.strip_prefix("desk@")) {
             let says = |verdict| subject.contains(&format!("{verdict} {site}"));
-            let shown = (says("UNDER ATTACK") || says("CLEAR")).then(|| says("UNDER ATTACK"));
+            let has_ended = says("CLEAR") || says("STATE LOST");
+            let shown = (says("UNDER ATTACK") || has_ended).then_some(!has_ended);
             return self
                 .timeline
                 .add(Observation::Shown(Channel::Mail, site.to_owned(), shown));
