@@ -2,7 +2,7 @@
 //!
 //! Records and stored reports name their schema by id, and an empty registry gives the same ids out again. So an application
 //! *pins* each id to the schema that it first had, stores the pins, and compares them with the registry's answers
-//! (`docs/adr/0041-schema-ids-are-pinned.md`).
+//! (`docs/adr/0040-schema-ids-are-pinned.md`).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
