@@ -130,10 +130,7 @@ impl ValueDecoder<State> {
     /// # Errors
     /// The built-in schema is invalid, which is a bug.
     pub fn of_states(registry: Registry) -> anyhow::Result<Self> {
-        Ok(Self {
-            own: Some(Schema::parse(0, STATE)?),
-            ..Self::new(STATE, registry)?
-        })
+        Self::with_fallback(STATE, registry)
     }
 }
 
@@ -147,6 +144,18 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
             decoder: Decoder::new(schema)?,
             registry,
             own: None,
+        })
+    }
+
+    /// Like [`Self::new`], but also tries `schema` itself if the registry has lost the schema of a value.
+    ///
+    /// # Errors
+    /// The schema is invalid, which is a bug.
+    #[doc(hidden)]
+    pub fn with_fallback(schema: &str, registry: Registry) -> anyhow::Result<Self> {
+        Ok(Self {
+            own: Some(Schema::parse(0, schema)?),
+            ..Self::new(schema, registry)?
         })
     }
 

@@ -68,8 +68,9 @@ impl IncidentArchive {
         Ok(Self {
             settings,
             topic,
-            events: ValueDecoder::new(INCIDENT_EVENT, registry.clone())?,
-            messages: ValueDecoder::new(INCIDENT_MESSAGE, registry.clone())?,
+            // Neither the notifier's schema ids nor those from before an import are pinned.
+            events: ValueDecoder::with_fallback(INCIDENT_EVENT, registry.clone())?,
+            messages: ValueDecoder::with_fallback(INCIDENT_MESSAGE, registry.clone())?,
             readers: Semaphore::new(MAX_READERS),
             index: Arc::default(),
             indexing: Once::new(),
@@ -151,8 +152,9 @@ impl IncidentArchive {
     async fn decode(&self, record: &TopicRecord) -> anyhow::Result<Option<ArchiveEntry>> {
         let value = record.value.as_deref().unwrap_or_default();
         let read = match self.events.read(value).await {
-            Err(record::DecodeError::Undecodable("unexpected-type", _)) => {
-                self.messages.read(value).await.map(ArchiveEntry::Message)
+            Err(error @ record::DecodeError::Undecodable(..)) => {
+                let message = self.messages.read(value).await;
+                message.map(ArchiveEntry::Message).or(Err(error))
             }
             read => read.map(|event| ArchiveEntry::Event(Box::new(event))),
         };

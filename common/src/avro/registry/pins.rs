@@ -8,12 +8,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{NOT_AVRO, Registry, RegistryError, has_error_code, status};
 use crate::avro::Schema;
 
 /// The namespace of the empty records that take the ids between two pinned ones.
 const PLACEHOLDERS: &str = "sharedstate.unused";
+/// A property that makes the restored copy of an input differ from each writer's schema. So no writer gets the copy's id,
+/// which is a wrong one if another program has registered a schema at the same moment.
+const RESTORED_ID: &str = "sharedstate_restored_id";
 /// A registry that would need more placeholders mostly belongs to others, and is not refilled.
 const MAX_PLACEHOLDERS: usize = 64;
 /// A registry is refilled only if no other program has registered a schema for this time.
@@ -46,7 +50,7 @@ pub(super) struct PinState {
 pub enum SchemaDrift {
     /// The registry does not know the id.
     Missing,
-    /// The id belongs to a record that is not an input of the application.
+    /// The id belongs to a schema that no input of the application is written with.
     Replaced,
     /// The id belongs to an input with this name. So a record with this id may have either schema.
     Ambiguous(String),
@@ -114,9 +118,12 @@ impl Registry {
     }
 
     async fn drift(&self, id: u32) -> Result<Option<SchemaDrift>, RegistryError> {
-        let present = match self.fetch(id).await {
-            Ok((text, referenced)) => Schema::parse_with(id, &text, &referenced).ok(),
-            Err(error) if error.error == NOT_AVRO => None,
+        let (present, is_copy) = match self.fetch(id).await {
+            Ok((text, referenced)) => (
+                Schema::parse_with(id, &text, &referenced).ok(),
+                text.contains(RESTORED_ID),
+            ),
+            Err(error) if error.error == NOT_AVRO => (None, false),
             // A registry with access rules answers 403 for an unknown id.
             Err(error) if matches!(status(&error), Some(403 | 404)) && has_error_code(&error) => {
                 return Ok(Some(SchemaDrift::Missing));
@@ -139,8 +146,8 @@ impl Registry {
                 .any(|own| inputs(own).any(|one| one == *name))
         };
         Ok(Some(match inputs(&present).find(is_used) {
-            Some(name) => SchemaDrift::Ambiguous(name.to_owned()),
-            None => SchemaDrift::Replaced,
+            Some(name) if !is_copy => SchemaDrift::Ambiguous(name.to_owned()),
+            _ => SchemaDrift::Replaced,
         }))
     }
 
@@ -186,6 +193,12 @@ impl Registry {
             }
         }
         self.set_reuses_ids(false);
+        // Writers that do not register schemas look for them under these subjects.
+        for PinnedSchema { subject, text } in pinned.values() {
+            if let Some(subject) = subject {
+                self.post(subject, text).await?;
+            }
+        }
         Ok(())
     }
 
@@ -193,7 +206,13 @@ impl Registry {
     async fn fill(&self, id: u32, pinned: Option<&PinnedSchema>) -> Result<u32, RegistryError> {
         if let Some(PinnedSchema { subject, text }) = pinned {
             let other = format!("sharedstate.restored-{id}");
-            let given = self.post(subject.as_ref().unwrap_or(&other), text).await?;
+            let is_input = self
+                .known(id)
+                .is_some_and(|own| inputs(&own).next().is_some());
+            let given = match restored_copy(id, text).filter(|_| is_input) {
+                Some(copy) => self.post(&other, &copy).await?,
+                None => self.post(subject.as_ref().unwrap_or(&other), text).await?,
+            };
             // With a lower id, another program has registered this schema first.
             if given >= id {
                 return Ok(given);
@@ -249,6 +268,17 @@ impl Registry {
         }
         Ok(schema)
     }
+}
+
+/// The schema `text`, with [`RESTORED_ID`] in its first record.
+fn restored_copy(id: u32, text: &str) -> Option<String> {
+    let mut schema: Value = serde_json::from_str(text).ok()?;
+    let record = match &mut schema {
+        Value::Array(branches) => branches.iter_mut().find_map(Value::as_object_mut),
+        record => record.as_object_mut(),
+    };
+    record?.insert(RESTORED_ID.to_owned(), id.into());
+    Some(schema.to_string())
 }
 
 fn namespace(schema: &Schema) -> &str {

@@ -18,6 +18,7 @@ struct Request {
     /// Method and path, such as `GET /subjects`.
     line: String,
     authorization: Option<String>,
+    body: Value,
 }
 
 /// Starts a registry that answers each request with `answer`: an HTTP status, which may be followed by headers, and a
@@ -43,10 +44,12 @@ fn serve(answer: impl Fn(&Request) -> (&'static str, Value) + Send + 'static) ->
                 found.map(|(_, value)| value.to_owned())
             };
             let length = header("content-length").map_or(0, |length| length.parse().unwrap());
-            reader.read_exact(&mut vec![0; length]).unwrap();
+            let mut body = vec![0; length];
+            reader.read_exact(&mut body).unwrap();
             let request = Request {
                 line: head[0].replace(" HTTP/1.1", ""),
                 authorization: header("authorization"),
+                body: serde_json::from_slice(&body).unwrap_or_default(),
             };
             let (status, body) = answer(&request);
             let body = body.to_string();
@@ -343,4 +346,44 @@ async fn an_id_that_no_registry_can_have_is_unknown() {
     let registry = registry(&format!("http://{node}"));
     let resolved = registry.resolve(1 << 31).await;
     assert!(matches!(resolved, Err(RegistryError::Unknown { .. })));
+}
+
+#[tokio::test]
+async fn a_refill_that_another_program_overtakes_makes_no_id_ambiguous() {
+    let schemas = Mutex::new(Vec::<Value>::new());
+    let address = serve(move |request| {
+        let mut schemas = schemas.lock();
+        if let Some(path) = request.line.strip_prefix("GET /schemas/ids/") {
+            let id: usize = path.split('?').next().unwrap().parse().unwrap();
+            return match schemas.get(id - 1) {
+                Some(schema) => ("200 OK", json!({"schema": schema})),
+                None => (
+                    "404 Not Found",
+                    json!({"error_code": 40403, "message": "Schema not found"}),
+                ),
+            };
+        }
+        let wanted = &request.body["schema"];
+        for schema in [&json!(crate::schema::DEAD_LETTER), wanted] {
+            if !schemas.contains(schema) {
+                schemas.push(schema.clone());
+            }
+        }
+        let id = schemas.iter().position(|one| one == wanted).unwrap() + 1;
+        ("200 OK", json!({"id": id}))
+    });
+    let [service, agent] =
+        [(); 2].map(|()| Registry::new(&args(&format!("http://{address}"))).unwrap());
+    let pinned = [(1, SITE_ATTACK_REPORT), (2, STATE)].map(|(id, text)| {
+        let (subject, text) = (Some(format!("subject-{id}")), text.to_owned());
+        (id, pins::PinnedSchema { subject, text })
+    });
+    service.pin(pinned.into());
+    service.refill().await.unwrap();
+    let drifts = service.compare(vec![1, 2]).await.unwrap();
+    assert_eq!(
+        drifts,
+        [1, 2].map(|id| (id, pins::SchemaDrift::Replaced)).into()
+    );
+    assert_eq!(agent.register("t", SITE_ATTACK_REPORT).await.unwrap().id, 3);
 }

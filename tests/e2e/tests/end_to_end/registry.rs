@@ -201,6 +201,13 @@ async fn an_empty_registry_costs_no_report_and_gets_its_schemas_back() -> Result
         let lookup = async || Ok(topics.registry().resolve(id).await?);
         let found = eventually("the old id is back", 2 * TIMEOUT, lookup).await?;
         ensure!(found.text().contains(r#""UNDER_ATTACK","CLEAR""#));
+        let again = topics
+            .registry()
+            .register("agent", &reversed_schema())
+            .await?;
+        ensure!(again.id > id, "a writer got the id of a restored copy");
+        attack(app, "again.example", again.id).await?;
+        is_attacked(&a, "again.example").await?;
 
         // This instance gets a new id for the schema whose id was taken. Both must understand each other.
         let b = app.state_service("b", &FLAGS)?;
