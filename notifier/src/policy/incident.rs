@@ -40,6 +40,9 @@ pub(crate) struct TrackedIncident {
     /// Since when the notifier knows that the incident is neither acknowledged nor silenced.
     #[serde(default = "now_ms")]
     pub unattended_ms: i64,
+    /// Set for a published incident, until an acknowledgement or a silence ends.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_first_alert: bool,
     /// What the agents measured during the incident.
     pub evidence: Option<Evidence>,
     #[serde(default, rename = "agent", skip_serializing_if = "Subject::is_object")]
@@ -74,6 +77,7 @@ impl TrackedIncident {
             started_ms,
             changed_ms: started_ms,
             unattended_ms: now_ms,
+            is_first_alert: state.incident.is_some(),
             evidence: None,
             subject: Subject::Object,
             is_unconfirmed: false,
@@ -115,7 +119,7 @@ impl TrackedIncident {
         self.evidence = worst(self.evidence.take(), state.evidence.as_ref());
         self.state = state;
         if was_attended && !self.is_attended() {
-            self.unattended_ms = now_ms;
+            (self.unattended_ms, self.is_first_alert) = (now_ms, false);
         }
         self.state.incident = if is_open {
             published.or_else(|| self.derive(own, is_changed))
@@ -205,6 +209,16 @@ impl TrackedIncident {
     /// Does an alarm go on, or may it?
     pub(crate) fn may_be_alarm(&self) -> bool {
         self.level() == Level::Alarm || self.lost_alarm().is_some()
+    }
+
+    /// The time in the key of a pager's alert. The first one comes from the state, so that an alert which the journal has
+    /// lost is triggered again with the same key.
+    pub(super) fn alert_since_ms(&self) -> i64 {
+        if self.is_first_alert {
+            self.started_ms
+        } else {
+            self.unattended_ms
+        }
     }
 
     /// Has an operator acknowledged or silenced the object?

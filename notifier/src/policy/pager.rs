@@ -51,10 +51,11 @@ impl RecipientCase<'_> {
         mut new: AlertIdentity,
     ) -> AlertIdentity {
         let (tracked, known) = (self.tracked, self.known);
-        new.since_ms = Some(tracked.unattended_ms);
+        new.since_ms = Some(tracked.alert_since_ms());
         let is_outdated = |old: &AlertIdentity| {
             let since_ms = old.since_ms.unwrap_or(known.sent_ms);
-            old.is_milder_than(&new) || since_ms < tracked.unattended_ms && !tracked.is_attended()
+            old.is_milder_than(&new)
+                || since_ms < tracked.alert_since_ms() && !tracked.is_attended()
         };
         let old = match reason {
             NotifyReason::Superseded => known.superseded.first(),

@@ -161,3 +161,24 @@ fn a_webhook_with_a_template_gets_only_changes_for_each_receiver() {
     });
     assert_eq!(later.sorted().collect_vec(), [("x 1", 1, 1), ("y", 1, 1)]);
 }
+
+#[test]
+fn an_alert_that_the_journal_has_lost_gets_the_same_key_again() {
+    let route = OPS.replace("ops@example.com", "webhook+http://a.example");
+    let mut alarm = state("shop", None, "DOWN", SECOND);
+    alarm.incident = Some(common::schema::Incident::begin(
+        b"shop",
+        "DOWN",
+        Severity::Critical,
+        SECOND,
+    ));
+    let [first, again] = [2, 5].map(|second| {
+        let mut world = World::new(&format!("{route}template = 'pagerduty'"));
+        world.until(second);
+        world.publish(alarm.clone());
+        world.until(100);
+        world.accepted[0].1.items[0].alert.clone().unwrap()
+    });
+    assert!(first.since_ms.is_some());
+    assert_eq!(first, again);
+}

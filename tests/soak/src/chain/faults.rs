@@ -1,6 +1,7 @@
 //! The faults of the chain. Each one changes some sites, breaks something, and mends it as an operator would.
 
 use std::{
+    collections::BTreeSet,
     fs,
     time::{Duration, Instant},
 };
@@ -101,6 +102,7 @@ impl ChainRun {
     /// A cut that is not long can be over before `--outage-after`.
     async fn cut_power(&mut self, is_long: bool) -> Result<()> {
         let data = self.installation.broker_data();
+        let stored_alerts = self.receivers.open_alerts();
         let mut moments = vec![SegmentSizes::of(&data)?];
         for _ in 0..self.random.between(2, 7) {
             self.change_sites(20);
@@ -110,6 +112,7 @@ impl ChainRun {
         self.installation.kafka.kill_broker(0).await?;
         self.installation.programs[NOTIFIER].kill().await?;
         self.kill_instances().await?;
+        self.receivers.orphan_alerts(&stored_alerts);
         let reports = self.installation.app.names().reports;
         for partition in broker_files::partitions(&data)? {
             let is_spared = self.random.percent(35);
@@ -177,7 +180,7 @@ impl ChainRun {
         self.installation.kafka.kill_broker(0).await?;
         self.kill_instances().await?;
         broker_files::lose_topics(&self.installation.broker_data())?;
-        self.receivers.orphan_alerts();
+        self.receivers.orphan_alerts(&BTreeSet::new());
         let lost = self.fleet.single_reports();
         for (site, at_ms) in &lost {
             self.timeline.add(Observation::Lost(site.clone(), *at_ms));

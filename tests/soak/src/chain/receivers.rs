@@ -36,8 +36,8 @@ pub(super) struct Receivers {
     /// The pager is at `/pager`, and the dead man's switch at `/heartbeat`.
     pub(super) url: String,
     pager: Mutex<Pager>,
-    /// The alerts that were open when Kafka lost the notifier's journal.
-    orphans: Mutex<BTreeMap<String, String>>,
+    /// The keys of the alerts that the notifier's journal may have lost, and whether a mail has said so.
+    orphans: Mutex<BTreeMap<String, bool>>,
     /// The number of mails and of the pager's events.
     pub(super) messages: AtomicUsize,
     /// The number of mails about outages.
@@ -147,17 +147,25 @@ impl Receivers {
         ));
     }
 
-    /// Notes that the notifier may have lost the keys of the open alerts.
-    pub(super) fn orphan_alerts(&self) {
-        self.orphans.lock().clone_from(&self.pager.lock().open);
+    pub(super) fn open_alerts(&self) -> BTreeSet<String> {
+        self.pager.lock().open.keys().cloned().collect()
     }
 
-    /// Resolves the site's orphaned alerts, as an operator does by hand when its attack is over.
-    pub(super) fn resolve_orphans(&self, site: &str) {
-        let (orphans, mut pager) = (self.orphans.lock(), self.pager.lock());
+    /// Notes that the notifier may have lost the keys of the open alerts, apart from the `stored` ones.
+    pub(super) fn orphan_alerts(&self, stored: &BTreeSet<String>) {
+        let lost = &self.open_alerts() - stored;
+        self.orphans
+            .lock()
+            .extend(lost.into_iter().map(|key| (key, false)));
+    }
+
+    /// Resolves the orphaned alerts of sites that are not `attacked`, as an operator does if a mail asks for it.
+    pub(super) fn resolve_orphans(&self, attacked: &BTreeSet<String>) {
+        let (mut orphans, mut pager) = (self.orphans.lock(), self.pager.lock());
         pager
             .open
-            .retain(|key, source| source != site || !orphans.contains_key(key));
+            .retain(|key, source| attacked.contains(source) || orphans.get(key) != Some(&true));
+        orphans.retain(|key, _| pager.open.contains_key(key));
         self.show_alerts(&pager);
     }
 
@@ -201,6 +209,12 @@ impl Receivers {
         let text = mail.text();
         self.timeline
             .note(&text.split_whitespace().collect::<Vec<_>>().join(" "));
+        if text.contains("Resolve by hand") {
+            self.orphans
+                .lock()
+                .values_mut()
+                .for_each(|is_told| *is_told = true);
+        }
         for part in subject.split("; ") {
             let named = components.into_iter().filter(|name| part.contains(name));
             if part.contains("ALERTING RESTORED") {

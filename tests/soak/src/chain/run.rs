@@ -84,9 +84,6 @@ impl ChainRun {
         self.timeline
             .add(Observation::Said(site.to_owned(), has_alarm));
         self.fleet.report(site, Some(has_alarm));
-        if !has_alarm {
-            self.receivers.resolve_orphans(site);
-        }
     }
 
     pub(super) fn repeat(&self, site: String) {
@@ -144,6 +141,8 @@ impl ChainRun {
                 self.restart(index).await?;
             }
         }
+        let attacked = self.timeline.checker().attacked();
+        self.receivers.resolve_orphans(&attacked);
         let lost = self.timeline.checker().to_repeat();
         lost.into_iter().for_each(|site| self.repeat(site));
         let mut checker = self.timeline.checker();

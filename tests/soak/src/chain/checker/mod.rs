@@ -266,6 +266,11 @@ impl ChainChecker {
             .collect()
     }
 
+    pub(super) fn attacked(&self) -> BTreeSet<String> {
+        let attacked = self.sites.iter().filter(|(_, site)| site.has_alarm);
+        attacked.map(|(name, _)| name.clone()).collect()
+    }
+
     pub(super) fn all_agree(&self) -> bool {
         self.agreeing().len() == self.sites.len()
     }
