@@ -140,7 +140,9 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
     let mut texts = args.iter().filter_map(|arg| arg.to_str());
     let has_to = texts.any(|arg| arg == "--to" || arg.starts_with("--to="));
     let mut settings: NotifierSettings = parse_from(args);
-    settings.config.routes.take_if(|_| has_to);
+    if settings.config.routes.take_if(|_| has_to).is_some() {
+        output::complain("the routes are not tested; to test them, leave out --to");
+    }
     let (dispatcher, routes) = (
         Dispatcher::new(&settings.configs()[0])?,
         routes_of(&settings)?,

@@ -31,6 +31,12 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
             }
             Some(_) => format!("The state service of {name} {cannot} raise alarms"),
         },
+        OutageCause::Unwatched if outage.is_open() => {
+            return vec![
+                format!("Kafka may have lost records of {name} at about {began}, as after a power cut."),
+                "Check your monitors: alarms may be missing, or may end here although the trouble goes on.".to_owned(),
+            ];
+        }
         OutageCause::Unwatched if outage.has_lost_records => {
             format!("Alerting for {name} was unreliable")
         }
@@ -58,7 +64,7 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
     ];
     if outage.has_lost_records {
         sentences.push(
-            "Kafka may have lost its last records, as after a power cut. Messages may be repeated."
+            "Kafka may have lost records, also from shortly before this period. Messages may be repeated."
                 .to_owned(),
         );
         sentences.push("Resolve by hand any alert from this period that stays open in a pager after its incident.".to_owned());

@@ -75,13 +75,12 @@ impl OutageDetector {
         adopted
     }
 
-    /// Does the message about the end of an outage already cover `gap`?
+    /// Does an outage already cover `gap`?
     fn has_reported(&self, scope: &OutageScope, gap: Gap) -> bool {
         let latest = self.scopes.get(scope).and_then(|own| own.latest.as_ref());
         latest.is_some_and(|own| {
-            let is_within = |ended_ms| (own.began_ms..=ended_ms).contains(&gap.began_ms);
-            own.is_ours
-                && own.ended_ms.is_some_and(is_within)
+            own.is_reported_after(gap.began_ms)
+                && own.began_ms <= gap.began_ms
                 && (own.has_lost_records || !gap.has_lost_records)
         })
     }

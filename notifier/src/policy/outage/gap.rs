@@ -73,8 +73,16 @@ impl OutageDetector {
 }
 
 impl ScopeHistory {
-    /// Turns the gap into an outage that has ended, once the probes have succeeded for `wait_ms`.
-    pub(super) fn report_gap(&mut self, scope: OutageScope, wait_ms: i64, is_standby: bool) {
+    /// Turns the gap into an outage, once the probes have succeeded for `wait_ms`.
+    ///
+    /// The end of an outage rings no pager. So an outage with lost records is open at first, unless another one `has_rung`.
+    pub(super) fn report_gap(
+        &mut self,
+        scope: OutageScope,
+        wait_ms: i64,
+        is_standby: bool,
+        has_rung: bool,
+    ) {
         if let Some((since_ms, uptime_ms)) = self.recovery
             && uptime_ms >= wait_ms
             && self.open().is_none()
@@ -83,8 +91,12 @@ impl ScopeHistory {
             && (!is_standby || gap.has_lost_records)
         {
             let failure = ProbeFailure::new(OutageCause::Unwatched, String::new());
+            let must_ring = gap.has_lost_records && !has_rung;
+            if must_ring {
+                (self.recovery, self.doublings) = (Some((since_ms, 0)), 0);
+            }
             self.latest = Some(Outage {
-                ended_ms: Some(since_ms),
+                ended_ms: (!must_ring).then_some(since_ms),
                 is_ours: true,
                 has_lost_records: gap.has_lost_records,
                 ..Outage::begin(scope, failure, gap.began_ms.min(since_ms))

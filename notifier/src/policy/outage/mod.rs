@@ -216,8 +216,9 @@ impl OutageDetector {
         let step_ms = (now_ms - before_ms).clamp(0, MAX_STEP_MS);
         let after_ms = self.after_ms;
         let kafka = self.scopes.entry(OutageScope::Kafka).or_default();
+        let has_rung = kafka.open().is_some();
         // The wait lets gaps that are found one after another share a message, also with the end of Kafka's outage.
-        let gap_wait_ms = after_ms / if kafka.open().is_some() { 2 } else { 6 };
+        let gap_wait_ms = after_ms / if has_rung { 2 } else { 6 };
         let mut recovering = None;
         for probe in &mut round.applications {
             let scope = OutageScope::Application(probe.id.clone());
@@ -232,7 +233,7 @@ impl OutageDetector {
             }
             history.take(&scope, &probe.result, step_ms, after_ms, now_ms);
             history.end_if_stable(after_ms);
-            history.report_gap(scope, gap_wait_ms, probe.is_standby);
+            history.report_gap(scope, gap_wait_ms, probe.is_standby, has_rung);
             if let Some(outage) = history.open() {
                 outage.is_ours |= !probe.is_standby;
                 outage.note_lost_reports(probe, now_ms);
@@ -250,7 +251,7 @@ impl OutageDetector {
                 .first()
                 .is_some_and(|probe| probe.is_standby);
             kafka.end_if_stable(after_ms);
-            kafka.report_gap(OutageScope::Kafka, gap_wait_ms, is_standby);
+            kafka.report_gap(OutageScope::Kafka, gap_wait_ms, is_standby, has_rung);
         }
         if let Some(outage) = kafka.open() {
             // The leader election needs Kafka, so standby notifiers report its outage too.
@@ -339,7 +340,7 @@ impl ScopeHistory {
         {
             if let Some(gap) = self.gap.take() {
                 outage.began_ms = outage.began_ms.min(gap.began_ms);
-                outage.has_lost_records = gap.has_lost_records;
+                outage.has_lost_records |= gap.has_lost_records;
             }
             outage.ended_ms = Some(since_ms);
             self.downtime_ms = 0;

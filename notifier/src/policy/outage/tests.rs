@@ -154,7 +154,12 @@ fn failures_become_outages() {
         ("a pause", ".zzzzzz...", "80: Kafka 0-70"),
         ("a paused standby", "_zzzzzz___...", ""),
         ("no service after a pause", ".zzzzzzaaaaaaa", "130: a 70-"),
-        ("lost records", ".!!...", "20: a 0-10!"),
+        ("lost records", ".!!...", "20: a 0-!, 50: a 0-10!"),
+        (
+            "lost records after Kafka has rung",
+            "kkkkkkk!...",
+            "60: Kafka 0-, 100: Kafka 0-70, 100: a 0-70!",
+        ),
         (
             "lost records in an outage",
             ".aaaaaaa!...",

@@ -313,7 +313,10 @@ async fn records_that_kafka_has_lost_are_reported_and_hide_no_later_alarm() -> R
         publish_attack(app, "new.example").await?;
         notifier.restart().await?;
         ops.next_mail("UNDER ATTACK new", "").await?;
-        ops.next_mail("ALERTING RESTORED", "may have lost").await?;
+        ops.next_mail("ALERTING INTERRUPTED", "may have lost")
+            .await?;
+        ops.next_mail("ALERTING RESTORED", "Resolve by hand")
+            .await?;
         let topics = app.topics()?;
         let checkpoint = async || {
             let last = topics.read(&journal).await?.pop().and_then(|row| row.value);
@@ -332,7 +335,7 @@ async fn records_that_kafka_has_lost_are_reported_and_hide_no_later_alarm() -> R
         cut().await?;
         notifier.restart().await?;
         ops.next_mail("UNDER ATTACK twice", "").await?;
-        ops.next_mail("ALERTING RESTORED", "Resolve by hand").await
+        ops.next_mail("ALERTING INTERRUPTED", "may have lost").await
     })
     .await
 }
