@@ -129,6 +129,17 @@ impl RequiredTopics<'_> {
             changelog_id: hex(changelog_id),
         };
         origin.check(stores, &self.names.changelog, changelog)?;
+        // A service that does not vote cannot publish its values again.
+        if let Some((found, wanted)) = topics.partitions(&self.names.states).zip(state)
+            && found < wanted
+            && self.has_incidents
+        {
+            bail!(
+                "topic {} has {found} partitions and must have {wanted}. Delete it, and keep consumers from creating it. \
+                 The service then creates it, and publishes all states again",
+                self.names.states
+            );
+        }
         Ok((manifest, origin, self.find_or_create(topics, state).await?))
     }
 

@@ -227,3 +227,32 @@ async fn an_instance_keeps_its_stores_when_kafka_has_lost_all_topics() -> Result
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_states_topic_that_a_consumer_has_created_needs_no_reset() -> Result<()> {
+    run_test("small-states", async |app| {
+        let flags = [("quorum", "1"), ("freshness", "1h"), ("partitions", "2")];
+        let (mut a, topics, states) = (
+            app.state_service("a", &flags)?,
+            app.topics()?,
+            app.names().states,
+        );
+        a.ready().await?;
+        say(app, &a, "shop", UnderAttack).await?;
+        a.terminate().await?;
+        topics.delete(&states).await?;
+        topics.create(&states, 1).await?;
+        a.restart().await?;
+        until("it refuses", TIMEOUT, async || a.ended(), Option::is_some).await?;
+        let log = a.end_of_log();
+        ensure!(log.contains("publishes all states again"), "{log}");
+        topics.delete(&states).await?;
+        a.restart().await?;
+        a.ready().await?;
+        let count = async || Ok(app.topics()?.read(&states).await?.len());
+        until("the state is back", TIMEOUT, count, |count| *count == 1)
+            .await
+            .map(drop)
+    })
+    .await
+}
