@@ -207,7 +207,9 @@ impl<'a> StatesFeed<'a> {
                 "dead-letter"
             }
             Some(Err(DecodeError::Unavailable(why))) => {
-                tracing::warn!("waiting for the schema registry: {why}");
+                if health.is_working(Component::REGISTRY) {
+                    tracing::warn!("waiting for the schema registry: {why}");
+                }
                 health.set_failed(Component::REGISTRY, &why);
                 std::thread::sleep(POLL_TIMEOUT);
                 return Ok(false);

@@ -216,8 +216,8 @@ impl StallDetector {
                 .as_ref()
                 .map_or_else(String::new, |(text, _)| format!(": {text}"));
             return Some(format!(
-                "the brokers do not return those on {partitions} of {}; look for a damaged segment or disk in their \
-                 logs{error}",
+                "the brokers do not return those on {partitions} of {}; if they run, look for a damaged segment or \
+                 disk in their logs{error}",
                 self.topic
             ));
         }
