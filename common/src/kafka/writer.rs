@@ -1,7 +1,8 @@
 //! Writes records to Kafka, and waits until the brokers have stored each of them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use rdkafka::{
     ClientConfig, ClientContext,
     client::Client,
@@ -17,9 +18,15 @@ use super::{KafkaContext, batch};
 const WAIT: Duration = Duration::from_millis(500);
 
 /// Writes records. If all brokers are lost while a record waits, it reconnects (see [`KafkaContext::reconnect`]).
+///
+/// An idempotent producer fails for good if a broker loses records that it has confirmed. The next write then gets a new
+/// producer.
 #[derive(Clone)]
 pub struct RecordWriter {
-    producer: FutureProducer<KafkaContext>,
+    /// Lends its client, which can still make other requests after the producer has failed.
+    first: FutureProducer<KafkaContext>,
+    current: Arc<Mutex<FutureProducer<KafkaContext>>>,
+    config: Arc<ClientConfig>,
     connection: KafkaContext,
 }
 
@@ -29,9 +36,16 @@ impl RecordWriter {
     /// # Errors
     /// librdkafka refuses the configuration.
     pub fn new(config: &ClientConfig) -> KafkaResult<Self> {
-        let connection = KafkaContext::of(config);
+        Self::with_context(config, KafkaContext::of(config))
+    }
+
+    fn with_context(config: &ClientConfig, connection: KafkaContext) -> KafkaResult<Self> {
+        let config = Arc::new(super::without_rebootstrap(config));
+        let first: FutureProducer<_> = super::create_with(&config, connection.clone())?;
         Ok(Self {
-            producer: super::create_with(&super::without_rebootstrap(config), connection.clone())?,
+            current: Arc::new(Mutex::new(first.clone())),
+            first,
+            config,
             connection,
         })
     }
@@ -45,7 +59,8 @@ impl RecordWriter {
         K: ToBytes + ?Sized,
         P: ToBytes + ?Sized,
     {
-        let mut delivery = std::pin::pin!(self.producer.send(record, Timeout::Never));
+        let producer = self.producer();
+        let mut delivery = std::pin::pin!(producer.send(record, Timeout::Never));
         loop {
             self.reconnect().await;
             tokio::select! {
@@ -69,8 +84,9 @@ impl RecordWriter {
         &self,
         records: impl Iterator<Item = FutureRecord<'r, K, [u8]>>,
     ) -> Vec<Result<Delivery, KafkaError>> {
+        let producer = self.producer();
         self.reconnect().await;
-        let queued = batch::enqueue(&self.producer, records.collect());
+        let queued = batch::enqueue(&producer, records.collect());
         let mut all = std::pin::pin!(async {
             let mut results = Vec::with_capacity(queued.len());
             // Wait for the last record first. Otherwise, this task would be woken for nearly every record.
@@ -97,15 +113,25 @@ impl RecordWriter {
     /// The Kafka client of this writer, for other requests to the brokers.
     #[must_use]
     pub fn client(&self) -> &Client<impl ClientContext> {
-        self.producer.client()
+        self.first.client()
+    }
+
+    /// The producer for the next records. Replaces one that has failed.
+    fn producer(&self) -> FutureProducer<KafkaContext> {
+        let mut current = self.current.lock();
+        if let Some((_, reason)) = current.client().fatal_error() {
+            tracing::warn!(reason, "replacing a producer that has failed");
+            match super::create_with(&self.config, self.connection.clone()) {
+                Ok(new) => *current = new,
+                Err(error) => tracing::warn!(%error, "cannot create a producer"),
+            }
+        }
+        current.clone()
     }
 
     /// Checks the connection on a thread for blocking work, because it may have to wait for a broker.
     async fn reconnect(&self) {
-        let Self {
-            producer,
-            connection,
-        } = self.clone();
+        let (producer, connection) = (self.current.lock().clone(), self.connection.clone());
         let reconnect = move || connection.reconnect(producer.client());
         if let Err(error) = tokio::task::spawn_blocking(reconnect).await {
             tracing::warn!(%error, "cannot check the connection to the brokers");
@@ -115,9 +141,10 @@ impl RecordWriter {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use rdkafka::mocking::MockCluster;
+    use rdkafka::{
+        mocking::MockCluster,
+        types::{RDKafkaApiKey, RDKafkaRespErr},
+    };
 
     use super::*;
     use crate::kafka::reconnect::ConnectionCheck;
@@ -156,6 +183,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_producer_that_has_failed_is_replaced() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("t", 1, 1).unwrap();
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", brokers.bootstrap_servers());
+        let writer = RecordWriter::new(config.set("enable.idempotence", "true")).unwrap();
+        let write = || writer.write(FutureRecord::to("t").key("k").payload("v"));
+        write().await.unwrap();
+        for _ in 0..2 {
+            let gap = RDKafkaRespErr::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER;
+            brokers.request_errors(RDKafkaApiKey::Produce, &[gap]);
+            write().await.unwrap_err();
+            write().await.unwrap();
+        }
+        let timeout = Duration::from_secs(30);
+        writer.client().fetch_watermarks("t", 0, timeout).unwrap();
+    }
+
+    #[tokio::test]
     async fn a_record_is_written_although_the_brokers_are_lost_meanwhile() {
         // The client knows only an address at which no broker answers.
         let mut config = ClientConfig::new();
@@ -167,10 +213,7 @@ mod tests {
             // The check of the connection becomes due while the record waits.
             check: Arc::new(ConnectionCheck::due_in(Duration::from_millis(50))),
         };
-        let writer = RecordWriter {
-            producer: config.create_with_context(connection.clone()).unwrap(),
-            connection,
-        };
+        let writer = RecordWriter::with_context(&config, connection).unwrap();
         let record = FutureRecord::to("t").key("k").payload("v");
         let delivery = writer.write(record).await.unwrap();
         assert_eq!((delivery.partition, delivery.offset), (0, 0));

@@ -21,7 +21,7 @@ const fn rate(losses: usize, minutes: i64) -> LossRate {
 
 /// The losses that show on the page, and those that block alarms if no report counts between them.
 type LossLimits = (LossRate, &'static [LossRate]);
-/// For the reports of one agent. The last rate is for agents that report every few minutes.
+/// For the reports of one agent, and the writes of one instance. The last rate is for agents that report every few minutes.
 const OF_AGENT: LossLimits = (rate(1, 2), &[rate(3, 3), rate(10, 60)]);
 /// For reports of any agent, of which stray ones add up.
 const OF_PARTITION: LossLimits = (rate(1, 2), &[rate(5, 5), rate(10, 60)]);
@@ -94,6 +94,20 @@ impl AlertingFacts {
             );
             self.add(
                 Some(agent_id),
+                AlertingProblem::new(ProblemReason::ReportsLost, is_total, detail),
+            );
+        }
+    }
+
+    /// Takes what has become of an instance's writes to the reports topic.
+    pub(super) fn add_writes(&mut self, fates: &Fates, now_ms: i64) {
+        if let Some(is_total) = is_total_loss(fates, OF_AGENT, now_ms) {
+            let detail = format!(
+                "Kafka has not accepted reports that came by HTTP: {}",
+                fates.reason
+            );
+            self.add(
+                None,
                 AlertingProblem::new(ProblemReason::ReportsLost, is_total, detail),
             );
         }

@@ -159,6 +159,7 @@ impl<S: Scenario> AgentService<S> {
             agent.last_heard_ms = agent.last_heard_ms.max(silence.last_heard_ms);
         }
         self.senders.add_losses(&mut facts, now_ms);
+        facts.add_writes(&self.objects.writer.fates.lock(), now_ms);
         known.set_alerting(facts);
         if only_expected {
             known.keep_only(expected);

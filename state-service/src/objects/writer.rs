@@ -6,9 +6,11 @@ use std::sync::Arc;
 use common::{
     avro::{Encoder, Schema},
     kafka::{self, partitioner::partition_of, signature},
+    now_ms,
     schema::Command,
 };
-use engine::voting::agents::signatures::Keyring;
+use engine::{runtime::task::fates::Fates, voting::agents::signatures::Keyring};
+use parking_lot::Mutex;
 use rdkafka::{
     ClientConfig,
     error::{KafkaError, RDKafkaErrorCode},
@@ -31,6 +33,8 @@ pub(crate) struct ReportsWriter {
     /// The registered form of each schema in [`COMMAND_SCHEMAS`](common::schema::COMMAND_SCHEMAS).
     command_schemas: Vec<Arc<Schema>>,
     keys: Arc<Keyring>,
+    /// What has become of the last writes.
+    pub(crate) fates: Mutex<Fates>,
 }
 
 impl ReportsWriter {
@@ -58,6 +62,7 @@ impl ReportsWriter {
             partitions,
             command_schemas,
             keys,
+            fates: Mutex::default(),
         }
     }
 
@@ -80,13 +85,18 @@ impl ReportsWriter {
 
     /// Writes an encoded command or report about an object.
     pub(super) async fn send(&self, object_id: &str, value: &[u8]) -> ObjectResult<RecordPosition> {
-        let delivery = async {
+        let write = async || {
             self.writer()
                 .await?
                 .write(self.record(object_id, value))
                 .await
         };
-        position(delivery.await.inspect_err(|error| {
+        let mut delivery = write().await;
+        if needs_new_producer(&delivery) {
+            delivery = write().await;
+        }
+        self.note_fates(std::slice::from_ref(&delivery));
+        position(delivery.inspect_err(|error| {
             tracing::warn!(%error, object_id, "a record was not written");
         }))
     }
@@ -96,20 +106,40 @@ impl ReportsWriter {
         &self,
         records: &[(&str, &[u8])],
     ) -> Vec<ObjectResult<RecordPosition>> {
-        let Ok(writer) = self.writer().await else {
-            return vec![Err(ObjectError::NotConfirmed); records.len()];
-        };
-        let records: Vec<_> = records
-            .iter()
-            .map(|(id, value)| self.record(id, value))
-            .collect();
-        let deliveries = writer.write_all(records.into_iter()).await;
+        let mut deliveries = self.write_all(records).await;
+        if deliveries.iter().any(needs_new_producer) {
+            let (records, failed): (Vec<_>, Vec<_>) =
+                (records.iter().copied().zip(&mut deliveries))
+                    .filter(|(_, delivery)| needs_new_producer(delivery))
+                    .unzip();
+            let repeated = self.write_all(&records).await;
+            for (delivery, new) in failed.into_iter().zip(repeated) {
+                *delivery = new;
+            }
+        }
+        self.note_fates(&deliveries);
         let mut errors = deliveries.iter().filter_map(|one| one.as_ref().err());
         if let Some(error) = errors.next() {
             let reports = 1 + errors.count();
             tracing::warn!(%error, reports, "reports were not written");
         }
         deliveries.into_iter().map(position).collect()
+    }
+
+    async fn write_all(&self, records: &[(&str, &[u8])]) -> Vec<Result<Delivery, KafkaError>> {
+        let records = Vec::from_iter(records.iter().map(|(id, value)| self.record(id, value)));
+        match self.writer().await {
+            Ok(writer) => writer.write_all(records.into_iter()).await,
+            Err(error) => records.iter().map(|_| Err(error.clone())).collect(),
+        }
+    }
+
+    fn note_fates(&self, deliveries: &[Result<Delivery, KafkaError>]) {
+        if let Some(error) = deliveries.iter().find_map(|one| one.as_ref().err()) {
+            self.fates.lock().lost(&error.to_string(), now_ms());
+        } else if !deliveries.is_empty() {
+            self.fates.lock().counted(now_ms());
+        }
     }
 
     async fn writer(&self) -> Result<&kafka::RecordWriter, KafkaError> {
@@ -138,6 +168,19 @@ impl ReportsWriter {
         }
         record
     }
+}
+
+/// Was the record refused only because its producer has failed? Many monitors would not send it again.
+fn needs_new_producer(delivery: &Result<Delivery, KafkaError>) -> bool {
+    use RDKafkaErrorCode::{Fatal, OutOfOrderSequenceNumber, PurgeQueue, UnknownProducerId};
+    let code = delivery
+        .as_ref()
+        .err()
+        .and_then(KafkaError::rdkafka_error_code);
+    matches!(
+        code,
+        Some(Fatal | OutOfOrderSequenceNumber | PurgeQueue | UnknownProducerId)
+    )
 }
 
 fn position(delivery: Result<Delivery, KafkaError>) -> ObjectResult<RecordPosition> {

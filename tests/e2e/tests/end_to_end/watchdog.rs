@@ -3,10 +3,15 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use axum::{Router, http::StatusCode, routing::get};
+use axum::{
+    Router,
+    http::{Method, StatusCode},
+    routing::get,
+};
 use common::schema::SiteAttackVerdict::UnderAttack;
 use e2e::{Application, Service, TIMEOUT, run_test, run_test_with, until};
 use faults::KafkaProxy;
+use serde_json::json;
 use test_servers::{Kafka, MailCatcher, MailOptions};
 use tokio::{
     io::copy_bidirectional,
@@ -336,6 +341,53 @@ async fn records_that_kafka_has_lost_are_reported_and_hide_no_later_alarm() -> R
         notifier.restart().await?;
         ops.next_mail("UNDER ATTACK twice", "").await?;
         ops.next_mail("ALERTING INTERRUPTED", "may have lost").await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_by_http_survive_a_cut_log_and_refused_ones_block_alarms() -> Result<()> {
+    let (kafka, app) = own_kafka("failed-producer", 1, &[]).await?;
+    run_test_with(app, async |app| {
+        let service = app.state_service("a", &[("partitions", "1")])?;
+        service.ready().await?;
+        let (api, reports) = (service.api().await?, app.names().reports);
+        let one = json!({"object_id": "shop.example", "agent_id": "waf", "verdict": "CLEAR"});
+        let post = async || api.request(Method::POST, "/v1/reports", Some(&one)).await;
+        ensure!(post().await?.status == 202);
+        let cut = power_cut(&kafka, &reports)?;
+        ensure!(post().await?.status == 202);
+        cut().await?;
+        service.ready().await?;
+        until("an accepted report", TIMEOUT, post, |answer| {
+            answer.status == 202
+        })
+        .await?;
+        ensure!(
+            service
+                .log()
+                .lines_with("not written")
+                .iter()
+                .all(|line| line.contains("TimedOut"))
+        );
+
+        let topics = app.topics()?;
+        topics
+            .configure(&reports, &[("max.message.bytes", "80")])
+            .await?;
+        let problems = async || {
+            post().await?;
+            let mut list = api.request(Method::GET, "/v1/agents", None).await?.body;
+            Ok(list["alerting"]["problems"].take())
+        };
+        until("a problem that blocks alarms", TIMEOUT, problems, |all| {
+            all.as_array().into_iter().flatten().any(|one| {
+                one["blocks_alarms"] == true
+                    && one["detail"].to_string().contains("Kafka has not accepted")
+            })
+        })
+        .await?;
+        Ok(())
     })
     .await
 }

@@ -23,6 +23,8 @@ use super::{
 pub enum ChainFault {
     /// Broker and programs are killed, and each partition loses its end at a moment of its own
     PowerCut,
+    /// The same, but the programs keep running
+    BrokerCut,
     /// The registry comes back empty, and instances are restarted
     RegistryEmpty,
     /// The same, and other schemas get the first ids
@@ -59,7 +61,7 @@ impl ChainRun {
         let coin = self.random.percent(50);
         let either = usize::from(coin);
         match fault {
-            ChainFault::PowerCut => self.cut_power(coin).await?,
+            ChainFault::PowerCut | ChainFault::BrokerCut => self.cut_power(fault, coin).await?,
             ChainFault::RegistryEmpty => self.lose_schemas(0).await?,
             ChainFault::RegistryReused => self.lose_schemas(if coin { 3 } else { 30 }).await?,
             ChainFault::ClockBehind => self.shift_clock(Some(either), -15).await?,
@@ -100,7 +102,7 @@ impl ChainRun {
     }
 
     /// A cut that is not long can be over before `--outage-after`.
-    async fn cut_power(&mut self, is_long: bool) -> Result<()> {
+    async fn cut_power(&mut self, fault: ChainFault, is_long: bool) -> Result<()> {
         let data = self.installation.broker_data();
         let stored_alerts = self.receivers.open_alerts();
         let mut moments = vec![SegmentSizes::of(&data)?];
@@ -110,8 +112,10 @@ impl ChainRun {
             moments.push(SegmentSizes::of(&data)?);
         }
         self.installation.kafka.kill_broker(0).await?;
-        self.installation.programs[NOTIFIER].kill().await?;
-        self.kill_instances().await?;
+        if fault == ChainFault::PowerCut {
+            self.installation.programs[NOTIFIER].kill().await?;
+            self.kill_instances().await?;
+        }
         self.receivers.orphan_alerts(&stored_alerts);
         let reports = self.installation.app.names().reports;
         for partition in broker_files::partitions(&data)? {
@@ -133,8 +137,11 @@ impl ChainRun {
             self.wait(self.outage_after).await?;
         }
         self.installation.kafka.start_broker(0).await?;
-        self.restart(NOTIFIER).await?;
-        self.start_instances().await
+        if fault == ChainFault::PowerCut {
+            self.restart(NOTIFIER).await?;
+            self.start_instances().await?;
+        }
+        Ok(())
     }
 
     /// Another team then registers `foreign` schemas.
