@@ -45,7 +45,9 @@ impl OutageDetector {
         now_ms: i64,
     ) -> Vec<StoredOutage> {
         let is_first = all_ids.first().is_some_and(|first| first == id);
-        let mut scopes = vec![OutageScope::Application(id.to_owned())];
+        let own = OutageScope::Application(id.to_owned());
+        self.scopes.entry(own.clone()).or_default().journal_wait_ms = 0;
+        let mut scopes = vec![own];
         scopes.extend(is_first.then_some(OutageScope::Kafka));
         let mut adopted = checkpoint.outages.clone();
         adopted.retain_mut(|StoredOutage { outage, .. }| {

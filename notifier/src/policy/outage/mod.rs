@@ -15,6 +15,8 @@ use gap::Gap;
 
 /// A longer time between two probes counts as this, because the clock has jumped or the process was suspended.
 const MAX_STEP_MS: i64 = 20_000;
+/// After a takeover, the journal says which outages were already reported. Messages wait at most this long for it, in ms.
+const MAX_JOURNAL_WAIT_MS: i64 = 20_000;
 /// An outage that begins within this time after the previous one is flapping.
 const FLAPPING_WINDOW_MS: i64 = 30 * 60_000;
 /// While an outage flaps, the wait before its end doubles at most this many times.
@@ -192,6 +194,8 @@ struct ScopeHistory {
     /// When the probes began to succeed, and for how long they have.
     recovery: Option<(i64, i64)>,
     doublings: u32,
+    /// What is left of [`MAX_JOURNAL_WAIT_MS`].
+    journal_wait_ms: i64,
     /// Reported when the probes succeed again. If an outage is open by then, the message about its end includes the gap.
     gap: Option<Gap>,
     latest: Option<Outage>,
@@ -234,8 +238,14 @@ impl OutageDetector {
             history.take(&scope, &probe.result, step_ms, after_ms, now_ms);
             history.end_if_stable(after_ms);
             history.report_gap(scope, gap_wait_ms, probe.is_standby, has_rung);
+            history.journal_wait_ms = if probe.is_standby {
+                MAX_JOURNAL_WAIT_MS
+            } else {
+                (history.journal_wait_ms - step_ms).max(0)
+            };
+            let may_report = history.journal_wait_ms == 0;
             if let Some(outage) = history.open() {
-                outage.is_ours |= !probe.is_standby;
+                outage.is_ours |= may_report;
                 outage.note_lost_reports(probe, now_ms);
             }
             if history.is_failing || history.open().is_some() || history.gap.is_some() {

@@ -178,9 +178,9 @@ fn failures_become_outages() {
             "60: Kafka 0-, 100: Kafka 0-70",
         ),
         (
-            "a standby takes over",
-            "AAAAAAAAa....",
-            "80: a 0-, 120: a 0-90",
+            "a standby takes over, and cannot read the journal",
+            "AAAAAAAAaa....",
+            "90: a 0-, 130: a 0-100",
         ),
         (
             "the sender resolves",
@@ -234,6 +234,8 @@ fn a_successor_finishes_the_stored_outages() {
         ("it goes on", "a", "a", "|aaaaaaaa", "a 0-"),
         ("it ends", "a", "a", "|aa....", "a 0-220"),
         ("a standby saw its end", "b", "b", "__|..", "b 0-200"),
+        ("a slow opening", "a", "a", "AAAAAAAAa|a", "a 0-"),
+        ("another one is stored", "a", "b", "AAAAAAAA|a", "a 200-"),
         ("a second opening", "a", "a", "|....|.", "a 0-200"),
         ("Kafka", "a", "Kafka", "|....", "Kafka 0-200"),
         ("a removed application", "a", "c", "|.", "c 0-200"),
