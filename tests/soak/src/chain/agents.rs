@@ -8,6 +8,7 @@ use common::{
     kafka::{KafkaArgs, RecordWriter},
     schema::{SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackVerdict},
 };
+use e2e::Application;
 use parking_lot::Mutex;
 use rdkafka::{ClientConfig, producer::FutureRecord};
 use serde_json::{Value, json};
@@ -88,7 +89,7 @@ pub(super) struct Fleet {
     url: String,
     topic: String,
     /// Like real agents, these keep the schema id that they got at their start.
-    encoder: Encoder<SiteAttackReport>,
+    encoder: Mutex<Encoder<SiteAttackReport>>,
     producer: ClientConfig,
     writer: Mutex<RecordWriter>,
 }
@@ -121,15 +122,13 @@ impl Fleet {
             .set("enable.idempotence", "false")
             .set("reconnect.backoff.ms", "500")
             .set("message.timeout.ms", "5000");
-        // With another text, the schema has an id that the service must look up.
-        let schema = SITE_ATTACK_REPORT.replace("Who reports.", "The agent.");
         let topic = app.names().reports;
         let fleet = Arc::new(Self {
             agents,
             locked_out: Mutex::default(),
             client: installation.client.clone(),
             url: installation.url.clone(),
-            encoder: app.topics()?.registry().encoder(&topic, &schema).await,
+            encoder: Mutex::new(register_schema(app).await?),
             topic,
             writer: Mutex::new(RecordWriter::new(&producer)?),
             producer,
@@ -139,6 +138,12 @@ impl Fleet {
             tasks.spawn(async move { fleet.run(&fleet.agents[index]).await });
         }
         Ok(fleet)
+    }
+
+    /// Lets the agents that write to Kafka get their schema id again.
+    pub(super) async fn restart(&self, app: &Application) -> Result<()> {
+        *self.encoder.lock() = register_schema(app).await?;
+        Ok(())
     }
 
     /// Makes the site's agents report now: this verdict, or with `None` their last one.
@@ -202,8 +207,8 @@ impl Fleet {
                 .await;
         }
         for report in reports {
-            self.produce(&report.object_id, &self.encoder.encode(report)?)
-                .await?;
+            let value = self.encoder.lock().encode(report)?;
+            self.produce(&report.object_id, &value).await?;
         }
         Ok(())
     }
@@ -230,6 +235,13 @@ impl Fleet {
         }
         Ok(written.map(drop)?)
     }
+}
+
+async fn register_schema(app: &Application) -> Result<Encoder<SiteAttackReport>> {
+    // With another text, the schema has an id that the service must look up.
+    let schema = SITE_ATTACK_REPORT.replace("Who reports.", "The agent.");
+    let topic = app.names().reports;
+    Ok(app.topics()?.registry().encoder(&topic, &schema).await)
 }
 
 impl Agent {

@@ -208,6 +208,8 @@ impl ChainRun {
             let name = self.installation.programs[index].name();
             fs::remove_dir_all(self.installation.app.state_dir(name))?;
         }
+        // If the registry has lost its schemas earlier, the last copy of the agents' schema was in the topics.
+        self.fleet.restart(&self.installation.app).await?;
         self.start_instances().await?;
         lost.into_keys().for_each(|site| self.repeat(site));
         // The notifier cannot end an incident that it has not seen again. So no site changes before then.
