@@ -123,7 +123,7 @@ pub(crate) struct ManifestStore<'a> {
 
 impl ManifestStore<'_> {
     fn consumer(self) -> ClientConfig {
-        let mut config = offline_settings(self.kafka, "manifest");
+        let mut config = kafka::without_rebootstrap(&offline_settings(self.kafka, "manifest"));
         // The service has the permission only for this group.
         config.set("group.id", self.application_id);
         // The open transaction of a killed instance would hide later records for a minute.
