@@ -61,7 +61,7 @@ impl Seen {
 
 #[derive(Debug, Default)]
 struct Requests {
-    /// An accepted request counts here, whatever the processor makes of its reports.
+    /// An accepted request counts here, even if the processor rejects its reports later.
     fates: Fates,
     addresses: Seen,
     senders: Seen,

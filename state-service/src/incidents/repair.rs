@@ -26,7 +26,7 @@ use super::{
 use crate::cluster::lag::MAX_LAG_MS;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of polls for which Kafka must have worked before a comparison. The tasks correct the states topic meanwhile.
+/// Kafka must work for this many polls before a comparison, so that the tasks can correct the states topic first.
 const QUIET_POLLS: u32 = 20;
 /// At most this many of the last states are read, from all partitions together.
 const MAX_STATES: i64 = 20_000;

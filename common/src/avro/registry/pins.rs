@@ -57,7 +57,7 @@ pub enum SchemaDrift {
 }
 
 impl Registry {
-    /// Reads these ids with these schemas from now on, whatever the registry says. Ids that the client learns later keep
+    /// Reads these ids with these schemas from now on, even if the registry differs. Ids that the client learns later keep
     /// their schemas, too.
     pub fn pin(&self, mut schemas: PinnedSchemas) {
         schemas.retain(|id, pinned| {

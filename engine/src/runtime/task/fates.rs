@@ -50,7 +50,7 @@ impl Fates {
         }
     }
 
-    /// Were reports lost at this rate until `now_ms`, whatever has become of the others?
+    /// Were reports lost at this rate until `now_ms`? Other reports may have counted.
     #[must_use]
     pub fn loses_some(&self, rate: LossRate, now_ms: i64) -> bool {
         let first_ms = self.lost_ms.get(rate.losses - 1);

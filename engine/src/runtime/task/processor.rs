@@ -270,7 +270,7 @@ pub struct KeyOutputs<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct ProducerTime {
     pub(crate) at_ms: i64,
-    /// Has an instance of the application set it? Then it is no evidence for the clock of this instance.
+    /// True if an instance has set the time. Such a time cannot confirm this instance's clock.
     pub(crate) is_by_instance: bool,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct OutputDoubt {
     pub(crate) published: HashSet<u64>,
 }
 
-/// Gives a stored row and its published value the same number. Both functions return `None` if there is no such value.
+/// A stored row and its published value have equal fingerprints. Without a published value, the functions return `None`.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Fingerprints {

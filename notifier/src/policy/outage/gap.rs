@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Outage, OutageCause, OutageDetector, OutageScope, ProbeFailure, ScopeHistory};
 
-/// A shorter pause of the process is no gap, however short `--outage-after` is.
+/// A shorter pause of the process is never reported, even with a short `--outage-after`.
 const MIN_PAUSE_MS: i64 = 5_000;
 
 /// A gap that is not reported yet. It lasts until the probes succeed.

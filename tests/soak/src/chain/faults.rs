@@ -271,7 +271,7 @@ impl ChainRun {
     async fn make_noise(&mut self) -> Result<()> {
         let garbage: [&[u8]; 3] = [b"{\"not\": \"avro\"}", b"\0\0\x0f\0\0unknown id", b"\0\0"];
         for (index, value) in garbage.into_iter().enumerate() {
-            // An agent that sends nothing but garbage is no noise. So those that report only changes send it rarely.
+            // Several bad reports in a row are an outage. So agents that report only changes rarely send one.
             let sender = PAIRS[usize::from(index == 1 && self.random.percent(15))];
             let ([site, ..], [agent, _]) = (PAIRS[index].routed_sites(), sender.agents());
             drop(self.fleet.produce(&site, value).await);

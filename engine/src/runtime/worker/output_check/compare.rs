@@ -1,4 +1,4 @@
-//! Compares a partition of the output topic with what its task has committed. The task goes on meanwhile.
+//! Compares a partition of the output topic with what its task has committed, without pausing the task.
 
 use std::{
     collections::{HashMap, HashSet},

@@ -182,7 +182,7 @@ impl ChainChecker {
     }
 
     fn restored(&mut self, period: &RangeInclusive<i64>, is_dead: bool, now_ms: i64) {
-        // The end of Kafka's outage is no all-clear while that of the service is open.
+        // A mail about the end of an outage counts as an all-clear only if no other outage is open.
         if !self.warnings.contains_key(&Warning::OutageMail) && is_dead {
             self.breaches.insert(Breach::RestoredWithoutService);
         }
