@@ -1,5 +1,7 @@
 //! Decides what to do after an error of librdkafka's transactional API.
 
+use std::collections::BTreeMap;
+
 use common::kafka::errors::is_forgotten;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
@@ -76,22 +78,40 @@ pub fn undelivered(code: RDKafkaErrorCode) -> ErrorAction {
 /// The instance ends after this number of refused epochs in a row.
 const MAX_REFUSED: u32 = 5;
 
-/// Counts refused epochs since the last commit. The first ones are retried, because the next attempt may divide the
-/// records into epochs differently.
+/// How far an epoch takes a partition: its next offset, and its number of outputs. Timers add outputs at the same offset.
+type Progress = (Option<i64>, usize);
+
+/// Counts the refused epochs of each partition, until it has got past them. The first ones are retried, because the next
+/// attempt may divide the records into epochs differently.
 #[derive(Debug, Default)]
-pub(super) struct RefusedEpochs(u32);
+pub(super) struct RefusedEpochs(BTreeMap<u32, (u32, Progress)>);
 
 impl RefusedEpochs {
     /// Counts a refused epoch. Returns the reason to end the instance if there were too many.
-    pub(super) fn refused(&mut self, reason: &str) -> Option<String> {
-        self.0 += 1;
-        (self.0 >= MAX_REFUSED)
+    pub(super) fn refused(
+        &mut self,
+        tasks: impl IntoIterator<Item = (u32, Progress)>,
+        reason: &str,
+    ) -> Option<String> {
+        for (partition, progress) in tasks {
+            let count = self.0.get(&partition).map_or(0, |(count, _)| *count);
+            self.0.insert(partition, (count + 1, progress));
+        }
+        (self.0.values().any(|(count, _)| *count >= MAX_REFUSED))
             .then(|| format!("the brokers refused an epoch {MAX_REFUSED} times in a row: {reason}"))
     }
 
-    /// Resets the count after a commit.
-    pub(super) fn committed(&mut self) {
-        self.0 = 0;
+    /// A commit between two attempts may have only other partitions, or earlier records.
+    pub(super) fn committed(&mut self, tasks: impl IntoIterator<Item = (u32, Progress)>) {
+        for (partition, progress) in tasks {
+            if self
+                .0
+                .get(&partition)
+                .is_some_and(|(_, refused)| progress >= *refused)
+            {
+                self.0.remove(&partition);
+            }
+        }
     }
 }
 
@@ -183,16 +203,27 @@ mod tests {
     }
 
     #[test]
-    fn five_refusals_in_a_row_end_the_instance() {
-        let mut refusals = RefusedEpochs::default();
-        for _ in 1..MAX_REFUSED {
-            assert_eq!(refusals.refused("too large"), None);
+    fn five_refusals_end_the_instance_unless_their_partition_gets_past_them() {
+        let refused = [(4, (Some(7), 1))];
+        for (between, ends) in [
+            ((4, (Some(7), 1)), false),
+            ((4, (Some(8), 0)), false),
+            ((4, (Some(7), 0)), true),
+            ((4, (Some(6), 2)), true),
+            ((4, (None, 0)), true),
+            ((5, (Some(9), 1)), true),
+        ] {
+            let mut refusals = RefusedEpochs::default();
+            for _ in 1..MAX_REFUSED {
+                assert_eq!(refusals.refused(refused, "too large"), None);
+                refusals.committed([between]);
+            }
+            let reason = refusals.refused(refused, "too large");
+            assert_eq!(
+                reason.is_some_and(|reason| reason.ends_with("5 times in a row: too large")),
+                ends,
+                "{between:?}"
+            );
         }
-        refusals.committed();
-        for _ in 1..MAX_REFUSED {
-            assert_eq!(refusals.refused("too large"), None);
-        }
-        let reason = refusals.refused("too large");
-        assert!(reason.is_some_and(|reason| reason.ends_with("5 times in a row: too large")));
     }
 }

@@ -299,14 +299,19 @@ impl Committer {
                 Err(error) => Err((ErrorAction::Close, format!("{error:#}"))),
             };
         }
+        let tasks = (epoch.tasks.iter())
+            .map(|task| (task.partition, (task.next_offset, task.outputs.len())));
         let outcome = match result {
             Ok(()) => {
-                self.refusals.committed();
+                self.refusals.committed(tasks);
                 self.store(epoch)
             }
             Err((ErrorAction::Abort, reason)) => self.abort(epoch, reason),
             Err((ErrorAction::Refused, reason)) => {
-                match (self.refusals.refused(&reason), self.abort(epoch, reason)) {
+                match (
+                    self.refusals.refused(tasks, &reason),
+                    self.abort(epoch, reason),
+                ) {
                     (Some(reason), CommitOutcome::Aborted(_)) => CommitOutcome::Failed(reason),
                     (_, aborted) => aborted,
                 }
