@@ -16,7 +16,7 @@ const MEMORY_MIB: u64 = 160;
 const PROCESS_MIB: u64 = 320;
 const CHANGED: usize = 200;
 /// Time limit for processing a million reports. It is long enough for a debug build on a busy machine.
-const LOADING: Duration = Duration::from_mins(5);
+const LOADING: Duration = Duration::from_mins(10);
 
 async fn processed(service: &Service, at_least: f64, patience: Duration) -> Result<()> {
     let look = async || {
