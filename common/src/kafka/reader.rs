@@ -308,6 +308,12 @@ impl TopicReader {
             .collect())
     }
 
+    /// The last stable offset of each partition. With one writer, that is never within a transaction.
+    #[doc(hidden)]
+    pub fn stable_ends(&self) -> anyhow::Result<Vec<i64>> {
+        self.offsets_at(&self.consumer, Offset::End, Instant::now() + READ_TIMEOUT)
+    }
+
     /// The offset of each partition at this time, or `i64::MAX` if no record is that new.
     fn offsets_at(
         &self,

@@ -1,5 +1,5 @@
-//! Deletes the state of an application: its offsets, changelog, membership topics and local stores. The source and output
-//! topics are kept.
+//! Finds and fences the instances of an application, so that its state can be replaced. [`execute`] deletes the state: its
+//! offsets, changelog, membership topics and local stores. The source and output topics are kept.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use common::kafka::{
-    self, KafkaArgs, KafkaContext,
+    self, KafkaArgs, KafkaContext, RecordWriter,
     permissions::{self, MissingAcls, Need, Operation},
     topics::TopicNames,
 };
@@ -19,13 +19,14 @@ use rdkafka::{
     admin::{AdminClient, AdminOptions},
     consumer::Consumer as _,
     error::RDKafkaErrorCode,
+    producer::FutureRecord,
 };
 
 use crate::runtime::{
     instance::identity::{self, InstanceFolder},
     kafka::transactional::is_refused,
     membership::{
-        InstanceId, InstanceRow, InstanceStatus, PlanRow,
+        Assignment, InstanceId, InstanceRow, InstanceStatus, Plan, PlanRow, VERSION,
         link::{self, Link, MembershipUpdate},
     },
 };
@@ -54,6 +55,8 @@ pub struct ResetPlan {
     pub active: Vec<InstanceId>,
     /// Instances that have not left but send no heartbeats. They may be suspended, so their producers are fenced.
     pub silent: Vec<InstanceId>,
+    /// All instances that have a row.
+    instances: Vec<InstanceId>,
     /// The transactional ids of all instances.
     transactional_ids: Vec<String>,
     /// The number of partitions in the last plan.
@@ -94,27 +97,49 @@ fn needs(application_id: &str, names: &TopicNames) -> Vec<Need> {
 /// # Errors
 /// Fails if the brokers do not answer or the state directory cannot be read.
 pub fn survey(target: &ResetTarget) -> anyhow::Result<ResetPlan> {
-    survey_with(target, true)
+    let id = &target.application_id;
+    survey_with(target, &needs(id, &TopicNames::of(id)), true)
 }
 
-/// Like [`survey`], without the offsets, which Kafka withholds while the transaction of a killed instance is open.
+/// Like [`survey`], without the offsets, which Kafka withholds while the transaction of a killed instance is open. It asks for no
+/// permission to delete anything.
 #[doc(hidden)]
 pub fn survey_without_offsets(target: &ResetTarget) -> anyhow::Result<ResetPlan> {
-    survey_with(target, false)
+    let id = &target.application_id;
+    let names = TopicNames::of(id);
+    let read = [Operation::Read];
+    let needs = [
+        Need::topic(&names.instances, &read),
+        Need::topic(&names.plans, &read),
+        Need::group(id, &read),
+    ];
+    survey_with(target, &needs, false)
 }
 
-fn survey_with(target: &ResetTarget, has_offsets: bool) -> anyhow::Result<ResetPlan> {
+/// The instances that send heartbeats. Blocks for some seconds.
+#[doc(hidden)]
+pub fn running_instances(
+    kafka: &KafkaArgs,
+    application_id: &str,
+) -> anyhow::Result<Vec<InstanceId>> {
+    Ok(listen(kafka, application_id)?.alive.into_iter().collect())
+}
+
+fn survey_with(
+    target: &ResetTarget,
+    needs: &[Need],
+    has_offsets: bool,
+) -> anyhow::Result<ResetPlan> {
     let id = &target.application_id;
     let names = TopicNames::of(id);
     let client = target.kafka.consumer(&format!("{id}-reset"), id);
     let client: kafka::Consumer = kafka::create(&client)?;
-    let needs = needs(id, &names);
-    let answer = permissions::ask(client.client(), &needs, REQUEST_TIMEOUT);
+    let answer = permissions::ask(client.client(), needs, REQUEST_TIMEOUT);
     kafka::native::serve_logs(client.client());
     let mut lacking = answer.context("the brokers do not answer")?.lacking;
     lacking.extend(permissions::refused_groups(
         &target.kafka,
-        &needs,
+        needs,
         REQUEST_TIMEOUT,
     ));
     if !lacking.is_empty() {
@@ -135,9 +160,9 @@ fn survey_with(target: &ResetTarget, has_offsets: bool) -> anyhow::Result<ResetP
             internal.push((name.clone(), records(&client, name, partitions(name))?));
         }
     }
-    let rows = match partitions(&names.instances) {
+    let rows = match partitions(&names.instances).min(partitions(&names.plans)) {
         0 => InstanceRows::default(),
-        _ => listen(target, &names)?,
+        _ => listen(&target.kafka, id)?,
     };
     let silent = |id: &&InstanceId| !rows.alive.contains(*id);
     let present = rows
@@ -147,6 +172,7 @@ fn survey_with(target: &ResetTarget, has_offsets: bool) -> anyhow::Result<ResetP
     Ok(ResetPlan {
         silent: present.map(|(id, _)| id).filter(silent).cloned().collect(),
         partitions: rows.partitions,
+        instances: rows.all.keys().cloned().collect(),
         active: rows.alive.into_iter().collect(),
         transactional_ids: rows
             .all
@@ -171,10 +197,15 @@ struct InstanceRows {
 }
 
 /// Reads the rows of all instances, and then listens for heartbeats.
-fn listen(target: &ResetTarget, names: &TopicNames) -> anyhow::Result<InstanceRows> {
+fn listen(kafka: &KafkaArgs, application_id: &str) -> anyhow::Result<InstanceRows> {
     let mut rows = InstanceRows::default();
-    let client_id = format!("{}-reset", target.application_id);
-    let mut link = Link::new(&target.kafka, names, &target.application_id, &client_id)?;
+    let client_id = format!("{application_id}-reset");
+    let mut link = Link::new(
+        kafka,
+        &TopicNames::of(application_id),
+        application_id,
+        &client_id,
+    )?;
     link.read_to_end(READ_TIMEOUT, &|| true, &mut |update| match update {
         MembershipUpdate::Row(id, Some(row)) => _ = rows.all.insert(id, row),
         MembershipUpdate::Plan(PlanRow::Known(plan)) => {
@@ -271,6 +302,54 @@ pub async fn fence_stopped(target: &ResetTarget, survey: &ResetPlan) -> anyhow::
     let application_id = target.application_id.clone();
     let fenced = tokio::task::spawn_blocking(move || fence(&kafka, &application_id, &ids));
     fenced.await.context("cannot fence the instances")?
+}
+
+/// Begins a generation of plans without any instance. Instances then discard their stores, and one that was suspended exits.
+///
+/// # Errors
+/// Kafka refuses, or does not answer.
+#[doc(hidden)]
+pub async fn begin_generation(
+    target: &ResetTarget,
+    survey: &ResetPlan,
+    partitions: u32,
+) -> anyhow::Result<()> {
+    let (kafka, id) = (target.kafka.clone(), &target.application_id);
+    let (names, leader) = (TopicNames::of(id), link::leader_id(id));
+    let mut config = kafka.producer(&format!("{id}-reset"));
+    // A repeated tombstone does no harm, and a producer id takes a while.
+    config.set("enable.idempotence", "false");
+    let tombstones = (survey.instances.iter()).map(|id| {
+        FutureRecord::to(&names.instances)
+            .partition(0)
+            .key(id.as_str())
+    });
+    if !survey.instances.is_empty() {
+        for written in RecordWriter::new(&config)?.write_all(tombstones).await {
+            written.with_context(|| format!("cannot write to topic {}", names.instances))?;
+        }
+    }
+    let unowned = Assignment {
+        owner: None,
+        since: 1,
+        standbys: Vec::new(),
+        warming_up: None,
+        writers: Vec::new(),
+    };
+    let plan = Plan {
+        version: VERSION,
+        number: 1,
+        generation: format!("replaced-{}", common::process::time::now_ms()),
+        leader: InstanceId::new(),
+        leader_incarnation: String::new(),
+        members: BTreeMap::new(),
+        tasks: vec![unowned; partitions as usize],
+    };
+    let publish =
+        move || link::publish(&link::claim_producer(&kafka, &leader)?, &names.plans, &plan);
+    tokio::task::spawn_blocking(publish)
+        .await?
+        .context("cannot write the first plan")
 }
 
 /// Deletes everything that `survey` has found. If it is interrupted, it can be repeated.

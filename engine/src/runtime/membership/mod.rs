@@ -240,11 +240,7 @@ impl Cluster {
             self.reset = true;
             return;
         }
-        let number = match &row {
-            PlanRow::Known(plan) => plan.number,
-            PlanRow::Newer { number, .. } => *number,
-        };
-        if number <= self.plan_number() {
+        if row.number() <= self.plan_number() {
             return;
         }
         match row {

@@ -245,6 +245,13 @@ pub enum PlanRow {
 }
 
 impl PlanRow {
+    pub(crate) fn number(&self) -> PlanNumber {
+        match self {
+            Self::Known(plan) => plan.number,
+            Self::Newer { number, .. } => *number,
+        }
+    }
+
     /// The generation of the plan.
     #[must_use]
     pub fn generation(&self) -> Option<&str> {

@@ -150,6 +150,10 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
                     written_ms: record.timestamp_ms.unwrap_or_default(),
                     row: ClockRow::decode(row).map_err(anyhow::Error::msg)?,
                 };
+                if ![0, commit.row.created_ms].contains(&self.last.row.created_ms) {
+                    // The earlier commits belong to a state that was replaced.
+                    (self.running, self.last, self.found) = Default::default();
+                }
                 if (self.running.is_some() || commit.written_ms >= self.since_ms)
                     && let Err(why) = self.replay_until(&commit.row)?
                 {

@@ -40,7 +40,7 @@ mod new_rules;
 mod numbers;
 mod partition;
 mod reconcile;
-mod repair;
+pub(super) mod repair;
 mod reports;
 #[doc(hidden)]
 pub mod routine;

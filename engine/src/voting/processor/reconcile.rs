@@ -77,7 +77,7 @@ pub(super) fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]
 }
 
 /// Gives the object the override, the acknowledgement and the open incident of the published state.
-fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, now_ms: i64) {
+pub(super) fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, now_ms: i64) {
     let lasts = |end_ms: Option<i64>| end_ms.is_none_or(|end_ms| end_ms > now_ms);
     let set = state
         .override_

@@ -13,7 +13,9 @@ use crate::{
         published::Difference,
     },
     voting::{
-        object::{CurrentState, Object, row::current_of_row, verdict_index},
+        object::{
+            CurrentState, Object, history::TransitionHistory, row::current_of_row, verdict_index,
+        },
         scenario::general::{Scenario, VoteValue as _},
         votes::Opinion,
     },
@@ -83,8 +85,6 @@ pub(super) fn repair<S: Scenario>(
     if let Some(state) = published.as_ref().filter(is_ahead) {
         let object = entry.get_mut_or(Object::default);
         adopt_votes(object, state);
-        let is_normal = state.severity == Some(Severity::Normal);
-        object.evidence = state.evidence.clone().filter(|_| !is_normal).map(Box::new);
         object
             .current
             .get_or_insert_with(|| reconcile::current_of::<S>(state));
@@ -106,8 +106,22 @@ pub(super) fn repair<S: Scenario>(
     Ok(())
 }
 
+/// Makes `state` the state of an object from a backup, so that nothing needs to be published.
+pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &State) {
+    adopt_votes(object, state);
+    reconcile::adopt_notes(object, state, state.since_ms);
+    let next = reconcile::current_of::<S>(state);
+    TransitionHistory::add(&mut object.history, object.current.as_ref(), &next, None);
+    object.current = Some(next);
+    object.set_verdict_since(state.verdict_since_ms.unwrap_or(state.since_ms));
+    // This timer finds out when the new votes expire.
+    object.timer_ms = Some(state.since_ms);
+}
+
 /// Takes over the votes whose reports Kafka has lost. Without them, the object would go back to an earlier verdict.
 fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &State) {
+    let is_normal = state.severity == Some(Severity::Normal);
+    object.evidence = state.evidence.clone().filter(|_| !is_normal).map(Box::new);
     for vote in &state.votes {
         if let Some(index) = vote_index::<S>(&vote.verdict) {
             let opinion = Opinion::new("", &vote.agent_id, index, vote.observed_at_ms)

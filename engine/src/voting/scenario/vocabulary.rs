@@ -38,6 +38,21 @@ impl Vocabulary {
         first_change("verdict", &self.verdicts, &new.verdicts).or_else(|| self.vote_conflict(new))
     }
 
+    /// The part of this vocabulary that has these names.
+    pub(crate) fn restricted_to(&self, verdicts: &[&str], votes: &[&str]) -> Self {
+        let only = |names: &[String], used: &[&str]| {
+            let kept = names
+                .iter()
+                .map(|name| used.contains(&name.as_str()).then(|| name.clone()));
+            kept.map(Option::unwrap_or_default).collect()
+        };
+        Self {
+            verdicts: only(&self.verdicts, verdicts),
+            votes: only(&self.votes, votes),
+            vote_field: self.vote_field.clone().filter(|_| !votes.is_empty()),
+        }
+    }
+
     fn vote_conflict(&self, new: &Self) -> Option<String> {
         match (&self.vote_field, &new.vote_field) {
             (Some(old), Some(new)) if old != new => Some(format!(

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Error, Result, bail, ensure};
 use common::{
     avro::{Decoder, Schema, wire},
     kafka::LARGEST_RECORD_BYTES,
-    schema::UNDETERMINED,
+    schema::{State, UNDETERMINED},
 };
 
 use super::{
@@ -24,6 +24,7 @@ use crate::{
             history::{StoredTransition, TransitionHistory},
             is_trouble, normal_vote,
         },
+        processor::repair::adopt_state,
         scenario::general::{Scenario, VoteValue as _},
         votes::{
             Opinion,
@@ -152,6 +153,18 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             row.len() < LARGEST_RECORD_BYTES,
             "it is too large for a Kafka record"
         );
+        Ok(row)
+    }
+
+    /// The row of an object that has taken over a newer published `state`. `row` is `None` if the file lacks the object.
+    pub fn row_with_state(&self, row: Option<&[u8]>, state: &State) -> Result<Vec<u8>> {
+        let object = row
+            .map(Object::<S>::decode)
+            .transpose()
+            .map_err(Error::msg)?;
+        let (mut object, mut row) = (object.unwrap_or_default(), Vec::new());
+        adopt_state(&mut object, state);
+        object.encode(&mut row);
         Ok(row)
     }
 

@@ -7,6 +7,7 @@ use common::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::Vocabulary;
 use crate::voting::{
     object::{exclusions::Exclusions, history::StoredCommand},
     silences::SilenceSchedule,
@@ -69,6 +70,35 @@ impl ExportedObject {
         self.state.is_some()
             && self.override_.is_none()
             && self.votes.iter().all(|vote| vote.observed_at_ms < at_ms)
+    }
+
+    /// The part of a vocabulary that its row uses.
+    #[must_use]
+    pub fn used_part(&self, all: &Vocabulary) -> Vocabulary {
+        all.restricted_to(
+            &Vec::from_iter(self.verdict_names()),
+            &Vec::from_iter(self.vote_names()),
+        )
+    }
+
+    /// The names of all verdicts that it has stored, with repetitions.
+    fn verdict_names(&self) -> impl Iterator<Item = &str> {
+        let previous = self
+            .state
+            .iter()
+            .filter_map(|state| state.previous_verdict.as_deref());
+        let past = self.history.iter().flat_map(|all| &all.transitions);
+        (self.verdict().into_iter().chain(previous))
+            .chain(self.override_.iter().map(|set| &*set.verdict))
+            .chain(past.map(|one| &*one.verdict))
+    }
+
+    /// The names of all votes that it has stored, with repetitions.
+    fn vote_names(&self) -> impl Iterator<Item = &str> {
+        let awaited = self.grace.iter().flat_map(|grace| &grace.awaited);
+        let checks =
+            (self.votes.iter().flat_map(|vote| &vote.checks)).chain(awaited.map(|one| &one.check));
+        (self.votes.iter().map(|one| &*one.vote)).chain(checks.map(|one| &*one.vote))
     }
 
     /// The ids of the schemas of its reports, with repetitions.

@@ -81,7 +81,7 @@ impl ExportedPartition {
         ensure!(
             (time.as_ref().zip(digests))
                 .is_none_or(|(time, digests)| (time.digest, time.processor_digest) == digests),
-            "its rows do not match their digest: Kafka has compacted them just now, or has lost some"
+            "its rows do not match their digest, so Kafka has lost some"
         );
         let mut found = Self {
             number,
@@ -122,6 +122,38 @@ impl ExportedPartition {
             });
         }
         Ok(found)
+    }
+
+    /// Are these the rows of one commit? The arguments are those of [`Self::of`]. Releases before 0.5 wrote nothing that shows it.
+    #[must_use]
+    pub fn is_one_commit(number: u32, rows: &BTreeMap<Vec<u8>, Vec<u8>>, digest: u64) -> bool {
+        let row = |key: &[u8]| rows.get(key).map(Vec::as_slice);
+        let Some(Ok(time)) = row(&[CLOCK]).map(ClockRow::decode) else {
+            return false;
+        };
+        let bookmark = row(&bookmark_key(number)).and_then(BookmarkRow::decode);
+        (time.digest, time.processor_digest) == (digest, processor_digest(row(&[PROCESSOR])))
+            && row(&[SOURCE]) == Some(&time.next_offset.to_be_bytes())
+            && bookmark.is_some_and(|row| row.next == time.next_offset)
+    }
+
+    /// The last processed record of each partition of the reports topic.
+    pub fn last_records(&self) -> impl Iterator<Item = (u32, Bookmark)> {
+        (self.positions.iter()).filter_map(|one| Some((one.partition, one.last_record?)))
+    }
+
+    /// Lets the service continue at the offsets, without looking for the last processed records.
+    pub fn forget_last_records(&mut self) {
+        for position in &mut self.positions {
+            position.last_record = None;
+        }
+    }
+
+    /// Says which topic the positions without an id belong to.
+    pub fn assume_topic(&mut self, topic_id: u128) {
+        for position in &mut self.positions {
+            position.topic_id.get_or_insert_with(|| hex(topic_id));
+        }
     }
 
     /// A partition that has processed nothing yet.

@@ -130,7 +130,7 @@ pub(super) fn initialise(
     }
 }
 
-fn publish(producer: &kafka::Producer, topic: &str, plan: &Plan) -> anyhow::Result<()> {
+pub(crate) fn publish(producer: &kafka::Producer, topic: &str, plan: &Plan) -> anyhow::Result<()> {
     let bytes = serde_json::to_vec(plan)?;
     producer.begin_transaction()?;
     let record = BaseRecord::to(topic)

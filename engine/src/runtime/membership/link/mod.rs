@@ -23,8 +23,8 @@ pub use super::{
     heartbeat::HEARTBEAT_INTERVAL,
 };
 pub use heartbeats::Heartbeats;
-pub(crate) use leader::claim_producer;
 pub use leader::{LeaderElection, abort_hanging, fence, leader_id};
+pub(crate) use leader::{claim_producer, publish};
 pub use spares::Spares;
 
 /// The key of the record in the plans topic that is not a plan. In it, the host describes the stored data.
@@ -52,6 +52,8 @@ pub struct Link {
     /// Collects the rows that were written before this process started; `None` after that. The topic may still have the
     /// heartbeats of several days, of which only the last one of each instance matters.
     old_rows: Option<LatestRows>,
+    /// The last plan from before this process started. Earlier ones can belong to a state that was replaced since.
+    old_plan: Option<PlanRow>,
 }
 
 /// A topic that is being read to its end. Reading begins at the last known record, so that the first response has a
@@ -110,6 +112,7 @@ impl Link {
             instances: TopicPosition::default(),
             last_plan: 0,
             old_rows: Some(LatestRows::default()),
+            old_plan: None,
         })
     }
 
@@ -158,14 +161,28 @@ impl Link {
             self.begin_catch_up(MembershipTopic::Instances)?;
         }
         while goes_on() && Instant::now() < deadline {
-            match self.continue_catch_up(on)? {
+            let mut last_plan = self.old_plan.take();
+            let complete = self.continue_catch_up(&mut |update| match update {
+                MembershipUpdate::Plan(plan) if supersedes(&plan, last_plan.as_ref()) => {
+                    last_plan = Some(plan);
+                }
+                MembershipUpdate::Plan(_) => {}
+                row => on(row),
+            });
+            self.old_plan = last_plan;
+            match complete? {
                 Some(MembershipTopic::Instances) => {
                     for (id, row) in self.old_rows.take().unwrap_or_default().in_order() {
                         on_instance(&id, row.as_deref(), on);
                     }
                     self.begin_catch_up(MembershipTopic::Plans)?;
                 }
-                Some(MembershipTopic::Plans) => return self.begin_tail(),
+                Some(MembershipTopic::Plans) => {
+                    if let Some(plan) = self.old_plan.take() {
+                        on(MembershipUpdate::Plan(plan));
+                    }
+                    return self.begin_tail();
+                }
                 None => {}
             }
         }
@@ -268,6 +285,13 @@ impl Link {
         self.begin_catch_up(topic)?;
         Ok(None)
     }
+}
+
+/// Does `plan` replace one that comes `before` it in the topic? Numbers can be compared only within a generation.
+fn supersedes(plan: &PlanRow, before: Option<&PlanRow>) -> bool {
+    before.is_none_or(|before| {
+        before.generation() != plan.generation() || before.number() < plan.number()
+    })
 }
 
 fn name_of(topic: MembershipTopic, names: &TopicNames) -> &str {
