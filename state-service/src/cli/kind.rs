@@ -12,7 +12,7 @@ use engine::{
     },
 };
 
-use crate::{config::ProgramSettings, incidents::rules::RuleFlags};
+use crate::{config::ProgramSettings, incidents::rules::RuleFlags, server::stored_rules};
 
 /// A scenario or another service. The type has the flags that decide about its rows. The defaults are for a service that does not
 /// vote.
@@ -66,6 +66,16 @@ pub(crate) trait RowConverter {
     /// The state in the row of an object, as of `at_ms`.
     fn state(&self, _id: &str, _row: &[u8], _at_ms: i64) -> Result<Option<State>> {
         Ok(None)
+    }
+
+    /// See [`ObjectImporter::row_with_state`].
+    fn row_with_state(&self, _row: Option<&[u8]>, _state: &State) -> Result<Vec<u8>> {
+        bail!("only a scenario has states")
+    }
+
+    /// `None` if the rules have no such verdict.
+    fn is_alarm(&self, _verdict: &str) -> Option<bool> {
+        None
     }
 
     fn canonical(&self, id: &str) -> String {
@@ -135,6 +145,14 @@ impl<S: Scenario> RowConverter for ObjectConverter<S> {
 
     fn state(&self, id: &str, row: &[u8], at_ms: i64) -> Result<Option<State>> {
         state_with_why(self.scenario, id, row, at_ms).map_err(Error::msg)
+    }
+
+    fn row_with_state(&self, row: Option<&[u8]>, state: &State) -> Result<Vec<u8>> {
+        self.importer.row_with_state(row, state)
+    }
+
+    fn is_alarm(&self, verdict: &str) -> Option<bool> {
+        stored_rules::is_alarm::<S>(verdict)
     }
 
     fn canonical(&self, id: &str) -> String {

@@ -50,16 +50,25 @@ pub(crate) struct OfflineArgs {
 }
 
 impl OfflineArgs {
-    /// Runs the command `command` of the scenario `name`. If it fails, prints why, and returns `failure`.
+    /// Like [`Self::run_urgently`], but a service on the same machine gets the processor first.
     pub(crate) fn run(
+        &self,
+        names: (&str, &str),
+        failure: ExitCode,
+        run: impl FnOnce(&OfflineApp) -> anyhow::Result<ExitCode>,
+    ) -> ExitCode {
+        _ = rustix::process::nice(10);
+        self.run_urgently(names, failure, run)
+    }
+
+    /// Runs the command `command` of the scenario `name`. If it fails, prints why, and returns `failure`.
+    pub(crate) fn run_urgently(
         &self,
         (command, name): (&str, &str),
         failure: ExitCode,
         run: impl FnOnce(&OfflineApp) -> anyhow::Result<ExitCode>,
     ) -> ExitCode {
         logging::init(&self.telemetry);
-        // A service on the same machine gets the processor first.
-        _ = rustix::process::nice(10);
         let in_runtime = || {
             let runtime = tokio::runtime::Runtime::new()?;
             let _entered = runtime.enter();

@@ -29,12 +29,12 @@ use engine::runtime::{
     task::{self, intake::RecordLimits, lookup::SchemaLookup, processor::Processor},
     worker::ProcessorFactory,
 };
-use engine::voting::snapshot::Vocabulary;
 use tokio::{runtime::Handle, sync::watch};
 
 use super::{
     manifest::ManifestStore,
     memory_limit, schema_pins, schemas,
+    stored_rules::StoredRules,
     topics::{RequiredTopics, TopicLayout},
 };
 use crate::{
@@ -146,13 +146,14 @@ impl<A: Send + Sync + 'static> Host<A> {
     }
 
     /// Creates missing topics and checks existing ones. Retries until the brokers answer and all permissions are
-    /// granted. Only a service that votes has a `vocabulary`, and gets a topic for incidents.
+    /// granted. Only a service that votes has `rules`, and gets a topic for incidents.
     ///
     /// # Errors
     /// A topic has wrong settings, or Kafka has lost the state.
     pub(crate) async fn topics(
         &self,
-        vocabulary: Option<Vocabulary>,
+        name: &str,
+        rules: Option<StoredRules>,
         identity: &Identity,
     ) -> anyhow::Result<TopicLayout> {
         let settings = &self.settings;
@@ -162,11 +163,11 @@ impl<A: Send + Sync + 'static> Host<A> {
             names: &self.names,
             partitions: settings.application.partitions,
             replication: settings.application.replication_factor,
-            has_incidents: vocabulary.is_some(),
+            has_incidents: rules.is_some(),
         };
         let waiting = |why: &str| self.wait_for(format!("waiting for Kafka: {why}"));
         let layout = settings.kafka.patiently(
-            || wanted.ensure(vocabulary.as_ref(), &identity.stores),
+            || wanted.ensure(name, rules.as_ref(), &identity.stores),
             waiting,
         );
         let layout = layout.await?;

@@ -3,10 +3,7 @@
 //!
 //! It is a record of the plans topic, which is short.
 
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use common::{
@@ -17,15 +14,10 @@ use common::{
         topics::{TopicAdmin, TopicNames},
     },
     process::config::program,
-    schema::MutesInForce,
 };
 use engine::{
-    runtime::{
-        membership::link::MANIFEST_KEY,
-        store::OBJECT,
-        task::{replay::ReplayEnd, source_position::SourcePosition, stores::NamedKey},
-    },
-    voting::{silences::PatternSilences, snapshot::Vocabulary},
+    runtime::{membership::link::MANIFEST_KEY, store::OBJECT, task::stores::NamedKey},
+    voting::snapshot::Vocabulary,
 };
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
@@ -36,12 +28,20 @@ use rdkafka::{
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
+use super::{
+    replacement::UnfinishedReplacement,
+    stored_rules::{IdSpelling, StoredRules},
+};
+
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// `None` if only releases before 0.5 have run, or the service does not vote.
     pub(crate) vocabulary: Option<Vocabulary>,
+    /// The name of the scenario or service, and its spelling of ids; `None` if only releases before 0.6 have run.
+    pub(crate) scenario: Option<String>,
+    pub(crate) spelling: Option<IdSpelling>,
     /// Kafka's id of the changelog, in hexadecimal. With another id, the topic was deleted.
     pub(crate) changelog_id: Option<String>,
     /// Has an instance begun with this changelog when it was empty? Then it does not continue any earlier state.
@@ -50,7 +50,7 @@ pub(crate) struct Manifest {
     /// Set if an import has made the earlier records of the reports topic useless for a reset.
     pub(crate) replay_from: Option<ReplayStart>,
     /// Set while the rows are being replaced.
-    pub(crate) unfinished: Option<UnfinishedImport>,
+    pub(crate) unfinished: Option<UnfinishedReplacement>,
     /// What the schema ids in the topics and in the stored reports mean.
     #[serde(default)]
     pub(crate) schemas: PinnedSchemas,
@@ -65,35 +65,9 @@ pub(crate) struct ReplayStart {
     pub(crate) offsets: Vec<i64>,
 }
 
-/// What is needed of a state after it has been deleted.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct PreviousState {
-    pub(crate) partitions: u32,
-    /// How far each partition of the reports topic was processed.
-    pub(crate) ends: Vec<ReplayEnd>,
-    pub(crate) mutes: MutesInForce,
-    #[serde(default)]
-    pub(crate) silences: PatternSilences,
-    pub(crate) sources: Vec<SourcePosition>,
-    /// Was the changelog deleted or emptied?
-    pub(crate) is_lost: bool,
-}
-
 /// A topic's id as text, because JSON has no numbers of this size.
 pub(crate) fn hex(topic_id: Option<u128>) -> Option<String> {
     topic_id.map(|id| format!("{id:032x}"))
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct UnfinishedImport {
-    /// The command that finishes it, without the program.
-    pub(crate) command: String,
-    /// `None` for a reset.
-    pub(crate) file: Option<PathBuf>,
-    /// Identifies the content of the file.
-    pub(crate) exported_at_ms: i64,
-    #[serde(default)]
-    pub(crate) previous: PreviousState,
 }
 
 impl Manifest {
@@ -101,13 +75,17 @@ impl Manifest {
     pub(crate) fn check_complete(&self) -> Result<()> {
         match &self.unfinished {
             Some(import) => bail!(
-                "the state is being replaced{}: wait until `{} {}` has finished, or run it again",
+                "the state is being replaced{}: wait until `{} {}` has finished, or run it again{}",
                 (import.file.as_ref()).map_or_else(String::new, |file| format!(
                     " by that in {}",
                     file.display()
                 )),
                 program(),
-                import.command
+                import.command,
+                (import.kept.as_ref().filter(|_| import.kept != import.file)).map_or_else(
+                    String::new,
+                    |file| format!(". The old state is in {}", file.display())
+                )
             ),
             None => Ok(()),
         }
@@ -139,7 +117,7 @@ impl ManifestStore<'_> {
     }
 
     /// The plans topic must exist.
-    pub(super) async fn read_existing(self) -> Result<Manifest> {
+    pub(crate) async fn read_existing(self) -> Result<Manifest> {
         let (config, topic) = (self.consumer(), TopicNames::of(self.application_id).plans);
         let read = move || {
             let consumer: kafka::Consumer = kafka::create(&config)?;
@@ -252,35 +230,32 @@ impl ManifestStore<'_> {
         Ok(offsets.collect())
     }
 
-    /// Makes `own` the vocabulary of the application, unless that would give stored rows another meaning. Also notes the id of
-    /// a new changelog.
+    /// Notes the name and the rules of this program, unless stored objects do not fit them. Also notes the id of a new changelog.
     pub(super) async fn adopt(
         self,
-        manifest: &mut Manifest,
-        own: Option<&Vocabulary>,
-    ) -> Result<()> {
-        let stored = manifest.vocabulary.clone();
-        manifest.vocabulary = own.cloned().or(stored.clone());
-        let mut is_changed = stored != manifest.vocabulary;
+        mut manifest: Manifest,
+        name: &str,
+        rules: Option<&StoredRules>,
+    ) -> Result<Manifest> {
+        let before = serde_json::to_vec(&manifest)?;
+        manifest.scenario = Some(name.to_owned());
         if manifest.changelog_id.is_none() {
             let changelog = TopicNames::of(self.application_id).changelog;
             manifest.changelog_id = hex(self.topic_id(&changelog).await.unwrap_or(None));
-            is_changed |= manifest.changelog_id.is_some();
         }
-        if !is_changed {
-            return Ok(());
+        if let Some(rules) = rules.cloned() {
+            let (kafka, id) = (self.kafka.clone(), self.application_id.to_owned());
+            let began = Instant::now();
+            manifest = spawn_blocking(move || rules.adopt(manifest, &kafka, &id)).await??;
+            // A command may have begun to replace the objects while they were checked.
+            if began.elapsed() > Duration::from_secs(1) {
+                self.read_existing().await?.check_complete()?;
+            }
         }
-        if let Some(conflict) =
-            (stored.zip(own)).and_then(|(stored, own)| stored.conflict_with(own))
-            && self.has_objects().await?
-        {
-            bail!(
-                "the rules do not fit the stored objects: {conflict}. Undo the change, or convert the objects: stop all \
-                 instances, and run `{0} export state.jsonl` and `{0} import state.jsonl --replace` with the new settings",
-                program()
-            );
+        if serde_json::to_vec(&manifest)? != before {
+            self.write(&manifest).await?;
         }
-        self.write(manifest).await
+        Ok(manifest)
     }
 }
 

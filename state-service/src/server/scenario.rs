@@ -13,12 +13,14 @@ use engine::{
     voting::{
         agents::{activity::AgentActivity, signatures::Keyring},
         processor::{ScenarioProcessor, late::LateReports},
-        snapshot::Vocabulary,
     },
 };
 use tokio::task::JoinSet;
 
-use super::{host::Host, object_gauges, schemas::RegisteredSchemas, topics::TopicLayout};
+use super::{
+    host::Host, object_gauges, schemas::RegisteredSchemas, stored_rules::StoredRules,
+    topics::TopicLayout,
+};
 use crate::{
     agents::{AgentService, checkpoint, keys::KeyFiles, monitor, senders::SenderLog},
     api::{context::ScenarioApp, routes, scenarios::InstalledScenarios},
@@ -87,7 +89,7 @@ async fn prepare<S: Scenario>(
     let keys = read_keys(config, host, tasks)?;
     let identity = host.claim()?;
     let names = &host.names;
-    let topics = host.topics(Some(Vocabulary::of::<S>()), &identity);
+    let topics = host.topics(S::name(), Some(StoredRules::of::<S>()), &identity);
     let (registry, layout) = tokio::try_join!(host.registry(), topics)?;
     host.pin_schemas(&registry, &layout).await;
     let schemas = RegisteredSchemas::register(names, registry).await?;

@@ -51,7 +51,8 @@ async fn prepare<S: Service>(
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
     let identity = host.claim()?;
     let names = &host.names;
-    let (registry, layout) = tokio::try_join!(host.registry(), host.topics(None, &identity))?;
+    let (registry, layout) =
+        tokio::try_join!(host.registry(), host.topics(S::NAME, None, &identity))?;
     host.pin_schemas(&registry, &layout).await;
     let dead_letters = registry.encoder(&names.dead_letters, schema::DEAD_LETTER);
     let dead_letters = dead_letters.await;

@@ -15,12 +15,12 @@ use engine::runtime::{
     instance::kafka_monitor::{archive_need, deleted_changelog, needs, too_few_partitions},
     kafka::transactional::{is_refused, transactional},
 };
-use engine::voting::snapshot::Vocabulary;
 use rdkafka::producer::Producer as _;
 
 use super::{
     last_copy::{Changelog, StoreOrigin},
     manifest::{Manifest, ManifestStore, hex},
+    stored_rules::StoredRules,
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,13 +61,15 @@ pub(crate) struct RequiredTopics<'a> {
 }
 
 impl RequiredTopics<'_> {
-    /// Creates missing topics, and checks existing ones, the permissions, and that the stored rows fit the `vocabulary`.
+    /// Creates missing topics, and checks existing ones, the permissions, and that the stored rows fit the `rules` of the
+    /// program with this `name`.
     ///
     /// # Errors
     /// A topic has wrong settings, a permission is missing, the rows are lost, incomplete or do not fit, or the brokers do not answer.
     pub(crate) async fn ensure(
         &self,
-        vocabulary: Option<&Vocabulary>,
+        name: &str,
+        rules: Option<&StoredRules>,
         stores: &Path,
     ) -> anyhow::Result<TopicLayout> {
         let kafka = self.kafka.client(&format!("{}-admin", self.application_id));
@@ -86,9 +88,9 @@ impl RequiredTopics<'_> {
             });
         }
         topics.close();
-        let (mut manifest, mut origin, mut layout) = found?;
+        let (manifest, mut origin, mut layout) = found?;
         layout.schemas.clone_from(&manifest.schemas);
-        self.manifests().adopt(&mut manifest, vocabulary).await?;
+        let manifest = self.manifests().adopt(manifest, name, rules).await?;
         origin.changelog_id = manifest.changelog_id;
         origin.write(stores)?;
         Ok(layout)
@@ -149,8 +151,20 @@ impl RequiredTopics<'_> {
         topics.ensure(&plans, self.replication).await.map(drop)
     }
 
+    /// Creates missing topics, and checks the settings of the others. Their partitions may still have to be changed.
+    pub(crate) async fn for_replacement(&self, topics: &TopicAdmin) -> anyhow::Result<TopicLayout> {
+        let source = [spec(
+            &self.names.reports,
+            self.partitions,
+            vec![BROKER_TIMESTAMPS],
+        )];
+        topics.ensure(&source, self.replication).await?;
+        self.find_or_create_others(topics, self.partitions, false)
+            .await
+    }
+
     /// `state` is the number of partitions of the state; `None` for a new application.
-    pub(crate) async fn find_or_create(
+    async fn find_or_create(
         &self,
         topics: &TopicAdmin,
         state: Option<u32>,
@@ -167,9 +181,24 @@ impl RequiredTopics<'_> {
         {
             tracing::warn!("{}", few_partitions(names, existing, self.partitions));
         }
+        self.find_or_create_others(topics, partitions, true).await
+    }
+
+    /// For all topics but that of the reports. See [`TopicSpec::exact`].
+    async fn find_or_create_others(
+        &self,
+        topics: &TopicAdmin,
+        partitions: u32,
+        exact: bool,
+    ) -> anyhow::Result<TopicLayout> {
+        let names = self.names;
+        let of_state = |name, config| TopicSpec {
+            exact,
+            ..compacted(name, partitions, config)
+        };
         let others = [
-            compacted(&names.changelog, partitions, vec![TOMBSTONE_RETENTION]),
-            compacted(&names.states, partitions, Vec::new()),
+            of_state(&names.changelog, vec![TOMBSTONE_RETENTION]),
+            of_state(&names.states, Vec::new()),
             compacted(&names.instances, 1, vec![SMALL_SEGMENTS]),
             compacted(&names.plans, 1, Vec::new()),
             spec(&names.dead_letters, partitions, vec![LARGE_RECORDS]),

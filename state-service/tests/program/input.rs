@@ -1,9 +1,9 @@
 //! Runs the program with settings and recordings that it could misread. No test here needs a server.
 
-use std::{fs, process::Command};
+use std::{fs, io::Write as _, process::Command};
 
 /// Returns the exit code and the output. The program runs in a folder that has `file` under the name `file`.
-fn run(args: &[&str], file: &str) -> (Option<i32>, String) {
+fn run(args: &[&str], file: &(impl AsRef<[u8]> + ?Sized)) -> (Option<i32>, String) {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("file"), file).unwrap();
     fs::write(folder.path().join("reports"), report("shop", NOON_MS)).unwrap();
@@ -115,7 +115,7 @@ fn an_export_is_read_as_people_save_it_and_a_bad_line_is_named() {
         (file.repeat(2), "goes on after its end"),
         (String::new(), "it is empty"),
         (report("shop", NOON_MS), "does not begin with the header"),
-        (edited("\"format\":1", "\"format\":2"), "it has format 2"),
+        (edited("\"format\":1", "\"format\":3"), "it has format 3"),
         (
             edited("\"scenario\":\"", "\"scenario\":\"x"),
             "is of the scenario",
@@ -134,6 +134,51 @@ fn an_export_is_read_as_people_save_it_and_a_bad_line_is_named() {
         (edited("\"avro\":\"", "\"avro\":\"!"), "line 3: object"),
     ] {
         let (code, said) = run(&["import", "--check", "file"], &text);
+        assert!(
+            said.contains(why) && code == Some((why != "is complete").into()),
+            "{why}: {said}"
+        );
+    }
+}
+
+/// The file is what release 0.6 has written. It must never be changed.
+#[test]
+fn an_export_survives_jq_and_gzip() {
+    fn as_doubles(value: &mut serde_json::Value) {
+        match value {
+            serde_json::Value::Number(number) => {
+                *number = number.as_f64().unwrap().to_string().parse().unwrap();
+            }
+            serde_json::Value::Array(all) => all.iter_mut().for_each(as_doubles),
+            serde_json::Value::Object(all) => all.values_mut().for_each(as_doubles),
+            _ => {}
+        }
+    }
+    let file = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/golden/export-2.jsonl"
+    ))
+    .unwrap();
+    let indented = String::from_iter(file.lines().map(|line| {
+        let mut line = serde_json::from_str(line).unwrap();
+        as_doubles(&mut line);
+        line.sort_all_objects();
+        format!("{line:#}\n")
+    }));
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(file.as_bytes()).unwrap();
+    let gzip = gzip.finish().unwrap();
+    for (bytes, why) in [
+        (file.as_bytes(), "is complete"),
+        (indented.as_bytes(), "is complete"),
+        (
+            indented.replace("\"ann\"", "\"bob\"").as_bytes(),
+            "changed after the export",
+        ),
+        (&gzip, "is complete"),
+        (&gzip[..gzip.len() - 50], ", line "),
+    ] {
+        let (code, said) = run(&["import", "--check", "file"], bytes);
         assert!(
             said.contains(why) && code == Some((why != "is complete").into()),
             "{why}: {said}"

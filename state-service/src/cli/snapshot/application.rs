@@ -1,34 +1,21 @@
-//! Looks at the topics of an application, and replaces those with its state. All methods block.
+//! Looks at the topics and the manifest of an application. All methods block.
 
-use std::{
-    ops::Range,
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::{ops::Range, path::PathBuf, time::Duration};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use common::kafka::{
-    self, KafkaArgs, KafkaContext,
-    permissions::{Need, Operation},
-    topics::TopicAdmin,
+use anyhow::{Context as _, Result, ensure};
+use common::kafka::{self, KafkaArgs, topics::TopicAdmin};
+use rdkafka::{
+    Offset, TopicPartitionList,
+    consumer::{CommitMode, Consumer as _},
 };
-use engine::runtime::instance::{
-    kafka_monitor,
-    reset::{self, ResetPlan, ResetTarget},
-};
-use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions};
 use tokio::runtime::Handle;
 
 use crate::{
     cli::offline::OfflineApp,
-    server::{
-        last_copy,
-        manifest::{Manifest, ManifestStore, UnfinishedImport},
-        topics::{RequiredTopics, TopicLayout},
-    },
+    server::manifest::{Manifest, ManifestStore},
 };
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
     Handle::current().block_on(work)
@@ -38,7 +25,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct TargetArgs {
-    /// Directory with the stores
+    /// Directory with the stores; it gets an export of the state that is replaced
     #[arg(
         long,
         env = "STATE_DIR",
@@ -46,7 +33,7 @@ pub(super) struct TargetArgs {
         default_value = "shared-state-data"
     )]
     pub(super) state_dir: PathBuf,
-    /// Replication factor of new topics; -1 is the brokers' default
+    /// Replication factor of new topics; -1 is that of the other topics, or the brokers' default
     #[arg(long, env = "REPLICATION_FACTOR", value_name = "N", default_value_t = -1, allow_negative_numbers = true)]
     pub(super) replication_factor: i32,
 }
@@ -59,7 +46,7 @@ pub(super) struct FoundApp<'a> {
     pub(super) manifest: Manifest,
 }
 
-fn list_topics(kafka: &KafkaArgs) -> Result<TopicAdmin> {
+pub(super) fn list_topics(kafka: &KafkaArgs) -> Result<TopicAdmin> {
     block_on(TopicAdmin::look(&kafka.client("snapshot"), REQUEST_TIMEOUT))
 }
 
@@ -101,149 +88,39 @@ impl<'a> FoundApp<'a> {
     pub(super) fn reports_id(&self) -> Result<Option<u128>> {
         block_on(self.manifests().topic_id(&self.offline.names.reports))
     }
-}
 
-/// Replaces the state of an application. From [`Self::begin`] to [`Self::finish`], the manifest keeps instances from starting.
-pub(super) struct Replacement<'a> {
-    pub(super) application: &'a FoundApp<'a>,
-    pub(super) settings: &'a TargetArgs,
-    /// The number of partitions of the new state.
-    pub(super) partitions: u32,
-    pub(super) has_incidents: bool,
-}
+    /// Fails if the instances have run another scenario or service than `name`.
+    pub(super) fn check_scenario(&self, name: &str) -> Result<()> {
+        let stored = self.manifest.scenario.as_deref().unwrap_or(name);
+        ensure!(
+            stored == name,
+            "the application {} belongs to {stored:?}, and this is {name:?}: give the settings of the service",
+            self.offline.id
+        );
+        Ok(())
+    }
 
-impl Replacement<'_> {
-    pub(super) fn target(&self) -> ResetTarget {
-        ResetTarget {
-            kafka: self.application.kafka.clone(),
-            application_id: self.application.offline.id.clone(),
-            state_dir: self.settings.state_dir.clone(),
+    /// The present offsets of each partition of a topic. Empty if the topic was not found.
+    pub(super) fn offsets(&self, topic: &str) -> Result<Vec<Range<i64>>> {
+        match self.topics.partitions(topic) {
+            Some(_) => self.offline.open(topic)?.offsets(0),
+            None => Ok(Vec::new()),
         }
     }
 
-    /// Does this topic exist with fewer partitions than the new state has?
-    pub(super) fn is_too_small(&self, topic: &str) -> bool {
-        (self.application.topics.partitions(topic)).is_some_and(|found| found < self.partitions)
-    }
-
-    /// Fails if an instance is running, or a permission is missing. Fences instances that are only suspended.
-    pub(super) fn ensure_stopped(&self) -> Result<ResetPlan> {
-        let FoundApp {
-            offline,
-            kafka,
-            topics,
-            ..
-        } = self.application;
-        let mut needs = kafka_monitor::needs(&offline.id, &offline.names);
-        if self.is_too_small(&offline.names.states) {
-            needs.push(Need::topic(&offline.names.states, &[Operation::Delete]));
+    /// Sets the offsets of the application's group in the reports topic, from which Kafka's tools compute the lag.
+    pub(super) fn commit_offsets(&self, offsets: &[i64]) -> Result<()> {
+        let (group, mut list) = (&self.offline.id, TopicPartitionList::new());
+        for (partition, offset) in (0..).zip(offsets) {
+            list.add_partition_offset(
+                &self.offline.names.reports,
+                partition,
+                Offset::Offset(*offset),
+            )?;
         }
-        if topics.partitions(&offline.names.changelog).is_some() {
-            block_on(topics.check_permissions(kafka, &needs))?;
-        }
-        let plan = reset::survey_without_offsets(&self.target())?;
-        block_on(reset::fence_stopped(&self.target(), &plan))?;
-        Ok(plan)
-    }
-
-    /// The offsets that each partition of the reports topic has now.
-    pub(super) fn report_offsets(&self) -> Result<Vec<Range<i64>>> {
-        let FoundApp { offline, kafka, .. } = self.application;
-        let mut offsets = match list_topics(kafka)?.partitions(&offline.names.reports) {
-            Some(_) => offline.open(&offline.names.reports)?.offsets(0)?,
-            None => Vec::new(),
-        };
-        offsets.resize(offsets.len().max(self.partitions as usize), 0..0);
-        Ok(offsets)
-    }
-
-    /// Deletes the old state, and creates the topics for the new one. Also returns what [`Self::finish`] needs.
-    pub(super) fn begin(&self, import: UnfinishedImport) -> Result<(TopicLayout, ResetPlan)> {
-        let (found, names) = (self.application, &self.application.offline.names);
-        block_on(self.required().ensure_plans(&found.topics))?;
-        let is_lost = import.previous.is_lost || found.partitions().is_err();
-        let unfinished = Manifest {
-            unfinished: Some(import),
-            ..found.manifest.clone()
-        };
-        block_on(found.manifests().write(&unfinished))?;
-        // An instance may have started since the last check, but none can from now on.
-        let mut plan = match self
-            .ensure_stopped()
-            .and_then(|plan| self.grow_reports().map(|()| plan))
-        {
-            Ok(plan) => plan,
-            Err(error) => {
-                return block_on(found.manifests().write(&found.manifest)).and(Err(error));
-            }
-        };
-        for slot in plan.slots.iter().filter(|_| is_lost) {
-            last_copy::keep_aside(&slot.stores())?;
-        }
-        let mut old = vec![&names.changelog];
-        old.extend(Some(&names.states).filter(|states| self.is_too_small(states)));
-        Ok((self.recreate(&old, &mut plan)?, plan))
-    }
-
-    /// Lets instances start. They begin a new generation of plans, and so discard the stores that they have.
-    pub(super) fn finish(&self, mut plan: ResetPlan, manifest: &Manifest) -> Result<()> {
-        let names = &self.application.offline.names;
-        self.recreate(&[&names.instances, &names.plans], &mut plan)?;
-        block_on(self.application.manifests().write(manifest))
-    }
-
-    fn required(&self) -> RequiredTopics<'_> {
-        RequiredTopics {
-            kafka: self.application.kafka,
-            application_id: &self.application.offline.id,
-            names: &self.application.offline.names,
-            partitions: self.partitions,
-            replication: self.settings.replication_factor,
-            has_incidents: self.has_incidents,
-        }
-    }
-
-    fn recreate(&self, topics: &[&String], plan: &mut ResetPlan) -> Result<TopicLayout> {
-        plan.internal = topics.iter().map(|name| ((*name).clone(), 0)).collect();
-        block_on(reset::execute(&self.target(), plan))?;
-        let found =
-            self.await_topics(|found| topics.iter().all(|name| found.partitions(name).is_none()))?;
-        block_on(
-            self.required()
-                .find_or_create(&found, Some(self.partitions)),
-        )
-    }
-
-    fn grow_reports(&self) -> Result<()> {
-        let topic = &self.application.offline.names.reports;
-        if !self.is_too_small(topic) {
-            return Ok(());
-        }
-        let admin: AdminClient<KafkaContext> =
-            kafka::create(&self.application.kafka.client("snapshot"))?;
-        let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
-        let wanted = NewPartitions::new(topic, self.partitions as usize);
-        for result in block_on(admin.create_partitions([&wanted], &options))? {
-            result
-                .map_err(|(_, code)| anyhow!("cannot add partitions to topic {topic}: {code}"))?;
-        }
-        self.await_topics(|found| found.partitions(topic) >= Some(self.partitions))
-            .map(drop)
-    }
-
-    /// Waits until the brokers list a change of the topics.
-    fn await_topics(&self, is_listed: impl Fn(&TopicAdmin) -> bool) -> Result<TopicAdmin> {
-        let began = Instant::now();
-        loop {
-            let found = list_topics(self.application.kafka)?;
-            if is_listed(&found) {
-                return Ok(found);
-            }
-            ensure!(
-                began.elapsed() < 3 * REQUEST_TIMEOUT,
-                "the brokers still list the old topics; a consumer may have created one again"
-            );
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let client: kafka::Consumer = kafka::create(&self.kafka.consumer("snapshot", group))?;
+        client
+            .commit(&list, CommitMode::Sync)
+            .with_context(|| format!("cannot set the offsets of group {group}"))
     }
 }

@@ -1,34 +1,27 @@
 //! Looks at the reports and commands that an export file does not include.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use anyhow::Result;
 use common::avro::wire;
 use engine::runtime::task::source_position::SourcePosition;
 use engine::voting::{
     audit::{changelog::source_record, replay::is_tick},
-    snapshot::ImportTarget,
+    snapshot::ExportedPartition,
 };
 
 use crate::cli::offline::OfflineApp;
 
-/// Does the reports topic have a record after the positions of `target` whose order matters? Reports carry their time, so for a
+/// Does the reports topic have a record after these `positions` whose order matters? Reports carry their time, so for a
 /// service that `votes`, only commands count.
 pub(super) fn has_ordered_records(
     offline: &OfflineApp,
-    target: &ImportTarget<'_>,
+    positions: &[i64],
     votes: bool,
 ) -> Result<bool> {
     let mut reports = offline.open(&offline.names.reports)?;
-    let unread = (0..)
-        .zip(reports.offsets(0)?)
-        .map(|(partition, all): (i32, _)| {
-            (
-                partition,
-                target.next_offset(partition.unsigned_abs()).max(all.start)..all.end,
-            )
-        });
-    reports.start(unread)?;
+    let unread = reports.offsets(0)?.into_iter().zip(positions);
+    reports.start((0..).zip(unread.map(|(all, next)| all.start.max(*next)..all.end)))?;
     let mut schemas = BTreeMap::new();
     while let Some(record) = reports.next_record()? {
         let value = record.value.as_deref().unwrap_or_default();
@@ -57,4 +50,30 @@ pub(super) fn has_ordered_records(
         }
     }
     Ok(false)
+}
+
+/// Does the reports topic have the last records that an export includes, at the same offsets? That identifies a topic if the
+/// brokers tell no ids. `offsets` are those of its partitions.
+pub(super) fn has_last_records(
+    offline: &OfflineApp,
+    exported: &[ExportedPartition],
+    offsets: &[Range<i64>],
+) -> Result<bool> {
+    let (mut reports, mut has_any) = (offline.open(&offline.names.reports)?, false);
+    for (partition, last) in exported.iter().flat_map(ExportedPartition::last_records) {
+        match offsets.get(partition as usize) {
+            // The retention has deleted it.
+            Some(all) if last.offset < all.start => continue,
+            Some(all) => reports.start([(partition.cast_signed(), last.offset..all.end)])?,
+            None => return Ok(false),
+        }
+        let found = reports
+            .next_record()?
+            .map(|one| (one.offset, one.timestamp_ms.unwrap_or(0)));
+        if found != Some((last.offset, last.timestamp_ms)) {
+            return Ok(false);
+        }
+        has_any = true;
+    }
+    Ok(has_any)
 }

@@ -1,53 +1,66 @@
-//! Finds the present rows of a partition of the changelog, or of another compacted topic, without keeping them in memory.
+//! Finds the present rows of a partition of the changelog, or of another compacted topic.
 //!
-//! The partition is read twice: first to find the last offset of each key, then to take the rows at those offsets.
+//! While a partition is read, compaction can remove a row whose successor lies beyond the end that the reader aims at. So
+//! the reader goes on to the new end, as a standby does, until it knows that it has all rows.
 
-use std::{collections::HashMap, ops::Range, time::Duration};
+use std::{collections::BTreeMap, ops::Range};
 
-use anyhow::{Result, ensure};
-use common::kafka::{self, reader::TopicReader};
-use rdkafka::{Message as _, consumer::Consumer as _};
-use xxhash_rust::xxh3::xxh3_128;
+use anyhow::{Result, bail};
+use common::kafka::reader::TopicReader;
+use engine::{
+    runtime::store::{OBJECT, digest},
+    voting::snapshot::ExportedPartition,
+};
+use rdkafka::Message as _;
 
-use super::progress::Progress;
+use super::{last_rows::LastRows, progress::Progress};
 use crate::cli::offline::{OfflineApp, RateLimiter};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Memory for one key while its hash table grows, in bytes.
-const KEY_BYTES: usize = 120;
 /// Memory of the program and its Kafka clients, in MiB.
 const FIXED_MIB: usize = 96;
+/// How often a reader goes on to the new end if no digest says when it has all rows. Each time leaves compaction a shorter moment.
+const BLIND_ROUNDS: usize = 3;
+/// Rows that do not match their digest after this many rounds are not merely being compacted.
+const MAX_ROUNDS: usize = 20;
 
 pub(super) struct ChangelogScan {
     topic: TopicReader,
-    /// For each partition. Each range ends with a whole transaction.
+    /// For each partition, when the topic was opened.
     offsets: Vec<Range<i64>>,
-    /// A partition with more keys is read in several parts.
-    max_keys: usize,
+    max_bytes: usize,
     pace: RateLimiter,
     progress: Progress,
     records: u64,
 }
 
+/// The rows of a partition of the changelog.
+pub(super) struct PartitionRows {
+    /// Also has the rows of named stores.
+    pub(super) objects: LastRows,
+    /// The digest of `objects`.
+    pub(super) digest: u64,
+    pub(super) others: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
 impl ChangelogScan {
-    /// Fixes the ends up to which the partitions are read.
+    /// Waits until the transactions that are open now have ended.
     pub(super) fn open(application: &OfflineApp, topic: &str, memory_mb: usize) -> Result<Self> {
         let topic = application.open(topic)?;
-        let mut offsets = topic.offsets(0)?;
-        let client: kafka::Consumer = kafka::create(&application.consumer)?;
-        for (partition, range) in (0..).zip(&mut offsets) {
-            // A consumer of committed records gets the last stable offset, which is never within a transaction.
-            (_, range.end) = client.fetch_watermarks(topic.name(), partition, REQUEST_TIMEOUT)?;
-        }
         Ok(Self {
+            offsets: topic.offsets(0)?,
             topic,
-            offsets,
-            max_keys: (memory_mb.saturating_sub(FIXED_MIB).saturating_mul(1 << 20) / KEY_BYTES)
-                .max(100),
+            // An export holds the notifier's journal beside a partition, and sorting needs room too.
+            max_bytes: (memory_mb.saturating_sub(FIXED_MIB).saturating_mul(1 << 20) / 4)
+                .max(16 << 10),
             pace: application.pace(0),
             progress: Progress::of("reading"),
             records: 0,
         })
+    }
+
+    /// Waits until the transactions that are open now have ended.
+    pub(super) fn await_transactions(&self) -> Result<()> {
+        self.topic.offsets(0).map(drop)
     }
 
     pub(super) fn partitions(&self) -> usize {
@@ -60,74 +73,113 @@ impl ChangelogScan {
         offsets.start > 0 && offsets.is_empty()
     }
 
-    /// Passes the offset, the key and the value of each present row to `found`.
-    pub(super) fn rows(
-        &mut self,
-        partition: u32,
-        mut found: impl FnMut(i64, &[u8], &[u8]) -> Result<()>,
-    ) -> Result<()> {
-        // A part has the keys whose hash leaves this remainder when it is divided by this number.
-        let mut parts = vec![(0, 1)];
-        while let Some((remainder, divisor)) = parts.pop() {
-            let (mut last, max_keys) = (HashMap::new(), self.max_keys);
-            self.read(partition, |offset, key, row| {
-                let hash = xxh3_128(key);
-                match row {
-                    Some(_) if hash % divisor == remainder => last.insert(hash, offset),
-                    _ => last.remove(&hash),
-                };
-                Ok(last.len() <= max_keys)
-            })?;
-            if last.len() > max_keys {
-                parts.extend([(remainder, 2 * divisor), (remainder + divisor, 2 * divisor)]);
-                continue;
-            }
-            let mut wanted = Vec::from_iter(last.into_values());
-            wanted.sort_unstable_by(|a, b| b.cmp(a));
-            self.read(partition, |offset, key, row| {
-                if wanted.pop_if(|next| *next == offset).is_some() {
-                    found(offset, key, row.unwrap_or_default())?;
-                }
-                Ok(!wanted.is_empty())
-            })?;
-            ensure!(
-                wanted.is_empty(),
-                "Kafka has compacted it while it was read: try again"
-            );
-        }
-        Ok(())
+    pub(super) fn new_table(&self) -> LastRows {
+        LastRows::new(self.max_bytes)
     }
 
-    /// Reads a partition until `found` returns `false`.
+    /// The present rows of a partition that has no digest, or no writer.
+    pub(super) fn rows(&mut self, partition: u32) -> Result<LastRows> {
+        let (mut rows, mut next) = (self.new_table(), self.offsets[partition as usize].start);
+        for _ in 0..BLIND_ROUNDS {
+            if !self.read_on(partition, &mut next, |_, key, row| rows.put(key, row))? {
+                break;
+            }
+        }
+        Ok(rows)
+    }
+
+    /// The rows of a recent commit. If Kafka has lost some, [`ExportedPartition::of`] refuses them.
+    pub(super) fn last_commit(&mut self, partition: u32) -> Result<PartitionRows> {
+        let (mut objects, mut others) = (self.new_table(), BTreeMap::new());
+        let (mut next, mut last_object) = (self.offsets[partition as usize].start, 0);
+        for round in 1..=MAX_ROUNDS {
+            let has_grown = self.read_on(partition, &mut next, |offset, key, row| {
+                if key.starts_with(&[OBJECT]) {
+                    last_object = offset;
+                    return objects.put(key, row);
+                }
+                match row {
+                    Some(row) => others.insert(key.to_vec(), (offset, row.to_vec())),
+                    None => others.remove(key),
+                };
+                Ok(())
+            })?;
+            others.retain(|key, (offset, _)| {
+                !ExportedPartition::is_outdated_clock(key, *offset, last_object)
+            });
+            let others = BTreeMap::from_iter(
+                others
+                    .iter()
+                    .map(|(key, (_, row))| (key.clone(), row.clone())),
+            );
+            let mut digest = 0_u64;
+            objects.visit(|key, row| {
+                digest = digest.wrapping_add(digest::of_row(key, row));
+                Ok(())
+            })?;
+            // A release before 0.5 writes no digest with its commits.
+            let is_unrefuted =
+                || ExportedPartition::of(partition, &others, Some(digest), None).is_ok();
+            if !has_grown
+                || ExportedPartition::is_one_commit(partition, &others, digest)
+                || round == MAX_ROUNDS && is_unrefuted()
+            {
+                return Ok(PartitionRows {
+                    objects,
+                    digest,
+                    others,
+                });
+            }
+        }
+        bail!("its rows do not match their digest, so Kafka has lost some")
+    }
+
+    /// Reads from `next` to the present end, and moves `next` there. Returns `false` if it was there already.
+    fn read_on(
+        &mut self,
+        partition: u32,
+        next: &mut i64,
+        found: impl FnMut(i64, &[u8], Option<&[u8]>) -> Result<()>,
+    ) -> Result<bool> {
+        let unread = *next..self.topic.stable_ends()?[partition as usize];
+        *next = unread.end;
+        self.read_range(partition, unread.clone(), found)?;
+        Ok(!unread.is_empty())
+    }
+
+    /// Passes the offset, the key and the value of each record to `found`, up to the end that the partition had when it was opened.
     pub(super) fn read(
         &mut self,
         partition: u32,
-        mut found: impl FnMut(i64, &[u8], Option<&[u8]>) -> Result<bool>,
+        found: impl FnMut(i64, &[u8], Option<&[u8]>) -> Result<()>,
     ) -> Result<()> {
-        let total: u64 = self
+        self.read_range(partition, self.offsets[partition as usize].clone(), found)
+    }
+
+    fn read_range(
+        &mut self,
+        partition: u32,
+        offsets: Range<i64>,
+        mut found: impl FnMut(i64, &[u8], Option<&[u8]>) -> Result<()>,
+    ) -> Result<()> {
+        let total = self
             .offsets
             .iter()
             .map(|all| all.end.abs_diff(all.start))
             .sum();
-        self.topic.start([(
-            partition.cast_signed(),
-            self.offsets[partition as usize].clone(),
-        )])?;
-        while self
-            .topic
-            .next_message(|record| {
-                found(
-                    record.offset(),
-                    record.key().unwrap_or_default(),
-                    record.payload(),
-                )
-            })?
-            .unwrap_or(Ok(false))?
-        {
+        self.topic.start([(partition.cast_signed(), offsets)])?;
+        while let Some(result) = (self.topic).next_message(|record| {
+            found(
+                record.offset(),
+                record.key().unwrap_or_default(),
+                record.payload(),
+            )
+        })? {
+            result?;
             self.records += 1;
             if self.records.is_multiple_of(1_000) {
                 self.pace.wait(self.records);
-                self.progress.set(self.records, 2 * total);
+                self.progress.set(self.records, total);
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Checks a whole file before anything is imported.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use common::{
@@ -10,7 +10,7 @@ use common::{
 use engine::voting::snapshot::ExportedPartition;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::file::{ExportFile, Line, RowContent};
+use super::file::{ExportFile, FIRST_FORMAT, FileEnd, Line, RowContent};
 use crate::cli::kind::RowConverter;
 
 /// What is known of a file without mistakes.
@@ -22,18 +22,53 @@ pub(super) struct CheckedFile {
     pub(super) partitions: Vec<ExportedPartition>,
     /// The hashes of the keys that the states topic must have or may have, sorted. For a scenario, these are the object ids.
     ids: Vec<u128>,
+    /// The hashes of the keys of values and named rows.
+    row_keys: Vec<u128>,
     objects: usize,
+    /// The ids of the objects whose verdict is an alarm.
+    pub(super) alarms: BTreeSet<String>,
+    pub(super) end: FileEnd,
     pub(super) has_journal: bool,
     /// An object that a service keeps on another partition than that of its id.
     pub(super) misplaced: Option<String>,
 }
 
 impl CheckedFile {
-    pub(super) fn of(file: &ExportFile, converter: &mut dyn RowConverter) -> Result<Self> {
+    pub(super) fn of(
+        file: &ExportFile,
+        converter: &mut dyn RowConverter,
+        renamed: &[(String, String)],
+    ) -> Result<Self> {
         let mut found = Self::default();
-        file.read("checking", |line| {
+        found.end = file.read("checking", |line| {
+            if let Line::Object(object) = &line
+                && let Some(verdict) = object.verdict()
+            {
+                let verdict = renamed
+                    .iter()
+                    .rfind(|(old, _)| old == verdict)
+                    .map_or(verdict, |(_, new)| new);
+                found
+                    .alarms
+                    .extend((converter.is_alarm(verdict) == Some(true)).then(|| object.id.clone()));
+            }
             found.add(line, file.header.partitions, converter)
         })?;
+        file.check_sum(&found.end)?;
+        if found.end.is_edited() && file.header.format == FIRST_FORMAT {
+            // A tool may have rounded their hashes.
+            found
+                .partitions
+                .iter_mut()
+                .for_each(ExportedPartition::forget_last_records);
+        }
+        let mut row_keys = std::mem::take(&mut found.row_keys);
+        row_keys.sort_unstable();
+        ensure!(
+            row_keys.is_sorted_by(|a, b| a < b),
+            "{} has the same value or row in two lines",
+            file.path.display()
+        );
         ensure!(
             !found.partitions.is_empty()
                 && found.partitions.len() == file.header.partitions as usize,
@@ -60,6 +95,15 @@ impl CheckedFile {
 
     fn add(&mut self, line: Line, partitions: u32, converter: &mut dyn RowConverter) -> Result<()> {
         let is_in_partition = self.partitions.len() < partitions as usize;
+        let row_key = match &line {
+            Line::Value { id, .. } => Some([id.as_str(), "", ""]),
+            Line::Stored {
+                object, store, key, ..
+            } => Some([object, store, key].map(String::as_str)),
+            _ => None,
+        };
+        let hash = |key| xxh3_128(format!("{}{key:?}", self.partitions.len()).as_bytes());
+        self.row_keys.extend(row_key.map(hash));
         match line {
             Line::Schema { id, text } => {
                 let schema = text.as_ref().map(|text| Schema::parse_with(id, text, &[]));

@@ -1,7 +1,7 @@
 //! The command `export`.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     ffi::OsString,
     fs::{self, File, TryLockError},
     io::Write,
@@ -21,24 +21,23 @@ use common::{
     schema::RULES_KEY,
 };
 use engine::{
-    runtime::{
-        store::{OBJECT, digest},
-        task::stores::NamedKey,
-    },
+    runtime::task::stores::NamedKey,
     voting::snapshot::{ExportedPartition, ExportedRecord, Vocabulary, export_object},
 };
 
 use super::{
-    application::FoundApp,
-    changelog::ChangelogScan,
-    file::{ExportWriter, FORMAT, Header, Line, RowContent},
+    application::{FoundApp, block_on},
+    changelog::{ChangelogScan, PartitionRows},
+    file::{ExportFile, ExportWriter, FORMAT, Header, Line, RowContent},
     journal,
+    last_rows::LastRows,
 };
 use crate::cli::{
     archived_rules,
     kind::StateKind,
     offline::{OfflineApp, OfflineArgs},
 };
+use crate::server::manifest::hex;
 
 /// Write the state of an application to a file
 ///
@@ -62,7 +61,7 @@ struct ExportConfig {
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct MemoryArgs {
-    /// Memory for reading the state, in MiB; with less, it reads a large partition more often
+    /// Memory for reading the state, in MiB; a partition that does not fit goes through a temporary file
     #[arg(long, env = "MEMORY_MB", value_name = "MIB", default_value_t = 576)]
     pub(super) memory_mb: usize,
 }
@@ -80,15 +79,27 @@ pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
         .application
         .run(("export", K::name()), ExitCode::FAILURE, |offline| {
             let application = FoundApp::look(offline, &config.application.kafka)?;
-            offline.registry.pin(application.manifest.schemas.clone());
+            application.check_scenario(K::name())?;
             let export = Export::prepare::<K>(&application, &config.memory)?;
             if config.file == Path::new("-") {
                 export.write_to(&mut std::io::stdout())?;
             } else {
+                if let Ok(ExportFile { header, .. }) = ExportFile::open(&config.file) {
+                    ensure!(header.scenario == K::name(), "{} is a backup of {:?}, and this is {:?}: give the settings of the service, or another file", config.file.display(), header.scenario, K::name());
+                }
                 export.save(&config.file)?;
             }
             Ok(ExitCode::SUCCESS)
         })
+}
+
+/// The error that Kafka does not have a whole state that this program can read. Trying again does not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Unexportable(String);
+
+fn unexportable(why: impl std::fmt::Display) -> Unexportable {
+    Unexportable(format!("{why:#}"))
 }
 
 /// What the rows mean. Releases before 0.5 wrote no manifest, so the rules of the command must then fit the archived rule file.
@@ -102,8 +113,10 @@ fn stored_vocabulary<K: StateKind>(application: &FoundApp<'_>) -> Result<Option<
     if let Some(vocabulary) = &manifest.vocabulary {
         ensure!(
             K::votes(),
-            "the application {} belongs to a scenario",
-            offline.id
+            unexportable(format!(
+                "the application {} belongs to a scenario",
+                offline.id
+            ))
         );
         return Ok(Some(vocabulary.clone()));
     }
@@ -112,19 +125,21 @@ fn stored_vocabulary<K: StateKind>(application: &FoundApp<'_>) -> Result<Option<
     {
         ensure!(
             !archived_rules::has_file(&last.flags) || K::accepts(&last.flags),
-            "an earlier release has stored the objects with another rule file: export with that file, and import with the new one"
+            unexportable(
+                "an earlier release has stored the objects with another rule file: export with that file, and import with the new one"
+            )
         );
     }
     Ok(K::vocabulary())
 }
 
-/// An export whose end in the changelog is fixed.
+/// An export that has written nothing yet.
 pub(super) struct Export<'a> {
     application: &'a FoundApp<'a>,
     changelog: ChangelogScan,
     /// The states topic, unless its records follow from the objects.
     states: Option<ChangelogScan>,
-    journal: Option<ChangelogScan>,
+    journal: Option<LastRows>,
     header: Header,
 }
 
@@ -139,7 +154,7 @@ impl<'a> Export<'a> {
         let (offline, names) = (application.offline, &application.offline.names);
         let open = |topic| ChangelogScan::open(offline, topic, memory.memory_mb);
         // The notifier must know nothing newer than the exported states.
-        let journal = journal::open(application, memory);
+        let journal = journal::read(application, memory)?;
         let changelog = open(&names.changelog)?;
         let has_states = application.topics.partitions(&names.states).is_some();
         let states = (!K::votes() && has_states).then(|| open(&names.states));
@@ -147,7 +162,13 @@ impl<'a> Export<'a> {
             format: FORMAT,
             release: common::RELEASE.to_owned(),
             application: application.offline.id.clone(),
-            scenario: K::name().to_owned(),
+            scenario: (application
+                .manifest
+                .scenario
+                .as_deref()
+                .unwrap_or(K::name()))
+            .to_owned(),
+            spelling: application.manifest.spelling.clone(),
             exported_at_ms,
             partitions: changelog.partitions().try_into()?,
             vocabulary,
@@ -197,6 +218,7 @@ impl<'a> Export<'a> {
     fn write_to(mut self, out: &mut dyn Write) -> Result<u64> {
         let (offline, partitions) = (self.application.offline, self.header.partitions);
         let mut lines = ExportLines {
+            application: self.application,
             offline,
             out: ExportWriter::new(out),
             vocabulary: self.header.vocabulary.clone(),
@@ -206,12 +228,8 @@ impl<'a> Export<'a> {
         };
         lines.out.write(&Line::Header(self.header))?;
         for number in 0..partitions {
-            if let Some(states) =
-                (self.states.as_mut()).filter(|all| all.partitions() > number as usize)
-            {
-                lines.published(number, states)?;
-            }
-            let written = lines.partition(number, &mut self.changelog);
+            let states = (self.states.as_mut()).filter(|all| all.partitions() > number as usize);
+            let written = lines.partition(number, &mut self.changelog, states);
             written
                 .with_context(|| format!("partition {number} of {}", offline.names.changelog))?;
         }
@@ -223,9 +241,11 @@ impl<'a> Export<'a> {
         {
             lines.archive()?;
         }
-        if let Some(journal) = &mut self.journal {
+        if let Some(journal) = &self.journal {
             lines.journal(journal)?;
         }
+        // An import or a reset may have begun meanwhile.
+        block_on(self.application.manifests().read(&self.application.topics))?.check_complete()?;
         lines.out.finish()?;
         Ok(lines.objects)
     }
@@ -233,6 +253,7 @@ impl<'a> Export<'a> {
 
 /// Writes the lines after the header.
 struct ExportLines<'a> {
+    application: &'a FoundApp<'a>,
     offline: &'a OfflineApp,
     out: ExportWriter<'a>,
     vocabulary: Option<Vocabulary>,
@@ -243,21 +264,37 @@ struct ExportLines<'a> {
 }
 
 impl ExportLines<'_> {
-    fn partition(&mut self, number: u32, changelog: &mut ChangelogScan) -> Result<()> {
+    fn partition(
+        &mut self,
+        number: u32,
+        changelog: &mut ChangelogScan,
+        states: Option<&mut ChangelogScan>,
+    ) -> Result<()> {
+        let PartitionRows {
+            objects,
+            digest,
+            others,
+        } = changelog.last_commit(number)?;
         ensure!(
-            !changelog.is_emptied(number),
-            "Kafka has deleted its records, so its state is lost"
+            !others.is_empty()
+                || digest != 0
+                || !(changelog.is_emptied(number) || self.was_used(number)?),
+            unexportable("Kafka has deleted its records, so its state is lost")
         );
-        let (mut others, mut sum, mut last_object) = (Vec::new(), 0_u64, 0);
-        changelog.rows(number, |offset, key, row| {
-            let Some(id) = key.strip_prefix(&[OBJECT]) else {
-                others.push((offset, key.to_vec(), row.to_vec()));
-                return Ok(());
-            };
-            (sum, last_object) = (
-                sum.wrapping_add(digest::of_row(key, row)),
-                offset.max(last_object),
-            );
+        let partition = ExportedPartition::of(number, &others, Some(digest), self.reports_id)
+            .map_err(unexportable)?;
+        ensure!(
+            !partition.is_replaying(),
+            unexportable(
+                "it is incomplete after a reset or an import, until an instance has caught up"
+            )
+        );
+        // A replay corrects a published value that is newer than the rows, but not an older one.
+        if let Some(states) = states {
+            states.await_transactions()?;
+            self.published(number, states)?;
+        }
+        objects.visit(|key, row| {
             let line = match NamedKey::of(key) {
                 Some(named) => Line::Stored {
                     object: named.object.to_owned(),
@@ -265,20 +302,28 @@ impl ExportLines<'_> {
                     key: String::from_utf8_lossy(named.key).into_owned(),
                     row: RowContent::of(row),
                 },
-                None => self.object(str::from_utf8(id)?, row)?,
+                None => self.object(str::from_utf8(&key[1..]).map_err(unexportable)?, row)?,
             };
             self.out.write(&line)
         })?;
-        others.retain(|(offset, key, _)| {
-            !ExportedPartition::is_outdated_clock(key, *offset, last_object)
-        });
-        let rows = BTreeMap::from_iter(others.into_iter().map(|(_, key, row)| (key, row)));
-        let partition = ExportedPartition::of(number, &rows, Some(sum), self.reports_id)?;
-        ensure!(
-            !partition.is_replaying(),
-            "it is incomplete after a reset or an import: start an instance, let it catch up, and try again"
-        );
         self.out.write(&Line::Partition(Box::new(partition)))
+    }
+
+    /// Has a partition had a state, although the changelog has no row of it?
+    fn was_used(&self, number: u32) -> Result<bool> {
+        let (application, names) = (self.application, &self.offline.names);
+        let states = application.offsets(&names.states)?;
+        let has_published = states.get(number as usize).is_some_and(|all| all.end > 0);
+        let id = hex(block_on(
+            application.manifests().topic_id(&names.changelog),
+        )?);
+        let is_replaced = id
+            .zip(application.manifest.changelog_id.as_ref())
+            .is_some_and(|(new, old)| new != *old);
+        // A new application may have made its first commit just now. A replaced topic with records is a copy.
+        let changelog = application.offsets(&names.changelog)?;
+        Ok(has_published && changelog[number as usize].is_empty()
+            || is_replaced && changelog.iter().all(|all| all.end == 0))
     }
 
     /// The line of an object. Writes the schemas that it needs.
@@ -288,18 +333,21 @@ impl ExportLines<'_> {
             let (id, row) = (id.to_owned(), RowContent::of(row));
             return Ok(Line::Value { id, row });
         };
-        let object =
-            export_object(id, row, vocabulary).with_context(|| format!("object {id:?}"))?;
+        let object = export_object(id, row, vocabulary)
+            .map_err(unexportable)
+            .with_context(|| format!("object {id:?}"))?;
         object.schema_ids().try_for_each(|id| self.schema(id))?;
         Ok(Line::Object(Box::new(object)))
     }
 
     fn published(&mut self, number: u32, states: &mut ChangelogScan) -> Result<()> {
-        states.rows(number, |_, key, value| {
+        states.rows(number)?.visit(|key, value| {
             let id = str::from_utf8(key)
+                .map_err(unexportable)
                 .context("a key of the states topic")?
                 .to_owned();
             let value = ExportedRecord::of(value)
+                .map_err(unexportable)
                 .with_context(|| format!("the published value of {id:?}"))?;
             self.schema(value.schema)?;
             self.out.write(&Line::Published { id, value })
@@ -327,8 +375,8 @@ impl ExportLines<'_> {
             })
     }
 
-    fn journal(&mut self, rows: &mut ChangelogScan) -> Result<()> {
-        rows.rows(0, |_, key, row| {
+    fn journal(&mut self, rows: &LastRows) -> Result<()> {
+        rows.visit(|key, row| {
             if key == journal::POSITIONS {
                 return Ok(());
             }
@@ -341,6 +389,11 @@ impl ExportLines<'_> {
     fn schema(&mut self, id: u32) -> Result<()> {
         if !self.schema_ids.insert(id) {
             return Ok(());
+        }
+        // The registry may have lost the schema, or have given its id to another one.
+        if let Some(pinned) = self.application.manifest.schemas.get(&id) {
+            let text = Some(pinned.text.clone());
+            return self.out.write(&Line::Schema { id, text });
         }
         let found = self
             .offline

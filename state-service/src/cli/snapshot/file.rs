@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write},
+    io::{BufRead as _, BufReader, BufWriter, Read, Seek as _, Write},
     path::{Path, PathBuf},
 };
 
@@ -10,12 +10,16 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use common::process::text::{is_utf16, printable};
 use engine::voting::snapshot::{ExportedObject, ExportedPartition, ExportedRecord, Vocabulary};
+use flate2::read::MultiGzDecoder;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::progress::Progress;
+use super::{numbers, progress::Progress};
+use crate::server::stored_rules::IdSpelling;
 
-pub(super) const FORMAT: u64 = 1;
+pub(super) const FORMAT: u64 = 2;
+/// It has all [numbers] as they are, and a checksum of the exact text.
+pub(super) const FIRST_FORMAT: u64 = 1;
 /// The largest object takes about half of this.
 const MAX_LINE_BYTES: u64 = 64 << 20;
 const BUFFER_BYTES: usize = 1 << 18;
@@ -79,7 +83,10 @@ pub(super) enum RowContent {
 
 impl RowContent {
     pub(super) fn of(row: &[u8]) -> Self {
-        let json = serde_json::from_slice(row).ok().map(Self::Json);
+        let json = str::from_utf8(row)
+            .ok()
+            .and_then(|text| numbers::read(text).ok())
+            .map(Self::Json);
         let exact = json.filter(|json| json.bytes().is_ok_and(|bytes| bytes == row));
         exact.unwrap_or_else(|| Self::Base64(BASE64_STANDARD.encode(row)))
     }
@@ -102,6 +109,8 @@ pub(super) struct Header {
     pub(super) partitions: u32,
     /// `None` for a service that does not vote.
     pub(super) vocabulary: Option<Vocabulary>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) spelling: Option<IdSpelling>,
 }
 
 /// The count and the checksum of lines, without their line breaks.
@@ -112,9 +121,17 @@ struct LineSum {
 }
 
 impl LineSum {
-    fn add(&mut self, line: &[u8]) {
+    fn add(&mut self, line: &str, format: u64) {
         self.lines += 1;
-        self.hash.update(line);
+        let mut from = 0;
+        // Some tools write 1.0 as 1.
+        for (at, _) in line.match_indices('.').filter(|_| format != FIRST_FORMAT) {
+            if let [b'.', b'0', b',' | b'}' | b']', ..] = line.as_bytes()[at..] {
+                self.hash.update(&line.as_bytes()[from..at]);
+                from = at + 2;
+            }
+        }
+        self.hash.update(&line.as_bytes()[from..]);
     }
 
     fn checksum(&self) -> String {
@@ -139,8 +156,8 @@ impl<'w> ExportWriter<'w> {
 
     pub(super) fn write(&mut self, line: &Line) -> Result<()> {
         self.buffer.clear();
-        serde_json::to_writer(&mut self.buffer, line)?;
-        self.sum.add(&self.buffer);
+        numbers::write(&mut self.buffer, line)?;
+        self.sum.add(str::from_utf8(&self.buffer)?, FORMAT);
         self.buffer.push(b'\n');
         self.out
             .write_all(&self.buffer)
@@ -153,6 +170,23 @@ impl<'w> ExportWriter<'w> {
         self.out.flush().context("cannot write the file")
     }
 }
+
+/// What was found at the end of a file.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct FileEnd {
+    /// The checksum of the text that was read.
+    found: String,
+    /// `None` if a person has edited the file.
+    stated: Option<String>,
+}
+
+impl FileEnd {
+    pub(super) fn is_edited(&self) -> bool {
+        self.stated.is_none()
+    }
+}
+
+const CHANGED: &str = r#"the file was changed after the export; if that is intended, replace its last line by {"end":{}}"#;
 
 /// A file that can be read several times. It stays open, so a new export with the same name does not affect it.
 pub(super) struct ExportFile {
@@ -180,36 +214,58 @@ impl ExportFile {
         open().with_context(|| path.display().to_string())
     }
 
-    /// Passes each line between the header and the end to `found`. An error names the line.
+    /// Fails if the content is not what was exported. A tool may have changed its spelling.
+    pub(super) fn check_sum(&self, end: &FileEnd) -> Result<()> {
+        let Some(stated) = end.stated.as_ref().filter(|stated| **stated != end.found) else {
+            return Ok(());
+        };
+        let mut nowhere = std::io::sink();
+        let mut again = ExportWriter::new(&mut nowhere);
+        self.read("checking", |line| again.write(&line))?;
+        ensure!(
+            *stated == again.sum.checksum(),
+            "{}: {CHANGED}",
+            self.path.display()
+        );
+        Ok(())
+    }
+
+    /// Passes each line before the last one to `found`. An error names the line.
     pub(super) fn read(
         &self,
         step: &'static str,
         mut found: impl FnMut(Line) -> Result<()>,
-    ) -> Result<()> {
+    ) -> Result<FileEnd> {
         let (mut reader, mut sum) = (LineReader::new(&self.file)?, LineSum::default());
         let (mut progress, size) = (Progress::of(step), self.file.metadata()?.len());
         let mut read = || loop {
             let text = reader
                 .next_line()?
                 .context("the file is cut off: its last line is missing")?;
-            match serde_json::from_slice(text).map_err(|error| explain(&error))? {
-                Line::Header(_) => ensure!(sum.lines == 0, "a second header"),
+            let text = str::from_utf8(text)?;
+            let line = match self.header.format {
+                FIRST_FORMAT => serde_json::from_str(text),
+                _ => numbers::read(text),
+            };
+            match line.map_err(|error| explain(&error))? {
+                Line::Header(_) if sum.lines > 0 => bail!("a second header"),
                 Line::End { lines, checksum } => {
-                    ensure!(
-                        lines.is_none_or(|lines| lines == sum.lines)
-                            && checksum.is_none_or(|stated| stated == sum.checksum()),
-                        r#"the file was changed after the export; if that is intended, replace this line by {{"end":{{}}}}"#
-                    );
+                    ensure!(lines.is_none_or(|lines| lines == sum.lines), CHANGED);
                     ensure!(
                         reader.next_line()?.is_none(),
                         "the file goes on after its end"
                     );
-                    return Ok(());
+                    return Ok(FileEnd {
+                        found: sum.checksum(),
+                        stated: checksum,
+                    });
                 }
                 line => found(line)?,
             }
-            sum.add(text);
-            progress.set(reader.bytes, size);
+            sum.add(text, self.header.format);
+            if sum.lines.is_multiple_of(1_000) {
+                progress.set((&self.file).stream_position()?, size);
+            }
         };
         read().map_err(|error: anyhow::Error| {
             anyhow!(
@@ -236,28 +292,32 @@ fn explain(error: &serde_json::Error) -> anyhow::Error {
 
 fn header(line: &[u8]) -> Result<Header> {
     ensure!(!is_utf16(line), "it is in UTF-16: save it as UTF-8");
-    ensure!(
-        !line.starts_with(b"\x1f\x8b"),
-        "it is compressed: unpack it first"
-    );
     let line: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
     match line["header"]["format"].as_u64() {
-        Some(FORMAT) => Header::deserialize(&line["header"]).context("line 1"),
-        Some(other) => bail!("it has format {other}, and this release reads format {FORMAT}"),
+        Some(FIRST_FORMAT..=FORMAT) => Header::deserialize(&line["header"]).context("line 1"),
+        Some(other) => {
+            bail!("it has format {other}, and this release reads formats up to {FORMAT}")
+        }
         None => bail!("it does not begin with the header of an export"),
     }
 }
 
 struct LineReader<'f> {
-    file: BufReader<&'f File>,
+    file: BufReader<Box<dyn Read + 'f>>,
     line: Vec<u8>,
     number: u64,
-    bytes: u64,
 }
 
 impl<'f> LineReader<'f> {
     fn new(mut file: &'f File) -> Result<Self> {
+        let mut first = [0; 2];
         file.rewind()?;
+        let is_gzip = file.read_exact(&mut first).is_ok() && first == *b"\x1f\x8b";
+        file.rewind()?;
+        let file: Box<dyn Read> = match is_gzip {
+            true => Box::new(MultiGzDecoder::new(file)),
+            false => Box::new(file),
+        };
         let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
         let byte_order_mark = "\u{feff}".as_bytes();
         if file.fill_buf()?.starts_with(byte_order_mark) {
@@ -267,29 +327,33 @@ impl<'f> LineReader<'f> {
             file,
             line: Vec::new(),
             number: 0,
-            bytes: 0,
         })
     }
 
-    /// The next line that is not empty, without white space around it.
+    /// The next line that is not empty, without white space around it. An indented object counts as one line.
     fn next_line(&mut self) -> Result<Option<&[u8]>> {
+        self.line.clear();
+        let mut is_indented = false;
         loop {
-            self.line.clear();
-            let bytes = (&mut self.file)
+            let start = self.line.len();
+            if (&mut self.file)
                 .take(MAX_LINE_BYTES)
-                .read_until(b'\n', &mut self.line)? as u64;
-            if bytes == 0 {
-                return Ok(None);
+                .read_until(b'\n', &mut self.line)?
+                == 0
+            {
+                return Ok(is_indented.then_some(&self.line));
             }
             self.number += 1;
-            self.bytes += bytes;
             ensure!(
-                bytes < MAX_LINE_BYTES,
+                (self.line.len() as u64) < MAX_LINE_BYTES,
                 "a line is longer than {} MiB",
                 MAX_LINE_BYTES >> 20
             );
-            if !self.line.trim_ascii().is_empty() {
-                return Ok(Some(self.line.trim_ascii()));
+            match self.line[start..].trim_ascii_end() {
+                b"" => self.line.truncate(start),
+                b"{" => is_indented = true,
+                part if is_indented && part != b"}" => {}
+                _ => return Ok(Some(self.line.trim_ascii())),
             }
         }
     }

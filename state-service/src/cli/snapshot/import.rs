@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use common::{
     avro::Encoder,
@@ -16,21 +16,28 @@ use engine::voting::snapshot::{ImportTarget, Vocabulary};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    application::{FoundApp, Replacement, TargetArgs, block_on},
+    application::{FoundApp, TargetArgs, block_on},
     backlog,
     check::CheckedFile,
     export::MemoryArgs,
     file::ExportFile,
     journal,
     load::Load,
-    previous,
+    plan::{FileFacts, ReplacementRequest, plan},
+    replacement::{Replacement, quoted},
+    states::PublishedStates,
 };
 use crate::{
     cli::{
         kind::{RowConverter, StateKind},
         offline::{OfflineApp, OfflineArgs, time},
     },
-    server::manifest::{Manifest, PreviousState, ReplayStart, UnfinishedImport, hex},
+    server::{
+        manifest::{Manifest, ReplayStart, hex},
+        replacement::{
+            ImportOptions, ReplacementPlan, ResumePoint, TopicStep, UnfinishedReplacement,
+        },
+    },
 };
 
 /// Give an application the state in an export file
@@ -47,7 +54,7 @@ struct ImportConfig<K: StateKind> {
     /// The file that `export` has written
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Discard the objects that the application has
+    /// Replace the objects that the application has, instead of showing what would be done
     #[arg(long)]
     replace: bool,
     /// Skip all that the reports topic has now, instead of processing what came after the export
@@ -91,68 +98,61 @@ pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
     let config: ImportConfig<K> = parse_part(args, &K::service_command());
     config
         .application
-        .run(("import", K::name()), ExitCode::FAILURE, |offline| {
+        .run_urgently(("import", K::name()), ExitCode::FAILURE, |offline| {
             run(&config, offline).map(|()| ExitCode::SUCCESS)
         })
 }
 
 fn run<K: StateKind>(config: &ImportConfig<K>, offline: &OfflineApp) -> Result<()> {
-    let mut import = Import::check(
-        ExportFile::open(&config.file)?,
-        &config.rules,
-        &config.rename,
-    )?;
-    import.skips_reports = config.skip_reports;
-    import.has_canonical_ids = config.canonical_ids;
-    if config.check {
-        return Ok(());
-    }
-    let (application, names) = (
-        FoundApp::look(offline, &config.application.kafka)?,
-        &offline.names,
-    );
-    let may_replace = config.replace || application.manifest.unfinished.is_some();
-    if !may_replace
-        && application.partitions().is_ok()
-        && block_on(application.manifests().has_objects())?
-    {
-        bail!(
-            "the application {} has objects: add --replace to discard them",
-            offline.id
-        );
-    }
-    let existing = [&names.states, &names.changelog]
-        .into_iter()
-        .find_map(|topic| application.topics.partitions(topic));
-    let new = config.partitions.unwrap_or(import.file.header.partitions);
-    let replacement = Replacement {
-        application: &application,
-        settings: &config.target,
-        partitions: existing
-            .unwrap_or(new.max(application.topics.partitions(&names.reports).unwrap_or(0))),
-        has_incidents: K::votes(),
+    let file = ExportFile::open(&config.file)?;
+    let mut options = ImportOptions {
+        skips_reports: config.skip_reports,
+        has_canonical_ids: config.canonical_ids,
+        renamed: config.rename.clone(),
     };
-    replacement.ensure_stopped()?;
-    import.check_placement(&replacement)?;
-    let previous = import.replayed_state(&replacement)?;
-    let has_other_partitions = replacement.partitions != import.file.header.partitions;
+    if config.check {
+        return Import::check(file, &config.rules, options).map(drop);
+    }
+    let application = FoundApp::look(offline, &config.application.kafka)?;
+    let unfinished = application.manifest.unfinished.as_ref();
+    if let Some(same) =
+        unfinished.filter(|stored| stored.exported_at_ms == file.header.exported_at_ms)
+        && options == ImportOptions::default()
+    {
+        output::say(format!("continuing `{}`", same.command));
+        options = same.options.clone();
+    }
+    let request = ReplacementRequest::Import {
+        partitions: config.partitions.unwrap_or(file.header.partitions),
+        skips_reports: options.skips_reports,
+    };
+    let mut import = Import::check(file, &config.rules, options)?;
+    let executes = config.replace
+        || unfinished.is_some()
+        || application.partitions().is_err()
+        || !block_on(application.manifests().has_objects())?;
+    let replacement =
+        Replacement::survey::<K>(&application, (&config.target, &config.memory), executes)?;
+    let plan = import.plan(&replacement, request)?;
+    replacement.present(&plan)?;
+    if !executes {
+        import.compare(&replacement, &plan)?;
+    }
     ensure!(
-        !(has_other_partitions && previous.is_some() || import.would_reorder(&replacement)?),
-        "the file has another number of partitions, so the time since the export cannot be repeated: import a newer file, or add \
-         --skip-reports"
+        executes,
+        "nothing was changed, because the application {} has objects: add --replace",
+        offline.id
     );
-    ensure!(
-        application.manifest.unfinished.is_some() || !import.lacks_reports(&replacement)?,
-        "Kafka has deleted reports from after the export, so the service cannot repeat that time: import a newer file, or add \
-         --skip-reports"
-    );
-    let command = format!("import {}", import.file.path.display());
-    import.run(
-        &replacement,
-        command,
-        previous.map(|state| (state, &config.memory)),
-    )
+    let kept = match import.is_present_state(&replacement, &plan) {
+        true => Some(import.file.path.clone()),
+        false => replacement.keep_old_state::<K>(Some(&import.file.path))?,
+    };
+    let command = import.command();
+    import.run(&replacement, &plan, command, kept)
 }
+
+/// Stands for the id of the reports topic if the brokers tell none. Kafka never assigns it.
+const UNTOLD_TOPIC_ID: u128 = 0;
 
 /// The import of a file without mistakes.
 pub(super) struct Import {
@@ -160,15 +160,14 @@ pub(super) struct Import {
     checked: CheckedFile,
     converter: Box<dyn RowConverter>,
     vocabulary: Option<Vocabulary>,
-    skips_reports: bool,
-    has_canonical_ids: bool,
+    options: ImportOptions,
 }
 
 impl Import {
     pub(super) fn check<K: StateKind>(
         file: ExportFile,
         rules: &K,
-        renamed: &[(String, String)],
+        options: ImportOptions,
     ) -> Result<Self> {
         let header = &file.header;
         ensure!(
@@ -177,8 +176,8 @@ impl Import {
             header.scenario,
             K::name()
         );
-        let mut converter = rules.converter(header.vocabulary.as_ref(), renamed)?;
-        let checked = CheckedFile::of(&file, &mut *converter)?;
+        let mut converter = rules.converter(header.vocabulary.as_ref(), &options.renamed)?;
+        let checked = CheckedFile::of(&file, &mut *converter, &options.renamed)?;
         let (objects, exported) = (checked.objects(), time(header.exported_at_ms));
         output::say(format!(
             "the file is complete and fits the rules: {objects} objects from {exported} UTC"
@@ -188,161 +187,214 @@ impl Import {
             checked,
             converter,
             vocabulary: K::vocabulary(),
-            skips_reports: false,
-            has_canonical_ids: false,
+            options,
         })
     }
 
-    /// Replaces the state. `command` is what finishes the import if it is interrupted. With `replayed`, the service publishes
-    /// nothing until it has come as far as that state.
+    /// The command line of this import, without the program and the settings of the service.
+    fn command(&self) -> String {
+        let mut words = vec![format!("import {} --replace", quoted(&self.file.path))];
+        words.extend(
+            self.options
+                .skips_reports
+                .then(|| "--skip-reports".to_owned()),
+        );
+        words.extend(
+            self.options
+                .has_canonical_ids
+                .then(|| "--canonical-ids".to_owned()),
+        );
+        for (old, new) in &self.options.renamed {
+            words.push(format!(
+                "--rename {}",
+                quoted(format!("{old}={new}").as_ref())
+            ));
+        }
+        words.join(" ")
+    }
+
+    pub(super) fn plan(
+        &mut self,
+        replacement: &Replacement<'_>,
+        request: ReplacementRequest,
+    ) -> Result<ReplacementPlan> {
+        let (facts, offline) = (&replacement.facts, replacement.application.offline);
+        let (topic_id, has_reports) = (
+            replacement.application.reports_id()?,
+            !facts.reports.is_empty(),
+        );
+        let exported = &mut self.checked.partitions;
+        let is_own_export = matches!(request, ReplacementRequest::Repartition { .. });
+        if topic_id.is_none()
+            && has_reports
+            && (is_own_export || backlog::has_last_records(offline, exported, &facts.reports)?)
+        {
+            for partition in exported {
+                partition.assume_topic(UNTOLD_TOPIC_ID);
+            }
+        }
+        let (partitions, header) = (facts.partitions_for(request), &self.file.header);
+        let target = ImportTarget {
+            exported: &self.checked.partitions,
+            partitions,
+            topic_id: topic_id.or(Some(UNTOLD_TOPIC_ID)),
+            first_offsets: facts.first_offsets(partitions),
+            replays: Vec::new(),
+        };
+        let positions = Vec::from_iter(
+            (0..)
+                .take(target.first_offsets.len())
+                .map(|at| target.next_offset(at)),
+        );
+        let (continues, has_votes) = (
+            target.is_same_log() && !self.options.skips_reports,
+            self.vocabulary.is_some(),
+        );
+        let file = FileFacts {
+            partitions: header.partitions,
+            exported_at_ms: header.exported_at_ms,
+            has_ordered_backlog: continues
+                && has_reports
+                && partitions != header.partitions
+                && backlog::has_ordered_records(offline, &positions, has_votes)?,
+            positions: continues.then_some(positions),
+            is_edited: self.checked.end.is_edited(),
+            misplaced: self.checked.misplaced.clone(),
+            has_votes,
+        };
+        plan(facts, request, Some(&file))
+    }
+
+    /// Is the file an export of the state that it replaces, as for a change of the rules?
+    fn is_present_state(&self, replacement: &Replacement<'_>, plan: &ReplacementPlan) -> bool {
+        let facts = &replacement.facts;
+        plan.resume == ResumePoint::Export
+            && !(self.checked.end.is_edited()
+                || facts.previous.is_lost
+                || facts.unfinished.is_some())
+            && facts
+                .previous
+                .ends
+                .iter()
+                .map(|end| &end.next_offset)
+                .eq(&plan.offsets)
+    }
+
+    /// Compares the file with the states topic, and says what happens to alarms. `None` if the service will compare them.
+    fn compare(
+        &self,
+        replacement: &Replacement<'_>,
+        plan: &ReplacementPlan,
+    ) -> Result<Option<PublishedStates<'_>>> {
+        if plan.replays {
+            return Ok(None);
+        } else if replacement.facts.states.is_none()
+            || matches!(plan.steps.last(), Some(TopicStep::EmptyStates(_)))
+        {
+            return Ok(Some(PublishedStates::none(&self.checked)));
+        }
+        let (offline, file) = (
+            replacement.application.offline,
+            (&self.file.header, &self.checked),
+        );
+        let published = PublishedStates::read(
+            offline,
+            file,
+            &*self.converter,
+            plan.resume != ResumePoint::Export,
+        )?;
+        // An interrupted command may have emptied the topic, although its alarms go on.
+        if replacement.facts.unfinished.is_none() || plan.partitions == self.file.header.partitions
+        {
+            for line in &published.changes {
+                output::say(format!("  {line}"));
+            }
+        }
+        Ok(Some(published))
+    }
+
+    /// Replaces the state. `command` is what finishes the import if it is interrupted, and the file `kept` has the old state.
     pub(super) fn run(
         mut self,
         replacement: &Replacement<'_>,
+        plan: &ReplacementPlan,
         command: String,
-        replayed: Option<(PreviousState, &MemoryArgs)>,
+        kept: Option<PathBuf>,
     ) -> Result<()> {
         let (application, offline) = (replacement.application, replacement.application.offline);
         self.register_schemas(offline)?;
         let register = |_| block_on(offline.registry.register(&offline.names.states, STATE));
         let states = self.vocabulary.as_ref().map(register).transpose()?;
-        let (previous, memory) = replayed.unzip();
-        let (layout, plan) = replacement.begin(UnfinishedImport {
+        let (header, continues) = (&self.file.header, plan.resume == ResumePoint::Export);
+        let published = self.compare(replacement, plan)?;
+        let added = published.as_ref().map_or(0, |all| {
+            all.newer
+                .keys()
+                .filter(|id| all.removed.contains(*id))
+                .count()
+        });
+        let has_journal = self.checked.has_journal
+            && !continues
+            && journal::prepare(application, replacement.replication)?;
+        let work = UnfinishedReplacement {
             command,
             file: Some(self.file.path.clone()),
-            exported_at_ms: self.file.header.exported_at_ms,
-            previous: previous.clone().unwrap_or_default(),
+            exported_at_ms: header.exported_at_ms,
+            options: self.options.clone(),
+            kept,
+            ..UnfinishedReplacement::default()
+        };
+        replacement.run(plan, work, |layout| {
+            let topic_id = application.reports_id()?;
+            let load = Load {
+                application,
+                file: &self.file,
+                checked: &self.checked,
+                target: ImportTarget {
+                    exported: &self.checked.partitions,
+                    partitions: plan.partitions,
+                    topic_id: continues.then_some(topic_id.unwrap_or(UNTOLD_TOPIC_ID)),
+                    first_offsets: plan.offsets.clone(),
+                    replays: if plan.replays {
+                        replacement.facts.previous.ends.clone()
+                    } else {
+                        Vec::new()
+                    },
+                },
+                converter: &*self.converter,
+                states: states.map(Encoder::new),
+                memory: replacement.memory,
+                has_canonical_ids: self.options.has_canonical_ids,
+                has_archive: self.vocabulary.is_some()
+                    && layout.archive.map_err(output::complain).is_ok(),
+                has_journal,
+            };
+            load.run(published)?;
+            Ok(Manifest {
+                vocabulary: self.vocabulary.clone(),
+                scenario: Some(header.scenario.clone()),
+                // An instance with another spelling then checks the ids.
+                spelling: header.spelling.clone(),
+                replay_from: match continues && plan.partitions == header.partitions {
+                    true => application.manifest.replay_from.clone(),
+                    // Earlier records were skipped, are in another log, or are on the partitions that their keys had then.
+                    false => Some(ReplayStart {
+                        topic_id: hex(topic_id),
+                        offsets: plan.offsets[..plan.partitions as usize].to_vec(),
+                    }),
+                },
+                // A repartition keeps the ids. An import has changed them to those of the registry.
+                schemas: offline.registry.pinned(),
+                ..Manifest::default()
+            })
         })?;
-        let mut target = self.target(replacement)?;
-        target.replays = previous.map(|state| state.ends).unwrap_or_default();
-        let replication = replacement.settings.replication_factor;
-        let load = Load {
-            has_journal: self.checked.has_journal
-                && !target.is_same_log()
-                && journal::prepare(application, replication)?,
-            application,
-            file: &self.file,
-            checked: &self.checked,
-            target,
-            converter: &*self.converter,
-            states: states.map(Encoder::new),
-            replay_memory: memory,
-            has_canonical_ids: self.has_canonical_ids,
-            has_archive: self.vocabulary.is_some()
-                && layout.archive.map_err(output::complain).is_ok(),
-        };
-        load.run()
-            .context("the state is incomplete, so run this command again")?;
-        let manifest = Manifest {
-            vocabulary: self.vocabulary.clone(),
-            replay_from: self.replay_start(replacement, &load.target)?,
-            // A repartition keeps the ids. An import has changed them to those of the registry.
-            schemas: offline.registry.pinned(),
-            ..Manifest::default()
-        };
-        replacement.finish(plan, &manifest)?;
         output::say(format!(
-            "done: {} has {} objects on {} partitions. Start the instances; they read {} {}",
+            "done: {} has {} objects on {} partitions. Start the instances",
             offline.id,
-            self.checked.objects(),
-            replacement.partitions,
-            offline.names.reports,
-            if self.skips_reports {
-                "from its present end on"
-            } else if load.target.is_same_log() {
-                "from the time of the export on"
-            } else {
-                "from its beginning"
-            }
+            self.checked.objects() + added,
+            plan.partitions
         ));
         Ok(())
-    }
-
-    /// Where a later reset must begin. Earlier records were skipped, are in another log, or are on the partitions that their keys had then.
-    fn replay_start(
-        &self,
-        replacement: &Replacement<'_>,
-        target: &ImportTarget<'_>,
-    ) -> Result<Option<ReplayStart>> {
-        let has_same_partitions = replacement.partitions == self.file.header.partitions;
-        if !self.skips_reports && has_same_partitions && target.is_same_log() {
-            return Ok(replacement.application.manifest.replay_from.clone());
-        }
-        Ok(Some(ReplayStart {
-            topic_id: hex(replacement.application.reports_id()?),
-            offsets: (0..target.partitions)
-                .map(|at| target.next_offset(at))
-                .collect(),
-        }))
-    }
-
-    /// The state that is replaced, if it has processed records that the file does not include.
-    fn replayed_state(&self, replacement: &Replacement<'_>) -> Result<Option<PreviousState>> {
-        let target = self.target(replacement)?;
-        if self.skips_reports || !target.is_same_log() {
-            return Ok(None);
-        }
-        let state = previous::find(replacement)?;
-        let mut ends = (0..).zip(&state.ends);
-        let is_ahead = ends.any(|(partition, end)| end.next_offset > target.next_offset(partition));
-        Ok(is_ahead.then_some(state))
-    }
-
-    /// Fails if a row would move away from the records that change it.
-    pub(super) fn check_placement(&self, replacement: &Replacement<'_>) -> Result<()> {
-        match &self.checked.misplaced {
-            Some(id) if replacement.partitions != self.file.header.partitions => bail!(
-                "the service has stored {id:?} while it processed another key, so its state needs {} partitions: keep such rows in a named store",
-                self.file.header.partitions
-            ),
-            _ => Ok(()),
-        }
-    }
-
-    /// Would the service process records on another number of partitions than they were written for, although their order
-    /// matters? They could then overtake each other, and a mute would reach only some of the objects.
-    pub(super) fn would_reorder(&self, replacement: &Replacement<'_>) -> Result<bool> {
-        let FoundApp {
-            offline, topics, ..
-        } = replacement.application;
-        if replacement.partitions == self.file.header.partitions
-            || topics.partitions(&offline.names.reports).is_none()
-        {
-            return Ok(false);
-        }
-        let target = self.target(replacement)?;
-        Ok(target.is_same_log()
-            && backlog::has_ordered_records(offline, &target, self.vocabulary.is_some())?)
-    }
-
-    /// Has the retention deleted records at which the service would continue?
-    fn lacks_reports(&self, replacement: &Replacement<'_>) -> Result<bool> {
-        let target = self.target(replacement)?;
-        Ok((0..)
-            .zip(&target.first_offsets)
-            .any(|(partition, first)| target.next_offset(partition) < *first))
-    }
-
-    fn target(&self, replacement: &Replacement<'_>) -> Result<ImportTarget<'_>> {
-        let offsets = replacement.report_offsets()?;
-        Ok(ImportTarget {
-            exported: &self.checked.partitions,
-            partitions: replacement.partitions,
-            topic_id: replacement
-                .application
-                .reports_id()?
-                .filter(|_| !self.skips_reports),
-            first_offsets: offsets
-                .iter()
-                .map(|all| {
-                    if self.skips_reports {
-                        all.end
-                    } else {
-                        all.start
-                    }
-                })
-                .collect(),
-            replays: Vec::new(),
-        })
     }
 
     /// Registers the file's schemas, unless the registry has them under the same ids. Each gets a subject of its own, because

@@ -4,7 +4,7 @@
 use anyhow::Result;
 use common::{
     kafka::{
-        self,
+        permissions::{Need, Operation},
         topics::{LARGE_RECORDS, SMALL_SEGMENTS, TopicSpec},
     },
     process::output,
@@ -14,6 +14,7 @@ use super::{
     application::{FoundApp, block_on},
     changelog::ChangelogScan,
     export::MemoryArgs,
+    last_rows::LastRows,
 };
 
 /// The key of the row with the notifier's positions in the states topic. They apply to no other topic, so they are not exported.
@@ -26,16 +27,21 @@ pub(super) fn topic(application: &FoundApp<'_>) -> String {
 }
 
 /// `None` if no notifier has run, or this user may not read its journal.
-pub(super) fn open(application: &FoundApp<'_>, memory: &MemoryArgs) -> Option<ChangelogScan> {
-    let topic = topic(application);
-    application.topics.partitions(&topic)?;
-    let scan = ChangelogScan::open(application.offline, &topic, memory.memory_mb);
-    let readable = scan.and_then(|mut scan| scan.read(0, |_, _, _| Ok(false)).map(|()| scan));
-    readable
-        .inspect_err(|error| {
-            output::complain(format!("{topic} is left out: {}", kafka::explain(error)));
-        })
-        .ok()
+pub(super) fn read(application: &FoundApp<'_>, memory: &MemoryArgs) -> Result<Option<LastRows>> {
+    let (topic, topics) = (topic(application), &application.topics);
+    if topics.partitions(&topic).is_none() {
+        return Ok(None);
+    }
+    if let Err(missing) = block_on(topics.check_permissions(
+        application.kafka,
+        &[Need::topic(&topic, &[Operation::Read])],
+    )) {
+        output::complain(format!("{topic} is left out: {missing}"));
+        return Ok(None);
+    }
+    ChangelogScan::open(application.offline, &topic, memory.memory_mb)?
+        .rows(0)
+        .map(Some)
 }
 
 /// Creates the journal. Returns `false` if a notifier has already used it, and so has its own knowledge.
@@ -44,8 +50,8 @@ pub(super) fn prepare(application: &FoundApp<'_>, replication: i32) -> Result<bo
     if application.topics.partitions(&name).is_some() {
         let mut is_used = false;
         ChangelogScan::open(application.offline, &name, 0)?.read(0, |_, key, _| {
-            is_used = key == POSITIONS;
-            Ok(!is_used)
+            is_used |= key == POSITIONS;
+            Ok(())
         })?;
         return Ok(!is_used);
     }

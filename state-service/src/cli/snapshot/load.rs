@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use common::{
     avro::{Encoder, wire},
     kafka::partitioner::partition_of,
@@ -26,10 +26,11 @@ use super::{
     journal,
     rows::{self, NewChangelog, TopicBatch},
     states::{PublishedStates, state_hash, value_hash},
+    topics::TopicEditor,
 };
 use crate::cli::kind::RowConverter;
 
-/// What is written where. The changelog must be empty.
+/// What is written where.
 pub(super) struct Load<'a> {
     pub(super) application: &'a FoundApp<'a>,
     pub(super) file: &'a ExportFile,
@@ -38,8 +39,7 @@ pub(super) struct Load<'a> {
     pub(super) converter: &'a dyn RowConverter,
     /// `None` for a service that does not vote.
     pub(super) states: Option<Encoder<State>>,
-    /// Set if the service will replay records, and then compare its outputs with the states topic by itself.
-    pub(super) replay_memory: Option<&'a MemoryArgs>,
+    pub(super) memory: &'a MemoryArgs,
     pub(super) has_canonical_ids: bool,
     pub(super) has_archive: bool,
     /// Does the notifier get the journal in the file?
@@ -84,31 +84,28 @@ fn archived_hash(value: &[u8]) -> u128 {
 }
 
 impl Load<'_> {
-    pub(super) fn run(&self) -> Result<()> {
+    /// `published` is `None` if the service will replay records, and then compare its outputs with the states topic by itself.
+    pub(super) fn run(&self, published: Option<PublishedStates<'_>>) -> Result<()> {
         let (offline, partitions) = (self.application.offline, self.target.partitions);
         let (writer, names) = (&rows::writer(self.application)?, &offline.names);
+        let editor = TopicEditor::connect(self.application.kafka)?;
         let mut out = LoadOutput {
-            changelog: NewChangelog::new(self.application, writer, partitions),
-            states: TopicBatch::new(writer, &names.states),
-            published: None,
+            changelog: NewChangelog::new(self.application, writer, partitions, self.memory)?,
+            states: TopicBatch::new(writer, &names.states)
+                .with_max_age(editor.max_age_ms(&names.states)?),
+            published,
         };
-        match self.replay_memory {
-            Some(memory) => out.changelog.add_published(memory)?,
-            None => {
-                out.published = Some(PublishedStates::read(
-                    offline,
-                    self.checked,
-                    self.states.is_some(),
-                )?);
-            }
+        if out.published.is_none() {
+            out.changelog.add_published()?;
         }
-        let mut archive = TopicBatch::new(writer, &names.incidents);
+        let mut archive = TopicBatch::new(writer, &names.incidents)
+            .with_max_age(editor.max_age_ms(&names.incidents)?);
         let journal_topic = journal::topic(self.application);
         let mut journal = TopicBatch::new(writer, &journal_topic);
         let (archive_partitions, archived) = self.read_archive()?;
         let (mut new_ids, mut exported_partition) = (HashSet::new(), 0);
         let schemas = self.converter.schemas();
-        self.file.read("importing", |line| {
+        let end = self.file.read("importing", |line| {
             // A service that does not vote can keep a row on any partition. The engine's own rows have no object.
             let place = |id: &str| match partitions == self.file.header.partitions || id.is_empty()
             {
@@ -121,6 +118,7 @@ impl Load<'_> {
                         let old = std::mem::replace(&mut object.id, id);
                         if let Some(published) = &mut out.published {
                             published.removed.remove(&object.id);
+                            published.newer.remove(&old);
                             published.removed.insert(old);
                         }
                     }
@@ -168,13 +166,22 @@ impl Load<'_> {
                 _ => Ok(()),
             }
         })?;
-        for id in out.published.into_iter().flat_map(|all| all.removed) {
-            (out.states).add(
-                partition_of(id.as_bytes(), partitions),
-                None,
-                id.into(),
-                None,
-            )?;
+        ensure!(
+            end == self.checked.end,
+            "the file has changed since it was checked"
+        );
+        if let Some(PublishedStates { removed, newer, .. }) = out.published {
+            for id in removed {
+                let partition = partition_of(id.as_bytes(), partitions);
+                match newer.get(&id) {
+                    Some(state) => out.changelog.add(
+                        partition,
+                        row_key(OBJECT, id.as_bytes()),
+                        self.converter.row_with_state(None, state)?,
+                    )?,
+                    None => out.states.add(partition, None, id.into(), None)?,
+                }
+            }
         }
         out.states.flush()?;
         archive.flush()?;
@@ -201,6 +208,10 @@ impl Load<'_> {
             (out.changelog).add_schema(partition, self.converter.schemas().id(schema_id)?);
         }
         let row = self.converter.row(object)?;
+        if let Some(state) = out.published.as_ref().and_then(|all| all.newer.get(&id)) {
+            let row = self.converter.row_with_state(Some(&row), state)?;
+            return (out.changelog).add(partition, row_key(OBJECT, id.as_bytes()), row);
+        }
         // The state has its verdict as the previous one too, so that consumers do not take it for a transition.
         let state = self
             .converter

@@ -12,22 +12,22 @@ use super::{application::FoundApp, changelog::ChangelogScan, export::MemoryArgs}
 /// Maximum number of objects that one line names.
 const MAX_NAMED: usize = 10;
 
-/// The number of objects with one kind of loss, and some of their names.
+/// The number of objects of one kind, and some of their names.
 #[derive(Default)]
-struct LossList {
+pub(super) struct ObjectList {
     count: u64,
     names: Vec<String>,
 }
 
-impl LossList {
-    fn add(&mut self, name: &str) {
+impl ObjectList {
+    pub(super) fn add(&mut self, name: &str) {
         self.count += 1;
         if self.names.len() < MAX_NAMED {
             self.names.push(printable(name).to_string());
         }
     }
 
-    fn line(&self, what: &str) -> Option<String> {
+    pub(super) fn line(&self, what: &str) -> Option<String> {
         let more = if self.count > MAX_NAMED as u64 {
             ", ..."
         } else {
@@ -48,10 +48,10 @@ pub(super) fn describe(
 ) -> Result<Vec<String>> {
     let offline = application.offline;
     let mut changelog = ChangelogScan::open(offline, &offline.names.changelog, memory.memory_mb)?;
-    let [mut incidents, mut removed, mut weakened, mut values] = <[LossList; 4]>::default();
+    let [mut incidents, mut removed, mut weakened, mut values] = <[ObjectList; 4]>::default();
     for (partition, first_ms) in (0..).zip(first_ms).take(changelog.partitions()) {
         let Some(first_ms) = *first_ms else { continue };
-        changelog.rows(partition, |_, key, row| {
+        changelog.rows(partition)?.visit(|key, row| {
             let Some(id) = key
                 .strip_prefix(&[OBJECT])
                 .filter(|_| NamedKey::of(key).is_none())

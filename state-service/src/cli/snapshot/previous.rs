@@ -1,6 +1,6 @@
 //! Finds out how far the state that is being replaced has come. Its changelog may be lost or damaged.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use anyhow::Result;
 use engine::{
@@ -12,36 +12,27 @@ use engine::{
 };
 
 use super::{
-    application::{FoundApp, Replacement, block_on},
+    application::{FoundApp, block_on},
     changelog::ChangelogScan,
 };
-use crate::server::manifest::PreviousState;
+use crate::server::replacement::PreviousState;
 
-/// An interrupted command has deleted the changelog, and has left its findings in the manifest.
-pub(super) fn find(replacement: &Replacement<'_>) -> Result<PreviousState> {
-    let application = replacement.application;
+/// `reports` has the offsets of the reports topic. An interrupted command has left its findings in the manifest.
+pub(super) fn find(application: &FoundApp<'_>, reports: &[Range<i64>]) -> Result<PreviousState> {
     if let Some(unfinished) = &application.manifest.unfinished
-        && unfinished.previous.partitions == replacement.partitions
+        && unfinished.previous.partitions > 0
     {
         return Ok(unfinished.previous.clone());
     }
-    let (offline, names) = (application.offline, &application.offline.names);
-    let mut state = PreviousState {
-        partitions: replacement.partitions,
-        ..PreviousState::default()
-    };
+    let (names, mut state) = (&application.offline.names, PreviousState::default());
     let stored = read_changelog(application, &mut state)?;
-    let reports = replacement.report_offsets()?;
     let group = match application.topics.partitions(&names.reports) {
         Some(count) if stored.len() < reports.len() => {
             block_on(application.manifests().group_offsets(count))?
         }
         _ => Vec::new(),
     };
-    let states = match application.topics.partitions(&names.states) {
-        Some(_) => offline.open(&names.states)?.offsets(0)?,
-        None => Vec::new(),
-    };
+    let states = application.offsets(&names.states)?;
     // After a lost changelog, only the states topic may show that records were processed.
     let has_lost_all = stored.is_empty()
         && group.iter().all(Option::is_none)
@@ -79,9 +70,10 @@ fn read_changelog(
             match row {
                 Some(row) if is_source => sources.insert(key.to_vec(), row.to_vec()),
                 Some(row) if !key.starts_with(&[OBJECT]) => rows.insert(key.to_vec(), row.to_vec()),
-                _ => None,
+                Some(_) => None,
+                None => sources.remove(key).or(rows.remove(key)),
             };
-            Ok(true)
+            Ok(())
         })?;
         (state.sources).extend(sources.values().flat_map(|row| serde_json::from_slice(row)));
         let Ok(partition) = ExportedPartition::of(number, &rows, None, topic_id) else {

@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, fs, path::PathBuf, process::ExitCode};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Parser;
 use common::process::{
     config::{Validate, parse_part, program},
@@ -10,12 +10,17 @@ use common::process::{
 };
 
 use super::{
-    application::{FoundApp, Replacement, TargetArgs},
+    application::{FoundApp, TargetArgs},
     export::{Export, MemoryArgs},
     file::ExportFile,
     import::Import,
+    plan::{ReplacementRequest, plan},
+    replacement::Replacement,
 };
-use crate::cli::{kind::StateKind, offline::OfflineArgs};
+use crate::{
+    cli::{kind::StateKind, offline::OfflineArgs},
+    server::replacement::ImportOptions,
+};
 
 /// Spread the state of an application over more partitions
 ///
@@ -58,7 +63,7 @@ pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
     let config: RepartitionConfig<K> = parse_part(args, &K::service_command());
     config
         .application
-        .run(("repartition", K::name()), ExitCode::FAILURE, |offline| {
+        .run_urgently(("repartition", K::name()), ExitCode::FAILURE, |offline| {
             run(
                 &config,
                 &FoundApp::look(offline, &config.application.kafka)?,
@@ -73,6 +78,7 @@ fn run<K: StateKind>(config: &RepartitionConfig<K>, application: &FoundApp<'_>) 
         .offline
         .registry
         .pin(application.manifest.schemas.clone());
+    application.check_scenario(K::name())?;
     let command = format!("repartition --to {to} --execute");
     let unfinished =
         (application.manifest.unfinished.as_ref()).filter(|import| import.command == command);
@@ -87,87 +93,33 @@ fn run<K: StateKind>(config: &RepartitionConfig<K>, application: &FoundApp<'_>) 
             return Ok(());
         }
     }
-    for topic in [&names.reports, &names.states, &names.changelog] {
-        let found = application.topics.partitions(topic).unwrap_or(0);
-        ensure!(
-            found <= to,
-            "topic {topic} has {found} partitions, and Kafka cannot remove any"
-        );
-    }
-    let usual = config
-        .target
-        .state_dir
-        .join(format!("{}.repartition.jsonl", application.offline.id));
-    let path = (config.file.as_ref())
-        .or(unfinished.and_then(|import| import.file.as_ref()))
-        .unwrap_or(&usual);
-    let replacement = Replacement {
+    let request = ReplacementRequest::Repartition { to };
+    let replacement = Replacement::survey::<K>(
         application,
-        settings: &config.target,
-        partitions: to,
-        has_incidents: K::votes(),
-    };
-    output::say(match unfinished {
-        Some(_) => format!(
-            "  {}: has the state, from a run that was interrupted",
-            path.display()
-        ),
-        None => format!("  {}: gets the state until all is done", path.display()),
-    });
-    if replacement.is_too_small(&names.reports) {
-        output::say(format!(
-            "  {}: grows to {to} partitions, and keeps its records",
-            names.reports
-        ));
-    }
-    for topic in [&names.changelog, &names.states] {
-        output::say(format!(
-            "  {topic}: created again with {to} partitions and the usual settings, and gets all objects"
-        ));
-    }
-    output::say(format!(
-        "  {}, {} and all stores: emptied",
-        names.instances, names.plans
-    ));
+        (&config.target, &config.memory),
+        config.execute,
+    )?;
+    replacement.present(&plan(&replacement.facts, request, None)?)?;
     if !config.execute {
         output::say("nothing was changed; stop all instances, and add --execute");
         return Ok(());
     }
-    replacement.ensure_stopped()?;
+    let path = match (config.file.as_ref()).or(unfinished.and_then(|stored| stored.file.as_ref())) {
+        Some(path) => path.clone(),
+        None => replacement.own_file("repartition")?,
+    };
     if unfinished.is_none() {
-        if config.file.is_none() {
-            fs::create_dir_all(&config.target.state_dir).context("cannot create --state-dir")?;
-        }
-        Export::prepare::<K>(application, &config.memory)?.save(path)?;
+        Export::prepare::<K>(application, &config.memory)?.save(&path)?;
     }
-    let file = ExportFile::open(path)?;
+    let file = ExportFile::open(&path)?;
     ensure!(
-        unfinished.is_none_or(|import| import.exported_at_ms == file.header.exported_at_ms),
+        unfinished.is_none_or(|stored| stored.exported_at_ms == file.header.exported_at_ms),
         "{} is not the file of the interrupted run",
         path.display()
     );
-    let import = Import::check(file, &config.rules, &[])?;
-    // An interrupted run must be able to finish, because no instance can start before.
-    if unfinished.is_none() {
-        let checked = import.check_placement(&replacement).and_then(|()| {
-            ensure!(
-                !import.would_reorder(&replacement)?,
-                "{} is not processed yet: {}start an instance, let it catch up, and try again",
-                if K::votes() {
-                    "an operator's command"
-                } else {
-                    "a record"
-                },
-                if K::votes() {
-                    ""
-                } else {
-                    "stop the producers, leave out --source-topic, "
-                }
-            );
-            Ok(())
-        });
-        checked.inspect_err(|_| drop(fs::remove_file(path)))?;
-    }
-    import.run(&replacement, command, None)?;
+    let kept = Some(file.path.clone());
+    let mut import = Import::check(file, &config.rules, ImportOptions::default())?;
+    let plan = import.plan(&replacement, request)?;
+    import.run(&replacement, &plan, command, kept)?;
     Ok(fs::remove_file(path)?)
 }

@@ -1,14 +1,13 @@
-//! Fills a new changelog.
+//! Writes a new state over the old one in the changelog.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use common::{avro::wire, kafka::RecordWriter, process::time::now_ms};
 use engine::{
     runtime::{store::digest, task::replay},
     voting::snapshot::ImportTarget,
 };
-use futures_util::future::try_join_all;
 use rdkafka::producer::FutureRecord;
 
 use super::{
@@ -31,6 +30,9 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Memory of a waiting record without its key and value, in bytes.
 const RECORD_BYTES: usize = 400;
 
+/// Time that a record may take to reach its broker, in ms.
+const DELIVERY_MS: i64 = 300_000;
+
 /// The partition, the timestamp, the key and the value of a record.
 type WaitingRecord = (u32, Option<i64>, Vec<u8>, Option<Vec<u8>>);
 
@@ -40,6 +42,7 @@ pub(super) struct TopicBatch<'w> {
     topic: &'w str,
     records: Vec<WaitingRecord>,
     bytes: usize,
+    max_age_ms: i64,
 }
 
 impl<'w> TopicBatch<'w> {
@@ -49,7 +52,13 @@ impl<'w> TopicBatch<'w> {
             topic,
             records: Vec::new(),
             bytes: 0,
+            max_age_ms: i64::MAX,
         }
+    }
+
+    /// For a topic that refuses older timestamps. They are moved forward.
+    pub(super) fn with_max_age(self, max_age_ms: i64) -> Self {
+        Self { max_age_ms, ..self }
     }
 
     pub(super) fn add(
@@ -69,6 +78,7 @@ impl<'w> TopicBatch<'w> {
     }
 
     pub(super) fn flush(&mut self) -> Result<()> {
+        let earliest_ms = now_ms() - self.max_age_ms + DELIVERY_MS.min(self.max_age_ms);
         let records = self
             .records
             .iter()
@@ -77,7 +87,7 @@ impl<'w> TopicBatch<'w> {
                 partition: Some(partition.cast_signed()),
                 payload: value.as_deref(),
                 key: Some(key.as_slice()),
-                timestamp: *at_ms,
+                timestamp: at_ms.map(|ms| ms.max(earliest_ms)),
                 headers: None,
             });
         if !self.records.is_empty() {
@@ -103,6 +113,9 @@ pub(super) struct NewChangelog<'a> {
     application: &'a FoundApp<'a>,
     batch: TopicBatch<'a>,
     partitions: Vec<LoadedPartition>,
+    /// The offsets of the old state in each partition.
+    old: Vec<Range<i64>>,
+    memory: &'a MemoryArgs,
 }
 
 impl<'a> NewChangelog<'a> {
@@ -110,12 +123,22 @@ impl<'a> NewChangelog<'a> {
         application: &'a FoundApp<'a>,
         writer: &'a RecordWriter,
         partitions: u32,
-    ) -> Self {
-        Self {
+        memory: &'a MemoryArgs,
+    ) -> Result<Self> {
+        let topic = &application.offline.names.changelog;
+        let old = application.offline.open(topic)?.offsets(0)?;
+        ensure!(
+            old.len() == partitions as usize,
+            "topic {topic} has {} partitions instead of {partitions}",
+            old.len()
+        );
+        Ok(Self {
             application,
-            batch: TopicBatch::new(writer, &application.offline.names.changelog),
+            old,
+            memory,
+            batch: TopicBatch::new(writer, topic),
             partitions: vec![LoadedPartition::default(); partitions as usize],
-        }
+        })
     }
 
     pub(super) fn add(&mut self, partition: u32, key: Vec<u8>, row: Vec<u8>) -> Result<()> {
@@ -130,11 +153,12 @@ impl<'a> NewChangelog<'a> {
     }
 
     /// Adds the last record of each key in the states topic, with which a replay compares its result.
-    pub(super) fn add_published(&mut self, memory: &MemoryArgs) -> Result<()> {
+    pub(super) fn add_published(&mut self) -> Result<()> {
         let offline = self.application.offline;
-        let mut states = ChangelogScan::open(offline, &offline.names.states, memory.memory_mb)?;
+        let mut states =
+            ChangelogScan::open(offline, &offline.names.states, self.memory.memory_mb)?;
         for partition in 0..self.partitions.len().try_into()? {
-            states.rows(partition, |_, key, value| {
+            states.rows(partition)?.visit(|key, value| {
                 if let Ok((id, _)) = wire::split(value) {
                     self.add_schema(partition, id);
                 }
@@ -148,28 +172,39 @@ impl<'a> NewChangelog<'a> {
         Ok(())
     }
 
-    /// Writes the mutes, the clock and the position of each partition.
+    /// Checks what Kafka has stored, and deletes the rest of the old state. Then writes the mutes, the clock and the position of
+    /// each partition.
     pub(super) fn finish(mut self, target: &ImportTarget<'_>) -> Result<()> {
         self.batch.flush()?;
-        let TopicBatch { writer, topic, .. } = self.batch;
-        let all = (0..).zip(keys_of(target.partitions)).zip(self.partitions);
-        let writes = all.map(
-            async |((number, mute_key), found): ((u32, String), LoadedPartition)| {
-                for (key, row) in target.rows(
-                    (number, &mute_key),
-                    found.digest,
-                    found.schema_ids.into_iter(),
-                    now_ms(),
-                )? {
-                    let record = FutureRecord::to(topic)
-                        .partition(number.cast_signed())
-                        .key(&key);
-                    let written = writer.write(record.payload(&row.unwrap_or_default())).await;
-                    written.with_context(|| format!("cannot write to topic {topic}"))?;
+        let topic = self.batch.topic;
+        let mut changelog =
+            ChangelogScan::open(self.application.offline, topic, self.memory.memory_mb)?;
+        for ((number, mute_key), loaded) in
+            (0..).zip(keys_of(target.partitions)).zip(self.partitions)
+        {
+            let (mut left, mut stored) = (changelog.new_table(), 0_u64);
+            changelog.read(number, |offset, key, row| {
+                if offset < self.old[number as usize].end {
+                    return left.put(key, row.map(|_| &[][..]));
                 }
-                anyhow::Ok(())
-            },
-        );
-        block_on(try_join_all(writes)).map(drop)
+                stored = stored.wrapping_add(digest::of_row(key, row.unwrap_or_default()));
+                left.put(key, None)
+            })?;
+            ensure!(
+                stored == loaded.digest,
+                "partition {number} of {topic} has other rows than were written"
+            );
+            let last = target.rows(
+                (number, &mute_key),
+                loaded.digest,
+                loaded.schema_ids.into_iter(),
+                now_ms(),
+            )?;
+            last.iter().try_for_each(|(key, _)| left.put(key, None))?;
+            left.visit(|key, _| self.batch.add(number, None, key.to_vec(), None))?;
+            last.into_iter()
+                .try_for_each(|(key, row)| self.batch.add(number, None, key, row))?;
+        }
+        self.batch.flush()
     }
 }

@@ -178,7 +178,7 @@ async fn who_was_frozen_during_a_reset_ends_and_comes_back_from_nothing() -> Res
         ends_saying(&mut frozen, "was reset").await?;
         all_at_version(&api, 2).await?;
 
-        // The stores of this instance belong to the deleted changelog. After its restart, it must begin with empty
+        // The stores of this instance belong to the replaced state. After its restart, it must begin with empty
         // stores.
         frozen.restart().await?;
         frozen.ready().await?;

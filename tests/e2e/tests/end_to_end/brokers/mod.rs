@@ -79,7 +79,7 @@ async fn not_ready_within(patience: Duration, api: &Api, words: &[&str]) -> Resu
 }
 
 /// Gives a user a permission, with `kafka-acls --add` and these options.
-async fn allow(kafka: &Kafka, user: &str, options: &str) -> Result<()> {
+pub(crate) async fn allow(kafka: &Kafka, user: &str, options: &str) -> Result<()> {
     let mut command = kafka.tool("org.apache.kafka.tools.AclCommand");
     command
         .args(["--bootstrap-server", kafka.bootstrap(), "--add", "--force"])

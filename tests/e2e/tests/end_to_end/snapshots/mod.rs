@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 
+mod clusters;
+mod export;
 mod repartition;
 mod reset;
 mod restore;
@@ -90,6 +92,24 @@ impl Pager {
         .await?;
         self.events_at_least(paged + 1).await
     }
+}
+
+/// A command that is killed when it is dropped.
+fn command(app: &Application, line: &str) -> Result<tokio::process::Command> {
+    let mut command = tokio::process::Command::new(e2e::binary("state-service")?);
+    command
+        .args(line.split(' '))
+        .current_dir(app.folder())
+        .kill_on_drop(true);
+    command.args([
+        "--application-id",
+        app.id(),
+        "--bootstrap-servers",
+        app.bootstrap(),
+        "--schema-registry-url",
+        app.registry_url(),
+    ]);
+    Ok(command)
 }
 
 /// Runs a command, which must end with `code` and say `text`.

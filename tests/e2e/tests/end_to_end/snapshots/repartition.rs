@@ -11,7 +11,7 @@ use common::{
 };
 use e2e::{Application, TIMEOUT, eventually, run_test, until};
 
-use super::{Pager, fill, run, sites, states, vote};
+use super::{Pager, command, fill, run, sites, states, vote};
 use crate::{misconfiguration::ends_saying, report};
 
 const GROW: &str = "repartition --to 32 --execute --quorum 1 --freshness 1h";
@@ -19,20 +19,7 @@ const FLAGS: [(&str, &str); 3] = [("partitions", "8"), ("quorum", "1"), ("freshn
 
 /// Kills the command after it has added the partitions.
 async fn interrupt(app: &Application) -> Result<()> {
-    let mut command = tokio::process::Command::new(e2e::binary("state-service")?);
-    command
-        .args(GROW.split(' '))
-        .current_dir(app.folder())
-        .kill_on_drop(true);
-    command.args([
-        "--application-id",
-        app.id(),
-        "--bootstrap-servers",
-        app.bootstrap(),
-    ]);
-    let mut child = command
-        .args(["--schema-registry-url", app.registry_url()])
-        .spawn()?;
+    let mut child = command(app, GROW)?.spawn()?;
     let (topics, reports) = (app.topics()?, app.names().reports);
     until(
         "more partitions",

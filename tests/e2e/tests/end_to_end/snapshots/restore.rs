@@ -45,7 +45,7 @@ async fn the_state_moves_to_new_topics_and_an_empty_registry() -> Result<()> {
         other.lock()?;
         run(app, "export state.jsonl", 1, "another export").await?;
         other.unlock()?;
-        // With so little memory, each partition is read in several parts.
+        // With so little memory, each partition goes through a temporary file.
         run(app, "export state.jsonl --memory-mb 1", 0, "400 objects").await?;
 
         let registry = Registry::start().await?;
@@ -88,7 +88,7 @@ async fn a_backup_replaces_a_lost_changelog_or_undoes_a_mistake() -> Result<()> 
         run(app, "export backup.jsonl", 0, "10 objects").await?;
         run(app, "import backup.jsonl --replace", 1, "a still runs").await?;
         service.api().await?.delete("site-001.example").await?;
-        vote(&service, &["new.example"], "edge", "UNDER_ATTACK").await?;
+        vote(&service, &["new.example"], "edge", "CLEAR").await?;
         let latest = states(app, &service).await?;
         service.terminate().await?;
 
@@ -165,6 +165,52 @@ async fn a_backup_replaces_a_lost_changelog_or_undoes_a_mistake() -> Result<()> 
             topics.states().await?.len() == published + 2,
             "only the two differences"
         );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn going_back_neither_raises_a_past_alarm_nor_ends_a_present_one() -> Result<()> {
+    run_test("going-back", async |app| {
+        let flags = [&FLAGS[..], &[("incident-ends-after", "1s")]].concat();
+        let (mut service, sites) = (app.state_service("a", &flags)?, sites(6));
+        fill(&service, &sites).await?;
+        let pager = Pager::start(app).await?;
+        run(app, "export backup.jsonl", 0, "6 objects").await?;
+        vote(&service, &[&sites[1]], "edge", "CLEAR").await?;
+        vote(
+            &service,
+            &[&sites[5], "new.example"],
+            "edge",
+            "UNDER_ATTACK",
+        )
+        .await?;
+        let paged = pager.events_at_least(6).await?.len();
+        let verdicts = async |service: &Service| {
+            let all = states(app, service).await?.into_iter();
+            anyhow::Ok(Vec::from_iter(
+                all.map(|one| (one.object_id, one.verdict, one.version)),
+            ))
+        };
+        let before = verdicts(&service).await?;
+        service.terminate().await?;
+        let said = run(
+            app,
+            "import backup.jsonl --replace --skip-reports",
+            0,
+            "since the export: 3",
+        )
+        .await?;
+        ensure!(said.contains("has 7 objects"), "{said}");
+        service.restart().await?;
+        ensure!(verdicts(&service).await? == before);
+        vote(&service, &["last.example"], "edge", "UNDER_ATTACK").await?;
+        let events = pager.events_until("last.example").await?;
+        ensure!(events.len() == paged + 1, "{events:?}");
+        vote(&service, &["new.example"], "edge", "CLEAR").await?;
+        let events = pager.events_at_least(paged + 2).await?;
+        ensure!(events[paged + 1].contains("resolve"), "{events:?}");
         Ok(())
     })
     .await

@@ -94,7 +94,7 @@ const OF_NUMBERS: &[Change<'_>] = &[
         "step",
         "step = 10",
         "step = 5",
-        Err("10 would be read as 5"),
+        Err("200 would be read as 100"),
     ),
     (
         "measurement",

@@ -80,7 +80,7 @@ async fn an_inserted_verdict_is_refused_until_the_objects_are_converted() -> Res
 
         vote(&service, &["slow.example"], "a", "SLOW").await?;
         edit(app, &mut service, inserted, "{ name = \"DOWN\"").await?;
-        ends_saying(&mut service, "SLOW would be read as DOWN").await?;
+        ends_saying(&mut service, "DOWN would be unknown").await?;
         run(app, EXPORT, 0, "2 objects").await?;
         run(app, IMPORT, 1, "--rename SLOW=VERDICT").await?;
         run(app, &format!("{IMPORT} --rename SLOW=UP"), 0, "done").await?;
@@ -107,7 +107,7 @@ async fn votes_with_another_step_are_computed_from_their_reports() -> Result<()>
             json!({"object_id": "shop.example", "agent_id": "a", "requests_per_second": 204});
         call(&service, Method::POST, "reports?wait=30s", report).await?;
         edit(app, &mut service, "step = 10", "step = 4").await?;
-        ends_saying(&mut service, "10 would be read as 4").await?;
+        ends_saying(&mut service, "200 would be read as 80").await?;
         run(app, EXPORT, 0, "1 objects").await?;
         run(app, IMPORT, 0, "done").await?;
         service.restart().await?;
@@ -197,6 +197,65 @@ async fn without_a_manifest_an_export_needs_the_archived_rules() -> Result<()> {
         )
         .await
         .map(drop)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_verdict_can_be_taken_back_unless_an_object_has_it() -> Result<()> {
+    run_test("canary", async |app| {
+        let rules = "name = 'canary'\nfreshness = '1h'\nverdicts = [{ name = 'UP', severity = 'normal' }, { name = 'DOWN', severity = 'critical' }]";
+        fs::write(app.folder().join("new.toml"), rules.replace("}]", "}, { name = 'SLOW', severity = 'warning' }]"))?;
+        let mut service = start(app, rules).await?;
+        vote(&service, &["shop"], "a", "DOWN").await?;
+        let mut canary = app.state_service("canary", &[("scenario", "new.toml")])?;
+        canary.ready().await?;
+        edit(app, &mut service, "1h", "2h").await?;
+        service.ready().await?;
+        service.terminate().await?;
+        states(app, &canary).await?;
+        vote(&canary, &["slow"], "a", "SLOW").await?;
+        service.restart().await?;
+        ends_saying(&mut service, "SLOW would be unknown").await?;
+        canary.api().await?.delete("slow").await?;
+        canary.terminate().await?;
+        service.restart().await?;
+        ensure!(states(app, &service).await?.len() == 1);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_prefix_is_refused_while_a_network_is_banned() -> Result<()> {
+    run_test("prefix", async |app| {
+        let rules = include_str!("../../../../../scenarios/from-file/address-ban.toml");
+        let mut service = start(app, rules).await?;
+        for agent in ["a", "b"] {
+            vote(&service, &["2001:db8::1"], agent, "BANNED").await?;
+        }
+        service.terminate().await?;
+        for prefix in ["ipv6_prefix = 128", "ipv6_prefix = 56"] {
+            fs::write(
+                app.folder().join("rules.toml"),
+                rules.replace("ipv6_prefix = 64", prefix),
+            )?;
+            service.restart().await?;
+            ends_saying(&mut service, "its agents could not end that").await?;
+        }
+        run(app, EXPORT, 0, "1 objects").await?;
+        run(app, &format!("{IMPORT} --canonical-ids"), 0, "done").await?;
+        service.restart().await?;
+        service.ready().await?;
+        for agent in ["a", "b"] {
+            vote(&service, &["2001:db8::1"], agent, "ALLOWED").await?;
+        }
+        let after = states(app, &service).await?;
+        ensure!(
+            after.iter().all(|one| one.verdict == "ALLOWED"),
+            "{after:?}"
+        );
+        Ok(())
     })
     .await
 }

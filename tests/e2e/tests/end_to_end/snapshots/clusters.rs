@@ -1,0 +1,260 @@
+//! Runs the commands that replace the state on clusters with other settings than ours, and kills them.
+
+use std::{collections::BTreeSet, fs, process::Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use e2e::{Application, TIMEOUT, eventually, run_test, run_test_with};
+use rdkafka::admin::{AdminOptions, ResourceSpecifier};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+use super::{Pager, command, fill, run, sites, states, vote};
+use crate::brokers::{admin, own_kafka};
+
+const FLAGS: [(&str, &str); 3] = [("partitions", "2"), ("quorum", "1"), ("freshness", "1h")];
+const RESET: &str = "reset --execute";
+const IMPORT: &str = "import backup.jsonl --replace --quorum 1 --freshness 1h";
+const GROW: &str = "repartition --to 3 --execute --quorum 1 --freshness 1h";
+const OWN_SETTINGS: [(&str, &str); 3] = [
+    ("cleanup.policy", "compact"),
+    ("max.message.bytes", "8388608"),
+    ("retention.ms", "123456789"),
+];
+
+/// Kills a command after the first step that is not among the `finished` ones. Returns `false` if it has ended without one.
+async fn kill_after_next_step(
+    app: &Application,
+    line: &str,
+    finished: &mut BTreeSet<String>,
+) -> Result<bool> {
+    let mut child = command(app, line)?.stdout(Stdio::piped()).spawn()?;
+    let mut said = BufReader::new(child.stdout.take().context("no output")?).lines();
+    while let Some(step) = said.next_line().await? {
+        if step.starts_with("finished: ") && finished.insert(step) {
+            child.kill().await?;
+            return Ok(true);
+        }
+    }
+    ensure!(child.wait().await?.success(), "{line}, after {finished:?}");
+    Ok(false)
+}
+
+async fn has_own_settings(app: &Application, topic: &str, replicas: usize) -> Result<()> {
+    let admin = admin(app)?;
+    eventually(topic, TIMEOUT, async || {
+        let all = admin
+            .describe_configs(&[ResourceSpecifier::Topic(topic)], &AdminOptions::new())
+            .await?
+            .remove(0)?;
+        for (key, value) in OWN_SETTINGS {
+            ensure!(
+                all.get(key).and_then(|one| one.value.as_deref()) == Some(value),
+                "{key}"
+            );
+        }
+        let found = admin.inner().fetch_metadata(Some(topic), TIMEOUT)?;
+        ensure!(
+            found.topics()[0]
+                .partitions()
+                .iter()
+                .all(|one| one.replicas().len() == replicas)
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_command_survives_a_kill_after_each_step_and_keeps_the_topics() -> Result<()> {
+    let settings = [
+        ("delete.topic.enable", "false"),
+        ("auto.create.topics.enable", "true"),
+        ("default.replication.factor", "1"),
+        ("min.insync.replicas", "1"),
+    ];
+    let (_kafka, app) = own_kafka("killed", 3, &settings).await?;
+    run_test_with(app, async |app| {
+        let mut service =
+            app.state_service("a", &[&FLAGS[..], &[("replication-factor", "3")]].concat())?;
+        fill(&service, &sites(10)).await?;
+        // The notifier consumes the states topic all the time.
+        let (pager, topics) = (
+            Pager::start(app).await?,
+            [app.names().changelog, app.names().states],
+        );
+        for topic in &topics {
+            app.topics()?.configure(topic, &OWN_SETTINGS).await?;
+        }
+        run(app, "export backup.jsonl", 0, "10 objects").await?;
+        for (line, steps) in [(RESET, 4), (IMPORT, 4), (GROW, 9)] {
+            let (before, paged) = (states(app, &service).await?, pager.events().len());
+            service.terminate().await?;
+            let mut finished = BTreeSet::new();
+            while kill_after_next_step(app, line, &mut finished).await? {}
+            // A step can slip in before the kill, and is then not repeated.
+            ensure!(
+                (steps / 2..=steps).contains(&finished.len()),
+                "{finished:?}"
+            );
+            service.restart().await?;
+            ensure!(states(app, &service).await? == before, "{line}");
+            let site = format!("after-{paged}.example");
+            vote(&service, &[&site], "edge", "UNDER_ATTACK").await?;
+            let events = pager.events_until(&site).await?;
+            ensure!(events.len() == paged + 1, "{line}: {events:?}");
+            for topic in &topics {
+                has_own_settings(app, topic, 3).await?;
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_the_brokers_refuse_leaves_the_old_state() -> Result<()> {
+    let settings = [
+        (
+            "authorizer.class.name",
+            "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        ),
+        ("allow.everyone.if.no.acl.found", "true"),
+    ];
+    let (kafka, app) = own_kafka("refused", 1, &settings).await?;
+    run_test_with(app, async |app| {
+        let (mut service, names) = (app.state_service("a", &FLAGS)?, app.names());
+        fill(&service, &sites(5)).await?;
+        let before = states(app, &service).await?;
+        run(app, "export backup.jsonl", 0, "5 objects").await?;
+        app.topics()?
+            .configure(&names.states, &OWN_SETTINGS)
+            .await?;
+        service.terminate().await?;
+        // With its first ACL, a topic allows nothing else.
+        let both = format!("--topic {} --topic {}", names.changelog, names.states);
+        for (granted, lines, why) in [
+            ("Read", &[RESET, IMPORT, GROW][..], "--operation Write"),
+            (
+                "Write --operation AlterConfigs",
+                &[GROW],
+                "refuse to add partitions",
+            ),
+            ("Alter", &[GROW], "the state is unchanged: failed to check"),
+        ] {
+            crate::brokers::allow(
+                &kafka,
+                "User:ANONYMOUS",
+                &format!("--operation {granted} {both}"),
+            )
+            .await?;
+            for line in lines {
+                run(app, line, 1, why).await?;
+            }
+        }
+        has_own_settings(app, &names.states, 1).await?;
+        service.restart().await?;
+        ensure!(states(app, &service).await? == before);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changelog_with_too_many_partitions_is_created_again_with_its_settings() -> Result<()> {
+    run_test("too-many", async |app| {
+        let (mut service, changelog) = (app.state_service("a", &FLAGS)?, app.names().changelog);
+        fill(&service, &sites(5)).await?;
+        let (before, topics) = (states(app, &service).await?, app.topics()?);
+        service.terminate().await?;
+        topics.configure(&changelog, &OWN_SETTINGS).await?;
+        topics.grow(&changelog, 3).await?;
+        eventually("a third partition", TIMEOUT, async || {
+            topics.leader(&changelog, 2)
+        })
+        .await?;
+        run(app, RESET, 0, "again, with 2 partitions").await?;
+        service.restart().await?;
+        ensure!(states(app, &service).await? == before);
+        has_own_settings(app, &changelog, 1).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_import_keeps_its_flags_and_can_be_undone() -> Result<()> {
+    run_test("undo", async |app| {
+        let (mut service, sites) = (app.state_service("a", &FLAGS)?, sites(5));
+        fill(&service, &sites).await?;
+        let exported = states(app, &service).await?;
+        run(app, "export backup.jsonl", 0, "5 objects").await?;
+        service.api().await?.delete(&sites[1]).await?;
+        let replaced = states(app, &service).await?;
+        run(
+            app,
+            "import backup.jsonl --skip-reports",
+            1,
+            "alarms that begin: 1 (site-001.example)",
+        )
+        .await?;
+        let undo = format!("import shared-state-data/{}.replaced.jsonl", app.id());
+        for (second, expected) in [(&*undo, replaced), (IMPORT, exported)] {
+            service.terminate().await?;
+            kill_after_next_step(
+                app,
+                &format!("{IMPORT} --skip-reports"),
+                &mut BTreeSet::new(),
+            )
+            .await?;
+            run(app, "export -", 1, "--replace --skip-reports` has finished").await?;
+            run(app, second, 0, "done").await?;
+            service.restart().await?;
+            ensure!(states(app, &service).await? == expected, "{second}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_states_pass_a_limit_on_timestamps_and_consumers_keep_their_offsets() -> Result<()> {
+    run_test("old-states", async |app| {
+        // The times in this file of release 0.5 are in the past.
+        fs::write(
+            app.folder().join("backup.jsonl"),
+            include_str!("../../../../../state-service/golden/export-1.jsonl"),
+        )?;
+        let (mut service, topics, names) =
+            (app.state_service("a", &FLAGS)?, app.topics()?, app.names());
+        service.ready().await?;
+        for (topic, policy) in [(&names.states, "compact"), (&names.incidents, "delete")] {
+            topics
+                .configure(
+                    topic,
+                    &[
+                        ("cleanup.policy", policy),
+                        ("message.timestamp.before.max.ms", "600000"),
+                    ],
+                )
+                .await?;
+        }
+        service.terminate().await?;
+        run(app, IMPORT, 0, "done").await?;
+        service.restart().await?;
+        service.ready().await?;
+        vote(&service, &sites(5), "edge", "CLEAR").await?;
+        service.terminate().await?;
+        let last = topics
+            .read(&names.states)
+            .await?
+            .into_iter()
+            .max_by_key(|one| one.offset)
+            .context("no state")?;
+        run(app, GROW, 0, "done").await?;
+        let (first, _) =
+            admin(app)?
+                .inner()
+                .fetch_watermarks(&names.states, last.partition, TIMEOUT)?;
+        ensure!(first == last.offset + 1, "{first}");
+        Ok(())
+    })
+    .await
+}
