@@ -181,7 +181,14 @@ async fn an_application_moves_to_another_cluster_with_mirror_maker() -> Result<(
         copied(
             &old,
             new,
-            &["reports", "changelog", "states", "notifier", "incidents"],
+            &[
+                "reports",
+                "changelog",
+                "states",
+                "notifier",
+                "incidents",
+                "plans",
+            ],
         )
         .await?;
         mirror.kill().await?;
