@@ -78,8 +78,8 @@ check_first_scenario() {
 # With several scenarios, the header of the backup says which one it is for.
 check_backup() {
   local i header
-  cat >"$draft/backup.jsonl"
-  header=$(head -n 1 "$draft/backup.jsonl" | tr -d ' \000')
+  gzip -dcf >"$draft/backup.jsonl"
+  header=$(head -c 1000 "$draft/backup.jsonl" | tr -d ' \000')
   for i in "${!entries[@]}"; do
     if [ ${#entries[@]} = 1 ] || [[ $header == *"\"application\":\"${applications[i]}\""* ]]; then
       (enter_scenario "$i" && state-service import "$draft/backup.jsonl" --check)

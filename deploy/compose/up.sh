@@ -7,19 +7,21 @@ say() { printf 'up.sh: %s\n' "$*" >&2; }
 die() { say "$*"; exit 2; }
 random() { od -An -N"$1" -tx1 /dev/urandom | tr -d ' \n'; }
 
-test_mail=test-mail backup='' take_over=''
+test_mail=test-mail backup='' skip_reports='' take_over=''
 while [ $# != 0 ]; do
   case $1 in
     --no-test-mail) test_mail=no-test-mail ;;
     --take-over) take_over=1 ;;
+    --skip-reports) skip_reports=$1 ;;
     --restore)
       [ -f "${2:-}" ] || { say "--restore needs a file that \`state-service export\` has written"; exit 2; }
       backup=$(cd "$(dirname "$2")" && pwd)/$(basename "$2")
       shift ;;
-    *) say "usage: ./up.sh [--no-test-mail] [--restore FILE] [--take-over]"; exit 2 ;;
+    *) say "usage: ./up.sh [--no-test-mail] [--restore FILE [--skip-reports]] [--take-over]"; exit 2 ;;
   esac
   shift
 done
+[ -z "$skip_reports" ] || [ -n "$backup" ] || die "--skip-reports needs --restore"
 cd "$(dirname "$0")"
 # shellcheck source=deploy/compose/rollout.sh
 . ./rollout.sh
@@ -86,11 +88,14 @@ for service in kafka registry; do
 done
 
 if [ -n "$backup" ]; then
-  docker compose stop notifier "$(planned restore)"
+  docker compose stop "$(planned restore)"
   # The container's user may not be allowed to read the backup, so it gets a copy.
   docker compose run --rm --no-TTY --no-deps "$(planned restore)" \
-    sh -c 'cat >/tmp/backup.jsonl && exec state-service import /tmp/backup.jsonl --replace --skip-reports' <"$backup" ||
-    { say "the backup is not restored: remove the cause, and run this again"; exit 1; }
+    sh -c "cat >/tmp/backup.jsonl && exec state-service import /tmp/backup.jsonl --replace $skip_reports" <"$backup" || {
+    docker compose start "$(planned restore)" || true
+    say "the backup is not restored: remove the cause, and run this again"
+    exit 1
+  }
 fi
 
 # Instances of two scenarios must not answer under one name.
