@@ -170,7 +170,7 @@ impl Load<'_> {
             end == self.checked.end,
             "the file has changed since it was checked"
         );
-        if let Some(PublishedStates { removed, newer, .. }) = out.published {
+        if let Some(PublishedStates { removed, newer, .. }) = out.published.take() {
             for id in removed {
                 let partition = partition_of(id.as_bytes(), partitions);
                 match newer.get(&id) {
