@@ -244,7 +244,7 @@ impl<'a> Export<'a> {
         if let Some(journal) = &self.journal {
             lines.journal(journal)?;
         }
-        // An import or a reset may have begun meanwhile.
+        // An import or a reset may have begun during the export.
         block_on(self.application.manifests().read(&self.application.topics))?.check_complete()?;
         lines.out.finish()?;
         Ok(lines.objects)

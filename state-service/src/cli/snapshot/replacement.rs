@@ -212,7 +212,7 @@ impl<'a> Replacement<'a> {
         Ok(folder.join(format!("{}.{name}.jsonl", self.target.application_id)))
     }
 
-    /// Exports the state that is about to be replaced by that in `source`. Returns the file, unless there is no whole state.
+    /// Exports the old state, without overwriting the imported file `source`. Returns the path, or `None` if the state is incomplete.
     pub(super) fn keep_old_state<K: StateKind>(
         &self,
         source: Option<&Path>,
@@ -238,7 +238,7 @@ impl<'a> Replacement<'a> {
         }
     }
 
-    /// Carries out the plan. Meanwhile the manifest has it with `work`, and keeps instances from starting. `write` writes the new
+    /// Carries out the plan. Until its end, the manifest stores `work`, which keeps instances from starting. `write` writes the new
     /// state, and returns its manifest.
     pub(super) fn run(
         &self,
@@ -320,7 +320,7 @@ impl<'a> Replacement<'a> {
         let ends = |all: &[Range<i64>]| Vec::from_iter(all.iter().map(|one| one.end));
         ensure!(
             ends(&found.offsets(&names.changelog)?) == ends(&self.changelog),
-            "another process has written to {} meanwhile: stop it, and try again",
+            "another process has written to {} since the plan was made: stop it, and try again",
             names.changelog
         );
         for step in &plan.steps {

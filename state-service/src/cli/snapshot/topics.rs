@@ -18,7 +18,7 @@ use rdkafka::{
 use super::application::{REQUEST_TIMEOUT, block_on};
 use crate::server::replacement::OwnSettings;
 
-/// Kafka deletes the records of a topic on request only if its policy has `delete`. The retention must delete none meanwhile.
+/// Kafka deletes the records of a topic on request only if its policy has `delete`. The other two settings turn retention off.
 const DELETABLE: [(&str, &str); 3] = [
     ("cleanup.policy", "compact,delete"),
     ("retention.ms", "-1"),
