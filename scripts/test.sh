@@ -53,7 +53,8 @@ named+=(
   tutorial::the_example_of_the_readme_prints_what_it_shows
 )
 guarantees="$(printf 'test(=%s) | ' "${named[@]}")none()"
-operations='test(/^(snapshots|services|watchdog|installation)::/)'
+# A broker's policy needs a JDK, which only `make test-all` installs.
+operations='(test(/^(snapshots|services|watchdog|installation)::/) - test(::a_limit_of_partitions))'
 of_servers='package(faults) & test(/^tests::/) | package(test-servers) & (kind(test) | test(/^registry::/))'
 # The crates tests/*-release have copies of the example scenarios, whose property tests repeat those of the originals.
 repeated='package(*-release) & test(/_decides_in_random_histories$/)'

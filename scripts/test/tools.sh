@@ -35,7 +35,7 @@ all         package  modsec-rules-check            ^bans::attacks::
 all         package  syslog-ng                     ^bans::attacks::
 all         system   root                          ^mail::postfix|^receivers::dovecot|$edges
 all         system   ntfy                          ^receivers::ntfy
-all         system   javac                         ^clients::curl|^brokers::settings::a_topic_does_without
+all         system   javac                         ^clients::curl|::a_limit_of_partitions|^brokers::settings::a_topic_does_without
 all         system   python3-requests              ^clients::curl
 all         system   valgrind
 all         system   docker

@@ -51,6 +51,9 @@ pub(crate) struct Manifest {
     pub(crate) replay_from: Option<ReplayStart>,
     /// Set while the rows are being replaced.
     pub(crate) unfinished: Option<UnfinishedReplacement>,
+    /// When the last finished replacement began, in ms since 1970; 0 if there was none.
+    #[serde(default)]
+    pub(crate) replaced_ms: i64,
     /// What the schema ids in the topics and in the stored reports mean.
     #[serde(default)]
     pub(crate) schemas: PinnedSchemas,

@@ -138,8 +138,11 @@ impl RequiredTopics<'_> {
         {
             bail!(
                 "topic {} has {found} partitions and must have {wanted}. Delete it, and keep consumers from creating it. \
-                 The service then creates it, and publishes all states again",
-                self.names.states
+                 The service then creates it, and publishes all states again. But if partitions were added to {}, keep \
+                 both topics, and run `{} repartition --to {wanted}`",
+                self.names.states,
+                self.names.changelog,
+                program()
             );
         }
         Ok((manifest, origin, self.find_or_create(topics, state).await?))

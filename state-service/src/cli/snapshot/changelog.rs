@@ -73,6 +73,10 @@ impl ChangelogScan {
         offsets.start > 0 && offsets.is_empty()
     }
 
+    pub(super) fn is_unused(&self, partition: u32) -> bool {
+        self.offsets[partition as usize].end == 0
+    }
+
     pub(super) fn new_table(&self) -> LastRows {
         LastRows::new(self.max_bytes)
     }

@@ -10,7 +10,10 @@ use common::{
 use engine::voting::snapshot::ExportedPartition;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::file::{ExportFile, FIRST_FORMAT, FileEnd, Line, RowContent};
+use super::{
+    file::{ExportFile, FIRST_FORMAT, FileEnd, Line, RowContent},
+    plan::LargestRecords,
+};
 use crate::cli::kind::RowConverter;
 
 /// What is known of a file without mistakes.
@@ -28,9 +31,13 @@ pub(super) struct CheckedFile {
     /// The ids of the objects whose verdict is an alarm.
     pub(super) alarms: BTreeSet<String>,
     pub(super) end: FileEnd,
-    pub(super) has_journal: bool,
     /// An object that a service keeps on another partition than that of its id.
     pub(super) misplaced: Option<String>,
+    pub(super) largest: LargestRecords,
+}
+
+fn note_size(largest: &mut usize, key: &str, value: &[u8]) {
+    *largest = (key.len() + value.len()).max(*largest);
 }
 
 impl CheckedFile {
@@ -119,9 +126,10 @@ impl CheckedFile {
                     "{id:?} is not an object id"
                 );
                 self.objects += 1;
-                converter
+                let row = converter
                     .row(*object)
                     .with_context(|| format!("object {id}"))?;
+                note_size(&mut self.largest.state, &id, &row);
                 self.ids.push(xxh3_128(id.as_bytes()));
             }
             Line::Value { .. } | Line::Stored { .. } | Line::Published { .. }
@@ -136,7 +144,11 @@ impl CheckedFile {
             }
             Line::Stored { object, row, .. } => drop(self.row(&object, &row, partitions)?),
             Line::Published { id, value } => {
-                converter.schemas().value(&value)?;
+                note_size(
+                    &mut self.largest.state,
+                    &id,
+                    &converter.schemas().value(&value)?,
+                );
                 self.ids.push(xxh3_128(id.as_bytes()));
             }
             Line::Partition(partition) => {
@@ -147,8 +159,16 @@ impl CheckedFile {
                 );
                 self.partitions.push(*partition);
             }
-            Line::Archived { value, .. } => drop(converter.schemas().value(&value)?),
-            Line::Notified { row, .. } => self.has_journal |= row.bytes().map(|_| true)?,
+            Line::Archived { key, value, .. } => {
+                note_size(
+                    &mut self.largest.archive,
+                    &key,
+                    &converter.schemas().value(&value)?,
+                );
+            }
+            Line::Notified { key, row } => {
+                note_size(&mut self.largest.journal, &key, &row.bytes()?);
+            }
             Line::Header(_) | Line::End { .. } => {}
         }
         Ok(())
@@ -166,6 +186,7 @@ impl CheckedFile {
             row.len() < LARGEST_RECORD_BYTES,
             "it is too large for a Kafka record"
         );
+        note_size(&mut self.largest.state, id, &row);
         Ok(row)
     }
 

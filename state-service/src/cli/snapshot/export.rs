@@ -182,6 +182,17 @@ impl<'a> Export<'a> {
         })
     }
 
+    /// Leaves out the empty partitions that an operator has added to the `assigned` ones.
+    pub(super) fn without_added_partitions(mut self, assigned: Option<u32>) -> Self {
+        let found = self.header.partitions;
+        if let Some(assigned) = assigned.filter(|count| (1..found).contains(count))
+            && (assigned..found).all(|added| self.changelog.is_unused(added))
+        {
+            self.header.partitions = assigned;
+        }
+        self
+    }
+
     /// Writes a file that is complete and on the disk, or leaves the previous one.
     pub(super) fn save(self, path: &Path) -> Result<()> {
         let path = &path.canonicalize().or_else(|_| std::path::absolute(path))?;
@@ -245,7 +256,12 @@ impl<'a> Export<'a> {
             lines.journal(journal)?;
         }
         // An import or a reset may have begun during the export.
-        block_on(self.application.manifests().read(&self.application.topics))?.check_complete()?;
+        let manifest = block_on(self.application.manifests().read(&self.application.topics))?;
+        manifest.check_complete()?;
+        ensure!(
+            manifest.replaced_ms == self.application.manifest.replaced_ms,
+            "the state was replaced during the export: run it again"
+        );
         lines.out.finish()?;
         Ok(lines.objects)
     }

@@ -261,6 +261,7 @@ impl Import {
             is_edited: self.checked.end.is_edited(),
             misplaced: self.checked.misplaced.clone(),
             has_votes,
+            largest: self.checked.largest,
         };
         plan(facts, request, Some(&file))
     }
@@ -333,7 +334,7 @@ impl Import {
                 .filter(|id| all.removed.contains(*id))
                 .count()
         });
-        let has_journal = self.checked.has_journal
+        let has_journal = self.checked.largest.journal > 0
             && !continues
             && journal::prepare(application, replacement.replication)?;
         let work = UnfinishedReplacement {
@@ -369,7 +370,7 @@ impl Import {
                     && layout.archive.map_err(output::complain).is_ok(),
                 has_journal,
             };
-            load.run(published)?;
+            load.run(&replacement.writer()?, published)?;
             Ok(Manifest {
                 vocabulary: self.vocabulary.clone(),
                 scenario: Some(header.scenario.clone()),

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use anyhow::{Context as _, Result, ensure};
 use common::{
     avro::{Encoder, wire},
-    kafka::partitioner::partition_of,
+    kafka::{RecordWriter, partitioner::partition_of},
     process::output,
     schema::State,
 };
@@ -24,7 +24,7 @@ use super::{
     export::MemoryArgs,
     file::{ExportFile, Line},
     journal,
-    rows::{self, NewChangelog, TopicBatch},
+    rows::{NewChangelog, TopicBatch},
     states::{PublishedStates, state_hash, value_hash},
     topics::TopicEditor,
 };
@@ -55,25 +55,22 @@ struct LoadOutput<'a> {
 }
 
 impl LoadOutput<'_> {
-    /// Makes `value`, which comes with its hash, the last record of `id` in the states topic.
+    /// Makes the value with this hash the last record of `id` in the states topic. `encode` is called only if the topic lacks it.
     fn publish(
         &mut self,
         partition: u32,
         at_ms: Option<i64>,
         id: &str,
-        value: Option<(u64, Vec<u8>)>,
+        hash: Option<u64>,
+        encode: impl FnOnce() -> Result<Option<Vec<u8>>>,
     ) -> Result<()> {
-        let (hash, value) = value.unzip();
-        match (&self.published, value) {
-            (Some(published), value) if !published.has(id, hash) => {
-                self.states.add(partition, at_ms, id.into(), value)
-            }
-            (None, Some(value)) => (self.changelog).add(
-                partition,
-                replay::row_key(replay::REPLAYED, id.as_bytes()),
-                value,
-            ),
-            _ => Ok(()),
+        match &self.published {
+            Some(published) if published.has(id, hash) => Ok(()),
+            Some(_) => self.states.add(partition, at_ms, id.into(), encode()?),
+            None => encode()?.map_or(Ok(()), |value| {
+                let key = replay::row_key(replay::REPLAYED, id.as_bytes());
+                self.changelog.add(partition, key, value)
+            }),
         }
     }
 }
@@ -85,9 +82,13 @@ fn archived_hash(value: &[u8]) -> u128 {
 
 impl Load<'_> {
     /// `published` is `None` if the service will replay records, and then compare its outputs with the states topic by itself.
-    pub(super) fn run(&self, published: Option<PublishedStates<'_>>) -> Result<()> {
+    pub(super) fn run(
+        &self,
+        writer: &RecordWriter,
+        published: Option<PublishedStates<'_>>,
+    ) -> Result<()> {
         let (offline, partitions) = (self.application.offline, self.target.partitions);
-        let (writer, names) = (&rows::writer(self.application)?, &offline.names);
+        let names = &offline.names;
         let editor = TopicEditor::connect(self.application.kafka)?;
         let mut out = LoadOutput {
             changelog: NewChangelog::new(self.application, writer, partitions, self.memory)?,
@@ -143,7 +144,9 @@ impl Load<'_> {
                 }
                 Line::Published { id, value } => {
                     let value = schemas.value(&value)?;
-                    out.publish(place(&id), None, &id, Some((value_hash(&value), value)))
+                    out.publish(place(&id), None, &id, Some(value_hash(&value)), || {
+                        Ok(Some(value))
+                    })
                 }
                 Line::Notified { key, row } if self.has_journal => {
                     journal.add(0, None, key.into(), Some(row.bytes()?))
@@ -220,11 +223,21 @@ impl Load<'_> {
             previous_verdict: Some(state.verdict.clone()),
             ..state
         });
-        let value =
-            (state.as_ref()).map(|state| anyhow::Ok((state_hash(state), encoder.encode(state)?)));
+        let encode = || {
+            Ok(state
+                .as_ref()
+                .map(|state| encoder.encode(state))
+                .transpose()?)
+        };
         // With a later timestamp, the notifier would wait for the end of a backlog.
         let at_ms = state.as_ref().map(|state| state.since_ms);
-        out.publish(partition, at_ms, &id, value.transpose()?)?;
+        out.publish(
+            partition,
+            at_ms,
+            &id,
+            state.as_ref().map(state_hash),
+            encode,
+        )?;
         (out.changelog).add(partition, row_key(OBJECT, id.as_bytes()), row)
     }
 

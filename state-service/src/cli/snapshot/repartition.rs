@@ -11,7 +11,7 @@ use common::process::{
 
 use super::{
     application::{FoundApp, TargetArgs},
-    export::{Export, MemoryArgs},
+    export::MemoryArgs,
     file::ExportFile,
     import::Import,
     plan::{ReplacementRequest, plan},
@@ -82,10 +82,17 @@ fn run<K: StateKind>(config: &RepartitionConfig<K>, application: &FoundApp<'_>) 
     let command = format!("repartition --to {to} --execute");
     let unfinished =
         (application.manifest.unfinished.as_ref()).filter(|import| import.command == command);
+    let survey = |executes| {
+        Replacement::survey::<K>(application, (&config.target, &config.memory), executes)
+    };
     if unfinished.is_none() {
         application.manifest.check_complete()?;
         if application.partitions()? == to
             && application.topics.partitions(&names.states) == Some(to)
+            && survey(false)?
+                .facts
+                .assigned
+                .is_none_or(|count| count == to)
         {
             output::say(format!(
                 "there is nothing to do: the state has {to} partitions"
@@ -94,11 +101,7 @@ fn run<K: StateKind>(config: &RepartitionConfig<K>, application: &FoundApp<'_>) 
         }
     }
     let request = ReplacementRequest::Repartition { to };
-    let replacement = Replacement::survey::<K>(
-        application,
-        (&config.target, &config.memory),
-        config.execute,
-    )?;
+    let replacement = survey(config.execute)?;
     replacement.present(&plan(&replacement.facts, request, None)?)?;
     if !config.execute {
         output::say("nothing was changed; stop all instances, and add --execute");
@@ -109,7 +112,7 @@ fn run<K: StateKind>(config: &RepartitionConfig<K>, application: &FoundApp<'_>) 
         None => replacement.own_file("repartition")?,
     };
     if unfinished.is_none() {
-        Export::prepare::<K>(application, &config.memory)?.save(&path)?;
+        replacement.export::<K>(&path)?;
     }
     let file = ExportFile::open(&path)?;
     ensure!(

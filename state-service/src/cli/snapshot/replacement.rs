@@ -8,7 +8,10 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use common::{
-    kafka::permissions::{MissingAcls, Operation},
+    kafka::{
+        RecordWriter,
+        permissions::{MissingAcls, Operation},
+    },
     process::{config::program, output, time::now_ms},
 };
 use engine::runtime::instance::{
@@ -20,6 +23,7 @@ use super::{
     application::{FoundApp, TargetArgs, block_on, list_topics},
     changelog::ChangelogScan,
     export::{Export, MemoryArgs, Unexportable},
+    journal,
     plan::ClusterFacts,
     previous,
     topics::TopicEditor,
@@ -61,6 +65,24 @@ pub(super) fn quoted(word: &Path) -> String {
         true => word,
         false => format!("'{}'", word.replace('\'', r"'\''")),
     }
+}
+
+/// See [`ClusterFacts::record_limits`].
+fn record_limits(application: &FoundApp<'_>, editor: &TopicEditor) -> Result<Vec<(String, usize)>> {
+    let (names, mut limits) = (&application.offline.names, Vec::new());
+    for topic in [
+        &names.changelog,
+        &names.states,
+        &names.incidents,
+        &journal::topic(application),
+    ] {
+        limits.extend(
+            editor
+                .max_message_bytes(topic)?
+                .map(|bytes| (topic.clone(), bytes)),
+        );
+    }
+    Ok(limits)
 }
 
 impl<'a> Replacement<'a> {
@@ -106,6 +128,7 @@ impl<'a> Replacement<'a> {
             .clone()
             .filter(|from| from.topic_id == reports_id);
         let facts = ClusterFacts {
+            record_limits: record_limits(application, &editor)?,
             names: names.clone(),
             states: topics.partitions(&names.states),
             changelog: topics.partitions(&names.changelog),
@@ -204,12 +227,34 @@ impl<'a> Replacement<'a> {
         }
     }
 
+    /// A producer whose batches fit all topics, also those that the plan has created.
+    pub(super) fn writer(&self) -> Result<RecordWriter> {
+        let mut config = self.application.kafka.producer("import");
+        if config.get("compression.type").is_none() {
+            config.set("compression.type", "lz4");
+        }
+        let limits = record_limits(self.application, &self.editor)?;
+        if let Some(bytes) = limits.iter().map(|(_, bytes)| bytes).min()
+            && config.get("batch.size").is_none()
+        {
+            // Compression can also make a batch larger.
+            config.set("batch.size", (bytes / 2).to_string());
+        }
+        Ok(RecordWriter::new(&config)?)
+    }
+
     /// The path of the application's file with this name in the state directory.
     pub(super) fn own_file(&self, name: &str) -> Result<PathBuf> {
         let folder = &self.target.state_dir;
         fs::create_dir_all(folder)
             .context("cannot create --state-dir, which keeps the old state")?;
         Ok(folder.join(format!("{}.{name}.jsonl", self.target.application_id)))
+    }
+
+    pub(super) fn export<K: StateKind>(&self, path: &Path) -> Result<()> {
+        Export::prepare::<K>(self.application, self.memory)?
+            .without_added_partitions(self.facts.assigned)
+            .save(path)
     }
 
     /// Exports the old state, without overwriting the imported file `source`. Returns the path, or `None` if the state is incomplete.
@@ -226,9 +271,7 @@ impl<'a> Replacement<'a> {
         if source.is_some_and(|source| source.canonicalize().ok() == path.canonicalize().ok()) {
             path = self.own_file("undone")?;
         }
-        match Export::prepare::<K>(self.application, self.memory)
-            .and_then(|export| export.save(&path))
-        {
+        match self.export::<K>(&path) {
             Ok(()) => Ok(Some(path)),
             Err(error) if error.is::<Unexportable>() => {
                 output::say(format!("the old state is not kept: {error:#}"));
@@ -407,6 +450,7 @@ impl<'a> Replacement<'a> {
         ));
         found.commit_offsets(&plan.offsets)?;
         manifest.changelog_id = hex(block_on(found.manifests().topic_id(&names.changelog))?);
+        manifest.replaced_ms = work.run_ms;
         self.store(work, &manifest)
     }
 

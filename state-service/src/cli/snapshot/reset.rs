@@ -23,7 +23,7 @@ use super::{
     losses,
     plan::{ReplacementRequest, plan},
     replacement::Replacement,
-    rows::{self, NewChangelog},
+    rows::NewChangelog,
 };
 use crate::{
     cli::{
@@ -235,7 +235,7 @@ fn write_empty_state(
     previous
         .ends
         .resize(plan.offsets.len(), ReplayEnd::default());
-    let writer = rows::writer(application)?;
+    let writer = replacement.writer()?;
     let mut changelog = NewChangelog::new(application, &writer, partitions, replacement.memory)?;
     changelog.add_published()?;
     for (key, row) in previous.sources.iter().filter_map(SourcePosition::row) {

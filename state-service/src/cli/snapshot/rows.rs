@@ -17,14 +17,6 @@ use super::{
 };
 use crate::objects::execute::keys_of;
 
-pub(super) fn writer(application: &FoundApp<'_>) -> Result<RecordWriter> {
-    let mut config = application.kafka.producer("import");
-    if config.get("compression.type").is_none() {
-        config.set("compression.type", "lz4");
-    }
-    Ok(RecordWriter::new(&config)?)
-}
-
 /// Records are sent when they take this much memory, in bytes.
 const BATCH_BYTES: usize = 4 << 20;
 /// Memory of a waiting record without its key and value, in bytes.

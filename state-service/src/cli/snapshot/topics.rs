@@ -105,6 +105,13 @@ impl TopicEditor {
             .unwrap_or(i64::MAX))
     }
 
+    /// The size of the largest batch of records that the topic accepts. `None` as for [`Self::describe`].
+    pub(super) fn max_message_bytes(&self, topic: &str) -> Result<Option<usize>> {
+        let limit =
+            |all: ConfigResource| all.get("max.message.bytes")?.value.as_ref()?.parse().ok();
+        Ok(self.describe(topic)?.and_then(limit))
+    }
+
     /// `None` as for [`Self::describe`].
     pub(super) fn settings(&self, topic: &str) -> Result<Option<OwnSettings>> {
         let Some(all) = self.describe(topic)? else {

@@ -9,6 +9,9 @@ use crate::server::replacement::{
     OwnSettings, PreviousState, ReplacementPlan, ResumePoint, TopicStep, UnfinishedReplacement,
 };
 
+/// Room for the framing of a record, and for the rows that complete a partition.
+const SPARE_BYTES: usize = 2 << 10;
+
 /// What Kafka has of an application.
 pub(super) struct ClusterFacts {
     pub(super) names: TopicNames,
@@ -22,6 +25,8 @@ pub(super) struct ClusterFacts {
     /// `None` if they may not be read.
     pub(super) states_settings: Option<OwnSettings>,
     pub(super) changelog_settings: Option<OwnSettings>,
+    /// The setting `max.message.bytes` of the topics that get records, where it is known.
+    pub(super) record_limits: Vec<(String, usize)>,
     /// For each partition of the reports topic: the offset before which a reset must not begin. May be empty.
     pub(super) replay_from: Vec<i64>,
     pub(super) previous: PreviousState,
@@ -54,6 +59,16 @@ pub(super) struct FileFacts {
     /// An object that a service keeps on another partition than that of its id.
     pub(super) misplaced: Option<String>,
     pub(super) has_votes: bool,
+    pub(super) largest: LargestRecords,
+}
+
+/// The size of the largest record of each kind, with its key, in bytes. 0 if there is none.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LargestRecords {
+    /// Rows and published values. During a replay, the changelog holds both.
+    pub(super) state: usize,
+    pub(super) archive: usize,
+    pub(super) journal: usize,
 }
 
 impl ClusterFacts {
@@ -114,6 +129,7 @@ pub(super) fn plan(
 ) -> Result<ReplacementPlan> {
     let partitions = facts.partitions_for(request);
     check_partitions(facts, request, partitions)?;
+    check_sizes(facts, file.map(|file| file.largest).unwrap_or_default())?;
     let (resume, offsets) = resume(facts, request, file);
     let offsets = padded(offsets, partitions);
     let replays = match request {
@@ -184,6 +200,25 @@ fn check_partitions(
         "topic {} must have {partitions} partitions, like the state: delete it, and run this command again",
         names.states
     );
+    Ok(())
+}
+
+fn check_sizes(facts: &ClusterFacts, largest: LargestRecords) -> Result<()> {
+    let names = &facts.names;
+    for (topic, limit) in &facts.record_limits {
+        let bytes = if [&names.changelog, &names.states].contains(&topic) {
+            largest.state
+        } else if *topic == names.incidents {
+            largest.archive
+        } else {
+            largest.journal
+        };
+        let needed = bytes + SPARE_BYTES;
+        ensure!(
+            needed <= *limit,
+            "topic {topic} has max.message.bytes={limit}, and the new state needs {needed}: raise it with kafka-configs"
+        );
+    }
     Ok(())
 }
 

@@ -26,6 +26,10 @@ fn usual() -> (ClusterFacts, FileFacts) {
         assigned: Some(2),
         states_settings: Some(OwnSettings::default()),
         changelog_settings: Some(OwnSettings::default()),
+        record_limits: vec![
+            ("a.changelog".into(), 50_000),
+            ("a.incidents".into(), 5_000),
+        ],
         replay_from: Vec::new(),
         previous: PreviousState {
             ends: vec![end; 2],
@@ -82,6 +86,10 @@ fn each_situation_has_a_plan_or_a_refusal() {
         (IMPORT, |_, f| (f.is_edited, f.positions) = (true, Some(vec![7; 2])), "2 Export [7, 7]: create."),
         (IMPORT, |c, _| c.reports[1].start = 6, "has deleted reports"),
         (IMPORT, |_, f| f.partitions = 1, "cannot be repeated"),
+        (IMPORT, |_, f| f.largest.state = 40_000, "replay: create."),
+        (IMPORT, |_, f| f.largest.state = 50_000, "a.changelog has max.message.bytes=50000"),
+        (IMPORT, |_, f| f.largest.archive = 40_000, "a.incidents has max.message.bytes=5000"),
+        (Reset, |c, _| c.record_limits[0].1 = 100, "a.changelog has max.message.bytes=100"),
         (SKIP, |_, f| (f.is_edited, f.partitions) = (true, 1), "2 End [9, 9]: create."),
         (GROW, |_, _| {}, "3 Export [5, 5, 0]: try a.reports create a.states a.changelog empty."),
         (GROW, |c, _| c.states = Some(3), ": try a.reports create a.changelog empty."),

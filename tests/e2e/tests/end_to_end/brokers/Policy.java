@@ -11,6 +11,7 @@ public class Policy implements org.apache.kafka.server.policy.CreateTopicPolicy 
     String topic = request.topic();
     Map<String, String> settings = request.configs();
     if (topic.startsWith("forbidden")
+        || topic.contains("limited") && request.numPartitions() > 2
         || topic.startsWith("strict") && settings.size() > 1
         || topic.startsWith("policy") && settings.containsKey("segment.bytes")) {
       throw new PolicyViolationException("ask the platform team");

@@ -3,7 +3,7 @@
 
 mod archive;
 mod logins;
-mod settings;
+pub(crate) mod settings;
 
 use std::time::Duration;
 

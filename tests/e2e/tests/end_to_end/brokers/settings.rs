@@ -9,8 +9,8 @@ use test_servers::{Files, Kafka, KafkaOptions, MailCatcher, MailOptions};
 
 use super::{ROUTES, not_ready, own_kafka};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_topic_does_without_the_settings_that_a_policy_refuses() -> Result<()> {
+/// Starts a broker with the rules in `Policy.java`.
+pub(crate) async fn kafka_with_policy(name: &str) -> Result<(Kafka, Application)> {
     let (jars, classes) = (Files::fetch().await?.class_path, tempfile::tempdir()?);
     let source = classes.path().join("Policy.java");
     std::fs::write(&source, include_str!("Policy.java"))?;
@@ -34,26 +34,29 @@ async fn a_topic_does_without_the_settings_that_a_policy_refuses() -> Result<()>
     })
     .await?;
     let registry = e2e::shared_servers().await?.registry_url();
-    run_test_with(
-        Application::at("policy", kafka.bootstrap(), registry)?,
-        async |app| {
-            let optional = ["segment.bytes", "delete.retention.ms", "max.message.bytes"];
-            for (id, expected) in [("policy", [true, false, false]), ("strict", [true; 3])] {
-                let service =
-                    app.state_service(id, &[("application-id", id), ("partitions", "1")])?;
-                service.ready().await?;
-                let warnings = service.log().lines_with("ask the platform team").concat();
-                ensure!(
-                    optional.map(|key| warnings.contains(key)) == expected,
-                    "{warnings}"
-                );
-            }
-            let service = app.state_service("a", &[("application-id", "forbidden")])?;
-            let why = not_ready(&service.api().await?, &["cannot create topic"]).await?;
-            ensure!(why.ends_with("ask the platform team"), "{why}");
-            Ok(())
-        },
-    )
+    let app = Application::at(name, kafka.bootstrap(), registry)?;
+    Ok((kafka, app))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_does_without_the_settings_that_a_policy_refuses() -> Result<()> {
+    let (_kafka, app) = kafka_with_policy("policy").await?;
+    run_test_with(app, async |app| {
+        let optional = ["segment.bytes", "delete.retention.ms", "max.message.bytes"];
+        for (id, expected) in [("policy", [true, false, false]), ("strict", [true; 3])] {
+            let service = app.state_service(id, &[("application-id", id), ("partitions", "1")])?;
+            service.ready().await?;
+            let warnings = service.log().lines_with("ask the platform team").concat();
+            ensure!(
+                optional.map(|key| warnings.contains(key)) == expected,
+                "{warnings}"
+            );
+        }
+        let service = app.state_service("a", &[("application-id", "forbidden")])?;
+        let why = not_ready(&service.api().await?, &["cannot create topic"]).await?;
+        ensure!(why.ends_with("ask the platform team"), "{why}");
+        Ok(())
+    })
     .await
 }
 

@@ -81,6 +81,11 @@ async fn a_count_is_exact_after_kills_a_deleted_group_a_reset_and_a_repartition(
             round(&topics, &source).await?;
             calls += 1;
             for command in commands {
+                // An operator has tried it by hand first.
+                if command.starts_with("repartition") {
+                    topics.grow(&app.names().changelog, 5).await?;
+                    topics.grow(&app.names().states, 5).await?;
+                }
                 run(app, command, 0, "done").await?;
             }
             a.restart().await?;

@@ -7,8 +7,8 @@ use e2e::{Application, TIMEOUT, eventually, run_test, run_test_with};
 use rdkafka::admin::{AdminOptions, ResourceSpecifier};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::{Pager, command, fill, run, sites, states, vote};
-use crate::brokers::{admin, own_kafka};
+use super::{Pager, command, fill, put, run, sites, states, vote};
+use crate::brokers::{admin, own_kafka, settings::kafka_with_policy};
 
 const FLAGS: [(&str, &str); 3] = [("partitions", "2"), ("quorum", "1"), ("freshness", "1h")];
 const RESET: &str = "reset --execute";
@@ -254,6 +254,103 @@ async fn old_states_pass_a_limit_on_timestamps_and_consumers_keep_their_offsets(
                 .inner()
                 .fetch_watermarks(&names.states, last.partition, TIMEOUT)?;
         ensure!(first == last.offset + 1, "{first}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limit_of_partitions_leaves_a_whole_state() -> Result<()> {
+    let (_kafka, app) = kafka_with_policy("limited").await?;
+    run_test_with(app, async |app| {
+        let mut service = app.state_service("a", &FLAGS)?;
+        fill(&service, &sites(5)).await?;
+        let (pager, before) = (Pager::start(app).await?, states(app, &service).await?);
+        run(app, "export backup.jsonl", 0, "5 objects").await?;
+        // Kafka applies the policy only to new topics, so a repartition is refused only if a topic is missing.
+        for (line, lacks_topic, text) in [
+            (RESET, false, "done"),
+            (IMPORT, false, "done"),
+            (GROW, true, "the state is unchanged"),
+            (GROW, false, "done"),
+        ] {
+            service.terminate().await?;
+            if lacks_topic {
+                app.topics()?.delete(&app.names().dead_letters).await?;
+            }
+            run(app, line, lacks_topic.into(), text).await?;
+            service.restart().await?;
+            ensure!(states(app, &service).await? == before, "{line}");
+        }
+        vote(&service, &["last.example"], "edge", "UNDER_ATTACK").await?;
+        let events = pager.events_until("last.example").await?;
+        ensure!(events.len() == 4, "{events:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_fit_a_small_limit_and_a_larger_row_is_refused_first() -> Result<()> {
+    run_test("small-records", async |app| {
+        let (mut service, topics, changelog) = (
+            app.state_service("a", &FLAGS)?,
+            app.topics()?,
+            app.names().changelog,
+        );
+        fill(&service, &sites(900)).await?;
+        let long = serde_json::json!({"verdict": "CLEAR", "note": "n".repeat(900)});
+        put(&service, "objects/long.example", long).await?;
+        let before = states(app, &service).await?;
+        service.terminate().await?;
+        run(app, "export backup.jsonl", 0, "901 objects").await?;
+        for (bytes, line, code, text) in [
+            ("2500", IMPORT, 1, "has max.message.bytes=2500"),
+            ("2500", GROW, 1, "has max.message.bytes=2500"),
+            ("2500", "export again.jsonl", 0, "901 objects"),
+            ("4000", IMPORT, 0, "done"),
+            ("4000", RESET, 0, "done"),
+        ] {
+            topics
+                .configure(&changelog, &[OWN_SETTINGS[0], ("max.message.bytes", bytes)])
+                .await?;
+            run(app, line, code, text).await?;
+        }
+        topics.configure(&changelog, &OWN_SETTINGS).await?;
+        service.restart().await?;
+        ensure!(states(app, &service).await? == before);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_that_were_added_to_the_changelog_can_be_used() -> Result<()> {
+    run_test("grown-changelog", async |app| {
+        let (mut service, changelog) = (app.state_service("a", &FLAGS)?, app.names().changelog);
+        fill(&service, &sites(10)).await?;
+        let (before, topics) = (states(app, &service).await?, app.topics()?);
+        service.terminate().await?;
+        topics.grow(&app.names().reports, 3).await?;
+        topics.grow(&changelog, 3).await?;
+        eventually("a third partition", TIMEOUT, async || {
+            topics.leader(&changelog, 2)
+        })
+        .await?;
+        service.restart().await?;
+        crate::misconfiguration::ends_saying(&mut service, "repartition --to 3").await?;
+        run(app, GROW, 0, "done").await?;
+        service.restart().await?;
+        ensure!(states(app, &service).await? == before);
+        // The new partition has the mute too.
+        vote(&service, &sites(10), "broken", "UNDER_ATTACK").await?;
+        ensure!(
+            states(app, &service)
+                .await?
+                .iter()
+                .map(|one| &one.verdict)
+                .eq(before.iter().map(|one| &one.verdict))
+        );
         Ok(())
     })
     .await

@@ -2,14 +2,16 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     fs,
+    process::Stdio,
 };
 
 use anyhow::{Context as _, Result, ensure};
 use common::schema::SiteAttackVerdict::Clear;
 use e2e::{TIMEOUT, run_test, until};
 use serde_json::Value;
+use tokio::io::AsyncReadExt as _;
 
-use super::{fill, run, sites};
+use super::{command, fill, run, sites, vote};
 use crate::report;
 
 const FLAGS: [(&str, &str); 3] = [("partitions", "2"), ("quorum", "1"), ("freshness", "1h")];
@@ -143,6 +145,35 @@ async fn an_export_that_is_not_whole_leaves_the_old_file() -> Result<()> {
         topics.recreate(&changelog).await?;
         run(app, "export backup.jsonl", 1, "its state is lost").await?;
         ensure!(fs::read(path)? == good);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_fails_if_an_import_overtakes_it() -> Result<()> {
+    run_test("overtaken", async |app| {
+        let mut service = app.state_service("a", &FLAGS)?;
+        service.ready().await?;
+        for sites in sites(4_000).chunks(1_000) {
+            vote(&service, sites, "edge", "CLEAR").await?;
+        }
+        service.terminate().await?;
+        run(app, "export backup.jsonl", 0, "4000 objects").await?;
+        // It waits halfway, because its pipe is full.
+        let mut slow = command(app, "export -")?
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        slow.stdout.as_mut().context("no output")?.read_u8().await?;
+        run(app, "import backup.jsonl --replace", 0, "done").await?;
+        let ended = slow.wait_with_output().await?;
+        let said = String::from_utf8(ended.stderr)?;
+        ensure!(
+            !ended.status.success() && said.contains("replaced during the export"),
+            "{said}"
+        );
+        ensure!(!String::from_utf8(ended.stdout)?.contains(r#"{"end""#));
         Ok(())
     })
     .await
