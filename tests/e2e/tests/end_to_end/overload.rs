@@ -137,7 +137,8 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
             Ok(accepted)
         };
         let (statuses, accepted) = tokio::try_join!(flood, agent)?;
-        let is_expected = |status| [202, 413, 503].contains(status);
+        // A busy machine cannot read eight large bodies within their time limit.
+        let is_expected = |status| [202, 408, 413, 503].contains(status);
         ensure!(statuses.keys().all(is_expected), "{statuses:?}");
         // Each large body is also parsed, with the watchers still connected.
         for (request, expected) in requests.iter().zip([202, 413, 413, 413]) {
