@@ -1,6 +1,6 @@
 //! The silences for patterns, which belong to a whole partition. This code is pure.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use common::schema::{
     SetPatternSilence, Silence,
@@ -67,7 +67,15 @@ struct Entry {
     silence: PatternSilence,
     /// Compiled at the first use, because the API reads the list often.
     #[serde(skip)]
-    patterns: OnceLock<ObjectPatterns>,
+    patterns: Arc<OnceLock<ObjectPatterns>>,
+}
+
+impl Entry {
+    fn matches(&self, object_id: &str) -> bool {
+        // The patterns were checked when the silence was set.
+        let compile = || ObjectPatterns::new(&self.silence.objects).unwrap_or_default();
+        self.patterns.get_or_init(compile).matches(object_id)
+    }
 }
 
 /// What the silences of its partition mean for one object. The object's row keeps this.
@@ -83,7 +91,7 @@ impl FromIterator<PatternSilence> for PatternSilences {
     fn from_iter<I: IntoIterator<Item = PatternSilence>>(all: I) -> Self {
         let entry = |silence| Entry {
             silence,
-            patterns: OnceLock::new(),
+            patterns: Arc::default(),
         };
         Self {
             changed_ms: 0,
@@ -140,7 +148,7 @@ impl PatternSilences {
         }
         let cut = |text: &Option<String>| text.as_deref().map(|text| shortened(text).to_owned());
         Ok(Entry {
-            patterns: ObjectPatterns::new(&command.objects)?.into(),
+            patterns: Arc::new(ObjectPatterns::new(&command.objects)?.into()),
             silence: PatternSilence {
                 id: command.id.clone(),
                 objects: command.objects.clone(),
@@ -151,6 +159,28 @@ impl PatternSilences {
                 expires_at_ms: command.expires_at_ms,
             },
         })
+    }
+
+    fn find(&self, id: &str) -> Option<&Entry> {
+        self.silences.iter().find(|entry| entry.silence.id == id)
+    }
+
+    /// Is there a silence with this id whose patterns match the object `key`?
+    pub(crate) fn covers(&self, id: &str, key: &[u8]) -> bool {
+        self.find(id)
+            .is_some_and(|entry| str::from_utf8(key).is_ok_and(|key| entry.matches(key)))
+    }
+
+    /// Lets the silences that `other` has too be compiled only once.
+    pub(crate) fn share_patterns(&mut self, other: &Self) {
+        for entry in &mut self.silences {
+            if let Some(same) = other
+                .find(&entry.silence.id)
+                .filter(|one| one.silence == entry.silence)
+            {
+                entry.patterns = Arc::clone(&same.patterns);
+            }
+        }
     }
 
     /// When the next silence begins or ends, in ms since 1970.
@@ -164,11 +194,10 @@ impl PatternSilences {
     /// `None` if no silence for the object `key` is in force or planned at `now_ms`.
     pub(crate) fn schedule(&self, key: &[u8], now_ms: i64) -> Option<SilenceSchedule> {
         let object_id = str::from_utf8(key).ok()?;
-        let matching = self.silences.iter().filter(|Entry { silence, patterns }| {
-            // The patterns were checked when the silence was set.
-            let compile = || ObjectPatterns::new(&silence.objects).unwrap_or_default();
-            silence.expires_at_ms > now_ms && patterns.get_or_init(compile).matches(object_id)
-        });
+        let matching = self
+            .silences
+            .iter()
+            .filter(|entry| entry.silence.expires_at_ms > now_ms && entry.matches(object_id));
         let (begun, planned): (Vec<_>, Vec<_>) = matching
             .map(|entry| &entry.silence)
             .partition(|one| one.has_begun(now_ms));

@@ -7,7 +7,7 @@ pub const OBJECT: u8 = b'o';
 pub(crate) const NAMED: &[u8] = b"o\xff\xff\xff\xff\xff\xff\xff\xff";
 /// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
 /// instances can read it (see [`Context::layout`](crate::runtime::task::processor::Context::layout)).
-pub const OBJECT_LAYOUT: u8 = 9;
+pub const OBJECT_LAYOUT: u8 = 10;
 /// The layout of the first release that takes its time from the log, and so understands ticks.
 pub(crate) const CLOCK_LAYOUT: u8 = 9;
 /// The layout of the first release whose services understand the commands that set values, and the positions of their copier.

@@ -638,7 +638,7 @@ impl<P: Processor> Task<P> {
             TaskRequest::NoteNewRules => return Ok(None),
             TaskRequest::Defer => return Ok(Some(RecordWait::DueWork)),
             TaskRequest::Revisit => {
-                self.revisit = Some(RevisitScan::urgent_first(self.objects.uncommitted_keys()));
+                self.begin_revisit();
                 return Ok(None);
             }
             TaskRequest::ProcessUnder(key) => key,

@@ -195,11 +195,11 @@ pub trait Processor: Send + 'static {
         false
     }
 
-    /// Called when all rows have been read.
+    /// Called when all rows have been read. If a [change](Self::pending_change) is left, they are read again.
     #[doc(hidden)]
     fn revisited(&mut self) {}
 
-    /// Set while a change of the whole partition has not reached all values. The range begins at the time of the change.
+    /// Set while a change of the whole partition has not reached all values. The range begins at the time of the oldest one.
     /// Timers from its end on wait for the revisit.
     #[doc(hidden)]
     fn pending_change(&self) -> Option<Range<i64>> {

@@ -12,27 +12,30 @@ pub(super) struct RevisitScan {
     next_row: Vec<u8>,
     /// Is this the first of two passes, which looks at [urgent](Processor::is_urgent) rows only?
     only_urgent: bool,
+    /// The time of the task at the beginning, in ms since 1970.
+    pub(super) began_ms: i64,
 }
 
 impl RevisitScan {
     /// The scan after a start, if the processor needs one.
-    pub(super) fn at_start(processor: &impl Processor) -> Option<Self> {
-        processor.revisits().then(|| Self::new(false))
+    pub(super) fn at_start(processor: &impl Processor, now_ms: i64) -> Option<Self> {
+        processor.revisits().then(|| Self::new(false, now_ms))
     }
 
     /// A scan in two passes. Reading a row costs much less than changing it, so the urgent ones are done much sooner.
-    pub(super) fn urgent_first(uncommitted: Vec<Vec<u8>>) -> Self {
+    pub(super) fn urgent_first(uncommitted: Vec<Vec<u8>>, now_ms: i64) -> Self {
         Self {
             uncommitted,
-            ..Self::new(true)
+            ..Self::new(true, now_ms)
         }
     }
 
-    fn new(only_urgent: bool) -> Self {
+    fn new(only_urgent: bool, began_ms: i64) -> Self {
         Self {
             uncommitted: Vec::new(),
             next_row: vec![OBJECT],
             only_urgent,
+            began_ms,
         }
     }
 
@@ -50,13 +53,13 @@ impl RevisitScan {
         }
         let only_urgent = self.only_urgent;
         let (mut keys, mut rows) = (Vec::new(), 0);
-        let mut rest = only_urgent.then(|| Self::new(false));
+        let mut rest = only_urgent.then(|| Self::new(false, self.began_ms));
         store.scan(&self.next_row, |key, row| {
             rows += 1;
             if rows > limit {
                 rest = Some(Self {
                     next_row: key.to_vec(),
-                    ..Self::new(only_urgent)
+                    ..Self::new(only_urgent, self.began_ms)
                 });
             } else if (!only_urgent || processor.is_urgent(row))
                 && (processor.needs_revisit(row, now_ms)

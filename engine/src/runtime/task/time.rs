@@ -67,7 +67,7 @@ impl<P: Processor> Task<P> {
             self.time.new_rules_ms = Some(self.timer_limit_ms());
         }
         self.processor.set_new_rules(self.time.new_rules_ms);
-        self.revisit = RevisitScan::at_start(&self.processor);
+        self.revisit = RevisitScan::at_start(&self.processor, self.time.clock.now_ms);
         Ok(())
     }
 
@@ -242,9 +242,19 @@ impl<P: Processor> Task<P> {
         Ok(due.len())
     }
 
+    pub(super) fn begin_revisit(&mut self) {
+        let uncommitted = self.objects.uncommitted_keys();
+        self.revisit = Some(RevisitScan::urgent_first(
+            uncommitted,
+            self.time.clock.now_ms,
+        ));
+    }
+
     /// Offers the next `rows` rows to the processor; see [`Processor::revisits`].
     fn revisit_some(&mut self, now_ms: i64, rows: usize) -> Result<(), Failure> {
-        let Some(scan) = self.revisit.take() else {
+        // A row shows whether a change affects it only after its earlier timers have fired.
+        let may_go_on = |scan: &mut RevisitScan| !self.timers.is_due(scan.began_ms.min(now_ms));
+        let Some(scan) = self.revisit.take_if(may_go_on) else {
             return Ok(());
         };
         let keys;
@@ -256,6 +266,9 @@ impl<P: Processor> Task<P> {
             self.time.new_rules_ms = None;
             self.processor.set_new_rules(None);
             self.processor.revisited();
+            if self.processor.pending_change().is_some() {
+                self.begin_revisit();
+            }
         }
         Ok(())
     }

@@ -1,6 +1,13 @@
 //! Processes a log as a worker does: one epoch is being committed while the next one is filled.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering},
+    },
+};
 
 use common::kafka::record::TopicRecord;
 
@@ -17,7 +24,10 @@ use crate::{
     },
     testing::{Random, processor::KnownSchemas},
     voting::{
-        audit::changelog::source_record, object::Object, processor::ScenarioProcessor,
+        agents::changes::{ChangeId, QUEUE_LAYOUT},
+        audit::changelog::source_record,
+        object::Object,
+        processor::ScenarioProcessor,
         scenario::general::Scenario,
     },
 };
@@ -117,10 +127,13 @@ impl<S: Scenario> Twins<S> {
             objects: MemoryPool::of(cache_bytes),
             ..self.driver.settings.clone()
         };
-        Ok(
-            Task::new(0, settings, self.processor(rules_id), store, offset)?
-                .with_layout(Arc::new(self.layout.into())),
-        )
+        Ok(Task::new(
+            0,
+            settings,
+            self.processor(rules_id),
+            store,
+            offset,
+        )?)
     }
 
     /// Without `faults`, all that is due is done before each record, and there is one commit.
@@ -141,12 +154,24 @@ impl<S: Scenario> Twins<S> {
             .as_mut()
             .map_or(0, |random| random.pick(&[2, 10, 50]));
         let mut rules_id = 0;
+        // An instance without the queue of changes runs beside the first twin, and sometimes beside the second one.
+        let (layout, unqueued) = (
+            Arc::new(AtomicU8::new(0)),
+            self.layout.min(QUEUE_LAYOUT - 1),
+        );
+        let is_mixed = faults.as_mut().is_none_or(|random| random.below(4) == 0);
         while let Some(record) = log.get(next).map(source_record) {
             if self.new_rules.is_some() && rules_id != NEW_RULES && next == log.len() / 2 {
                 run.settle(log[..next].last())?;
                 rules_id = NEW_RULES;
                 run.task = self.task(Arc::clone(run.task.store()), 1 << 20, rules_id)?;
             }
+            let is_beside = is_mixed && faults.as_mut().is_none_or(|random| random.below(2) == 0);
+            layout.store(
+                if is_beside { unqueued } else { self.layout },
+                Ordering::Relaxed,
+            );
+            run.task = run.task.with_layout(Arc::clone(&layout));
             let at_ms = record.timestamp_ms.unwrap_or_default();
             run.wall_ms = run.wall_ms.max(at_ms);
             run.task.set_wall_clock(run.wall_ms);
@@ -191,7 +216,10 @@ impl<S: Scenario> Twins<S> {
         }
         run.settle(log.last())?;
         run.task.store().scan(&[OBJECT], |key, row| {
-            run.output.objects.insert(key.to_vec(), row.to_vec());
+            let mut object = Object::<S>::decode(row).expect("a row");
+            // It depends on how far the sweep had come.
+            object.last_change = ChangeId::NONE;
+            object.encode(run.output.objects.entry(key.to_vec()).or_default());
             true
         })?;
         Ok(run.output)

@@ -7,6 +7,7 @@ use super::run::CHANGELOG;
 use crate::{
     runtime::{store::keys::is_object, task::processor::Value as _},
     voting::{
+        agents::changes::ChangeId,
         object::{Object, StoredObject},
         scenario::general::Scenario,
         snapshot::{ExportedObject, ObjectImporter, Vocabulary, export_object},
@@ -43,7 +44,7 @@ pub(super) fn check<S: Scenario>(
 /// Equal votes can be packed in different ways. So they are decoded, and all else is compared as bytes.
 fn content<S: Scenario>(row: &[u8]) -> Result<(StoredObject, Vec<u8>)> {
     let (mut object, mut rest) = (Object::<S>::decode(row).map_err(Error::msg)?, Vec::new());
-    object.votes = Votes::default();
+    (object.votes, object.last_change) = (Votes::default(), ChangeId::NONE);
     object.encode(&mut rest);
     Ok((StoredObject::decode(row).map_err(Error::msg)?, rest))
 }

@@ -2,10 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use self::changes::{ChangeQueue, Suppressions};
 use super::silences::PatternSilences;
 use crate::runtime::store::{Store, keys::PROCESSOR};
 
 pub mod activity;
+pub(crate) mod changes;
 pub mod mutes;
 pub mod signatures;
 
@@ -14,34 +16,42 @@ const ROW_LAYOUT: u8 = 1;
 
 /// What the processor stores about its whole partition. A partition that has never had a mute, a silence for patterns or a
 /// signed command has no such row.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(crate) struct PartitionRow {
-    pub(crate) mutes: mutes::Mutes,
+    pub(crate) present: Suppressions,
     pub(crate) replays: signatures::ReplayGuard,
-    /// Stored after the other fields, where release 0.4 ignores it.
-    #[serde(skip)]
     pub(crate) progress: ChangeProgress,
-    /// Stored after `progress`, if the partition has ever had one.
-    #[serde(skip)]
-    pub(crate) silences: PatternSilences,
+    pub(crate) queue: ChangeQueue,
 }
 
-/// Has the last change of the mutes or the silences reached all objects?
+/// Have the changes that are not in the queue reached all objects?
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ChangeProgress {
     #[default]
     Done,
-    /// From the change to the next end of a mute, or start or end of a silence, in ms since 1970.
+    /// A change beside a release without the queue. The range ends at the next end of a mute, or start or end of a silence; in
+    /// ms since 1970.
     Pending(std::ops::Range<i64>),
     /// Release 0.4 or an import has written the row.
     Unknown,
 }
 
 impl PartitionRow {
+    /// Each release has appended its parts, and ignores those of later ones.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut row = postcard::to_extend(&(self, &self.progress), vec![ROW_LAYOUT]);
-        if !self.silences.is_empty() || self.silences.changed_ms != 0 {
-            row = row.and_then(|row| postcard::to_extend(&self.silences, row));
+        let Suppressions {
+            mutes, silences, ..
+        } = &self.present;
+        // A release that ignores the queue must check all objects.
+        let progress = match self.queue.len() {
+            0 => &self.progress,
+            _ => &ChangeProgress::Unknown,
+        };
+        let mut row = postcard::to_extend(&(mutes, &self.replays, progress), vec![ROW_LAYOUT]);
+        if self.queue.was_used() {
+            row = row.and_then(|row| postcard::to_extend(&(silences, &self.queue), row));
+        } else if !silences.is_empty() || silences.changed_ms != 0 {
+            row = row.and_then(|row| postcard::to_extend(silences, row));
         }
         row.unwrap_or_else(|error| unreachable!("a row serialises: {error}"))
     }
@@ -49,23 +59,27 @@ impl PartitionRow {
     pub(crate) fn decode(row: Option<&[u8]>) -> Result<Self, String> {
         match row {
             None => Ok(Self::default()),
-            Some([ROW_LAYOUT, rest @ ..]) => {
-                let (row, rest) =
-                    postcard::take_from_bytes::<Self>(rest).map_err(|e| e.to_string())?;
-                let (progress, rest) =
-                    postcard::take_from_bytes(rest).unwrap_or((ChangeProgress::Unknown, &[]));
-                let silences = match rest {
-                    [] => PatternSilences::default(),
-                    _ => postcard::from_bytes(rest).map_err(|e| e.to_string())?,
-                };
-                Ok(Self {
-                    progress,
-                    silences,
-                    ..row
-                })
-            }
+            Some([ROW_LAYOUT, rest @ ..]) => Self::read(rest).map_err(|e| e.to_string()),
             Some(_) => Err("the row was written by another version of this service".to_owned()),
         }
+    }
+
+    fn read(mut rest: &[u8]) -> postcard::Result<Self> {
+        let mut row = Self::default();
+        ((row.present.mutes, row.replays), rest) = postcard::take_from_bytes(rest)?;
+        (row.progress, rest) =
+            postcard::take_from_bytes(rest).unwrap_or((ChangeProgress::Unknown, &[]));
+        if !rest.is_empty() {
+            (row.present.silences, rest) = postcard::take_from_bytes(rest)?;
+        }
+        if !rest.is_empty() {
+            row.queue = postcard::from_bytes(rest)?;
+            row.queue.attach(&mut row.present);
+        }
+        if row.queue.len() > 0 {
+            row.progress = ChangeProgress::Done;
+        }
+        Ok(row)
     }
 }
 
@@ -75,14 +89,14 @@ impl PartitionRow {
 /// The store fails, or the row is damaged.
 pub fn mutes_in(store: &Store) -> anyhow::Result<mutes::Mutes> {
     let row = PartitionRow::decode(store.get(&[PROCESSOR])?.as_deref());
-    Ok(row.map_err(anyhow::Error::msg)?.mutes)
+    Ok(row.map_err(anyhow::Error::msg)?.present.mutes)
 }
 
 /// Like [`mutes_in`], for the silences for patterns.
 #[doc(hidden)]
 pub fn silences_in(store: &Store) -> anyhow::Result<PatternSilences> {
     let row = PartitionRow::decode(store.get(&[PROCESSOR])?.as_deref());
-    Ok(row.map_err(anyhow::Error::msg)?.silences)
+    Ok(row.map_err(anyhow::Error::msg)?.present.silences)
 }
 
 #[cfg(test)]
@@ -95,7 +109,7 @@ mod tests {
             \xfe\xf9b\x01\xd0\xac\xac\xfe\xf9b\x00\x00\x00\x00";
         let row = PartitionRow::decode(Some(written)).unwrap();
         assert_eq!(
-            (row.mutes.len(), &row.progress),
+            (row.present.mutes.len(), &row.progress),
             (1, &ChangeProgress::Unknown)
         );
         assert!(row.encode().starts_with(written));

@@ -13,6 +13,7 @@ use common::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    agents::changes::ChangeId,
     object::history::{StoredCommand, TransitionHistory},
     scenario::general::{Case, Previous, Scenario, VoteValue},
     silences::SilenceSchedule,
@@ -101,6 +102,8 @@ pub struct Object<S: Scenario> {
     pub silence: Option<Box<Silence>>,
     /// `None` unless the object has a state, and matches a silence for patterns.
     pub(crate) schedule: Option<Box<SilenceSchedule>>,
+    /// The last change of the mutes or silences that the object has taken, if any was waiting at its last update.
+    pub(crate) last_change: ChangeId,
     /// What the agents measured since the verdict was last normal.
     pub evidence: Option<Box<Evidence>>,
     /// The open incident.
@@ -179,6 +182,7 @@ impl<S: Scenario> Default for Object<S> {
             acknowledgement: None,
             silence: None,
             schedule: None,
+            last_change: ChangeId::NONE,
             evidence: None,
             incident: None,
             trouble: AlarmVotes::default(),

@@ -21,6 +21,7 @@ use crate::{
         task::processor::Value,
     },
     voting::{
+        agents::changes::ChangeId,
         object::history::TransitionHistory,
         scenario::general::{Scenario, VoteValue as _},
         silences::SilenceSchedule,
@@ -52,6 +53,8 @@ const GRACE_SECTION: u8 = 1;
 const EVENTS_SECTION: u8 = 2;
 /// The tag of the section with the [`SilenceSchedule`].
 const SCHEDULE_SECTION: u8 = 3;
+/// The tag of the section with the [`ChangeId`].
+const CHANGE_SECTION: u8 = 4;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -72,7 +75,11 @@ impl<S: Scenario> Value for Object<S> {
         fn cannot<T>(error: postcard::Error) -> T {
             unreachable!("a row serialises: {error}")
         }
-        if self.grace.is_some() || self.checks.is_some() || self.schedule.is_some() {
+        if self.grace.is_some()
+            || self.checks.is_some()
+            || self.schedule.is_some()
+            || self.last_change != ChangeId::NONE
+        {
             self.put_sections(out).unwrap_or_else(cannot);
         }
         if let Some(exclusions) = &self.exclusions {
@@ -142,6 +149,7 @@ impl<S: Scenario> Value for Object<S> {
             exclusions,
             grace,
             schedule,
+            last_change,
         } = read(bytes)?;
         let (mut tally, mut trouble) = (S::Tally::default(), AlarmVotes::default());
         for vote in votes.iter().filter(|vote| vote.counted) {
@@ -170,6 +178,7 @@ impl<S: Scenario> Value for Object<S> {
             exclusions,
             grace,
             schedule,
+            last_change,
             tally,
         })
     }
@@ -221,6 +230,10 @@ impl<S: Scenario> Object<S> {
         if let Some(schedule) = &self.schedule {
             sections.push(SCHEDULE_SECTION);
             packed::put_bytes(&mut sections, &postcard::to_allocvec(schedule)?);
+        }
+        if self.last_change != ChangeId::NONE {
+            sections.push(CHANGE_SECTION);
+            packed::put_bytes(&mut sections, &postcard::to_allocvec(&self.last_change)?);
         }
         if !sections.is_empty() {
             out.push(CLOCK_LAYOUT);
@@ -351,6 +364,7 @@ pub(crate) struct ObjectRow {
     pub(crate) exclusions: Option<Box<Exclusions>>,
     pub(crate) grace: Option<Box<GracePeriod>>,
     pub(crate) schedule: Option<Box<SilenceSchedule>>,
+    pub(crate) last_change: ChangeId,
 }
 
 /// Can the object in this row have a part that is stored in a section?
@@ -427,6 +441,8 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let events = take_prefix(&mut sections, EVENTS_SECTION)?;
     let schedule = take_prefix(&mut sections, SCHEDULE_SECTION)?;
     let schedule = schedule.map(|mut bytes| take(&mut bytes)).transpose()?;
+    let last_change = take_prefix(&mut sections, CHANGE_SECTION)?;
+    let last_change = last_change.map_or(Ok(ChangeId::NONE), |mut bytes| take(&mut bytes))?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -463,5 +479,6 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         exclusions,
         grace,
         schedule,
+        last_change,
     })
 }

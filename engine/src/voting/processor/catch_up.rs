@@ -9,12 +9,12 @@ use super::{ScenarioProcessor, new_rules::is_outdated, update::ObjectUpdate};
 use crate::{
     metrics::TIMER_PANICS,
     runtime::task::processor::{Context, Failure, TaskRequest, Value as _},
-    voting::{object::Object, scenario::general::Scenario},
+    voting::{agents::changes::Suppressions, object::Object, scenario::general::Scenario},
 };
 
 impl<S: Scenario> ScenarioProcessor<S> {
-    /// Does all that is due for the object `key` by the time of `context`. `fired_ms` is the time of a timer that the task has
-    /// already removed.
+    /// Applies all changes to the object `key`, and does all that is due by the time of `context`. `fired_ms` is the time of a timer
+    /// that the task has already removed.
     #[inline(never)]
     pub(super) fn catch_up(
         &self,
@@ -22,25 +22,35 @@ impl<S: Scenario> ScenarioProcessor<S> {
         mut fired_ms: Option<i64>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
-        // All earlier timers have fired before the change of the mutes or silences.
-        let mut change_ms = self.partition.pending().map(|change| change.start);
-        let mut rules_ms = self.new_rules_ms.filter(|at_ms| *at_ms <= context.now_ms);
+        let mut rules_ms = self.new_rules_ms;
+        let mut changes = None;
         while let Some(object) = context.objects.entry(key)?.get() {
-            let lagging_ms = change_ms
-                .take()
-                .filter(|at_ms| self.partition.is_ahead_of(key, object, *at_ms));
-            let due_ms = object.timer_ms.filter(|due_ms| *due_ms <= context.now_ms);
+            let changes = changes
+                .get_or_insert_with(|| self.partition.changes_after(object.last_change).peekable());
+            let (until_ms, in_force) = match changes.peek() {
+                Some(next) => (next.at_ms, next.before),
+                None => (context.now_ms, self.partition.present()),
+            };
+            // Within one ms, timers come first, then new rules, and then the changes.
+            let due_ms = object.timer_ms.filter(|due_ms| *due_ms <= until_ms);
             let outdated_ms = rules_ms
-                .take_if(|at_ms| lagging_ms.or(due_ms).is_none_or(|next_ms| next_ms > *at_ms))
+                .take_if(|at_ms| {
+                    *at_ms <= until_ms && due_ms.is_none_or(|next_ms| next_ms > *at_ms)
+                })
                 .filter(|at_ms| is_outdated(self, object, *at_ms));
-            let Some(at_ms) = lagging_ms.or(outdated_ms).or(due_ms) else {
-                break;
+            let (at_ms, in_force) = match outdated_ms.or(due_ms) {
+                Some(at_ms) => (at_ms, in_force),
+                None => match changes.next() {
+                    Some(change) if change.affects(key, object) => (change.at_ms, change.after),
+                    Some(_) => continue,
+                    None => break,
+                },
             };
             let removed_ms = fired_ms.take();
             if let Some(timer_ms) = object.timer_ms.filter(|at_ms| Some(*at_ms) != removed_ms) {
                 context.timers.cancel(key, timer_ms);
             }
-            self.wake(key, at_ms, context)?;
+            self.wake(key, at_ms, in_force, context)?;
         }
         Ok(())
     }
@@ -65,12 +75,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 object.encode(&mut row);
                 self.is_neglected(&row, now_ms)
             };
-        if is_neglected || self.partition.is_ahead_of(key, object, now_ms) {
+        if is_neglected || self.partition.present().is_ahead_of(key, object, now_ms) {
             let before = (object.timer_ms, object.current.clone());
             if let Some(timer_ms) = object.timer_ms {
                 context.timers.cancel(key, timer_ms);
             }
-            self.wake(key, now_ms, context)?;
+            self.wake(key, now_ms, self.partition.present(), context)?;
             let after = context.objects.entry(key)?.get();
             if !is_neglected || after.map(|one| (one.timer_ms, one.current.clone())) != Some(before)
             {
@@ -86,10 +96,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         &self,
         key: &[u8],
         at_ms: i64,
+        in_force: &Suppressions,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         let (mut update, objects) = ObjectUpdate::begin(self, key, context);
-        update.now_ms = at_ms;
+        (update.now_ms, update.suppressions) = (at_ms, in_force);
         let entry = objects.entry(key)?;
         let Some(object) = entry.get_mut() else {
             return Ok(());

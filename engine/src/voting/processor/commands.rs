@@ -70,8 +70,7 @@ pub(crate) fn process<S: Scenario>(
         _ => {}
     }
     if scope == CommandScope::Partition {
-        processor.partition.apply(&command, context.now_ms)?;
-        context.request = Some(TaskRequest::Revisit);
+        processor.partition.set_mute(&command, context)?;
     }
     let (update, objects) = ObjectUpdate::begin(processor, record.key, context);
     let target = Target {
@@ -120,8 +119,7 @@ fn set_pattern_silence<S: Scenario>(
         check_storable(record, context.layout >= PATTERN_SILENCES_LAYOUT)?;
         check_unit("starts_at_ms", Some(command.starts_at_ms))?;
         check_end(Some(command.expires_at_ms))?;
-        processor.partition.set_silence(&command, context.now_ms)?;
-        context.request = Some(TaskRequest::Revisit);
+        processor.partition.set_silence(&command, context)?;
     }
     Ok(())
 }
@@ -150,11 +148,9 @@ fn admit<S: Scenario>(
     let signature = signature.transpose()?;
     if scope == CommandScope::Partition {
         same_key::<S>(record.key, key)?;
-        // All that was due before must see the earlier mutes and silences.
-        if context.timers.is_due(context.now_ms)
-            || processor.partition.pending().is_some()
-            || processor.new_rules_ms.is_some()
-        {
+        let has_due_work =
+            context.timers.is_due(context.now_ms) || processor.new_rules_ms.is_some();
+        if processor.partition.must_wait(context.layout, has_due_work) {
             context.request = Some(TaskRequest::Defer);
             return Ok(None);
         }

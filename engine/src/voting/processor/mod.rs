@@ -31,6 +31,7 @@ use crate::{
 mod catch_up;
 #[doc(hidden)]
 pub mod census;
+mod changes;
 mod commands;
 mod evidence;
 mod forgetting;
@@ -371,10 +372,15 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
             Event::Record(record) => record,
             Event::Raw(_) => unreachable!("a scenario does not ask for raw records"),
         };
-        let change = self.partition.pending();
-        if change.is_some() || self.new_rules_ms.is_some() || context.timers.is_due(context.now_ms)
+        if self.partition.has_changes()
+            || self.new_rules_ms.is_some()
+            || context.timers.is_due(context.now_ms)
         {
-            if change.is_some_and(|change| change.end <= context.now_ms) {
+            if self
+                .partition
+                .unqueued()
+                .is_some_and(|change| change.end <= context.now_ms)
+            {
                 context.request = Some(TaskRequest::Defer);
                 return Ok(());
             }
@@ -425,11 +431,11 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     }
 
     fn revisited(&mut self) {
-        self.partition.set_done();
+        self.partition.end_sweep();
     }
 
     fn pending_change(&self) -> Option<Range<i64>> {
-        self.partition.pending().cloned()
+        self.partition.pending()
     }
 
     fn settled(&mut self, at_ms: i64) {

@@ -1,9 +1,8 @@
 //! The state of a processor that belongs to no single object: the mutes, the silences for patterns, and the guard against copied
 //! records.
 //!
-//! A change of the mutes or silences takes effect for all objects at the time of its record. It reaches an object before the
-//! object's next event, and the task [reads all rows](crate::runtime::task::processor::Processor::revisits) to find the others.
-//! Until that is done, the next change waits, so an object never lags behind by more than one.
+//! Changes of the mutes or silences wait in [a queue](crate::voting::agents::changes). Beside a release without it, there is one change at a
+//! time, and the next one waits for the sweep.
 
 use std::ops::Range;
 
@@ -15,15 +14,16 @@ use common::{
 use crate::{
     runtime::task::{
         epoch::{Destination, Outputs},
-        processor::{ProcessorRow, Reason, Rejected, Value as _},
+        processor::{Context, ProcessorRow, Reason, Rejected, TaskRequest, Value as _},
     },
     voting::{
         agents::{
             ChangeProgress, PartitionRow,
+            changes::{Change, ChangeId, ChangeScope, QUEUE_LAYOUT, Suppressions},
             mutes::{Mutes, end_ms},
             signatures::ReplayGuard,
         },
-        object::{Object, has_exclusions, row::has_sections},
+        object::Object,
         scenario::general::Scenario,
         silences::PatternSilences,
     },
@@ -35,6 +35,8 @@ const ARCHIVE_INTERVAL_MS: i64 = 3_600_000;
 #[derive(Debug, Default)]
 pub(crate) struct PartitionState {
     row: PartitionRow,
+    /// The number of changes that were in the queue when the present sweep began.
+    swept: usize,
     has_changed: bool,
     /// Has a command changed the mutes since the row was last saved?
     has_new_mutes: bool,
@@ -44,80 +46,147 @@ pub(crate) struct PartitionState {
 
 impl PartitionState {
     pub(super) fn load(row: Option<&[u8]>) -> Result<Self, String> {
+        let row = PartitionRow::decode(row)?;
         Ok(Self {
-            row: PartitionRow::decode(row)?,
+            swept: row.queue.len(),
+            row,
             ..Self::default()
         })
     }
 
     #[inline(always)]
     pub(super) fn mutes(&self) -> &Mutes {
-        &self.row.mutes
+        &self.row.present.mutes
     }
 
     #[inline(always)]
     pub(super) fn silences(&self) -> &PatternSilences {
-        &self.row.silences
+        &self.row.present.silences
     }
 
     /// For a replay that begins in the middle of the reports topic.
     pub(crate) fn set_mutes(&mut self, mutes: &Mutes) {
-        if self.row.mutes != *mutes {
-            self.row.mutes.clone_from(mutes);
+        if self.row.present.mutes != *mutes {
+            self.row.present.mutes.clone_from(mutes);
         }
+    }
+
+    #[inline(always)]
+    pub(super) fn present(&self) -> &Suppressions {
+        &self.row.present
     }
 
     /// See [`ChangeProgress::Pending`].
     #[inline(always)]
-    pub(super) fn pending(&self) -> Option<&Range<i64>> {
+    pub(super) fn unqueued(&self) -> Option<&Range<i64>> {
         match &self.row.progress {
             ChangeProgress::Pending(change) => Some(change),
             _ => None,
         }
     }
 
-    /// Have the mutes and silences reached all objects?
-    pub(super) fn is_done(&self) -> bool {
-        self.row.progress == ChangeProgress::Done
+    /// Is there a change that has not reached all objects?
+    #[inline(always)]
+    pub(super) fn has_changes(&self) -> bool {
+        self.row.queue.len() > 0 || self.unqueued().is_some()
     }
 
-    pub(super) fn set_done(&mut self) {
-        self.has_changed |= std::mem::take(&mut self.row.progress) != ChangeProgress::Done;
+    /// From the oldest such change to the time from which on events must wait for the sweep.
+    pub(super) fn pending(&self) -> Option<Range<i64>> {
+        let queued = self.row.queue.first_ms().map(|at_ms| at_ms..i64::MAX);
+        queued.or_else(|| self.unqueued().cloned())
+    }
+
+    /// The changes that an object has yet to take if its last one has this id.
+    pub(super) fn changes_after(&self, id: ChangeId) -> impl Iterator<Item = Change<'_>> {
+        let unqueued = self
+            .unqueued()
+            .map(|change| Change::to(self.present(), change.start));
+        self.row.queue.after(id, self.present()).chain(unqueued)
+    }
+
+    /// Have the mutes and silences reached all objects?
+    pub(super) fn is_done(&self) -> bool {
+        self.row.progress == ChangeProgress::Done && !self.has_changes()
+    }
+
+    /// Call this at the end of a sweep. The changes that have come since its beginning need another one.
+    pub(super) fn end_sweep(&mut self) {
+        self.has_changed |= !self.is_done();
+        self.row.progress = ChangeProgress::Done;
+        self.row.queue.remove(self.swept, &mut self.row.present);
+        self.swept = self.row.queue.len();
+    }
+
+    /// Must a command wait before it changes the mutes or silences? Without the queue, all that was due must be done first.
+    pub(super) fn must_wait(&self, layout: u8, has_due_work: bool) -> bool {
+        match layout >= QUEUE_LAYOUT {
+            true => self.unqueued().is_some() || self.row.queue.is_full(),
+            false => has_due_work || self.has_changes(),
+        }
     }
 
     /// Applies a command that begins or ends a mute.
-    pub(super) fn apply(&mut self, command: &AnyCommand, now_ms: i64) -> Result<(), Rejected> {
-        self.remove_expired(now_ms);
-        self.has_new_mutes |= self.row.mutes.apply(command)?;
-        self.begin_change(now_ms);
+    pub(super) fn set_mute<S: Scenario>(
+        &mut self,
+        command: &AnyCommand,
+        context: &mut Context<'_, Object<S>>,
+    ) -> Result<(), Rejected> {
+        let mut next = self.unexpired(context.now_ms);
+        self.has_new_mutes |= next.mutes.apply(command)?;
+        context.request = self.change_to(next, ChangeScope::Mutes, context.layout, context.now_ms);
         Ok(())
     }
 
-    pub(super) fn set_silence(
+    pub(super) fn set_silence<S: Scenario>(
         &mut self,
         command: &SetPatternSilence,
-        now_ms: i64,
+        context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Rejected> {
-        self.remove_expired(now_ms);
-        let applied = self.row.silences.apply(command);
+        let mut next = self.unexpired(context.now_ms);
+        let applied = next.silences.apply(command);
         applied.map_err(|why| Rejected::new(Reason::Refused, why.to_string()))?;
-        self.begin_change(now_ms);
+        let scope = ChangeScope::Silence(command.id.clone());
+        context.request = self.change_to(next, scope, context.layout, context.now_ms);
         Ok(())
     }
 
-    fn begin_change(&mut self, now_ms: i64) {
-        let ends = self.mutes().active(now_ms).map(end_ms);
-        let next_ms = ends.chain(self.silences().next_change_ms(now_ms)).min();
-        self.row.progress = ChangeProgress::Pending(now_ms..next_ms.unwrap_or(i64::MAX));
+    fn unexpired(&self, now_ms: i64) -> Suppressions {
+        let mut all = self.present().clone();
+        all.remove_expired(now_ms);
+        all
+    }
+
+    /// Returns the request for a sweep, unless one is running for earlier changes.
+    fn change_to(
+        &mut self,
+        next: Suppressions,
+        mut scope: ChangeScope,
+        layout: u8,
+        now_ms: i64,
+    ) -> Option<TaskRequest> {
+        let before = std::mem::replace(&mut self.row.present, next);
+        let is_sweeping = self.has_changes();
         self.has_changed = true;
+        if layout >= QUEUE_LAYOUT {
+            if std::mem::take(&mut self.row.progress) == ChangeProgress::Unknown {
+                scope = ChangeScope::Unknown;
+            }
+            self.row
+                .queue
+                .push(before, &mut self.row.present, scope, now_ms);
+            self.swept = self.swept.max(1);
+        } else {
+            let ends = self.mutes().active(now_ms).map(end_ms);
+            let next_ms = ends.chain(self.silences().next_change_ms(now_ms)).min();
+            self.row.progress = ChangeProgress::Pending(now_ms..next_ms.unwrap_or(i64::MAX));
+        }
+        (!is_sweeping).then_some(TaskRequest::Revisit)
     }
 
     /// No event before `at_ms` may follow.
     pub(super) fn remove_expired(&mut self, at_ms: i64) {
-        let before = self.mutes().len();
-        self.row.mutes.remove_expired(at_ms);
-        self.has_changed |= self.mutes().len() < before;
-        self.has_changed |= self.row.silences.retain(|one| one.expires_at_ms > at_ms);
+        self.has_changed |= self.row.present.remove_expired(at_ms);
     }
 
     pub(super) fn replays(&self) -> &ReplayGuard {
@@ -129,28 +198,16 @@ impl PartitionState {
         &mut self.row.replays
     }
 
-    /// Have the mutes or the silences not reached this object yet?
-    pub(super) fn is_ahead_of<S: Scenario>(
-        &self,
-        key: &[u8],
-        object: &Object<S>,
-        now_ms: i64,
-    ) -> bool {
-        object.lags_behind(self.mutes(), now_ms)
-            || object.current.is_some()
-                && object.schedule.as_deref() != self.silences().schedule(key, now_ms).as_ref()
-    }
-
-    /// Like [`Self::is_ahead_of`]. Most rows need not be decoded.
+    /// Must the sweep update the object in this row? Most rows need not be decoded.
     pub(super) fn is_ahead_of_row<S: Scenario>(&self, key: &[u8], row: &[u8], now_ms: i64) -> bool {
-        let now_ms = self.pending().map_or(now_ms, |change| change.start);
+        let unknown = (self.row.progress == ChangeProgress::Unknown)
+            .then(|| Change::to(self.present(), now_ms));
+        let changes = |id| self.changes_after(id).chain(unknown);
         // A damaged row counts, so that the task reads it and finds the error.
-        !self.is_done()
-            && (self.mutes().len() > 0
-                || has_exclusions(row)
-                || has_sections(row)
-                || self.silences().schedule(key, now_ms).is_some())
-            && Object::<S>::decode(row).map_or(true, |one| self.is_ahead_of(key, &one, now_ms))
+        changes(ChangeId::NONE).any(|change| change.may_affect(key, row))
+            && Object::<S>::decode(row).map_or(true, |one| {
+                changes(one.last_change).any(|change| change.affects(key, &one))
+            })
     }
 
     /// Returns the row if it has changed, and archives the mutes if that is due.
@@ -165,7 +222,7 @@ impl PartitionState {
             && now_ms - self.archived_ms >= ARCHIVE_INTERVAL_MS;
         if let Some(archive) = archive.filter(|_| has_new_mutes || is_due) {
             self.archived_ms = now_ms;
-            let value = archive.encode(&self.row.mutes.0);
+            let value = archive.encode(&self.row.present.mutes.0);
             let value =
                 value.unwrap_or_else(|error| unreachable!("mutes fit their schema: {error}"));
             outputs.push_with(Destination::ARCHIVE, RULES_KEY.as_bytes(), |out| {

@@ -161,12 +161,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             .silence
             .as_ref()
             .filter(|one| one.expires_at_ms > self.now_ms);
-        match self
-            .processor
-            .partition
-            .silences()
-            .schedule(self.key, self.now_ms)
-        {
+        match self.suppressions.silences.schedule(self.key, self.now_ms) {
             Some(schedule) if published.is_some() && schedule.active.as_ref() == published => {
                 object.schedule = Some(Box::new(schedule));
             }

@@ -16,11 +16,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     #[cold]
     pub(super) fn follow_silences(&mut self, object: &mut Object<S>, cause: Cause) -> bool {
         let before = object.silence_in_force().cloned();
-        let schedule = self
-            .processor
-            .partition
-            .silences()
-            .schedule(self.key, self.now_ms);
+        let schedule = self.suppressions.silences.schedule(self.key, self.now_ms);
         object.schedule = schedule.map(Box::new);
         let after = object.silence_in_force();
         if after == before.as_ref() {

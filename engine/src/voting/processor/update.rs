@@ -14,6 +14,7 @@ use crate::{
         },
     },
     voting::{
+        agents::changes::Suppressions,
         object::{INCIDENT_LAYOUT, Object, history::StoredCommand},
         scenario::general::Scenario,
         votes::Measurement,
@@ -29,6 +30,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) processor: &'a ScenarioProcessor<S>,
     pub(crate) key: &'a [u8],
     pub(crate) now_ms: i64,
+    /// The mutes and silences at `now_ms`.
+    pub(crate) suppressions: &'a Suppressions,
     /// See [`Context::upgraded`].
     pub(crate) upgraded: bool,
     /// Can all running instances read a row with an incident? If not, only existing incidents go on.
@@ -62,6 +65,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             processor,
             key,
             now_ms: context.now_ms,
+            suppressions: processor.partition.present(),
             upgraded: context.upgraded,
             begins_incidents: context.layout >= INCIDENT_LAYOUT,
             command: None,
@@ -91,6 +95,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     ) {
         let scenario = &self.processor.scenario;
         let now_ms = self.now_ms;
+        object.last_change = self.suppressions.last_change;
         // Without a report or an override there is nothing to decide.
         let has_state = !object.is_only_silenced();
         // Before the timer is due, nothing has expired, so only `expires_at_ms` can require an earlier timer.
@@ -128,15 +133,15 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         } else if object.timer_ms < Some(self.soon_ms()) {
             self.postpone_timer(object);
         }
-        let (partition, mut is_by_operator) = (&self.processor.partition, false);
+        let (suppressions, mut is_by_operator) = (self.suppressions, false);
         if (is_due || object.current.is_none())
             && has_state
-            && (object.schedule.is_some() || !partition.silences().is_empty())
+            && (object.schedule.is_some() || !suppressions.silences.is_empty())
         {
             must_publish |= self.follow_silences(object, cause);
             is_by_operator = self.command.is_some();
         }
-        let mutes = partition.mutes();
+        let mutes = &suppressions.mutes;
         if object.may_exclude(mutes) {
             let applied = object.apply_exclusions(mutes, scenario.freshness_ms(), now_ms);
             first_expiry_ms = first_expiry_ms.into_iter().chain(applied.next_ms).min();

@@ -33,6 +33,8 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         exclusions,
         grace: stored_grace,
         schedule,
+        // After an import, all objects are compared with the present mutes and silences.
+        last_change: _,
         first: _,
         votes: _,
     } = row;

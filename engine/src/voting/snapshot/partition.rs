@@ -23,7 +23,7 @@ use crate::{
         },
     },
     voting::{
-        agents::{ChangeProgress, PartitionRow, signatures::ReplayGuard},
+        agents::{ChangeProgress, PartitionRow, changes::Suppressions, signatures::ReplayGuard},
         silences::PatternSilences,
     },
 };
@@ -89,8 +89,8 @@ impl ExportedPartition {
             replay: time.as_ref().and_then(|time| time.replay),
             clock: time.map(|time| time.clock).unwrap_or_default(),
             positions: Vec::new(),
-            mutes: own.mutes.0,
-            silences: own.silences,
+            mutes: own.present.mutes.0,
+            silences: own.present.silences,
             commands: CommandTimes::default(),
             signed_commands: own.replays,
         };
@@ -276,10 +276,14 @@ impl ImportTarget<'_> {
             .or_else(|| self.merged(mute_key))
             .context("the file has no partitions")?;
         let own = PartitionRow {
-            mutes: from.mutes.into(),
-            silences: from.silences,
+            present: Suppressions {
+                mutes: from.mutes.into(),
+                silences: from.silences,
+                ..Suppressions::default()
+            },
             replays: from.signed_commands,
             progress: ChangeProgress::Unknown,
+            ..PartitionRow::default()
         };
         let own = own.encode();
         let mut time = ClockRow {

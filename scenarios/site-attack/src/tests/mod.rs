@@ -1,5 +1,6 @@
 //! Tests the rules of the scenario.
 
+mod changes;
 mod clocks;
 mod events;
 mod evidence;

@@ -271,18 +271,34 @@ const PARTITION: &[u8] =
     \xfe\xf9b\x01\xd0\xac\xac\xfe\xf9b\x00\x00\x00\x00";
 
 #[test]
-fn mutes_and_withdrawals_are_stored() {
+fn a_waiting_change_is_stored() {
+    const AT: &[u8] = b"\x80\xa0\xab\xfe\xf9b";
     let mut driver = driver(majority::Rules::default());
+    driver.hold_timers(true);
+    let object = [b"\x09\x08\x04\x06", AT, WITH_EXCLUSIONS].concat();
+    let partition = [PARTITION, &[2, 0, 0], AT, &[1], AT, AT, &[0; 7]].concat();
+    assert_eq!(mute_and_withdraw(&mut driver), [object, partition]);
+}
+
+/// Returns the rows of the object and of the partition.
+fn mute_and_withdraw(driver: &mut TestDriver<SiteAttack>) -> [Vec<u8>; 2] {
     for agent in ["a", "b"] {
         driver.report(SITE, &report(agent, Clear, T0, 1));
     }
     driver.command(&mutes::mute("a", Some(T0 + 9_000), T0));
     driver.command(&mutes::withdraw("b", None, T0));
-    let scenario = SiteAttack::new(majority::Rules::default());
-    let written = [
+    [
         row(&driver.value(SITE).unwrap()),
         driver.store().get(b"p").unwrap().unwrap().to_vec(),
-    ];
+    ]
+}
+
+#[test]
+fn mutes_and_withdrawals_are_stored() {
+    let mut driver = driver(majority::Rules::default());
+    driver.run_release_with(9);
+    let scenario = SiteAttack::new(majority::Rules::default());
+    let written = mute_and_withdraw(&mut driver);
     assert_eq!(
         written.map(|row| row.escape_ascii().to_string()),
         [WITH_EXCLUSIONS, &[PARTITION, &[0]].concat()].map(|row| row.escape_ascii().to_string())

@@ -5,7 +5,12 @@ use engine::testing::Random;
 
 use super::*;
 
-fn silence(id: &str, pattern: &str, starts_at_ms: i64, expires_at_ms: i64) -> SetPatternSilence {
+pub(super) fn silence(
+    id: &str,
+    pattern: &str,
+    starts_at_ms: i64,
+    expires_at_ms: i64,
+) -> SetPatternSilence {
     SetPatternSilence {
         key: "agents-0".into(),
         id: id.into(),

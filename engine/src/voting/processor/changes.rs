@@ -1,0 +1,50 @@
+//! Finds the objects that a change of the mutes or silences affects.
+
+use crate::voting::{
+    agents::changes::{Change, ChangeScope, Suppressions},
+    object::{Object, has_exclusions, row::has_sections},
+    scenario::general::Scenario,
+};
+
+impl Suppressions {
+    /// Was the object last updated under other mutes or silences?
+    pub(super) fn is_ahead_of<S: Scenario>(
+        &self,
+        key: &[u8],
+        object: &Object<S>,
+        at_ms: i64,
+    ) -> bool {
+        object.lags_behind(&self.mutes, at_ms)
+            || object.current.is_some()
+                && object.schedule.as_deref() != self.silences.schedule(key, at_ms).as_ref()
+    }
+}
+
+impl Change<'_> {
+    /// Must the object be updated? It must have taken all earlier changes and timers.
+    pub(super) fn affects<S: Scenario>(self, key: &[u8], object: &Object<S>) -> bool {
+        match self.scope {
+            ChangeScope::Mutes => object.lags_behind(&self.after.mutes, self.at_ms),
+            ChangeScope::Silence(id) if !self.covers(id, key) => false,
+            _ => self.after.is_ahead_of(key, object, self.at_ms),
+        }
+    }
+
+    /// Can [`Self::affects`] be true for this row? The row is not decoded.
+    pub(super) fn may_affect(self, key: &[u8], row: &[u8]) -> bool {
+        let by_mutes = || self.after.mutes.len() > 0 || has_exclusions(row);
+        match self.scope {
+            ChangeScope::Mutes => by_mutes(),
+            ChangeScope::Silence(id) => self.covers(id, key),
+            ChangeScope::Unknown => {
+                by_mutes()
+                    || has_sections(row)
+                    || self.after.silences.schedule(key, self.at_ms).is_some()
+            }
+        }
+    }
+
+    fn covers(self, id: &str, key: &[u8]) -> bool {
+        self.before.silences.covers(id, key) || self.after.silences.covers(id, key)
+    }
+}
