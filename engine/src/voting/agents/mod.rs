@@ -104,6 +104,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_row_of_release_0_5_is_read() {
+        let written =
+            b"\x01\x08agents-0\xd4\xb9\x91\xfc\xd9h\x01\x01a\x00\x00\xd4\xb9\x91\xfc\xd9h\
+            \x00\x00\x00\x00\x00\x00\xf0\xb6\x91\xfc\xd9h\x01\x02s1\x01\x01*\x00\x00\
+            \xf0\xb6\x91\xfc\xd9h\xf0\xb6\x91\xfc\xd9h\xf0\xf0\xc8\xff\xd9h";
+        let row = PartitionRow::decode(Some(written)).unwrap();
+        assert_eq!((row.present.mutes.len(), row.queue.len()), (1, 0));
+        assert!(row.present.silences.covers("s1", b"shop.example.com"));
+        assert_eq!(row.encode(), written);
+    }
+
+    #[test]
     fn the_row_of_release_0_4_is_read() {
         let written = b"\x01\x08agents-0\x80\xa0\xab\xfe\xf9b\x01\x01a\x01\x03ann\x00\x80\xa0\xab\
             \xfe\xf9b\x01\xd0\xac\xac\xfe\xf9b\x00\x00\x00\x00";
