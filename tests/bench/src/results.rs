@@ -98,6 +98,8 @@ pub const METRICS: &[Metric] = &[
     metric("same_ms", "same list, ms", 1, 1.0),
     metric("not_modified_ms", "status 304, ms", 1, 1.0),
     metric("crowd_ms", "100 clients at once, ms", 0, 1.0),
+    metric("quiet_alarm_ms", "slowest alarm before, ms", 0, 1.0),
+    metric("slowest_alarm_ms", "slowest alarm, ms", 0, 1.0),
     metric("growth_mib", "growth of RSS, MiB", 0, 1.0),
     metric("answer_bytes", "bytes of an answer", 0, 1.0),
     metric("mails_per_s", "mails/s", 0, 1.0),

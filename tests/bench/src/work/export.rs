@@ -25,31 +25,37 @@ pub(crate) const SECONDS: (f64, f64) = (120.0, 180.0);
 /// # Errors
 /// The state cannot be prepared, or the results cannot be written.
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
-    let memory = format!("--memory-mb={MEMORY_MB}");
-    for (objects, size) in SIZES {
-        run.now(&format!("export, {size}: filling"));
-        let (objects, ours) = (run.objects(objects), Variant::ours());
-        let app = Prepared::new(run.lab, ours.clone(), objects).await?.app;
-        run.passed(SECONDS.0 / 2.0);
-        for round in 1..=run.rounds {
-            for (name, more) in COMMANDS {
-                let arguments = [
-                    &[name, "state.jsonl", &memory, "--max-rate=100000000"],
-                    more,
-                ]
-                .concat();
-                let measuring =
-                    command::measure(run.lab, &app, "state-service", &arguments, objects as u64);
-                run.step(
-                    ("export", &format!("{size}, {name}"), round),
-                    &ours,
-                    SECONDS.1 / 4.0,
-                    measuring,
-                )
-                .await?;
-            }
+    for size in SIZES {
+        for variant in run.with_before(&Variant::ours()) {
+            measure(run, &variant, size).await?;
         }
-        topic::delete_all(&app).await?;
     }
     Ok(())
+}
+
+async fn measure(run: &mut Run<'_>, variant: &Variant, (objects, size): (u64, &str)) -> Result<()> {
+    let memory = format!("--memory-mb={MEMORY_MB}");
+    run.now(&format!("export, {size}: filling"));
+    let objects = run.objects(objects);
+    let app = Prepared::new(run.lab, variant.clone(), objects).await?.app;
+    run.passed(SECONDS.0 / 2.0);
+    for round in 1..=run.rounds {
+        for (name, more) in COMMANDS {
+            let arguments = [
+                &[name, "state.jsonl", &memory, "--max-rate=100000000"],
+                more,
+            ]
+            .concat();
+            let measuring =
+                command::measure(run.lab, &app, variant.program, &arguments, objects as u64);
+            run.step(
+                ("export", &format!("{size}, {name}"), round),
+                variant,
+                SECONDS.1 / 4.0,
+                measuring,
+            )
+            .await?;
+        }
+    }
+    topic::delete_all(&app).await
 }

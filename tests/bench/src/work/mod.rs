@@ -16,6 +16,7 @@ mod live;
 pub mod notifier;
 pub mod requests;
 pub mod restore;
+pub mod silences;
 pub mod takeover;
 pub mod tune;
 pub mod uneven;
@@ -59,6 +60,8 @@ pub enum Work {
     Export,
     /// A firewall sends events about one site; not part of a whole run
     Events,
+    /// Alarms come while silences and mutes reach all objects; not part of a whole run
+    Silences,
 }
 
 impl Work {
@@ -98,6 +101,7 @@ impl Work {
             Self::Backtest => "backtest",
             Self::Export => "export",
             Self::Events => "events",
+            Self::Silences => "silences",
         }
     }
 
@@ -129,6 +133,7 @@ impl Work {
             Self::Backtest => backtest::SECONDS,
             Self::Export => export::SECONDS,
             Self::Events => (0.0, events::SECONDS),
+            Self::Silences => (0.0, silences::SECONDS),
         };
         let before = match self {
             _ if !has_before => 0.0,
@@ -136,8 +141,10 @@ impl Work {
             Self::Drain => 40.0,
             Self::Takeover => round / 3.0,
             Self::Uneven | Self::Idle | Self::Latency | Self::Growth => round / 2.0,
-            Self::Restore | Self::Distance | Self::Requests => round,
-            Self::Notifier | Self::List | Self::Backtest | Self::Export | Self::Events => 0.0,
+            Self::Restore | Self::Distance | Self::Requests | Self::Export | Self::Silences => {
+                round
+            }
+            Self::Notifier | Self::List | Self::Backtest | Self::Events => 0.0,
         };
         once + (round + before) * rounds as f64
     }
@@ -163,6 +170,7 @@ impl Work {
             Self::Backtest => backtest::run(run).await,
             Self::Export => export::run(run).await,
             Self::Events => events::run(run).await,
+            Self::Silences => silences::run(run).await,
         }
     }
 }
