@@ -213,7 +213,10 @@ impl Votes {
                 }
             }
         }
-        index.binary_search_by(|entry| self.agent_at(*entry).cmp(agent))
+        index.binary_search_by(
+            #[inline(always)]
+            |entry| self.agent_at(*entry).cmp(agent),
+        )
     }
 
     #[inline(always)]
