@@ -175,3 +175,19 @@ pub(crate) mod in_scenario {
         };
     }
 }
+
+// The numbers of some capabilities.
+pub(crate) mod in_store {
+    pub const UPGRADED_OBJECT_LAYOUT: u8 = 5;
+    pub const VALUE_COMMANDS_LAYOUT: u8 = 9;
+}
+
+pub(crate) mod in_object {
+    pub const INCIDENT_LAYOUT: u8 = 6;
+    pub const EXCLUSIONS_LAYOUT: u8 = 8;
+    pub const EVENTS_LAYOUT: u8 = 9;
+}
+
+pub(crate) mod in_silences {
+    pub const PATTERN_SILENCES_LAYOUT: u8 = 9;
+}

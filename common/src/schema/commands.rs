@@ -2,12 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::avro::{AvroError, Decoder, Schema};
+use super::Capability;
 
 /// A command of an operator.
 pub trait Command: Serialize {
     /// Position of the command's schema in [`COMMAND_SCHEMAS`].
     const INDEX: usize;
+    /// The command is refused while a running instance lacks this capability.
+    const NEEDS: Capability = Capability::Overrides;
 
     /// The key of the record: the object that the command changes, unless it is for a whole partition.
     fn object_id(&self) -> &str;
@@ -26,22 +28,23 @@ pub struct IfVersion<C> {
 
 impl<C: Command> Command for IfVersion<C> {
     const INDEX: usize = C::INDEX;
+    const NEEDS: Capability = C::NEEDS;
 
     fn object_id(&self) -> &str {
         self.command.object_id()
     }
 }
 
-/// Declares all commands, each with the field that is the key of its record. The API, the processor and the test driver take
-/// their encoders and decoders from this list.
+/// Declares each command with the field that is the key of its record, its schema, and the capability that it needs.
 macro_rules! commands {
-    ($($command:ident.$key:ident: $schema:ident = $file:literal,)*) => {
+    ($($command:ident.$key:ident: $schema:ident = $file:literal, needs $needs:ident;)*) => {
         $(
             #[doc = concat!("Avro schema of [`", stringify!($command), "`].")]
             pub const $schema: &str = include_schema!($file);
 
             impl Command for $command {
                 const INDEX: usize = Index::$command as usize;
+                const NEEDS: Capability = Capability::$needs;
 
                 fn object_id(&self) -> &str {
                     &self.$key
@@ -54,72 +57,23 @@ macro_rules! commands {
         }
 
         /// The Avro schemas of all commands.
-        pub const COMMAND_SCHEMAS: &[&str] = &[$($schema,)* SET_PATTERN_SILENCE];
-
-        /// Any command of an operator except [`SetPatternSilence`]. A new variant would break programs that match on all.
-        #[derive(Debug, Clone, PartialEq, Eq)]
-        pub enum AnyCommand {
-            $(
-                #[doc = concat!("See [`", stringify!($command), "`].")]
-                $command($command),
-            )*
-        }
-
-        impl AnyCommand {
-            /// See [`Command::object_id`].
-            #[must_use]
-            pub fn object_id(&self) -> &str {
-                match self {
-                    $(Self::$command(command) => &command.$key,)*
-                }
-            }
-        }
-
-        /// Decodes any command.
-        #[derive(Debug)]
-        #[allow(non_snake_case, reason = "each field is named after its command")]
-        pub struct CommandDecoder {
-            $($command: Decoder<$command>,)*
-        }
-
-        impl CommandDecoder {
-            /// Parses the schemas of all commands.
-            ///
-            /// # Errors
-            /// A schema is invalid.
-            pub fn new() -> Result<Self, AvroError> {
-                Ok(Self { $($command: Decoder::new($schema)?,)* })
-            }
-
-            /// Decodes a datum that was written with the schema `writer`. Returns `None` if it is not a command.
-            ///
-            /// # Errors
-            /// Fails like [`Decoder::decode`].
-            pub fn decode(&self, writer: &Schema, datum: &[u8]) -> Result<Option<AnyCommand>, AvroError> {
-                $(if writer.name == self.$command.name() {
-                    return Ok(Some(AnyCommand::$command(self.$command.decode(writer, datum)?)));
-                })*
-                Ok(None)
-            }
-        }
+        pub const COMMAND_SCHEMAS: &[&str] = &[$($schema,)*];
     };
 }
 
 commands! {
-    SetState.object_id: SET_STATE = "set-state.avsc",
-    ClearOverride.object_id: CLEAR_OVERRIDE = "clear-override.avsc",
-    SetAcknowledgement.object_id: SET_ACKNOWLEDGEMENT = "set-acknowledgement.avsc",
-    ClearAcknowledgement.object_id: CLEAR_ACKNOWLEDGEMENT = "clear-acknowledgement.avsc",
-    SetSilence.object_id: SET_SILENCE = "set-silence.avsc",
-    ClearSilence.object_id: CLEAR_SILENCE = "clear-silence.avsc",
-    DeleteObject.object_id: DELETE_OBJECT = "delete-object.avsc",
-    WithdrawVote.object_id: WITHDRAW_VOTE = "withdraw-vote.avsc",
-    MuteAgent.key: MUTE_AGENT = "mute-agent.avsc",
-    UnmuteAgent.key: UNMUTE_AGENT = "unmute-agent.avsc",
+    SetState.object_id: SET_STATE = "set-state.avsc", needs Overrides;
+    ClearOverride.object_id: CLEAR_OVERRIDE = "clear-override.avsc", needs Overrides;
+    SetAcknowledgement.object_id: SET_ACKNOWLEDGEMENT = "set-acknowledgement.avsc", needs History;
+    ClearAcknowledgement.object_id: CLEAR_ACKNOWLEDGEMENT = "clear-acknowledgement.avsc", needs History;
+    SetSilence.object_id: SET_SILENCE = "set-silence.avsc", needs History;
+    ClearSilence.object_id: CLEAR_SILENCE = "clear-silence.avsc", needs History;
+    DeleteObject.object_id: DELETE_OBJECT = "delete-object.avsc", needs Overrides;
+    WithdrawVote.object_id: WITHDRAW_VOTE = "withdraw-vote.avsc", needs Exclusions;
+    MuteAgent.key: MUTE_AGENT = "mute-agent.avsc", needs Exclusions;
+    UnmuteAgent.key: UNMUTE_AGENT = "unmute-agent.avsc", needs Exclusions;
+    SetPatternSilence.key: SET_PATTERN_SILENCE = "set-pattern-silence.avsc", needs PatternSilences;
 }
-
-/// Avro schema of [`SetPatternSilence`].
-pub const SET_PATTERN_SILENCE: &str = include_schema!("set-pattern-silence.avsc");
 
 /// Command of an operator: set, replace or end a silence for all objects that match some patterns, on one partition.
 ///
@@ -152,14 +106,6 @@ pub struct SetPatternSilence {
     pub expires_at_ms: i64,
     /// When the operator sent the command, in ms since 1970.
     pub issued_at_ms: i64,
-}
-
-impl Command for SetPatternSilence {
-    const INDEX: usize = COMMAND_SCHEMAS.len() - 1;
-
-    fn object_id(&self) -> &str {
-        &self.key
-    }
 }
 
 /// Avro schema of [`SetValue`].

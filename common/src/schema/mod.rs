@@ -21,6 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::avro::put;
 
+mod any_command;
+mod capability;
 mod check;
 mod commands;
 pub mod incident;
@@ -29,6 +31,9 @@ mod mutes;
 pub mod pattern;
 mod site_attack;
 
+#[doc(hidden)]
+pub use any_command::*;
+pub use capability::Capability;
 pub use check::{CheckCodec, CheckFields, InvalidCheck};
 pub use commands::*;
 pub use incident::records::{

@@ -9,8 +9,7 @@ use common::schema::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The layout of the first release that has silences for patterns.
-pub const PATTERN_SILENCES_LAYOUT: u8 = 9;
+pub use crate::compat::in_silences::*;
 
 /// Each new object is compared with all silences.
 const MAX_SILENCES: usize = 100;

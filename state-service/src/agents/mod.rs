@@ -14,13 +14,12 @@ use std::{
 
 use common::{
     process::{panics, recent::MAX_NAME_BYTES, time::now_ms},
-    schema::Command,
+    schema::{Capability, Command},
 };
 use engine::{
     scenario::general::Scenario,
     voting::{
         agents::{activity::AgentActivity, mutes_in},
-        object::EXCLUSIONS_LAYOUT,
         processor::view::fewest_agents_for_alarm,
     },
 };
@@ -178,14 +177,13 @@ impl<S: Scenario> AgentService<S> {
             let why = format!("the id of an agent may have {MAX_NAME_BYTES} bytes");
             return Err(ObjectError::Malformed(why));
         }
-        self.check_upgraded()?;
         self.objects
             .execute_on_all_partitions(deadline, command)
             .await
     }
 
     fn check_upgraded(&self) -> ObjectResult<()> {
-        if self.objects.cluster.query.object_layout() < EXCLUSIONS_LAYOUT {
+        if !self.objects.cluster.query.all_have(Capability::Exclusions) {
             return Err(ObjectError::EarlierRelease);
         }
         Ok(())

@@ -3,10 +3,6 @@
 //! To offer a command in the API, add it to `operator_commands!` here, and add a route in `api/routes.rs`.
 
 use common::schema::{self, Command, Verdict};
-use engine::{
-    runtime::store::{FIRST_OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT},
-    voting::object::EXCLUSIONS_LAYOUT,
-};
 
 use super::{ObjectError, ObjectResult};
 
@@ -26,10 +22,6 @@ pub(crate) struct CommandArguments {
 
 /// A command that the API accepts.
 pub(crate) trait OperatorCommand: Command + Sized + Send + Sync + 'static {
-    /// The [layout](engine::runtime::store::OBJECT_LAYOUT) of the first release that has this command. It is refused while
-    /// an earlier release runs, which would write it to the dead letters.
-    const SINCE_LAYOUT: u8;
-
     /// Checks the arguments, and creates the record. `V` is the scenario's type of verdicts.
     fn build<V: Verdict>(id: String, arguments: CommandArguments) -> ObjectResult<Self>;
 }
@@ -37,10 +29,8 @@ pub(crate) trait OperatorCommand: Command + Sized + Send + Sync + 'static {
 /// Implements [`OperatorCommand`]. Each entry has the fields of the record besides `object_id`, `operator` and
 /// `issued_at_ms`, made from the arguments `given`, the time `now_ms` and the type of verdicts `V`.
 macro_rules! operator_commands {
-    (|$given:ident, $now_ms:ident| $($command:ident($since_layout:expr) { $($fields:tt)* })*) => {$(
+    (|$given:ident, $now_ms:ident| $($command:ident { $($fields:tt)* })*) => {$(
         impl OperatorCommand for schema::$command {
-            const SINCE_LAYOUT: u8 = $since_layout;
-
             fn build<V: Verdict>(object_id: String, $given: CommandArguments) -> ObjectResult<Self> {
                 let $now_ms = common::process::time::now_ms();
                 Ok(Self { object_id, operator: $given.operator, issued_at_ms: $now_ms, $($fields)* })
@@ -50,26 +40,26 @@ macro_rules! operator_commands {
 }
 
 operator_commands! { |given, now_ms|
-    SetState(FIRST_OBJECT_LAYOUT) {
+    SetState {
         verdict: known_verdict::<V>(given.verdict.unwrap_or_default())?,
         note: given.note,
         expires_at_ms: expiry(given.expires_in, now_ms)?,
     }
-    ClearOverride(FIRST_OBJECT_LAYOUT) {}
-    DeleteObject(FIRST_OBJECT_LAYOUT) {}
-    SetAcknowledgement(UPGRADED_OBJECT_LAYOUT) {
+    ClearOverride {}
+    DeleteObject {}
+    SetAcknowledgement {
         note: given.note,
         expires_at_ms: expiry(given.expires_in, now_ms)?,
     }
-    ClearAcknowledgement(UPGRADED_OBJECT_LAYOUT) {}
-    SetSilence(UPGRADED_OBJECT_LAYOUT) {
+    ClearAcknowledgement {}
+    SetSilence {
         note: given.note,
         expires_at_ms: expiry(given.expires_in, now_ms)?.ok_or_else(|| {
             ObjectError::invalid("expires_in is missing: say how long the silence lasts, for example 2h")
         })?,
     }
-    ClearSilence(UPGRADED_OBJECT_LAYOUT) {}
-    WithdrawVote(EXCLUSIONS_LAYOUT) {
+    ClearSilence {}
+    WithdrawVote {
         agent_id: given.agent.unwrap_or_default(),
         note: given.note,
         expires_at_ms: expiry(given.expires_in, now_ms)?,

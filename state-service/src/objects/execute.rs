@@ -9,10 +9,7 @@ use common::{
     kafka::partitioner::partition_of,
     schema::{ClearSilence, Command, IfVersion, SetSilence},
 };
-use engine::{
-    runtime::{store::FIRST_OBJECT_LAYOUT, task::processor::Reason},
-    scenario::general::Scenario,
-};
+use engine::{runtime::task::processor::Reason, scenario::general::Scenario};
 use futures_util::{StreamExt as _, stream};
 
 use super::{
@@ -82,9 +79,7 @@ impl<S: Scenario> ObjectService<S> {
                 .map_err(ObjectError::Invalid)?;
         }
         let command = C::build::<S::Verdict>(id.to_owned(), arguments)?;
-        if C::SINCE_LAYOUT > self.cluster.query.object_layout().max(FIRST_OBJECT_LAYOUT) {
-            return Err(ObjectError::EarlierRelease);
-        }
+        self.check_available::<C>()?;
         if C::INDEX == SetSilence::INDEX
             && id.contains('*')
             && self.current_state(id).await?.is_none()
@@ -120,6 +115,14 @@ impl<S: Scenario> ObjectService<S> {
         Ok(receipt)
     }
 
+    /// Refuses a command that an instance of an earlier release would make a dead letter.
+    fn check_available<C: Command>(&self) -> ObjectResult<()> {
+        if !self.cluster.query.all_have(C::NEEDS) {
+            return Err(ObjectError::EarlierRelease);
+        }
+        Ok(())
+    }
+
     /// Writes a command to each partition. `command` creates it from the key of its record. With a `deadline`, waits until
     /// then. Returns `true` if all partitions are known to have applied it.
     pub(crate) async fn execute_on_all_partitions<C: Command>(
@@ -127,6 +130,7 @@ impl<S: Scenario> ObjectService<S> {
         deadline: Option<Instant>,
         command: impl Fn(String) -> C,
     ) -> ObjectResult<bool> {
+        self.check_available::<C>()?;
         let partitions = self.cluster.query.view().borrow().partitions;
         let write = |key: String| {
             let value = self.writer.encode(&command(key.clone()));

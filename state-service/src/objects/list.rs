@@ -4,17 +4,14 @@ use std::collections::BTreeMap;
 
 use common::{
     process::time::now_ms,
-    schema::{Severity, State, UNDETERMINED, Verdict as _},
+    schema::{Capability, Severity, State, UNDETERMINED, Verdict as _},
 };
 use engine::{
     runtime::{instance::query::LocalTask, store::IsMarked},
     scenario::general::Scenario,
-    voting::{
-        object::INCIDENT_LAYOUT,
-        processor::{
-            routine::{self, Routine},
-            view::{self, Alarm},
-        },
+    voting::processor::{
+        routine::{self, Routine},
+        view::{self, Alarm},
     },
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -29,9 +26,6 @@ use crate::cluster::{
 pub(crate) const MAX_PAGE_SIZE: usize = 1_000;
 /// An instance adds no further object to a page when their rows have this many bytes.
 const MAX_PAGE_ROW_BYTES: usize = 1 << 20;
-
-/// The layout of the first release that understands an [`IdFilter`].
-const ID_FILTER_LAYOUT: u8 = 9;
 
 /// Selects a page of objects. The default is the first page of all objects.
 #[derive(Debug, Clone, Default)]
@@ -177,7 +171,7 @@ impl<S: Scenario> ObjectService<S> {
     /// A page of states.
     pub(crate) async fn list(&self, query: &ListQuery) -> ObjectResult<Page> {
         if query.with_incident {
-            require_layout(&self.cluster, &query.scope, INCIDENT_LAYOUT)?;
+            require_capability(&self.cluster, &query.scope, Capability::Incidents)?;
         }
         if query.scope != GatherScope::Cluster
             || query.verdicts.0.len() < 2
@@ -205,7 +199,7 @@ impl<S: Scenario> ObjectService<S> {
 
     /// A page of the objects in trouble, with the present rate of each.
     pub(crate) async fn alarms(&self, query: &ListQuery) -> ObjectResult<Page<Alarm>> {
-        require_layout(&self.cluster, &query.scope, INCIDENT_LAYOUT)?;
+        require_capability(&self.cluster, &query.scope, Capability::Incidents)?;
         let (scenario, codecs, now_ms) = (&self.encoder.scenario, &self.encoder.codecs, now_ms());
         let read = |id: &str, row: &[u8]| view::alarm::<S>(scenario, codecs, id, row, now_ms);
         collect(
@@ -258,13 +252,13 @@ impl<S: Scenario> ObjectService<S> {
     }
 }
 
-/// Refuses a client's request while an instance runs whose release is older than `layout`: it would not understand it.
-pub(super) fn require_layout(
+/// Refuses a client's request while an instance runs that would not understand it.
+pub(super) fn require_capability(
     cluster: &Cluster,
     scope: &GatherScope,
-    layout: u8,
+    capability: Capability,
 ) -> ObjectResult<()> {
-    if *scope == GatherScope::Cluster && cluster.query.object_layout() < layout {
+    if *scope == GatherScope::Cluster && !cluster.query.all_have(capability) {
         return Err(ObjectError::EarlierRelease);
     }
     Ok(())
@@ -292,7 +286,7 @@ pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
     read: impl Fn(&str, &[u8]) -> Result<Option<T>, String>,
 ) -> ObjectResult<Page<T>> {
     if query.ids.parameters().next().is_some() {
-        require_layout(cluster, &query.scope, ID_FILTER_LAYOUT)?;
+        require_capability(cluster, &query.scope, Capability::IdFilters)?;
     }
     let asked = query.limit.unwrap_or(MAX_PAGE_SIZE);
     let limit = asked.clamp(

@@ -13,17 +13,17 @@ use std::{
 };
 
 use axum::body::Bytes;
-use common::{process::time::now_ms, schema::Verdict as _};
+use common::{
+    process::time::now_ms,
+    schema::{Capability, Verdict as _},
+};
 use engine::{
     runtime::{
         instance::query::LocalTask,
         store::{IdDigest, OBJECT, row_key},
     },
     scenario::general::Scenario,
-    voting::{
-        object::EXCLUSIONS_LAYOUT,
-        processor::{routine, view},
-    },
+    voting::processor::{routine, view},
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -113,7 +113,7 @@ impl<S: Scenario> ObjectService<S> {
         known: &[String],
         budget: &HttpBudget,
     ) -> ObjectResult<PlainList> {
-        if self.cluster.query.object_layout() < EXCLUSIONS_LAYOUT {
+        if !self.cluster.query.all_have(Capability::PlainLists) {
             return Err(ObjectError::EarlierRelease);
         }
         let arrived = Instant::now();

@@ -6,15 +6,12 @@ use std::{sync::Arc, time::Duration};
 use common::{
     avro::{Encoder, wire},
     process::time::now_ms,
-    schema::CheckFields,
+    schema::{Capability, CheckFields},
 };
 use engine::{
     runtime::task::intake::check_key,
     scenario::general::Scenario,
-    voting::{
-        object::EVENTS_LAYOUT,
-        processor::{Codecs, check_time},
-    },
+    voting::processor::{Codecs, check_time},
 };
 
 use super::{ObjectError, ObjectResult, ObjectService, fields::Fields, login::Login, times};
@@ -158,8 +155,7 @@ impl<S: Scenario> ObjectService<S> {
                 "the id of the object or of the agent is not UTF-8",
             ));
         }
-        if report.check.events_needed.is_some()
-            && self.cluster.query.object_layout() < EVENTS_LAYOUT
+        if report.check.events_needed.is_some() && !self.cluster.query.all_have(Capability::Events)
         {
             return Err(ObjectError::EarlierRelease);
         }

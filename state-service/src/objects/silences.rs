@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Instant};
 
 use common::{
     process::time::now_ms,
-    schema::{Override, SetPatternSilence, Silence, pattern::likely_mistake},
+    schema::{Capability, Override, SetPatternSilence, Silence, pattern::likely_mistake},
 };
 use engine::{
     runtime::instance::query::LocalTask,
@@ -13,14 +13,14 @@ use engine::{
         agents::silences_in,
         object::{StoredObject, has_silence, is_overridden},
         processor::view,
-        silences::{PATTERN_SILENCES_LAYOUT, PatternSilence, PatternSilences},
+        silences::{PatternSilence, PatternSilences},
     },
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
-    list::{ListItem, ListQuery, Page, collect, require_layout},
+    list::{ListItem, ListQuery, Page, collect, require_capability},
 };
 use crate::cluster::{
     ClusterError,
@@ -113,7 +113,7 @@ impl<S: Scenario> ObjectService<S> {
         scope: &GatherScope,
         tolerance: ReadTolerance,
     ) -> ObjectResult<Vec<ListedSilence>> {
-        require_layout(&self.cluster, scope, PATTERN_SILENCES_LAYOUT)?;
+        require_capability(&self.cluster, scope, Capability::PatternSilences)?;
         let now_ms = now_ms();
         let of_task = |task: &LocalTask| {
             let all = silences_in(&task.store).map_err(ClusterError::internal)?;
@@ -142,7 +142,7 @@ impl<S: Scenario> ObjectService<S> {
 
     /// A page of the objects with a silence of their own, including those without a state.
     pub(crate) async fn silenced(&self, query: &ListQuery) -> ObjectResult<Page<SilencedObject>> {
-        require_layout(&self.cluster, &query.scope, PATTERN_SILENCES_LAYOUT)?;
+        require_capability(&self.cluster, &query.scope, Capability::PatternSilences)?;
         let read = |id: &str, row: &[u8]| {
             let silence = StoredObject::decode(row)?.silence;
             Ok(silence.map(|silence| SilencedObject {
@@ -158,7 +158,7 @@ impl<S: Scenario> ObjectService<S> {
         &self,
         query: &ListQuery,
     ) -> ObjectResult<Page<OverriddenObject>> {
-        require_layout(&self.cluster, &query.scope, PATTERN_SILENCES_LAYOUT)?;
+        require_capability(&self.cluster, &query.scope, Capability::PatternSilences)?;
         let read = |id: &str, row: &[u8]| {
             let set = view::state::<S>(id, row)?.and_then(|state| state.override_);
             Ok(set.map(|override_| OverriddenObject {

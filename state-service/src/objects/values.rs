@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use common::{avro::Encoder, process::time::now_ms, schema::SetValue};
-use engine::{
-    runtime::store::VALUE_COMMANDS_LAYOUT,
-    service::{Service, Value as _},
+use common::{
+    avro::Encoder,
+    process::time::now_ms,
+    schema::{Capability, SetValue},
 };
+use engine::service::{Service, Value as _};
 use serde_json::{Map, Value};
 
 use super::{
@@ -71,7 +72,7 @@ impl<S: Service> ValueService<S> {
             }
         }
         // Its processor would take the command for one of its records.
-        if self.cluster.query.object_layout() < VALUE_COMMANDS_LAYOUT {
+        if !self.cluster.query.all_have(Capability::ValueCommands) {
             return Err(ObjectError::EarlierRelease);
         }
         let command = SetValue {

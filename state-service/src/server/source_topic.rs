@@ -22,14 +22,13 @@ use common::{
     },
     kafka::{self, access, partitioner::partition_of, record::TopicRecord, topics::TopicNames},
     process::{shutdown::Shutdown, time::now_ms},
-    schema::DeadLetter,
+    schema::{Capability, DeadLetter},
 };
 use engine::{
     metrics::count_deleted_records,
     runtime::{
         instance::query::{LocalTask, ReadRoute},
         kafka::transactional::{claim_id, transactional},
-        store::VALUE_COMMANDS_LAYOUT,
         task::{ORIGINAL_TIME, count_dead_letter, dead_letter, source_position::SourcePosition},
     },
     service::{Reason, Rejected},
@@ -121,7 +120,7 @@ impl TopicCopier {
 
     /// An earlier release would make dead letters of positions.
     fn writes_positions(&self) -> bool {
-        self.cluster.query.object_layout() >= VALUE_COMMANDS_LAYOUT
+        self.cluster.query.all_have(Capability::ValueCommands)
     }
 
     /// Calls `works` after each commit, and while there is nothing to copy.

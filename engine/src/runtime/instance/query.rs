@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use common::kafka::partitioner::partition_of;
+use common::{kafka::partitioner::partition_of, schema::Capability};
 use parking_lot::RwLock;
 use serde::Serialize;
 use tokio::sync::watch;
@@ -203,7 +203,13 @@ impl Query {
     /// Has the last instance of the first release ended? Until then, objects cannot be acknowledged or silenced.
     #[must_use]
     pub fn is_upgraded(&self) -> bool {
-        self.object_layout() >= crate::runtime::store::UPGRADED_OBJECT_LAYOUT
+        self.all_have(Capability::History)
+    }
+
+    /// Do all running instances have this capability?
+    #[must_use]
+    pub fn all_have(&self, capability: Capability) -> bool {
+        capability.is_in(self.object_layout())
     }
 
     /// The running tasks of this instance.

@@ -1,5 +1,7 @@
 //! Keys of rows: their prefixes, and how to compare many of them.
 
+use common::schema::Capability;
+
 /// Prefix of the rows that hold a processor's values.
 pub const OBJECT: u8 = b'o';
 /// Prefix of the rows of named stores. They count as objects for digests and restores, but a scan of the objects ends before
@@ -7,16 +9,9 @@ pub const OBJECT: u8 = b'o';
 pub(crate) const NAMED: &[u8] = b"o\xff\xff\xff\xff\xff\xff\xff\xff";
 /// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
 /// instances can read it (see [`Context::layout`](crate::runtime::task::processor::Context::layout)).
-pub const OBJECT_LAYOUT: u8 = 10;
-/// The layout of the first release that takes its time from the log, and so understands ticks.
-pub(crate) const CLOCK_LAYOUT: u8 = 9;
-/// The layout of the first release whose services understand the commands that set values, and the positions of their copier.
-#[doc(hidden)]
-pub const VALUE_COMMANDS_LAYOUT: u8 = 9;
-/// The layout of objects from which on they can have an acknowledgement, a silence, evidence and a history.
-pub const UPGRADED_OBJECT_LAYOUT: u8 = 5;
+pub const OBJECT_LAYOUT: u8 = Capability::NEWEST_LAYOUT;
 /// The layout of objects that all releases read.
-pub const FIRST_OBJECT_LAYOUT: u8 = 3;
+pub const FIRST_OBJECT_LAYOUT: u8 = Capability::Overrides.layout();
 /// Key of the row in which a processor keeps what belongs to the whole partition. Sorts between objects and source offsets.
 pub(crate) const PROCESSOR: u8 = b'p';
 /// Prefix of the rows that hold timers. They are not in the changelog, but derived from the values (see

@@ -50,10 +50,10 @@ pub use counts::{Class, ClassChange, IdDigest};
 pub use error::{StoreError, StoreFault};
 pub use folder::{DiscardReason, MAX_OFFLINE_MS, StoreFolder, too_old};
 pub(crate) use key_filter::KeyFilter;
-pub use keys::{
-    DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, UPGRADED_OBJECT_LAYOUT,
-    VALUE_COMMANDS_LAYOUT, row_key,
-};
+pub use keys::{DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, row_key};
+
+#[doc(hidden)]
+pub use crate::compat::in_store::*;
 pub(crate) use running_digest::RunningDigest;
 pub use secondary_index::IsMarked;
 pub use shared::StoreResources;

@@ -17,7 +17,7 @@ use common::{
         bookmark::{Bookmark, Resume},
         partitioner::partition_of,
     },
-    schema::DeadLetter,
+    schema::{Capability, DeadLetter},
 };
 
 use crate::{
@@ -245,6 +245,11 @@ impl<P: Processor> Task<P> {
     pub fn with_layout(mut self, layout: Arc<AtomicU8>) -> Self {
         self.layout = layout;
         self
+    }
+
+    /// Do all running instances have this capability?
+    fn all_have(&self, capability: Capability) -> bool {
+        capability.is_in(self.layout.load(Ordering::Relaxed))
     }
 
     /// Sets the topics that the task works with. If the stored offset belongs to an earlier source topic, the task begins
@@ -606,7 +611,7 @@ impl<P: Processor> Task<P> {
         let layout = self.layout.load(Ordering::Relaxed);
         let mut context = Context {
             now_ms,
-            upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
+            upgraded: Capability::History.is_in(layout),
             layout,
             objects: &mut self.objects,
             stores: &mut self.stores,

@@ -8,6 +8,7 @@ use std::{ffi::CString, ops::Range};
 use common::{
     avro::{AvroError, Schema, wire},
     kafka::{LARGEST_RECORD_BYTES, signature::Signature},
+    schema::Capability,
 };
 use serde::Deserialize;
 
@@ -400,6 +401,12 @@ impl<V> Context<'_, V> {
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         self.record.headers.last(&CString::new(name).ok()?)
+    }
+
+    /// Do all running instances have this capability?
+    #[inline(always)]
+    pub(crate) fn all_have(&self, capability: Capability) -> bool {
+        capability.is_in(self.layout)
     }
 
     /// Notes an operator's command. Rejects it if it may have been applied before.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use common::{avro::wire, process::panics};
+use common::{avro::wire, process::panics, schema::Capability};
 
 use super::{
     Schemas, Task,
@@ -17,8 +17,8 @@ use super::{
 use crate::runtime::{
     kafka::LOOK_AHEAD,
     store::{
-        self, StoreError,
-        keys::{CLOCK, CLOCK_LAYOUT, PROCESSOR},
+        StoreError,
+        keys::{CLOCK, PROCESSOR},
         rows::Rows,
     },
 };
@@ -78,7 +78,7 @@ impl<P: Processor> Task<P> {
         let time = &mut self.time;
         time.clock.forget_outages(time.settled_ms.saturating_sub(1));
         time.digest = self.digests.rows;
-        if self.layout.load(Ordering::Relaxed) < CLOCK_LAYOUT {
+        if !self.all_have(Capability::Ticks) {
             time.note(Discontinuity::EarlierRelease);
         } else if self.follows_wall_clock {
             time.note(Discontinuity::WallClock);
@@ -298,7 +298,7 @@ impl<P: Processor> Task<P> {
         let layout = self.layout.load(Ordering::Relaxed);
         let mut context = Context {
             now_ms,
-            upgraded: layout >= store::UPGRADED_OBJECT_LAYOUT,
+            upgraded: Capability::History.is_in(layout),
             layout,
             objects: &mut self.objects,
             stores: &mut self.stores,
@@ -317,7 +317,10 @@ impl<P: Processor> Task<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{runtime::service::JsonValue, testing::ProcessorDriver};
+    use crate::{
+        runtime::{service::JsonValue, store},
+        testing::ProcessorDriver,
+    };
 
     /// Sets a timer for each record, and publishes the time at which it fires.
     struct Fragile;

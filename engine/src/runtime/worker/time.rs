@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use common::schema::Capability;
 use parking_lot::Mutex;
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
 };
 use crate::runtime::{
     kafka::offsets::kafka_partition,
-    store::keys::CLOCK_LAYOUT,
     task::{
         Schemas, Task,
         clock::{MAX_GAP_MS, Tick},
@@ -256,7 +256,7 @@ impl Timekeeper {
         }
         self.checked = Instant::now();
         // An earlier release would make dead letters of ticks.
-        let is_upgraded = settings.layout.load(Ordering::Relaxed) >= CLOCK_LAYOUT;
+        let is_upgraded = Capability::Ticks.is_in(settings.layout.load(Ordering::Relaxed));
         let writer = self.ticks.as_ref().filter(|_| is_upgraded);
         let mut after_markers = None;
         for (partition, running) in tasks {

@@ -6,9 +6,11 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
+use common::schema::Capability;
+
 use super::{Random, TestDriver};
 use crate::{
-    runtime::store::{OBJECT_LAYOUT, keys::CLOCK_LAYOUT},
+    runtime::store::OBJECT_LAYOUT,
     voting::{processor::ScenarioProcessor, scenario::general::Scenario},
 };
 
@@ -90,7 +92,7 @@ impl<S: Scenario> Twins<S> {
     #[must_use]
     pub fn during_upgrade(self) -> Self {
         Self {
-            layout: CLOCK_LAYOUT - 1,
+            layout: Capability::Ticks.layout() - 1,
             ..self
         }
     }
@@ -154,7 +156,7 @@ impl<S: Scenario> Twins<S> {
             &self.driver.schemas.0,
             &second.records,
         )?;
-        if self.layout < CLOCK_LAYOUT {
+        if !Capability::Ticks.is_in(self.layout) {
             return Ok(());
         }
         self.audit(&log, &second.records, &mut random)

@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use common::kafka::record::TopicRecord;
+use common::{kafka::record::TopicRecord, schema::Capability};
 
 use super::{NEW_RULES, Twins};
 use crate::{
@@ -24,11 +24,8 @@ use crate::{
     },
     testing::{Random, processor::KnownSchemas},
     voting::{
-        agents::changes::{ChangeId, QUEUE_LAYOUT},
-        audit::changelog::source_record,
-        object::Object,
-        processor::ScenarioProcessor,
-        scenario::general::Scenario,
+        agents::changes::ChangeId, audit::changelog::source_record, object::Object,
+        processor::ScenarioProcessor, scenario::general::Scenario,
     },
 };
 
@@ -157,7 +154,7 @@ impl<S: Scenario> Twins<S> {
         // An instance without the queue of changes runs beside the first twin, and sometimes beside the second one.
         let (layout, unqueued) = (
             Arc::new(AtomicU8::new(0)),
-            self.layout.min(QUEUE_LAYOUT - 1),
+            self.layout.min(Capability::ChangeQueue.layout() - 1),
         );
         let is_mixed = faults.as_mut().is_none_or(|random| random.below(4) == 0);
         while let Some(record) = log.get(next).map(source_record) {

@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::mutes::Mutes;
 use crate::voting::silences::PatternSilences;
 
-/// The layout of objects that have a [`ChangeId`].
-pub(crate) const QUEUE_LAYOUT: u8 = 10;
-
 /// An object is compared with each change that it has not taken.
 const MAX_CHANGES: usize = 200;
 /// The queue is part of one row.

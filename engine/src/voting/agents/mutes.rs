@@ -2,7 +2,7 @@
 
 use common::{
     process::recent::MAX_NAME_BYTES,
-    schema::{AnyCommand, Mute, MutesInForce, incident::shortened},
+    schema::{Mute, MuteAgent, MutesInForce, UnmuteAgent, incident::shortened},
 };
 use serde::{Deserialize, Serialize};
 
@@ -51,39 +51,32 @@ impl Mutes {
         self.0.mutes.retain(|mute| end_ms(mute) > now_ms);
     }
 
-    /// Applies a command that begins or ends a mute. Returns `false` for all other commands. A new mute replaces the agent's
-    /// previous one.
-    pub(crate) fn apply(&mut self, command: &AnyCommand) -> Result<bool, Rejected> {
+    /// A new mute replaces the agent's previous one.
+    pub(crate) fn mute(&mut self, command: &MuteAgent) -> Result<(), Rejected> {
         let cut = |text: &Option<String>| text.as_deref().map(|text| shortened(text).to_owned());
-        let (agent_id, issued_at_ms, mute) = match command {
-            AnyCommand::UnmuteAgent(command) => (&command.agent_id, command.issued_at_ms, None),
-            AnyCommand::MuteAgent(command) => {
-                let mute = Mute {
-                    agent_id: command.agent_id.clone(),
-                    operator: cut(&command.operator),
-                    note: cut(&command.note),
-                    set_at_ms: command.issued_at_ms,
-                    expires_at_ms: command.expires_at_ms,
-                };
-                (&command.agent_id, command.issued_at_ms, Some(mute))
-            }
-            _ => return Ok(false),
+        let mute = Mute {
+            agent_id: command.agent_id.clone(),
+            operator: cut(&command.operator),
+            note: cut(&command.note),
+            set_at_ms: command.issued_at_ms,
+            expires_at_ms: command.expires_at_ms,
         };
-        let is_full = self.len() >= MAX_MUTES || agent_id.len() > MAX_NAME_BYTES;
-        match (self.find(agent_id.as_bytes()), mute) {
-            (Err(_), Some(_)) if is_full => {
+        match self.find(mute.agent_id.as_bytes()) {
+            Ok(at) => self.0.mutes[at] = mute,
+            Err(_) if self.len() >= MAX_MUTES || mute.agent_id.len() > MAX_NAME_BYTES => {
                 let why = format!(
                     "at most {MAX_MUTES} agents can be muted, each with an id of at most {MAX_NAME_BYTES} bytes"
                 );
                 return Err(Rejected::new(Reason::Refused, why));
             }
-            (Err(at), Some(mute)) => self.0.mutes.insert(at, mute),
-            (Ok(at), Some(mute)) => self.0.mutes[at] = mute,
-            (Ok(at), None) => drop(self.0.mutes.remove(at)),
-            (Err(_), None) => {}
+            Err(at) => self.0.mutes.insert(at, mute),
         }
-        command.object_id().clone_into(&mut self.0.key);
-        self.0.changed_ms = issued_at_ms;
-        Ok(true)
+        (self.0.key, self.0.changed_ms) = (command.key.clone(), command.issued_at_ms);
+        Ok(())
+    }
+
+    pub(crate) fn unmute(&mut self, command: &UnmuteAgent) {
+        self.0.mutes.retain(|one| one.agent_id != command.agent_id);
+        (self.0.key, self.0.changed_ms) = (command.key.clone(), command.issued_at_ms);
     }
 }

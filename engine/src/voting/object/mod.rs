@@ -39,14 +39,9 @@ pub(crate) use row::{class_of_row, has_exclusions, has_incident, split_class, ve
 pub use row::{has_silence, is_overridden};
 pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
 
-/// The layout of objects whose checks have events.
-pub const EVENTS_LAYOUT: u8 = 9;
-/// The layout of objects with muted or withdrawn votes.
-pub const EXCLUSIONS_LAYOUT: u8 = 8;
-/// The layout of objects whose agents have checks.
-pub(crate) const CHECKS_LAYOUT: u8 = 7;
-/// The first layout in which an object can have an incident.
-pub const INCIDENT_LAYOUT: u8 = 6;
+#[doc(hidden)]
+pub use crate::compat::in_object::*;
+
 /// Maximum size of a command that sets an override, an acknowledgement or a silence, in bytes. Its texts become part of
 /// the object's row and published state, which must fit into a Kafka record.
 pub(crate) const MAX_COMMAND_BYTES: usize = LARGEST_RECORD_BYTES / 8;

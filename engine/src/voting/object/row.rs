@@ -3,7 +3,7 @@
 //! A row has the oldest layout that can hold the object, so that earlier releases can read as many rows as possible. The
 //! tally is not stored, but computed when a row is read. A row with [`CHECKS_LAYOUT`] has the checks, and then a whole
 //! row of an older layout. A row with [`EXCLUSIONS_LAYOUT`] has the exclusions in the same way, and one with
-//! [`CLOCK_LAYOUT`] has sections, each with a tag and a length.
+//! [`SECTIONS_LAYOUT`] has sections, each with a tag and a length.
 
 use common::{
     avro::put,
@@ -11,15 +11,9 @@ use common::{
 };
 use serde::de::DeserializeOwned;
 
-use super::{
-    CHECKS_LAYOUT, CurrentState, EXCLUSIONS_LAYOUT, INCIDENT_LAYOUT, Object, OverrideRow,
-    exclusions::Exclusions, grace::GracePeriod,
-};
+use super::{CurrentState, Object, OverrideRow, exclusions::Exclusions, grace::GracePeriod};
 use crate::{
-    runtime::{
-        store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT, UPGRADED_OBJECT_LAYOUT, keys::CLOCK_LAYOUT},
-        task::processor::Value,
-    },
+    runtime::{store::OBJECT_LAYOUT, task::processor::Value},
     voting::{
         agents::changes::ChangeId,
         object::history::TransitionHistory,
@@ -35,14 +29,17 @@ use crate::{
 };
 
 /// First byte of a row without an acknowledgement, a silence, evidence or a history. All releases can read such rows.
-const LAYOUT: u8 = FIRST_OBJECT_LAYOUT;
+const LAYOUT: u8 = 3;
 /// First byte of a row with an acknowledgement, a silence or evidence. The first release cannot read such rows.
 const LAYOUT_WITH_EXTRAS: u8 = 4;
 /// First byte of a row with a history, and with the parts of [`LAYOUT_WITH_EXTRAS`].
-const LAYOUT_WITH_HISTORY: u8 = UPGRADED_OBJECT_LAYOUT;
+const LAYOUT_WITH_HISTORY: u8 = 5;
 /// First byte of a row with an incident or a first report of trouble. It has the parts of [`LAYOUT_WITH_EXTRAS`], and may
 /// have a history.
-const LAYOUT_WITH_INCIDENT: u8 = INCIDENT_LAYOUT;
+const LAYOUT_WITH_INCIDENT: u8 = 6;
+const CHECKS_LAYOUT: u8 = 7;
+const EXCLUSIONS_LAYOUT: u8 = 8;
+const SECTIONS_LAYOUT: u8 = 9;
 /// The bits of the byte that says which further parts a row with [`LAYOUT_WITH_INCIDENT`] has.
 const HAS_FIRST: u8 = 1;
 const HAS_INCIDENT: u8 = 2;
@@ -216,7 +213,7 @@ impl<S: Scenario> Value for Object<S> {
 }
 
 impl<S: Scenario> Object<S> {
-    /// Appends the part of a row with [`CLOCK_LAYOUT`], if the object needs a section.
+    /// Appends the part of a row with [`SECTIONS_LAYOUT`], if the object needs a section.
     fn put_sections(&self, out: &mut Vec<u8>) -> postcard::Result<()> {
         let mut sections = Vec::new();
         if let Some(grace) = &self.grace {
@@ -236,7 +233,7 @@ impl<S: Scenario> Object<S> {
             packed::put_bytes(&mut sections, &postcard::to_allocvec(&self.last_change)?);
         }
         if !sections.is_empty() {
-            out.push(CLOCK_LAYOUT);
+            out.push(SECTIONS_LAYOUT);
             packed::put_bytes(out, &sections);
         }
         Ok(())
@@ -369,12 +366,12 @@ pub(crate) struct ObjectRow {
 
 /// Can the object in this row have a part that is stored in a section?
 pub(crate) fn has_sections(row: &[u8]) -> bool {
-    row.first() == Some(&CLOCK_LAYOUT)
+    row.first() == Some(&SECTIONS_LAYOUT)
 }
 
 /// Does the object in this row have muted or withdrawn votes?
 pub(crate) fn has_exclusions(mut row: &[u8]) -> bool {
-    take_prefix(&mut row, CLOCK_LAYOUT).is_ok() && row.first() == Some(&EXCLUSIONS_LAYOUT)
+    take_prefix(&mut row, SECTIONS_LAYOUT).is_ok() && row.first() == Some(&EXCLUSIONS_LAYOUT)
 }
 
 /// If `row` has this layout, returns the part that the layout puts in front, and advances `row`.
@@ -391,7 +388,7 @@ fn take_prefix<'r>(row: &mut &'r [u8], layout: u8) -> Result<Option<&'r [u8]>, S
 
 /// Skips the sections, the exclusions and the checks of a row, and splits what follows into its layout and the rest.
 fn split_layout(mut row: &[u8]) -> Result<(u8, &[u8]), String> {
-    take_prefix(&mut row, CLOCK_LAYOUT)?;
+    take_prefix(&mut row, SECTIONS_LAYOUT)?;
     take_prefix(&mut row, EXCLUSIONS_LAYOUT)?;
     take_prefix(&mut row, CHECKS_LAYOUT)?;
     match row.split_first() {
@@ -435,7 +432,7 @@ fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
 
 pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let mut front = row;
-    let mut sections = take_prefix(&mut front, CLOCK_LAYOUT)?.unwrap_or_default();
+    let mut sections = take_prefix(&mut front, SECTIONS_LAYOUT)?.unwrap_or_default();
     let grace = take_prefix(&mut sections, GRACE_SECTION)?;
     let grace = grace.map(|mut bytes| take(&mut bytes)).transpose()?;
     let events = take_prefix(&mut sections, EVENTS_SECTION)?;

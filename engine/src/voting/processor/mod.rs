@@ -4,10 +4,7 @@ use std::{cell::Cell, ops::Range, sync::Arc};
 
 use common::{
     avro::{AvroError, Decoder, Encoder, registry::Registry},
-    schema::{
-        self, CheckCodec, CommandDecoder, IncidentEvent, MutesInForce, SetPatternSilence, State,
-        incident::CALM_FOR_MS,
-    },
+    schema::{self, CheckCodec, IncidentEvent, MutesInForce, State, incident::CALM_FOR_MS},
 };
 
 use super::{
@@ -59,8 +56,7 @@ const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
 pub struct Codecs<S: Scenario> {
     pub(crate) report: Decoder<S::Report>,
     pub(crate) checks: CheckCodec,
-    pub(crate) commands: CommandDecoder,
-    silences: Decoder<SetPatternSilence>,
+    commands: commands::CommandDecoders,
     pub(crate) state: Encoder<State>,
     /// `None` if the application has no archive of incidents.
     pub(crate) events: Option<Encoder<IncidentEvent>>,
@@ -79,8 +75,7 @@ impl<S: Scenario> Codecs<S> {
         Ok(Self {
             report: Decoder::new(S::report_schema())?,
             checks: CheckCodec::new(S::report_schema())?,
-            commands: CommandDecoder::new()?,
-            silences: Decoder::new(schema::SET_PATTERN_SILENCE)?,
+            commands: commands::CommandDecoders::new()?,
             state,
             events: None,
             mutes: None,

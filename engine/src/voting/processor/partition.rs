@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use common::{
     avro::Encoder,
-    schema::{AnyCommand, MutesInForce, RULES_KEY, SetPatternSilence},
+    schema::{Capability, MutesInForce, RULES_KEY, SetPatternSilence},
 };
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     voting::{
         agents::{
             ChangeProgress, PartitionRow,
-            changes::{Change, ChangeId, ChangeScope, QUEUE_LAYOUT, Suppressions},
+            changes::{Change, ChangeId, ChangeScope, Suppressions},
             mutes::{Mutes, end_ms},
             signatures::ReplayGuard,
         },
@@ -120,20 +120,20 @@ impl PartitionState {
 
     /// Must a command wait before it changes the mutes or silences? Without the queue, all that was due must be done first.
     pub(super) fn must_wait(&self, layout: u8, has_due_work: bool) -> bool {
-        match layout >= QUEUE_LAYOUT {
+        match Capability::ChangeQueue.is_in(layout) {
             true => self.unqueued().is_some() || self.row.queue.is_full(),
             false => has_due_work || self.has_changes(),
         }
     }
 
-    /// Applies a command that begins or ends a mute.
-    pub(super) fn set_mute<S: Scenario>(
+    pub(super) fn change_mutes<S: Scenario>(
         &mut self,
-        command: &AnyCommand,
+        change: impl FnOnce(&mut Mutes) -> Result<(), Rejected>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Rejected> {
         let mut next = self.unexpired(context.now_ms);
-        self.has_new_mutes |= next.mutes.apply(command)?;
+        change(&mut next.mutes)?;
+        self.has_new_mutes = true;
         context.request = self.change_to(next, ChangeScope::Mutes, context.layout, context.now_ms);
         Ok(())
     }
@@ -168,7 +168,7 @@ impl PartitionState {
         let before = std::mem::replace(&mut self.row.present, next);
         let is_sweeping = self.has_changes();
         self.has_changed = true;
-        if layout >= QUEUE_LAYOUT {
+        if Capability::ChangeQueue.is_in(layout) {
             if std::mem::take(&mut self.row.progress) == ChangeProgress::Unknown {
                 scope = ChangeScope::Unknown;
             }

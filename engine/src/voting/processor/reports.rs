@@ -2,7 +2,7 @@
 
 use common::{
     process::time::other_unit,
-    schema::{Cause, CheckFields},
+    schema::{Capability, Cause, CheckFields},
 };
 
 use super::{
@@ -14,10 +14,7 @@ use crate::{
         processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected},
     },
     voting::{
-        object::{
-            CHECKS_LAYOUT, CheckRefusal, EVENTS_LAYOUT, MAX_AGENT_BYTES, Object, VoteOutcome,
-            VotePosition, is_routine,
-        },
+        object::{CheckRefusal, MAX_AGENT_BYTES, Object, VoteOutcome, VotePosition, is_routine},
         scenario::general::{Scenario, VoteValue as _},
         votes::{
             MAX_VOTES_BYTES, Opinion,
@@ -203,11 +200,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         };
         fields.validate(opinion.observed_at_ms).map_err(invalid)?;
         // Counted as a plain check, a single event would be a whole vote.
-        if fields.events_needed.is_some() && layout < EVENTS_LAYOUT {
+        if fields.events_needed.is_some() && !Capability::Events.is_in(layout) {
             return Err(Rejected::new(Reason::EarlierRelease, EARLIER_RELEASE));
         }
         // An earlier release cannot read a row with checks. While one is running, reports count as they do there.
-        let can_store = layout >= CHECKS_LAYOUT || object.checks.is_some();
+        let can_store = Capability::Checks.is_in(layout) || object.checks.is_some();
         let is_check = !fields.is_empty() || object.has_checks_of(opinion.agent_id.as_bytes());
         Ok((can_store && is_check).then_some(fields))
     }

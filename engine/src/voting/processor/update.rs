@@ -1,21 +1,18 @@
 //! Completes the change of an object, whatever has caused it.
 
-use common::schema::{Cause, Phase};
+use common::schema::{Capability, Cause, Phase};
 
 use super::{
     ScenarioProcessor, evidence,
     view::{self, FreshVotes, QuotedVotes},
 };
 use crate::{
-    runtime::{
-        store::keys::CLOCK_LAYOUT,
-        task::{
-            clock::LogClock, epoch::Outputs, objects::Objects, processor::Context, timers::Timers,
-        },
+    runtime::task::{
+        clock::LogClock, epoch::Outputs, objects::Objects, processor::Context, timers::Timers,
     },
     voting::{
         agents::changes::Suppressions,
-        object::{INCIDENT_LAYOUT, Object, history::StoredCommand},
+        object::{Object, history::StoredCommand},
         scenario::general::Scenario,
         votes::Measurement,
     },
@@ -67,11 +64,11 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             now_ms: context.now_ms,
             suppressions: processor.partition.present(),
             upgraded: context.upgraded,
-            begins_incidents: context.layout >= INCIDENT_LAYOUT,
+            begins_incidents: context.all_have(Capability::Incidents),
             command: None,
             has_trouble_ended: false,
             is_excluded_report: false,
-            grants_grace: context.layout >= CLOCK_LAYOUT,
+            grants_grace: context.all_have(Capability::GracePeriods),
             clock: context.clock,
             has_excluded_trouble: false,
             is_new_outage: false,

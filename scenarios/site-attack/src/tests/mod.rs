@@ -14,6 +14,7 @@ mod rows;
 mod signatures;
 mod silences;
 mod time;
+#[allow(deprecated, reason = "it tests the verifier of earlier releases")]
 mod verify;
 
 use common::schema::{

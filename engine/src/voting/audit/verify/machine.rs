@@ -204,6 +204,7 @@ pub(super) struct Simulator<S: Scenario> {
     stores: NamedStores,
     timers: Timers,
     states: Schema,
+    commands: CommandDecoder,
     next: Next,
 }
 
@@ -225,6 +226,7 @@ impl<S: Scenario> Simulator<S> {
             stores: NamedStores::new(Arc::clone(&store)),
             timers: Timers::new(store, Object::<S>::timer_ms),
             states: Schema::parse(0, STATE)?,
+            commands: CommandDecoder::new()?,
             next: Next::default(),
         })
     }
@@ -243,7 +245,7 @@ impl<S: Scenario> Simulator<S> {
     }
 
     pub(super) fn commands(&self) -> &CommandDecoder {
-        &self.first.codecs.commands
+        &self.commands
     }
 
     /// Do any of the rules remove idle objects?

@@ -148,6 +148,7 @@ struct Retry<'i> {
 }
 
 /// Checks objects, one after the other.
+#[deprecated(note = "use the command `verify`, which also knows about outages")]
 pub struct Verifier<S: Scenario> {
     machine: Simulator<S>,
     tolerance: Tolerance,

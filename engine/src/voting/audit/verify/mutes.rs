@@ -2,7 +2,10 @@
 
 use std::borrow::Cow;
 
-use common::{avro::wire, schema::CommandDecoder};
+use common::{
+    avro::wire,
+    schema::{AnyCommand, CommandDecoder},
+};
 use itertools::Itertools as _;
 
 use super::InputRecord;
@@ -30,14 +33,16 @@ impl MuteTimeline {
         };
         let mut mutes = self.after(Some(input)).clone();
         mutes.remove_expired(input.written_ms);
-        let is_about_agent = mutes.apply(&command).unwrap_or(true);
+        match &command {
+            AnyCommand::MuteAgent(command) => _ = mutes.mute(command),
+            AnyCommand::UnmuteAgent(command) => mutes.unmute(command),
+            _ => return false,
+        }
         // A partition can be read several times.
-        if is_about_agent
-            && (self.changes.last()).is_none_or(|(last, _)| last.offset < input.offset)
-        {
+        if (self.changes.last()).is_none_or(|(last, _)| last.offset < input.offset) {
             self.changes.push((input.clone(), mutes));
         }
-        is_about_agent
+        true
     }
 
     /// The mutes after this input; `None` stands for the beginning.

@@ -1,0 +1,66 @@
+//! Sets and ends the override of an object.
+
+use common::schema::{Action, Cause, ClearOverride, SetState, Verdict as _};
+
+use super::{Apply, Target, admission::check_end};
+use crate::{
+    runtime::task::processor::{Failure, Reason, Rejected},
+    voting::{
+        object::{Object, OverrideRow, history::StoredCommand, verdict_index},
+        scenario::general::Scenario,
+    },
+};
+
+impl Apply for SetState {
+    fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
+        let (mut update, objects) = target.begin_update();
+        let verdict = S::Verdict::named(&self.verdict).ok_or_else(|| {
+            Rejected::new(
+                Reason::UnknownVerdict,
+                format!("{:?} is not a verdict of {}", self.verdict, S::name()),
+            )
+        })?;
+        let scenario = &update.processor.scenario;
+        (scenario.check_object(&self.object_id))
+            .map_err(|why| Rejected::new(Reason::Refused, why))?;
+        let expires_at_ms = self.expires_at_ms;
+        check_end(expires_at_ms)?;
+        let entry = objects.entry(update.key)?;
+        let object = entry.get_mut_or(Object::default);
+        if expires_at_ms.is_some_and(|at| at <= update.now_ms) {
+            // The command has expired already. If it had been processed in time, it would have replaced the previous
+            // override, and would have ended since. The result must be the same now, so the previous override is
+            // removed.
+            object.override_ = None;
+            update.finish(object, Cause::Expiry, None);
+            return Ok(());
+        }
+        let (operator, note) = (self.operator.as_deref(), self.note.as_deref());
+        update.command = Some(StoredCommand::new(Action::SetState, operator, note));
+        object.override_ = Some(Box::new(OverrideRow {
+            verdict: verdict_index(verdict),
+            operator: self.operator,
+            note: self.note,
+            set_at_ms: self.issued_at_ms,
+            expires_at_ms,
+        }));
+        update.finish(object, Cause::Override, expires_at_ms);
+        Ok(())
+    }
+}
+
+impl Apply for ClearOverride {
+    fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
+        let (mut update, objects) = target.begin_update();
+        let by = StoredCommand::new(Action::ClearOverride, self.operator.as_deref(), None);
+        let entry = objects.entry(update.key)?;
+        if entry.get().is_some_and(|o| o.override_.is_some())
+            && let Some(object) = entry.get_mut()
+        {
+            object.override_ = None;
+            update.command = Some(by);
+            update.finish(object, Cause::Override, None);
+        }
+        Ok(())
+    }
+}
