@@ -15,6 +15,8 @@ mod reconnect;
 pub mod record;
 mod repeats;
 pub mod signature;
+#[doc(hidden)]
+pub mod tick;
 pub mod token;
 pub mod topics;
 mod writer;

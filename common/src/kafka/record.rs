@@ -8,7 +8,7 @@ use crate::{
         registry::{Registry, RegistryError, block_on_lookup},
         wire::{self, SchemaRef, WireError},
     },
-    kafka::native,
+    kafka::{native, tick},
     schema::{STATE, State},
 };
 use rdkafka::{Message, message::BorrowedMessage};
@@ -46,13 +46,17 @@ impl TopicRecord {
         }
     }
 
-    /// Like [`Self::of`]. If a header names a known schema, the value gets its frame. Blocks, and needs a tokio runtime.
+    /// Like [`Self::of`]. If a header names a known schema, the value gets its frame. A tick gets its value.
+    /// Blocks, and needs a tokio runtime.
     ///
     /// # Errors
     /// The registry does not answer for ten seconds.
     #[doc(hidden)]
     pub fn framed(message: &BorrowedMessage<'_>, registry: &Registry) -> anyhow::Result<Self> {
         let mut record = Self::of(message);
+        if record.value.is_none() {
+            record.value = tick::value_of(message).map(<[u8]>::to_vec);
+        }
         let header = native::last_header(message, wire::SCHEMA_HEADER);
         if let (Some(schema), Some(datum)) =
             (header.and_then(SchemaRef::of_header), &mut record.value)

@@ -55,6 +55,10 @@ capabilities! {
     ValueCommands = 9,
     /// Several changes of mutes and silences that wait for one sweep.
     ChangeQueue = 10,
+    /// A grace period for forwarded reports, while the service was away.
+    AwaitedCopies = 11,
+    /// Ticks that have a header instead of a value.
+    TicksInHeaders = 11,
 }
 
 impl Capability {

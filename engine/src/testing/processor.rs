@@ -12,6 +12,7 @@ use std::{
 
 use common::{
     avro::{self, Encoder, registry::Registry, wire},
+    kafka::signature,
     schema::{self, DeadLetter, SetValue},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -28,7 +29,7 @@ use crate::runtime::{
         ProcessOutcome, Schemas, Task, TaskSettings,
         clock::Tick,
         epoch::{Destination, Output},
-        intake::{MAX_RECORD_BYTES, RecordLimits, SourceRecord},
+        intake::{MAX_RECORD_BYTES, RecordLimits, SourceRecord, TaskRecord},
         processor::{Failure, Processor, Value},
         timers,
     },
@@ -145,14 +146,7 @@ impl<S: Service> ProcessorDriver<S> {
             operator: None,
             issued_at_ms: self.now_ms,
         };
-        let record = SourceRecord {
-            offset: self.next_offset,
-            timestamp_ms: None,
-            key: None,
-            value: None,
-        };
-        self.task.set_headers(&record, Headers::default);
-        let written = self.task.with_context(self.now_ms, |service, task| {
+        let written = self.task.with_context(self.now_ms, None, |service, task| {
             hosted::write(service, &values, &command, task)
         });
         self.note_outputs();
@@ -269,15 +263,21 @@ impl<P: Processor> ProcessorDriver<P> {
 
     /// Like [`Self::advance_to`], but Kafka is down until `now_ms`, so that no agent can report.
     pub fn outage_until(&mut self, now_ms: i64) {
+        self.tick(true);
+        self.task.time_mut().clock.advance(now_ms);
+        self.advance_to(now_ms);
+    }
+
+    /// Processes a tick. If it `repeats`, the service counts as away until the next one.
+    #[doc(hidden)]
+    pub fn tick(&mut self, repeats: bool) {
         let clock = &mut self.task.time_mut().clock;
         clock.now_ms = self.now_ms;
         clock.tick(Tick {
             partition: 0,
             issued_at_ms: self.now_ms,
-            repeats: true,
+            repeats,
         });
-        clock.advance(now_ms);
-        self.advance_to(now_ms);
     }
 
     /// While `holds` is true, a due timer fires only before a record that it can affect. In a service, this happens when
@@ -374,7 +374,9 @@ impl<P: Processor> ProcessorDriver<P> {
         value: Option<&[u8]>,
         signature: Option<&[u8]>,
     ) {
-        self.task.set_signature(|| signature);
+        if let Some(signature) = signature {
+            self.header(signature::HEADER, signature);
+        }
         // Like a worker, fire due timers before a record is processed.
         self.fire();
         let line = LogEntry::Record(value.unwrap_or_default().to_vec());
@@ -386,12 +388,16 @@ impl<P: Processor> ProcessorDriver<P> {
             value,
         };
         let headers = std::mem::take(&mut self.headers);
-        self.task.set_headers(&record, || headers);
+        let record = TaskRecord::new(&record, &headers);
         let is_committed = self.task.pending().records == 0 && self.written_ms.is_empty();
-        let mut progress = self.task.process(&record, &mut self.schemas, self.now_ms);
+        let mut progress = self
+            .task
+            .process_at(&record, &mut self.schemas, self.now_ms);
         if self.task.must_abandon() && is_committed {
             self.task.abandon();
-            progress = self.task.process(&record, &mut self.schemas, self.now_ms);
+            progress = self
+                .task
+                .process_at(&record, &mut self.schemas, self.now_ms);
         }
         assert_eq!(progress.expect("the task goes on"), ProcessOutcome::Done);
         self.note_outputs();
@@ -545,7 +551,7 @@ impl<P: Processor> ProcessorDriver<P> {
     ) -> BTreeMap<String, V> {
         self.commit();
         let mut rows = BTreeMap::new();
-        let read = self.task.with_context(self.now_ms, |_, task| {
+        let read = self.task.with_context(self.now_ms, None, |_, task| {
             rows = task
                 .stores
                 .open(store, key)

@@ -272,6 +272,16 @@ impl Topics {
         Ok(records)
     }
 
+    /// Returns the ticks of the reports topic.
+    ///
+    /// # Errors
+    /// Fails like [`Self::read`].
+    pub async fn ticks(&self) -> Result<Vec<Record>> {
+        let (kafka, topic) = (self.kafka.clone(), self.names.reports.clone());
+        let records = tokio::task::spawn_blocking(move || read(&kafka, &topic)).await??;
+        Ok(records.into_iter().filter(Record::is_tick).collect())
+    }
+
     /// Returns all records of the states topic, sorted by partition and offset. The state of a tombstone is `None`.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use rdkafka::{
 };
 
 use super::{Bookmark, PartitionLog};
-use crate::kafka;
+use crate::kafka::{self, tick};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -105,7 +105,7 @@ impl PartitionLog for PartitionReader {
                 leader_epoch: kafka::native::leader_epoch(&message),
                 timestamp_ms: message.timestamp().to_millis().unwrap_or(0),
                 read_at_ms: 0,
-                hash: Bookmark::hash(message.key(), message.payload()),
+                hash: Bookmark::hash(message.key(), tick::value_of(&message)),
             }));
         }
         bail!("the brokers return no record at offset {offset}")

@@ -12,7 +12,7 @@ use std::{
 
 use common::{
     avro::wire::SchemaRef,
-    kafka::{self, bookmark::Bookmark},
+    kafka::{self, bookmark::Bookmark, tick},
 };
 use rdkafka::{
     ClientConfig, Offset, TopicPartitionList,
@@ -25,7 +25,7 @@ use smallvec::SmallVec;
 use crate::runtime::kafka::{
     LOOK_AHEAD,
     events::{EventQueue, NativeQueue},
-    headers::Headers,
+    headers::{Headers, ORIGINAL_TIME, RecordHeaders},
     offsets::kafka_partition,
 };
 
@@ -279,6 +279,15 @@ impl Batch<'_> {
         })
     }
 
+    /// For each message: has an instance forwarded or copied it?
+    #[doc(hidden)]
+    pub fn copies(&self) -> impl Iterator<Item = bool> {
+        Messages(self.messages).each().map(|message| {
+            matches!(message.content(), Fetched::Record(..))
+                && message.header(ORIGINAL_TIME).is_some()
+        })
+    }
+
     /// The messages, in groups of at most `count`.
     pub fn chunks(&self, count: usize) -> impl Iterator<Item = Messages<'_>> {
         self.messages.chunks(count).map(Messages)
@@ -376,6 +385,14 @@ impl<'b> Message<'b> {
         }
     }
 
+    /// The content of a [tick], if this record without a value is one.
+    #[cold]
+    fn tick(self) -> Option<&'b [u8]> {
+        // SAFETY: pointer and length describe the message's own key.
+        let key = unsafe { bytes(self.0.key, self.0.key_len) };
+        (key == Some(tick::KEY)).then(|| self.header(tick::C_HEADER))?
+    }
+
     /// A copy of the record's headers. librdkafka parses them only for this call.
     pub(crate) fn headers(self) -> Headers {
         let (mut list, mut all) = (ptr::null_mut(), Vec::new());
@@ -397,6 +414,16 @@ impl<'b> Message<'b> {
             }
         }
         Headers(all)
+    }
+}
+
+impl RecordHeaders for Message<'_> {
+    fn last(&self, name: &CStr) -> Option<&[u8]> {
+        self.header(name)
+    }
+
+    fn all(&self) -> Headers {
+        self.headers()
     }
 }
 
@@ -437,7 +464,8 @@ unsafe fn fetched<'b>(message: &'b rdsys::rd_kafka_message_t) -> Fetched<'b> {
             timestamp_ms: has_time.then_some(timestamp),
             // SAFETY: pointer and length describe the message's own key and payload.
             key: unsafe { bytes(message.key, message.key_len) },
-            value: unsafe { bytes(message.payload, message.len) },
+            value: unsafe { bytes(message.payload, message.len) }
+                .or_else(|| Message(message).tick()),
         },
     )
 }

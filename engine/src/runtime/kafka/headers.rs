@@ -14,6 +14,40 @@ const MAX_BYTES: usize = 32 << 10;
 /// Estimated size of a header without its name and value.
 const HEADER_BYTES: usize = 64;
 
+/// Reads the headers of a record. That takes time, so it is done only on demand.
+pub(crate) trait RecordHeaders {
+    /// The value of the last header with this name.
+    fn last(&self, name: &CStr) -> Option<&[u8]>;
+    fn all(&self) -> Headers;
+}
+
+impl RecordHeaders for Headers {
+    fn last(&self, name: &CStr) -> Option<&[u8]> {
+        self.find(name).flatten()
+    }
+
+    fn all(&self) -> Headers {
+        self.clone()
+    }
+}
+
+/// At most one header, with its name and value.
+impl RecordHeaders for Option<(&CStr, &[u8])> {
+    fn last(&self, name: &CStr) -> Option<&[u8]> {
+        Some(self.filter(|one| one.0 == name)?.1)
+    }
+
+    fn all(&self) -> Headers {
+        let owned = self.map(|(name, value)| (name.to_owned(), Some(value.to_vec())));
+        Headers(Vec::from_iter(owned))
+    }
+}
+
+/// The headers for a replay, which knows only whether a record is a copy.
+pub(crate) fn copy_mark(is_copy: bool) -> impl RecordHeaders {
+    is_copy.then_some((ORIGINAL_TIME, &b""[..]))
+}
+
 /// Names and values, in the order of the record. A name may be repeated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Headers(pub(crate) Vec<(CString, Option<Vec<u8>>)>);
@@ -40,12 +74,7 @@ impl Headers {
         SchemaRef::of_header(value.as_deref()?)
     }
 
-    /// The value of the last header with this name.
-    pub(crate) fn last(&self, wanted: &CStr) -> Option<&[u8]> {
-        self.find(wanted).flatten()
-    }
-
-    /// Like [`Self::last`]; `Some(None)` is a header without a value.
+    /// The value of the last header with this name; `Some(None)` is a header without a value.
     pub(crate) fn find(&self, wanted: &CStr) -> Option<Option<&[u8]>> {
         let (_, value) = self.0.iter().rfind(|(name, _)| **name == *wanted)?;
         Some(value.as_deref())

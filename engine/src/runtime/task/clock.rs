@@ -1,7 +1,8 @@
 //! The clock of a partition, which follows the timestamps of its records. This code is pure, and times are in ms since 1970.
 //!
 //! While a partition has timers, its owner writes a [`Tick`] to it at a fixed interval. So time passes on a quiet partition,
-//! and a long gap between two records shows an outage.
+//! and a long gap between two records shows an outage. A long gap between two ticks shows an *absence*: the service
+//! was away, and so has forwarded nothing.
 
 use std::ops::Range;
 
@@ -30,8 +31,7 @@ pub(crate) struct Tick {
 }
 
 impl Tick {
-    /// No object can have this id.
-    pub(crate) const KEY: &[u8] = b".";
+    pub(crate) const KEY: &[u8] = common::kafka::tick::KEY;
 
     pub(crate) fn encode(self, schema_id: u32) -> Vec<u8> {
         let mut value = wire::header(schema_id);
@@ -39,6 +39,11 @@ impl Tick {
         put::long(&mut value, self.issued_at_ms);
         value.push(self.repeats.into());
         value
+    }
+
+    /// Is this a tick whose header was dropped by a tool that has copied the topic?
+    pub(crate) fn is_stripped(record: &SourceRecord<'_>) -> bool {
+        record.key == Some(Self::KEY) && record.value.is_none()
     }
 
     /// The tick in a record. The schema is not looked up, so that time passes while the registry is down.
@@ -65,6 +70,9 @@ pub(crate) struct LogClock {
     steady_since_ms: i64,
     /// The recent outages, the oldest first.
     outages: Vec<Range<i64>>,
+    /// The recent absences that have ended, the oldest first. The clock's row has them at its end.
+    #[serde(skip)]
+    pub(super) absences: Vec<Range<i64>>,
 }
 
 impl LogClock {
@@ -90,6 +98,9 @@ impl LogClock {
 
     /// Call this after [`Self::advance`] if the record is a tick.
     pub(crate) fn tick(&mut self, tick: Tick) {
+        if let Some(last_ms) = self.tick_ms.filter(|_| !self.expects_tick()) {
+            self.absences.push(last_ms..self.now_ms);
+        }
         self.tick_ms = tick.repeats.then_some(self.now_ms);
     }
 
@@ -132,9 +143,21 @@ impl LogClock {
         all.filter(move |outage| outage.start < at_ms && at_ms < remembered_until_ms(outage))
     }
 
-    /// Removes the outages that [`Self::outages_at`] does not return from `at_ms` on.
+    /// The absences that are known and still remembered at `at_ms`. One that goes on then ends at `at_ms`, so that the
+    /// result does not depend on later records.
+    pub(crate) fn absences_at(&self, at_ms: i64) -> impl Iterator<Item = Range<i64>> {
+        let open = self.tick_ms.map(|last_ms| last_ms..i64::MAX);
+        (self.absences.iter().cloned().chain(open))
+            .filter(move |one| at_ms.saturating_sub(one.start) > MAX_GAP_MS)
+            .map(move |one| one.start..one.end.min(at_ms))
+            .filter(move |one| at_ms < remembered_until_ms(one))
+    }
+
+    /// Removes the outages and absences that have no effect from `at_ms` on.
     pub(crate) fn forget_outages(&mut self, at_ms: i64) {
-        (self.outages).retain(|outage| at_ms < remembered_until_ms(outage));
+        for all in [&mut self.outages, &mut self.absences] {
+            all.retain(|one| at_ms < remembered_until_ms(one));
+        }
     }
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct ClockRow {
     pub(crate) clock: LogClock,
     /// The time of the last processed record. The clock is further on while the next record waits.
     pub(crate) record_ms: i64,
-    /// The time of the processor's last event, unless it [fires timers itself](super::processor::Processor::CATCHES_UP).
+    /// The time of the processor's last event, if the task [orders its timers](super::processor::TaskDuties::orders_timers).
     pub(crate) event_ms: i64,
     /// All that was due before this time is done, for all keys.
     pub(crate) settled_ms: i64,
@@ -81,9 +81,12 @@ impl ClockRow {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
         match row {
-            // A row may end before its last four fields. Zeros give them their defaults.
+            // A row may end before its last four fields, or before the absences. Zeros give them their defaults.
             [LAYOUT, rest @ ..] => {
-                postcard::from_bytes(&[rest, &[0; 5]].concat()).map_err(|e| e.to_string())
+                let parts = postcard::from_bytes(&[rest, &[0; 6]].concat());
+                let (mut row, absences): (Self, _) = parts.map_err(|e| e.to_string())?;
+                row.clock.absences = absences;
+                Ok(row)
             }
             _ => Err("the row was written by another version of this service".to_owned()),
         }
@@ -91,7 +94,7 @@ impl ClockRow {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
-        *out = postcard::to_extend(self, std::mem::take(out))
+        *out = postcard::to_extend(&(self, &self.clock.absences), std::mem::take(out))
             .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
     }
 

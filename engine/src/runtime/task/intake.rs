@@ -1,13 +1,40 @@
 //! Checks each record before it is passed to the processor. The result depends only on the record, its partition and
 //! the settings.
 
+use std::ops::Deref;
+
 use common::{
     avro::wire::{self, WireError},
     kafka::partitioner::partition_of,
 };
 
 pub use crate::runtime::kafka::fetch::SourceRecord;
-use crate::runtime::task::processor::{Reason, Rejected};
+use crate::runtime::{
+    kafka::headers::RecordHeaders,
+    task::processor::{Reason, Rejected},
+};
+
+/// A source record with its headers.
+pub(crate) struct TaskRecord<'r> {
+    source: &'r SourceRecord<'r>,
+    pub(crate) headers: &'r dyn RecordHeaders,
+}
+
+impl<'r> TaskRecord<'r> {
+    #[inline(always)]
+    pub(crate) fn new(source: &'r SourceRecord<'r>, headers: &'r dyn RecordHeaders) -> Self {
+        Self { source, headers }
+    }
+}
+
+impl<'r> Deref for TaskRecord<'r> {
+    type Target = SourceRecord<'r>;
+
+    #[inline(always)]
+    fn deref(&self) -> &Self::Target {
+        self.source
+    }
+}
 
 /// Default of [`RecordLimits::record_bytes`].
 pub const MAX_RECORD_BYTES: usize = 262_144;

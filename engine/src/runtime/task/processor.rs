@@ -3,21 +3,28 @@
 //! A [`Processor`] handles one event at a time. It may change its task's store and timers and emit outputs. It is pure:
 //! no clock, no I/O, no async; the time is an argument. All effects of one event are committed in the same transaction.
 
-use std::{ffi::CString, ops::Range};
+use std::{
+    ffi::{CStr, CString},
+    ops::Range,
+};
 
 use common::{
     avro::{AvroError, Schema, wire},
-    kafka::{LARGEST_RECORD_BYTES, signature::Signature},
+    kafka::{
+        LARGEST_RECORD_BYTES,
+        signature::{C_HEADER, Signature},
+    },
     schema::Capability,
 };
 use serde::Deserialize;
 
 use crate::runtime::{
-    kafka::headers::{Headers, ORIGINAL_TIME},
+    kafka::headers::ORIGINAL_TIME,
     store::StoreError,
     task::{
         clock::LogClock,
         epoch::Outputs,
+        intake::TaskRecord,
         objects::Objects,
         positions::CommandTimes,
         published::{Difference, Fingerprints},
@@ -127,10 +134,13 @@ pub trait Processor: Send + 'static {
     /// ```
     const RAW_RECORDS: bool = false;
 
-    /// Are keys independent, and does the processor fire the due timers of a key itself before each other event of that key?
-    /// Then a record need not wait for the timers of other keys. Such a processor also handles the panics of its timers.
+    /// For programs of release 0.5. It only chooses the default of [`Self::TASK_DUTIES`].
     #[doc(hidden)]
     const CATCHES_UP: bool = false;
+
+    /// What the task does for this processor.
+    #[doc(hidden)]
+    const TASK_DUTIES: TaskDuties = TaskDuties::all(!Self::CATCHES_UP);
 
     /// Set if the output topic has the latest value of each row, so that the two can be compared.
     #[doc(hidden)]
@@ -254,6 +264,37 @@ pub trait Processor: Send + 'static {
     }
 }
 
+/// Work that a task can leave out, because its processor does not need it.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct TaskDuties {
+    /// Fire all due timers in order before each record, and skip those that fail. Without this, keys must be independent, and the
+    /// processor must fire the due timers of a key before each other event of that key.
+    pub(crate) orders_timers: bool,
+    /// Undo an event that makes a value too large.
+    pub(crate) checks_sizes: bool,
+    /// Commit after an undone record, so that the next bad one does not discard this progress.
+    pub(crate) commits_after_undo: bool,
+    /// Store how far another topic was copied to the source topic.
+    pub(crate) stores_source_positions: bool,
+    /// Keep [`Context::record_time_ms`] in forwarded records and dead letters.
+    pub(crate) keeps_record_times: bool,
+}
+
+impl TaskDuties {
+    pub(crate) const NONE: Self = Self::all(false);
+
+    const fn all(is_on: bool) -> Self {
+        Self {
+            orders_timers: is_on,
+            checks_sizes: is_on,
+            commits_after_undo: is_on,
+            stores_source_positions: is_on,
+            keeps_record_times: is_on,
+        }
+    }
+}
+
 /// The last outputs of a key, at the end of a replay. `None` is a tombstone, or no output.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -351,16 +392,8 @@ pub struct Context<'a, V> {
     pub(crate) request: Option<TaskRequest>,
     pub(crate) clock: &'a LogClock,
     pub(crate) commands: &'a mut CommandTimes,
-    pub(crate) record: &'a RecordExtras,
-}
-
-/// What the current record has besides its key and its value.
-#[derive(Debug, Default)]
-pub(crate) struct RecordExtras {
-    /// Set only if the processor [needs it](Processor::needs_signatures).
-    pub(crate) signature: Option<Signature>,
-    /// Empty if the processor [catches up](Processor::CATCHES_UP) by itself. They always include [`ORIGINAL_TIME`] otherwise.
-    pub(crate) headers: Headers,
+    /// `None` if the event is not a record.
+    pub(crate) record: Option<&'a TaskRecord<'a>>,
 }
 
 /// What a processor asks its task to do after an event.
@@ -392,15 +425,31 @@ impl<V> Context<'_, V> {
     /// [`Processor::RAW_RECORDS`] has an example.
     #[must_use]
     pub fn record_time_ms(&self) -> i64 {
-        let digits = self.record.headers.last(ORIGINAL_TIME);
+        let digits = self.last_header(ORIGINAL_TIME);
         let at_ms = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
-        at_ms.unwrap_or(self.now_ms)
+        let own_ms = || self.record?.timestamp_ms;
+        at_ms.or_else(own_ms).unwrap_or(self.now_ms)
     }
 
     /// The value of the current record's last header with this name. [`Processor::RAW_RECORDS`] has an example.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&[u8]> {
-        self.record.headers.last(&CString::new(name).ok()?)
+        self.last_header(&CString::new(name).ok()?)
+    }
+
+    #[inline(always)]
+    fn last_header(&self, name: &CStr) -> Option<&[u8]> {
+        self.record?.headers.last(name)
+    }
+
+    /// Has an instance forwarded or copied the current record to this partition?
+    #[inline(always)]
+    pub(crate) fn is_copy(&self) -> bool {
+        self.last_header(ORIGINAL_TIME).is_some()
+    }
+
+    pub(crate) fn signature(&self) -> Option<Signature> {
+        self.last_header(C_HEADER)?.try_into().ok()
     }
 
     /// Do all running instances have this capability?

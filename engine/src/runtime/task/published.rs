@@ -108,7 +108,7 @@ impl<P: Processor> Task<P> {
         self.time.outputs.unverified_since_ms = Some(since_ms);
         self.time.note(Discontinuity::LogChanged);
         for difference in differences {
-            self.with_context(self.timer_limit_ms(), |processor, context| {
+            self.with_context(self.timer_limit_ms(), None, |processor, context| {
                 processor.repair(difference, since_ms, context)
             })?;
         }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::{
     RecordWait, Schemas, Task,
-    intake::{self, SourceRecord},
+    intake::{self, SourceRecord, TaskRecord},
     processor::{Event, Failure, Processor, Reason, Rejected, TaskRequest},
 };
 use crate::runtime::kafka::headers::ORIGINAL_KEY;
@@ -72,7 +72,7 @@ impl<P: Processor> Task<P> {
     /// Processes a record that is not one of the engine's own, or forwards it to the partition of its key.
     pub(super) fn process_raw(
         &mut self,
-        record: &SourceRecord<'_>,
+        record: &TaskRecord<'_>,
         schemas: &mut impl Schemas,
     ) -> Result<Option<RecordWait>, Failure> {
         let (key, partition) = self.raw_target(record)?;
@@ -87,19 +87,19 @@ impl<P: Processor> Task<P> {
             },
             Err(_) => None,
         };
-        let original = self.extras.headers.find(ORIGINAL_KEY);
-        let original = original.unwrap_or(record.key).map(<[u8]>::to_vec);
+        let headers = record.headers.all();
+        let original_key = headers.find(ORIGINAL_KEY).unwrap_or(record.key);
         let (mut key, now_ms) = (key.map(<[u8]>::to_vec), self.time.clock.now_ms);
         self.time.event_ms = now_ms;
         self.guarded(record.offset, |task| {
             loop {
                 let raw = RawRecord {
                     key: key.as_deref().and_then(|key| str::from_utf8(key).ok()),
-                    original_key: original.as_deref(),
+                    original_key,
                     value: record.value,
                     schema: schema.as_ref().map(|(_, schema)| &**schema),
                 };
-                let request = task.with_context(now_ms, |processor, context| {
+                let request = task.with_context(now_ms, Some(record), |processor, context| {
                     processor.process(Event::Raw(&raw), context)
                 })?;
                 let Some(TaskRequest::ProcessUnder(other)) = request else {
@@ -110,7 +110,6 @@ impl<P: Processor> Task<P> {
                     "process_under was called with the key that the record has"
                 );
                 if task.forward_under(&other, record)? {
-                    task.extras.headers.set_once(ORIGINAL_KEY, original);
                     return Ok(None);
                 }
                 key = Some(other);

@@ -10,9 +10,9 @@ use super::{
     RecordWait, Schemas, Task,
     clock_row::Discontinuity,
     epoch::Destination,
-    intake::SourceRecord,
+    intake::TaskRecord,
     processor::{Failure, KeyOutputs, Processor},
-    stores::NamedKey,
+    stores::{NamedKey, NamedStores},
 };
 
 /// The store with the last value of each key in the output topic. The command that begins a replay fills it.
@@ -38,13 +38,44 @@ pub struct ReplayEnd {
     pub republishes: bool,
 }
 
+/// How far a task is with its replay.
+pub(super) enum Phase {
+    Replaying,
+    /// All records are processed, so that only the differences are left.
+    Reconciling(ReplayEnd),
+    Live,
+}
+
+/// The last key that was reconciled in each of the two stores.
+#[derive(Default)]
+pub(super) struct Cursor([Vec<u8>; 2]);
+
+impl Cursor {
+    /// The next few keys; none at the end.
+    fn next_page(&mut self, stores: &mut NamedStores) -> Result<Vec<Vec<u8>>, Failure> {
+        let mut page = Vec::new();
+        // Keys of both kinds are deleted with their row in the first store, so the second one has only the rest.
+        for (store, from) in [REPLAYED, PUBLISHED].iter().zip(&mut self.0) {
+            if page.is_empty() {
+                let prefix = row_key(store, &[]);
+                page = stores.page(&prefix, &row_key(store, from))?;
+                for (row, _) in &mut page {
+                    row.drain(..prefix.len());
+                    from.clone_from(row);
+                }
+            }
+        }
+        Ok(page.into_iter().map(|(key, _)| key).collect())
+    }
+}
+
 impl<P: Processor> Task<P> {
     /// Like [`Self::offer`]. The first new record waits until the differences are published.
     #[cold]
     #[inline(never)]
     pub(super) fn offer_in_replay(
         &mut self,
-        record: &SourceRecord<'_>,
+        record: &TaskRecord<'_>,
         schemas: &mut impl Schemas,
     ) -> Result<Option<RecordWait>, Failure> {
         match &mut self.time.replay {
@@ -66,10 +97,12 @@ impl<P: Processor> Task<P> {
         }
     }
 
-    /// Are all records of a replay processed, so that only the differences are left?
-    pub(super) fn has_replayed(&self) -> bool {
-        let position = self.position();
-        (self.time.replay).is_some_and(|end| position >= end.next_offset)
+    pub(super) fn phase(&self) -> Phase {
+        match self.time.replay {
+            None => Phase::Live,
+            Some(end) if self.position() < end.next_offset => Phase::Replaying,
+            Some(end) => Phase::Reconciling(end),
+        }
     }
 
     /// Runs `step`. During a replay, its outputs are not published.
@@ -83,7 +116,6 @@ impl<P: Processor> Task<P> {
         let earlier = std::mem::take(&mut self.outputs);
         let result = step(self);
         let outputs = std::mem::replace(&mut self.outputs, earlier);
-        self.has_copy = false;
         for output in outputs.iter().filter(|one| one.to == Destination::States) {
             let key = row_key(REPLAYED, output.key.unwrap_or_default());
             self.stores.put(key, output.value.map(<[u8]>::to_vec))?;
@@ -93,33 +125,22 @@ impl<P: Processor> Task<P> {
 
     /// Moves the clock on to the end of the replay, once its records are processed.
     pub(super) fn reach_end_of_replay(&mut self) {
-        if let Some(end) = self.time.replay.filter(|_| self.has_replayed()) {
+        if let Phase::Reconciling(end) = self.phase() {
             self.time.clock.now_ms = self.time.clock.now_ms.max(end.until_ms);
         }
     }
 
     /// Publishes the differences of the next few keys. Ends the replay after the last one.
     pub(super) fn reconcile_some(&mut self, end: ReplayEnd) -> Result<(), Failure> {
-        let mut page = Vec::new();
-        // Keys of both kinds are deleted with their row in the first store, so the second one has only the rest.
-        for (store, from) in [REPLAYED, PUBLISHED].iter().zip(&mut self.reconciled_keys) {
-            if page.is_empty() {
-                let prefix = row_key(store, &[]);
-                page = self.stores.page(&prefix, &row_key(store, from))?;
-                for (row, _) in &mut page {
-                    row.drain(..prefix.len());
-                    from.clone_from(row);
-                }
-            }
-        }
+        let page = self.reconciled.next_page(&mut self.stores)?;
         if page.is_empty() {
             self.time.replay = None;
             self.time.note(Discontinuity::Imported);
             // This makes the epoch store the clock, even if nothing else has changed.
-            self.next_offset = Some(self.position());
+            self.epochs.next_offset = Some(self.position());
             tracing::info!(partition = self.partition, "the replay has ended");
         }
-        for (key, _) in &page {
+        for key in &page {
             let published = self.stores.put(row_key(PUBLISHED, key), None)?;
             let replayed = self.stores.put(row_key(REPLAYED, key), None)?;
             let outputs = KeyOutputs {
@@ -128,7 +149,7 @@ impl<P: Processor> Task<P> {
                 replayed: replayed.as_deref(),
                 republishes: end.republishes,
             };
-            self.with_context(end.until_ms, |processor, context| {
+            self.with_context(end.until_ms, None, |processor, context| {
                 processor.reconcile(&outputs, context)
             })?;
         }

@@ -1,6 +1,4 @@
-//! How time passes in a task: its clock moves on, and timers and revisits follow in the background.
-
-use std::sync::atomic::Ordering;
+//! How time passes in a task: its clock moves on, and timers and the sweep follow in the background.
 
 use common::{avro::wire, process::panics, schema::Capability};
 
@@ -9,10 +7,10 @@ use super::{
     clock::MAX_GAP_MS,
     clock_row::{ClockRow, Discontinuity, processor_digest},
     intake::SourceRecord,
-    processor::{Context, Event, Failure, Processor, ProducerTime, TaskRequest},
+    processor::{Event, Failure, Processor, ProducerTime, TaskRequest},
     published::{NO_OUTPUT, OutputMark},
-    revisit::RevisitScan,
-    undo::TIMER_ATTEMPTS,
+    replay::Phase,
+    sweep::Sweep,
 };
 use crate::runtime::{
     kafka::LOOK_AHEAD,
@@ -26,13 +24,23 @@ use crate::runtime::{
 /// Maximum number of timers fired in one call, so that records are not delayed when many objects expire together.
 const TIMERS_AT_ONCE: usize = 250;
 
+/// What a task knows about the clock of its instance.
+#[derive(Default)]
+pub(crate) struct WallClock {
+    pub(super) now_ms: i64,
+    /// Was the task's clock last moved by something other than a timestamp?
+    is_followed: bool,
+    /// Was a record rejected as being from the future? Then the task's clock may be behind. The worker clears this.
+    pub(crate) has_future_records: bool,
+}
+
 impl<P: Processor> Task<P> {
-    /// Continues with the committed clock, and begins the revisit if one is needed.
+    /// Continues with the committed clock, and begins the sweep if one is needed.
     pub(super) fn load_clock(&mut self) -> Result<(), StoreError> {
         let (stored, rules_id) = (ClockRow::read(&self.store)?, self.processor.rules_id());
         self.time = stored.unwrap_or_else(|| ClockRow {
             rules_id,
-            created_ms: self.wall_ms,
+            created_ms: self.wall.now_ms,
             outputs: OutputMark {
                 last: Some(NO_OUTPUT),
                 unverified_since_ms: None,
@@ -43,7 +51,7 @@ impl<P: Processor> Task<P> {
         let has_new_rules = std::mem::replace(&mut time.rules_id, rules_id) != rules_id;
         time.has_had_other_rules |= has_new_rules;
         if std::mem::take(&mut time.is_interrupted) {
-            time.clock.resume(self.wall_ms);
+            time.clock.resume(self.wall.now_ms);
             time.note(Discontinuity::Imported);
         }
         time.processor_digest = processor_digest(self.store.get(&[PROCESSOR])?.as_deref());
@@ -53,21 +61,21 @@ impl<P: Processor> Task<P> {
         {
             // An earlier release has committed since. It worked by the wall clock, which its bookmark has.
             let last = self.positions.bookmark(self.partition)?;
-            let read_ms = last.map_or(self.wall_ms, |last| last.read_at_ms);
+            let read_ms = last.map_or(self.wall.now_ms, |last| last.read_at_ms);
             // It may have fired timers while the next record was on its way, which must not get an earlier time than they.
-            let fired_ms = read_ms.saturating_add(MAX_GAP_MS).min(self.wall_ms);
+            let fired_ms = read_ms.saturating_add(MAX_GAP_MS).min(self.wall.now_ms);
             time.clock
                 .set_back(fired_ms.max(read_ms).max(time.clock.now_ms));
             time.note(Discontinuity::EarlierRelease);
             time.outputs = OutputMark::default();
-        } else if self.committed_offset != time.next_offset {
+        } else if self.epochs.committed_offset != time.next_offset {
             time.note(Discontinuity::LogChanged);
         }
         if has_new_rules && rules_id != 0 {
             self.time.new_rules_ms = Some(self.timer_limit_ms());
         }
         self.processor.set_new_rules(self.time.new_rules_ms);
-        self.revisit = RevisitScan::at_start(&self.processor, self.time.clock.now_ms);
+        self.sweep = Sweep::at_start(&self.processor, self.time.clock.now_ms);
         Ok(())
     }
 
@@ -80,7 +88,7 @@ impl<P: Processor> Task<P> {
         time.digest = self.digests.rows;
         if !self.all_have(Capability::Ticks) {
             time.note(Discontinuity::EarlierRelease);
-        } else if self.follows_wall_clock {
+        } else if self.wall.is_followed {
             time.note(Discontinuity::WallClock);
         } else if time.replay.is_some() {
             time.note(Discontinuity::Imported);
@@ -99,13 +107,13 @@ impl<P: Processor> Task<P> {
     /// Moves the clock on to the timestamp of the record that is offered next.
     #[inline(always)]
     pub(crate) fn advance(&mut self, timestamp_ms: i64) {
-        self.follows_wall_clock = false;
+        self.wall.is_followed = false;
         self.time.clock.advance(timestamp_ms);
     }
 
     /// Moves the clock on to a time that is not in the log.
     pub(crate) fn advance_by_wall_clock(&mut self, wall_ms: i64) {
-        self.follows_wall_clock = true;
+        self.wall.is_followed = true;
         self.time.note(Discontinuity::WallClock);
         self.time.clock.advance(wall_ms);
     }
@@ -125,7 +133,7 @@ impl<P: Processor> Task<P> {
 
     /// The wall clock decides only when digests and other repeated records are written.
     pub(crate) fn set_wall_clock(&mut self, wall_ms: i64) {
-        self.wall_ms = wall_ms;
+        self.wall.now_ms = wall_ms;
     }
 
     /// A time before which no timer is due, in ms since 1970.
@@ -140,7 +148,9 @@ impl<P: Processor> Task<P> {
 
     /// Has [`Self::fire_due`] anything to do?
     pub(crate) fn has_due_work(&self) -> bool {
-        self.has_due_timers() || self.revisit.is_some() || self.has_replayed()
+        self.has_due_timers()
+            || self.sweep.is_some()
+            || matches!(self.phase(), Phase::Reconciling(_))
     }
 
     /// See [`ClockRow::settled_ms`].
@@ -167,7 +177,7 @@ impl<P: Processor> Task<P> {
     /// # Errors
     /// Fails if the store or the processor fails; the task must then be closed.
     pub fn fire_timers(&mut self, now_ms: i64) -> Result<bool, Failure> {
-        (self.time.clock.now_ms, self.wall_ms) = (now_ms, now_ms);
+        (self.time.clock.now_ms, self.wall.now_ms) = (now_ms, now_ms);
         self.fire_due()
     }
 
@@ -176,7 +186,7 @@ impl<P: Processor> Task<P> {
         self.fire_some(TIMERS_AT_ONCE)
     }
 
-    /// Fires up to `limit` timers. If fewer are due, goes on with the revisit.
+    /// Fires up to `limit` timers. If fewer are due, goes on with the sweep.
     pub(crate) fn fire_some(&mut self, limit: usize) -> Result<bool, Failure> {
         if let Some(error) = self.load_error.take() {
             return Err(error.into());
@@ -184,8 +194,8 @@ impl<P: Processor> Task<P> {
         self.reach_end_of_replay();
         let until_ms = self.timer_limit_ms();
         self.withholding_outputs(|task| task.fire_until(until_ms, limit))?;
-        if let Some(end) = self.time.replay.filter(|_| self.has_replayed())
-            && self.revisit.is_none()
+        if let Phase::Reconciling(end) = self.phase()
+            && self.sweep.is_none()
             && !self.timers.is_due(end.until_ms)
         {
             self.reconcile_some(end)?;
@@ -195,7 +205,7 @@ impl<P: Processor> Task<P> {
 
     fn fire_until(&mut self, until_ms: i64, limit: usize) -> Result<(), Failure> {
         let mut fired = 0;
-        if P::CATCHES_UP {
+        if !P::TASK_DUTIES.orders_timers {
             fired = self.fire_batch(until_ms, limit)?;
         } else {
             // A timer can set or cancel the timers of other keys, so only those of one moment are taken together.
@@ -210,7 +220,7 @@ impl<P: Processor> Task<P> {
         }
         if fired < limit {
             // Reading a row costs less than firing a timer.
-            self.revisit_some(until_ms, 2 * limit)?;
+            self.sweep_some(until_ms, 2 * limit)?;
         }
         Ok(())
     }
@@ -226,12 +236,12 @@ impl<P: Processor> Task<P> {
             self.objects.prefetch(some.iter().map(|(_, key)| &key[..]));
             for timer in some {
                 let (due_ms, key) = (timer.0, &timer.1[..]);
-                if P::CATCHES_UP {
+                if !P::TASK_DUTIES.orders_timers {
                     self.process_without_record(Event::Timer { key, due_ms }, due_ms)?;
-                } else if self.failed_timers.get(timer) < Some(&TIMER_ATTEMPTS) {
+                } else if self.undo.admit_timer(timer) {
                     // A timer that was set for the past must not turn the time back.
                     let now_ms = self.time.event_ms.min(self.time.clock.now_ms).max(due_ms);
-                    (self.time.event_ms, self.firing) = (now_ms, Some(timer.clone()));
+                    self.time.event_ms = now_ms;
                     let outputs = self.outputs.len();
                     self.process_without_record(Event::Timer { key, due_ms }, now_ms)?;
                     self.check_timer(outputs)?;
@@ -242,75 +252,18 @@ impl<P: Processor> Task<P> {
         Ok(due.len())
     }
 
-    pub(super) fn begin_revisit(&mut self) {
-        let uncommitted = self.objects.uncommitted_keys();
-        self.revisit = Some(RevisitScan::urgent_first(
-            uncommitted,
-            self.time.clock.now_ms,
-        ));
-    }
-
-    /// Offers the next `rows` rows to the processor; see [`Processor::revisits`].
-    fn revisit_some(&mut self, now_ms: i64, rows: usize) -> Result<(), Failure> {
-        // A row shows whether a change affects it only after its earlier timers have fired.
-        let may_go_on = |scan: &mut RevisitScan| !self.timers.is_due(scan.began_ms.min(now_ms));
-        let Some(scan) = self.revisit.take_if(may_go_on) else {
-            return Ok(());
-        };
-        let keys;
-        (keys, self.revisit) = scan.step(&self.store, &self.processor, now_ms, rows)?;
-        for key in &keys {
-            self.process_without_record(Event::Revisit { key }, now_ms)?;
-        }
-        if self.revisit.is_none() {
-            self.time.new_rules_ms = None;
-            self.processor.set_new_rules(None);
-            self.processor.revisited();
-            if self.processor.pending_change().is_some() {
-                self.begin_revisit();
-            }
-        }
-        Ok(())
-    }
-
-    fn process_without_record(&mut self, event: Event<'_>, now_ms: i64) -> Result<(), Failure> {
-        // The record that waits for this event needs its headers afterwards.
-        let extras = (!P::CATCHES_UP).then(|| std::mem::take(&mut self.extras));
-        let request = self.with_context(now_ms, |processor, context| {
+    pub(super) fn process_without_record(
+        &mut self,
+        event: Event<'_>,
+        now_ms: i64,
+    ) -> Result<(), Failure> {
+        let request = self.with_context(now_ms, None, |processor, context| {
             processor.process(event, context)
         });
-        if let Some(extras) = extras {
-            self.extras = extras;
-        }
         if request? == Some(TaskRequest::NoteNewRules) {
             self.time.note(Discontinuity::RulesChanged);
         }
         Ok(())
-    }
-
-    /// Lets the processor work at `now_ms`, and returns what it has asked for.
-    #[inline]
-    pub(crate) fn with_context(
-        &mut self,
-        now_ms: i64,
-        work: impl FnOnce(&mut P, &mut Context<'_, P::Value>) -> Result<(), Failure>,
-    ) -> Result<Option<TaskRequest>, Failure> {
-        let layout = self.layout.load(Ordering::Relaxed);
-        let mut context = Context {
-            now_ms,
-            upgraded: Capability::History.is_in(layout),
-            layout,
-            objects: &mut self.objects,
-            stores: &mut self.stores,
-            timers: &mut self.timers,
-            outputs: &mut self.outputs,
-            request: None,
-            commands: &mut self.positions.commands,
-            record: &self.extras,
-            clock: &self.time.clock,
-        };
-        work(&mut self.processor, &mut context)?;
-        Ok(context.request)
     }
 }
 
@@ -318,7 +271,11 @@ impl<P: Processor> Task<P> {
 mod tests {
     use super::*;
     use crate::{
-        runtime::{service::JsonValue, store},
+        runtime::{
+            service::{Context, JsonValue},
+            store,
+            task::undo::TIMER_ATTEMPTS,
+        },
         testing::ProcessorDriver,
     };
 

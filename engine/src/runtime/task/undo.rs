@@ -2,15 +2,61 @@
 //!
 //! The task notes the event, and its caller discards the epoch. When the event comes again, it is not processed.
 
+use std::collections::BTreeMap;
+
 use super::{
     RecordWait, Task,
     epoch::Destination,
     processor::{Failure, MAX_VALUE_BYTES, Processor, Reason, Rejected},
+    timers::Timer,
 };
 use crate::metrics::TIMER_PANICS;
 
 /// A timer that has failed this often is skipped.
 pub(super) const TIMER_ATTEMPTS: u8 = 2;
+
+/// The events that have failed, and the one that may fail next.
+#[derive(Default)]
+pub(super) struct Undo {
+    /// Offset of the record that the processor is working on.
+    processing: Option<i64>,
+    /// The timer that the processor is working on.
+    firing: Option<Timer>,
+    /// The offsets of the uncommitted records that were undone, each with its reason.
+    undone: BTreeMap<i64, Rejected>,
+    /// How often each timer has failed, until a commit has removed it.
+    failed_timers: BTreeMap<Timer, u8>,
+    must_abandon: bool,
+    awaits_commit: bool,
+}
+
+impl Undo {
+    /// Has the current epoch passed an undone record?
+    pub(super) fn awaits_commit(&self) -> bool {
+        self.awaits_commit
+    }
+
+    pub(super) fn end_wait(&mut self) {
+        self.awaits_commit = false;
+    }
+
+    /// Notes that a timer fires now. Returns `false` if it must be skipped instead.
+    pub(super) fn admit_timer(&mut self, timer: &Timer) -> bool {
+        let may_fire = self.failed_timers.get(timer) < Some(&TIMER_ATTEMPTS);
+        self.firing = may_fire.then(|| timer.clone());
+        may_fire
+    }
+
+    /// Forgets the records before `offset`, and the timers before `settled_ms`.
+    pub(super) fn committed(&mut self, offset: i64, settled_ms: i64) {
+        self.undone.retain(|undone, _| *undone >= offset);
+        (self.failed_timers).retain(|(due_ms, _), _| *due_ms >= settled_ms);
+    }
+
+    pub(super) fn abandoned(&mut self) {
+        (self.must_abandon, self.awaits_commit) = (false, false);
+    }
+}
 
 impl<P: Processor> Task<P> {
     /// Lets `process` handle the record at `offset`, unless that has failed before.
@@ -20,20 +66,19 @@ impl<P: Processor> Task<P> {
         offset: i64,
         process: impl FnOnce(&mut Self) -> Result<Option<RecordWait>, Failure>,
     ) -> Result<Option<RecordWait>, Failure> {
-        if let Some(rejected) = self.undone.get(&offset) {
-            // Otherwise, the next bad record would discard this progress, too.
-            self.awaits_commit = !P::CATCHES_UP;
+        if let Some(rejected) = self.undo.undone.get(&offset) {
+            self.undo.awaits_commit = true;
             return Err(rejected.clone().into());
         }
-        let outputs = if P::CATCHES_UP { 0 } else { self.outputs.len() };
-        self.processing = Some(offset);
+        let outputs = P::TASK_DUTIES.checks_sizes.then(|| self.outputs.len());
+        self.undo.processing = Some(offset);
         let processed = process(self);
-        self.processing = None;
-        if !P::CATCHES_UP
+        self.undo.processing = None;
+        if let Some(outputs) = outputs
             && let Some(why) = self.oversized(outputs)
         {
             let rejected = Rejected::new(Reason::ObjectTooLarge, &why);
-            self.undone.insert(offset, rejected);
+            self.undo.undone.insert(offset, rejected);
             return Err(Failure::Broken(why));
         }
         processed
@@ -41,11 +86,11 @@ impl<P: Processor> Task<P> {
 
     /// Call this after a timer has fired. `outputs` is the number of outputs before that.
     pub(super) fn check_timer(&mut self, outputs: usize) -> Result<(), Failure> {
-        let Some((timer, why)) = self.firing.take().zip(self.oversized(outputs)) else {
+        let Some((timer, why)) = self.undo.firing.take().zip(self.oversized(outputs)) else {
             return Ok(());
         };
         metrics::counter!(TIMER_PANICS).increment(1);
-        self.failed_timers.insert(timer, TIMER_ATTEMPTS);
+        self.undo.failed_timers.insert(timer, TIMER_ATTEMPTS);
         Err(Failure::Broken(format!("a timer is skipped: {why}")))
     }
 
@@ -64,31 +109,31 @@ impl<P: Processor> Task<P> {
         let value = self.objects.oversized();
         let value = value.map(|(key, bytes)| describe("the value of", key, bytes));
         let what = value.or(self.stores.oversized.take()).or(output)?;
-        self.must_abandon = true;
+        self.undo.must_abandon = true;
         Some(format!("{what}, more than the {MAX_VALUE_BYTES} allowed"))
     }
 
     /// Was the last error that of an oversized value? The caller must then call [`Self::abandon`], and can go on.
     pub(crate) fn must_abandon(&self) -> bool {
-        self.must_abandon
+        self.undo.must_abandon
     }
 
     /// Notes that the processor has panicked with the message `why`, if that has happened in this task. The record that
     /// it was working on becomes a dead letter when it is read again. Returns the offset of this record. The caller must
     /// call [`Self::abandon`].
     pub(crate) fn note_panic(&mut self, why: &str) -> Option<i64> {
-        let offset = self.processing.take()?;
+        let offset = self.undo.processing.take()?;
         let rejected = Rejected::new(Reason::Panicked, why);
-        self.undone.insert(offset, rejected);
+        self.undo.undone.insert(offset, rejected);
         Some(offset)
     }
 
     /// Like [`Self::note_panic`], for a timer. Returns its key.
     pub(crate) fn note_timer_panic(&mut self) -> Option<String> {
-        let timer = self.firing.take()?;
+        let timer = self.undo.firing.take()?;
         let key = String::from_utf8_lossy(&timer.1).into_owned();
         metrics::counter!(TIMER_PANICS).increment(1);
-        *self.failed_timers.entry(timer).or_default() += 1;
+        *self.undo.failed_timers.entry(timer).or_default() += 1;
         Some(key)
     }
 }

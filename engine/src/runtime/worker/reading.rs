@@ -16,7 +16,7 @@ use crate::runtime::{
         LOOK_AHEAD,
         fetch::{Batch, Fetched, Message},
     },
-    task::{EpochSize, processor::Processor},
+    task::{EpochSize, intake::TaskRecord, processor::Processor},
 };
 
 /// Maximum number of messages taken from librdkafka at once.
@@ -80,9 +80,8 @@ impl<P: Processor> Worker<P> {
                 } else if partition >= state
                     && let Some(reader) = self.tasks.get_mut(&reader_of(partition, state))
                 {
-                    reader.task.set_headers(&record, || message.headers());
+                    let record = TaskRecord::new(&record, &message);
                     reader.task.forward_added(&record, partition, now_ms)?;
-                    reader.task.keep_headers(|| message.headers());
                 } else {
                     continue;
                 }

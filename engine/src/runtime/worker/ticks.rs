@@ -3,10 +3,23 @@
 //! Ticks are written outside of the worker's transactions, because an open transaction would hold the reports behind it
 //! back. A tick only reveals the time, so a repeated one, or one of a former owner, does no harm.
 
-use std::{sync::mpsc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering},
+        mpsc,
+    },
+    time::Duration,
+};
 
-use common::kafka::{self, KafkaArgs};
-use rdkafka::producer::{BaseRecord, Producer as _};
+use common::{
+    kafka::{self, KafkaArgs},
+    schema::Capability,
+};
+use rdkafka::{
+    message::{Header, OwnedHeaders},
+    producer::{BaseRecord, Producer as _},
+};
 
 use crate::runtime::{
     task::clock::{TICK_INTERVAL_MS, Tick},
@@ -59,6 +72,7 @@ pub(super) fn start_writer(
     kafka: &KafkaArgs,
     topic: String,
     schema_id: u32,
+    layout: Arc<AtomicU8>,
 ) -> anyhow::Result<mpsc::Sender<Tick>> {
     let mut config = kafka::without_rebootstrap(&kafka.client("ticks"));
     // A lost tick is replaced by the next one.
@@ -70,8 +84,18 @@ pub(super) fn start_writer(
     spawn_thread("ticks", move || {
         let mut connected: Option<kafka::Producer> = None;
         for tick in ticks {
+            let value = tick.encode(schema_id);
+            let record = BaseRecord::to(&topic)
+                .partition(tick.partition)
+                .key(Tick::KEY);
+            let record = if Capability::TicksInHeaders.is_in(layout.load(Ordering::Relaxed)) {
+                let (key, value) = (kafka::tick::HEADER, Some(&value));
+                record.headers(OwnedHeaders::new().insert(Header { key, value }))
+            } else {
+                record.payload(&value[..])
+            };
             match connected.take().map_or_else(|| kafka::create(&config), Ok) {
-                Ok(producer) => write(connected.insert(producer), &topic, schema_id, tick),
+                Ok(producer) => write(connected.insert(producer), record),
                 Err(error) => {
                     tracing::warn!(%error, "cannot create the producer of ticks, retrying");
                 }
@@ -81,10 +105,8 @@ pub(super) fn start_writer(
     Ok(sender)
 }
 
-fn write(producer: &kafka::Producer, topic: &str, schema_id: u32, tick: Tick) {
-    let value = tick.encode(schema_id);
-    let record = BaseRecord::to(topic).partition(tick.partition);
-    if let Err((error, _)) = producer.send(record.key(Tick::KEY).payload(&value)) {
+fn write(producer: &kafka::Producer, tick: BaseRecord<'_, [u8], [u8]>) {
+    if let Err((error, tick)) = producer.send(tick) {
         tracing::debug!(%error, partition = tick.partition, "cannot write a tick");
     }
     // Each call takes one delivery report or log message.

@@ -196,7 +196,7 @@ impl PartitionTime {
             clock_ms: self.by_instance(clock.now_ms),
             is_at_end,
             is_announced: has_ticks && clock.expects_tick(),
-            doubts_brokers: task.has_future_records,
+            doubts_brokers: task.wall.has_future_records,
         };
         self.read_until_ms = Some(match self.read_until_ms {
             // A connection that hangs looks like a quiet partition, but delivers no ticks.
@@ -217,7 +217,7 @@ impl PartitionTime {
             issued_at_ms: wall_ms,
             repeats: need.tick(self.last_tick, wall_ms)?,
         };
-        (self.last_tick, task.has_future_records) = (Some(tick), false);
+        (self.last_tick, task.wall.has_future_records) = (Some(tick), false);
         Some(tick)
     }
 }
@@ -235,7 +235,8 @@ impl Timekeeper {
         time: TimeSettings,
         settings: &WorkerSettings<impl Processor>,
     ) -> anyhow::Result<Self> {
-        let start = |id| start_writer(&settings.kafka, settings.names.reports.clone(), id);
+        let (topic, layout) = (settings.names.reports.clone(), Arc::clone(&settings.layout));
+        let start = |id| start_writer(&settings.kafka, topic, id, layout);
         Ok(Self {
             ticks: time.tick_schema_id.map(start).transpose()?,
             checked: Instant::now(),

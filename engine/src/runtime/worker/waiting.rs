@@ -2,10 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use common::{
-    avro::wire,
-    kafka::{bookmark::Bookmark, signature::C_HEADER},
-};
+use common::{avro::wire, kafka::bookmark::Bookmark};
 
 use super::RunningTask;
 use crate::runtime::{
@@ -13,7 +10,7 @@ use crate::runtime::{
     task::{
         RecordWait, Schemas as _,
         clock_row::Discontinuity,
-        intake::SourceRecord,
+        intake::{SourceRecord, TaskRecord},
         lookup::SchemaLookup,
         processor::{Failure, Processor, Reason, Rejected},
     },
@@ -107,7 +104,6 @@ impl<P: Processor> RunningTask<P> {
             && (frame.is_some() && frame == self.last_frame || message.headers().schema().is_none())
         {
             self.last_frame = frame.filter(|frame| frame[0] == wire::MAGIC);
-            self.task.set_signature(|| message.header(C_HEADER));
             self.time.advance(
                 &mut self.task,
                 record,
@@ -115,9 +111,8 @@ impl<P: Processor> RunningTask<P> {
                 lookup,
                 now_ms,
             );
-            self.task.set_headers(record, || message.headers());
+            let record = &TaskRecord::new(record, &message);
             if self.task.offer(record, lookup)?.is_none() {
-                self.task.keep_headers(|| message.headers());
                 return Ok(true);
             }
         }
@@ -166,7 +161,6 @@ impl<P: Processor> RunningTask<P> {
                 self.waiting.push_front(waiting);
                 return Ok(());
             }
-            self.task.keep_headers(|| waiting.headers);
             self.task.set_bookmark(self.partition, waiting.bookmark);
             self.waiting_since = Some(Instant::now());
         }
@@ -198,8 +192,7 @@ impl<P: Processor> RunningTask<P> {
             lookup,
             waiting.bookmark.read_at_ms.min(now_ms),
         );
-        self.task.set_signature(|| waiting.headers.last(C_HEADER));
-        self.task.set_headers(&record, || waiting.headers.clone());
+        let record = TaskRecord::new(&record, &waiting.headers);
         if let Err(why) = framed {
             (self.task).refuse(&record, Rejected::new(Reason::UnknownSchema, why))?;
             return Ok(true);

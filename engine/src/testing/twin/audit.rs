@@ -53,6 +53,10 @@ impl<S: Scenario> ReplayInput<S> for TwinReports<'_, S> {
         Ok(record.map(|record| (record.clone(), false)))
     }
 
+    fn is_copy(&self) -> bool {
+        super::log::is_copy(self.log, self.next - 1)
+    }
+
     fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>> {
         Some(self.twins.processor(rules_id))
     }

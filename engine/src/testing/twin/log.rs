@@ -8,6 +8,7 @@ use common::{
         WithdrawVote,
     },
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Observation, Twins};
 use crate::{
@@ -18,6 +19,12 @@ use crate::{
 
 const RECORDS: i64 = 200;
 const AGENTS: [&str; 4] = ["a", "b", "c", "d"];
+
+/// In half of the logs, every second record was forwarded.
+pub(super) fn is_copy(log: &[TopicRecord], index: usize) -> bool {
+    let last = log.last().and_then(|last| last.value.as_deref());
+    index.is_multiple_of(2) && xxh3_64(last.unwrap_or_default()).is_multiple_of(2)
+}
 
 impl<S: Scenario> Twins<S> {
     pub(super) fn random_log(&self, random: &mut Random) -> Vec<TopicRecord> {

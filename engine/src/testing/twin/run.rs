@@ -11,13 +11,15 @@ use std::{
 
 use common::{kafka::record::TopicRecord, schema::Capability};
 
-use super::{NEW_RULES, Twins};
+use super::{NEW_RULES, Twins, log::is_copy};
 use crate::{
     runtime::{
+        kafka::headers::copy_mark,
         store::{OBJECT, Store, StoreResources, memory::MemoryPool},
         task::{
             Task, TaskSettings,
             epoch::{Destination, TaskEpoch},
+            intake::TaskRecord,
             processor::Value as _,
             timers,
         },
@@ -178,6 +180,8 @@ impl<S: Scenario> Twins<S> {
                 at_ms
             });
             while faults.is_none() && run.task.fire_due()? {}
+            let headers = copy_mark(is_copy(log, next));
+            let record = TaskRecord::new(&record, &headers);
             let is_done = run.task.offer(&record, &mut schemas)?.is_none();
             next += usize::from(is_done);
             let Some(random) = &mut faults else {

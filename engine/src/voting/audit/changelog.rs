@@ -73,6 +73,10 @@ pub trait ReplayInput<S: Scenario>: Schemas {
     fn seek(&mut self, offset: i64) -> anyhow::Result<bool>;
     /// The next record if it is before the offset `end`, and whether the service has made a dead letter of it.
     fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, bool)>>;
+    /// Has the service forwarded that record to this partition?
+    fn is_copy(&self) -> bool {
+        false
+    }
     /// A processor with the rules that have this fingerprint, if they are known. 0 stands for the rules of the command.
     fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>>;
 }
@@ -265,7 +269,7 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
             if is_refused {
                 replay.skip(&source, at_ms)?;
             } else {
-                replay.feed(&source, at_ms, self.input)?;
+                replay.feed_marked(&source, self.input.is_copy(), at_ms, self.input)?;
             }
         }
         Ok(())

@@ -14,13 +14,14 @@ use common::{
 use super::routines::RoutinePeriods;
 use crate::{
     runtime::{
+        kafka::headers::copy_mark,
         store::{OBJECT, Store, StoreResources, row_key},
         task::{
             ProcessOutcome, Schemas, Task, TaskSettings,
             clock::Tick,
             clock_row::ClockRow,
             epoch::{Destination, TaskEpoch},
-            intake::SourceRecord,
+            intake::{SourceRecord, TaskRecord},
             processor::{Failure, Value as _},
             timers,
         },
@@ -69,7 +70,7 @@ pub(super) enum ReplayedValue {
 #[doc(hidden)]
 #[must_use]
 pub fn is_tick(record: &SourceRecord<'_>) -> bool {
-    Tick::of(record).is_some()
+    Tick::of(record).is_some() || Tick::is_stripped(record)
 }
 
 /// A task whose clock follows its records.
@@ -163,9 +164,23 @@ impl<S: Scenario> Replay<S> {
         at_ms: i64,
         schemas: &mut impl Schemas,
     ) -> Result<(), Failure> {
+        self.feed_marked(record, false, at_ms, schemas)
+    }
+
+    /// Like [`Self::feed`]. `is_copy` says whether the service has forwarded the record to this partition.
+    #[doc(hidden)]
+    pub fn feed_marked(
+        &mut self,
+        record: &SourceRecord<'_>,
+        is_copy: bool,
+        at_ms: i64,
+        schemas: &mut impl Schemas,
+    ) -> Result<(), Failure> {
+        let headers = copy_mark(is_copy);
+        let record = &TaskRecord::new(record, &headers);
         self.advance_to(at_ms)?;
         let now_ms = self.time().clock.now_ms;
-        if let ProcessOutcome::NeedsSchema(id) = self.task.process(record, schemas, now_ms)? {
+        if let ProcessOutcome::NeedsSchema(id) = self.task.process_at(record, schemas, now_ms)? {
             return Err(broken(format!(
                 "the schema registry does not answer for schema {id}"
             )));

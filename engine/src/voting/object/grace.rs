@@ -2,8 +2,10 @@
 //!
 //! Votes expire as usual, so an expired vote never counts. But the object remembers the votes that it has lost to the outage.
 //! Until their agents have had time to report again, it keeps its verdict, unless these votes would make no difference.
+//!
+//! Only a running service forwards reports. So for an object with forwarded votes, an absence of the service is an outage, too.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, num::NonZeroI64, ops::Range};
 
 use common::schema::Basis;
 use serde::{Deserialize, Serialize};
@@ -87,31 +89,80 @@ fn bytes(agent_id: &str, check: &Check) -> usize {
     agent_id.len() + check.id.len() + check.bytes()
 }
 
-/// Until when a vote is awaited: after the outage, its agent gets as much time as the vote was valid for.
-fn until_ms(check: &Check, outage: &Range<i64>, freshness_ms: i64) -> i64 {
-    let valid_ms = match check.validity {
-        Validity::EndsAt(end_ms) => grace_ms(check.observed_at_ms, end_ms),
-        _ => (check.expiry_ms(freshness_ms)).saturating_sub(check.voted_at_ms()),
-    };
-    (outage.end.saturating_add(valid_ms)).min(remembered_until_ms(outage))
+/// A time in which reports could not reach an object. Times are in ms since 1970.
+struct Interruption {
+    time: Range<i64>,
+    /// Votes that were observed before this time are awaited.
+    covers_ms: i64,
+    /// No wait ends before this time.
+    earliest_end_ms: i64,
+}
+
+impl Interruption {
+    fn of_outage(time: Range<i64>) -> Self {
+        Self {
+            // The clock of the agent may be a little ahead.
+            covers_ms: time.start + MAX_GAP_MS,
+            earliest_end_ms: i64::MIN,
+            time,
+        }
+    }
+
+    fn of_absence(time: Range<i64>) -> Self {
+        Self {
+            // The copies from this time arrive afterwards, and may expire before the next ones come.
+            covers_ms: time.end,
+            // While the absence goes on, each end of a wait costs a timer.
+            earliest_end_ms: time.end.saturating_add(MAX_GAP_MS),
+            time,
+        }
+    }
+
+    /// Until when a vote is awaited: afterwards, its agent gets as much time as the vote was valid for.
+    fn until_ms(&self, check: &Check, freshness_ms: i64) -> i64 {
+        let valid_ms = match check.validity {
+            Validity::EndsAt(end_ms) => grace_ms(check.observed_at_ms, end_ms),
+            _ => (check.expiry_ms(freshness_ms)).saturating_sub(check.voted_at_ms()),
+        };
+        (self.time.end.saturating_add(valid_ms))
+            .clamp(self.earliest_end_ms, remembered_until_ms(&self.time))
+    }
 }
 
 impl<S: Scenario> Object<S> {
+    /// Call this when a forwarded report was stored, with the expiry of its vote.
+    pub(crate) fn note_copy(&mut self, expiry_ms: Option<i64>) {
+        self.copy_expiry_ms = self.copy_expiry_ms.max(expiry_ms.and_then(NonZeroI64::new));
+    }
+
+    /// Call this after expired votes were removed.
+    pub(crate) fn forget_expired_copies(&mut self, now_ms: i64) {
+        (self.copy_expiry_ms).take_if(|at_ms| at_ms.get() <= now_ms && self.grace.is_none());
+    }
+
     /// Begins to wait for the votes that expire now because of an outage. Call this before they are removed.
-    #[cold]
+    #[inline]
     pub(crate) fn await_votes(&mut self, scenario: &S, clock: &LogClock, now_ms: i64) {
+        let outages = clock.outages_at(now_ms).cloned();
+        let mut all = Vec::from_iter(outages.map(Interruption::of_outage));
+        if self.copy_expiry_ms.is_some() {
+            all.extend(clock.absences_at(now_ms).map(Interruption::of_absence));
+        }
+        if !all.is_empty() {
+            self.await_votes_after(scenario, &all, now_ms);
+        }
+    }
+
+    #[cold]
+    fn await_votes_after(&mut self, scenario: &S, all: &[Interruption], now_ms: i64) {
         let freshness_ms = scenario.freshness_ms();
         let mut grace = self.grace.take().unwrap_or_default();
-        // Another outage may have cut the grace period short.
+        // The interruption may go on, or another one may have cut the grace period short.
+        let last = all.iter().max_by_key(|one| one.time.end);
         for vote in grace.awaited.values_mut() {
-            if let Some(outage) = clock
-                .outages_at(now_ms)
-                .find(|one| one.end > vote.resumed_ms)
-            {
-                vote.resumed_ms = outage.end;
-                vote.until_ms = vote
-                    .until_ms
-                    .max(until_ms(&vote.check, outage, freshness_ms));
+            if let Some(last) = last.filter(|last| last.time.end > vote.resumed_ms) {
+                vote.resumed_ms = last.time.end;
+                vote.until_ms = vote.until_ms.max(last.until_ms(&vote.check, freshness_ms));
             }
         }
         // If the decision depends on the time, votes lose their effect before they expire.
@@ -123,10 +174,10 @@ impl<S: Scenario> Object<S> {
                 continue;
             }
             let is_lost = is_fading || check.expiry_ms(freshness_ms) <= now_ms;
-            // The clock of the agent may be a little ahead.
-            let is_later = |outage: &&Range<i64>| check.observed_at_ms < outage.start + MAX_GAP_MS;
-            let outages = clock.outages_at(now_ms).filter(is_later);
-            let ends = outages.map(|outage| (until_ms(&check, outage, freshness_ms), outage.end));
+            let later = all
+                .iter()
+                .filter(|one| check.observed_at_ms < one.covers_ms);
+            let ends = later.map(|one| (one.until_ms(&check, freshness_ms), one.time.end));
             let Some((until_ms, resumed_ms)) = ends.max() else {
                 continue;
             };

@@ -4,6 +4,8 @@
 //! A new field of the state needs four places: the public schema, [`Object`] with its row, its export, and the list in
 //! [`view`](super::processor::view).
 
+use std::num::NonZeroI64;
+
 use common::{
     kafka::topics::LARGEST_RECORD_BYTES,
     schema::{
@@ -112,6 +114,8 @@ pub struct Object<S: Scenario> {
     pub(crate) exclusions: Option<Box<exclusions::Exclusions>>,
     /// `None` unless agents are awaited after an outage.
     pub(crate) grace: Option<Box<grace::GracePeriod>>,
+    /// When the last forwarded vote expires, in ms since 1970. It stays until no vote is awaited any more.
+    pub(crate) copy_expiry_ms: Option<NonZeroI64>,
     tally: S::Tally,
 }
 
@@ -186,6 +190,7 @@ impl<S: Scenario> Default for Object<S> {
             checks: None,
             exclusions: None,
             grace: None,
+            copy_expiry_ms: None,
             tally: S::Tally::default(),
         }
     }

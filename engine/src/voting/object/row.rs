@@ -5,6 +5,8 @@
 //! row of an older layout. A row with [`EXCLUSIONS_LAYOUT`] has the exclusions in the same way, and one with
 //! [`SECTIONS_LAYOUT`] has sections, each with a tag and a length.
 
+use std::num::NonZeroI64;
+
 use common::{
     avro::put,
     schema::{Acknowledgement, Evidence, Incident, Silence, Verdict as _},
@@ -44,7 +46,7 @@ const SECTIONS_LAYOUT: u8 = 9;
 const HAS_FIRST: u8 = 1;
 const HAS_INCIDENT: u8 = 2;
 const HAS_HISTORY: u8 = 4;
-/// The tag of the section with the [`GracePeriod`].
+/// The tag of the section with the [`GracePeriod`]. [`Object::copy_expiry_ms`] may follow it there, which release 0.5 ignores.
 const GRACE_SECTION: u8 = 1;
 /// The tag of the section with the [events](Checks::events) of the checks.
 const EVENTS_SECTION: u8 = 2;
@@ -75,6 +77,7 @@ impl<S: Scenario> Value for Object<S> {
         if self.grace.is_some()
             || self.checks.is_some()
             || self.schedule.is_some()
+            || self.copy_expiry_ms.is_some()
             || self.last_change != ChangeId::NONE
         {
             self.put_sections(out).unwrap_or_else(cannot);
@@ -147,6 +150,7 @@ impl<S: Scenario> Value for Object<S> {
             grace,
             schedule,
             last_change,
+            copy_expiry_ms,
         } = read(bytes)?;
         let (mut tally, mut trouble) = (S::Tally::default(), AlarmVotes::default());
         for vote in votes.iter().filter(|vote| vote.counted) {
@@ -176,6 +180,7 @@ impl<S: Scenario> Value for Object<S> {
             grace,
             schedule,
             last_change,
+            copy_expiry_ms,
             tally,
         })
     }
@@ -216,9 +221,14 @@ impl<S: Scenario> Object<S> {
     /// Appends the part of a row with [`SECTIONS_LAYOUT`], if the object needs a section.
     fn put_sections(&self, out: &mut Vec<u8>) -> postcard::Result<()> {
         let mut sections = Vec::new();
-        if let Some(grace) = &self.grace {
+        if self.grace.is_some() || self.copy_expiry_ms.is_some() {
+            let none = GracePeriod::default();
+            let mut bytes = postcard::to_allocvec(self.grace.as_deref().unwrap_or(&none))?;
+            if let Some(at_ms) = self.copy_expiry_ms {
+                put::long(&mut bytes, at_ms.get());
+            }
             sections.push(GRACE_SECTION);
-            packed::put_bytes(&mut sections, &postcard::to_allocvec(grace)?);
+            packed::put_bytes(&mut sections, &bytes);
         }
         if let Some(events) = self.checks.as_ref().and_then(|checks| checks.events()) {
             sections.push(EVENTS_SECTION);
@@ -362,6 +372,7 @@ pub(crate) struct ObjectRow {
     pub(crate) grace: Option<Box<GracePeriod>>,
     pub(crate) schedule: Option<Box<SilenceSchedule>>,
     pub(crate) last_change: ChangeId,
+    pub(crate) copy_expiry_ms: Option<NonZeroI64>,
 }
 
 /// Can the object in this row have a part that is stored in a section?
@@ -433,8 +444,11 @@ fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
 pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let mut front = row;
     let mut sections = take_prefix(&mut front, SECTIONS_LAYOUT)?.unwrap_or_default();
-    let grace = take_prefix(&mut sections, GRACE_SECTION)?;
-    let grace = grace.map(|mut bytes| take(&mut bytes)).transpose()?;
+    let (mut grace, mut copy_expiry_ms) = (None, None);
+    if let Some(mut bytes) = take_prefix(&mut sections, GRACE_SECTION)? {
+        grace = Some(take::<Box<GracePeriod>>(&mut bytes)?).filter(|one| !one.awaited.is_empty());
+        copy_expiry_ms = (!bytes.is_empty()).then(|| take(&mut bytes)).transpose()?;
+    }
     let events = take_prefix(&mut sections, EVENTS_SECTION)?;
     let schedule = take_prefix(&mut sections, SCHEDULE_SECTION)?;
     let schedule = schedule.map(|mut bytes| take(&mut bytes)).transpose()?;
@@ -477,5 +491,6 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         grace,
         schedule,
         last_change,
+        copy_expiry_ms,
     })
 }

@@ -19,7 +19,7 @@ use crate::{
         epoch::Outputs,
         processor::{
             Context, Event, Failure, KeyOutputs, Processor, ProcessorRow, ProducerTime, Reason,
-            Rejected, TaskRequest, Value as _,
+            Rejected, TaskDuties, TaskRequest, Value as _,
         },
         published::{Difference, Fingerprints},
     },
@@ -350,7 +350,7 @@ pub(crate) fn other_spelling<S: Scenario>(key: &[u8], object_id: &str) -> Option
 impl<S: Scenario> Processor for ScenarioProcessor<S> {
     type Value = Object<S>;
 
-    const CATCHES_UP: bool = true;
+    const TASK_DUTIES: TaskDuties = TaskDuties::NONE;
     const FINGERPRINTS: Option<Fingerprints> = Some(Fingerprints {
         of_row: repair::of_row::<S>,
         of_output: repair::of_state,

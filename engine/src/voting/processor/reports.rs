@@ -73,8 +73,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         if let Some(keys) = &self.keys {
-            let signature = context.record.signature.as_ref();
-            (keys.read()).check_report(opinion.agent_id, record.value, signature)?;
+            let signature = context.signature();
+            (keys.read()).check_report(opinion.agent_id, record.value, signature.as_ref())?;
             (self.partition.replays()).admit_report(record.key, opinion.observed_at_ms)?;
         }
         same_key::<S>(record.key, opinion.object_id)?;
@@ -86,7 +86,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         )?;
         let freshness_ms = self.scenario.freshness_ms();
         let layout = context.layout;
+        let is_copy = context.is_copy() && context.all_have(Capability::GracePeriods);
         let (mut update, objects) = ObjectUpdate::begin(self, record.key, context);
+        update.is_copy = is_copy;
         let entry = objects.entry(record.key)?;
         let new;
         let object = match entry.get() {

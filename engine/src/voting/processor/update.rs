@@ -39,6 +39,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) has_trouble_ended: bool,
     /// Is the change a report whose agent is muted or withdrawn?
     pub(crate) is_excluded_report: bool,
+    /// Is the change a report that was forwarded?
+    pub(crate) is_copy: bool,
     /// Has a mute or a withdrawal just removed a vote for trouble?
     pub(crate) has_excluded_trouble: bool,
     /// Has a new outage begun, although the verdict may be the same?
@@ -68,6 +70,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             command: None,
             has_trouble_ended: false,
             is_excluded_report: false,
+            is_copy: false,
             grants_grace: context.all_have(Capability::GracePeriods),
             clock: context.clock,
             has_excluded_trouble: false,
@@ -93,6 +96,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let scenario = &self.processor.scenario;
         let now_ms = self.now_ms;
         object.last_change = self.suppressions.last_change;
+        if self.is_copy {
+            object.note_copy(expires_at_ms);
+        }
         // Without a report or an override there is nothing to decide.
         let has_state = !object.is_only_silenced();
         // Before the timer is due, nothing has expired, so only `expires_at_ms` can require an earlier timer.
@@ -103,7 +109,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let mut active_ms = if is_due { i64::MIN } else { now_ms };
         if is_due {
             let freshness_ms = scenario.freshness_ms();
-            if self.grants_grace && self.clock.outages_at(now_ms).next().is_some() {
+            if self.grants_grace {
                 object.await_votes(scenario, self.clock, now_ms);
             }
             self.has_trouble_ended |= object.grace.is_some() && object.end_grace(now_ms);
@@ -119,6 +125,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             if expired.votes > 0 || object.incident.is_some() {
                 active_ms = now_ms;
             }
+            object.forget_expired_copies(now_ms);
             object.prune();
             must_publish |= self.end_incident_if_over(object) || expired.note;
             first_expiry_ms = object.first_expiry_ms(freshness_ms);

@@ -32,6 +32,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         checks,
         exclusions,
         grace: stored_grace,
+        copy_expiry_ms,
         schedule,
         // After an import, all objects are compared with the present mutes and silences.
         last_change: _,
@@ -64,6 +65,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         history: stored_history.map(|all| history(&all, names)).transpose()?,
         exclusions,
         grace: stored_grace.map(|stored| grace(&stored, names)),
+        copy_expiry_ms,
         trouble_lasted_ms: checks.and_then(|checks| checks.trouble_lasted_ms),
         votes,
     })

@@ -139,6 +139,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             .map(|all| self.history(all))
             .transpose()?
             .flatten();
+        object.copy_expiry_ms = exported.copy_expiry_ms;
         object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));
         for vote in &exported.votes {
             self.add_vote(&mut object, vote)

@@ -1,5 +1,7 @@
 //! An object in an export file. Times are in ms since 1970.
 
+use std::num::NonZeroI64;
+
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use common::{
     avro::wire,
@@ -41,6 +43,8 @@ pub struct ExportedObject {
     pub(super) grace: Option<ExportedGrace>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) trouble_lasted_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) copy_expiry_ms: Option<NonZeroI64>,
     pub(super) votes: Vec<ExportedVote>,
 }
 

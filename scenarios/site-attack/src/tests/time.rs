@@ -366,3 +366,42 @@ fn a_scenario_that_panics_at_a_timer_goes_on_with_the_next_report() {
         site.assert_published(&[("CLEAR", T0), ("UNDER_ATTACK", BACK)]);
     }
 }
+
+#[test]
+fn a_tick_that_has_lost_its_header_is_no_dead_letter() {
+    let mut site = SiteAttack::site();
+    site.0.raw(Some(b"."), None);
+    assert_eq!(site.0.dead_letters(), []);
+}
+
+#[test]
+fn only_forwarded_votes_are_awaited_while_the_service_is_away() {
+    let forward = |site: &mut Site<SiteAttack>, at_ms| {
+        for agent in ["a", "b"] {
+            site.0.written_at(at_ms);
+            site.send(agent, UnderAttack, at_ms);
+        }
+    };
+    // Whether the votes were forwarded, the times of the copies that come afterwards, and the end of the alarm.
+    for (is_copy, later, end_ms) in [
+        (false, vec![], T0 + MINUTE),
+        (true, vec![], BACK + MINUTE),
+        (true, vec![T0 + MINUTE, BACK - MINUTE + 1], BACK + MINUTE),
+        (true, vec![T0 + MINUTE, BACK + 7], BACK + 7 + MINUTE),
+    ] {
+        let mut site = SiteAttack::site();
+        site.0.tick(true);
+        match is_copy {
+            true => forward(&mut site, T0),
+            false => site.send("ab", UnderAttack, T0),
+        }
+        site.0.transitions();
+        site.0.advance_to(BACK);
+        site.0.tick(false);
+        for at_ms in later {
+            forward(&mut site, at_ms);
+        }
+        site.0.advance_to(BACK + 2 * MINUTE);
+        site.assert_published(&[("UNDETERMINED", end_ms)]);
+    }
+}

@@ -137,7 +137,7 @@ pub(super) fn topic<S: Scenario>(
                 "partition {partition} of {topic} returns no records"
             );
             let batch = fetcher.next(Duration::from_millis(20));
-            for (fetched, schema) in batch.with_schemas() {
+            for ((fetched, schema), is_copy) in batch.with_schemas().zip(batch.copies()) {
                 match fetched {
                     Fetched::Record(of, record) if of == partition && !is_done => {
                         let mut framed = Vec::new();
@@ -158,8 +158,9 @@ pub(super) fn topic<S: Scenario>(
                         clock_ms = clock_ms.max(at_ms);
                         is_done = record.offset >= offsets.end || at_ms > time.end;
                         for replay in replays.iter_mut().filter(|_| !is_done) {
-                            replay.feed(
+                            replay.feed_marked(
                                 &record,
+                                is_copy,
                                 at_ms,
                                 &mut BlockingLookup(&factory.application.registry),
                             )?;

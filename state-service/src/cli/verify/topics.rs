@@ -11,7 +11,7 @@ use common::{
 use engine::{
     runtime::{
         store::memory::MemoryPool,
-        task::{Schemas, TaskSettings, intake::RecordLimits},
+        task::{ORIGINAL_TIME, Schemas, TaskSettings, intake::RecordLimits},
     },
     scenario::general::Scenario,
     voting::{
@@ -64,6 +64,8 @@ struct Reports<'c, S: Scenario> {
     partition: u32,
     /// A record that was read, but belongs to a later commit.
     ahead: Option<TopicRecord>,
+    /// Was the last record that was read forwarded?
+    is_copy: bool,
     rejected: RejectedRecords,
     pace: RateLimiter,
     /// Number of records that were read from this topic and from the changelog.
@@ -90,7 +92,12 @@ impl<S: Scenario> ReplayInput<S> for Reports<'_, S> {
 
     fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, bool)>> {
         if self.ahead.is_none() {
-            self.ahead = self.topic.reader.next_record()?;
+            let next = self.topic.reader.next_message(|message| {
+                self.is_copy =
+                    kafka::native::last_header(message, ORIGINAL_TIME.to_str()?).is_some();
+                TopicRecord::framed(message, &self.check.application.registry)
+            });
+            self.ahead = next?.transpose()?;
         }
         let Some(record) = self.ahead.take_if(|record| record.offset < end) else {
             return Ok(None);
@@ -100,6 +107,10 @@ impl<S: Scenario> ReplayInput<S> for Reports<'_, S> {
         self.count();
         let is_refused = self.rejected.has(self.partition, &source);
         Ok(Some((record, is_refused)))
+    }
+
+    fn is_copy(&self) -> bool {
+        self.is_copy
     }
 
     fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>> {
@@ -166,6 +177,7 @@ impl<S: Scenario> ApplicationCheck<'_, S> {
             topic,
             partition: 0,
             ahead: None,
+            is_copy: false,
             rejected: self.application.rejected(0, |_| true)?,
             pace: (self.application).pace(recent + changelog.as_ref().map_or(0, OpenTopic::len)),
             read: 0,

@@ -83,7 +83,9 @@ async fn a_header_can_name_the_schema_and_headers_stay_with_their_record() -> Re
             let right = i32::try_from(partition_of(site.as_bytes(), 2))?;
             let mut copies = records.iter().filter(|r| r.key_text() == site);
             let copy = copies.find(|r| r.partition == right).context("no record")?;
-            ensure!(headers_at(app, &names.reports, right, copy.offset)?.starts_with(&trace));
+            let headers = headers_at(app, &names.reports, right, copy.offset)?;
+            ensure!((headers[0].0 == "shared-state.time") == is_misrouted);
+            ensure!(headers[is_misrouted.into()..].starts_with(&trace));
         }
 
         let (_, said) = app.command("state-service", &["backtest"]).await?;

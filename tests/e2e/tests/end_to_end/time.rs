@@ -1,9 +1,13 @@
 //! Tests that time comes from the reports topic: an outage delays the states, and does not change them.
 
 use anyhow::{Context as _, Result, ensure};
-use common::schema::{
-    SiteAttackVerdict::{self, Clear, UnderAttack},
-    State,
+use common::{
+    kafka::partitioner::partition_of,
+    schema::{
+        SITE_ATTACK_REPORT,
+        SiteAttackVerdict::{self, Clear, UnderAttack},
+        State,
+    },
 };
 use e2e::{Application, TIMEOUT, Topics, eventually, run_test, until};
 
@@ -195,6 +199,52 @@ async fn timestamps_of_producers_harm_nothing_and_the_start_says_how_to_switch()
             said.contains("no usable timestamps of the brokers"),
             "{said}"
         );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_of_the_service_ends_no_attack_whose_reports_are_forwarded() -> Result<()> {
+    run_test("time-forwarded", async |app| {
+        let flags = [("partitions", "2"), ("freshness", "16s"), ("quorum", "1")];
+        let mut service = app.state_service("a", &flags)?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        let reports = &topics.names().reports;
+        let encoder = topics.registry().encoder(reports, SITE_ATTACK_REPORT).await;
+        let own = |site: &str| partition_of(site.as_bytes(), 2).cast_signed();
+        let other = (0..9)
+            .map(|n| format!("s{n}.example"))
+            .find(|site| own(site) != own(SITE));
+        let other = other.context("no site on the other partition")?;
+        // Each partition gets the reports for the other one, so neither log has a gap.
+        let send = async || {
+            for site in [SITE, &other] {
+                let value = encoder.encode(&report(site, "a", UnderAttack, 1))?;
+                let (wrong, key) = (Some(1 - own(site)), Some(site.as_bytes()));
+                topics.produce(reports, wrong, key, Some(&value)).await?;
+            }
+            last_timestamp_ms(&topics, reports).await
+        };
+        let look = async || {
+            send().await?;
+            topics.ticks().await
+        };
+        let ticks = until("ticks are written", TIMEOUT, look, |all| all.len() >= 4).await?;
+        ensure!(ticks.iter().all(|tick| tick.value.is_none()), "{ticks:?}");
+        ensure!(service.terminate().await? == 0);
+        let expiry_ms = send().await? + 16_000;
+        until("the votes expire", TIMEOUT, send, |at_ms| {
+            *at_ms > expiry_ms
+        })
+        .await?;
+
+        service.restart().await?;
+        let all = states(&topics, 2).await?;
+        ensure!(all[1].since_ms > expiry_ms + 10_000, "{expiry_ms}: {all:?}");
+        let said = verify(app).await?;
+        ensure!(!said.contains("Not checked"), "{said}");
         Ok(())
     })
     .await

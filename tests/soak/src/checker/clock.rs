@@ -9,6 +9,7 @@ const MAX_GAP_MS: i64 = 10_000;
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
     now_ms: Option<i64>,
+    tick_ms: Option<i64>,
     /// From the beginning of each outage to the end of its longest grace period.
     grace: Vec<Range<i64>>,
 }
@@ -21,6 +22,15 @@ impl Clock {
             self.grace.push(before_ms + 1..timestamp_ms + validity_ms);
         }
         *self.now_ms.insert(before_ms.max(timestamp_ms))
+    }
+
+    /// Notes a tick at `at_ms`. After a long time without one, forwarded votes are awaited. Any object can have such votes.
+    pub fn tick(&mut self, at_ms: i64, validity_ms: i64) {
+        let overdue_ms = self.tick_ms.replace(at_ms).unwrap_or(at_ms) + MAX_GAP_MS + 1;
+        if at_ms >= overdue_ms {
+            self.grace
+                .push(overdue_ms..at_ms + validity_ms.max(MAX_GAP_MS));
+        }
     }
 
     /// The first time from `at_ms` on at which no verdict may be kept because of an outage.

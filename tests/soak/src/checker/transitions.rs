@@ -187,6 +187,9 @@ impl Transitions {
     ) -> Option<(String, Input)> {
         let clock = self.clocks.entry(record.partition).or_default();
         let at_ms = clock.advance(record.timestamp_ms?, self.rules.max_validity_ms);
+        if matches!(judged, Judged::Tick) {
+            clock.tick(at_ms, self.rules.max_validity_ms);
+        }
         let (id, change) = match judged {
             Judged::Tick | Judged::Misrouted(_) | Judged::Bad(_) => return None,
             Judged::Good(id, change) => (id, change),

@@ -348,7 +348,7 @@ impl<S: Scenario> Simulator<S> {
             request: None,
             clock: &Default::default(),
             commands: &mut Default::default(),
-            record: &Default::default(),
+            record: None,
         };
         let rules = self
             .later

@@ -25,10 +25,7 @@ pub(super) fn admit<S: Scenario>(
     context: &mut Context<'_, Object<S>>,
 ) -> Result<bool, Failure> {
     let keys = processor.keys.as_ref();
-    let signature = keys.map(|keys| {
-        keys.read()
-            .check_command(record.value, context.record.signature)
-    });
+    let signature = keys.map(|keys| keys.read().check_command(record.value, context.signature()));
     let signature = signature.transpose()?;
     if scope == Scope::Partition {
         same_key::<S>(record.key, key)?;

@@ -2,28 +2,31 @@
 
 use crate::runtime::{
     store::{OBJECT, Store, StoreError},
-    task::processor::Processor,
+    task::{
+        Task,
+        processor::{Event, Failure, Processor},
+    },
 };
 
 /// The position of a scan.
-pub(super) struct RevisitScan {
+pub(super) struct Sweep {
     /// The keys whose latest values were not in the store when the scan began. They come first.
     uncommitted: Vec<Vec<u8>>,
     next_row: Vec<u8>,
     /// Is this the first of two passes, which looks at [urgent](Processor::is_urgent) rows only?
     only_urgent: bool,
     /// The time of the task at the beginning, in ms since 1970.
-    pub(super) began_ms: i64,
+    began_ms: i64,
 }
 
-impl RevisitScan {
+impl Sweep {
     /// The scan after a start, if the processor needs one.
     pub(super) fn at_start(processor: &impl Processor, now_ms: i64) -> Option<Self> {
         processor.revisits().then(|| Self::new(false, now_ms))
     }
 
     /// A scan in two passes. Reading a row costs much less than changing it, so the urgent ones are done much sooner.
-    pub(super) fn urgent_first(uncommitted: Vec<Vec<u8>>, now_ms: i64) -> Self {
+    fn urgent_first(uncommitted: Vec<Vec<u8>>, now_ms: i64) -> Self {
         Self {
             uncommitted,
             ..Self::new(true, now_ms)
@@ -40,7 +43,7 @@ impl RevisitScan {
     }
 
     /// Reads up to `limit` rows. Returns the keys to revisit, and the rest of the scan unless it is complete.
-    pub(super) fn step(
+    fn step(
         mut self,
         store: &Store,
         processor: &impl Processor,
@@ -70,5 +73,35 @@ impl RevisitScan {
             rows <= limit
         })?;
         Ok((keys, rest))
+    }
+}
+
+impl<P: Processor> Task<P> {
+    pub(super) fn begin_sweep(&mut self) {
+        let uncommitted = self.objects.uncommitted_keys();
+        self.sweep = Some(Sweep::urgent_first(uncommitted, self.time.clock.now_ms));
+    }
+
+    /// Offers the next `rows` rows to the processor; see [`Processor::revisits`].
+    pub(super) fn sweep_some(&mut self, now_ms: i64, rows: usize) -> Result<(), Failure> {
+        // A row shows whether a change affects it only after its earlier timers have fired.
+        let may_go_on = |scan: &mut Sweep| !self.timers.is_due(scan.began_ms.min(now_ms));
+        let Some(scan) = self.sweep.take_if(may_go_on) else {
+            return Ok(());
+        };
+        let keys;
+        (keys, self.sweep) = scan.step(&self.store, &self.processor, now_ms, rows)?;
+        for key in &keys {
+            self.process_without_record(Event::Revisit { key }, now_ms)?;
+        }
+        if self.sweep.is_none() {
+            self.time.new_rules_ms = None;
+            self.processor.set_new_rules(None);
+            self.processor.revisited();
+            if self.processor.pending_change().is_some() {
+                self.begin_sweep();
+            }
+        }
+        Ok(())
     }
 }
