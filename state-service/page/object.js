@@ -40,6 +40,21 @@ export function outlook(state, { agents = {}, votes = {} }, severities) {
   });
 }
 
+/** Why a state has its verdict, as a text. */
+export function explanation(state) {
+  if (state.kept_until_ms) {
+    return `The verdict is kept after an outage. The agents have ${duration(state.kept_until_ms - clock.now())} left to report again.`;
+  }
+  const votes = state.votes;
+  const agree = agreeing(state);
+  return {
+    OVERRIDE: "An operator decides, not the votes.",
+    TIE: "The votes are tied.",
+    NO_QUORUM: `${count(votes.length, "vote")}: too few for a verdict.`,
+    VOTES: agree === null ? `The votes of ${count(votes.length, "agent")} decide.` : `${agree} of ${count(votes.length, "agent")} say so.`,
+  }[state.basis] + (state.why ? ` Why: ${state.why}.` : "");
+}
+
 /** The further fields of a report, short: `11,537/s http-flood`. Numbers come first, because long texts are cut off. */
 export function measurement(fields) {
   const isText = ([, value]) => typeof value === "string";
@@ -277,17 +292,10 @@ export class ObjectView {
       part.style.flexGrow = weight(verdict);
       return part;
     });
-    const agree = agreeing(state);
-    const reason = {
-      OVERRIDE: "An operator decides, not the votes.",
-      TIE: "The votes are tied.",
-      NO_QUORUM: `${count(votes.length, "vote")}: too few for a verdict.`,
-      VOTES: agree === null ? `The votes of ${count(votes.length, "agent")} decide.` : `${agree} of ${count(votes.length, "agent")} say so.`,
-    }[state.basis] + (state.why ? ` Why: ${state.why}.` : "");
     const next = outlook(state, this.#needed, severities);
     return h("section", { "aria-label": "Why" }, h("h2", {}, "Why"),
       bars.length > 0 && h("div", { class: "balance" }, bars),
-      h("p", {}, reason),
+      h("p", {}, explanation(state)),
       h("ul", { class: "next" }, next.map((sentence) => h("li", {}, sentence))));
   }
 

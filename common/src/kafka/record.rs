@@ -9,7 +9,7 @@ use crate::{
         wire::{self, SchemaRef, WireError},
     },
     kafka::{native, tick},
-    schema::{STATE, State},
+    schema::{ObjectState, STATE, State},
 };
 use rdkafka::{Message, message::BorrowedMessage};
 use serde::de::DeserializeOwned;
@@ -125,10 +125,11 @@ pub struct ValueDecoder<T> {
     registry: Registry,
     /// The schema that is tried if the registry has none, or that of another record, for the id of a value.
     own: Option<Schema>,
+    reads_states: bool,
 }
 
 impl ValueDecoder<State> {
-    /// A reader of states that looks schemas up in `registry`. It also reads the states of this release if the registry
+    /// A reader of states that looks schemas up in `registry`. It also reads the states of release 0.5 or later if the registry
     /// has lost its schemas, so that no alarm is missed.
     ///
     /// # Errors
@@ -148,6 +149,7 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
             decoder: Decoder::new(schema)?,
             registry,
             own: None,
+            reads_states: schema == STATE,
         })
     }
 
@@ -180,7 +182,7 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
         // A registry that has lost its schemas does not know the id, or has given it to another schema. Other bytes are
         // hardly ever a complete datum of our own schema.
         if let (Err(DecodeError::Undecodable(_, why)), Some(own)) = (&read, &self.own)
-            && let Ok(value) = self.decoder.decode(own, datum)
+            && let Some(value) = self.by_own_schema(own, datum)
         {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {
@@ -193,6 +195,14 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
             return Ok(value);
         }
         read
+    }
+
+    fn by_own_schema(&self, own: &Schema, datum: &[u8]) -> Option<T> {
+        let decode = |datum: &[u8]| self.decoder.decode(own, datum).ok();
+        if self.reads_states {
+            return ObjectState::completions(datum).find_map(|datum| decode(&datum));
+        }
+        decode(datum)
     }
 
     async fn by_registry(&self, id: u32, datum: &[u8]) -> Result<T, DecodeError> {
@@ -265,7 +275,10 @@ mod tests {
             let encoder = Encoder::new(Schema::parse(id, STATE).unwrap().into());
             let value = encoder.encode(&state).unwrap();
             assert_eq!(reader.read(&value).await.as_ref(), Ok(&state));
-            let cut = reader.read(&value[..value.len() - 1]).await;
+            // Release 0.5 ends before the added fields.
+            let old = &value[..value.len() + 1 - ObjectState::completions(&[]).count()];
+            assert_eq!(reader.read(old).await.as_ref(), Ok(&state));
+            let cut = reader.read(&old[..old.len() - 1]).await;
             assert!(matches!(cut, Err(DecodeError::Undecodable(..))), "{cut:?}");
         }
     }

@@ -30,6 +30,7 @@ mod mutes;
 #[doc(hidden)]
 pub mod pattern;
 mod site_attack;
+mod state;
 
 #[doc(hidden)]
 pub use any_command::*;
@@ -44,8 +45,9 @@ pub use mutes::{MUTES_IN_FORCE, Mute, MutesInForce};
 pub use site_attack::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,
 };
+pub use state::{ObjectState, State};
 
-/// Avro schema of [`State`].
+/// Avro schema of [`ObjectState`] and [`State`].
 pub const STATE: &str = include_schema!("state.avsc");
 /// Avro schema of the records with which the state service lets time pass on its reports topic.
 pub const TICK: &str = include_schema!("tick.avsc");
@@ -294,58 +296,6 @@ put::record!(Evidence: kind, peak_rate);
 put::record!(Acknowledgement: operator, note, set_at_ms, expires_at_ms);
 put::record!(Silence: operator, note, set_at_ms, expires_at_ms);
 put::record!(Override: verdict, operator, note, set_at_ms, expires_at_ms);
-
-/// The trusted state of one object, published at every transition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
-    /// Id of the object.
-    pub object_id: String,
-    /// Name of the scenario that decided, such as `site-attack`.
-    pub scenario: String,
-    /// One of the scenario's verdicts, or [`UNDETERMINED`].
-    pub verdict: String,
-    /// The verdict before this transition; `None` for the first state of an object.
-    pub previous_verdict: Option<String>,
-    /// How the verdict was decided.
-    pub basis: Basis,
-    /// What changed the state.
-    pub cause: Cause,
-    /// When the service made this transition, in ms since 1970.
-    pub since_ms: i64,
-    /// Number of this transition: the object's first one is 1.
-    pub version: i64,
-    /// The fresh votes from which this state was decided, ordered by agent id.
-    pub votes: Vec<Vote>,
-    /// The operator's override that is in force, if any.
-    #[serde(rename = "override")]
-    pub override_: Option<Override>,
-    /// How serious the verdict is. `None` if it is [`UNDETERMINED`], or was published by the first release.
-    #[serde(default)]
-    pub severity: Option<Severity>,
-    /// What the agents measured; `None` if the scenario does not read measurements from reports.
-    #[serde(default)]
-    pub evidence: Option<Evidence>,
-    /// The acknowledgement that is in force, if any.
-    #[serde(default)]
-    pub acknowledgement: Option<Acknowledgement>,
-    /// The silence that is in force, if any.
-    #[serde(default)]
-    pub silence: Option<Silence>,
-    /// Since when the object has had its verdict, in ms since 1970. Unlike [`Self::since_ms`], an acknowledgement does
-    /// not change it. `None` in records of earlier releases.
-    #[serde(default)]
-    pub verdict_since_ms: Option<i64>,
-    /// The open incident. Its end is not a transition: it is over at [`Incident::over_ms`], unless a later state says
-    /// otherwise. `None` in records of earlier releases, and while an instance of an earlier release is running.
-    #[serde(default)]
-    pub incident: Option<Incident>,
-    /// Why the votes have this result, in the scenario's words, such as `median 217, HIGH from 200`.
-    #[serde(default)]
-    pub why: Option<String>,
-    /// The unit of the measurements in the evidence and the incident, such as `ms`. `None` means [`PER_SECOND`].
-    #[serde(default)]
-    pub unit: Option<String>,
-}
 
 /// A record of the reports topic that could not be processed, with its original key and value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

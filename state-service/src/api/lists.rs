@@ -7,10 +7,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use common::http::Problem;
-use engine::{
-    scenario::general::Scenario,
-    voting::processor::{routine::Routine, view::Alarm},
-};
+use engine::scenario::general::Scenario;
 use serde::Deserialize;
 
 use super::{
@@ -24,7 +21,7 @@ use crate::{
     cluster::gather::{GatherScope, ReadTolerance},
     objects::{
         filter::IdFilter,
-        list::{ListQuery, Page, VerdictFilter},
+        list::{Alarm, ListQuery, Page, Routine, VerdictFilter},
         plain_list::{ListForm, ListPart, PlainQuery},
         summary::Summary,
     },

@@ -16,10 +16,7 @@ use common::{
         SetSilence, SetState, WithdrawVote,
     },
 };
-use engine::{
-    scenario::general::Scenario,
-    voting::processor::{routine::Routine, view::Alarm},
-};
+use engine::scenario::general::Scenario;
 use futures_util::future::BoxFuture;
 
 use super::{
@@ -40,7 +37,7 @@ use crate::{
     agents::{INTERNAL_PATH, list::AgentList},
     cluster::{batches, client::HOP, read::ObjectRead},
     objects::{
-        list::{ListItem as _, Page},
+        list::{Alarm, ListItem as _, Page, Routine},
         mapping::HookOptions,
         plain_list::PART_PATH,
         read::{History, ReportView, check_id},
@@ -76,7 +73,7 @@ fn scenario_operations<S: Scenario>() -> Vec<Operation<ScenarioApp<S>>> {
         Operation::new(M::GET, "/v1/notices/routes", notices::routes::<S>, "Ask the notifier for the runbooks of an object")
             .query::<notices::RoutesOptions>(),
         Operation::new(M::GET, "/v1/objects/{id}", objects::get::<S>, "Read a state")
-            .query::<ReadOptions>().answers::<schema::State>(),
+            .query::<ReadOptions>().answers::<schema::ObjectState>(),
         Operation::new(M::PUT, "/v1/objects/{id}", with_body::<S, SetState, OverrideBody>, "Set the state by an override")
             .commands().body::<OverrideBody>(),
         Operation::new(M::DELETE, "/v1/objects/{id}", without_body::<S, DeleteObject>, "Delete an object and its reports")

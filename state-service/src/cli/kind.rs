@@ -2,12 +2,12 @@
 
 use anyhow::{Context as _, Error, Result, bail};
 use clap::CommandFactory as _;
-use common::schema::State;
+use common::schema::{ObjectState, State};
 use engine::{
     scenario::general::Scenario,
     service::Value,
     voting::{
-        processor::view::state_with_why,
+        processor::view::object_state,
         snapshot::{ExportedObject, FileSchemas, ObjectImporter, Vocabulary},
     },
 };
@@ -64,7 +64,7 @@ pub(crate) trait RowConverter {
     }
 
     /// The state in the row of an object, as of `at_ms`.
-    fn state(&self, _id: &str, _row: &[u8], _at_ms: i64) -> Result<Option<State>> {
+    fn state(&self, _id: &str, _row: &[u8], _at_ms: i64) -> Result<Option<ObjectState>> {
         Ok(None)
     }
 
@@ -143,8 +143,8 @@ impl<S: Scenario> RowConverter for ObjectConverter<S> {
         self.importer.row(object)
     }
 
-    fn state(&self, id: &str, row: &[u8], at_ms: i64) -> Result<Option<State>> {
-        state_with_why(self.scenario, id, row, at_ms).map_err(Error::msg)
+    fn state(&self, id: &str, row: &[u8], at_ms: i64) -> Result<Option<ObjectState>> {
+        object_state(self.scenario, None, id, row, at_ms).map_err(Error::msg)
     }
 
     fn row_with_state(&self, row: Option<&[u8]>, state: &State) -> Result<Vec<u8>> {

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use common::schema::{State, incident::began_ms};
+use common::schema::{ObjectState, incident::began_ms};
 use engine::scenario::general::Scenario;
 
 use crate::objects::{ObjectError, ObjectService, list::ListQuery};
@@ -152,7 +152,7 @@ impl<S: Scenario> IncidentService<S> {
     }
 }
 
-fn listed(state: State) -> Option<ListedIncident> {
+fn listed(state: ObjectState) -> Option<ListedIncident> {
     Some(ListedIncident {
         incident: state.incident?,
         object_id: state.object_id,

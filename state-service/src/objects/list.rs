@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use common::{
     process::time::now_ms,
-    schema::{Capability, Severity, State, UNDETERMINED, Verdict as _},
+    schema::{Capability, ObjectState, Severity, UNDETERMINED, Verdict as _},
 };
 use engine::{
     runtime::{instance::query::LocalTask, store::IsMarked},
     scenario::general::Scenario,
-    voting::processor::{
-        routine::{self, Routine},
-        view::{self, Alarm},
+    voting::{
+        object::has_incident,
+        processor::{routine, view},
     },
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -127,11 +127,14 @@ pub(crate) trait ListItem {
     fn object_id(&self) -> &str;
 }
 
-impl ListItem for State {
+impl ListItem for ObjectState {
     fn object_id(&self) -> &str {
         &self.object_id
     }
 }
+
+pub(crate) type Alarm = view::AlarmWith<ObjectState>;
+pub(crate) type Routine = routine::RoutineWith<ObjectState>;
 
 impl ListItem for Alarm {
     const PATH: &str = "/v1/alarms";
@@ -151,7 +154,7 @@ impl ListItem for Routine {
 
 /// A page of objects, sorted by id.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Page<T = State> {
+pub(crate) struct Page<T = ObjectState> {
     pub(crate) objects: Vec<T>,
     /// The international names among the objects as people write them, by object id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -201,7 +204,8 @@ impl<S: Scenario> ObjectService<S> {
     pub(crate) async fn alarms(&self, query: &ListQuery) -> ObjectResult<Page<Alarm>> {
         require_capability(&self.cluster, &query.scope, Capability::Incidents)?;
         let (scenario, codecs, now_ms) = (&self.encoder.scenario, &self.encoder.codecs, now_ms());
-        let read = |id: &str, row: &[u8]| view::alarm::<S>(scenario, codecs, id, row, now_ms);
+        let read =
+            |id: &str, row: &[u8]| view::alarm_with::<S, _>(scenario, codecs, id, row, now_ms);
         collect(
             &self.cluster,
             query,
@@ -233,12 +237,10 @@ impl<S: Scenario> ObjectService<S> {
         let filter = &query.verdicts;
         let read = |id: &str, row: &[u8]| {
             // Most rows can be skipped without decoding their votes.
-            if !view::verdict::<S>(row).is_some_and(|verdict| filter.has(verdict)) {
+            if !view::verdict::<S>(row).is_some_and(|verdict| filter.has(verdict))
+                || query.with_incident && !has_incident(row)
+            {
                 Ok(None)
-            } else if query.with_incident {
-                let scenario = &*self.encoder.scenario;
-                let state = view::state_with_incident(scenario, id, row, now_ms())?;
-                self.encoder.codecs.quote_numbers(scenario, row, state)
             } else {
                 self.state(id, row)
             }

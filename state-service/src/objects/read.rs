@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use common::{
     avro::wire,
     process::time::now_ms,
-    schema::{CheckFields, State},
+    schema::{CheckFields, ObjectState},
 };
 use engine::{
     runtime::task::intake::check_key,
@@ -131,14 +131,14 @@ impl<S: Scenario> ObjectService<S> {
             // An instance that takes requests over while this one stops may have found the canonical spelling itself.
             ReadResult::Remote(answer) if answer.status.is_success() => {
                 serde_json::from_slice(&answer.body)
-                    .map_or(canonical, |state: State| state.object_id)
+                    .map_or(canonical, |state: ObjectState| state.object_id)
             }
             _ => canonical,
         })
     }
 
     /// The current state of the object that is stored under `id`; `None` if the object is not known.
-    pub(crate) async fn current_state(&self, id: &str) -> ObjectResult<Option<State>> {
+    pub(crate) async fn current_state(&self, id: &str) -> ObjectResult<Option<ObjectState>> {
         let json = match ObjectRead::new(id.to_owned()).run(&self.cluster).await? {
             ReadResult::Local(_, None) | ReadResult::Batched(None) => return Ok(None),
             ReadResult::Local(_, Some(row)) => {
@@ -155,10 +155,9 @@ impl<S: Scenario> ObjectService<S> {
     }
 
     /// The state in an object's row; `None` if the object has no state yet.
-    pub(crate) fn state(&self, id: &str, row: &[u8]) -> Result<Option<State>, String> {
+    pub(crate) fn state(&self, id: &str, row: &[u8]) -> Result<Option<ObjectState>, String> {
         let scenario = &*self.encoder.scenario;
-        let state = view::state_with_why(scenario, id, row, now_ms())?;
-        self.encoder.codecs.quote_numbers(scenario, row, state)
+        view::object_state(scenario, Some(&self.encoder.codecs), id, row, now_ms())
     }
 
     /// Returns what `count` computes from the scenario, the object's row and the current time.

@@ -241,7 +241,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             )?),
             Err(why) => Err(why),
         };
-        let states = ValueDecoder::of_states(schemas.registry.clone())?;
+        let states = ValueDecoder::with_fallback(common::schema::STATE, schemas.registry.clone())?;
         let feed = TransitionFeed::new(
             consumer("watch"),
             names.states,

@@ -20,7 +20,7 @@ use common::{
         record::{DecodeError, TopicRecord, ValueDecoder},
     },
     process::time::now_ms,
-    schema::State,
+    schema::ObjectState,
 };
 use engine::runtime::instance::query::TopicId;
 use parking_lot::RwLock;
@@ -41,7 +41,7 @@ const QUEUE_BYTES: usize = 1 << 20;
 
 /// Decodes the values of the states topic.
 pub(crate) enum OutputDecoder {
-    States(Box<ValueDecoder<State>>),
+    States(Box<ValueDecoder<ObjectState>>),
     /// For a service that does not vote: any record, with the schema in this registry.
     Values(Registry),
 }
@@ -252,7 +252,11 @@ mod tests {
             .write(record.payload(&[0, 0, 0, 0, 9, 1]))
             .await
             .unwrap();
-        let reader = ValueDecoder::of_states(Registry::new(&settings.registry).unwrap()).unwrap();
+        let reader = ValueDecoder::with_fallback(
+            common::schema::STATE,
+            Registry::new(&settings.registry).unwrap(),
+        )
+        .unwrap();
         let feed = TransitionFeed::new(
             settings.kafka.consumer("test", "test"),
             "a.states".to_owned(),

@@ -1,6 +1,6 @@
 //! Where the first events of a watcher come from.
 
-use common::schema::State;
+use common::schema::ObjectState;
 use engine::{scenario::general::Scenario, service::Service};
 use serde::Serialize;
 
@@ -29,7 +29,7 @@ pub(crate) trait SnapshotSource: Send + Sync + 'static {
 }
 
 impl<S: Scenario> SnapshotSource for ObjectService<S> {
-    type Item = State;
+    type Item = ObjectState;
 
     fn cluster(&self) -> &Cluster {
         &self.cluster
@@ -39,7 +39,7 @@ impl<S: Scenario> SnapshotSource for ObjectService<S> {
         self.list(query)
     }
 
-    fn version(state: &State) -> Option<(i64, i64)> {
+    fn version(state: &ObjectState) -> Option<(i64, i64)> {
         Some((state.version, state.since_ms))
     }
 }

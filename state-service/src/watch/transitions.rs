@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use common::{kafka::reader::Positions, schema::State};
+use common::{kafka::reader::Positions, schema::ObjectState};
 use serde::Serialize;
 
 use super::position::FeedPosition;
@@ -17,7 +17,7 @@ const TRANSITION_BYTES: usize = 200;
 #[derive(Debug)]
 pub(crate) enum StateChange {
     /// The new state of an object.
-    State(Box<State>),
+    State(Box<ObjectState>),
     /// What a service that does not vote has published.
     Value(ValueView),
     /// The object with this id was deleted.

@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { answers, pass } from "./browser.js";
-import { measurement, openChecks, outlook, runbook } from "../../page/object.js";
+import { explanation, measurement, openChecks, outlook, runbook } from "../../page/object.js";
+import { clock } from "../../page/show.js";
 import { Story, steps } from "../../page/story.js";
 
 test("the outlook counts the present agents, or else further ones", () => {
@@ -48,4 +49,10 @@ test("a story says who was told", async () => {
   const story = new Story("1", () => {});
   await pass(0);
   assert.match(steps(story.incident.story).textContent, /oncall@example.com was told: UNDER ATTACK/);
+});
+
+test("a kept verdict is not shown as the result of the votes", () => {
+  const state = { verdict: "UNDETERMINED", basis: "TIE", votes: [], kept_until_ms: null };
+  assert.equal(explanation(state), "The votes are tied.");
+  assert.match(explanation({ ...state, kept_until_ms: clock.now() + 170_000 }), /^The verdict is kept after an outage.* 2 min left/);
 });

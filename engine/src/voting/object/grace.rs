@@ -62,6 +62,10 @@ impl GracePeriod {
         self.awaited.values().map(|vote| vote.until_ms).min()
     }
 
+    pub(super) fn last_end_ms(&self) -> Option<i64> {
+        self.awaited.values().map(|vote| vote.until_ms).max()
+    }
+
     /// The last report about a check before the outage, if it is awaited.
     pub(super) fn get(&self, agent_id: &str, check_id: &str) -> Option<&Check> {
         let key = (agent_id.to_owned(), check_id.to_owned());

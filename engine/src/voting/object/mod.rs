@@ -1,8 +1,5 @@
 //! The state of one object: the latest report of each agent, the tally of fresh votes, what operators have set, the
 //! evidence, the incident, and the decision. This code is pure.
-//!
-//! A new field of the state needs four places: the public schema, [`Object`] with its row, its export, and the list in
-//! [`view`](super::processor::view).
 
 use std::num::NonZeroI64;
 
@@ -36,9 +33,9 @@ mod stored;
 pub use super::votes::checks::Event;
 pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES, is_routine, normal_vote};
 pub use exclusions::Withdrawal;
-pub(crate) use row::{class_of_row, has_exclusions, has_incident, split_class, verdict_of_row};
+pub(crate) use row::{class_of_row, has_exclusions, split_class, verdict_of_row};
 #[doc(hidden)]
-pub use row::{has_silence, is_overridden};
+pub use row::{has_incident, has_silence, is_overridden};
 pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
 
 #[doc(hidden)]
@@ -50,6 +47,14 @@ pub(crate) const MAX_COMMAND_BYTES: usize = LARGEST_RECORD_BYTES / 8;
 
 /// Maximum length of [`Scenario::why`], in bytes.
 const MAX_WHY_BYTES: usize = 200;
+const KEPT: &str = "kept after an outage, until the agents have had time to report again";
+
+/// The fields of a state that are not stored, because they depend on the rules and the time.
+#[derive(Default)]
+pub(crate) struct Explanation {
+    pub(crate) why: Option<String>,
+    pub(crate) kept_until_ms: Option<i64>,
+}
 
 /// An override by an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -425,20 +430,26 @@ impl<S: Scenario> Object<S> {
         Decision::normal()
     }
 
-    /// Why the votes have their result, if the scenario says so, their events, and which votes do not count. `None` if an operator has set
-    /// the verdict.
+    /// Explains the verdict, unless an operator has set it.
     #[inline]
-    pub(crate) fn why(&self, scenario: &S, now_ms: i64) -> Option<String> {
-        let current = self.current.as_ref()?;
-        if current.basis == Basis::Override {
-            return None;
-        }
-        if self.grace.is_some() && self.vote(scenario, now_ms) != self.fresh_vote(scenario, now_ms)
-        {
-            return Some(
-                "kept after an outage, until the agents have had time to report again".to_owned(),
-            );
-        }
+    pub(crate) fn explain(&self, scenario: &S, now_ms: i64) -> Explanation {
+        let Some(current) = (self.current.as_ref()).filter(|one| one.basis != Basis::Override)
+        else {
+            return Explanation::default();
+        };
+        let is_kept = |_: &_| self.vote(scenario, now_ms) != self.fresh_vote(scenario, now_ms);
+        let kept_until_ms =
+            (self.grace.as_deref().filter(is_kept)).and_then(grace::GracePeriod::last_end_ms);
+        let why = match kept_until_ms {
+            Some(_) => Some(KEPT.to_owned()),
+            None => self.why(current, scenario, now_ms),
+        };
+        Explanation { why, kept_until_ms }
+    }
+
+    /// Why the votes have their result, if the scenario says so, their events, and which votes do not count.
+    #[inline]
+    fn why(&self, current: &CurrentState, scenario: &S, now_ms: i64) -> Option<String> {
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
         let mut why = scenario.why(&self.case(scenario, now_ms), verdict);
         if let Some(why) = &mut why {

@@ -289,7 +289,8 @@ impl<S: Scenario> Object<S> {
 }
 
 /// Does the object in this row have an incident? The votes are not decoded.
-pub(crate) fn has_incident(row: &[u8]) -> bool {
+#[must_use]
+pub fn has_incident(row: &[u8]) -> bool {
     let Ok((layout @ LAYOUT_WITH_INCIDENT, mut rest)) = split_layout(row) else {
         return false;
     };

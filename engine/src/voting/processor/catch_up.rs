@@ -9,7 +9,11 @@ use super::{ScenarioProcessor, new_rules::is_outdated, update::ObjectUpdate};
 use crate::{
     metrics::TIMER_PANICS,
     runtime::task::processor::{Context, Failure, TaskRequest, Value as _},
-    voting::{agents::changes::Suppressions, object::Object, scenario::general::Scenario},
+    voting::{
+        agents::changes::Suppressions,
+        object::{Explanation, Object},
+        scenario::general::Scenario,
+    },
 };
 
 impl<S: Scenario> ScenarioProcessor<S> {
@@ -136,7 +140,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         object.encode(&mut row);
         *object = Object::decode(&row).map_err(Failure::Broken)?;
         if object.current.as_ref().map(|current| current.version) != version {
-            self.emit(object, None);
+            self.emit(object, &Explanation::default());
         }
         Ok(false)
     }

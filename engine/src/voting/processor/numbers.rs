@@ -1,6 +1,6 @@
 //! The numbers that agents have sent. A vote has only 256 steps and may be capped, so it must not be shown as the measurement.
 
-use common::schema::State;
+use common::schema::{State, Vote};
 
 use super::Codecs;
 use crate::{
@@ -25,19 +25,16 @@ impl<S: Scenario> Codecs<S> {
         mut state: Option<State>,
     ) -> Result<Option<State>, String> {
         if let Some(state) = state.as_mut().filter(|_| S::vote_field().is_some()) {
-            self.quote(scenario, &Object::<S>::decode(row)?.votes, state);
+            self.quote(scenario, &Object::<S>::decode(row)?.votes, &mut state.votes);
         }
         Ok(state)
     }
 
     /// Like [`Self::quote_numbers`], with the object's votes.
-    pub(super) fn quote(&self, scenario: &S, votes: &Votes, state: &mut State) {
+    pub(super) fn quote(&self, scenario: &S, votes: &Votes, shown: &mut [Vote]) {
         self.sent_numbers(scenario, votes, |agent, number| {
-            if let Ok(at) = state
-                .votes
-                .binary_search_by(|vote| vote.agent_id.as_bytes().cmp(agent))
-            {
-                state.votes[at].verdict = number.to_string();
+            if let Ok(at) = shown.binary_search_by(|vote| vote.agent_id.as_bytes().cmp(agent)) {
+                shown[at].verdict = number.to_string();
             }
         });
     }

@@ -5,7 +5,7 @@
 
 use common::{
     avro::wire,
-    schema::{Cause, Event, State, Verdict as _},
+    schema::{Cause, Event, ObjectState, State, Verdict as _},
 };
 
 use super::{ScenarioProcessor, update::ObjectUpdate, view};
@@ -68,12 +68,13 @@ pub(super) fn reconcile<S: Scenario>(
     Ok(())
 }
 
-/// `None` if the value is not a state. Without its schema, the value is read as a state of this release.
+/// `None` if the value is not a state. Without its schema, the value is read with that of this release.
 pub(super) fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]) -> Option<State> {
     let (codecs, (id, datum)) = (&processor.codecs, wire::split(value).ok()?);
     let writer = codecs.registry.as_ref().and_then(|all| all.known(id));
     let read = writer.and_then(|writer| writer.read(datum).ok());
-    read.or_else(|| codecs.state.schema().read(datum).ok())
+    let own = codecs.state.schema();
+    read.or_else(|| ObjectState::completions(datum).find_map(|datum| own.read(&datum).ok()))
 }
 
 /// Gives the object the override, the acknowledgement and the open incident of the published state.
@@ -176,8 +177,8 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if let Some(current) = &mut object.current {
             current.previous = Some(previous);
         }
-        let why = object.why(&self.processor.scenario, self.now_ms);
-        self.emit(object, why.as_deref());
+        let why = object.explain(&self.processor.scenario, self.now_ms);
+        self.emit(object, &why);
         object.current = before;
     }
 }

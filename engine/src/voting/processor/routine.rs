@@ -1,7 +1,7 @@
 //! The view of an object with a [routine](common::schema::Verdict::is_routine) verdict, such as a ban: why it has the
 //! verdict, and until when.
 
-use common::schema::{Cause, State, Verdict as _, VoteValue as _};
+use common::schema::{Cause, ObjectState, State, Verdict as _, VoteValue as _};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -21,9 +21,10 @@ const MAX_EXPIRIES: usize = 1_000;
 
 /// An object with a routine verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Routine {
+#[serde(rename = "Routine")]
+pub struct RoutineWith<T> {
     /// Its state.
-    pub state: State,
+    pub state: T,
     /// When the verdict ends unless agents report again, in ms since 1970; `None` if it has no end.
     pub until_ms: Option<i64>,
     /// When the last vote for the verdict expires, in ms since 1970; `None` without such votes. This can be after `until_ms`.
@@ -32,6 +33,8 @@ pub struct Routine {
     pub kind: Option<String>,
 }
 
+pub type Routine = RoutineWith<State>;
+
 /// Has the object in a stored row a routine verdict? The votes are not decoded.
 #[must_use]
 pub fn is_routine<S: Scenario>(row: &[u8]) -> bool {
@@ -39,7 +42,7 @@ pub fn is_routine<S: Scenario>(row: &[u8]) -> bool {
     (verdict.and_then(verdict_at::<S::Verdict>)).is_some_and(S::Verdict::is_routine)
 }
 
-impl Routine {
+impl<T: From<ObjectState>> RoutineWith<T> {
     /// The object in a stored row; `None` unless its verdict is routine.
     ///
     /// # Errors
@@ -59,7 +62,7 @@ impl Routine {
             object_id,
             current,
             &object,
-            object.why(scenario, now_ms).as_deref(),
+            &object.explain(scenario, now_ms),
         );
         let mut kind = None;
         let agrees = |vote: S::Vote| vote.label() == state.verdict;
@@ -74,7 +77,7 @@ impl Routine {
                 &state.verdict,
                 now_ms,
             ),
-            state,
+            state: state.into(),
             kind,
         }))
     }

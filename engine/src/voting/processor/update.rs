@@ -12,7 +12,7 @@ use crate::{
     },
     voting::{
         agents::changes::Suppressions,
-        object::{Object, history::StoredCommand},
+        object::{Explanation, Object, history::StoredCommand},
         scenario::general::Scenario,
         votes::Measurement,
     },
@@ -256,7 +256,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         }
         self.emit(
             object,
-            object.why(&self.processor.scenario, self.now_ms).as_deref(),
+            &object.explain(&self.processor.scenario, self.now_ms),
         );
         if is_normal || !self.upgraded {
             object.evidence = None;
@@ -264,7 +264,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     }
 
     #[inline]
-    pub(super) fn emit(&mut self, object: &Object<S>, why: Option<&str>) {
+    pub(super) fn emit(&mut self, object: &Object<S>, why: &Explanation) {
         if let Some(current) = &object.current {
             let (codec, object_id) = (&self.processor.codecs.state, self.object_id());
             self.outputs.emit_with(self.key, |out| {
@@ -280,9 +280,11 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                     );
                 }
                 let mut state = view::to_state(object_id, current, object, why);
-                self.processor
-                    .codecs
-                    .quote(&self.processor.scenario, &object.votes, &mut state);
+                self.processor.codecs.quote(
+                    &self.processor.scenario,
+                    &object.votes,
+                    &mut state.votes,
+                );
                 view::put_state(
                     out,
                     object_id,

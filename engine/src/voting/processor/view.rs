@@ -5,8 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 use common::{
     avro::put::{self, Put},
     schema::{
-        Action, Basis, Cause, Override, PER_SECOND, Severity, State, UNDETERMINED, Verdict as _,
-        Vote,
+        Action, Basis, Cause, ObjectState, Override, PER_SECOND, Severity, State, UNDETERMINED,
+        Verdict as _, Vote,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -19,35 +19,38 @@ use crate::{
     },
     voting::{
         object::{
-            CurrentState, Object, OverrideRow, StoredObject, VoteOutcome, class_of_row,
-            has_incident, history::StoredTransition, is_overridden, split_class, verdict_at,
-            verdict_index, verdict_of_row,
+            CurrentState, Explanation, Object, OverrideRow, StoredObject, VoteOutcome,
+            class_of_row, has_incident, history::StoredTransition, is_overridden, split_class,
+            verdict_at, verdict_index, verdict_of_row,
         },
         scenario::general::{Scenario, VoteValue},
         votes::{Measurement, Opinion},
     },
 };
 
-/// Makes two functions from one list of fields. `to_state` returns a [`State`]. `put_state` appends the same state as a
+/// Makes two functions from one list of fields. `to_state` returns an [`ObjectState`]. `put_state` appends the same state as a
 /// datum of [`STATE`](common::schema::STATE), several times faster than serialising a [`State`] would.
 macro_rules! fields {
-    (|$id:ident, $current:ident, $object:ident, $why:ident, $votes:ident| $($field:ident: $value:expr,)*) => {
-        pub(super) fn to_state<S: Scenario>($id: &str, $current: &CurrentState, $object: &Object<S>, $why: Option<&str>) -> State {
+    (|$id:ident, $current:ident, $object:ident, $why:ident, $votes:ident| $($field:ident: $value:expr,)* ; $($added:ident: $later:expr,)*) => {
+        pub(super) fn to_state<S: Scenario>($id: &str, $current: &CurrentState, $object: &Object<S>, $why: &Explanation) -> ObjectState {
             let $votes = FreshVotes($object);
-            State { $($field: Field::owned($value),)* }
+            let mut state = ObjectState::from(State { $($field: Field::owned($value),)* });
+            $(state.$added = Field::owned($later);)*
+            state
         }
 
         pub(super) fn put_state<S: Scenario>(
-            out: &mut Vec<u8>, $id: &str, $current: &CurrentState, $object: &Object<S>, $why: Option<&str>,
+            out: &mut Vec<u8>, $id: &str, $current: &CurrentState, $object: &Object<S>, $why: &Explanation,
             $votes: &impl Put,
         ) {
             $(Put::put(&$value, out);)*
+            $(Put::put(&$later, out);)*
         }
     };
 }
 
-// The fields of a state, in the order of its schema.
-fields! { |id, current, object, why, votes|
+// The fields of a state, in the order of its schema. `State` has those before the semicolon.
+fields! { |id, current, object, explanation, votes|
     object_id: id,
     scenario: S::name(),
     verdict: name::<S>(current.verdict),
@@ -64,8 +67,10 @@ fields! { |id, current, object, why, votes|
     silence: object.silence_in_force(),
     verdict_since_ms: object.verdict_since_ms(),
     incident: object.incident.as_deref(),
-    why: why,
+    why: explanation.why.as_deref(),
     unit: Some(S::unit()).filter(|unit| *unit != PER_SECOND),
+    ;
+    kept_until_ms: explanation.kept_until_ms,
 }
 
 /// The state of the object in a stored row; `None` before the first decision. A published state has the votes, the
@@ -77,7 +82,10 @@ fields! { |id, current, object, why, votes|
 pub fn state<S: Scenario>(object_id: &str, row: &[u8]) -> Result<Option<State>, String> {
     let object = Object::<S>::decode(row)?;
     let current = object.current.as_ref();
-    Ok(current.map(|current| to_state(object_id, current, &object, None)))
+    Ok(
+        current
+            .map(|current| to_state(object_id, current, &object, &Explanation::default()).into()),
+    )
 }
 
 /// Like [`state`], with the scenario's reason for the verdict at the time `now_ms`.
@@ -90,10 +98,33 @@ pub fn state_with_why<S: Scenario>(
     row: &[u8],
     now_ms: i64,
 ) -> Result<Option<State>, String> {
+    Ok(object_state(scenario, None, object_id, row, now_ms)?.map(State::from))
+}
+
+/// Like [`state_with_why`], with all fields. With `codecs`, its votes have the numbers as the agents sent them.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn object_state<S: Scenario>(
+    scenario: &S,
+    codecs: Option<&Codecs<S>>,
+    object_id: &str,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<Option<ObjectState>, String> {
     let object = Object::<S>::decode(row)?;
-    let why = object.why(scenario, now_ms);
-    let current = object.current.as_ref();
-    Ok(current.map(|current| to_state(object_id, current, &object, why.as_deref())))
+    Ok(object.current.as_ref().map(|current| {
+        let mut state = to_state(
+            object_id,
+            current,
+            &object,
+            &object.explain(scenario, now_ms),
+        );
+        if let Some(codecs) = codecs {
+            codecs.quote(scenario, &object.votes, &mut state.votes);
+        }
+        state
+    }))
 }
 
 /// Like [`state_with_why`], but `None` if the object has no incident. Most such rows are not decoded.
@@ -131,7 +162,8 @@ pub fn may_be_in_trouble<S: Scenario>(row: &[u8]) -> bool {
 
 /// An object that is in trouble, with what its agents report now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Alarm {
+#[serde(rename = "Alarm")]
+pub struct AlarmWith<T> {
     /// Id of the object.
     pub object_id: String,
     /// The version of its state.
@@ -146,9 +178,12 @@ pub struct Alarm {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overruled: Option<String>,
     /// The state, if its verdict is not an alarm. A client that watches the alarms has all other states.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub state: Option<State>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<T>,
 }
+
+/// An object in trouble, with a [`State`].
+pub type Alarm = AlarmWith<State>;
 
 /// The present trouble of the object in a stored row. `None` unless the object has an alarm, an open incident, or an
 /// override that hides an alarm. Most other rows are not decoded.
@@ -162,6 +197,18 @@ pub fn alarm<S: Scenario>(
     row: &[u8],
     now_ms: i64,
 ) -> Result<Option<Alarm>, String> {
+    alarm_with(scenario, codecs, object_id, row, now_ms)
+}
+
+/// Like [`alarm`], for either type of state.
+#[doc(hidden)]
+pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
+    scenario: &S,
+    codecs: &Codecs<S>,
+    object_id: &str,
+    row: &[u8],
+    now_ms: i64,
+) -> Result<Option<AlarmWith<T>>, String> {
     let is_alarm = |verdict| severity::<S>(verdict) > Some(Severity::Normal);
     if !may_be_in_trouble::<S>(row) {
         return Ok(None);
@@ -185,7 +232,7 @@ pub fn alarm<S: Scenario>(
         .filter(|_| object.votes.has_counted());
     evidence::raise(&mut highest, Measurement::new(None, total));
     let peak = object.incident.as_ref().and_then(|open| open.peak.as_ref());
-    Ok(Some(Alarm {
+    Ok(Some(AlarmWith {
         object_id: object_id.to_owned(),
         version: current.version,
         rate: highest.as_ref().and_then(|highest| highest.peak_rate),
@@ -197,10 +244,10 @@ pub fn alarm<S: Scenario>(
                 object_id,
                 current,
                 &object,
-                object.why(scenario, now_ms).as_deref(),
+                &object.explain(scenario, now_ms),
             );
-            codecs.quote(scenario, &object.votes, &mut state);
-            state
+            codecs.quote(scenario, &object.votes, &mut state.votes);
+            state.into()
         }),
     }))
 }

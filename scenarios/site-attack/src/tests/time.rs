@@ -1,7 +1,7 @@
 //! Time comes from the log, and an outage of ours is not the agents' silence.
 
 use common::schema::{
-    Cause, CheckFields, Event, MuteAgent, Phase, SetAcknowledgement, SiteAttackReport,
+    Cause, CheckFields, Event, MuteAgent, ObjectState, Phase, SetAcknowledgement, SiteAttackReport,
     SiteAttackVerdict::{self, Clear, UnderAttack},
     State,
 };
@@ -403,5 +403,18 @@ fn only_forwarded_votes_are_awaited_while_the_service_is_away() {
         }
         site.0.advance_to(BACK + 2 * MINUTE);
         site.assert_published(&[("UNDETERMINED", end_ms)]);
+    }
+}
+
+#[test]
+fn a_state_says_until_when_its_verdict_is_kept() {
+    let mut site = SiteAttack::site();
+    site.send("ab", UnderAttack, T0);
+    site.outage_until(BACK);
+    for expected in [Some(BACK + MINUTE), None] {
+        site.0.command(&SetAcknowledgement::new(SITE, BACK));
+        let published: Option<ObjectState> = site.0.outputs().remove(0).1;
+        assert_eq!(published.unwrap().kept_until_ms, expected);
+        site.send("ab", UnderAttack, BACK);
     }
 }

@@ -7,7 +7,7 @@ use common::{
     avro::{Encoder, wire},
     kafka::{RecordWriter, partitioner::partition_of},
     process::output,
-    schema::State,
+    schema::ObjectState,
 };
 use engine::{
     runtime::{
@@ -38,7 +38,7 @@ pub(super) struct Load<'a> {
     pub(super) target: ImportTarget<'a>,
     pub(super) converter: &'a dyn RowConverter,
     /// `None` for a service that does not vote.
-    pub(super) states: Option<Encoder<State>>,
+    pub(super) states: Option<Encoder<ObjectState>>,
     pub(super) memory: &'a MemoryArgs,
     pub(super) has_canonical_ids: bool,
     pub(super) has_archive: bool,
@@ -219,9 +219,9 @@ impl Load<'_> {
         let state = self
             .converter
             .state(&id, &row, self.file.header.exported_at_ms)?;
-        let state = state.map(|state| State {
-            previous_verdict: Some(state.verdict.clone()),
-            ..state
+        let state = state.map(|mut state| {
+            state.previous_verdict = Some(state.verdict.clone());
+            state
         });
         let encode = || {
             Ok(state

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use common::{
     avro::wire,
-    schema::{Basis, State, UNDETERMINED},
+    schema::{Basis, ObjectState, State, UNDETERMINED},
 };
 use serde::Deserialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -29,7 +29,7 @@ impl StateVersion<'_> {
 }
 
 /// Identifies a state in [`PublishedStates::has`].
-pub(super) fn state_hash(state: &State) -> u64 {
+pub(super) fn state_hash(state: &ObjectState) -> u64 {
     StateVersion {
         verdict: &state.verdict,
         since_ms: state.since_ms,

@@ -4,12 +4,13 @@ use anyhow::{Context as _, Result, ensure};
 use common::{
     kafka::partitioner::partition_of,
     schema::{
-        SITE_ATTACK_REPORT,
+        ObjectState, SITE_ATTACK_REPORT,
         SiteAttackVerdict::{self, Clear, UnderAttack},
         State,
     },
 };
 use e2e::{Application, TIMEOUT, Topics, eventually, run_test, until};
+use reqwest::Method;
 
 use crate::report;
 
@@ -125,6 +126,12 @@ async fn after_an_outage_agents_get_time_to_report_again() -> Result<()> {
         })
         .await?;
         service.restart().await?;
+        let (api, path) = (service.api().await?, format!("/v1/objects/{SITE}"));
+        let look = async || api.request(Method::GET, &path, None).await?.json();
+        // On a busy machine, the grace period can be over before the first answer.
+        let has_expired = |state: &ObjectState| state.votes.is_empty();
+        let read = until("the votes expire", TIMEOUT, look, has_expired).await?;
+        ensure!(read.kept_until_ms.is_some() == (read.verdict == "UNDER_ATTACK"));
         let all = states(&topics, 3).await?;
         ensure!(
             all[2].verdict == "UNDETERMINED" && all[2].since_ms >= back_ms + 8_000,

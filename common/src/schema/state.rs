@@ -1,0 +1,103 @@
+//! The state of an object.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Acknowledgement, Basis, Cause, Evidence, Incident, Override, Severity, Silence, Vote};
+
+/// Programs of earlier releases list all fields of [`State`], so only [`ObjectState`] gets the fields after `added`.
+macro_rules! state {
+    ($($(#[$doc:meta])* pub $field:ident: $type:ty,)* added: $($(#[$new_doc:meta])* pub $new:ident: $new_type:ty,)*) => {
+        /// The trusted state of one object, published at every transition.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename = "State")]
+        #[non_exhaustive]
+        pub struct ObjectState {
+            $($(#[$doc])* pub $field: $type,)*
+            $($(#[$new_doc])* pub $new: $new_type,)*
+        }
+
+        /// The fields of an [`ObjectState`] that release 0.5 has. It reads the states of all releases.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        pub struct State {
+            $($(#[$doc])* pub $field: $type,)*
+        }
+
+        impl From<State> for ObjectState {
+            fn from(state: State) -> Self {
+                Self { $($field: state.$field,)* $($new: None,)* }
+            }
+        }
+
+        impl From<ObjectState> for State {
+            fn from(state: ObjectState) -> Self {
+                Self { $($field: state.$field,)* }
+            }
+        }
+
+        impl ObjectState {
+            const ADDED_FIELDS: usize = [$(stringify!($new)),*].len();
+        }
+    };
+}
+
+state! {
+    /// Id of the object.
+    pub object_id: String,
+    /// Name of the scenario that decided, such as `site-attack`.
+    pub scenario: String,
+    /// One of the scenario's verdicts, or [`UNDETERMINED`](super::UNDETERMINED).
+    pub verdict: String,
+    /// The verdict before this transition; `None` for the first state of an object.
+    pub previous_verdict: Option<String>,
+    /// How the verdict was decided.
+    pub basis: Basis,
+    /// What changed the state.
+    pub cause: Cause,
+    /// When the service made this transition, in ms since 1970.
+    pub since_ms: i64,
+    /// Number of this transition: the object's first one is 1.
+    pub version: i64,
+    /// The fresh votes from which this state was decided, ordered by agent id.
+    pub votes: Vec<Vote>,
+    /// The operator's override that is in force, if any.
+    #[serde(rename = "override")]
+    pub override_: Option<Override>,
+    /// How serious the verdict is. `None` if it is [`UNDETERMINED`](super::UNDETERMINED), or was published by the first release.
+    #[serde(default)]
+    pub severity: Option<Severity>,
+    /// What the agents measured; `None` if the scenario does not read measurements from reports.
+    #[serde(default)]
+    pub evidence: Option<Evidence>,
+    /// The acknowledgement that is in force, if any.
+    #[serde(default)]
+    pub acknowledgement: Option<Acknowledgement>,
+    /// The silence that is in force, if any.
+    #[serde(default)]
+    pub silence: Option<Silence>,
+    /// Since when the object has had its verdict, in ms since 1970. Unlike [`Self::since_ms`], an acknowledgement does
+    /// not change it. `None` in records of earlier releases.
+    #[serde(default)]
+    pub verdict_since_ms: Option<i64>,
+    /// The open incident. Its end is not a transition: it is over at [`Incident::over_ms`], unless a later state says
+    /// otherwise. `None` in records of earlier releases, and while an instance of an earlier release is running.
+    #[serde(default)]
+    pub incident: Option<Incident>,
+    /// Why the votes have this result, in the scenario's words, such as `median 217, HIGH from 200`.
+    #[serde(default)]
+    pub why: Option<String>,
+    /// The unit of the measurements in the evidence and the incident, such as `ms`. `None` means [`PER_SECOND`](super::PER_SECOND).
+    #[serde(default)]
+    pub unit: Option<String>,
+    added:
+    /// Set if the fresh votes would change the verdict, but it is kept after an outage. This is the end of the grace
+    /// period, in ms since 1970.
+    pub kept_until_ms: Option<i64>,
+}
+
+impl ObjectState {
+    /// For a datum whose schema is unknown: the datum itself, and then with a null for each field that its release may lack.
+    #[doc(hidden)]
+    pub fn completions(datum: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+        (0..=Self::ADDED_FIELDS).map(|nulls| [datum, &vec![0; nulls]].concat())
+    }
+}
