@@ -2,7 +2,7 @@
 //!
 //! Silences are part of the state, so a change of what a pattern matches changes the result of a replay.
 
-use std::net::IpAddr;
+use std::{cell::OnceCell, net::IpAddr};
 
 use globset::{Glob, GlobSet, GlobSetBuilder};
 use idna::uts46::{AsciiDenyList, Hyphens, Uts46};
@@ -71,20 +71,68 @@ impl ObjectPatterns {
     /// Does the object belong to the group?
     #[must_use]
     pub fn matches(&self, object_id: &str) -> bool {
-        let is_inside = |inner: IpNet| self.networks.iter().any(|outer| outer.contains(&inner));
-        if self.ids.is_match(object_id) {
+        self.contains(&ParsedId::new(object_id))
+    }
+
+    /// Like [`Self::matches`], for an id that is compared with several groups.
+    #[must_use]
+    pub fn contains(&self, id: &ParsedId<'_>) -> bool {
+        if self.ids.is_match(id.text) {
             return true;
         }
-        if let Ok(inner) = object_id.parse::<IpNet>() {
-            return is_inside(inner);
+        let parts = id.parts.get_or_init(|| IdParts::of(id.text));
+        let is_inside = |inner: IpNet| self.networks.iter().any(|outer| outer.contains(&inner));
+        parts.network.is_some_and(is_inside)
+            || parts.host.iter().any(|host| self.hosts.is_match(host))
+            || parts
+                .sites
+                .iter()
+                .flatten()
+                .any(|one| self.sites.is_match(one))
+    }
+}
+
+/// An object id that is parsed at most once.
+pub struct ParsedId<'t> {
+    text: &'t str,
+    parts: OnceCell<IdParts>,
+}
+
+impl<'t> ParsedId<'t> {
+    #[must_use]
+    pub fn new(text: &'t str) -> Self {
+        let parts = OnceCell::new();
+        Self { text, parts }
+    }
+}
+
+#[derive(Default)]
+struct IdParts {
+    network: Option<IpNet>,
+    /// `None` without a port, because `sites` then has the host.
+    host: Option<String>,
+    /// The host with its port, and with its path too.
+    sites: [Option<String>; 2],
+}
+
+impl IdParts {
+    fn of(id: &str) -> Self {
+        if let network @ Some(_) = id.parse().ok() {
+            return Self {
+                network,
+                ..Self::default()
+            };
         }
-        Site::parse(object_id, AsciiDenyList::URL).is_some_and(|site| {
-            let authority = site.authority();
-            network(&site.host).is_some_and(is_inside)
-                || self.hosts.is_match(&site.host)
-                || self.sites.is_match(&authority)
-                || !site.path.is_empty() && self.sites.is_match(authority + site.path)
-        })
+        let Some(site) = Site::parse(id, AsciiDenyList::URL) else {
+            return Self::default();
+        };
+        let authority = site.authority();
+        let with_path = (!site.path.is_empty()).then(|| authority.clone() + site.path);
+        Self {
+            network: network(&site.host),
+            host: Some(site.host).filter(|host| *host != authority),
+            sites: [Some(authority), with_path],
+        }
     }
 }
 

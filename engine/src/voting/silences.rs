@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use common::schema::{
     SetPatternSilence, Silence,
     incident::shortened,
-    pattern::{InvalidPattern, ObjectPatterns},
+    pattern::{InvalidPattern, ObjectPatterns, ParsedId},
 };
 use serde::{Deserialize, Serialize};
 
@@ -70,10 +70,10 @@ struct Entry {
 }
 
 impl Entry {
-    fn matches(&self, object_id: &str) -> bool {
+    fn matches(&self, object_id: &ParsedId<'_>) -> bool {
         // The patterns were checked when the silence was set.
         let compile = || ObjectPatterns::new(&self.silence.objects).unwrap_or_default();
-        self.patterns.get_or_init(compile).matches(object_id)
+        self.patterns.get_or_init(compile).contains(object_id)
     }
 }
 
@@ -164,10 +164,9 @@ impl PatternSilences {
         self.silences.iter().find(|entry| entry.silence.id == id)
     }
 
-    /// Is there a silence with this id whose patterns match the object `key`?
-    pub(crate) fn covers(&self, id: &str, key: &[u8]) -> bool {
-        self.find(id)
-            .is_some_and(|entry| str::from_utf8(key).is_ok_and(|key| entry.matches(key)))
+    /// Is there a silence with this id whose patterns match the object?
+    pub(crate) fn covers(&self, id: &str, object_id: &ParsedId<'_>) -> bool {
+        self.find(id).is_some_and(|entry| entry.matches(object_id))
     }
 
     /// Lets the silences that `other` has too be compiled only once.
@@ -192,7 +191,7 @@ impl PatternSilences {
 
     /// `None` if no silence for the object `key` is in force or planned at `now_ms`.
     pub(crate) fn schedule(&self, key: &[u8], now_ms: i64) -> Option<SilenceSchedule> {
-        let object_id = str::from_utf8(key).ok()?;
+        let object_id = &ParsedId::new(str::from_utf8(key).ok()?);
         let matching = self
             .silences
             .iter()

@@ -3,9 +3,11 @@
 //! This is done before each event of the object. So the result does not depend on when the task gets to the object in the
 //! background, and a record need not wait for other objects.
 
+use std::cell::LazyCell;
+
 use common::{process::panics, schema::Cause};
 
-use super::{ScenarioProcessor, new_rules::is_outdated, update::ObjectUpdate};
+use super::{ScenarioProcessor, changes::ObjectKey, new_rules::is_outdated, update::ObjectUpdate};
 use crate::{
     metrics::TIMER_PANICS,
     runtime::task::processor::{Context, Failure, TaskRequest, Value as _},
@@ -28,6 +30,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<(), Failure> {
         let mut rules_ms = self.new_rules_ms;
         let mut changes = None;
+        let parsed = LazyCell::new(|| ObjectKey::new(key));
         while let Some(object) = context.objects.entry(key)?.get() {
             let changes = changes
                 .get_or_insert_with(|| self.partition.changes_after(object.last_change).peekable());
@@ -45,7 +48,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             let (at_ms, in_force) = match outdated_ms.or(due_ms) {
                 Some(at_ms) => (at_ms, in_force),
                 None => match changes.next() {
-                    Some(change) if change.affects(key, object) => (change.at_ms, change.after),
+                    Some(change) if change.affects(&parsed, object) => (change.at_ms, change.after),
                     Some(_) => continue,
                     None => break,
                 },

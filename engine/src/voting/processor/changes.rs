@@ -1,5 +1,7 @@
 //! Finds the objects that a change of the mutes or silences affects.
 
+use common::schema::pattern::ParsedId;
+
 use crate::voting::{
     agents::changes::{Change, ChangeScope, Suppressions},
     object::{Object, has_exclusions, row::has_sections},
@@ -20,18 +22,31 @@ impl Suppressions {
     }
 }
 
+/// The key of an object that is compared with several changes.
+pub(super) struct ObjectKey<'k> {
+    bytes: &'k [u8],
+    id: ParsedId<'k>,
+}
+
+impl<'k> ObjectKey<'k> {
+    pub(super) fn new(bytes: &'k [u8]) -> Self {
+        let id = ParsedId::new(str::from_utf8(bytes).unwrap_or_default());
+        Self { bytes, id }
+    }
+}
+
 impl Change<'_> {
     /// Must the object be updated? It must have taken all earlier changes and timers.
-    pub(super) fn affects<S: Scenario>(self, key: &[u8], object: &Object<S>) -> bool {
+    pub(super) fn affects<S: Scenario>(self, key: &ObjectKey<'_>, object: &Object<S>) -> bool {
         match self.scope {
             ChangeScope::Mutes => object.lags_behind(&self.after.mutes, self.at_ms),
             ChangeScope::Silence(id) if !self.covers(id, key) => false,
-            _ => self.after.is_ahead_of(key, object, self.at_ms),
+            _ => self.after.is_ahead_of(key.bytes, object, self.at_ms),
         }
     }
 
     /// Can [`Self::affects`] be true for this row? The row is not decoded.
-    pub(super) fn may_affect(self, key: &[u8], row: &[u8]) -> bool {
+    pub(super) fn may_affect(self, key: &ObjectKey<'_>, row: &[u8]) -> bool {
         let by_mutes = || self.after.mutes.len() > 0 || has_exclusions(row);
         match self.scope {
             ChangeScope::Mutes => by_mutes(),
@@ -39,12 +54,16 @@ impl Change<'_> {
             ChangeScope::Unknown => {
                 by_mutes()
                     || has_sections(row)
-                    || self.after.silences.schedule(key, self.at_ms).is_some()
+                    || self
+                        .after
+                        .silences
+                        .schedule(key.bytes, self.at_ms)
+                        .is_some()
             }
         }
     }
 
-    fn covers(self, id: &str, key: &[u8]) -> bool {
-        self.before.silences.covers(id, key) || self.after.silences.covers(id, key)
+    fn covers(self, id: &str, key: &ObjectKey<'_>) -> bool {
+        self.before.silences.covers(id, &key.id) || self.after.silences.covers(id, &key.id)
     }
 }

@@ -11,6 +11,7 @@ use common::{
     schema::{Capability, MutesInForce, RULES_KEY, SetPatternSilence},
 };
 
+use super::changes::ObjectKey;
 use crate::{
     runtime::task::{
         epoch::{Destination, Outputs},
@@ -203,6 +204,7 @@ impl PartitionState {
         let unknown = (self.row.progress == ChangeProgress::Unknown)
             .then(|| Change::to(self.present(), now_ms));
         let changes = |id| self.changes_after(id).chain(unknown);
+        let key = &ObjectKey::new(key);
         // A damaged row counts, so that the task reads it and finds the error.
         changes(ChangeId::NONE).any(|change| change.may_affect(key, row))
             && Object::<S>::decode(row).map_or(true, |one| {
