@@ -112,7 +112,7 @@ pub struct SetPatternSilence {
 pub const SET_VALUE: &str = include_schema!("set-value.avsc");
 
 /// Command of an operator: set or delete a value of a service that does not vote. Scenarios refuse it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetValue {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -125,7 +125,7 @@ pub struct SetValue {
 }
 
 /// Command of an operator: set the state of an object. It wins over the votes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetState {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -157,7 +157,7 @@ impl SetState {
 }
 
 /// Command of an operator: end the override of an object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClearOverride {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -168,7 +168,7 @@ pub struct ClearOverride {
 }
 
 /// Command of an operator: acknowledge an object, which means to take care of it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAcknowledgement {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -197,7 +197,7 @@ impl SetAcknowledgement {
 }
 
 /// Command of an operator: end the acknowledgement of an object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClearAcknowledgement {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -208,7 +208,7 @@ pub struct ClearAcknowledgement {
 }
 
 /// Command of an operator: send no notifications about an object for a time.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetSilence {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -237,7 +237,7 @@ impl SetSilence {
 }
 
 /// Command of an operator: end the silence of an object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClearSilence {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -248,7 +248,7 @@ pub struct ClearSilence {
 }
 
 /// Command of an operator: delete an object and all reports about it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteObject {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -259,7 +259,7 @@ pub struct DeleteObject {
 }
 
 /// Command of an operator: discard the present vote of an agent about one object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithdrawVote {
     /// Id of the object; also the record's key.
     pub object_id: String,
@@ -277,7 +277,7 @@ pub struct WithdrawVote {
 }
 
 /// Command of an operator: stop counting the votes of an agent, on one partition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MuteAgent {
     /// The record's key, which only chooses the partition.
     pub key: String,
@@ -294,7 +294,7 @@ pub struct MuteAgent {
 }
 
 /// Command of an operator: end the mute of an agent, on one partition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnmuteAgent {
     /// The record's key, which only chooses the partition.
     pub key: String,

@@ -29,11 +29,14 @@ pub(crate) trait OperatorCommand: Command + Sized + Send + Sync + 'static {
 /// Implements [`OperatorCommand`]. Each entry has the fields of the record besides `object_id`, `operator` and
 /// `issued_at_ms`, made from the arguments `given`, the time `now_ms` and the type of verdicts `V`.
 macro_rules! operator_commands {
-    (|$given:ident, $now_ms:ident| $($command:ident { $($fields:tt)* })*) => {$(
+    (|$given:ident, $now_ms:ident| $($command:ident { $($field:ident: $value:expr,)* })*) => {$(
         impl OperatorCommand for schema::$command {
             fn build<V: Verdict>(object_id: String, $given: CommandArguments) -> ObjectResult<Self> {
                 let $now_ms = common::process::time::now_ms();
-                Ok(Self { object_id, operator: $given.operator, issued_at_ms: $now_ms, $($fields)* })
+                let mut command = Self::default();
+                (command.object_id, command.operator, command.issued_at_ms) = (object_id, $given.operator, $now_ms);
+                $(command.$field = $value;)*
+                Ok(command)
             }
         }
     )*};

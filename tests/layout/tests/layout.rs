@@ -162,6 +162,61 @@ fn the_methods_of_a_struct_are_in_two_files_at_most() {
     }
 }
 
+/// Programs may list all variants or fields of such a type, so that a new one would break them.
+#[test]
+fn new_public_types_can_grow() {
+    let mut found = BTreeSet::new();
+    for name in
+        "common engine state-service notifier agent-sim scenarios/site-attack scenarios/from-file"
+            .split(' ')
+    {
+        for code in modules(name).values() {
+            found.extend(exhaustive_types(code).map(|one| format!("{name}::{one}")));
+        }
+    }
+    for released in include_str!("exhaustive-types.txt").lines() {
+        found.remove(released);
+    }
+    assert!(found.is_empty(), "add #[non_exhaustive] to {found:#?}");
+}
+
+#[test]
+fn exhaustive_types_are_found() {
+    let code = [
+        "pub enum A {\n    One,\n}",
+        "#[non_exhaustive]\n#[derive(Debug)]\npub enum B {\n    One,\n}",
+        "pub struct C<T> {\n    #[serde(default)]\n    pub a: T,\n}",
+        "pub struct D {\n    pub a: u8,\n    pub(crate) b: u8,\n}",
+        "pub struct E(pub u8);\n\npub struct F(u8);\n\npub(crate) enum G {}",
+    ]
+    .join("\n\n");
+    assert_eq!(Vec::from_iter(exhaustive_types(&code)), ["A", "C", "E"]);
+}
+
+/// The public enums, and the structs with only public fields, that lack `#[non_exhaustive]`.
+fn exhaustive_types(code: &str) -> impl Iterator<Item = &str> {
+    let starts = code
+        .match_indices("pub enum ")
+        .chain(code.match_indices("pub struct "));
+    starts.filter_map(|(at, kind)| {
+        let (attributes, rest) = (
+            code[..at].rsplit(['}', ';']).next()?,
+            &code[at + kind.len()..],
+        );
+        let mut lines = rest.lines().map(str::trim);
+        let head = lines.next()?;
+        let is_exhaustive = if head.ends_with(';') {
+            head.contains("(pub ")
+        } else {
+            let is_field = |line: &&str| line.contains(": ") && !line.contains('"');
+            let mut fields = lines.take_while(|line| *line != "}").filter(is_field);
+            kind == "pub enum " || fields.all(|field| field.starts_with("pub "))
+        };
+        let name = head.split([' ', '<', '(']).next()?;
+        (is_exhaustive && !attributes.contains("#[non_exhaustive]")).then_some(name)
+    })
+}
+
 fn is_within(path: &str, module: &str) -> bool {
     path.strip_prefix(module)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))

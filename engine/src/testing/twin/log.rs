@@ -128,9 +128,12 @@ impl<S: Scenario> Twins<S> {
         let (note, expires_at_ms) = (None, random.pick(&[None, Some(end_ms), Some(end_ms)]));
         let verdict = random.pick(S::Verdict::all()).name().to_owned();
         macro_rules! encode {
-            ($command:ident: $($fields:tt)*) => {
-                self.driver.encode_command(&$command { operator: None, issued_at_ms, $($fields)* })
-            };
+            ($command:ident: $($field:ident $(: $value:expr)?),*) => {{
+                let mut command = $command::default();
+                command.issued_at_ms = issued_at_ms;
+                $($(let $field = $value;)? command.$field = $field;)*
+                self.driver.encode_command(&command)
+            }};
         }
         match random.below(20) {
             0 => encode!(SetState: object_id, verdict, note, expires_at_ms),
