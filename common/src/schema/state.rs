@@ -98,6 +98,6 @@ impl ObjectState {
     /// For a datum whose schema is unknown: the datum itself, and then with a null for each field that its release may lack.
     #[doc(hidden)]
     pub fn completions(datum: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-        (0..=Self::ADDED_FIELDS).map(|nulls| [datum, &vec![0; nulls]].concat())
+        (0..=Self::ADDED_FIELDS).map(move |nulls| [datum, &vec![0; nulls]].concat())
     }
 }

@@ -164,7 +164,7 @@ impl<S: Scenario> IncidentService<S> {
                 }
             })?;
         let (decoder, mut incidents) = (
-            ValueDecoder::of_states(self.objects.registry.clone())?,
+            ValueDecoder::with_fallback(common::schema::STATE, self.objects.registry.clone())?,
             Incidents::new(),
         );
         while let Some(value) = values.recv().await {

@@ -5,6 +5,10 @@
 //! `Scenario`, a `general::Scenario` and a `Service`.
 //! The functions are what a `main` calls. They need Kafka, so they are only compiled. They are private, which saves
 //! the time for generating their code.
+#![allow(
+    deprecated,
+    reason = "a deprecation is a warning, but this workspace denies warnings"
+)]
 
 use std::{process::ExitCode, time::Duration};
 

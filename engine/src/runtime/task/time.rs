@@ -83,10 +83,11 @@ impl<P: Processor> Task<P> {
     pub(super) fn save_clock(&mut self, rows: &mut Rows) {
         self.time.settled_ms = self.settled_ms();
         self.time.next_offset = self.position();
+        let has_ticks = self.all_have(Capability::Ticks);
         let time = &mut self.time;
         time.clock.forget_outages(time.settled_ms.saturating_sub(1));
         time.digest = self.digests.rows;
-        if !self.all_have(Capability::Ticks) {
+        if !has_ticks {
             time.note(Discontinuity::EarlierRelease);
         } else if self.wall.is_followed {
             time.note(Discontinuity::WallClock);

@@ -111,7 +111,10 @@ mod tests {
             \xf0\xb6\x91\xfc\xd9h\xf0\xb6\x91\xfc\xd9h\xf0\xf0\xc8\xff\xd9h";
         let row = PartitionRow::decode(Some(written)).unwrap();
         assert_eq!((row.present.mutes.len(), row.queue.len()), (1, 0));
-        assert!(row.present.silences.covers("s1", b"shop.example.com"));
+        assert!(row.present.silences.covers(
+            "s1",
+            &common::schema::pattern::ParsedId::new("shop.example.com")
+        ));
         assert_eq!(row.encode(), written);
     }
 
