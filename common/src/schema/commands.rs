@@ -37,11 +37,8 @@ impl<C: Command> Command for IfVersion<C> {
 
 /// Declares each command with the field that is the key of its record, its schema, and the capability that it needs.
 macro_rules! commands {
-    ($($command:ident.$key:ident: $schema:ident = $file:literal, needs $needs:ident;)*) => {
+    ($($command:ident.$key:ident: $schema:ident, needs $needs:ident;)*) => {
         $(
-            #[doc = concat!("Avro schema of [`", stringify!($command), "`].")]
-            pub const $schema: &str = include_schema!($file);
-
             impl Command for $command {
                 const INDEX: usize = Index::$command as usize;
                 const NEEDS: Capability = Capability::$needs;
@@ -61,18 +58,41 @@ macro_rules! commands {
     };
 }
 
+/// Avro schema of [`SetState`].
+pub const SET_STATE: &str = include_schema!("set-state.avsc");
+/// Avro schema of [`ClearOverride`].
+pub const CLEAR_OVERRIDE: &str = include_schema!("clear-override.avsc");
+/// Avro schema of [`SetAcknowledgement`].
+pub const SET_ACKNOWLEDGEMENT: &str = include_schema!("set-acknowledgement.avsc");
+/// Avro schema of [`ClearAcknowledgement`].
+pub const CLEAR_ACKNOWLEDGEMENT: &str = include_schema!("clear-acknowledgement.avsc");
+/// Avro schema of [`SetSilence`].
+pub const SET_SILENCE: &str = include_schema!("set-silence.avsc");
+/// Avro schema of [`ClearSilence`].
+pub const CLEAR_SILENCE: &str = include_schema!("clear-silence.avsc");
+/// Avro schema of [`DeleteObject`].
+pub const DELETE_OBJECT: &str = include_schema!("delete-object.avsc");
+/// Avro schema of [`WithdrawVote`].
+pub const WITHDRAW_VOTE: &str = include_schema!("withdraw-vote.avsc");
+/// Avro schema of [`MuteAgent`].
+pub const MUTE_AGENT: &str = include_schema!("mute-agent.avsc");
+/// Avro schema of [`UnmuteAgent`].
+pub const UNMUTE_AGENT: &str = include_schema!("unmute-agent.avsc");
+/// Avro schema of [`SetPatternSilence`].
+pub const SET_PATTERN_SILENCE: &str = include_schema!("set-pattern-silence.avsc");
+
 commands! {
-    SetState.object_id: SET_STATE = "set-state.avsc", needs Overrides;
-    ClearOverride.object_id: CLEAR_OVERRIDE = "clear-override.avsc", needs Overrides;
-    SetAcknowledgement.object_id: SET_ACKNOWLEDGEMENT = "set-acknowledgement.avsc", needs History;
-    ClearAcknowledgement.object_id: CLEAR_ACKNOWLEDGEMENT = "clear-acknowledgement.avsc", needs History;
-    SetSilence.object_id: SET_SILENCE = "set-silence.avsc", needs History;
-    ClearSilence.object_id: CLEAR_SILENCE = "clear-silence.avsc", needs History;
-    DeleteObject.object_id: DELETE_OBJECT = "delete-object.avsc", needs Overrides;
-    WithdrawVote.object_id: WITHDRAW_VOTE = "withdraw-vote.avsc", needs Exclusions;
-    MuteAgent.key: MUTE_AGENT = "mute-agent.avsc", needs Exclusions;
-    UnmuteAgent.key: UNMUTE_AGENT = "unmute-agent.avsc", needs Exclusions;
-    SetPatternSilence.key: SET_PATTERN_SILENCE = "set-pattern-silence.avsc", needs PatternSilences;
+    SetState.object_id: SET_STATE, needs Overrides;
+    ClearOverride.object_id: CLEAR_OVERRIDE, needs Overrides;
+    SetAcknowledgement.object_id: SET_ACKNOWLEDGEMENT, needs History;
+    ClearAcknowledgement.object_id: CLEAR_ACKNOWLEDGEMENT, needs History;
+    SetSilence.object_id: SET_SILENCE, needs History;
+    ClearSilence.object_id: CLEAR_SILENCE, needs History;
+    DeleteObject.object_id: DELETE_OBJECT, needs Overrides;
+    WithdrawVote.object_id: WITHDRAW_VOTE, needs Exclusions;
+    MuteAgent.key: MUTE_AGENT, needs Exclusions;
+    UnmuteAgent.key: UNMUTE_AGENT, needs Exclusions;
+    SetPatternSilence.key: SET_PATTERN_SILENCE, needs PatternSilences;
 }
 
 /// Command of an operator: set, replace or end a silence for all objects that match some patterns, on one partition.

@@ -188,8 +188,33 @@ impl Scenario for FromFile {
         Some(&self.file.text)
     }
 
-    fn make_current(&self) {
-        shape::REPLAYED.set(Some(Arc::clone(&self.file)));
+    fn meaning(rules: &Rules) -> Option<String> {
+        let File {
+            text: _,
+            votes: _,
+            shape,
+            thresholds,
+            addresses,
+            is_normal_without_votes,
+            forget_after,
+        } = &*rules.scenario;
+        let votes = rules.votes().meaning();
+        Some(format!(
+            "{:?}",
+            (
+                votes,
+                shape,
+                thresholds,
+                addresses,
+                is_normal_without_votes,
+                forget_after
+            )
+        ))
+    }
+
+    fn trouble_from(&self) -> Option<u16> {
+        let own = self.file.shape.trouble_from;
+        (own != shape().trouble_from).then(|| own.map_or(u16::MAX, u16::from))
     }
 
     fn canonical(object_id: &str) -> Cow<'_, str> {

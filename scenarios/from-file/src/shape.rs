@@ -1,17 +1,13 @@
 //! What a compiled scenario has in its types: its name, its verdicts, and the fields of its reports. A process has one
 //! shape, because the engine asks types for these things, not values.
 
-use std::{
-    borrow::Cow,
-    cell::RefCell,
-    sync::{Arc, OnceLock},
-};
+use std::{borrow::Cow, sync::OnceLock};
 
 use engine::schema::{Severity, Verdict, VoteValue};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{File, thresholds::rounded};
+use crate::thresholds::rounded;
 
 #[cfg(not(test))]
 #[inline]
@@ -25,11 +21,6 @@ fn adopted() -> &'static OnceLock<Shape> {
 fn adopted() -> &'static OnceLock<Shape> {
     thread_local!(static SHAPE: &'static OnceLock<Shape> = Box::leak(Box::default()));
     SHAPE.with(|shape| *shape)
-}
-
-thread_local! {
-    /// The file that this thread is replaying. Its thresholds can differ from those of the process.
-    pub(crate) static REPLAYED: RefCell<Option<Arc<File>>> = const { RefCell::new(None) };
 }
 
 /// The shape of this process.
@@ -204,10 +195,7 @@ impl VoteValue for Vote {
     #[inline]
     fn is_normal(self) -> bool {
         match shape().step {
-            Some(_) => REPLAYED.with_borrow(|file| {
-                let shape = file.as_ref().map_or(shape(), |file| &file.shape);
-                shape.trouble_from.is_none_or(|from| self.0 < from)
-            }),
+            Some(_) => shape().trouble_from.is_none_or(|from| self.0 < from),
             None => Level(self.0).severity() == Severity::Normal,
         }
     }

@@ -12,23 +12,22 @@ use serde::{Deserialize, Serialize};
 use super::list::{Agent, Fault};
 use crate::cluster::lag::MAX_LAG_MS;
 
-const fn rate(losses: usize, minutes: i64) -> LossRate {
-    LossRate {
-        losses,
-        within_ms: minutes * 60_000,
-    }
-}
-
 /// The losses that show on the page, and those that block alarms if no report counts between them.
 type LossLimits = (LossRate, &'static [LossRate]);
 /// For the reports of one agent, and the writes of one instance. The last rate is for agents that report every few minutes.
-const OF_AGENT: LossLimits = (rate(1, 2), &[rate(3, 3), rate(10, 60)]);
+const OF_AGENT: LossLimits = (
+    LossRate::in_minutes(1, 2),
+    &[LossRate::in_minutes(3, 3), LossRate::in_minutes(10, 60)],
+);
 /// For reports of any agent, of which stray ones add up.
-const OF_PARTITION: LossLimits = (rate(1, 2), &[rate(5, 5), rate(10, 60)]);
+const OF_PARTITION: LossLimits = (
+    LossRate::in_minutes(1, 2),
+    &[LossRate::in_minutes(5, 5), LossRate::in_minutes(10, 60)],
+);
 /// For records with an unusable schema, while other reports count.
-const OF_SCHEMA: LossLimits = (rate(5, 5), &[rate(5, 5)]);
+const OF_SCHEMA: LossLimits = (LossRate::in_minutes(5, 5), &[LossRate::in_minutes(5, 5)]);
 /// For records that need not be reports.
-const OF_FOREIGN: LossLimits = (rate(3, 2), &[rate(10, 2)]);
+const OF_FOREIGN: LossLimits = (LossRate::in_minutes(3, 2), &[LossRate::in_minutes(10, 2)]);
 
 const MAX_PROBLEMS: usize = 20;
 /// An instance names at most this many agents that it has heard. That is more than an alarm needs.

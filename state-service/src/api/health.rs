@@ -65,7 +65,9 @@ pub(super) struct ClusterAnswer {
     unreachable: BTreeMap<String, String>,
     /// A fingerprint of the rules of the instance that answers; null if it does not vote.
     rules: Option<String>,
-    /// The ids of the instances with another fingerprint.
+    /// Like `rules`, but equal for all spellings of the same rules; null if the scenario does not say what they mean.
+    rules_meaning: Option<String>,
+    /// The ids of the instances with other rules.
     other_rules: Vec<String>,
     /// How far the state is behind the present, for each partition that runs on this instance.
     behind_ms: BTreeMap<u32, i64>,
@@ -79,11 +81,13 @@ pub(super) async fn cluster<A>(
     let view = cluster.query.view().borrow().clone();
     let unreachable = cluster.peers.unreachable();
     let behind_ms = lag::behind_ms(&cluster.query, &cluster.query.local_tasks());
+    let [rules, rules_meaning] = cluster.peers.rules();
     Ok(Json(ClusterAnswer {
         view,
         version: common::RELEASE,
         unreachable,
-        rules: cluster.peers.rules(),
+        rules,
+        rules_meaning,
         other_rules: cluster.peers.with_other_rules(),
         behind_ms,
     }))

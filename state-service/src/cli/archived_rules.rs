@@ -1,4 +1,4 @@
-//! Reads the rules and mutes that instances have written to the incidents topic, and describes rules for people.
+//! Reads the rules and mutes that instances have written to the incidents topic.
 
 use std::collections::HashMap;
 
@@ -13,11 +13,17 @@ use common::{
 use engine::voting::agents::mutes::Mutes;
 
 use super::offline::OfflineApp;
-use crate::incidents::rules;
+use crate::incidents::rule_set::RuleSet;
 
-/// The rules that were written since `since_ms`, the last written at the end. If a rule file is archived, the flag `scenario`
-/// has its content, with the name of the file as a comment in the first line.
-pub(super) fn read(application: &OfflineApp, since_ms: i64) -> anyhow::Result<Vec<RulesInForce>> {
+/// The rules with which an instance has started.
+pub(super) struct ArchivedRules {
+    pub(super) instance: String,
+    pub(super) started_ms: i64,
+    pub(super) rules: RuleSet,
+}
+
+/// The rules that were written since `since_ms`, the last written at the end.
+pub(super) fn read(application: &OfflineApp, since_ms: i64) -> anyhow::Result<Vec<ArchivedRules>> {
     let of_rules = Decoder::<RulesInForce>::new(RULES_IN_FORCE)?;
     let of_files = Decoder::<RuleFile>::new(RULE_FILE)?;
     // Instances repeat their records, so each is kept only once.
@@ -36,16 +42,17 @@ pub(super) fn read(application: &OfflineApp, since_ms: i64) -> anyhow::Result<Ve
         }
         Ok(())
     })?;
-    for (start, (_, rules)) in &mut starts {
-        for flag in &mut rules.flags {
-            if let Some((name, text)) = flag.strip_prefix("scenario=").zip(files.get(start)) {
-                *flag = format!("scenario=# {name}\n{text}");
-            }
-        }
-    }
-    let mut starts: Vec<_> = starts.into_values().collect();
-    starts.sort_by_key(|(written, _)| *written);
-    Ok(starts.into_iter().map(|(_, rules)| rules).collect())
+    let mut starts = Vec::from_iter(starts);
+    starts.sort_by_key(|(_, (written, _))| *written);
+    let starts = starts.into_iter().map(|(start, (_, rules))| ArchivedRules {
+        instance: rules.instance,
+        started_ms: rules.started_ms,
+        rules: RuleSet {
+            flags: rules.flags,
+            file: files.remove(&start),
+        },
+    });
+    Ok(starts.collect())
 }
 
 /// The mutes of each of these `partitions` just after `at_ms`. A command of that moment may also be among the records from
@@ -75,64 +82,4 @@ pub(super) fn mutes_at(
         Ok(())
     })?;
     Ok(latest.into_iter().map(Mutes::from).collect())
-}
-
-/// The name and the content of the archived file in a flag.
-fn file_of(flag: &str) -> Option<(&str, &str)> {
-    flag.strip_prefix("scenario=# ")?.split_once('\n')
-}
-
-/// Is the content of a rule file among these flags?
-pub(super) fn has_file(flags: &[String]) -> bool {
-    flags.iter().any(|flag| file_of(flag).is_some())
-}
-
-/// The [fingerprint](rules::fingerprint) of archived rules.
-pub(super) fn fingerprint(flags: &[String]) -> u64 {
-    rules::fingerprint(flags, flags.iter().find_map(|flag| Some(file_of(flag)?.1)))
-}
-
-/// The flags as on a command line.
-pub(super) fn describe(flags: &[String]) -> String {
-    let describe = |flag: &String| match file_of(flag) {
-        Some((name, _)) => format!("--scenario={name} (as archived)"),
-        None => format!("--{flag}"),
-    };
-    flags.iter().map(describe).collect::<Vec<_>>().join(" ")
-}
-
-/// The flags and the lines of an archived file that `one` has and `other` lacks; `None` if there are none.
-pub(super) fn only_in(one: &[String], other: &[String]) -> Option<String> {
-    let parts = |flag: &String| match file_of(flag) {
-        Some((name, text)) => {
-            let lines = text.lines().map(str::trim);
-            let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-            let lines = lines.map(|line| format!("`{line}`"));
-            [format!("--scenario={name}")]
-                .into_iter()
-                .chain(lines)
-                .collect()
-        }
-        None => vec![format!("--{flag}")],
-    };
-    let known: Vec<String> = other.iter().flat_map(parts).collect();
-    let own = one
-        .iter()
-        .flat_map(parts)
-        .filter(|part| !known.contains(part));
-    Some(own.collect::<Vec<_>>().join(" ")).filter(|own| !own.is_empty())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_file_is_shown_by_its_name_and_compared_by_its_lines() {
-        let flags = |text: &str| ["quorum=2".to_owned(), format!("scenario=# a.toml\n{text}")];
-        let (old, new) = (flags("a = 1\nb = 2"), flags("# Why.\na = 1\n  b = 3\n"));
-        assert_eq!(describe(&old), "--quorum=2 --scenario=a.toml (as archived)");
-        assert_eq!(only_in(&new, &old).as_deref(), Some("`b = 3`"));
-        assert_eq!(only_in(&old, &old), None);
-    }
 }

@@ -7,7 +7,10 @@ use std::{
 };
 
 use axum::http::{Method, StatusCode, header};
-use engine::runtime::instance::query::{InstanceView, Query};
+use engine::runtime::{
+    instance::query::{InstanceView, Query},
+    task::rules_id::RulesId,
+};
 use parking_lot::RwLock;
 use serde::Deserialize;
 
@@ -29,7 +32,7 @@ const MAX_FAILURES: u32 = 3;
 pub(crate) struct Peers {
     wrong: RwLock<BTreeMap<String, String>>,
     /// The fingerprint of this instance's rules, if it has one.
-    rules: OnceLock<String>,
+    rules: OnceLock<RulesId>,
     /// For each instance that has answered: does it have other rules?
     has_other_rules: RwLock<BTreeMap<String, bool>>,
 }
@@ -44,6 +47,15 @@ struct PeerAnswer {
     unreachable: BTreeMap<String, String>,
     /// Releases before 0.5 do not tell their rules.
     rules: Option<String>,
+    rules_meaning: Option<String>,
+}
+
+impl PeerAnswer {
+    fn rules(&self) -> RulesId {
+        let [spelling, meaning] = [&self.rules, &self.rules_meaning]
+            .map(|hex| u64::from_str_radix(hex.as_deref().unwrap_or_default(), 16).unwrap_or(0));
+        RulesId::new(spelling, meaning)
+    }
 }
 
 /// The checks of an instance's address so far.
@@ -65,12 +77,14 @@ impl Peers {
         self.wrong.read().get(instance).cloned()
     }
 
-    pub(crate) fn set_rules(&self, fingerprint: u64) {
-        self.rules.get_or_init(|| format!("{fingerprint:016x}"));
+    pub(crate) fn set_rules(&self, id: RulesId) {
+        self.rules.get_or_init(|| id);
     }
 
-    pub(crate) fn rules(&self) -> Option<String> {
-        self.rules.get().cloned()
+    /// The fingerprints of the spelling and of the meaning.
+    pub(crate) fn rules(&self) -> [Option<String>; 2] {
+        let id = self.rules.get().copied().unwrap_or_default();
+        [id.spelling, id.meaning].map(|one| (one != 0).then(|| format!("{one:016x}")))
     }
 
     /// The ids of the instances whose rules differ from those of this one.
@@ -96,12 +110,8 @@ impl Peers {
             })
     }
 
-    fn note_rules(&self, instance: &str, rules: Option<&String>) {
-        let differ = self
-            .rules
-            .get()
-            .zip(rules)
-            .is_some_and(|(own, theirs)| own != theirs);
+    fn note_rules(&self, instance: &str, rules: RulesId) {
+        let differ = self.rules.get().and_then(|own| own.is_same_as(rules)) == Some(false);
         let before = self
             .has_other_rules
             .write()
@@ -145,7 +155,7 @@ impl Peers {
                             tracing::info!(instance = other.id, "the instance can be reached");
                         }
                         if let Some(answer) = answer {
-                            self.note_rules(&other.id, answer.rules.as_ref());
+                            self.note_rules(&other.id, answer.rules());
                             note_own_address(
                                 &me,
                                 &other,

@@ -12,6 +12,7 @@ pub(crate) mod archive;
 mod index;
 mod markdown;
 pub(crate) mod repair;
+pub(crate) mod rule_set;
 pub(crate) mod rules;
 pub(crate) mod selection;
 mod timeline;

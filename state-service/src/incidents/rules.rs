@@ -14,6 +14,7 @@ use engine::{
     voting::processor::{Codecs, ScenarioProcessor},
 };
 use rdkafka::producer::FutureRecord;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A running instance writes its rules again after this time, so that the retention of the topic never removes them.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_hours(1);
@@ -90,6 +91,17 @@ impl<S: Scenario> RuleFlags<S> {
         }
     }
 
+    pub(crate) fn meaning(&self) -> u64 {
+        meaning::<S>(
+            &self.scenario,
+            (
+                self.incident_ends_after,
+                self.max_validity,
+                self.forget_after,
+            ),
+        )
+    }
+
     /// The time after which an incident ends, in ms.
     pub(crate) fn calm_for_ms(&self) -> i64 {
         as_ms(self.incident_ends_after)
@@ -112,14 +124,12 @@ impl<S: Scenario> RuleFlags<S> {
     }
 }
 
-/// The fingerprint of the rules with these flags, and with this content of their file. Each commit stores it.
-pub(crate) fn fingerprint(flags: &[String], file: Option<&str>) -> u64 {
-    // The name of the file does not matter.
-    let flags = flags
-        .iter()
-        .filter(|flag| file.is_none() || !flag.starts_with("scenario="));
-    let parts = Vec::from_iter(flags.map(String::as_str).chain(file));
-    xxhash_rust::xxh3::xxh3_64(parts.join("\n").as_bytes())
+/// The fingerprint of what the rules mean; 0 if the scenario does not say. `times` are those of [`RuleFlags`].
+pub(crate) fn meaning<S: Scenario>(
+    rules: &S::Rules,
+    times: (Duration, Duration, Option<Duration>),
+) -> u64 {
+    S::meaning(rules).map_or(0, |text| xxh3_64(format!("{times:?} {text}").as_bytes()))
 }
 
 pub(crate) fn as_ms(duration: Duration) -> i64 {
@@ -222,6 +232,44 @@ mod tests {
                 thrice = tokio::time::timeout(RETRY_INTERVAL, thrice) => assert!(thrice.is_ok()),
             }
         }
+    }
+
+    #[test]
+    fn only_other_values_change_the_meaning_of_flags() {
+        let meaning = |flags: &str| {
+            Tested::of(&Vec::from_iter(flags.split(' ').map(String::from)))
+                .unwrap()
+                .meaning()
+        };
+        for (one, other, is_same) in [
+            ("freshness=60s", "freshness=1m", true),
+            ("max-validity=24h", "max-validity=1d quorum=2", true),
+            ("weight=a=2,b=3", "weight=b=3,c=1,a=2", true),
+            ("weight=a=2,a=3", "weight=a=3,a=2", false),
+            ("quorum=2", "quorum=3", false),
+            ("quorum=2", "freshness=61s", false),
+            ("quorum=2", "forget-after=1d", false),
+            ("quorum=2", "incident-ends-after=2m", false),
+            ("quorum=2", "votes-for=UNDER_ATTACK=1", false),
+        ] {
+            assert_eq!(meaning(one) == meaning(other), is_same, "{one}, {other}");
+        }
+    }
+
+    #[test]
+    fn only_other_values_change_the_meaning_of_a_file() {
+        let meaning = |text: &str| {
+            from_file::FromFile::meaning(&from_file::File::parse(text).unwrap().into())
+        };
+        let text = include_str!("../../../scenarios/from-file/site-slow.toml");
+        assert_eq!(
+            meaning(text),
+            meaning(&format!(
+                "# A note.\n{}",
+                text.replace(" = ", "=").replace('\n', "\r\n")
+            ))
+        );
+        assert_ne!(meaning(text), meaning(&text.replace("median", "mean")));
     }
 
     #[test]

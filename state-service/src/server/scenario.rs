@@ -8,7 +8,7 @@ use common::{
     schema::RulesInForce,
 };
 use engine::{
-    runtime::{instance::Instance, worker::ProcessorFactory},
+    runtime::{instance::Instance, task::rules_id::RulesId, worker::ProcessorFactory},
     scenario::general::Scenario,
     voting::{
         agents::{activity::AgentActivity, signatures::Keyring},
@@ -30,6 +30,7 @@ use crate::{
         IncidentService,
         archive::IncidentArchive,
         repair,
+        rule_set::RuleSet,
         rules::{self, as_ms},
     },
     objects::{ObjectService, mapping::Mappings, report::ReportEncoder, writer::ReportsWriter},
@@ -94,11 +95,20 @@ async fn prepare<S: Scenario>(
     host.pin_schemas(&registry, &layout).await;
     let schemas = RegisteredSchemas::register(names, registry).await?;
     let (registry, dead_letters) = (schemas.registry.clone(), schemas.dead_letters.clone());
-    let rules_id =
-        (flags.as_ref()).map_or(0, |flags| rules::fingerprint(flags, scenario.rule_file()));
-    match (&layout.archive, flags) {
+    let file = scenario.rule_file().map(str::to_owned);
+    let written = flags.map(|flags| RuleSet { flags, file });
+    let times = (
+        config.incident_ends_after,
+        config.max_validity,
+        config.forget_after,
+    );
+    let rules_id = RulesId::new(
+        written.as_ref().map_or(0, RuleSet::spelling),
+        rules::meaning::<S>(&config.rules, times),
+    );
+    match (&layout.archive, written) {
         (Err(why), _) => tracing::warn!("{why}"),
-        (Ok(()), Some(flags)) => {
+        (Ok(()), Some(RuleSet { flags, file })) => {
             let instance = identity.instance_id.clone();
             let started = RulesInForce {
                 instance,
@@ -110,7 +120,7 @@ async fn prepare<S: Scenario>(
                 registry.clone(),
                 names.incidents.clone(),
                 started,
-                scenario.rule_file().map(str::to_owned),
+                file,
             ));
         }
         (Ok(()), None) => {}
@@ -127,10 +137,10 @@ async fn prepare<S: Scenario>(
         keys,
     };
     let create = parts.factory();
-    let factory = Arc::new(move |partition| create(partition).with_rules_id(rules_id));
+    let factory = Arc::new(move |partition| create(partition).with_rules(rules_id));
     let started = host.start(identity, &layout, &registry, dead_letters, factory);
     let (instance, cluster) = started.await?;
-    if rules_id != 0 {
+    if rules_id.is_known() {
         cluster.peers.set_rules(rules_id);
     }
     let app = parts.into_app(

@@ -192,9 +192,8 @@ mod tests {
 
     #[test]
     fn stored_schemas_never_change_and_have_a_bound() {
-        let schema = |subject: Option<&str>, bytes| PinnedSchema {
-            subject: subject.map(str::to_owned),
-            text: "x".repeat(bytes),
+        let schema = |subject: Option<&str>, bytes| {
+            PinnedSchema::new(subject.map(str::to_owned), "x".repeat(bytes))
         };
         let own = schema(Some("own"), MAX_STORED_BYTES / 2);
         let mut stored = PinnedSchemas::from([(1, schema(None, 1))]);

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result};
 use common::{
     avro::{Decoder, Schema, wire},
     kafka::{self, KafkaArgs, partitioner::partition_of},
-    schema::{STATE, State},
+    schema::{ObjectState, STATE, State},
 };
 use parking_lot::{Mutex, MutexGuard};
 use rdkafka::consumer::Consumer as _;
@@ -134,7 +134,8 @@ impl Probes {
                 if message.key().is_some_and(|key| key.starts_with(b"probe-"))
                     && let Some(value) = message.payload()
                     && let Ok((_, datum)) = wire::split(value)
-                    && let Ok(state) = decoder.decode(&schema, datum)
+                    && let Some(state) = ObjectState::completions(datum)
+                        .find_map(|datum| decoder.decode(&schema, &datum).ok())
                 {
                     probes.seen(&state);
                 }

@@ -30,11 +30,20 @@ pub type PinnedSchemas = BTreeMap<u32, PinnedSchema>;
 
 /// What an id means for an application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PinnedSchema {
     /// The subject under which the service has registered it; `None` for the schema of another writer.
     pub subject: Option<String>,
     /// The schema as JSON, with the types that it refers to.
     pub text: String,
+}
+
+impl PinnedSchema {
+    /// Creates a pin.
+    #[must_use]
+    pub fn new(subject: Option<String>, text: String) -> Self {
+        Self { subject, text }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +56,7 @@ pub(super) struct PinState {
 
 /// How the registry's answer for an id differs from the pinned schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum SchemaDrift {
     /// The registry does not know the id.
     Missing,

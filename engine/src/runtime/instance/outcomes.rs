@@ -27,6 +27,7 @@ pub enum RecordOutcome {
 /// What has become of the last records of a partition.
 #[doc(hidden)]
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct PartitionFates {
     /// Records whose schema cannot be used. Their producer loses all its records, so other records do not count here.
     pub unreadable: Fates,

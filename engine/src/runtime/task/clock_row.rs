@@ -7,7 +7,7 @@ use crate::runtime::{
         Store, StoreError, digest,
         keys::{CLOCK, PROCESSOR},
     },
-    task::{clock::LogClock, published::OutputMark, replay::ReplayEnd},
+    task::{clock::LogClock, published::OutputMark, replay::ReplayEnd, rules_id::RulesId},
 };
 
 /// First byte of the row.
@@ -52,8 +52,11 @@ pub(crate) struct ClockRow {
     pub(crate) schema_ids: Vec<u32>,
     /// The wall clock when the partition's first task started. Earlier outputs are from before a reset.
     pub(crate) created_ms: i64,
-    /// See [`Processor::rules_id`](super::processor::Processor::rules_id).
+    /// See [`RulesId::spelling`].
     pub(crate) rules_id: u64,
+    /// See [`RulesId::meaning`]. It is stored after all other fields.
+    #[serde(skip)]
+    pub(crate) rules_meaning: u64,
     /// Has the partition ever had another `rules_id`?
     pub(crate) has_had_other_rules: bool,
     /// The number of discontinuities so far, and the last one.
@@ -81,11 +84,12 @@ impl ClockRow {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
         match row {
-            // A row may end before its last four fields, or before the absences. Zeros give them their defaults.
+            // A row may end before its last four fields, or before what follows them. Zeros give them their defaults.
             [LAYOUT, rest @ ..] => {
-                let parts = postcard::from_bytes(&[rest, &[0; 6]].concat());
-                let (mut row, absences): (Self, _) = parts.map_err(|e| e.to_string())?;
-                row.clock.absences = absences;
+                let parts = postcard::from_bytes(&[rest, &[0; 7]].concat());
+                let (mut row, absences, meaning): (Self, _, _) =
+                    parts.map_err(|e| e.to_string())?;
+                (row.clock.absences, row.rules_meaning) = (absences, meaning);
                 Ok(row)
             }
             _ => Err("the row was written by another version of this service".to_owned()),
@@ -94,8 +98,15 @@ impl ClockRow {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
-        *out = postcard::to_extend(&(self, &self.clock.absences), std::mem::take(out))
-            .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
+        *out = postcard::to_extend(
+            &(self, &self.clock.absences, self.rules_meaning),
+            std::mem::take(out),
+        )
+        .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
+    }
+
+    pub(crate) fn rules(&self) -> RulesId {
+        RulesId::new(self.rules_id, self.rules_meaning)
     }
 
     pub(crate) fn note(&mut self, why: Discontinuity) {

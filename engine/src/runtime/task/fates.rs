@@ -13,9 +13,20 @@ const MAX_REASON_BYTES: usize = 300;
 
 /// This many losses within this time are a pattern.
 #[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
 pub struct LossRate {
     pub losses: usize,
     pub within_ms: i64,
+}
+
+impl LossRate {
+    #[must_use]
+    pub const fn in_minutes(losses: usize, minutes: i64) -> Self {
+        Self {
+            losses,
+            within_ms: minutes * 60_000,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default)]

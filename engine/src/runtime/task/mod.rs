@@ -67,6 +67,8 @@ mod records;
 #[doc(hidden)]
 pub mod replay;
 #[doc(hidden)]
+pub mod rules_id;
+#[doc(hidden)]
 pub mod source_position;
 #[doc(hidden)]
 pub mod stores;

@@ -29,6 +29,7 @@ use crate::runtime::{
         positions::CommandTimes,
         published::{Difference, Fingerprints},
         raw::RawRecord,
+        rules_id::RulesId,
         stores::NamedStores,
         timers::Timers,
     },
@@ -221,7 +222,13 @@ pub trait Processor: Send + 'static {
     #[doc(hidden)]
     fn settled(&mut self, _at_ms: i64) {}
 
-    /// A fingerprint of the settings that decide about the outputs; 0 if they are not known. It is stored with each commit.
+    /// Identifies the settings that decide about the outputs.
+    #[doc(hidden)]
+    fn identify_rules(&self) -> RulesId {
+        RulesId::new(self.rules_id(), 0)
+    }
+
+    /// For programs of release 0.5. It only chooses the default of [`Self::identify_rules`].
     #[doc(hidden)]
     fn rules_id(&self) -> u64 {
         0

@@ -1,11 +1,15 @@
 //! Tests named stores, undone events and replays, through a service that keeps a text for each key.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 
-use super::replay::{self, ReplayEnd};
+use super::{
+    replay::{self, ReplayEnd},
+    rules_id::RulesId,
+};
 use crate::{
     runtime::{
         service::{Context, Encoder, Event, Failure, JsonValue, NamedStore, Processor, Service},
@@ -248,5 +252,44 @@ proptest! {
             driver.assert_derived();
             driver.store().scan(&[OBJECT], |key, _| panic!("{key:?} is listed")).unwrap();
         }
+    }
+}
+
+#[test]
+fn only_rules_with_another_meaning_cause_a_sweep() {
+    /// Has the present rules, and counts the sweeps.
+    struct Ruled(Arc<Mutex<(RulesId, u32)>>);
+
+    impl Processor for Ruled {
+        type Value = Text;
+        const RAW_RECORDS: bool = true;
+
+        fn process(&mut self, _: Event<'_>, _: &mut Context<'_, Text>) -> Result<(), Failure> {
+            Ok(())
+        }
+
+        fn identify_rules(&self) -> RulesId {
+            self.0.lock().0
+        }
+
+        fn set_new_rules(&mut self, since_ms: Option<i64>) {
+            self.0.lock().1 += u32::from(since_ms.is_some());
+        }
+    }
+
+    for (before, after, sweeps) in [
+        ((1, 5), (2, 5), 0),
+        ((1, 0), (1, 5), 0),
+        ((1, 5), (2, 6), 1),
+        ((0, 5), (0, 6), 1),
+    ] {
+        let shared = Arc::new(Mutex::new((RulesId::new(before.0, before.1), 0)));
+        let own = Arc::clone(&shared);
+        let mut driver = ProcessorDriver::of_processor(move || Ruled(Arc::clone(&own)), 0);
+        driver.json(Some("ann"), &1);
+        driver.commit();
+        shared.lock().0 = RulesId::new(after.0, after.1);
+        driver.crash();
+        assert_eq!(shared.lock().1, sweeps, "{before:?} to {after:?}");
     }
 }

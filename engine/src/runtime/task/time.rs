@@ -37,9 +37,13 @@ pub(crate) struct WallClock {
 impl<P: Processor> Task<P> {
     /// Continues with the committed clock, and begins the sweep if one is needed.
     pub(super) fn load_clock(&mut self) -> Result<(), StoreError> {
-        let (stored, rules_id) = (ClockRow::read(&self.store)?, self.processor.rules_id());
+        let (stored, rules) = (
+            ClockRow::read(&self.store)?,
+            self.processor.identify_rules(),
+        );
         self.time = stored.unwrap_or_else(|| ClockRow {
-            rules_id,
+            rules_id: rules.spelling,
+            rules_meaning: rules.meaning,
             created_ms: self.wall.now_ms,
             outputs: OutputMark {
                 last: Some(NO_OUTPUT),
@@ -48,7 +52,8 @@ impl<P: Processor> Task<P> {
             ..ClockRow::default()
         });
         let time = &mut self.time;
-        let has_new_rules = std::mem::replace(&mut time.rules_id, rules_id) != rules_id;
+        let has_new_rules = rules != time.rules() && rules.is_same_as(time.rules()) != Some(true);
+        (time.rules_id, time.rules_meaning) = (rules.spelling, rules.meaning);
         time.has_had_other_rules |= has_new_rules;
         if std::mem::take(&mut time.is_interrupted) {
             time.clock.resume(self.wall.now_ms);
@@ -71,7 +76,7 @@ impl<P: Processor> Task<P> {
         } else if self.epochs.committed_offset != time.next_offset {
             time.note(Discontinuity::LogChanged);
         }
-        if has_new_rules && rules_id != 0 {
+        if has_new_rules && rules.is_known() {
             self.time.new_rules_ms = Some(self.timer_limit_ms());
         }
         self.processor.set_new_rules(self.time.new_rules_ms);

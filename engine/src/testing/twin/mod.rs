@@ -108,6 +108,7 @@ impl<S: Scenario> Twins<S> {
         let mut processor = self.driver.processor().with_rules_id(rules_id);
         if let (NEW_RULES, Some(scenario)) = (rules_id, &self.new_rules) {
             processor.scenario = Arc::clone(scenario);
+            processor.threshold.0 = scenario.trouble_from();
         }
         processor
     }

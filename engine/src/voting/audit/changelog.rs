@@ -19,6 +19,7 @@ use crate::{
             Schemas, TaskSettings,
             clock_row::{ClockRow, Discontinuity, processor_digest},
             intake::SourceRecord,
+            rules_id::RulesId,
         },
     },
     voting::{processor::ScenarioProcessor, scenario::general::Scenario},
@@ -79,6 +80,11 @@ pub trait ReplayInput<S: Scenario>: Schemas {
     }
     /// A processor with the rules that have this fingerprint, if they are known. 0 stands for the rules of the command.
     fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>>;
+
+    /// Like [`Self::processor`], but other spellings of the rules may count, too.
+    fn processor_for(&self, rules: RulesId) -> Option<ScenarioProcessor<S>> {
+        self.processor(rules.spelling)
+    }
 }
 
 /// A commit of the service.
@@ -202,7 +208,7 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
                 .discontinuities
                 .map_or(NotChecked::NoStart, |(_, why)| why.into())));
         }
-        if next.rules_id != self.last.row.rules_id {
+        if next.rules() != self.last.row.rules() {
             self.end_span()?;
         }
         let (mut replay, from) = match self.running.take() {
@@ -237,7 +243,7 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
         if !is_whole || self.rows.is_empty() && next.has_had_other_rules {
             return Ok(Err(NotChecked::NoStart));
         }
-        let Some(processor) = self.input.processor(next.rules_id) else {
+        let Some(processor) = self.input.processor_for(next.rules()) else {
             return Ok(Err(NotChecked::UnknownRules));
         };
         if !self.input.seek(last.next_offset)? {
@@ -252,7 +258,7 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
         }
         let settings = self.settings.clone();
         Ok(Ok(Replay::resume(
-            processor.with_rules_id(next.rules_id),
+            processor.with_rules(next.rules()),
             self.partition,
             settings,
             &self.rows,

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, collections::BTreeSet};
 
 use common::schema::{Phase, Severity, Verdict as _};
 
-use super::{Object, VotePosition, is_trouble};
+use super::{Object, VotePosition};
 use crate::voting::{
     scenario::general::{Scenario, VoteValue},
     votes::{
@@ -76,7 +76,7 @@ impl<S: Scenario> Object<S> {
         if new.events.is_some() {
             let (old, normal) = (
                 agent.get(&new.id),
-                normal_vote::<S>().ok_or(CheckRefusal::NoNormalVote)?,
+                self.normal_vote().ok_or(CheckRefusal::NoNormalVote)?,
             );
             new = new
                 .count_event(old, normal, now_ms)
@@ -112,19 +112,19 @@ impl<S: Scenario> Object<S> {
         }
         agent.insert(Check {
             report: vote.report.concat(),
-            ..Self::plain_check(&vote)
+            ..self.plain_check(&vote)
         });
         agent
     }
 
     /// A vote as the check without a name, and without the bytes of its report.
-    pub(super) fn plain_check(vote: &StoredVote<'_>) -> Check {
+    pub(super) fn plain_check(&self, vote: &StoredVote<'_>) -> Check {
         Check {
             id: String::new(),
             observed_at_ms: vote.observed_at_ms,
             sequence: vote.sequence,
             vote: vote.verdict,
-            is_trouble: is_trouble::<S::Vote>(vote.verdict),
+            is_trouble: self.is_trouble(vote.verdict),
             weight: vote.weight,
             began_at_ms: None,
             validity: Validity::Freshness,
@@ -164,7 +164,7 @@ impl<S: Scenario> Object<S> {
             .is_some_and(|open| checks.note_recurrence(&agent, old, &mut new, open, freshness_ms));
         let id = new.id.clone();
         agent.insert(new);
-        let expired = agent.remove_expired(normal_vote::<S>(), freshness_ms, now_ms);
+        let expired = agent.remove_expired(self.normal_vote(), freshness_ms, now_ms);
         let position = self.position_of(agent_id);
         self.vote_by_checks(agent_id, &agent, &expired);
         let expiries = agent.checks().iter().map(|one| one.expiry_ms(freshness_ms));
@@ -193,7 +193,7 @@ impl<S: Scenario> Object<S> {
         let (mut votes, mut has_trouble_ended) = (0, false);
         for agent_id in due {
             let mut agent = checks.take(&agent_id).unwrap_or_default();
-            let expired = agent.expire(normal_vote::<S>(), freshness_ms, now_ms);
+            let expired = agent.expire(self.normal_vote(), freshness_ms, now_ms);
             has_trouble_ended |= expired.has_trouble_ended && !self.is_held(agent_id.as_bytes());
             self.vote_by_checks(&agent_id, &agent, &expired);
             votes += u64::from(agent.checks().is_empty());
@@ -261,7 +261,7 @@ impl<S: Scenario> Object<S> {
 
     /// Would the votes decide for an alarm if all trouble were over, except that which has come back?
     fn is_carried_by_recurrences(&self, scenario: &S, checks: &Checks, now_ms: i64) -> bool {
-        let (Some(recurred), Some(normal)) = (checks.recurred(), normal_vote::<S>()) else {
+        let (Some(recurred), Some(normal)) = (checks.recurred(), self.normal_vote()) else {
             return false;
         };
         let mut imagined = Self::default();
@@ -270,7 +270,7 @@ impl<S: Scenario> Object<S> {
             let own = recurred.iter().filter(|(id, _)| *id == agent_id);
             let value = match own.max_by_key(|(_, check)| seriousness::<S>(check)) {
                 Some((_, check)) => check.vote,
-                None if is_trouble::<S::Vote>(vote.verdict) => normal,
+                None if self.is_trouble(vote.verdict) => normal,
                 None => vote.verdict,
             };
             let vote = Opinion::new("", agent_id, value, now_ms).with_weight(vote.weight);
@@ -294,11 +294,6 @@ impl<S: Scenario> Object<S> {
         let value = S::Vote::from_index(vote.verdict).filter(|_| counted);
         self.set_vote(at, vote, vote.verdict, value, report);
     }
-}
-
-/// The vote of a check whose trouble has ended: the first normal verdict, or 0 for numbers.
-pub(crate) fn normal_vote<S: Scenario>() -> Option<u8> {
-    (0..=u8::MAX).find(|index| S::Vote::from_index(*index).is_some_and(VoteValue::is_normal))
 }
 
 /// Orders checks: verdicts by their severity and then by their index, and numbers by their value.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use itertools::{Either, Itertools as _};
 use serde::{Deserialize, Serialize};
 
-use super::{MAX_WHY_BYTES, Object, is_trouble};
+use super::{MAX_WHY_BYTES, Object};
 use crate::voting::{
     agents::mutes::Mutes,
     scenario::general::{Scenario, VoteValue as _},
@@ -178,7 +178,7 @@ impl<S: Scenario> Object<S> {
             let until_ms = self.excluded_until_ms(&agent_id, mutes, now_ms);
             let was_held = self.is_held(vote.agent);
             applied.has_changed |= is_fresh && was_held != until_ms.is_some();
-            applied.has_removed_trouble |= !was_held && is_trouble::<S::Vote>(vote.verdict);
+            applied.has_removed_trouble |= !was_held && self.is_trouble(vote.verdict);
             self.set_counted(at, is_fresh && until_ms.is_none());
             if is_fresh {
                 times.extend([expires_ms, until_ms]);
@@ -259,6 +259,6 @@ impl<S: Scenario> Object<S> {
             .insert(agent_id.to_owned(), (withdrawal, order));
         let was_awaited =
             (self.grace.as_mut()).is_some_and(|grace| grace.exclude(|id| id == agent_id));
-        was_awaited || vote.is_some_and(|vote| is_trouble::<S::Vote>(vote.verdict))
+        was_awaited || vote.is_some_and(|vote| self.is_trouble(vote.verdict))
     }
 }

@@ -207,7 +207,7 @@ impl<S: Scenario> Object<S> {
         for vote in self.votes.iter().filter(|vote| vote.counted) {
             let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
             match self.checks.as_ref().and_then(|all| all.of(vote.agent)) {
-                None => all.push((agent_id, Self::plain_check(&vote))),
+                None => all.push((agent_id, self.plain_check(&vote))),
                 Some(agent) => all.extend(
                     agent
                         .checks()
@@ -228,7 +228,7 @@ impl<S: Scenario> Object<S> {
         match grace.awaited.get_mut(&key) {
             Some(vote) if opinion.observed_at_ms < vote.resumed_ms => {
                 (vote.check.vote, vote.check.weight) = (opinion.verdict.to_index(), opinion.weight);
-                vote.check.is_trouble = !opinion.verdict.is_normal();
+                vote.check.is_trouble = self.trouble.threshold.is_reached_by(opinion.verdict);
             }
             _ => drop(grace.awaited.remove(&key)),
         }

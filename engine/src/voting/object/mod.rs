@@ -21,6 +21,7 @@ use super::{
         first_report::AlarmVotes,
     },
 };
+use crate::voting::votes::first_report::TroubleThreshold;
 
 mod checks;
 pub(crate) mod exclusions;
@@ -31,7 +32,7 @@ pub(crate) mod row;
 mod stored;
 
 pub use super::votes::checks::Event;
-pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES, is_routine, normal_vote};
+pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES, is_routine};
 pub use exclusions::Withdrawal;
 pub(crate) use row::{class_of_row, has_exclusions, split_class, verdict_of_row};
 #[doc(hidden)]
@@ -165,8 +166,10 @@ impl VotePosition {
     }
 
     /// Did the agent's previous vote count, and report trouble?
-    pub(crate) fn was_trouble<V: VoteValue>(self) -> bool {
-        self.ballot.is_some_and(|old| is_trouble::<V>(old.verdict))
+    pub(crate) fn was_trouble<V: VoteValue>(self, threshold: TroubleThreshold) -> bool {
+        self.ballot
+            .and_then(|old| V::from_index(old.verdict))
+            .is_some_and(|vote| threshold.is_reached_by(vote))
     }
 
     fn free(at: usize) -> Self {
@@ -586,9 +589,34 @@ fn verdict_since_ms(
     Some(history.map_or(since_ms, |history| history.verdict_since_ms))
 }
 
-/// Does the vote with this index report trouble? A vote that only another release knows does not.
-pub(crate) fn is_trouble<V: VoteValue>(index: u8) -> bool {
-    V::from_index(index).is_some_and(|vote| !vote.is_normal())
+impl<S: Scenario> Object<S> {
+    pub(crate) fn new(threshold: TroubleThreshold) -> Self {
+        let mut object = Self::default();
+        object.trouble.threshold = threshold;
+        object
+    }
+
+    /// A row has no threshold, so call this after decoding.
+    pub(crate) fn set_threshold(&mut self, threshold: TroubleThreshold) {
+        if self.trouble.threshold != threshold {
+            let fresh = self.votes.iter().filter(|vote| vote.counted);
+            self.trouble.recount(
+                threshold,
+                fresh.filter_map(|vote| S::Vote::from_index(vote.verdict)),
+            );
+        }
+    }
+
+    /// Does the vote with this index report trouble? A vote that only another release knows does not.
+    pub(crate) fn is_trouble(&self, index: u8) -> bool {
+        S::Vote::from_index(index).is_some_and(|vote| self.trouble.threshold.is_reached_by(vote))
+    }
+
+    /// The vote of a check whose trouble has ended: the first normal verdict, or 0 for numbers.
+    pub(crate) fn normal_vote(&self) -> Option<u8> {
+        (0..=u8::MAX)
+            .find(|index| S::Vote::from_index(*index).is_some() && !self.is_trouble(*index))
+    }
 }
 
 /// Is this verdict normal? `None` means undetermined, which is not normal.

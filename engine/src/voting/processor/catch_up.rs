@@ -28,6 +28,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         mut fired_ms: Option<i64>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
+        if self.threshold.is_set()
+            && let Some(object) = context.objects.entry(key)?.get_mut()
+        {
+            object.set_threshold(self.threshold);
+        }
         let mut rules_ms = self.new_rules_ms;
         let mut changes = None;
         let parsed = LazyCell::new(|| ObjectKey::new(key));
@@ -142,6 +147,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let mut row = Vec::new();
         object.encode(&mut row);
         *object = Object::decode(&row).map_err(Failure::Broken)?;
+        object.set_threshold(self.processor.threshold);
         if object.current.as_ref().map(|current| current.version) != version {
             self.emit(object, &Explanation::default());
         }

@@ -12,10 +12,7 @@ use crate::{
         store::{OBJECT, Store},
         task::processor::Value as _,
     },
-    voting::{
-        object::{Object, is_trouble},
-        scenario::general::Scenario,
-    },
+    voting::{object::Object, scenario::general::Scenario},
 };
 
 /// An agent is alone for long after one freshness, but at the latest after this time, in ms. Until then, the other agents may
@@ -98,10 +95,7 @@ impl Census {
     fn add<S: Scenario>(&mut self, object: &Object<S>, freshness_ms: i64) {
         let counted = || object.votes.iter().filter(|vote| vote.counted);
         let is_only_voter = counted().count() == 1;
-        let has_one_alarm = counted()
-            .filter(|v| is_trouble::<S::Vote>(v.verdict))
-            .count()
-            == 1;
+        let has_one_alarm = counted().filter(|v| object.is_trouble(v.verdict)).count() == 1;
         let long_ago_ms = self.at_ms.saturating_sub(freshness_ms.min(MAX_LEAD_MS));
         for (position, vote) in object.votes.iter().enumerate() {
             let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
@@ -110,7 +104,7 @@ impl Census {
             let Some(counts) = self.counts_of(agent_id, vote.counted || is_muted) else {
                 continue;
             };
-            let is_alone = has_one_alarm && vote.counted && is_trouble::<S::Vote>(vote.verdict);
+            let is_alone = has_one_alarm && vote.counted && object.is_trouble(vote.verdict);
             let is_long = || alone_since_ms(object, position).is_some_and(|ms| ms <= long_ago_ms);
             counts.fresh += u64::from(vote.counted);
             counts.muted += u64::from(is_muted);

@@ -13,7 +13,7 @@ use common::{
 use super::{Codecs, ScenarioProcessor};
 use crate::voting::{
     scenario::general::{Scenario, VoteValue},
-    votes::{Measurement, StoredVote, Votes},
+    votes::{Measurement, StoredVote, Votes, first_report::TroubleThreshold},
 };
 
 /// Maximum length of [`Measurement::kind`], in bytes. The kind is written into each state, and must leave room for the
@@ -78,7 +78,8 @@ impl<S: Scenario> Codecs<S> {
         votes: &Votes,
         found: impl FnMut(Measurement<'_>, i64),
     ) {
-        self.measure_some_votes(scenario, votes, |vote| !vote.is_normal(), found);
+        let threshold = TroubleThreshold(scenario.trouble_from());
+        self.measure_some_votes(scenario, votes, |vote| threshold.is_reached_by(vote), found);
     }
 
     /// Like [`Self::measure_votes`], for the fresh votes that are wanted.

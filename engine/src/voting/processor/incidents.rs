@@ -16,7 +16,7 @@ use super::{
 use crate::{
     runtime::{store::hash_index::to_u32, task::epoch::Destination},
     voting::{
-        object::{Object, VotePosition, is_trouble, verdict_at},
+        object::{Object, VotePosition, verdict_at},
         scenario::general::Scenario,
         votes::{Decision, Measurement, Opinion, first_report::FirstAlarmReport},
     },
@@ -35,7 +35,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let at_ms = opinion.observed_at_ms;
         match &mut object.incident {
             Some(incident) if !incident.is_over(self.now_ms) => {
-                if !position.was_trouble::<S::Vote>() {
+                if !position.was_trouble::<S::Vote>(object.trouble.threshold) {
                     incident.agree(opinion.agent_id);
                 }
                 let measured = measure();
@@ -144,8 +144,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         incident.measure(None, whole(total), self.now_ms);
         incident.agents.reserve(object.votes.len().min(MAX_LISTED));
         for (vote, position) in object.votes.iter().zip(0..) {
-            let is_trouble =
-                vote.counted && (total.is_some() || is_trouble::<S::Vote>(vote.verdict));
+            let is_trouble = vote.counted && (total.is_some() || object.is_trouble(vote.verdict));
             let noted = noted.filter(|noted| noted.vote == position);
             let seen_ms = noted.map(|noted| noted.at_ms);
             let Some(at_ms) = seen_ms.or(is_trouble.then_some(vote.observed_at_ms)) else {

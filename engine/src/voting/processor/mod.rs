@@ -22,7 +22,9 @@ use crate::{
             Rejected, TaskDuties, TaskRequest, Value as _,
         },
         published::{Difference, Fingerprints},
+        rules_id::RulesId,
     },
+    voting::votes::first_report::TroubleThreshold,
 };
 
 mod catch_up;
@@ -180,7 +182,8 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) max_validity_ms: i64,
     /// An idle object is removed after this time, in ms.
     pub(crate) forget_after_ms: Option<i64>,
-    rules_id: u64,
+    rules: RulesId,
+    pub(crate) threshold: TroubleThreshold,
     /// See [`Processor::set_new_rules`].
     new_rules_ms: Option<i64>,
     /// An incident is over when its object has been normal for this time, in ms.
@@ -214,7 +217,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Self {
             forget_after_ms: scenario.forget_after_ms(),
             max_validity_ms: MAX_VALIDITY_MS,
-            rules_id: 0,
+            rules: RulesId::default(),
+            threshold: TroubleThreshold(scenario.trouble_from()),
             new_rules_ms: None,
             scenario,
             codecs,
@@ -292,8 +296,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
     /// Sets the fingerprint of the rules, by which `verify` finds those that were in force.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_rules_id(mut self, rules_id: u64) -> Self {
-        self.rules_id = rules_id;
+    pub fn with_rules_id(self, rules_id: u64) -> Self {
+        self.with_rules(RulesId::new(rules_id, 0))
+    }
+
+    /// Like [`Self::with_rules_id`], with the meaning of the rules.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_rules(mut self, rules: RulesId) -> Self {
+        self.rules = rules;
         self
     }
 }
@@ -369,6 +380,7 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
         };
         if self.partition.has_changes()
             || self.new_rules_ms.is_some()
+            || self.threshold.is_set()
             || context.timers.is_due(context.now_ms)
         {
             if self
@@ -438,7 +450,11 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     }
 
     fn rules_id(&self) -> u64 {
-        self.rules_id
+        self.rules.spelling
+    }
+
+    fn identify_rules(&self) -> RulesId {
+        self.rules
     }
 
     fn set_new_rules(&mut self, since_ms: Option<i64>) {

@@ -98,7 +98,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                     context.process_under(key);
                     return Ok(());
                 }
-                new = Object::default();
+                new = Object::new(self.threshold);
                 &new
             }
         };
@@ -134,7 +134,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         {
             return Err(full(agent_id).into());
         }
-        let object = entry.get_mut_or(Object::default);
+        let object = entry.get_mut_or(|| Object::new(self.threshold));
         object.apply(position, opinion, freshness_ms, now_ms, record.value);
         let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
@@ -148,7 +148,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if expires_at_ms.is_none() {
             self.count_late(opinion, now_ms);
             object.prune();
-        } else if !opinion.verdict.is_normal() && !is_excluded {
+        } else if self.threshold.is_reached_by(opinion.verdict) && !is_excluded {
             self.note_trouble(&update, object, position, report, opinion);
         }
         if !has_room {
@@ -220,7 +220,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
         value: &[u8],
         update: &ObjectUpdate<'_, S>,
     ) -> Check {
-        let (is_trouble, at_ms) = (!opinion.verdict.is_normal(), opinion.observed_at_ms);
+        let (is_trouble, at_ms) = (
+            self.threshold.is_reached_by(opinion.verdict),
+            opinion.observed_at_ms,
+        );
         let now_ms = update.now_ms;
         let has_waited = (update.clock.outages_at(now_ms))
             .any(|outage| now_ms - outage.end < SUSPICIOUS_AGE_MS.start);
@@ -290,7 +293,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         };
         let admitted = match entry.get() {
             Some(object) => admit(object),
-            None => admit(&Object::default()),
+            None => admit(&Object::new(self.threshold)),
         };
         let check = match admitted {
             Ok(check) => check,
@@ -313,7 +316,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 .into());
             }
         };
-        let object = entry.get_mut_or(Object::default);
+        let object = entry.get_mut_or(|| Object::new(self.threshold));
         let is_excluded = object.is_excluded(agent_id, self.partition.mutes(), now_ms);
         // After an outage, the first few events do not say that an attack is over.
         let awaited_id =
@@ -385,7 +388,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             });
         }
         // Late reports that say "normal" must not hide the warning about late trouble.
-        let is_trouble = !opinion.verdict.is_normal();
+        let is_trouble = self.threshold.is_reached_by(opinion.verdict);
         let warns_again_ms = &self.warns_again_ms[usize::from(is_trouble)];
         if now_ms >= warns_again_ms.get() {
             warns_again_ms.set(now_ms.saturating_add(60_000));

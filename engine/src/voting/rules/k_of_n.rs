@@ -1,6 +1,6 @@
 //! A majority vote in which an alarm can need a fixed number of votes instead.
 
-use std::ops::Deref;
+use std::{collections::BTreeMap, ops::Deref};
 
 use common::schema::{Severity, Verdict};
 
@@ -36,6 +36,26 @@ impl Deref for KOfN {
 }
 
 impl KOfN {
+    /// See [`Scenario::meaning`](crate::voting::scenario::general::Scenario::meaning).
+    #[must_use]
+    pub fn meaning(&self) -> String {
+        let Self {
+            rules:
+                Rules {
+                    freshness,
+                    quorum,
+                    weight,
+                },
+            votes_for,
+        } = self;
+        let weights = weight
+            .iter()
+            .map(|(agent, _)| (agent, self.weight_of(agent)));
+        let weights = BTreeMap::from_iter(weights.filter(|(_, weight)| *weight != 1));
+        let needed = BTreeMap::from_iter(votes_for.iter().cloned());
+        format!("{:?}", (freshness.as_millis(), quorum, weights, needed))
+    }
+
     /// Parses a value of `--votes-for`.
     ///
     /// # Errors

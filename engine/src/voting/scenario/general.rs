@@ -6,7 +6,7 @@
 //!
 //! [`general::Scenario`]: Scenario
 
-use std::borrow::Cow;
+use std::{any::Any, borrow::Cow};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -62,6 +62,18 @@ pub trait Scenario: Send + Sync + 'static {
         None
     }
 
+    /// A text that is equal for all spellings of the same rules, and differs for other rules. It must not have secrets. With `None`,
+    /// each change of a flag makes the service decide again about all objects. By default, only the types of [`majority`] have one.
+    #[must_use]
+    fn meaning(rules: &Self::Rules) -> Option<String> {
+        let rules: &dyn Any = rules;
+        let plain = rules
+            .downcast_ref::<majority::Rules>()
+            .cloned()
+            .map(majority::KOfN::from);
+        Some(rules.downcast_ref().or(plain.as_ref())?.meaning())
+    }
+
     /// The field of a report whose number is the vote, if a setting chooses it.
     #[doc(hidden)]
     #[must_use]
@@ -75,8 +87,13 @@ pub trait Scenario: Send + Sync + 'static {
         None
     }
 
-    /// Says that these rules apply on this thread from now on. A replay calls this before each step, because it takes turns
-    /// with replays of other rules. Only a scenario whose [`VoteValue::is_normal`] depends on its rules needs to know.
+    /// The index of the first vote that reports trouble, if these rules disagree with [`VoteValue::is_normal`].
+    #[doc(hidden)]
+    fn trouble_from(&self) -> Option<u16> {
+        None
+    }
+
+    /// For programs of release 0.5. A replay calls this before each step.
     #[doc(hidden)]
     fn make_current(&self) {}
 

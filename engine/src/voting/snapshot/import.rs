@@ -22,7 +22,6 @@ use crate::{
             CurrentState, Object, OverrideRow,
             grace::{AwaitedVote, GracePeriod},
             history::{StoredTransition, TransitionHistory},
-            is_trouble, normal_vote,
         },
         processor::repair::adopt_state,
         scenario::general::{Scenario, VoteValue as _},
@@ -195,7 +194,9 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             return self.index(name, &self.names.votes);
         };
         if is_normal {
-            return normal_vote::<S>().context("the rules have no normal vote");
+            return Object::<S>::default()
+                .normal_vote()
+                .context("the rules have no normal vote");
         }
         let schema = self
             .schemas
@@ -265,7 +266,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             observed_at_ms: check.observed_at_ms,
             sequence: check.sequence,
             vote,
-            is_trouble: is_trouble::<S::Vote>(vote),
+            is_trouble: Object::<S>::default().is_trouble(vote),
             weight: check.weight,
             began_at_ms: check.began_at_ms,
             validity: check.validity,

@@ -21,6 +21,26 @@ pub(crate) struct AlarmVotes {
     /// The fields of [`FirstAlarmReport`]. An `Option` would make each object 16 bytes larger.
     first_vote: u32,
     first_ms: i64,
+    pub(crate) threshold: TroubleThreshold,
+}
+
+/// The index of the first vote that reports trouble. It is only set in a replay with other rules than those of the process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TroubleThreshold(pub(crate) Option<u16>);
+
+impl TroubleThreshold {
+    #[inline(always)]
+    pub(crate) fn is_set(self) -> bool {
+        self.0.is_some()
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_reached_by(self, vote: impl VoteValue) -> bool {
+        match self.0 {
+            None => !vote.is_normal(),
+            Some(first) => u16::from(vote.to_index()) >= first,
+        }
+    }
 }
 
 /// The value of [`AlarmVotes::first_vote`] while there is no first report.
@@ -32,21 +52,32 @@ impl Default for AlarmVotes {
             votes: 0,
             first_vote: NONE,
             first_ms: 0,
+            threshold: TroubleThreshold::default(),
         }
     }
 }
 
 impl AlarmVotes {
+    /// Counts the `fresh` votes again, with another threshold.
+    pub(crate) fn recount(
+        &mut self,
+        threshold: TroubleThreshold,
+        fresh: impl Iterator<Item = impl VoteValue>,
+    ) {
+        (self.threshold, self.votes) = (threshold, 0);
+        fresh.for_each(|vote| self.add(vote));
+    }
+
     /// Counts a fresh vote.
     #[inline]
     pub(crate) fn add(&mut self, vote: impl VoteValue) {
-        self.votes += u32::from(!vote.is_normal());
+        self.votes += u32::from(self.threshold.is_reached_by(vote));
     }
 
     /// Removes a vote that was counted.
     #[inline]
     pub(crate) fn subtract(&mut self, vote: impl VoteValue) {
-        if !vote.is_normal() {
+        if self.threshold.is_reached_by(vote) {
             self.votes -= 1;
             if self.votes == 0 {
                 self.forget();

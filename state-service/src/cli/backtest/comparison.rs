@@ -271,8 +271,14 @@ pub(super) mod tests {
         });
         comparison.rules = UsedRules {
             source: "the settings".to_owned(),
-            today: vec!["quorum=2".to_owned()],
-            new: vec!["quorum=3".to_owned()],
+            today: crate::incidents::rule_set::RuleSet {
+                flags: vec!["quorum=2".to_owned()],
+                file: None,
+            },
+            new: crate::incidents::rule_set::RuleSet {
+                flags: vec!["quorum=3".to_owned()],
+                file: None,
+            },
         };
         comparison
     }

@@ -174,15 +174,18 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
             let has_today = (args.iter()).any(|arg| arg.as_encoded_bytes().starts_with(b"--today"));
             let (archived, source) =
                 rules::of_today::<S>(application, given.recording.is_some(), has_today)?;
-            let [today, new] = split(&archived).map(|args| {
+            let [today, new] = split(&archived.to_args()).map(|args| {
                 let texts = texts_of_part::<BacktestConfig<S>>(args, &service);
-                texts
-                    .as_ref()
-                    .map(RuleFlags::<S>::flags)
-                    .unwrap_or_default()
+                archived.changed_to(
+                    texts
+                        .as_ref()
+                        .map(RuleFlags::<S>::flags)
+                        .unwrap_or_default(),
+                )
             });
             let rules = UsedRules { source, today, new };
-            run(&split(&archived).map(parse), rules, application).map(|()| ExitCode::SUCCESS)
+            run(&split(&archived.to_args()).map(parse), rules, application)
+                .map(|()| ExitCode::SUCCESS)
         })
 }
 

@@ -8,10 +8,13 @@ use serde::Serialize;
 
 use crate::{
     cli::{
-        archived_rules::{self, describe},
+        archived_rules,
         offline::{OfflineApp, time},
     },
-    incidents::rules::{REFRESH_INTERVAL, RuleFlags, as_ms},
+    incidents::{
+        rule_set::RuleSet,
+        rules::{REFRESH_INTERVAL, RuleFlags, as_ms},
+    },
 };
 
 /// The rules that a backtest has compared, as flags such as `quorum=2`.
@@ -19,13 +22,13 @@ use crate::{
 pub(super) struct UsedRules {
     /// Where today's rules come from, apart from `--today`.
     pub(super) source: String,
-    pub(super) today: Vec<String>,
-    pub(super) new: Vec<String>,
+    pub(super) today: RuleSet,
+    pub(super) new: RuleSet,
 }
 
 impl fmt::Display for UsedRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [today, new] = [&self.today, &self.new].map(|flags| printable(&describe(flags)));
+        let [today, new] = [&self.today, &self.new].map(|rules| printable(&rules.to_string()));
         let source = printable(&self.source);
         write!(
             f,
@@ -41,10 +44,10 @@ pub(super) fn of_today<S: Scenario>(
     application: &OfflineApp,
     is_recording: bool,
     has_today: bool,
-) -> anyhow::Result<(Vec<String>, String)> {
+) -> anyhow::Result<(RuleSet, String)> {
     let settings = |why: &str| {
         (
-            Vec::new(),
+            RuleSet::default(),
             format!("the settings and --today, because {why}"),
         )
     };
@@ -63,16 +66,16 @@ pub(super) fn of_today<S: Scenario>(
     Ok(match last() {
         Err(error) => settings(&format!("the archive cannot be read: {error:#}")),
         Ok(None) => settings("no archived rules were found"),
-        Ok(Some(rules)) => match RuleFlags::<S>::of(&rules.flags) {
-            Err(why) if !has_today && archived_rules::has_file(&rules.flags) => anyhow::bail!(
+        Ok(Some(last)) => match RuleFlags::<S>::of(&last.rules.to_args()) {
+            Err(why) if !has_today && last.rules.file.is_some() => anyhow::bail!(
                 "today's rule file cannot be compared with the new one: {}. Try the new numbers in a copy of today's file",
                 printable(&why)
             ),
             Err(why) => settings(&format!("the archived rules cannot be used: {why}")),
             Ok(_) => {
-                let (instance, started) = (rules.instance, time(rules.started_ms));
+                let (instance, started) = (last.instance, time(last.started_ms));
                 let source = format!("the archive of instance {instance}, which started {started}");
-                (rules.flags, source)
+                (last.rules, source)
             }
         },
     })

@@ -12,6 +12,7 @@ use common::{
     schema,
 };
 use engine::{
+    runtime::task::rules_id::RulesId,
     scenario::general::Scenario,
     voting::{
         audit::comparison::ComparisonScope,
@@ -21,10 +22,13 @@ use engine::{
 
 use crate::{
     cli::{
-        archived_rules::{self, describe},
+        archived_rules,
         offline::{OfflineApp, OfflineArgs, encoder, time},
     },
-    incidents::rules::{self, RuleFlags, as_ms},
+    incidents::{
+        rule_set::RuleSet,
+        rules::{RuleFlags, as_ms},
+    },
 };
 
 mod summary;
@@ -116,16 +120,17 @@ struct KnownRules<'c, S: Scenario> {
     /// The fingerprint of the rules that were archived last; 0 if there are none.
     latest_id: u64,
     /// The rules of the command, with their fingerprint.
-    own: (u64, &'c RuleFlags<S>),
+    own: (RulesId, &'c RuleFlags<S>),
     codecs: Arc<Codecs<S>>,
 }
 
 impl<S: Scenario> KnownRules<'_, S> {
-    fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>> {
-        let own = [0, self.own.0].contains(&rules_id).then_some(self.own.1);
+    fn processor(&self, id: RulesId) -> Option<ScenarioProcessor<S>> {
+        let own =
+            (id.spelling == 0 || id.is_same_as(self.own.0) == Some(true)).then_some(self.own.1);
         Some(
             self.archived
-                .get(&rules_id)
+                .get(&id.spelling)
                 .or(own)?
                 .processor(&self.codecs),
         )
@@ -146,16 +151,29 @@ fn known_rules<'c, S: Scenario>(
         Vec::new()
     });
     starts.sort_by_key(|start| start.started_ms);
-    starts.dedup_by(|later, earlier| later.flags == earlier.flags);
-    let own_id = rules::fingerprint(flags, S::new(config.rules.scenario.clone()).rule_file());
-    let flags = describe(flags);
+    starts.dedup_by(|later, earlier| later.rules == earlier.rules);
+    let flags = RuleSet {
+        flags: flags.to_vec(),
+        file: None,
+    };
+    let file = S::new(config.rules.scenario.clone())
+        .rule_file()
+        .map(str::to_owned);
+    let own_id = RulesId::new(
+        RuleSet {
+            file,
+            ..flags.clone()
+        }
+        .spelling(),
+        config.rules.meaning(),
+    );
     // These are the first rules that matter.
     let first = starts.partition_point(|start| start.started_ms < config.since);
     summary.note(match starts.get(first.saturating_sub(1)) {
         None => format!("Rules: {flags}, from the flags, because no archived rules were found"),
         Some(start) => format!(
             "Rules: {}, archived by instance {}, which started {}",
-            describe(&start.flags),
+            start.rules,
             start.instance,
             time(start.started_ms)
         ),
@@ -166,10 +184,10 @@ fn known_rules<'c, S: Scenario>(
             time(start.started_ms),
             starts.get(index + 1).map(|next| next.started_ms),
         );
-        match RuleFlags::<S>::of(&start.flags) {
-            Ok(rules) => drop(archived.insert(archived_rules::fingerprint(&start.flags), rules)),
+        match RuleFlags::<S>::of(&start.rules.to_args()) {
+            Ok(rules) => drop(archived.insert(start.rules.spelling(), rules)),
             Err(_) if next_ms.is_some_and(|next_ms| next_ms <= config.since) => {}
-            Err(why) if archived_rules::has_file(&start.flags) => {
+            Err(why) if start.rules.file.is_some() => {
                 let or_later = next_ms.map_or_else(String::new, |next_ms| {
                     format!(", or let --since begin after {} UTC", time(next_ms))
                 });
@@ -193,7 +211,7 @@ fn known_rules<'c, S: Scenario>(
         Codecs::new(encoder(schema::STATE)?)?.with_archive(encoder(schema::INCIDENT_EVENT)?);
     Ok(KnownRules {
         archived,
-        latest_id: (starts.last()).map_or(0, |last| archived_rules::fingerprint(&last.flags)),
+        latest_id: (starts.last()).map_or(0, |last| last.rules.spelling()),
         own: (own_id, &config.rules),
         codecs: Arc::new(codecs.with_registry(application.registry.clone())),
     })

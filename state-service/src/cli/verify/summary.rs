@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use common::{process::text::printable, schema::RulesInForce};
+use common::process::text::printable;
 use engine::voting::audit::{
     changelog::NotChecked,
     comparison::{Finding, Publication},
 };
 
-use crate::cli::{archived_rules::only_in, offline::time};
+use crate::cli::{archived_rules::ArchivedRules, offline::time};
 
 /// The results of all objects.
 pub(super) struct VerifySummary {
@@ -40,10 +40,10 @@ impl VerifySummary {
         self.notes.push(sentence);
     }
 
-    pub(super) fn rules_changed(&mut self, old: &RulesInForce, new: &RulesInForce) {
+    pub(super) fn rules_changed(&mut self, old: &ArchivedRules, new: &ArchivedRules) {
         let what = match (
-            only_in(&new.flags, &old.flags),
-            only_in(&old.flags, &new.flags),
+            new.rules.missing_in(&old.rules),
+            old.rules.missing_in(&new.rules),
         ) {
             (Some(new), Some(old)) => format!("with {new} instead of {old}"),
             (Some(new), None) => format!("with {new}"),

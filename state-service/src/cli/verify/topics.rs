@@ -11,7 +11,7 @@ use common::{
 use engine::{
     runtime::{
         store::memory::MemoryPool,
-        task::{ORIGINAL_TIME, Schemas, TaskSettings, intake::RecordLimits},
+        task::{ORIGINAL_TIME, Schemas, TaskSettings, intake::RecordLimits, rules_id::RulesId},
     },
     scenario::general::Scenario,
     voting::{
@@ -114,7 +114,11 @@ impl<S: Scenario> ReplayInput<S> for Reports<'_, S> {
     }
 
     fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>> {
-        self.check.rules.processor(rules_id)
+        self.processor_for(RulesId::new(rules_id, 0))
+    }
+
+    fn processor_for(&self, rules: RulesId) -> Option<ScenarioProcessor<S>> {
+        self.check.rules.processor(rules)
     }
 }
 

@@ -294,10 +294,7 @@ async fn a_pinned_id_is_never_given_another_schema() -> Result<()> {
         let topics = app.topics()?;
         let registry = topics.registry();
         let id = registry.register(app.id(), SITE_ATTACK_REPORT).await?.id;
-        let pinned = PinnedSchema {
-            subject: None,
-            text: reversed_schema(),
-        };
+        let pinned = PinnedSchema::new(None, reversed_schema());
         registry.pin([(id, pinned.clone()), (id + 1_000_000, pinned)].into());
         let collision = registry.register(app.id(), SITE_ATTACK_REPORT).await;
         // The second id is so high that a refill would flood the registry with placeholders.

@@ -235,7 +235,10 @@ async fn a_rollout_names_the_other_rules_and_loses_no_accepted_report() -> Resul
         );
 
         old.terminate().await?;
-        fs::write(app.folder().join("old.toml"), appended)?;
+        fs::write(
+            app.folder().join("old.toml"),
+            format!("# The same rules.\n{appended}"),
+        )?;
         old.restart().await?;
         old.ready().await?;
         until(

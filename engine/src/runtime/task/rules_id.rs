@@ -1,0 +1,47 @@
+//! Identifies the settings that decide about the outputs of a processor.
+
+/// Each commit stores both fingerprints. 0 means that one is not known.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RulesId {
+    /// Of the flags and the file as they were written. It finds the rules in the archive, and is the only one that release 0.5 has.
+    pub spelling: u64,
+    /// Of the parsed values. It may change with the release.
+    pub meaning: u64,
+}
+
+impl RulesId {
+    #[must_use]
+    pub fn new(spelling: u64, meaning: u64) -> Self {
+        Self { spelling, meaning }
+    }
+
+    #[must_use]
+    pub fn is_known(self) -> bool {
+        self != Self::default()
+    }
+
+    /// One equal fingerprint is enough. `None` if the two have no kind of fingerprint in common.
+    #[must_use]
+    pub fn is_same_as(self, other: Self) -> Option<bool> {
+        let compare = |own, other| (own != 0 && other != 0).then_some(own == other);
+        compare(self.spelling, other.spelling).max(compare(self.meaning, other.meaning))
+    }
+}
+
+#[test]
+fn rules_are_the_same_if_their_spelling_or_their_meaning_is() {
+    for (spelling, meaning, is_same) in [
+        (1, 0, Some(true)),
+        (1, 9, Some(true)),
+        (9, 2, Some(true)),
+        (0, 2, Some(true)),
+        (9, 0, Some(false)),
+        (0, 9, Some(false)),
+        (9, 9, Some(false)),
+        (0, 0, None),
+    ] {
+        let other = RulesId::new(spelling, meaning);
+        assert_eq!(RulesId::new(1, 2).is_same_as(other), is_same, "{other:?}");
+    }
+}
