@@ -89,6 +89,7 @@ pub(crate) fn refuse(why: impl std::fmt::Display) -> Rejected {
 
 impl SigningKeys {
     /// A report needs the signature of its agent, or of an instance.
+    #[inline(always)]
     pub(crate) fn check_report(
         &self,
         agent_id: &str,
@@ -96,17 +97,23 @@ impl SigningKeys {
         signature: Option<&Signature>,
     ) -> Result<(), Rejected> {
         let own = self.agents.get(agent_id).map_or(&[][..], Vec::as_slice);
-        let mut keys = own.iter().chain(&self.instances);
-        Err(refuse(match signature {
-            Some(signature) if keys.any(|key| key.has_signed(value, signature)) => return Ok(()),
-            None => {
-                format!("the report of agent {agent_id:?} has no header `signature` of 32 bytes")
-            }
-            Some(_) if own.is_empty() => {
-                format!("--signing-keys has no key for agent {agent_id:?}")
-            }
-            Some(_) => format!("the report was not signed with a key of agent {agent_id:?}"),
-        }))
+        let Some(signature) = signature else {
+            return Err(refuse(format_args!(
+                "the report of agent {agent_id:?} has no header `signature` of 32 bytes"
+            )));
+        };
+        let has_signed = |key: &SigningKey| key.has_signed(value, signature);
+        if own.iter().any(has_signed) || self.instances.iter().any(has_signed) {
+            return Ok(());
+        }
+        Err(match own {
+            [] => refuse(format_args!(
+                "--signing-keys has no key for agent {agent_id:?}"
+            )),
+            _ => refuse(format_args!(
+                "the report was not signed with a key of agent {agent_id:?}"
+            )),
+        })
     }
 
     /// A command needs the signature of an instance, which is returned.
@@ -194,6 +201,7 @@ impl ReplayGuard {
     }
 
     /// Refuses a report that was observed before its object was deleted.
+    #[inline]
     pub(crate) fn admit_report(&self, key: &[u8], observed_at_ms: i64) -> Result<(), Rejected> {
         if !self.deleted.is_empty() && self.deleted.get(&xxh3_64(key)) >= Some(&observed_at_ms) {
             return Err(refuse(

@@ -5,6 +5,8 @@
 //! bytes (frame and object id), so this common prefix is stored only once. The agent id is not stored separately if it
 //! is part of the report.
 
+use std::cmp::Ordering;
+
 use common::kafka::LARGEST_RECORD_BYTES;
 use packed::{COUNTED, MAX_HEAD_BYTES, VoteHead};
 
@@ -213,10 +215,17 @@ impl Votes {
                 }
             }
         }
-        index.binary_search_by(
-            #[inline(always)]
-            |entry| self.agent_at(*entry).cmp(agent),
-        )
+        // Unlike the search of the standard library, this ends at the first hit.
+        let (mut low, mut high) = (0, index.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.agent_at(index[middle]).cmp(agent) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => high = middle,
+            }
+        }
+        Err(low)
     }
 
     #[inline(always)]
