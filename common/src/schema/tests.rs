@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 
-const ALL: [(&str, &str); 22] = [
+const ALL: &[(&str, &str)] = &[
     ("state", STATE),
     ("incident-event", INCIDENT_EVENT),
     ("incident-message", INCIDENT_MESSAGE),
@@ -34,7 +34,7 @@ const ALL: [(&str, &str); 22] = [
 /// Other programs depend on the canonical form. To accept an intended change: `UPDATE_EXPECT=1 cargo test -p common`
 #[test]
 fn canonical_forms_are_as_agreed() {
-    for (name, text) in ALL {
+    for &(name, text) in ALL {
         let canonical = apache_avro::Schema::parse_str(text)
             .unwrap()
             .canonical_form();
@@ -65,7 +65,7 @@ fn every_record_enum_and_field_has_a_doc() {
             _ => {}
         }
     }
-    for (name, text) in ALL {
+    for &(name, text) in ALL {
         check(name, &serde_json::from_str(text).unwrap());
     }
 }

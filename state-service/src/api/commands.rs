@@ -46,9 +46,9 @@ impl From<OverrideBody> for CommandArguments {
         Self {
             operator: body.operator,
             verdict: Some(body.verdict),
-            agent: None,
             note: body.note,
             expires_in: body.expires_in,
+            ..CommandArguments::default()
         }
     }
 }
@@ -117,10 +117,10 @@ impl From<WithdrawalBody> for CommandArguments {
     fn from(body: WithdrawalBody) -> Self {
         Self {
             operator: body.operator,
-            verdict: None,
             agent: Some(body.agent),
             note: body.note,
             expires_in: body.expires_in,
+            ..CommandArguments::default()
         }
     }
 }
@@ -230,9 +230,9 @@ pub(super) async fn bulk<S: Scenario>(
         arguments: CommandArguments {
             operator: request.operator(body.operator),
             verdict: body.verdict,
-            agent: None,
             note: body.note,
             expires_in: body.expires_in,
+            ..CommandArguments::default()
         },
         take_over: body.take_over,
         deadline: request.deadline,

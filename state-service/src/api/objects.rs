@@ -70,7 +70,7 @@ pub(super) async fn reports<S: Scenario>(app: App<S>, read: ObjectRead) -> ApiRe
 
 /// GET /v1/objects/{id}/history: the last transitions of an object.
 pub(super) async fn history<S: Scenario>(app: App<S>, read: ObjectRead) -> ApiResult<Response> {
-    at_owner(&app, read, async |object| Ok(object.history::<S>())).await
+    at_owner(&app, read, async |object| object.history::<S>()).await
 }
 
 /// GET /v1/objects/{id}/votes-needed: how many further votes would change the verdict.

@@ -12,7 +12,9 @@ use engine::{
     runtime::task::intake::check_key,
     scenario::general::Scenario,
     voting::{
-        object::{Event, ExcludedVote, StoredCheck, StoredObject, Withdrawal},
+        object::{
+            Event, ExcludedVote, StoredCheck, StoredObject, Withdrawal, history::OperatorAction,
+        },
         processor::view,
     },
 };
@@ -66,7 +68,7 @@ struct CheckView {
 pub(crate) struct History {
     object_id: String,
     /// The newest first.
-    transitions: Vec<view::Transition>,
+    transitions: Vec<view::TransitionWith<OperatorAction>>,
 }
 
 /// The row of an object that has a state.
@@ -86,11 +88,11 @@ impl KnownObject {
         }
     }
 
-    pub(crate) fn history<S: Scenario>(self) -> History {
-        History {
-            transitions: view::history::<S>(&self.stored),
+    pub(crate) fn history<S: Scenario>(self) -> ObjectResult<History> {
+        Ok(History {
+            transitions: view::transitions::<S>(&self.row).map_err(ObjectError::internal)?,
             object_id: self.id,
-        }
+        })
     }
 }
 

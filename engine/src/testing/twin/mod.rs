@@ -135,8 +135,10 @@ impl<S: Scenario> Twins<S> {
             let show = |all: &[Option<&[u8]>]| {
                 all.get(same).map(|value| {
                     value.map(|value| {
-                        self.decode::<serde_json::Value>(value)
-                            .map(|json| json.to_string())
+                        self.decode::<serde_json::Value>(value).map_or_else(
+                            |_| value.escape_ascii().to_string(),
+                            |json| json.to_string(),
+                        )
                     })
                 })
             };

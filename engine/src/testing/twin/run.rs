@@ -9,7 +9,11 @@ use std::{
     },
 };
 
-use common::{kafka::record::TopicRecord, schema::Capability};
+use common::{
+    avro::wire,
+    kafka::record::TopicRecord,
+    schema::{COMMAND_SCHEMAS, Capability, Command as _, SetPatternSilence},
+};
 
 use super::{NEW_RULES, Twins, log::is_copy};
 use crate::{
@@ -24,7 +28,7 @@ use crate::{
             timers,
         },
     },
-    testing::{Random, processor::KnownSchemas},
+    testing::{Random, command_id, processor::KnownSchemas},
     voting::{
         agents::changes::ChangeId, audit::changelog::source_record, object::Object,
         processor::ScenarioProcessor, scenario::general::Scenario,
@@ -167,7 +171,11 @@ impl<S: Scenario> Twins<S> {
             }
             let is_beside = is_mixed && faults.as_mut().is_none_or(|random| random.below(2) == 0);
             layout.store(
-                if is_beside { unqueued } else { self.layout },
+                if is_beside && !is_later_command(record.value) {
+                    unqueued
+                } else {
+                    self.layout
+                },
                 Ordering::Relaxed,
             );
             run.task = run.task.with_layout(Arc::clone(&layout));
@@ -225,4 +233,10 @@ impl<S: Scenario> Twins<S> {
         })?;
         Ok(run.output)
     }
+}
+
+/// Is this a command that came after the queue of changes? Beside an instance without the queue, it would be refused.
+fn is_later_command(value: Option<&[u8]>) -> bool {
+    let id = value.and_then(|value| Some(wire::split(value).ok()?.0));
+    (SetPatternSilence::INDEX + 1..COMMAND_SCHEMAS.len()).any(|index| Some(command_id(index)) == id)
 }

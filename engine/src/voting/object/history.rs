@@ -2,10 +2,11 @@
 //!
 //! Most objects have no history: it begins with the transition after the first verdict.
 
-use common::schema::{Action, Basis, Cause};
+use common::schema::{Basis, Cause};
 use serde::{Deserialize, Serialize};
 
 use super::CurrentState;
+pub use super::stored::{StoredCommand, StoredTransition};
 use crate::voting::votes::packed;
 
 /// Maximum number of transitions that a history keeps.
@@ -17,35 +18,55 @@ const MAX_TEXT_BYTES: usize = 200;
 
 /// A transition of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredTransition {
+pub(crate) struct HistoryEntry {
     /// Number of the transition: the object's first one is 1.
-    pub version: i64,
+    pub(crate) version: i64,
     /// When it happened, in ms since 1970.
-    pub at_ms: i64,
+    pub(crate) at_ms: i64,
     /// Index of the new verdict in [`Verdict::ALL`](common::schema::Verdict::ALL); `None` means undetermined.
-    pub verdict: Option<u8>,
+    pub(crate) verdict: Option<u8>,
     /// What the new verdict is based on.
-    pub basis: Basis,
+    pub(crate) basis: Basis,
     /// What caused the transition.
-    pub cause: Cause,
+    pub(crate) cause: Cause,
     /// The operator's command that caused it, if any.
-    pub command: Option<StoredCommand>,
+    pub(crate) command: Option<HistoryCommand>,
+}
+
+/// What an operator did to an object. Stores keep an action as its position in this enum. So only append new actions,
+/// and never reorder them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "Action", rename_all = "SCREAMING_SNAKE_CASE")]
+#[non_exhaustive]
+pub enum OperatorAction {
+    /// Set the state by an override.
+    SetState,
+    /// Ended the override.
+    ClearOverride,
+    /// Acknowledged the object.
+    Acknowledge,
+    /// Ended the acknowledgement.
+    ClearAcknowledgement,
+    /// Silenced the object.
+    Silence,
+    /// Ended the silence.
+    ClearSilence,
 }
 
 /// A command of an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredCommand {
+pub(crate) struct HistoryCommand {
     /// What the operator did.
-    pub action: Action,
+    pub(crate) action: OperatorAction,
     /// Name of the operator.
-    pub operator: Option<String>,
+    pub(crate) operator: Option<String>,
     /// The operator's reason.
-    pub note: Option<String>,
+    pub(crate) note: Option<String>,
 }
 
-impl StoredCommand {
+impl HistoryCommand {
     /// Creates a command. Long texts are cut.
-    pub(crate) fn new(action: Action, operator: Option<&str>, note: Option<&str>) -> Self {
+    pub(crate) fn new(action: OperatorAction, operator: Option<&str>, note: Option<&str>) -> Self {
         let cut = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
         Self {
             action,
@@ -55,8 +76,8 @@ impl StoredCommand {
     }
 }
 
-impl StoredTransition {
-    pub(crate) fn to(current: &CurrentState, command: Option<StoredCommand>) -> Self {
+impl HistoryEntry {
+    pub(crate) fn to(current: &CurrentState, command: Option<HistoryCommand>) -> Self {
         Self {
             version: current.version,
             at_ms: current.since_ms,
@@ -80,18 +101,31 @@ pub(crate) struct TransitionHistory {
 }
 
 impl TransitionHistory {
+    /// The transitions of an object, the newest first. Without a history, that is only the one to its state.
+    pub(crate) fn entries(
+        history: Option<&Self>,
+        current: Option<&CurrentState>,
+    ) -> Result<Vec<HistoryEntry>, String> {
+        match history {
+            Some(history) => history.transitions(),
+            None => Ok(Vec::from_iter(
+                current.map(|current| HistoryEntry::to(current, None)),
+            )),
+        }
+    }
+
     /// Adds the transition from `before` to `now` to the history of an object. `history` is `None` if the object has no
     /// history yet.
     pub(crate) fn add(
         history: &mut Option<Box<Self>>,
         before: Option<&CurrentState>,
         now: &CurrentState,
-        command: Option<StoredCommand>,
+        command: Option<HistoryCommand>,
     ) {
         let Some(before) = before else {
             // The object's row has its first state anyway.
             if command.is_some() {
-                Self::begin(history, now.since_ms).push(&StoredTransition::to(now, command));
+                Self::begin(history, now.since_ms).push(&HistoryEntry::to(now, command));
             }
             return;
         };
@@ -104,14 +138,14 @@ impl TransitionHistory {
             Some(known) => known,
             None => {
                 let begun = Self::begin(history, before.since_ms);
-                begun.push(&StoredTransition::to(before, None));
+                begun.push(&HistoryEntry::to(before, None));
                 begun
             }
         };
         if is_changed {
             known.verdict_since_ms = now.since_ms;
         }
-        known.push(&StoredTransition::to(now, command));
+        known.push(&HistoryEntry::to(now, command));
     }
 
     /// A history with one transition.
@@ -121,7 +155,7 @@ impl TransitionHistory {
             count: 0,
             packed: Vec::new(),
         });
-        history.push(&StoredTransition::to(current, None));
+        history.push(&HistoryEntry::to(current, None));
         history
     }
 
@@ -133,7 +167,7 @@ impl TransitionHistory {
         }))
     }
 
-    pub(crate) fn push(&mut self, transition: &StoredTransition) {
+    pub(crate) fn push(&mut self, transition: &HistoryEntry) {
         if self.count == MAX_TRANSITIONS {
             let mut rest = &self.packed[..];
             // These bytes were written by this code, or checked when the row was read.
@@ -150,7 +184,7 @@ impl TransitionHistory {
     }
 
     /// All transitions, the newest first.
-    pub(crate) fn transitions(&self) -> Result<Vec<StoredTransition>, String> {
+    pub(crate) fn transitions(&self) -> Result<Vec<HistoryEntry>, String> {
         let mut rest = &self.packed[..];
         let mut transitions = Vec::with_capacity(self.count);
         while !rest.is_empty() {
@@ -276,7 +310,7 @@ mod tests {
             state(2, Some(0), Basis::Votes),
             state(3, Some(1), Basis::Override),
         );
-        let command = StoredCommand::new(Action::SetState, Some("ann"), None);
+        let command = HistoryCommand::new(OperatorAction::SetState, Some("ann"), None);
         TransitionHistory::add(&mut history, Some(&calm), &attacked, Some(command));
         let mut row = Vec::new();
         history.unwrap().encode(&mut row);
@@ -287,7 +321,7 @@ mod tests {
     #[test]
     fn long_texts_are_cut() {
         let long = "ä".repeat(MAX_TEXT_BYTES);
-        let command = StoredCommand::new(Action::SetState, Some(&long), Some("short"));
+        let command = HistoryCommand::new(OperatorAction::SetState, Some(&long), Some("short"));
         assert_eq!(command.operator.unwrap().len(), MAX_TEXT_BYTES);
         assert_eq!(command.note.unwrap(), "short");
     }

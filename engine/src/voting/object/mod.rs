@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     agents::changes::ChangeId,
-    object::history::{StoredCommand, TransitionHistory},
+    object::history::{HistoryCommand, TransitionHistory},
     scenario::general::{Case, Previous, Scenario, VoteValue},
     silences::SilenceSchedule,
     votes::{
@@ -521,7 +521,7 @@ impl<S: Scenario> Object<S> {
     pub(crate) fn remember(
         &mut self,
         replaced: &Replaced,
-        command: Option<StoredCommand>,
+        command: Option<HistoryCommand>,
         upgraded: bool,
     ) {
         if let Some(now) = &self.current

@@ -3,14 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use common::schema::{Acknowledgement, Evidence, Silence};
+use common::schema::{Acknowledgement, Action, Basis, Cause, Evidence, Silence};
+use serde::{Deserialize, Serialize};
 
 use super::{
     CurrentState, Event, OverrideRow, Withdrawal,
     row::{ObjectRow, read},
     verdict_since_ms,
 };
-use crate::voting::{object::history::StoredTransition, votes::StoredVote};
+use crate::voting::{
+    object::history::{HistoryEntry, TransitionHistory},
+    votes::StoredVote,
+};
 
 /// The vote of one agent: its latest report, or the latest one about its most serious check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,6 +124,62 @@ pub struct StoredObject {
     pub slots: Vec<AgentVote>,
 }
 
+/// A transition of an object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredTransition {
+    /// Number of the transition: the object's first one is 1.
+    pub version: i64,
+    /// When it happened, in ms since 1970.
+    pub at_ms: i64,
+    /// Index of the new verdict in [`Verdict::ALL`](common::schema::Verdict::ALL); `None` means undetermined.
+    pub verdict: Option<u8>,
+    /// What the new verdict is based on.
+    pub basis: Basis,
+    /// What caused the transition.
+    pub cause: Cause,
+    /// The operator's command that caused it, if any.
+    pub command: Option<StoredCommand>,
+}
+
+/// A command of an operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredCommand {
+    /// What the operator did.
+    pub action: Action,
+    /// Name of the operator.
+    pub operator: Option<String>,
+    /// The operator's reason.
+    pub note: Option<String>,
+}
+
+impl StoredTransition {
+    /// Leaves out a command whose action is newer than [`Action`].
+    fn of(entry: HistoryEntry) -> Self {
+        const ACTIONS: [Action; 6] = [
+            Action::SetState,
+            Action::ClearOverride,
+            Action::Acknowledge,
+            Action::ClearAcknowledgement,
+            Action::Silence,
+            Action::ClearSilence,
+        ];
+        Self {
+            version: entry.version,
+            at_ms: entry.at_ms,
+            verdict: entry.verdict,
+            basis: entry.basis,
+            cause: entry.cause,
+            command: entry.command.and_then(|command| {
+                Some(StoredCommand {
+                    action: *ACTIONS.get(command.action as usize)?,
+                    operator: command.operator,
+                    note: command.note,
+                })
+            }),
+        }
+    }
+}
+
 impl StoredObject {
     /// Decodes a row.
     ///
@@ -134,11 +194,8 @@ impl StoredObject {
             votes,
             ..
         } = read(bytes)?;
-        let transitions = match (&history, &current) {
-            (Some(history), _) => history.transitions()?,
-            (None, Some(current)) => vec![StoredTransition::to(current, None)],
-            (None, None) => Vec::new(),
-        };
+        let entries = TransitionHistory::entries(history.as_ref(), current.as_ref())?;
+        let transitions = entries.into_iter().map(StoredTransition::of).collect();
         let slot = |vote: StoredVote<'_>| AgentVote {
             agent_id: String::from_utf8_lossy(vote.agent).into_owned(),
             observed_at_ms: vote.observed_at_ms,

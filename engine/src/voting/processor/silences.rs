@@ -3,11 +3,14 @@
 //! Each matching object stores its schedule, and has a timer for the next change in it. So a planned silence begins and ends
 //! like any other timed event, and reports about known objects are not compared with the patterns.
 
-use common::schema::{Action, Cause};
+use common::schema::Cause;
 
 use super::update::ObjectUpdate;
 use crate::voting::{
-    object::{Object, history::StoredCommand},
+    object::{
+        Object,
+        history::{HistoryCommand, OperatorAction},
+    },
     scenario::general::Scenario,
 };
 
@@ -24,13 +27,13 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
         if cause == Cause::Expiry {
             self.command = match after {
-                Some(one) => Some(StoredCommand::new(
-                    Action::Silence,
+                Some(one) => Some(HistoryCommand::new(
+                    OperatorAction::Silence,
                     one.operator.as_deref(),
                     one.note.as_deref(),
                 )),
                 None => (before.filter(|one| one.expires_at_ms > self.now_ms))
-                    .map(|_| StoredCommand::new(Action::ClearSilence, None, None)),
+                    .map(|_| HistoryCommand::new(OperatorAction::ClearSilence, None, None)),
             };
         }
         true

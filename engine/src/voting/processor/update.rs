@@ -12,7 +12,7 @@ use crate::{
     },
     voting::{
         agents::changes::Suppressions,
-        object::{Explanation, Object, history::StoredCommand},
+        object::{Explanation, Object, history::HistoryCommand},
         scenario::general::Scenario,
         votes::Measurement,
     },
@@ -34,7 +34,7 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     /// Can all running instances read a row with an incident? If not, only existing incidents go on.
     pub(crate) begins_incidents: bool,
     /// The operator's command that changes the object, if any. It becomes part of the object's history.
-    pub(crate) command: Option<StoredCommand>,
+    pub(crate) command: Option<HistoryCommand>,
     /// Has trouble just reached the end that its agent announced, or has an operator excluded it?
     pub(crate) has_trouble_ended: bool,
     /// Is the change a report whose agent is muted or withdrawn?

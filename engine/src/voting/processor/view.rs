@@ -20,8 +20,9 @@ use crate::{
     voting::{
         object::{
             CurrentState, Explanation, Object, OverrideRow, StoredObject, VoteOutcome,
-            class_of_row, has_incident, history::StoredTransition, is_overridden, split_class,
-            verdict_at, verdict_index, verdict_of_row,
+            class_of_row, has_incident,
+            history::{OperatorAction, StoredTransition, TransitionHistory},
+            is_overridden, split_class, verdict_at, verdict_index, verdict_of_row,
         },
         scenario::general::{Scenario, VoteValue},
         votes::{Measurement, Opinion},
@@ -254,7 +255,8 @@ pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
 
 /// A transition of an object, as the API shows it: with the name of the verdict instead of its index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Transition {
+#[serde(rename = "Transition")]
+pub struct TransitionWith<A> {
     /// Number of the transition: the object's first one is 1.
     pub version: i64,
     /// When it happened, in ms since 1970.
@@ -266,14 +268,43 @@ pub struct Transition {
     /// What caused the transition.
     pub cause: Cause,
     /// What the operator did; `None` if an agent or the time caused the transition.
-    pub action: Option<Action>,
+    pub action: Option<A>,
     /// Name of the operator.
     pub operator: Option<String>,
     /// The operator's reason.
     pub note: Option<String>,
 }
 
-/// The last transitions of an object, the newest first.
+/// A transition with an [`Action`].
+pub type Transition = TransitionWith<Action>;
+
+/// The last transitions of the object in a stored row, the newest first.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn transitions<S: Scenario>(row: &[u8]) -> Result<Vec<TransitionWith<OperatorAction>>, String> {
+    let object = Object::<S>::decode(row)?;
+    let entries = TransitionHistory::entries(object.history.as_deref(), object.current.as_ref())?;
+    let shown = entries.into_iter().map(|entry| {
+        let command = entry
+            .command
+            .map(|one| (Some(one.action), one.operator, one.note));
+        let (action, operator, note) = command.unwrap_or_default();
+        TransitionWith {
+            version: entry.version,
+            at_ms: entry.at_ms,
+            verdict: name::<S>(entry.verdict).to_owned(),
+            basis: entry.basis,
+            cause: entry.cause,
+            action,
+            operator,
+            note,
+        }
+    });
+    Ok(shown.collect())
+}
+
+/// Like [`transitions`], with only the actions of release 0.5.
 #[must_use]
 pub fn history<S: Scenario>(stored: &StoredObject) -> Vec<Transition> {
     let transition = |transition: &StoredTransition| {

@@ -21,7 +21,7 @@ use crate::{
         object::{
             CurrentState, Object, OverrideRow,
             grace::{AwaitedVote, GracePeriod},
-            history::{StoredTransition, TransitionHistory},
+            history::{HistoryEntry, TransitionHistory},
         },
         processor::repair::adopt_state,
         scenario::general::{Scenario, VoteValue as _},
@@ -280,7 +280,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         let mut stored = None;
         let history = TransitionHistory::begin(&mut stored, exported.verdict_since_ms);
         for one in exported.transitions.into_iter().rev() {
-            history.push(&StoredTransition {
+            history.push(&HistoryEntry {
                 version: one.version,
                 at_ms: one.at_ms,
                 verdict: self.verdict(&one.verdict)?,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Vocabulary;
 use crate::voting::{
-    object::{exclusions::Exclusions, history::StoredCommand},
+    object::{exclusions::Exclusions, history::HistoryCommand},
     silences::SilenceSchedule,
     votes::checks::{Events, Recurrence, Validity},
 };
@@ -139,7 +139,7 @@ pub(super) struct ExportedTransition {
     pub(super) basis: Basis,
     pub(super) cause: Cause,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) command: Option<StoredCommand>,
+    pub(super) command: Option<HistoryCommand>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -221,6 +221,7 @@ impl<A: Send + Sync + 'static> Operation<A> {
 
     /// The operation writes a command, and obeys `If-Match`.
     pub(crate) fn commands(mut self) -> Self {
+        assert_ne!(self.doc.method, Method::POST, "agents may send a POST");
         self.doc.has_if_match = true;
         self.writes()
     }

@@ -1,12 +1,15 @@
 //! Sets and ends the acknowledgement of an object.
 
-use common::schema::{Acknowledgement, Action, Cause, ClearAcknowledgement, SetAcknowledgement};
+use common::schema::{Acknowledgement, Cause, ClearAcknowledgement, SetAcknowledgement};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
     runtime::task::processor::{Failure, Reason, Rejected},
     voting::{
-        object::{Object, history::StoredCommand},
+        object::{
+            Object,
+            history::{HistoryCommand, OperatorAction},
+        },
         processor::view,
         scenario::general::Scenario,
     },
@@ -16,7 +19,7 @@ impl Apply for SetAcknowledgement {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         check_end(self.expires_at_ms)?;
         let (operator, note) = (self.operator.as_deref(), self.note.as_deref());
-        let by = StoredCommand::new(Action::Acknowledge, operator, note);
+        let by = HistoryCommand::new(OperatorAction::Acknowledge, operator, note);
         let acknowledgement = Acknowledgement {
             operator: self.operator,
             note: self.note,
@@ -29,7 +32,11 @@ impl Apply for SetAcknowledgement {
 
 impl Apply for ClearAcknowledgement {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
-        let by = StoredCommand::new(Action::ClearAcknowledgement, self.operator.as_deref(), None);
+        let by = HistoryCommand::new(
+            OperatorAction::ClearAcknowledgement,
+            self.operator.as_deref(),
+            None,
+        );
         replace(target, None, by)
     }
 }
@@ -37,7 +44,7 @@ impl Apply for ClearAcknowledgement {
 fn replace<S: Scenario>(
     target: Target<'_, '_, S>,
     acknowledgement: Option<Acknowledgement>,
-    by: StoredCommand,
+    by: HistoryCommand,
 ) -> Result<(), Failure> {
     let (mut update, objects) = target.begin_update();
     let now_ms = update.now_ms;

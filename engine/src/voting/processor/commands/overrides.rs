@@ -1,12 +1,16 @@
 //! Sets and ends the override of an object.
 
-use common::schema::{Action, Cause, ClearOverride, SetState, Verdict as _};
+use common::schema::{Cause, ClearOverride, SetState, Verdict as _};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
     runtime::task::processor::{Failure, Reason, Rejected},
     voting::{
-        object::{Object, OverrideRow, history::StoredCommand, verdict_index},
+        object::{
+            Object, OverrideRow,
+            history::{HistoryCommand, OperatorAction},
+            verdict_index,
+        },
         scenario::general::Scenario,
     },
 };
@@ -36,7 +40,11 @@ impl Apply for SetState {
             return Ok(());
         }
         let (operator, note) = (self.operator.as_deref(), self.note.as_deref());
-        update.command = Some(StoredCommand::new(Action::SetState, operator, note));
+        update.command = Some(HistoryCommand::new(
+            OperatorAction::SetState,
+            operator,
+            note,
+        ));
         object.override_ = Some(Box::new(OverrideRow {
             verdict: verdict_index(verdict),
             operator: self.operator,
@@ -52,7 +60,11 @@ impl Apply for SetState {
 impl Apply for ClearOverride {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         let (mut update, objects) = target.begin_update();
-        let by = StoredCommand::new(Action::ClearOverride, self.operator.as_deref(), None);
+        let by = HistoryCommand::new(
+            OperatorAction::ClearOverride,
+            self.operator.as_deref(),
+            None,
+        );
         let entry = objects.entry(update.key)?;
         if entry.get().is_some_and(|o| o.override_.is_some())
             && let Some(object) = entry.get_mut()

@@ -1,12 +1,15 @@
 //! Sets and ends the silence of one object.
 
-use common::schema::{Action, Cause, ClearSilence, SetSilence, Silence};
+use common::schema::{Cause, ClearSilence, SetSilence, Silence};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
     runtime::task::processor::Failure,
     voting::{
-        object::{Object, history::StoredCommand},
+        object::{
+            Object,
+            history::{HistoryCommand, OperatorAction},
+        },
         scenario::general::Scenario,
     },
 };
@@ -15,7 +18,7 @@ impl Apply for SetSilence {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         check_end(Some(self.expires_at_ms))?;
         let (operator, note) = (self.operator.as_deref(), self.note.as_deref());
-        let by = StoredCommand::new(Action::Silence, operator, note);
+        let by = HistoryCommand::new(OperatorAction::Silence, operator, note);
         let silence = Silence {
             operator: self.operator,
             note: self.note,
@@ -28,7 +31,7 @@ impl Apply for SetSilence {
 
 impl Apply for ClearSilence {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
-        let by = StoredCommand::new(Action::ClearSilence, self.operator.as_deref(), None);
+        let by = HistoryCommand::new(OperatorAction::ClearSilence, self.operator.as_deref(), None);
         replace(target, None, by)
     }
 }
@@ -37,7 +40,7 @@ impl Apply for ClearSilence {
 fn replace<S: Scenario>(
     target: Target<'_, '_, S>,
     silence: Option<Silence>,
-    by: StoredCommand,
+    by: HistoryCommand,
 ) -> Result<(), Failure> {
     let (mut update, objects) = target.begin_update();
     // A command that is processed after its expiry still ends the previous silence.
