@@ -30,10 +30,6 @@ pub(super) struct RestorePartition {
 
 /// The state of a partition's store in the restorer.
 #[derive(Default)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "there are few, and an indirection would cost time for each record"
-)]
 pub(super) enum StoreState {
     /// The restorer does not have the store open.
     #[default]

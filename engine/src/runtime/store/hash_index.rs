@@ -96,8 +96,8 @@ impl HashIndex {
         }
     }
 
-    pub(crate) fn hashes(&self) -> impl Iterator<Item = Hash> {
-        self.0.iter().map(|slot| slot.hash)
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Hash, u32)> {
+        self.0.iter().map(|slot| (slot.hash, slot.position))
     }
 
     pub(crate) fn len(&self) -> usize {

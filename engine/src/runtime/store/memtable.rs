@@ -1,21 +1,39 @@
-//! Committed rows that are not in RocksDB yet.
+//! The committed rows in memory: those that are not in RocksDB yet, and a cache of others in the room that they leave.
 //!
 //! An object that changes all the time is written to RocksDB twice a minute instead of once per epoch. After a crash,
 //! the restorer reads these rows from the changelog.
 
-use std::{mem, ops::Bound, sync::Arc};
+use std::{
+    mem,
+    ops::Bound,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use itertools::{Either, Itertools as _};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use super::{
-    KeyFilter, hash_index::Hash, keys::is_object, memory::Reservation, pending::PendingRows,
+    KeyFilter,
+    hash_index::{Hash, hash_of_row},
+    keys::is_object,
+    last_rows::cache::RowCache,
+    memory::Reservation,
+    pending::PendingRows,
     rows::RowRef,
 };
+use crate::runtime::kafka::LOOK_AHEAD;
 
 /// The filter of the keys in RocksDB may take at most one eighth of the store's memory for rows. A larger filter is
 /// dropped.
 const FILTER_PART: usize = 8;
+/// Flushed rows are cached only if there was a lookup for this many of them. Otherwise, the task has all objects that it needs.
+const ROWS_PER_LOOKUP: usize = 8;
+/// Fewer rows would leave most of their chunk of memory empty.
+const CACHED_FROM: usize = 1_000;
 /// A store is idle after this many checks without new rows. It is checked once a second, and may commit as rarely.
 const IDLE_CHECKS: u8 = 3;
 
@@ -98,6 +116,10 @@ pub(super) struct Memtables {
     active: Memtable,
     /// The memtable that is being written to RocksDB.
     frozen: Option<Arc<Memtable>>,
+    /// Has no key of the memtables.
+    cache: RowCache,
+    /// Lookups of objects that may exist, since the last flush.
+    lookups: AtomicUsize,
     /// A filter with the keys of all objects in RocksDB; `None` if not all of them are known. Without it, RocksDB would
     /// check the filter of each file for every new object.
     in_rocksdb: Option<KeyFilter>,
@@ -120,6 +142,8 @@ impl Memtables {
         Self {
             active: Memtable::default(),
             frozen: None,
+            cache: RowCache::default(),
+            lookups: AtomicUsize::new(0),
             in_rocksdb: None,
             idle_checks: 0,
             reservation,
@@ -152,8 +176,22 @@ impl Memtables {
         rows: impl Iterator<Item = RowRef<'r>>,
         checkpoint: Checkpoint,
     ) {
-        for (key, value) in rows {
-            self.active.rows.put(key, value);
+        let mut rows = rows.peekable();
+        while rows.peek().is_some() {
+            let some = SmallVec::<[_; LOOK_AHEAD]>::from_iter(rows.by_ref().take(LOOK_AHEAD));
+            let objects = some
+                .iter()
+                .map(|(key, _)| *key)
+                .filter(|key| is_object(key));
+            if !self.cache.is_empty() {
+                objects
+                    .clone()
+                    .for_each(|key| self.cache.remove(hash_of_row(key)));
+            }
+            self.active.rows.objects().prefetch(objects);
+            for (key, value) in some {
+                self.active.rows.put(key, value);
+            }
         }
         let before = self.active.checkpoint.and_then(|before| before.written);
         self.active.checkpoint = Some(Checkpoint {
@@ -179,11 +217,28 @@ impl Memtables {
                 .as_ref()
                 .is_none_or(|keys| keys.may_have(hash))
         };
-        match active.or_else(frozen) {
+        let found = match active.or_else(frozen).or_else(|| self.cache.row(hash, key)) {
             Some(row) => MemtableLookup::InMemory(row),
             None if may_exist() => MemtableLookup::MaybeInRocksDb,
-            None => MemtableLookup::Missing,
-        }
+            None => return MemtableLookup::Missing,
+        };
+        self.lookups.fetch_add(1, Ordering::Relaxed);
+        found
+    }
+
+    /// Loads the rows of these objects into the CPU cache.
+    pub(super) fn prefetch(&self, keys: &[(Hash, &[u8])]) {
+        self.active
+            .rows
+            .objects()
+            .prefetch(keys.iter().map(|(_, key)| *key));
+        self.cache.prefetch(keys.iter().map(|(hash, _)| *hash));
+    }
+
+    /// Call this before rows reach RocksDB past the memtables.
+    pub(super) fn clear_cache(&mut self) {
+        self.cache.shrink_to(0);
+        self.update_reservation();
     }
 
     /// The rows from `from` on whose key has the same first byte, sorted by key.
@@ -210,6 +265,7 @@ impl Memtables {
     /// Whether to flush early: the store is idle and uses more than half of its share,
     /// and more than half of the pool is taken.
     pub(super) fn should_flush_early(&mut self) -> bool {
+        self.update_reservation();
         self.idle_checks = self.idle_checks.saturating_add(1);
         let is_large = self.active.rows.bytes() > self.reservation.fair_share() / 2;
         self.idle_checks >= IDLE_CHECKS && is_large && self.reservation.is_short()
@@ -223,18 +279,35 @@ impl Memtables {
         self.frozen.clone()
     }
 
-    /// Removes the frozen rows from memory. Call this when they are in RocksDB.
+    /// Moves the frozen rows to the cache, or drops them. Call this when they are in RocksDB.
     pub(super) fn flushed(&mut self) {
         if let Some(flushed) = self.frozen.take() {
             self.add_to_filter(flushed.rows.objects().hashes());
+            let (lookups, rows) = (
+                mem::take(self.lookups.get_mut()),
+                flushed.rows.objects().len(),
+            );
+            let is_read = rows >= CACHED_FROM && lookups * ROWS_PER_LOOKUP >= rows;
+            if let Some(flushed) = Arc::into_inner(flushed).filter(|_| is_read) {
+                self.cache.adopt(flushed.rows.into_objects());
+                self.active
+                    .rows
+                    .objects()
+                    .hashes()
+                    .for_each(|hash| self.cache.remove(hash));
+            }
         }
         self.update_reservation();
     }
 
+    /// Also shrinks the cache if the pool is full.
     fn update_reservation(&mut self) {
         let frozen = self.frozen.as_ref().map_or(0, |rows| rows.rows.bytes());
         let filter = self.in_rocksdb.as_ref().map_or(0, KeyFilter::bytes);
         let bytes = self.active.rows.bytes() + frozen + filter;
-        self.reservation.set(bytes);
+        self.reservation.set(bytes + self.cache.bytes());
+        self.cache
+            .shrink_to(self.reservation.limit().saturating_sub(bytes));
+        self.reservation.set(bytes + self.cache.bytes());
     }
 }

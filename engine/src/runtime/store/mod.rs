@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         OnceLock,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -23,6 +23,8 @@ use keys::{NAMED, is_object};
 use memtable::{MemtableLookup, Memtables};
 use meta::{COMPLETE, NEVER};
 use rows::RowRef;
+
+use crate::runtime::kafka::LOOK_AHEAD;
 
 mod counts;
 pub mod digest;
@@ -42,6 +44,7 @@ pub mod rows;
 mod running_digest;
 mod secondary_index;
 mod shared;
+mod table_file;
 #[cfg(test)]
 pub(crate) mod tests;
 mod write;
@@ -62,6 +65,9 @@ pub use shared::StoreResources;
 const MAX_SCANNED: usize = 1_000;
 /// Number of rows that RocksDB looks up together. It divides larger requests into parts of this size.
 const ROWS_AT_ONCE: usize = 32;
+/// Only one in this many batches of lookups fills the block cache. That is enough for indexes and filters. Nobody asks for the block of
+/// a row again, because the row is about to be replaced.
+const BATCHES_PER_FILL: u64 = 8;
 /// After this number of damaged stores, the disk counts as failing.
 const MAX_DAMAGED: usize = 10;
 /// Name of the file that marks a store as damaged, and says why.
@@ -79,6 +85,8 @@ pub struct Store {
     /// Whether RocksDB has changes that are not on disk.
     dirty: AtomicBool,
     flushed: Mutex<Instant>,
+    /// The number of batches that were looked up in RocksDB.
+    batches: AtomicU64,
     /// When the store last was complete, in ms since 1970.
     complete_ms: AtomicI64,
     /// The value of `complete_ms` that was last written to disk.
@@ -127,6 +135,7 @@ impl Store {
             complete_ms: AtomicI64::new(NEVER),
             complete_on_disk_ms: AtomicI64::new(NEVER),
             damage: OnceLock::new(),
+            batches: AtomicU64::new(0),
         };
         store.check_identity(application_id, partition)?;
         store.remove_unfinished_file()?;
@@ -175,26 +184,42 @@ impl Store {
         mut visit: impl FnMut(Hash, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<(), StoreError> {
         let mut on_disk = Vec::new();
-        for (hash, key) in keys {
-            let goes_on = match self.memtables().object(hash, key) {
-                MemtableLookup::InMemory(row) => visit(hash, key, row),
-                MemtableLookup::Missing => visit(hash, key, None),
-                MemtableLookup::MaybeInRocksDb => {
-                    on_disk.push((hash, key));
-                    true
+        let keys = Vec::from_iter(keys);
+        for some in keys.chunks(LOOK_AHEAD) {
+            let memtables = self.memtables();
+            memtables.prefetch(some);
+            for (hash, key) in some.iter().copied() {
+                let goes_on = match memtables.object(hash, key) {
+                    MemtableLookup::InMemory(row) => visit(hash, key, row),
+                    MemtableLookup::Missing => visit(hash, key, None),
+                    MemtableLookup::MaybeInRocksDb => {
+                        on_disk.push((hash, key));
+                        true
+                    }
+                };
+                if !goes_on {
+                    return Ok(());
                 }
-            };
-            if !goes_on {
-                return Ok(());
             }
+        }
+        if on_disk.is_empty() {
+            return Ok(());
         }
         on_disk.sort_unstable_by_key(|(_, key)| *key);
         on_disk.dedup();
         let family = self.db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
         let family = family.expect("the store has opened it");
+        let mut options = ReadOptions::default();
         for some in on_disk.chunks(ROWS_AT_ONCE) {
+            options.fill_cache(
+                self.batches
+                    .fetch_add(1, Ordering::Relaxed)
+                    .is_multiple_of(BATCHES_PER_FILL),
+            );
             let keys = some.iter().map(|(_, key)| *key);
-            let rows = self.db.batched_multi_get_cf(&family, keys, true);
+            let rows = self
+                .db
+                .batched_multi_get_cf_opt(&family, keys, true, &options);
             for ((hash, key), row) in some.iter().zip(rows) {
                 if !visit(*hash, key, row.map_err(|e| self.error(e))?.as_deref()) {
                     return Ok(());

@@ -46,6 +46,10 @@ impl PendingRows {
         }
     }
 
+    pub(crate) fn into_objects(self) -> LastRows {
+        self.objects
+    }
+
     pub(crate) fn objects(&self) -> &LastRows {
         &self.objects
     }

@@ -1,16 +1,14 @@
 //! Writes rows into memory, from there into RocksDB, and from there to disk.
 
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
     sync::atomic::Ordering,
     thread,
     time::{Duration, Instant},
 };
 
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
-use rocksdb::{IngestExternalFileOptions, SstFileWriter, WriteBatch, WriteOptions};
-use rustix::fs::Advice;
+use rocksdb::{IngestExternalFileOptions, WriteBatch, WriteOptions};
 
 use super::{
     ClassChange, Store, StoreError,
@@ -20,6 +18,7 @@ use super::{
     memtable::{Checkpoint, Memtable, Memtables},
     meta::{as_rows, meta_rows},
     rows::{RowRef, Rows},
+    table_file::TableFile,
 };
 
 /// Memtables with at least this number of rows are written as an SST file that RocksDB ingests, which is cheaper than
@@ -124,6 +123,7 @@ impl Store {
                 break;
             };
             self.write_memtable(&frozen, complete_ms)?;
+            drop(frozen);
             self.memtables_mut().flushed();
         }
         Ok(())
@@ -228,6 +228,7 @@ impl Store {
     ) -> Result<(), StoreError> {
         // Rows in memory are older than the ingested ones, so they must reach RocksDB first.
         self.write_memtables()?;
+        self.memtables_mut().clear_cache();
         let checkpoint = Checkpoint {
             position,
             written: None,
@@ -260,24 +261,16 @@ impl Store {
             .shared
             .file_options(&self.path)
             .map_err(|e| self.error(e))?;
-        let mut writer = SstFileWriter::create(&file_options);
-        let written = writer.open(&path).and_then(|()| {
-            put_all(&mut writer, as_rows(&meta_rows(checkpoint, complete_ms)))?;
-            put_all(&mut writer, rows)?;
-            writer.finish()
-        });
-        // Open the file now, because RocksDB renames it when it ingests it.
-        let file = File::open(&path);
+        let mut file = TableFile::create(self, &file_options, &path)?;
+        file.put_all(as_rows(&meta_rows(checkpoint, complete_ms)))?;
+        file.put_all(rows)?;
+        file.finish()?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        let ingested = written.and_then(|()| {
-            self.db
-                .ingest_external_file_opts(&options, vec![path.as_path()])
-        });
+        let ingested = self
+            .db
+            .ingest_external_file_opts(&options, vec![path.as_path()]);
         ingested.map_err(|e| self.error(e))?;
-        if let Err(error) = file.and_then(|file| keep_in_page_cache(&file)) {
-            tracing::debug!(%error, "cannot keep a new SST file in the page cache");
-        }
         self.complete_on_disk_ms
             .store(complete_ms, Ordering::Release);
         Ok(())
@@ -315,23 +308,4 @@ impl Drop for Store {
             tracing::debug!(store = %self.path.display(), %error, "closed without its last rows");
         }
     }
-}
-
-/// Keeps a new file in the page cache. RocksDB asks the system to drop it from there after writing. But most lookups go
-/// to the newest files, and each would have to read from the disk.
-fn keep_in_page_cache(file: &File) -> io::Result<()> {
-    Ok(rustix::fs::fadvise(file, 0, None, Advice::WillNeed)?)
-}
-
-fn put_all<'r>(
-    writer: &mut SstFileWriter<'_>,
-    rows: impl IntoIterator<Item = (impl AsRef<[u8]>, Option<&'r [u8]>)>,
-) -> Result<(), rocksdb::Error> {
-    for (key, value) in rows {
-        match value {
-            Some(value) => writer.put(key, value)?,
-            None => writer.delete(key)?,
-        }
-    }
-    Ok(())
 }

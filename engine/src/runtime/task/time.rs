@@ -234,9 +234,11 @@ impl<P: Processor> Task<P> {
     /// Returns the number of timers that have fired.
     fn fire_batch(&mut self, until_ms: i64, limit: usize) -> Result<usize, Failure> {
         let due = self.timers.take_due(until_ms, limit)?;
-        if let Some(upcoming) = self.timers.newly_read() {
-            let due = due.iter().map(|(_, key)| &key[..]);
-            self.objects.preload(due.chain(upcoming))?;
+        let keys = due.iter().map(|(_, key)| &key[..]);
+        if !self.objects.keeps_objects() {
+            self.objects.preload(keys)?;
+        } else if let Some(upcoming) = self.timers.newly_read() {
+            self.objects.preload(keys.chain(upcoming))?;
         }
         for some in due.chunks(LOOK_AHEAD) {
             self.objects.prefetch(some.iter().map(|(_, key)| &key[..]));

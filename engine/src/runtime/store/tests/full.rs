@@ -61,7 +61,7 @@ fn an_ingest_that_does_not_fit_changes_nothing() {
     let error = store.ingest([(&b"oa"[..], None)], 9).unwrap_err();
     assert_eq!(error.trouble(), StoreFault::NoSpace, "{error}");
     assert_eq!(store.position().unwrap(), 7);
-    // RocksDB has removed the link to `/dev/full`, so that the next ingest succeeds.
+    // The store has removed the link to `/dev/full`, so that the next ingest succeeds.
     assert!(!table.is_symlink());
     store.ingest([(&b"oa"[..], None)], 9).unwrap();
     assert_eq!(store.get(b"oa").unwrap(), None);

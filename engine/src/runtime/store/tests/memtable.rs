@@ -194,3 +194,82 @@ fn an_idle_store_with_many_rows_makes_room_for_others() {
     }
     assert_eq!([0, 1, 2].map(on_disk), [0, 1, 0]);
 }
+
+/// Reads and replaces all rows in turn, five times, and flushes after each turn. Returns the percentage of the last turn's reads that memory has answered.
+fn in_turns(store: &Store, objects: usize) -> usize {
+    let mut hits = 0;
+    for turn in 0..5_u8 {
+        hits = 0;
+        for first in (0..objects).step_by(100) {
+            let keys = (first..first + 100).map(|at| row_key(OBJECT, &at.to_be_bytes()));
+            let rows = Vec::from_iter(keys.map(|key| (key, Some(vec![turn; 2_000]))));
+            for (key, _) in &rows {
+                hits += usize::from(matches!(
+                    store.memtables().object(hash_of_row(key), key),
+                    MemtableLookup::InMemory(_)
+                ));
+                assert!(
+                    store.get(key).unwrap() == turn.checked_sub(1).map(|last| vec![last; 2_000])
+                );
+            }
+            store.apply_rows(&rows, 1).unwrap();
+        }
+        store.flush().unwrap();
+    }
+    100 * hits / objects
+}
+
+#[test]
+fn memory_keeps_most_rows_even_if_they_do_not_all_fit() {
+    // There is room for about 7,700 rows.
+    for (objects, hits) in [(5_000, 99..=100), (8_500, 50..=95)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(&StoreResources::on_disk(24 << 20), dir.path(), "app", 0).unwrap();
+        let found = in_turns(&store, objects);
+        assert!(hits.contains(&found), "{objects} objects: {found} %");
+    }
+}
+
+#[test]
+fn a_cached_row_hides_no_newer_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(&StoreResources::on_disk(24 << 20), dir.path(), "app", 0).unwrap();
+    assert!(in_turns(&store, 1_000) >= 99);
+    let [deleted, ingested] = [0_usize, 1].map(|at| row_key(OBJECT, &at.to_be_bytes()));
+    store.apply([(&deleted[..], None)], 2, None).unwrap();
+    store.flush().unwrap();
+    assert_eq!(store.get(&deleted).unwrap(), None);
+    store.ingest([(&ingested, Some(&b"new"[..]))], 3).unwrap();
+    assert_eq!(store.get(&ingested).unwrap().unwrap(), b"new");
+}
+
+#[test]
+fn a_row_that_changes_during_a_flush_is_not_cached() {
+    let mut tables = Memtables::new(memory::MemoryPool::of(1 << 30).open());
+    let keys = Vec::from_iter((0..1_000_u32).map(|at| row_key(OBJECT, &at.to_be_bytes())));
+    let is_in_memory = |tables: &Memtables, key: &[u8]| {
+        matches!(
+            tables.object(hash_of_row(key), key),
+            MemtableLookup::InMemory(_)
+        )
+    };
+    let checkpoint = Checkpoint {
+        position: 1,
+        written: None,
+        digest: None,
+    };
+    tables.put(
+        keys.iter().map(|key| (&key[..], Some(&b"old"[..]))),
+        checkpoint,
+    );
+    assert!(keys.iter().all(|key| is_in_memory(&tables, key)));
+    tables.freeze();
+    tables.put([(&keys[0][..], None)].into_iter(), checkpoint);
+    tables.flushed();
+    tables.freeze();
+    tables.flushed();
+    assert_eq!(
+        [0, 1].map(|at| is_in_memory(&tables, &keys[at])),
+        [false, true]
+    );
+}

@@ -9,6 +9,7 @@ use std::{hint::black_box, sync::Arc};
 use smallvec::SmallVec;
 
 use chunked_vec::ChunkedVec;
+use sample::Sample;
 
 use crate::runtime::{
     kafka::LOOK_AHEAD,
@@ -26,6 +27,7 @@ use crate::runtime::{
 };
 
 mod chunked_vec;
+mod sample;
 
 /// Estimated memory of an entry in the hash index, in bytes.
 const ENTRY_BYTES: usize = 16;
@@ -114,6 +116,9 @@ pub struct Objects<V> {
     /// Keys evicted since the last epoch was closed. Only these keys are looked up in the epoch that is being
     /// committed: all other objects of that epoch are still in the cache.
     evicted: KeyFilter,
+    sample: Sample,
+    /// The entries before this position are all in the sample.
+    sampled: u32,
 }
 
 impl<V: Value> Objects<V> {
@@ -134,6 +139,8 @@ impl<V: Value> Objects<V> {
             reservation: pool.open(),
             clock_hand: 0,
             evicted: KeyFilter::default(),
+            sample: Sample::default(),
+            sampled: 0,
         }
     }
 
@@ -141,6 +148,7 @@ impl<V: Value> Objects<V> {
     ///
     /// # Errors
     /// Fails if the store fails or the stored value cannot be decoded.
+    #[inline]
     pub fn entry(&mut self, key: &[u8]) -> Result<&mut Entry<V>, StoreError> {
         let hash = hash(key);
         let entries = &self.entries;
@@ -230,6 +238,11 @@ impl<V: Value> Objects<V> {
             .collect()
     }
 
+    /// Do objects outlast their epoch?
+    pub(crate) fn keeps_objects(&self) -> bool {
+        !self.sample.is_alone()
+    }
+
     /// Were objects missing in the cache lately? If not, [`Self::preload`] would only cost time.
     pub(crate) fn has_misses(&self) -> bool {
         self.has_admitted || self.admitted_bytes > 0
@@ -263,6 +276,7 @@ impl<V: Value> Objects<V> {
     /// Adds an entry with the result of [`Self::load`], and returns its position.
     fn insert(&mut self, hash: Hash, row: Key, loaded: Option<(V, u64)>) -> u32 {
         let (value, digest) = loaded.unzip();
+        self.sample.note_miss(hash, value.is_some());
         let class = value.as_ref().and_then(V::class);
         let slot = self.entries.len();
         let mut entry = Entry {
@@ -305,6 +319,7 @@ impl<V: Value> Objects<V> {
             for (_, slot) in touched {
                 let entry = &mut self.entries[*slot];
                 entry.row_bytes = 0;
+                self.sample.note_use(entry.hash);
                 if std::mem::take(&mut entry.dirty) {
                     entry.write(digest, rows);
                     class_changes.extend(entry.change_class(rows.len()));
@@ -323,7 +338,11 @@ impl<V: Value> Objects<V> {
         self.evicted = KeyFilter::default();
         self.shrink();
         self.reservation.set(self.bytes);
-        self.available_bytes = self.reservation.available();
+        self.available_bytes = if self.keeps_objects() {
+            self.reservation.available()
+        } else {
+            0
+        };
         class_changes
     }
 
@@ -350,7 +369,16 @@ impl<V: Value> Objects<V> {
     /// experiment with the Multics system", 1968). No change is lost, because this runs right after an epoch was
     /// closed: each value is in that epoch or in the store.
     fn shrink(&mut self) {
-        let limit = self.reservation.limit();
+        let mut limit = self.reservation.limit();
+        self.sample.close_epoch(self.bytes > limit);
+        if self.sample.is_alone() {
+            limit = self.reservation.fair_share() / sample::ONE_IN;
+            for slot in (self.sampled..self.entries.len()).rev() {
+                if !sample::includes(self.entries[slot].hash) {
+                    self.evict(slot);
+                }
+            }
+        }
         while self.bytes > limit && !self.entries.is_empty() {
             if self.clock_hand >= self.entries.len() {
                 self.clock_hand = 0;
@@ -362,6 +390,11 @@ impl<V: Value> Objects<V> {
                 self.evict(self.clock_hand);
             }
         }
+        self.sampled = if self.sample.is_alone() {
+            self.entries.len()
+        } else {
+            0
+        };
         if self.slots.capacity() > 4 * self.slots.len().max(LOOK_AHEAD) {
             self.slots.shrink_to(2 * self.slots.len());
         }
@@ -390,6 +423,7 @@ impl<V: Value> Objects<V> {
         self.staged = None;
         self.slots.clear();
         self.entries.clear();
+        self.sampled = 0;
         self.evicted = KeyFilter::default();
         self.touched.clear();
         (self.touched_bytes, self.admitted_bytes) = (0, 0);

@@ -263,3 +263,33 @@ fn an_idle_cache_shrinks_for_a_busy_one() {
     assert_eq!(busy.entries.len(), 24);
     assert!(quiet.entries.len() < 24 && quiet.bytes + busy.bytes <= 40 << 10);
 }
+
+#[test]
+fn a_cache_that_rarely_hits_frees_its_memory_until_it_would_hit_again() {
+    let shared = StoreResources::in_memory().unwrap();
+    let store = Arc::new(Store::open(&shared, Path::new("/sample"), "objects", 0).unwrap());
+    let row = |key: u32| (row_key(OBJECT, &key.to_be_bytes()), Some(vec![0; 100]));
+    store
+        .apply_rows(&Vec::from_iter((0..40_000).map(row)), 1)
+        .unwrap();
+    let mut objects = Objects::<Text>::new(store, &MemoryPool::of(1 << 20));
+    for (keys, cached) in [(40_000, 1..300), (1_000, 1_000..1_300)] {
+        for step in 1..=40_000_u32 {
+            assert!(
+                objects
+                    .entry(&(step % keys).to_be_bytes())
+                    .unwrap()
+                    .get()
+                    .is_some()
+            );
+            if step % 500 == 0 {
+                objects.close_epoch(&mut 0, &mut Rows::default());
+            }
+        }
+        assert!(
+            cached.contains(&objects.entries.len()),
+            "{} of {keys}",
+            objects.entries.len()
+        );
+    }
+}

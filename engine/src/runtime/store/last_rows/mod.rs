@@ -13,6 +13,8 @@ use super::{
 };
 use crate::runtime::kafka::LOOK_AHEAD;
 
+pub(super) mod cache;
+
 /// Chunk size. A single growing buffer would be copied when it is reallocated, and briefly need twice the memory.
 const CHUNK: usize = GRAINS as usize * GRAIN;
 /// Position and size of each record are multiples of this number of bytes, so that a new record often fits into the
@@ -47,17 +49,7 @@ impl LastRows {
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let found = keys.filter_map(|key| self.by_key.prefetch(hash_of_row(key)));
         let rows: SmallVec<[At; LOOK_AHEAD]> = found.map(At).collect();
-        self.prefetch_rows(&rows);
-    }
-
-    fn prefetch_rows(&self, rows: &[At]) {
-        for at in rows {
-            black_box(self.records.row(*at));
-        }
-        for at in rows {
-            let (key, value) = self.records.get(*at);
-            black_box(value.map_or(key.len(), prefetch));
-        }
+        self.records.prefetch(&rows);
     }
 
     /// Adds or replaces a row; `None` deletes it.
@@ -99,7 +91,7 @@ impl LastRows {
     }
 
     pub(crate) fn hashes(&self) -> impl Iterator<Item = Hash> {
-        self.by_key.hashes()
+        self.by_key.iter().map(|(hash, _)| hash)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -149,7 +141,7 @@ impl LastRows {
         indexes.chunks(LOOK_AHEAD).flat_map(|indexes| {
             let at = indexes.iter().map(|index| self.rows[*index as usize]);
             let rows: SmallVec<[At; LOOK_AHEAD]> = at.collect();
-            self.prefetch_rows(&rows);
+            self.records.prefetch(&rows);
             rows.into_iter().map(|at| self.records.get(at))
         })
     }
@@ -217,6 +209,16 @@ impl Head {
 }
 
 impl Records {
+    fn prefetch(&self, rows: &[At]) {
+        for at in rows {
+            black_box(self.row(*at));
+        }
+        for at in rows {
+            let (key, value) = self.get(*at);
+            black_box(value.map_or(key.len(), prefetch));
+        }
+    }
+
     /// Adds a record. `row` is the record's index in [`LastRows`].
     fn add(&mut self, row: u32, key: &[u8], value: Option<&[u8]>) -> At {
         let len = Head::BYTES + key.len() + value.map_or(0, <[u8]>::len);
