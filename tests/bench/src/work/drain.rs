@@ -2,7 +2,7 @@
 //!
 //! The measurement begins when the first record is processed, so the start of the process does not count. The JVM of
 //! Kafka Streams has not compiled much code by then. So the second half is also measured on its own. The measurement
-//! ends when the last record is committed.
+//! ends when the last record is committed, and the last due timer has fired.
 
 use std::fs;
 use std::path::Path;
@@ -69,10 +69,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
         ] {
             let in_memory = streams.clone().in_memory();
             for (variant, seconds) in [(&shipped, 35.0), (&streams, 85.0), (&in_memory, 65.0)] {
-                let plan = Plan {
-                    expires: true,
-                    ..Plan::new(variant, load)
-                };
+                let plan = Plan::new(variant, load).expiring();
                 run.step(("drain", case, round), variant, seconds, plan.drain(lab))
                     .await?;
             }
@@ -149,6 +146,11 @@ impl<'v> Plan<'v> {
     pub(crate) fn after(mut self, before: Load) -> Self {
         self.load = self.load.after(&before);
         self.before = Some(before);
+        self
+    }
+
+    pub(crate) fn expiring(mut self) -> Self {
+        self.expires = true;
         self
     }
 
@@ -241,7 +243,7 @@ async fn watch(
     rss_mib.clear();
     reached(instance, before + reports, &mut rss_mib).await?;
     backlog_committed(app, instance, before + reports, TIMEOUT).await?;
-    let ended = Moment::now(instance, before + reports)?;
+    let ended = timers_fired(instance, before + reports).await?;
     let broker = broker.zip(lab.broker().await?);
     rss_mib.push(ended.usage.rss_mib as f64);
     Ok(Watched {
@@ -250,6 +252,27 @@ async fn watch(
         ended,
         broker,
         rss_mib,
+    })
+}
+
+/// The moment after which no timer has fired for a second. Kafka Streams fires its timers before it commits a record.
+async fn timers_fired(instance: &Instance, records: u64) -> Result<Moment> {
+    let mut last = Moment::now(instance, records)?;
+    let Instance::Ours(service) = instance else {
+        return Ok(last);
+    };
+    let mut fired = 0.0;
+    while last.at.elapsed() < Duration::from_secs(1) {
+        let now = service.metrics().await?.sum("timers_fired_total", &[]);
+        if now > fired {
+            (fired, last) = (now, Moment::now(instance, records)?);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    // The CPU time includes the commit of their results.
+    Ok(Moment {
+        usage: instance.usage()?,
+        ..last
     })
 }
 

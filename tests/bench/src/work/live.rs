@@ -168,7 +168,7 @@ impl LiveLoad {
                 freshness_s,
             } => {
                 let sent = block_in_place(|| fill(&sender, traffic, objects, freshness_s))?;
-                all_committed(app, TIMEOUT).await?;
+                all_committed(app, 3 * TIMEOUT).await?;
                 disk_is_quiet();
                 (sent, common::now_ms())
             }

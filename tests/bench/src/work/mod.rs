@@ -17,6 +17,7 @@ pub mod notifier;
 pub mod requests;
 pub mod restore;
 pub mod silences;
+pub mod sizes;
 pub mod takeover;
 pub mod tune;
 pub mod uneven;
@@ -62,6 +63,8 @@ pub enum Work {
     Events,
     /// Alarms come while silences and mutes reach all objects; not part of a whole run
     Silences,
+    /// Fleets and backlogs of 100,000 to 4,000,000 objects; not part of a whole run
+    Sizes,
 }
 
 impl Work {
@@ -102,6 +105,7 @@ impl Work {
             Self::Export => "export",
             Self::Events => "events",
             Self::Silences => "silences",
+            Self::Sizes => "sizes",
         }
     }
 
@@ -134,6 +138,7 @@ impl Work {
             Self::Export => export::SECONDS,
             Self::Events => (0.0, events::SECONDS),
             Self::Silences => (0.0, silences::SECONDS),
+            Self::Sizes => (0.0, sizes::SECONDS),
         };
         let before = match self {
             _ if !has_before => 0.0,
@@ -141,9 +146,12 @@ impl Work {
             Self::Drain => 40.0,
             Self::Takeover => round / 3.0,
             Self::Uneven | Self::Idle | Self::Latency | Self::Growth => round / 2.0,
-            Self::Restore | Self::Distance | Self::Requests | Self::Export | Self::Silences => {
-                round
-            }
+            Self::Restore
+            | Self::Distance
+            | Self::Requests
+            | Self::Export
+            | Self::Silences
+            | Self::Sizes => round,
             Self::Notifier | Self::List | Self::Backtest | Self::Events => 0.0,
         };
         once + (round + before) * rounds as f64
@@ -171,6 +179,7 @@ impl Work {
             Self::Export => export::run(run).await,
             Self::Events => events::run(run).await,
             Self::Silences => silences::run(run).await,
+            Self::Sizes => sizes::run(run).await,
         }
     }
 }
