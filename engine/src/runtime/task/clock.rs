@@ -21,7 +21,7 @@ const STEADY_MS: i64 = 3 * MAX_GAP_MS;
 const MIN_REMEMBERED_MS: i64 = 5 * 60_000;
 
 /// A record that only lets time pass. Its schema is [`common::schema::TICK`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tick {
     pub(crate) partition: i32,
     /// The wall clock of the instance that wrote the tick.
@@ -41,6 +41,11 @@ impl Tick {
         value
     }
 
+    /// The form for a header. Some consumers fail at a header that is not text.
+    pub(crate) fn to_json(self) -> String {
+        serde_json::json!(self).to_string()
+    }
+
     /// Is this a tick whose header was dropped by a tool that has copied the topic?
     pub(crate) fn is_stripped(record: &SourceRecord<'_>) -> bool {
         record.key == Some(Self::KEY) && record.value.is_none()
@@ -52,7 +57,9 @@ impl Tick {
         if record.key != Some(Self::KEY) {
             return None;
         }
-        let (_, datum) = wire::split(record.value?).ok()?;
+        let Ok((_, datum)) = wire::split(record.value?) else {
+            return serde_json::from_slice(record.value?).ok();
+        };
         // Postcard encodes signed numbers and booleans as Avro does.
         let (tick, rest) = postcard::take_from_bytes(datum).ok()?;
         rest.is_empty().then_some(tick)
@@ -250,5 +257,17 @@ mod tests {
         assert_eq!(read(b"site", &value), None);
         assert_eq!(read(Tick::KEY, &longer), None);
         assert_eq!(read(Tick::KEY, &value[..8]), None);
+    }
+
+    #[test]
+    fn the_header_of_a_tick_is_text() {
+        let text = FIRST.to_json();
+        let record = SourceRecord {
+            offset: 0,
+            timestamp_ms: None,
+            key: Some(Tick::KEY),
+            value: Some(text.as_bytes()),
+        };
+        assert_eq!(Tick::of(&record), Some(FIRST));
     }
 }

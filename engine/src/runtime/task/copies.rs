@@ -1,5 +1,7 @@
 //! Records that a task does not process, but copies: to the partition of their key, or to the dead letters.
 
+use std::sync::Once;
+
 use common::{kafka::partitioner::partition_of, schema::Capability};
 
 use super::{
@@ -90,6 +92,13 @@ impl<P: Processor> Task<P> {
 
     /// Forwards a record that was written to the wrong partition to its own partition, unchanged.
     pub(super) fn forward(&mut self, record: &TaskRecord<'_>, partition: u32) {
+        static WARNED: Once = Once::new();
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "a record on the wrong partition is forwarded; after an outage of the service, such records can be too late to count: \
+                 set partitioner=murmur2_random in producers that use librdkafka"
+            );
+});
         metrics::counter!(MISROUTED_RECORDS).increment(1);
         self.push_copy(
             record,

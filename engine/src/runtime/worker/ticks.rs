@@ -89,7 +89,8 @@ pub(super) fn start_writer(
                 .partition(tick.partition)
                 .key(Tick::KEY);
             let record = if Capability::TicksInHeaders.is_in(layout.load(Ordering::Relaxed)) {
-                let (key, value) = (kafka::tick::HEADER, Some(&value));
+                let text = tick.to_json();
+                let (key, value) = (kafka::tick::HEADER, Some(&text));
                 record.headers(OwnedHeaders::new().insert(Header { key, value }))
             } else {
                 record.payload(&value[..])

@@ -146,7 +146,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             expires_at_ms.is_some(),
         );
         if expires_at_ms.is_none() {
-            self.count_late(opinion, now_ms);
+            self.count_late(opinion, now_ms, update.is_copy);
             object.prune();
         } else if self.threshold.is_reached_by(opinion.verdict) && !is_excluded {
             self.note_trouble(&update, object, position, report, opinion);
@@ -279,7 +279,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             .as_ref()
             .is_some_and(|one| one.last_end_ms() <= now_ms)
         {
-            self.count_late(opinion, now_ms);
+            self.count_late(opinion, now_ms, update.is_copy);
             return Ok(());
         }
         let admit = |object: &Object<S>| {
@@ -331,7 +331,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         );
         update.has_trouble_ended = applied.has_trouble_ended;
         match applied.is_trouble {
-            None => self.count_late(opinion, now_ms),
+            None => self.count_late(opinion, now_ms, update.is_copy),
             Some(_) if is_excluded => {}
             Some(true) if applied.is_new_outage => update.begin_new_outage(object),
             Some(true) => self.note_trouble(update, object, applied.position, report, opinion),
@@ -340,7 +340,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 if applied.has_trouble_ended
                     && update.clock.outages_at(now_ms).next().is_some() =>
             {
-                self.count_late(opinion, now_ms);
+                self.count_late(opinion, now_ms, update.is_copy);
             }
             Some(false) => {}
         }
@@ -370,15 +370,17 @@ impl<S: Scenario> ScenarioProcessor<S> {
 
     /// Counts a report that is too old for a vote. Logs one such report a minute.
     #[cold]
-    fn count_late(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64) {
+    fn count_late(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64, is_copy: bool) {
+        let why = if is_copy {
+            "the report was older than --freshness when it was forwarded: check the agent's partitioner and clock"
+        } else {
+            "the report is older than --freshness: check the agent's clock"
+        };
         self.counters.late.increment(1);
         // After an outage of Kafka, very many reports are late. So note at most one in each ms.
         if self.late_added_ms.replace(now_ms) != now_ms {
             if let Some(activity) = &self.activity {
-                activity.lost(
-                    opinion.agent_id,
-                    "the report is older than --freshness: check the agent's clock",
-                );
+                activity.lost(opinion.agent_id, why);
             }
             self.late.add(LateReport {
                 agent_id: opinion.agent_id.to_owned(),
@@ -396,6 +398,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 agent_id = opinion.agent_id,
                 object_id = opinion.object_id,
                 is_trouble,
+                was_forwarded = is_copy,
                 age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,
                 "a report is older than --freshness and does not count: the agent's clock is behind, or the report \
                  has reached Kafka late"

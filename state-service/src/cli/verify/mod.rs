@@ -205,7 +205,14 @@ fn known_rules<'c, S: Scenario>(
         .windows(2)
         .filter(|pair| pair[1].started_ms >= config.since)
     {
-        summary.rules_changed(&pair[0], &pair[1]);
+        let [old, new] = [0, 1].map(|at| {
+            archived
+                .get(&pair[at].rules.spelling())
+                .map_or(0, RuleFlags::meaning)
+        });
+        if old == 0 || old != new {
+            summary.rules_changed(&pair[0], &pair[1]);
+        }
     }
     let codecs =
         Codecs::new(encoder(schema::STATE)?)?.with_archive(encoder(schema::INCIDENT_EVENT)?);
