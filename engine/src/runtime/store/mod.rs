@@ -295,6 +295,10 @@ impl Store {
         Ok(None)
     }
 
+    pub(crate) fn is_on_disk(&self) -> bool {
+        self.shared.on_disk
+    }
+
     /// Description of the damage that a read or write of this store has found; `None` if the store can be used.
     pub(crate) fn damage(&self) -> Option<&str> {
         self.damage.get().map(String::as_str)

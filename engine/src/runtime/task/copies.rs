@@ -93,12 +93,15 @@ impl<P: Processor> Task<P> {
     /// Forwards a record that was written to the wrong partition to its own partition, unchanged.
     pub(super) fn forward(&mut self, record: &TaskRecord<'_>, partition: u32) {
         static WARNED: Once = Once::new();
-        WARNED.call_once(|| {
-            tracing::warn!(
-                "a record on the wrong partition is forwarded; after an outage of the service, such records can be too late to count: \
-                 set partitioner=murmur2_random in producers that use librdkafka"
-            );
-});
+        // `backtest` and `verify` have their stores in memory, and write nothing.
+        if self.store.is_on_disk() {
+            WARNED.call_once(|| {
+                tracing::warn!(
+                    "a record on the wrong partition is forwarded; after an outage of the service, such records can be too late to \
+                     count: set partitioner=murmur2_random in producers that use librdkafka"
+                );
+            });
+        }
         metrics::counter!(MISROUTED_RECORDS).increment(1);
         self.push_copy(
             record,
