@@ -1,6 +1,6 @@
 //! The committed rows in memory: those that are not in RocksDB yet, and a cache of others in the room that they leave.
 //!
-//! An object that changes all the time is written to RocksDB twice a minute instead of once per epoch. After a crash,
+//! An object that changes all the time is written to RocksDB once per flush instead of once per epoch. After a crash,
 //! the restorer reads these rows from the changelog.
 
 use std::{
@@ -18,6 +18,7 @@ use smallvec::SmallVec;
 
 use super::{
     KeyFilter,
+    flush_schedule::Unflushed,
     hash_index::{Hash, hash_of_row},
     keys::is_object,
     last_rows::cache::RowCache,
@@ -56,6 +57,8 @@ pub(super) struct Memtable {
     /// Indexes of the objects, sorted by key, as of the last call of [`Memtable::order`].
     order: Mutex<Arc<Vec<u32>>>,
     checkpoint: Option<Checkpoint>,
+    /// See [`Unflushed::changes`].
+    changes: usize,
 }
 
 impl Memtable {
@@ -190,6 +193,7 @@ impl Memtables {
             }
             self.active.rows.objects().prefetch(objects);
             for (key, value) in some {
+                self.active.changes += usize::from(is_object(key));
                 self.active.rows.put(key, value);
             }
         }
@@ -269,6 +273,14 @@ impl Memtables {
         self.idle_checks = self.idle_checks.saturating_add(1);
         let is_large = self.active.rows.bytes() > self.reservation.fair_share() / 2;
         self.idle_checks >= IDLE_CHECKS && is_large && self.reservation.is_short()
+    }
+
+    pub(super) fn unflushed(&self) -> Unflushed {
+        Unflushed {
+            objects: self.active.rows.objects().len(),
+            changes: self.active.changes,
+            is_idle: self.idle_checks >= IDLE_CHECKS,
+        }
     }
 
     /// Returns the rows to write to RocksDB next. They stay readable in memory until [`Self::flushed`] is called.

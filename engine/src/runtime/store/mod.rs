@@ -1,7 +1,7 @@
 //! The store of one task: a committed prefix of the changelog, in memory and in RocksDB.
 //!
 //! Rows arrive after their transaction was committed, together with the changelog position that they reach. They stay
-//! in memory until memory is short or half a minute has passed, and are then written to RocksDB together. RocksDB's
+//! in memory until memory is short or a flush is due, and are then written to RocksDB together. RocksDB's
 //! write-ahead log is off, because the changelog has all rows: after a crash, the store is an older prefix, and the
 //! restorer reads the rest. All stores of a process share one block cache.
 
@@ -29,6 +29,7 @@ use crate::runtime::kafka::LOOK_AHEAD;
 mod counts;
 pub mod digest;
 mod error;
+mod flush_schedule;
 mod folder;
 pub(crate) mod hash_index;
 mod id_index;
@@ -77,6 +78,7 @@ const BROKEN: &str = "BROKEN";
 pub struct Store {
     db: DB,
     path: PathBuf,
+    partition: u32,
     shared: StoreResources,
     memtables: RwLock<Memtables>,
     counts: Mutex<ClassCounts>,
@@ -126,6 +128,7 @@ impl Store {
         let store = Self {
             db,
             path,
+            partition,
             shared: shared.clone(),
             memtables: RwLock::new(memtables),
             counts: Mutex::default(),

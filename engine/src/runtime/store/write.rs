@@ -26,9 +26,6 @@ use super::{
 const INGEST_FROM: usize = 1_000;
 /// So are memtables of at least this size. A write batch needs several copies of its rows, and a file needs none.
 const INGEST_FROM_BYTES: usize = 2 << 20;
-/// How often a changed store is flushed to disk. After a crash, the rows since the last flush are read from the
-/// changelog.
-const FLUSH_INTERVAL: Duration = Duration::from_secs(30);
 /// Pause before a retry when RocksDB's memtables are full.
 const RETRY_AFTER: Duration = Duration::from_millis(2);
 /// How often an unchanged store saves the time at which it was last complete. Otherwise it would count as too old after
@@ -137,7 +134,10 @@ impl Store {
         let rows = memtable.rows(&order);
         let is_large = memtable.len() >= INGEST_FROM || memtable.bytes() >= INGEST_FROM_BYTES;
         if is_large && self.can_ingest() {
-            return self.ingest_file(checkpoint, complete_ms, rows);
+            self.ingest_file(checkpoint, complete_ms, rows)?;
+            // These rows are on disk, also if a lack of memory was the reason.
+            *self.flushed.lock() = Instant::now();
+            return Ok(());
         }
         let mut batch = WriteBatch::default();
         for (key, value) in as_rows(&meta).chain(rows) {
@@ -206,9 +206,10 @@ impl Store {
     /// If RocksDB fails. No rows are lost, and the next call retries.
     pub fn flush_if_due(&self) -> Result<(), StoreError> {
         let is_needed = self.memtables_mut().should_flush_early();
+        let unflushed = self.memtables().unflushed();
         {
             let mut flushed = self.flushed.lock();
-            if !is_needed && flushed.elapsed() < FLUSH_INTERVAL {
+            if !is_needed && !unflushed.is_due(flushed.elapsed(), self.partition) {
                 return Ok(());
             }
             *flushed = Instant::now();
