@@ -465,6 +465,13 @@ impl<P: Processor> Worker<P> {
             running.process_waiting(&mut self.settings.lookup, now_ms)?;
         }
         let timers = (self.timer_turns).fire(&mut self.tasks, self.behind, now_ms)?;
+        if self.behind {
+            let started = self.tasks.values_mut().filter(|one| one.is_started());
+            timer_turns::keep_up(
+                started.map(|one| &mut one.task),
+                self.memory.limit() as u64 / 8,
+            )?;
+        }
         let timeout = if timers.has_more || timers.waits && !self.committing {
             Duration::ZERO
         } else if self.is_steady() {

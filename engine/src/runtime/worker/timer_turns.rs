@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{RunningTask, WorkerError};
-use crate::runtime::task::processor::Processor;
+use crate::runtime::task::{Task, processor::Processor};
 
 /// If a timer is overdue by more than this, in ms, an epoch takes any number of timers.
 const TOO_LATE_MS: i64 = 10_000;
@@ -14,6 +14,9 @@ const TOO_LATE_MS: i64 = 10_000;
 const MIN_BATCHES: usize = 16;
 /// Far from Kafka, an epoch has one batch of timers for each such part of the time that a commit takes.
 const TIME_PER_BATCH: Duration = Duration::from_millis(3);
+
+/// In a backlog, a task fires up to this many batches of timers after each batch of records.
+const BACKLOG_BATCHES: usize = 16;
 
 /// Decides how many timers an epoch takes.
 #[derive(Default)]
@@ -67,9 +70,82 @@ impl TimerTurns {
     }
 }
 
+/// Lets timers keep up with the records of a backlog. Later, their objects would have to be loaded and written again. Stops when
+/// the epoch has grown by `bytes`.
+pub(super) fn keep_up<'t, P: Processor>(
+    tasks: impl Iterator<Item = &'t mut Task<P>>,
+    mut bytes: u64,
+) -> Result<(), WorkerError> {
+    for task in tasks {
+        for _ in 1..BACKLOG_BATCHES {
+            if bytes == 0 || !task.has_due_timers() {
+                break;
+            }
+            let before = task.pending().bytes;
+            task.fire_due()?;
+            bytes = bytes.saturating_sub(task.pending().bytes.saturating_sub(before));
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        runtime::{
+            service::JsonValue,
+            task::processor::{Context, Event, Failure},
+        },
+        testing::ProcessorDriver,
+    };
+
+    /// Sets timers for a record, and publishes the key of each when it fires.
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Burst {
+        timers: i64,
+    }
+
+    impl JsonValue for Burst {}
+
+    impl Processor for Burst {
+        type Value = Self;
+
+        fn process(
+            &mut self,
+            event: Event<'_>,
+            task: &mut Context<'_, Self>,
+        ) -> Result<(), Failure> {
+            match event {
+                Event::Timer { key, .. } => task.outputs.emit(key, None),
+                _ => {
+                    (0..self.timers)
+                        .for_each(|key| task.timers.set(key.to_string().as_bytes(), 10));
+                }
+            }
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn timers_keep_up_with_a_backlog_within_limits_of_time_and_memory() {
+        let schema = r#"{"type": "record", "name": "Burst", "fields": [{"name": "timers", "type": "long"}]}"#;
+        for (timers, bytes, expected) in [
+            (1_100, u64::MAX, 1_100),
+            (5_000, u64::MAX, 3_750),
+            (1_100, 1, 250),
+        ] {
+            let mut driver = ProcessorDriver::of_processor(move || Burst { timers }, 0);
+            driver.record("a", schema, &Burst { timers });
+            driver.task.advance(10);
+            assert!(keep_up([&mut driver.task].into_iter(), bytes).is_ok());
+            assert_eq!(
+                driver.task.output_count(),
+                expected,
+                "{timers} timers, {bytes} bytes"
+            );
+        }
+    }
 
     #[test]
     fn an_epoch_has_few_timers_unless_kafka_is_far_or_they_are_too_late() {
