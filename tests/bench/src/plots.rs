@@ -64,7 +64,7 @@ const fn plot(
 }
 
 /// All charts that a run draws.
-pub const PLOTS: [Plot; 10] = [
+pub const PLOTS: [Plot; 11] = [
     plot(
         "drain-cpu",
         Work::Drain,
@@ -143,6 +143,14 @@ pub const PLOTS: [Plot; 10] = [
         "cpu_s_per_million",
         "Cost as things grow: CPU seconds per million reports",
         2,
+        1.0,
+    ),
+    plot(
+        "sizes",
+        Work::Sizes,
+        "cpu_s_per_million",
+        "Large states: CPU seconds per million reports",
+        1,
         1.0,
     ),
 ];

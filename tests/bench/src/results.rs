@@ -104,6 +104,8 @@ pub const METRICS: &[Metric] = &[
     metric("answer_bytes", "bytes of an answer", 0, 1.0),
     metric("mails_per_s", "mails/s", 0, 1.0),
     metric("serving_ms", "serving after, ms", 0, 1.0),
+    metric("after_kill_s", "serving after a kill, s", 1, 1.0),
+    metric("from_nothing_s", "without its store, s", 1, 1.0),
     metric("records", "changelog records read, 1000", 0, 1e3),
     metric("records_per_s", "1000 records/s", 0, 1e3),
     metric("records_per_cpu_s", "1000 records/CPU-s", 0, 1e3),

@@ -5,7 +5,8 @@ use crate::report::{Spread, Table};
 use crate::results::Results;
 use crate::systems::{BEFORE, OURS, STREAMS, STREAMS_IN_MEMORY};
 use crate::work::{
-    distance, drain, events, export, fleet, growth, idle, latency, requests, restore, takeover,
+    distance, drain, events, export, fleet, growth, idle, latency, requests, restore, sizes,
+    takeover,
 };
 
 const CPU: &str = "cpu_s_per_million";
@@ -116,7 +117,8 @@ fn of_exports(results: &Results, metric: &str, number: fn(f64, f64) -> f64) -> O
     Some(export?.max(import?))
 }
 
-/// All targets, in the order in which a run prints them. The shares of the earlier release are set for `b7cfc858`.
+/// All targets, in the order in which a run prints them. The shares of the earlier release are set for `b7cfc858`, and in
+/// `sizes` for `d8f33cf7`.
 pub const TARGETS: &[Target] = &[
     target(
         "fleet-cpu",
@@ -409,7 +411,68 @@ pub const TARGETS: &[Target] = &[
         Bound::AtMost(1.1),
         |r| of_events(r, "peak_rss_mib"),
     ),
+    target(
+        "sizes-200k-before",
+        "CPU of a fleet of 200,000 objects, as a share of the earlier release",
+        Bound::AtMost(1.0),
+        |r| share(r, "sizes", sizes::SMALL, CPU),
+    ),
+    target(
+        "sizes-400k-before",
+        "the same with 400,000",
+        Bound::AtMost(0.7),
+        |r| share(r, "sizes", sizes::MEDIUM, CPU),
+    ),
+    target(
+        "sizes-standbys-before",
+        "the same on two instances",
+        Bound::AtMost(1.0),
+        |r| share(r, "sizes", sizes::STANDBYS, CPU),
+    ),
+    target(
+        "sizes-2m-before",
+        "the same with 2,000,000, on one instance",
+        Bound::AtMost(0.75),
+        |r| share(r, "sizes", sizes::LARGE, CPU),
+    ),
+    target(
+        "sizes-backlog-100k-before",
+        "the same for a backlog of 100,000 objects",
+        Bound::AtMost(0.85),
+        |r| share(r, "sizes", sizes::BACKLOGS[0].0, CPU),
+    ),
+    target(
+        "sizes-backlog-2m-before",
+        "the same for a backlog of 2,000,000 objects",
+        Bound::AtMost(0.7),
+        |r| share(r, "sizes", sizes::BACKLOGS[1].0, CPU),
+    ),
+    target(
+        "sizes-2gib",
+        "CPU of a fleet of 2,000,000 objects in 2 GiB, as a multiple of 200,000",
+        Bound::AtMost(1.6),
+        |r| Some(in_2_gib(r, CPU)? / r.median("sizes", sizes::SMALL, OURS, CPU)?),
+    ),
+    target(
+        "sizes-2gib-peer",
+        "the same against Kafka Streams in memory, without its compiler",
+        Bound::Below(1.0),
+        |r| {
+            let peer = |metric| r.median("sizes", sizes::LARGE, STREAMS_IN_MEMORY, metric);
+            Some(in_2_gib(r, CPU)? / (peer(CPU)? - peer("jit_cpu_s_per_million").unwrap_or(0.0)))
+        },
+    ),
+    target(
+        "sizes-kill",
+        "its start after a kill, as a share of a restore from nothing",
+        Bound::Below(1.0),
+        |r| Some(in_2_gib(r, "after_kill_s")? / in_2_gib(r, "from_nothing_s")?),
+    ),
 ];
+
+fn in_2_gib(results: &Results, metric: &str) -> Option<f64> {
+    results.median("sizes", sizes::LARGE, sizes::IN_2_GIB, metric)
+}
 
 /// A metric with many events, against a tenth of them.
 fn of_events(results: &Results, metric: &str) -> Option<f64> {

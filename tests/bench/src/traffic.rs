@@ -13,6 +13,8 @@ const PAUSE_MS: u64 = 10;
 pub enum Keys {
     /// Each agent goes through this many objects in turn.
     Fleet(u64),
+    /// The n-th of this many objects gets a share of the reports that is proportional to 1/n (Zipf's law).
+    Skewed(u64),
     /// Each report is about a new object.
     Churn,
 }
@@ -41,7 +43,41 @@ fn hash(number: u64) -> u64 {
     xxh3_64(&number.to_le_bytes())
 }
 
+/// Turns a random number into one below `objects`, so that each power of ten is equally likely.
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+fn zipf(random: u64, objects: u64) -> u64 {
+    let rank = ((objects + 1) as f64).powf(random as f64 / u64::MAX as f64);
+    (rank as u64).clamp(1, objects) - 1
+}
+
 impl Traffic {
+    /// Four reports about each of these objects. The last three are fresh votes of all
+    /// agents. The first one is backdated to set the object's timer. In a running fleet, each timer fires once in three quarters of
+    /// the freshness, so the timers are spread evenly over that time.
+    pub fn fill(
+        self,
+        objects: u64,
+        freshness_s: u64,
+        now_ms: i64,
+    ) -> impl Iterator<Item = SiteAttackReport> {
+        let fleet = Self {
+            keys: Keys::Fleet(objects),
+            ..self
+        };
+        // The reports about one object follow each other, so that each system loads it only once.
+        (0..objects).flat_map(move |object| {
+            let mut numbers = [0, 1, 2].map(|agent| {
+                AGENTS * ((object + objects - agent * objects / AGENTS) % objects) + agent
+            });
+            numbers.sort_unstable();
+            let [first, second, third] = numbers;
+            let age_ms = freshness_s * 1_000 - freshness_s * 750 * first / objects;
+            let renewed = first + AGENTS * objects;
+            [(first, age_ms), (second, 0), (third, 0), (renewed, 0)]
+                .map(|(number, age_ms)| fleet.report(number, now_ms - age_ms.cast_signed()))
+        })
+    }
+
     /// The report with this number.
     #[must_use]
     pub fn report(self, number: u64, now_ms: i64) -> SiteAttackReport {
@@ -49,6 +85,7 @@ impl Traffic {
         let object = match self.keys {
             // The agents are a third of a turn apart, so that one commit does not merge their reports.
             Keys::Fleet(objects) => (number / AGENTS + agent * objects / AGENTS) % objects,
+            Keys::Skewed(objects) => zipf(hash(number << 20), objects),
             Keys::Churn => number,
         };
         let ms = number * 1_000 / self.rate;
@@ -121,6 +158,31 @@ mod tests {
     fn the_keys_are_even_or_new() {
         assert_eq!(counts(Keys::Fleet(1_000)), [30; 1_000]);
         assert_eq!(counts(Keys::Churn), [1; 30_000]);
+    }
+
+    #[test]
+    fn each_power_of_ten_of_skewed_keys_gets_the_same_share() {
+        let counts = counts(Keys::Skewed(999));
+        for ranks in [0..9, 9..99, 99..counts.len()] {
+            let reports: u32 = counts[ranks].iter().sum();
+            assert!(reports.abs_diff(10_000) < 500, "{reports}");
+        }
+    }
+
+    #[test]
+    fn a_fill_leaves_a_fresh_vote_of_each_agent() {
+        let traffic = Traffic {
+            keys: Keys::Skewed(1_000),
+            rate: 100,
+            attacks: Attacks::Waves,
+        };
+        let votes = traffic
+            .fill(1_000, 60, 77)
+            .map(|one| ((one.object_id, one.agent_id), one.observed_at_ms));
+        assert_eq!(
+            Vec::from_iter(BTreeMap::from_iter(votes).into_values()),
+            [77; 3_000]
+        );
     }
 
     #[test]

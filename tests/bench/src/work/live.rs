@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 use e2e::Application;
 use tokio::task::{block_in_place, spawn_blocking};
 
+use super::restore::after_kill;
 use super::waiting::{all_committed, disk_is_quiet};
 use crate::input::Sender;
 use crate::lab::{Lab, PARTITIONS};
@@ -79,7 +80,7 @@ pub(super) enum Start {
     Live,
     /// The first reports are sent at once, with the times at which they would have been observed.
     Backdated,
-    /// All votes of a fleet are stored before the load begins; see [`fill`].
+    /// All votes of a fleet are stored before the load begins; see [`Traffic::fill`].
     Filled { objects: u64, freshness_s: u64 },
 }
 
@@ -93,6 +94,8 @@ pub(super) struct LiveLoad {
     /// The second of the load in which the measurement begins, unless the system is still behind.
     pub(super) from_s: u64,
     pub(super) measured_s: u64,
+    /// Is the instance started again after its kill, with its store and without it?
+    pub(super) restarts: bool,
 }
 
 impl LiveLoad {
@@ -108,6 +111,7 @@ impl LiveLoad {
             from_s: 50,
             // The timers of a fleet are due together, about every 45 s. The measurement has them once.
             measured_s: 45,
+            restarts: false,
         }
     }
 
@@ -142,12 +146,19 @@ impl LiveLoad {
         for name in &["a", "b"][..self.instances] {
             instances.push(variant.start(lab, &app, name)?);
         }
-        let values = Box::pin(self.play(lab, &app, &instances)).await;
+        let mut values = Box::pin(self.play(lab, &app, &instances)).await;
         // An orderly stop would first hand the partitions over.
         for instance in &mut instances {
             if let Err(error) = instance.kill().await {
                 tracing::error!("cannot kill {}: {error:#}", instance.name());
             }
+        }
+        if self.restarts
+            && let Ok(costs) = values
+        {
+            values = after_kill(lab, &app, variant)
+                .await
+                .map(|times| costs.into_iter().chain(times).collect());
         }
         topic::delete_all(&app).await?;
         values
@@ -167,7 +178,8 @@ impl LiveLoad {
                 objects,
                 freshness_s,
             } => {
-                let sent = block_in_place(|| fill(&sender, traffic, objects, freshness_s))?;
+                let reports = traffic.fill(objects, freshness_s, common::now_ms());
+                let sent = block_in_place(|| sender.send_all(reports))?;
                 all_committed(app, 3 * TIMEOUT).await?;
                 disk_is_quiet();
                 (sent, common::now_ms())
@@ -227,21 +239,6 @@ impl LiveLoad {
 
 fn time_until(at_ms: i64) -> Duration {
     Duration::from_millis((at_ms - common::now_ms()).max(0).cast_unsigned())
-}
-
-/// Sends four reports about each object, and returns their number. The last three are fresh votes of all agents. The first
-/// one is backdated to set the object's timer. In a running fleet, each timer fires once in three quarters of the
-/// freshness, so the timers are spread evenly over that time.
-fn fill(sender: &Sender, traffic: Traffic, objects: u64, freshness_s: u64) -> Result<u64> {
-    let began_ms = common::now_ms();
-    sender.send_all((0..4 * objects).map(|number| {
-        let age_ms = if number < objects {
-            freshness_s * 1_000 - freshness_s * 750 * number / objects
-        } else {
-            0
-        };
-        traffic.report(number, began_ms - age_ms.cast_signed())
-    }))
 }
 
 async fn processed(instances: &[Instance]) -> Result<u64> {

@@ -146,12 +146,10 @@ impl Work {
             Self::Drain => 40.0,
             Self::Takeover => round / 3.0,
             Self::Uneven | Self::Idle | Self::Latency | Self::Growth => round / 2.0,
-            Self::Restore
-            | Self::Distance
-            | Self::Requests
-            | Self::Export
-            | Self::Silences
-            | Self::Sizes => round,
+            Self::Restore | Self::Distance | Self::Requests | Self::Export | Self::Silences => {
+                round
+            }
+            Self::Sizes => sizes::OUR_SECONDS,
             Self::Notifier | Self::List | Self::Backtest | Self::Events => 0.0,
         };
         once + (round + before) * rounds as f64

@@ -201,6 +201,21 @@ impl Prepared {
     }
 }
 
+/// Starts the killed instance `a` with its store, and then without one. Measures how long it takes until it is ready.
+pub(super) async fn after_kill(lab: &Lab, app: &Application, variant: &Variant) -> Result<Values> {
+    let mut values = Values::new();
+    for metric in ["after_kill_s", "from_nothing_s"] {
+        disk_is_quiet();
+        let began = Instant::now();
+        let mut instance = variant.start(lab, app, "a")?;
+        serves(&instance).await?;
+        values.insert(metric.to_owned(), began.elapsed().as_secs_f64());
+        instance.kill().await?;
+        fs::remove_dir_all(app.state_dir("a")).context("removing the store")?;
+    }
+    Ok(values)
+}
+
 /// Waits until the instance is ready.
 async fn serves(instance: &Instance) -> Result<()> {
     let url = instance.ready_url().await?;

@@ -6,16 +6,44 @@ use super::drain::Plan;
 use super::live::{self, FRESHNESS_S, LiveLoad, Start};
 use crate::load::Load;
 use crate::run::Run;
+use crate::systems::{System, Variant, streams::JVM};
 use crate::traffic::{Attacks, Keys};
 
-/// Numbers of objects.
-const FLEETS: [u64; 6] = [100_000, 200_000, 400_000, 800_000, 2_000_000, 4_000_000];
-const BACKLOGS: [u64; 2] = [100_000, 2_000_000];
+/// Name of the case whose objects just fit into the object cache.
+pub const SMALL: &str = "fleet of 200,000";
+/// Name of the case whose rows fit into the default memory.
+pub const MEDIUM: &str = "fleet of 400,000";
+/// Like [`MEDIUM`], on two instances that are each other's standby.
+pub const STANDBYS: &str = "two instances, 400,000";
+/// Name of the case whose rows need the memory of the peer.
+pub const LARGE: &str = "fleet of 2,000,000";
+/// Name of shared-state with about as much memory as Kafka Streams takes.
+pub const IN_2_GIB: &str = "shared-state in 2 GiB";
+/// The name of each backlog, and its number of objects.
+pub const BACKLOGS: [(&str, u64); 2] = [
+    ("backlog of 100,000", 100_000),
+    ("backlog of 2,000,000", 2_000_000),
+];
+
+const SKEWED: &str = "skewed, 2,000,000";
+const FLEETS: [(&str, u64); 8] = [
+    ("fleet of 100,000", 100_000),
+    (SMALL, 200_000),
+    (MEDIUM, 400_000),
+    ("fleet of 800,000", 800_000),
+    (LARGE, 2_000_000),
+    ("fleet of 4,000,000", 4_000_000),
+    (SKEWED, 2_000_000),
+    (STANDBYS, 400_000),
+];
+/// Reports in a second. Two cores do not bear more. So in a larger fleet, a turn, an attack and the freshness all last longer.
+const RATE: u64 = 31_000;
 
 /// Expected durations in seconds: of a step, and of a round.
-const FLEET_SECONDS: f64 = 220.0;
+const FLEET_SECONDS: f64 = 260.0;
 const BACKLOG_SECONDS: f64 = 60.0;
-pub(crate) const SECONDS: f64 = 12.0 * FLEET_SECONDS + 2.0 * BACKLOG_SECONDS;
+pub(crate) const OUR_SECONDS: f64 = 8.0 * FLEET_SECONDS + 2.0 * BACKLOG_SECONDS;
+pub(crate) const SECONDS: f64 = OUR_SECONDS + 24.0 * FLEET_SECONDS;
 
 /// Measures each size in each round.
 ///
@@ -23,50 +51,79 @@ pub(crate) const SECONDS: f64 = 12.0 * FLEET_SECONDS + 2.0 * BACKLOG_SECONDS;
 /// The results cannot be written.
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
     for round in 1..=run.rounds {
-        for size in BACKLOGS {
-            let case = format!("backlog of {size}");
+        for (case, size) in BACKLOGS {
             let load = Load::uniform(run.scaled(3_000_000), run.objects(size), 10);
             for variant in &run.in_turns(&live::ours(), round) {
                 let measuring = Plan::new(variant, &load).expiring().drain(run.lab);
-                run.step(("sizes", &case, round), variant, BACKLOG_SECONDS, measuring)
+                run.step(("sizes", case, round), variant, BACKLOG_SECONDS, measuring)
                     .await?;
             }
         }
-        for size in FLEETS {
-            // Two cores do not bear a higher rate. So in a larger fleet, a turn, an attack and the freshness all last longer.
-            let (objects, freshness_s) = (run.scaled(size), FRESHNESS_S * size / 200_000);
-            let load = LiveLoad {
-                start: Start::Filled {
-                    objects,
-                    freshness_s,
-                },
-                from_s: 10,
-                // Each store is flushed at least four times.
-                measured_s: 120,
-                ..LiveLoad::new(
-                    Keys::Fleet(objects),
-                    run.scaled(31_000),
-                    Attacks::Even(freshness_s),
-                    1,
-                )
-            };
-            let usual = live::ours().with("freshness", &format!("{freshness_s}s"));
-            for (memory, ours) in [
-                ("", usual.clone()),
-                (" in 2 GiB", usual.with("memory-mb", "2048")),
-            ] {
-                let case = format!("fleet of {size}{memory}");
-                for variant in &run.in_turns(&ours, round) {
-                    run.step(
-                        ("sizes", &case, round),
-                        variant,
-                        FLEET_SECONDS,
-                        load.measure(run.lab, variant),
-                    )
-                    .await?;
+        for (case, size) in FLEETS {
+            for mut variant in variants(run, size, round) {
+                if case == STANDBYS {
+                    variant = variant.with_standby();
                 }
+                let measuring = fleet(run, case, size, variant.system).measure(run.lab, &variant);
+                run.step(("sizes", case, round), &variant, FLEET_SECONDS, measuring)
+                    .await?;
             }
         }
     }
     Ok(())
+}
+
+fn freshness_s(size: u64) -> u64 {
+    FRESHNESS_S * size / 200_000
+}
+
+fn fleet(run: &Run<'_>, case: &str, size: u64, system: System) -> LiveLoad {
+    let (objects, freshness_s) = (run.scaled(size), freshness_s(size));
+    let keys = if case == SKEWED {
+        Keys::Skewed(objects)
+    } else {
+        Keys::Fleet(objects)
+    };
+    let instances = if case == STANDBYS { 2 } else { 1 };
+    // In this time, each object gets one report.
+    let pass_s = size / RATE;
+    let warm_up_s = if system == System::Streams { 50 } else { 10 };
+    LiveLoad {
+        start: Start::Filled {
+            objects,
+            freshness_s,
+        },
+        from_s: pass_s.max(warm_up_s),
+        // Even with enough memory, each store is flushed after four passes, or after five minutes.
+        measured_s: (4 * pass_s).clamp(120, 300),
+        restarts: case == LARGE && system == System::Ours,
+        ..LiveLoad::new(
+            keys,
+            run.scaled(RATE),
+            Attacks::Even(freshness_s),
+            instances,
+        )
+    }
+}
+
+fn variants(run: &Run<'_>, size: u64, round: usize) -> Vec<Variant> {
+    let ours = live::ours().with("freshness", &format!("{}s", freshness_s(size)));
+    let peer = live::streams().with("freshness.ms", &format!("{}000", freshness_s(size)));
+    let mut in_memory = peer.clone().in_memory();
+    if size > 2_000_000 {
+        // The last of two limits counts.
+        in_memory.jvm = Some(
+            JVM.into_iter()
+                .chain(["-Xmx4g"])
+                .map(str::to_owned)
+                .collect(),
+        );
+    }
+    let mut all = run.in_turns(&ours, round);
+    all.push(Variant {
+        name: IN_2_GIB.to_owned(),
+        ..ours.with("memory-mb", "2048")
+    });
+    all.extend([in_memory, peer]);
+    all
 }
