@@ -155,9 +155,7 @@ async fn an_export_fails_if_an_import_overtakes_it() -> Result<()> {
     run_test("overtaken", async |app| {
         let mut service = app.state_service("a", &FLAGS)?;
         service.ready().await?;
-        for sites in sites(4_000).chunks(1_000) {
-            vote(&service, sites, "edge", "CLEAR").await?;
-        }
+        vote(&service, &sites(4_000), "edge", "CLEAR").await?;
         service.terminate().await?;
         run(app, "export backup.jsonl", 0, "4000 objects").await?;
         // It waits halfway, because its pipe is full.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use common::schema::State;
 use e2e::{Application, Service, TIMEOUT, eventually, until};
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -150,12 +151,23 @@ async fn vote(
     agent: &str,
     verdict: &str,
 ) -> Result<()> {
-    let reports = sites
-        .iter()
-        .map(|site| json!({"object_id": site.as_ref(), "agent_id": agent, "verdict": verdict}));
-    call(service, Method::POST, "reports?wait=30s", reports.collect())
-        .await
-        .map(drop)
+    let report = json!({"agent_id": agent, "verdict": verdict});
+    for some in sites.chunks(200) {
+        try_join_all(
+            some.iter()
+                .map(|site| send_report(service, site.as_ref(), report.clone())),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// Returns when the report is applied. The route for batches cannot wait for that.
+async fn send_report(service: &Service, site: &str, report: Value) -> Result<()> {
+    let path = format!("objects/{}/reports?wait=30s", site.replace('/', "%2F"));
+    let answer = call(service, Method::POST, &path, report).await?;
+    ensure!(answer["applied"] == true, "{site}: {answer}");
+    Ok(())
 }
 
 /// All states, once the service has processed the reports so far.

@@ -3,10 +3,9 @@ use std::fs;
 use anyhow::{Result, ensure};
 use common::{now_ms, schema::RULES_KEY};
 use e2e::{Application, Service, TIMEOUT, run_test, until};
-use reqwest::Method;
 use serde_json::json;
 
-use super::{call, run, states, vote};
+use super::{run, send_report, states, vote};
 use crate::misconfiguration::ends_saying;
 
 const SITE_DOWN: &str = include_str!("../../../../../scenarios/from-file/site-down.toml");
@@ -48,16 +47,30 @@ async fn await_archive(app: &Application) -> Result<()> {
 async fn new_numbers_reach_objects_that_get_no_report() -> Result<()> {
     run_test("new-numbers", async |app| {
         let mut service = start(app, SITE_DOWN).await?;
-        let old = json!({"object_id": "old.example", "agent_id": "a", "verdict": "DOWN", "observed_at_ms": now_ms() - 3_600_000});
-        call(&service, Method::POST, "reports?wait=30s", old).await?;
+        let old =
+            json!({"agent_id": "a", "verdict": "DOWN", "observed_at_ms": now_ms() - 3_600_000});
+        send_report(&service, "old.example", old).await?;
         vote(&service, &["fresh.example"], "a", "DOWN").await?;
-        for (old, new, expected) in [("24h", "30m", ["UNDETERMINED", "UP"]), ("votes = 2", "votes = 1", ["DOWN", "UP"])] {
-await_archive(app).await?;
+        for (old, new, expected) in [
+            ("24h", "30m", ["UNDETERMINED", "UP"]),
+            ("votes = 2", "votes = 1", ["DOWN", "UP"]),
+        ] {
+            await_archive(app).await?;
             edit(app, &mut service, old, new).await?;
             let look = async || states(app, &service).await;
-            until(new, TIMEOUT, look, |all| all.iter().map(|one| &one.verdict).eq(expected)).await?;
+            until(new, TIMEOUT, look, |all| {
+                all.iter().map(|one| &one.verdict).eq(expected)
+            })
+            .await?;
         }
-        run(app, "verify --scenario rules.toml", 0, "Right: 4 transitions").await.map(drop)
+        run(
+            app,
+            "verify --scenario rules.toml",
+            0,
+            "Right: 4 transitions",
+        )
+        .await
+        .map(drop)
     })
     .await
 }
@@ -103,9 +116,8 @@ async fn votes_with_another_step_are_computed_from_their_reports() -> Result<()>
         // Without objects, nothing can be misread.
         edit(app, &mut service, "step = 2", "step = 10").await?;
         service.ready().await?;
-        let report =
-            json!({"object_id": "shop.example", "agent_id": "a", "requests_per_second": 204});
-        call(&service, Method::POST, "reports?wait=30s", report).await?;
+        let report = json!({"agent_id": "a", "requests_per_second": 204});
+        send_report(&service, "shop.example", report).await?;
         edit(app, &mut service, "step = 10", "step = 4").await?;
         ends_saying(&mut service, "200 would be read as 80").await?;
         run(app, EXPORT, 0, "1 objects").await?;
