@@ -126,19 +126,25 @@ impl StoreResources {
         DB::open_cf_with_opts(&options, path, [family])
     }
 
-    pub(super) fn options(&self, path: &Path) -> Result<Options, rocksdb::Error> {
+    fn table_options(&self, index: BlockBasedIndexType) -> BlockBasedOptions {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&self.cache);
         table.set_bloom_filter(10.0, false);
         // Indexes and filters count towards the block cache. The filters of level 0 stay in the cache, because nearly
         // every lookup checks them.
         table.set_cache_index_and_filter_blocks(true);
-        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_index_type(index);
         table.set_partition_filters(self.partition_filters);
         table.set_pin_top_level_index_and_filter(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        table
+    }
+
+    pub(super) fn options(&self, path: &Path) -> Result<Options, rocksdb::Error> {
         let mut options = Options::default();
-        options.set_block_based_table_factory(&table);
+        options.set_block_based_table_factory(
+            &self.table_options(BlockBasedIndexType::TwoLevelIndexSearch),
+        );
         // Universal compaction merges new tables with each other, and leaves the oldest one alone until the others are twice
         // as large. So objects that do not change are rarely written again. Only that table is compressed.
         let mut universal = UniversalCompactOptions::default();
@@ -167,6 +173,12 @@ impl StoreResources {
     pub(super) fn file_options(&self, path: &Path) -> Result<Options, rocksdb::Error> {
         let mut options = self.options(path)?;
         options.set_bottommost_compression_type(DBCompressionType::None);
+        if !self.partition_filters {
+            // Most lookups go to these files. Their rows have fitted into memory, so the whole index fits into the block cache.
+            options.set_block_based_table_factory(
+                &self.table_options(BlockBasedIndexType::BinarySearch),
+            );
+        }
         Ok(options)
     }
 }

@@ -290,7 +290,7 @@ impl Store {
     /// Whether the store can [`ingest`](Self::ingest) rows. A store in memory has no files.
     #[must_use]
     pub fn can_ingest(&self) -> bool {
-        self.shared.on_disk
+        self.is_on_disk()
     }
 
     pub(super) fn memtables(&self) -> RwLockReadGuard<'_, Memtables> {

@@ -242,7 +242,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             None => {}
         }
         object.timer_ms = Some(first_ms);
-        self.timers.set(self.key, first_ms);
+        self.timers.add(self.key, first_ms);
     }
 
     /// Publishes the state. The state that ends an alarm still has the evidence, which is deleted after that.

@@ -1,15 +1,20 @@
 //! Rows that are in RocksDB, and stay in memory while there is room.
 //!
-//! The cache takes over the memory of a flushed memtable, and frees it a chunk at a time. It evicts chunks in no order of
-//! their age: when agents report in turn, the oldest row is the next one to be used.
+//! The cache takes over the memory of a flushed memtable, and frees it a chunk at a time. It mostly evicts its newest chunk.
+//! When agents report in turn, those rows are needed last. With skewed keys, they are those that are rarely used.
+
+use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
 use super::{At, GRAINS, LastRows, Records};
 use crate::runtime::{
     kafka::LOOK_AHEAD,
-    store::hash_index::{Hash, HashIndex, hash, to_u32},
+    store::hash_index::{Hash, HashIndex, to_u32},
 };
+
+/// One in this many evictions takes the oldest chunk, so that rows which are no longer used leave in the end.
+const OLDEST_ONE_IN: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct RowCache {
@@ -18,6 +23,8 @@ pub(crate) struct RowCache {
     /// For each chunk.
     contents: Vec<ChunkContent>,
     by_key: HashIndex,
+    /// The place of each chunk, by its serial number.
+    by_age: BTreeMap<u64, usize>,
     evictions: u64,
 }
 
@@ -26,6 +33,7 @@ struct ChunkContent {
     /// Includes the rows that were removed since.
     rows: Vec<(Hash, u32)>,
     removed: usize,
+    serial: u64,
 }
 
 impl RowCache {
@@ -53,6 +61,8 @@ impl RowCache {
                 self.contents.push(ChunkContent::default());
                 self.records.chunks.push(Vec::new());
             }
+            content.serial = self.by_age.last_key_value().map_or(0, |(last, _)| last + 1);
+            self.by_age.insert(content.serial, place);
             content.rows.shrink_to_fit();
             for (hash, at) in &mut content.rows {
                 *at += to_u32(place) * GRAINS;
@@ -103,9 +113,13 @@ impl RowCache {
 
     /// Evicts rows until the cache has at most this many bytes.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
-        while self.bytes() > bytes && !self.is_empty() {
+        while self.bytes() > bytes {
             self.evictions += 1;
-            let place = hash(&self.evictions.to_le_bytes()).bucket(self.contents.len());
+            let next = match self.evictions % OLDEST_ONE_IN {
+                0 => self.by_age.first_key_value(),
+                _ => self.by_age.last_key_value(),
+            };
+            let Some((_, &place)) = next else { break };
             for (hash, at) in self.free(place).rows {
                 self.by_key.remove(hash, at);
             }
@@ -118,6 +132,7 @@ impl RowCache {
     fn free(&mut self, place: usize) -> ChunkContent {
         let chunk = std::mem::take(&mut self.records.chunks[place]);
         let content = std::mem::take(&mut self.contents[place]);
+        self.by_age.remove(&content.serial);
         self.records.bytes -= chunk.capacity() + size_of_val(&content.rows[..]);
         content
     }

@@ -222,12 +222,36 @@ fn in_turns(store: &Store, objects: usize) -> usize {
 #[test]
 fn memory_keeps_most_rows_even_if_they_do_not_all_fit() {
     // There is room for about 7,700 rows.
-    for (objects, hits) in [(5_000, 99..=100), (8_500, 50..=95)] {
+    for (objects, hits) in [(5_000, 99..=100), (8_500, 70..=95), (11_000, 40..=70)] {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&StoreResources::on_disk(24 << 20), dir.path(), "app", 0).unwrap();
         let found = in_turns(&store, objects);
         assert!(hits.contains(&found), "{objects} objects: {found} %");
     }
+}
+
+#[test]
+fn the_flush_schedule_learns_of_objects_their_changes_and_idleness() {
+    let mut tables = Memtables::new(memory::MemoryPool::of(1 << 30).open());
+    let counts = |tables: &Memtables| {
+        let rows = tables.unflushed();
+        (rows.objects, rows.changes, rows.is_idle)
+    };
+    let checkpoint = Checkpoint {
+        position: 1,
+        written: None,
+        digest: None,
+    };
+    let keys = [[OBJECT, 1], [OBJECT, 2], [OBJECT, 1], [TIMER, 1]];
+    tables.put(keys.iter().map(|key| (&key[..], None)), checkpoint);
+    for is_idle in [false, false, true] {
+        assert!(!tables.should_flush_early());
+        assert_eq!(counts(&tables), (2, 3, is_idle));
+    }
+    tables.freeze();
+    tables.flushed();
+    tables.put([(&keys[0][..], None)].into_iter(), checkpoint);
+    assert_eq!(counts(&tables), (1, 1, false));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Changes of timers in the current epoch. Most timers are not due soon and are kept in an unsorted list until the
-//! epoch is closed.
+//! epoch is closed. A timer that is added and fires within the epoch, as many do in a backlog, leaves no row.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use super::{Timer, parse, row_key};
 use crate::runtime::store::rows::{ROW_BYTES, Rows};
@@ -10,16 +10,26 @@ use crate::runtime::store::rows::{ROW_BYTES, Rows};
 /// searched at most once per second.
 const SOON_MS: i64 = 1_000;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Change {
+    /// The timer is set, and was not cancelled before in this epoch.
+    Added,
+    SetAgain,
+    Cancelled,
+}
+
 /// The last change of each timer that was set or cancelled.
 #[derive(Debug)]
 pub(super) struct TimerChanges {
-    /// Timers due up to `sorted_until_ms`: `true` if set, `false` if cancelled.
-    sorted: BTreeMap<Timer, bool>,
+    /// Timers due up to `sorted_until_ms`.
+    sorted: BTreeMap<Timer, Change>,
     sorted_until_ms: i64,
     /// Index rows of the timers that are due after `sorted_until_ms`.
     unsorted: Rows,
     /// The earliest due time in `unsorted`.
     unsorted_ms: i64,
+    /// May a timer that counts as added have a row from an earlier epoch?
+    pub(super) may_repeat: bool,
 }
 
 impl Default for TimerChanges {
@@ -29,6 +39,7 @@ impl Default for TimerChanges {
             sorted_until_ms: i64::MIN,
             unsorted: Rows::default(),
             unsorted_ms: i64::MAX,
+            may_repeat: false,
         }
     }
 }
@@ -36,10 +47,34 @@ impl Default for TimerChanges {
 impl TimerChanges {
     pub(super) fn put(&mut self, due_ms: i64, key: &[u8], armed: bool) {
         if due_ms <= self.sorted_until_ms {
-            self.sorted.insert((due_ms, key.to_vec()), armed);
+            self.put_sorted((due_ms, key.to_vec()), armed);
         } else {
             self.unsorted_ms = self.unsorted_ms.min(due_ms);
             push(&mut self.unsorted, (due_ms, key), armed);
+        }
+    }
+
+    fn put_sorted(&mut self, timer: Timer, armed: bool) {
+        match self.sorted.entry(timer) {
+            Entry::Vacant(new) => {
+                new.insert(if armed {
+                    Change::Added
+                } else {
+                    Change::Cancelled
+                });
+            }
+            Entry::Occupied(known)
+                if !armed && *known.get() == Change::Added && !self.may_repeat =>
+            {
+                known.remove();
+            }
+            Entry::Occupied(mut known) => {
+                known.insert(if armed {
+                    Change::SetAgain
+                } else {
+                    Change::Cancelled
+                });
+            }
         }
     }
 
@@ -60,7 +95,7 @@ impl TimerChanges {
     /// The sorted timers from `from` on; `true` if set, `false` if cancelled.
     pub(super) fn sorted(&self, from: Timer) -> impl Iterator<Item = ((i64, &[u8]), bool)> {
         let timers = self.sorted.range(from..);
-        timers.map(|((due_ms, key), armed)| ((*due_ms, &key[..]), *armed))
+        timers.map(|((due_ms, key), change)| ((*due_ms, &key[..]), *change != Change::Cancelled))
     }
 
     /// The earliest due time of the unsorted timers.
@@ -80,8 +115,9 @@ impl TimerChanges {
     pub(super) fn close_epoch(&mut self) -> Rows {
         let mut rows = std::mem::take(&mut self.unsorted);
         self.unsorted_ms = i64::MAX;
-        for ((due_ms, key), armed) in std::mem::take(&mut self.sorted) {
-            push(&mut rows, (due_ms, &key), armed);
+        self.may_repeat = false;
+        for ((due_ms, key), change) in std::mem::take(&mut self.sorted) {
+            push(&mut rows, (due_ms, &key), change != Change::Cancelled);
         }
         rows.sort();
         rows
@@ -98,12 +134,44 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_timer_leaves_no_row_only_if_it_was_added_and_cancelled_in_the_epoch() {
+        for (steps, may_repeat, expected) in [
+            ("+", false, Some(true)),
+            ("+-", false, None),
+            ("+-+", false, Some(true)),
+            ("-+", false, Some(true)),
+            ("-+-", false, Some(false)),
+            ("+-", true, Some(false)),
+        ] {
+            for sorted_after in 0..steps.len() {
+                let mut changes = TimerChanges {
+                    may_repeat,
+                    ..TimerChanges::default()
+                };
+                for (number, step) in steps.chars().enumerate() {
+                    changes.put(5, b"a", step == '+');
+                    if number == sorted_after {
+                        changes.sort_until(5);
+                    }
+                }
+                let row = changes
+                    .close_epoch()
+                    .iter()
+                    .next()
+                    .map(|(_, value)| value.is_some());
+                assert_eq!(row, expected, "{steps}, sorted after step {sorted_after}");
+            }
+        }
+    }
+
     proptest! {
         #[test]
         fn behaves_like_a_map(
             steps in proptest::collection::vec((0..5_000_i64, 0..3_u8, any::<bool>(), any::<bool>()), 0..100),
         ) {
             let (mut changes, mut map) = (TimerChanges::default(), BTreeMap::new());
+            changes.may_repeat = true;
             for (ms, key, armed, look) in steps {
                 if !look {
                     changes.put(ms, &[key], armed);

@@ -82,6 +82,12 @@ impl Timers {
     /// ([`Value::timer_ms`](crate::runtime::task::processor::Value::timer_ms)); otherwise the timer is lost when the store is
     /// restored.
     pub fn set(&mut self, key: &[u8], due_ms: i64) {
+        self.changes.may_repeat = true;
+        self.add(key, due_ms);
+    }
+
+    /// Like [`Self::set`], for a timer that is not set at present. It needs no row if it fires in this epoch.
+    pub(crate) fn add(&mut self, key: &[u8], due_ms: i64) {
         let due_ms = sortable(due_ms);
         self.expect(due_ms, key);
         self.changes.put(due_ms, key, true);
