@@ -28,6 +28,7 @@ use crate::runtime::{
     membership::{
         Cluster, FORGOTTEN_AFTER, InstanceRow, PlanNumber,
         controller::{Controller, ControllerEvent, ControllerSettings, Effect, STOP_TIMEOUT},
+        heartbeat::LONE_INTERVALS,
         lease,
         link::{self, Heartbeats, LeaderElection, LeaderRequest, LeadershipChange, Link, Spares},
         local::{PartitionAction, worker_of},
@@ -395,11 +396,18 @@ impl<P: Processor> ControllerThread<P> {
                 self.tasks.set_owned(tasks.keys().copied().collect());
                 self.heartbeats.announce(tasks, closed_for);
             }
-            Effect::Heard { suspected_after } => {
-                self.workers.answers.beat();
+            Effect::Heard {
+                suspected_after,
+                is_alone,
+            } => {
+                // The committers measure time in these answers.
+                for _ in 0..if is_alone { LONE_INTERVALS } else { 1 } {
+                    self.workers.answers.beat();
+                }
                 let positions = self.tasks.positions();
                 self.heartbeats.tell(|own| {
                     (own.row.stores, own.row.restores) = positions;
+                    own.is_alone = is_alone;
                     if std::mem::replace(&mut own.suspected_after, suspected_after)
                         != suspected_after
                     {

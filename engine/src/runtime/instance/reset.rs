@@ -32,6 +32,8 @@ use crate::runtime::{
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::runtime::membership::heartbeat::HEARTBEAT_INTERVAL;
+
 /// Time for reading the membership topics.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to listen for heartbeats; a running instance sends several in this time.
@@ -213,7 +215,15 @@ fn listen(kafka: &KafkaArgs, application_id: &str) -> anyhow::Result<InstanceRow
         }
         _ => {}
     })?;
-    let deadline = Instant::now() + LISTEN;
+    // A lone or distant instance says that its heartbeats are rarer.
+    let present = rows
+        .all
+        .values()
+        .filter(|row| row.status == InstanceStatus::Present);
+    let longest = present
+        .map(|row| HEARTBEAT_INTERVAL * row.suspected_after())
+        .fold(LISTEN, Duration::max);
+    let deadline = Instant::now() + longest;
     while Instant::now() < deadline {
         link.poll(Duration::from_millis(50), &mut |update| {
             if let MembershipUpdate::Row(id, Some(row)) = update {

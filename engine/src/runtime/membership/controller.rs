@@ -99,7 +99,10 @@ pub(crate) enum Effect {
         closed_for: Option<PlanNumber>,
     },
     /// A heartbeat has returned. The next ones should have this [`super::InstanceRow::suspected_after`].
-    Heard { suspected_after: u32 },
+    Heard {
+        suspected_after: u32,
+        is_alone: bool,
+    },
     /// Answer reads until this time.
     Lease(Duration),
     /// Stop answering reads, and let all workers commit and end. `at_once`: they have nothing to commit.
@@ -286,8 +289,15 @@ impl Controller {
             self.catch_ups.request(CatchUpReason::LeaseExpired);
         }
         self.returns.add(beat, now);
+        let is_alone = self.cluster.is_alone();
+        if is_alone {
+            self.returns.forget_delays();
+        }
         let suspected_after = self.returns.suspected_after();
-        self.effects.push(Effect::Heard { suspected_after });
+        self.effects.push(Effect::Heard {
+            suspected_after,
+            is_alone,
+        });
         self.effects.push(Effect::KeepSpares(self.spares()));
     }
 

@@ -2,10 +2,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{InstanceRow, InstanceStatus, PlanNumber, SUSPECTED_AFTER, TaskRow};
+use super::{
+    InstanceRow, InstanceStatus, MAX_SUSPECTED_AFTER, PlanNumber, SUSPECTED_AFTER, TaskRow,
+};
 
 /// Time between two heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
+/// An instance that is meant to run alone sends one heartbeat in this many intervals. No standby waits to take over from it.
+pub(crate) const LONE_INTERVALS: u32 = 4;
 
 /// The row of this instance, and when it must be written next.
 #[derive(Debug)]
@@ -14,6 +18,8 @@ pub(crate) struct OwnRow {
     pub(crate) row: InstanceRow,
     /// The value that [`InstanceRow::suspected_after`] should have.
     pub(crate) suspected_after: u32,
+    /// See [`LONE_INTERVALS`].
+    pub(crate) is_alone: bool,
     next_beat: Duration,
     has_changed: bool,
 }
@@ -23,6 +29,7 @@ impl OwnRow {
         Self {
             row,
             suspected_after: SUSPECTED_AFTER,
+            is_alone: false,
             next_beat: Duration::ZERO,
             has_changed: false,
         }
@@ -66,13 +73,19 @@ impl OwnRow {
         }
         self.has_changed = false;
         if now >= self.next_beat {
-            self.next_beat = now + HEARTBEAT_INTERVAL;
+            // An instance that joins must not take the long pause for an absence.
+            let (intervals, wanted) = if self.is_alone {
+                (LONE_INTERVALS, MAX_SUSPECTED_AFTER)
+            } else {
+                (1, self.suspected_after)
+            };
+            self.next_beat = now + HEARTBEAT_INTERVAL * intervals;
             self.row.beat += 1;
             self.row.sent_ms = u64::try_from(now.as_millis()).unwrap_or(0);
             // Other instances go by the last row, while the lease may rest on an earlier one. If the number falls by at
             // most one with each heartbeat, no row allows an earlier takeover than the row before it.
             let least = self.row.suspected_after() - 1;
-            self.row.suspected_after = Some(self.suspected_after.max(least));
+            self.row.suspected_after = Some(wanted.max(least));
         }
         Some(&self.row)
     }
@@ -91,4 +104,18 @@ fn no_row_allows_an_earlier_takeover_than_the_one_before() {
     assert_eq!(write(1_399, 4), (1, 1_000, 7), "not a heartbeat");
     assert_eq!(write(1_400, 4), (2, 1_400, 6));
     assert_eq!(write(1_900, 4), (3, 1_900, 5));
+}
+
+#[test]
+fn a_lone_instance_beats_rarely_and_asks_for_a_long_lease() {
+    let (mut own, mut now) = (
+        OwnRow::new(InstanceRow::first("a-1", Vec::new())),
+        Duration::ZERO,
+    );
+    for (is_alone, expected) in [(false, (4, 400)), (true, (16, 1_600)), (false, (15, 400))] {
+        own.is_alone = is_alone;
+        let suspected_after = own.take_due(now).unwrap().suspected_after();
+        assert_eq!((suspected_after, own.due_in(now).as_millis()), expected);
+        now += own.due_in(now);
+    }
 }

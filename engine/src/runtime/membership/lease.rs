@@ -66,6 +66,11 @@ impl HeartbeatEchoes {
         }
     }
 
+    /// The pauses between the heartbeats of a lone instance are no delays.
+    pub(super) fn forget_delays(&mut self) {
+        self.delays.clear();
+    }
+
     /// When the last heartbeat returned. Before the first one, when the process started.
     pub(crate) fn last_at(&self) -> Duration {
         self.last_at

@@ -13,7 +13,7 @@ use crate::runtime::store::OBJECT_LAYOUT;
 pub mod assign;
 pub(crate) mod catch_up;
 pub(crate) mod controller;
-mod heartbeat;
+pub(super) mod heartbeat;
 pub mod lease;
 pub mod link;
 pub mod local;
@@ -229,6 +229,11 @@ impl Cluster {
     /// Do all running instances go by [`InstanceRow::suspected_after`]?
     pub(crate) fn allows_long_leases(&self) -> bool {
         self.running().all(|row| row.suspected_after.is_some())
+    }
+
+    /// Is this the only instance of an application that wants no standbys?
+    fn is_alone(&self) -> bool {
+        self.rules.standbys == 0 && self.is_member() && self.running().count() == 1
     }
 
     /// Handles a row of the topic `plans`.

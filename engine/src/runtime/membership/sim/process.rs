@@ -227,9 +227,13 @@ impl World {
                 p.heartbeats.own.announce(tasks, closed_for);
                 self.write_if_due(p);
             }
-            Heard { suspected_after } => {
+            Heard {
+                suspected_after,
+                is_alone,
+            } => {
                 self.follow(p);
                 let own = &mut p.heartbeats.own;
+                own.is_alone = is_alone;
                 own.row.stores.clone_from(&self.machines[p.machine].stores);
                 if !self.breaks(Sabotage::LeaseDoesNotGrow) {
                     own.suspected_after = suspected_after;
