@@ -36,7 +36,7 @@ function incidentLine({ name, url }, { id, condition, alarm, severity, incident,
   const facts = [name, isAlarm && `for ${ago(since)}`, acknowledgement && `taken by ${acknowledgement.operator ?? "somebody"}`, silence && "silenced"];
   const said = isAlarm ? words(alarm) : `${words(alarm)}, ${condition === "overruled" ? "overridden" : condition ? `agents ${condition}` : "recovering"}`;
   return h("li", {}, h("a", { href: url + objectLink(id) },
-    badge(isAlarm ? severity : (condition && incident?.severity) || "WARNING", h("b", {}, said)), " ",
+    badge(silence ? "ROUTINE" : isAlarm ? severity : (condition && incident?.severity) || "WARNING", h("b", {}, said)), " ",
     h("bdi", { dir: "ltr", translate: "no" }, idText(id)), " ", h("span", { class: "quiet" }, facts.filter(Boolean).join(" · "))));
 }
 

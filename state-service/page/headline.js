@@ -1,10 +1,10 @@
 // Draws the headline: the worst reason not to be calm, the totals of all alarms, and the other reasons.
 
-import { ago, amount, h, idText, looks, number, time, unit } from "./show.js";
+import { ago, amount, h, idText, isInMaintenance, looks, number, time, unit } from "./show.js";
 import { census } from "./status.js";
 import { sumOfCurves, totals, trend } from "./storm.js";
 
-export const SIGNS = { critical: "▲", warning: "◆", unknown: "?", normal: "●", lost: "✕" };
+export const SIGNS = { critical: "▲", warning: "◆", unknown: "?", routine: "■", normal: "●", lost: "✕" };
 const MOST_KINDS = 3;
 
 /** A long name must leave room for what is wrong. */
@@ -26,7 +26,7 @@ function storm(rows) {
 /** The content of the headline. `status` comes from status.js. */
 export function headline({ look, headline, reasons, unused }, { rows, counts, severities, query, mentions, scenarios }) {
   const [worst, ...others] = reasons;
-  const troubled = (worst?.rows ?? rows).filter((row) => row.condition && row.condition === worst?.name);
+  const troubled = (worst?.rows ?? rows).filter((row) => row.condition && row.condition === worst?.name && !isInMaintenance(row));
   const hasAlarms = Object.keys(counts).some((verdict) => counts[verdict] && looks(severities[verdict]).rank < 2);
   const elsewhere = unused.length ? `no reports in ${unused.join(", ")}` : `no alarm in ${scenarios} scenarios`;
   const facts = worst?.url

@@ -1,6 +1,7 @@
 // The form that silences many objects for a time, and the writes of such a silence to several scenarios.
 
 import { name, tell } from "./acts.js";
+import { Coverage } from "./coverage.js";
 import { local } from "./night.js";
 import { ask, clock, fill, h } from "./show.js";
 
@@ -60,6 +61,12 @@ export async function commandEach(scenarios, path, fields, done, undo) {
   tell(error ? `✕ ${error}` : `✓ ${done}`, [], error ? null : undo, Boolean(error));
 }
 
+/** The end that keeps the length of the period when its start moves. @param {number} lengthMs @param {string} start */
+export function movedEnd(lengthMs, start) {
+  const startMs = new Date(start).getTime();
+  return Number.isNaN(startMs) ? null : local(startMs + (lengthMs > 0 ? lengthMs : DEFAULT_MS));
+}
+
 /** Opens the form. It stays open until all chosen scenarios have the silence. @param {Installation} installation @param {string[]} objects */
 export function planMaintenance(installation, objects) {
   // A second attempt has the same id, so it replaces the first one where that was applied.
@@ -68,15 +75,28 @@ export function planMaintenance(installation, objects) {
   const button = h("button", { class: "go" }, "Silence");
   /** @param {string} text */
   const fail = (text) => fill(output, [h("p", {}, `✕ ${text}`)]);
+  const fields = () => /** @type {Record<string, string>} */ (Object.fromEntries(new FormData(form)));
+  const chosen = () => installation.all.filter((one) => one.current || fields().scope === "all");
+  const covered = h("ul", { class: "coverage", "aria-label": "Covered objects" });
+  const coverage = new Coverage((lines) => fill(covered, lines.map(({ pattern, text, isWrong }) =>
+    h("li", {}, h("bdi", { translate: "no" }, pattern), h("span", { class: isWrong ? "failed" : "quiet" }, text)))));
+  const countCovered = () => coverage.update([...new Set(names(fields().objects))].slice(0, MAX_PATTERNS), chosen());
+  let lengthMs = DEFAULT_MS;
+  /** @param {{target: HTMLInputElement}} event */
+  const oninput = ({ target }) => {
+    const { start, end } = fields();
+    if (target.name === "start") form.querySelector("[name=end]").value = movedEnd(lengthMs, start) ?? end;
+    if (target.name === "end") lengthMs = new Date(end).getTime() - new Date(start).getTime();
+    if (["objects", "scope"].includes(target.name)) countCovered();
+  };
   /** @param {SubmitEvent} event */
   const onsubmit = async (event) => {
     event.preventDefault();
-    const fields = /** @type {Record<string, string>} */ (Object.fromEntries(new FormData(form)));
-    const { body, error: invalid } = silenceRequest(fields, clock.now());
+    const { body, error: invalid } = silenceRequest(fields(), clock.now());
     if (!body) return fail(invalid);
     const by = await name();
     if (by === undefined) return;
-    const scenarios = installation.all.filter((one) => one.current || fields.scope === "all");
+    const scenarios = chosen();
     Object.assign(button, { disabled: true, textContent: "Sending…" });
     const error = await writeEach(scenarios, path, body, by);
     Object.assign(button, { disabled: false, textContent: "Send again" });
@@ -89,12 +109,13 @@ export function planMaintenance(installation, objects) {
   };
   /** @param {string} label @param {string} name @param {number} ms */
   const moment = (label, name, ms) => h("label", {}, label, h("input", { type: "datetime-local", name, value: local(ms), required: name === "end" }));
-  const form = h("form", { onsubmit },
+  const form = h("form", { onsubmit, oninput },
     h("h2", {}, "Plan maintenance"),
     h("p", { class: "quiet" }, "No notifications are sent about these objects. An alarm that outlasts the silence is sent afterwards."),
     h("label", {}, "Names or patterns, one on each line", h("textarea", {
       name: "objects", rows: "5", required: true, autocapitalize: "off", spellcheck: "false", placeholder: "shop.example.com\n*.acme.example\n192.0.2.0/24",
     }, objects.join("\n"))),
+    covered,
     h("p", { class: "quiet" }, "For a whole site, write only its host, without a port or a path."),
     h("div", { class: "period" }, moment("Start", "start", clock.now()), moment("End", "end", clock.now() + DEFAULT_MS)),
     h("p", { class: "quiet" }, `Time zone: ${new Intl.DateTimeFormat().resolvedOptions().timeZone}`),
@@ -104,7 +125,11 @@ export function planMaintenance(installation, objects) {
       h("option", { value: "this" }, `Only ${installation.all.find((one) => one.current)?.name || "this one"}`))),
     output, button, h("button", { type: "button", onclick: () => dialog.close() }, "Close"));
   const dialog = h("dialog", { class: "order maintenance", "aria-label": "Plan maintenance" }, form);
-  dialog.addEventListener("close", () => dialog.remove());
+  dialog.addEventListener("close", () => {
+    coverage.update([], []);
+    dialog.remove();
+  });
   document.body.append(dialog);
   dialog.showModal();
+  countCovered();
 }

@@ -9,7 +9,8 @@ import { ago, ask, badge, clock, count, duration, fill, h, idText, looks, number
 /**
  * @import {Day, Incident, Transition} from "./days.js"
  * @typedef {{version: number, since_ms: number, verdict_since_ms: ?number}} Age
- * @typedef {Age & {object_id: string, verdict: string, severity: ?string, override: ?object, silence: ?{expires_at_ms: number}}} State
+ * @typedef {{observed_at_ms: number}} Vote
+ * @typedef {Age & {object_id: string, verdict: string, severity: ?string, override: ?object, silence: ?{expires_at_ms: number}, votes: Vote[]}} State
  * @typedef {object} Page
  * @property {{find: string}} filter
  * @property {Record<string, number>} counts
@@ -66,6 +67,9 @@ async function readHistories(states, cached) {
 
 /** @param {number} incidents @param {number} alarmMs */
 const total = (incidents, alarmMs) => (incidents ? `${count(incidents, "incident")}, ${duration(alarmMs)}` : "no incident");
+
+/** A state has only the fresh votes. @param {Vote[]} votes */
+export const lastHeard = (votes) => (votes.length ? `last heard ${ago(Math.max(...votes.map((vote) => vote.observed_at_ms)))} ago` : "no fresh report");
 
 /** What a new installation shows in place of objects. */
 export const firstSteps = () => h("div", { class: "first-steps" }, h("h2", {}, "Waiting for the first report"),
@@ -191,7 +195,8 @@ export class Overview {
         this.#archive && h("div", { class: "days" }, days(own, bounds, known, nowMs, gaps).map(bar)),
         h("p", { class: "quiet" },
           h("span", {}, whole.look !== "blank" && (!isPartial || whole.incidents > 0) && [isPartial && "at least ", total(whole.incidents, whole.alarmMs)]),
-          override || silence ? h("b", {}, orders) : h("span", {}, `${words(verdict)} for ${ago(verdictSinceMs(state))}`)));
+          override || silence ? h("b", {}, orders) : h("span", {}, `${words(verdict)} for ${ago(verdictSinceMs(state))}`)),
+        h("p", { class: "quiet" }, lastHeard(state.votes)));
     });
   }
 }

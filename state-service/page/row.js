@@ -1,7 +1,7 @@
 // Draws the lines of the list: the row of an object, and the line above a group.
 
 import { attempts, perform } from "./acts.js";
-import { ago, amount, badge, clock, count, h, idText, number, objectLink, shade, svg, time, words } from "./show.js";
+import { ago, amount, badge, clock, count, h, idText, isInMaintenance, number, objectLink, shade, svg, time, words } from "./show.js";
 import { sumOfCurves, trend } from "./storm.js";
 
 /** An object is marked as new for this time. */
@@ -75,8 +75,8 @@ export function objectRow(row, { isSelected, isOpen, query }) {
   const classes = [
     isOpen && "open",
     row.isOver && "over",
-    !row.isOver && severity(row) !== "NORMAL" && clock.now() - row.since < NEW_MS && "new",
-    (row.acknowledgement || severity(row) === "NORMAL") && "known",
+    !row.isOver && !row.silence && severity(row) !== "NORMAL" && clock.now() - row.since < NEW_MS && "new",
+    (row.acknowledgement || row.silence || severity(row) === "NORMAL") && "known",
   ];
   const said = row.isOver ? `no longer ${words(row.verdict)}` : words(row.verdict);
   // Only a row with a routine verdict has `until`.
@@ -86,7 +86,7 @@ export function objectRow(row, { isSelected, isOpen, query }) {
     "tr", { "data-id": row.id, class: classes.filter(Boolean).join(" ") || null },
     h("td", { class: "pick" }, h("input", { type: "checkbox", "aria-label": `Select ${id}`, checked: isSelected, tabindex: "-1" })),
     h("td", { class: "name" },
-      h("span", { title: said }, badge(row.isOver ? "NORMAL" : severity(row)), h("span", { class: "unseen" }, said, " ")), name,
+      h("span", { title: said }, badge(row.isOver ? "NORMAL" : isInMaintenance(row) ? "ROUTINE" : severity(row)), h("span", { class: "unseen" }, said, " ")), name,
       h("span", { class: "brief" }, brief)),
     h("td", { class: "rate" }, rate(row)),
     h("td", { class: "curve" }, curve(row.curve)),

@@ -24,7 +24,7 @@ export function idText(id) {
   return plain(written(id)).replace(/^ | $| (?= )|[^\S ]/g, mark).replace(UNSEEN, mark);
 }
 
-const EVENTS = ["onclick", "onchange", "onsubmit"];
+const EVENTS = ["oninput", "onclick", "onchange", "onsubmit"];
 const READ_BY_PEOPLE = ["title", "aria-label"];
 
 /** Builds an element. Attributes that are null or false are left out, and so are such children. */
@@ -156,6 +156,8 @@ export const looks = (severity) => LOOKS[severity] ?? LOOKS.null;
 export const verdictsOf = { routine: [], normal: null };
 /** The severity by which a verdict is drawn. In the API, a routine verdict is NORMAL. */
 export const shade = (verdict, severity) => (verdictsOf.routine.includes(verdict) ? "ROUTINE" : severity);
+/** Is the object of this row in trouble, and silenced? */
+export const isInMaintenance = (row) => Boolean(row.condition && row.silence);
 /** Has a scenario with these severities any verdict that is an alarm? */
 export const canAlarm = (severities) => Object.values(severities).some((severity) => looks(severity).rank < 2);
 

@@ -1,8 +1,8 @@
 // Decides what the icon, the title and the headline say. This module is pure, and nothing else decides that all is calm.
 
-import { count, duration, idText, looks, number, words } from "./show.js";
+import { count, duration, idText, isInMaintenance, looks, number, words } from "./show.js";
 
-const ICONS = { critical: "alarm", warning: "warning", unknown: "warning", normal: "calm", lost: "lost" };
+const ICONS = { critical: "alarm", warning: "warning", unknown: "warning", routine: "calm", normal: "calm", lost: "lost" };
 const MOST_NAMED = 3;
 /** The headline for each reason in `alerting` of GET /v1/agents. */
 const PROBLEMS = new Map([
@@ -11,6 +11,7 @@ const PROBLEMS = new Map([
   ["reports_lost", "Reports are being lost"],
   ["too_few_agents", "Too few agents report"],
   ["login_refused", "A login is refused"],
+  ["low_disk_space", "A disk is almost full"],
 ]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;
@@ -42,14 +43,15 @@ const isUnused = ({ counts, routine = [] }) => !routine.length && !Object.values
 /** All reasons not to be calm, the worst first. */
 function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], agentsError, problems = [], unread }) {
   const found = [];
+  const silenced = rows.filter(isInMaintenance);
   const add = (name, look, title, text, more) => found.push({ name, look, title, text, ...more });
   const rank = (verdict) => looks(severities[verdict]).rank;
   for (const verdict of Object.keys(counts).filter((one) => counts[one] && rank(one) < 2).sort((a, b) => rank(a) - rank(b))) {
-    const n = counts[verdict];
-    add("alarm", looks(severities[verdict]).look, `(${n}) ${words(verdict)}`, `${are(n)} ${words(verdict)}`, { objects: n });
+    const n = counts[verdict] - silenced.filter((row) => row.verdict === verdict).length;
+    if (n > 0) add("alarm", looks(severities[verdict]).look, `(${n}) ${words(verdict)}`, `${are(n)} ${words(verdict)}`, { objects: n });
   }
   const hidden = (condition, look, title, text) => {
-    const some = rows.filter((row) => row.condition === condition);
+    const some = rows.filter((row) => row.condition === condition && !isInMaintenance(row));
     if (!some.length) return;
     const [n, alarm] = [some.length, words(some[0].alarm)];
     add(condition, look, `(${n}) ${title(alarm, some[0])}`, text(n, alarm, some[0]), { objects: n });
@@ -69,7 +71,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
     if (isSaid[reason]) continue;
     const text = PROBLEMS.get(reason) ?? "Alarms may not get through";
     const detail = problems.filter((one) => one.reason === reason).slice(0, MOST_NAMED).map((one) => one.detail).join(" ");
-    add("alerting", "warning", text, text, { detail, link: reason.startsWith("partition") ? "/cluster" : "/agents" });
+    add("alerting", "warning", text, text, { detail, link: /^partition|disk/.test(reason) ? "/cluster" : "/agents" });
   }
   if (behindMs) {
     const detail = "Reports wait in Kafka, so the page shows the past.";
@@ -109,7 +111,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   const isStopped = problems.some((one) => one.reason === "partition_stopped");
   if (agentsError && !isStopped) add("unread", "warning", "Agents cannot be read", "The list of agents cannot be read", { detail: agentsError, link: "/agents" });
   const alone = cluster?.tasks.filter((task) => !task.standbys.length).length;
-  if (alone) {
+  if (alone && cluster.wanted_standbys !== 0) {
     const detail = `No other instance has a copy of ${count(alone, "partition")}, so a takeover would be slow.`;
     add("standby", "warning", "No standby", "No standby", { detail, link: "/cluster" });
   }
@@ -119,6 +121,10 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
     add("unknown", "unknown", text, text);
   }
   named("agents muted", "unknown", agents.filter((agent) => agent.mute), "is muted", "are muted");
+  if (silenced.length) {
+    const [n, alarms] = [silenced.length, new Set(silenced.map((row) => words(row.alarm)))];
+    add("maintenance", "routine", `${number(n)} in maintenance`, `${are(n)} in maintenance`, { detail: `Silenced while ${[...alarms].join(" or ")}` });
+  }
   return found;
 }
 
@@ -127,7 +133,7 @@ function reasonsOfOther({ name, url, facts, error }) {
   // A team may install a scenario long before it connects agents. That is a warning only on the scenario's own tab.
   const all = facts ? reasons(facts).filter((one) => one.name !== "nobody" || !isUnused(facts)) : [];
   const found = all.filter((one) => !error || one.objects).map((one) => ({
-    ...one, url, rows: facts.rows, common: !one.objects && one.title,
+    ...one, url, rows: facts.rows, common: !one.objects && one.name !== "maintenance" && one.title,
     title: `${one.title} in ${name}`, text: `${name}${error ? ", last known" : ""}: ${one.text}`,
   }));
   const text = `${name} cannot be read`;
@@ -140,7 +146,7 @@ function withOthers(own, { others = [], othersError }) {
   const text = "The list of scenarios cannot be read";
   if (othersError) all.push({ name: "scenario", look: "warning", title: text, text, detail: othersError });
   for (const reason of others.flatMap(reasonsOfOther)) if (!all.some((one) => (one.common || one.title) === reason.common)) all.push(reason);
-  const rank = ({ look, objects, name }) => [look === "critical", objects > 0, name === "scenario", look === "warning", true].indexOf(true);
+  const rank = ({ look, objects, name }) => [look === "critical", objects > 0, name === "scenario", look === "warning", look !== "routine", true].indexOf(true);
   return all.sort((a, b) => rank(a) - rank(b));
 }
 
@@ -169,7 +175,8 @@ export function status(facts) {
   const calm = isComplete && !isLost && (facts.others ?? []).every((other) => other.facts)
     ? { look: "normal", title: scenario, text: "All is calm" }
     : { look: "lost", title: scenario, text: isLost ? "The present state is not known" : "Reading…" };
-  const worst = all[0] ?? calm;
+  // Maintenance has the calm icon, so it needs all facts, too.
+  const worst = all.find(({ name }) => name !== "maintenance" || isLost || calm.look === "normal") ?? calm;
   const look = isLost ? "lost" : worst.look;
   return {
     look,

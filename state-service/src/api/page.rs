@@ -34,7 +34,7 @@ macro_rules! entry {
 }
 
 /// Each file of the page: its path, content type and content.
-const FILES: [(&str, &str, &str); 35] = [
+const FILES: [(&str, &str, &str); 36] = [
     ("/", HTML, include_str!("../../page/index.html")),
     entry!("page.css", CSS),
     entry!("acts.js", JAVASCRIPT),
@@ -43,6 +43,7 @@ const FILES: [(&str, &str, &str); 35] = [
     entry!("bans.js", JAVASCRIPT),
     entry!("bell.js", JAVASCRIPT),
     entry!("cluster.js", JAVASCRIPT),
+    entry!("coverage.js", JAVASCRIPT),
     entry!("days.js", JAVASCRIPT),
     entry!("elsewhere.js", JAVASCRIPT),
     entry!("headline.js", JAVASCRIPT),

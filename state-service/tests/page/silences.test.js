@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { answers } from "./browser.js";
-import { silenceRequest, writeEach } from "../../page/maintenance.js";
+import { countCovered } from "../../page/coverage.js";
+import { movedEnd, silenceRequest, writeEach } from "../../page/maintenance.js";
 import { SilencesView, isFromPattern, mentions, merge } from "../../page/silences.js";
 
 const [A, B] = [{ name: "a", url: "", current: true }, { name: "b", url: "/b/" }];
@@ -53,5 +54,24 @@ test("the list says where a silence is missing", () => {
 test("an object's own silence is told from that of a pattern", () => {
   for (const [own, expected] of [[silence(), true], [silence({ expires_at_ms: 5 }), false], [null, false]]) {
     assert.equal(isFromPattern(own, [silence()]), expected);
+  }
+});
+
+test("the end follows the start", () => {
+  assert.equal(movedEnd(3_600_000, "2027-01-31T23:30"), "2027-02-01T00:30");
+  assert.equal(movedEnd(NaN, "2027-01-31T10:00"), "2027-01-31T12:00");
+  assert.equal(movedEnd(3_600_000, ""), null);
+});
+
+test("the form counts the objects of a pattern in all scenarios", async () => {
+  const page = (ids, next) => [200, { objects: [...ids].map((id) => ({ object_id: id })), next }];
+  for (const [a, b, expected] of [
+    [page("xy"), page("yz"), "3 objects"],
+    [page("xy", "y"), page(""), "at least 2 objects"],
+    [page(""), page(""), "no object yet"],
+    [page("x"), [503, { detail: "starting" }], "not counted: starting"],
+  ]) {
+    answers.set("GET /v1/objects", a).set("GET /b/v1/objects", b);
+    assert.equal((await countCovered("*", [A, B])).text, expected);
   }
 });

@@ -80,3 +80,22 @@ test("alarms without a route are named", () => {
   const [, { title, detail }] = status({ ...CALM, counts: { UNDER_ATTACK: 200 }, notices }).reasons;
   assert.deepEqual([title, detail], ["200 alarms without a route", "No route covers a, b, c and 197 more, so nobody is told."]);
 });
+
+test("a silenced alarm is maintenance, and hides nothing else", () => {
+  const silenced = { ...row("alarm"), verdict: "UNDER_ATTACK", silence: {} };
+  for (const [more, icon, title] of [
+    [{}, "calm", "1 in maintenance"],
+    [{ counts: { UNDER_ATTACK: 3 } }, "alarm", "(2) under attack"],
+    [{ behindMs: 300_000 }, "warning", "5 min behind"],
+    [{ isComplete: false }, "lost", "site-attack"],
+    [{ isLost: true }, "lost", "Not live: 1 in maintenance"],
+  ]) {
+    const found = status({ ...CALM, counts: { CLEAR: 8, UNDER_ATTACK: 1 }, rows: [silenced], ...more });
+    assert.deepEqual([found.icon, found.title], [icon, title]);
+  }
+});
+
+test("a standby is missed only if one is wanted", () => {
+  const icons = [0, 1].map((wanted) => status({ ...CALM, cluster: { wanted_standbys: wanted, tasks: [{ standbys: [] }] } }).icon);
+  assert.deepEqual(icons, ["calm", "warning"]);
+});

@@ -89,6 +89,7 @@ async fn maintenance(browser: &Browser, down: &Api, flood: &Api) -> Result<()> {
     // One scenario fails at first. The second attempt must not give the other one a second silence.
     refuse(browser, Some("site-flood/v1/silences/")).await?;
     browser.press("m").await?;
+    shows(browser, "dialog .coverage", " objects").await?;
     fill_in(browser, json!({"note": "<b>new</b> disks"})).await?;
     browser.point("dialog .go", true).await?;
     shows(browser, "dialog output", "site-flood: refused by the test").await?;
