@@ -58,15 +58,16 @@ NOTIFIER_LISTEN=127.0.0.1:0
 END
 
 start() { # argument: a unit; does what systemd does for its user, variables, state folder and command
-  local file=$root/lib/systemd/system/$1.service user state variables command
+  local file=$root/lib/systemd/system/$1.service user state variables command as_unit
   setting() { sed -n "s/^$1=//p" "$file"; }
   user=$(setting User) state=$(setting StateDirectory)
   [ -z "$state" ] || inside install -d -o "$user" -g "$user" "/var/lib/$state"
   mapfile -t variables < <(grep '^[A-Z]' "$root$(setting EnvironmentFile)")
-  read -ra command < <(setting ExecStart)
   # /proc is mounted only for this process, so nothing stays behind.
-  env -i "${variables[@]}" "$(command -v unshare)" --mount-proc="$root/proc" "$(command -v chroot)" --userspec="$user:$user" "$root" \
-    "${command[@]}" >"$work/$1.log" 2>&1 &
+  as_unit=(env -i "${variables[@]}" "$(command -v unshare)" --mount-proc="$root/proc" "$(command -v chroot)" --userspec="$user:$user" "$root")
+  if read -ra command < <(setting ExecStartPre); then "${as_unit[@]}" "${command[@]}"; fi
+  read -ra command < <(setting ExecStart)
+  "${as_unit[@]}" "${command[@]}" >"$work/$1.log" 2>&1 &
   pids+=($!)
 }
 start_services() {

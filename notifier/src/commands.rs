@@ -1,4 +1,4 @@
-//! The commands `test`, `routes`, `refused` and `resend`. They take the same settings as the notifier itself.
+//! The commands `test`, `routes`, `refused`, `resend` and `validate`. They take the same settings as the notifier itself.
 
 use std::{
     ffi::OsString,
@@ -9,10 +9,11 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, bail};
 use common::{
     avro::registry::Registry,
+    http::access::Access,
     kafka::record::ValueDecoder,
     now_ms,
     process::{
-        config::{Validate, installed, parse_from, with_short_help},
+        config::{Validate, installed, parse_from, validation, with_short_help},
         output,
     },
     schema::{DEAD_LETTER, DeadLetter},
@@ -43,6 +44,8 @@ enum NotifierCommand {
     Refused,
     /// Send refused messages again
     Resend,
+    /// Check the settings and the files that they name, without Kafka
+    Validate,
 }
 
 /// Show who is notified of a change of an object, and by which routes
@@ -106,6 +109,7 @@ pub fn run(mut args: Vec<OsString>) -> Option<Result<ExitCode>> {
         NotifierCommand::Routes => routes(&parse_from(args)),
         NotifierCommand::Refused => block_on(refused(parse_from(args))),
         NotifierCommand::Resend => block_on(resend(parse_from(args))),
+        NotifierCommand::Validate => Ok(validation::run(args, read_files)),
     })
 }
 
@@ -133,6 +137,17 @@ fn routes_of(settings: &NotifierSettings) -> Result<Routes> {
     ];
     warnings.iter().flatten().for_each(output::complain);
     Ok(routes)
+}
+
+/// Reads the files that the notifier reads at its start. Returns the id of the first application.
+async fn read_files(settings: &NotifierSettings) -> Result<String> {
+    let config = settings.configs().remove(0);
+    Access::read(&config.access)?;
+    Registry::new(&config.registry)?;
+    Dispatcher::new(&config)?;
+    routes_of(settings)?;
+    settings.heartbeat_url()?;
+    Ok(config.application_id)
 }
 
 /// Sends a test message to each recipient, and prints the answers. With `--to`, the routes file is ignored.

@@ -242,6 +242,15 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Page"
     )]
     pub(crate) installed_scenarios: Vec<String>,
+    /// Header in which a proxy names the address of its client, such as X-Forwarded-For; the address is only shown, and grants
+    /// nothing
+    #[arg(
+        long,
+        env = "ADDRESS_HEADER",
+        value_name = "NAME",
+        help_heading = "Page"
+    )]
+    pub(crate) address_header: Option<axum::http::HeaderName>,
 }
 
 impl<S: Scenario> Validate for ProgramSettings<S> {

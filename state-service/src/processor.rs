@@ -87,7 +87,7 @@ impl<S: Service> StateKind for ServiceKind<S> {
 }
 
 /// The complete `main` of a service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. It also has
-/// the commands `dead-letters`, `export`, `import`, `repartition` and `reset`.
+/// the commands `dead-letters`, `export`, `import`, `repartition`, `reset` and `validate`.
 #[must_use]
 pub fn main<S: Service>() -> ExitCode {
     let invocation = Invocation::of_process(&[
@@ -96,7 +96,13 @@ pub fn main<S: Service>() -> ExitCode {
         CliCommand::Import,
         CliCommand::Repartition,
         CliCommand::Reset,
+        CliCommand::Validate,
     ]);
+    if invocation.command == Some(CliCommand::Validate) {
+        let open =
+            async |config: &Config<S>| server::validation::of_service(&config.common, S::NAME);
+        return common::process::config::validation::run(invocation.args, open);
+    }
     if invocation.command.is_none() {
         return invocation.serve::<Config<S>>(|config| &config.common.telemetry, run);
     }

@@ -20,7 +20,7 @@ pub struct AlertingStatus {
 pub struct AlertingProblem {
     /// The kind of problem.
     pub reason: ProblemReason,
-    /// Is it an outage if it lasts? Other problems only show on the page.
+    /// Is it an outage if it lasts? Other problems show on the page.
     pub blocks_alarms: bool,
     /// A sentence for people. It can quote text from agents.
     pub detail: String,
@@ -41,6 +41,8 @@ pub enum ProblemReason {
     TooFewAgents,
     /// Requests are refused for their login, and they may come from an agent.
     LoginRefused,
+    /// The disk of an instance is almost full.
+    LowDiskSpace,
     /// A reason of a later release.
     #[serde(other)]
     Other,

@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use super::view::{ZonedClock, link, sentences};
 use crate::{
     config::Config,
+    policy::outage::OutageScope,
     policy::{
         agents,
         notice::{AlertIdentity, Notice, NoticeItem},
@@ -125,7 +126,10 @@ fn describe(
         annotations.extend([
             (
                 "summary",
-                Some(format!("alerting is interrupted: {object_id}")),
+                Some(match outage.scope {
+                    OutageScope::Disk => "a disk is almost full".to_owned(),
+                    _ => format!("alerting is interrupted: {object_id}"),
+                }),
             ),
             ("description", Some(about.join(" "))),
             ("agents", None),

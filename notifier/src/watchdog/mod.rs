@@ -148,14 +148,14 @@ impl Watchdog {
             }
             let outages = self.detector.observe(round, now_ms());
             messages.send(&outages, round);
-            let new = OutageCheckpoint {
-                at_ms: now_ms(),
-                outages: messages.policy.unfinished_outages(),
-                gaps: self.detector.gaps(),
-            };
+            let new = OutageCheckpoint::new(
+                now_ms(),
+                messages.policy.unfinished_outages(),
+                self.detector.gaps(),
+            );
             if latest.as_ref().is_none_or(|old| {
                 let is_due = (new.at_ms - old.at_ms).abs() >= self.checkpoint_interval_ms;
-                new.outages != old.outages || new.gaps != old.gaps || is_due && round.kafka.is_ok()
+                !new.repeats(old) || is_due && round.kafka.is_ok()
             }) {
                 *latest = Some(new);
             }
@@ -167,10 +167,8 @@ impl Watchdog {
     fn publish(&self, round: &ProbeRound, outages: &[Outage]) {
         for (prober, probe) in self.applications.iter().zip(&round.applications) {
             let is_own = |outage: &Outage| {
-                outage
-                    .scope
-                    .application_id()
-                    .is_none_or(|id| id == probe.id)
+                outage.scope == OutageScope::Kafka
+                    || outage.scope.application_id() == Some(&probe.id)
             };
             let is_open = outages
                 .iter()
@@ -188,9 +186,10 @@ impl Watchdog {
 
 fn log(outage: &Outage) {
     let (scope, why) = (outage.scope.name(), &outage.failure.detail);
-    if outage.is_open() {
-        tracing::warn!(scope, why, "alerting is interrupted");
-    } else {
-        tracing::info!(scope, "alerting is restored");
+    match (&outage.scope, outage.is_open()) {
+        (OutageScope::Disk, true) => tracing::warn!(why, "a disk is almost full"),
+        (OutageScope::Disk, false) => tracing::info!("the disks have room again"),
+        (_, true) => tracing::warn!(scope, why, "alerting is interrupted"),
+        (_, false) => tracing::info!(scope, "alerting is restored"),
     }
 }

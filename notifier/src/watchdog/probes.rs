@@ -128,6 +128,7 @@ impl ApplicationProber {
         ApplicationProbe {
             id: self.config.application_id.clone(),
             result: of_service.or(of_reader).map_or(Ok(()), Err),
+            disk: alerting.as_ref().map(disk_space),
             is_standby: self.health.is_standby(),
             last_counted_ms: alerting.map(|status| status.last_counted_ms.unwrap_or(0)),
         }
@@ -158,6 +159,20 @@ impl ApplicationProber {
             _ => Err(error.into()),
         }
     }
+}
+
+fn disk_space(status: &AlertingStatus) -> Result<(), ProbeFailure> {
+    let low = status
+        .problems
+        .iter()
+        .find(|one| one.reason == ProblemReason::LowDiskSpace);
+    low.map_or(Ok(()), |low| {
+        Err(ProbeFailure {
+            cause: OutageCause::ServiceUnavailable,
+            detail: low.detail.clone(),
+            problem: Some(low.reason),
+        })
+    })
 }
 
 /// Why alarms cannot get through, according to an answer of `GET /v1/agents` with these `problems`.

@@ -29,6 +29,9 @@ const OF_SCHEMA: LossLimits = (LossRate::in_minutes(5, 5), &[LossRate::in_minute
 /// For records that need not be reports.
 const OF_FOREIGN: LossLimits = (LossRate::in_minutes(3, 2), &[LossRate::in_minutes(10, 2)]);
 
+/// A disk is almost full if less than a tenth of it is free, and less than this many bytes.
+const ENOUGH_DISK: u64 = 5 << 30;
+
 const MAX_PROBLEMS: usize = 20;
 /// An instance names at most this many agents that it has heard. That is more than an alarm needs.
 const MAX_HEARD: usize = 50;
@@ -63,6 +66,20 @@ impl AlertingFacts {
             None,
             AlertingProblem::new(ProblemReason::PartitionStopped, true, detail),
         );
+    }
+
+    /// Takes the bytes that are free and used on the disk of an instance.
+    pub(super) fn add_disk(&mut self, instance: &str, free: u64, used: u64) {
+        if free < ENOUGH_DISK.min(used / 9) {
+            let detail = format!(
+                "the disk of instance {instance} has only {} MiB free",
+                free >> 20
+            );
+            self.add(
+                None,
+                AlertingProblem::new(ProblemReason::LowDiskSpace, false, detail),
+            );
+        }
     }
 
     pub(super) fn add_partition(&mut self, partition: u32, all: &PartitionFates, now_ms: i64) {
@@ -386,6 +403,25 @@ mod tests {
                 worst(AlertingFacts::default(), "a b", &[fault]),
                 shows.then_some((LoginRefused, false)),
                 "{address} {path}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_disk_is_almost_full_below_a_tenth_and_five_gib() {
+        for (free_mib, used_mib, is_low) in [
+            (100, 900, false),
+            (99, 901, true),
+            (5_120, 900_000, false),
+            (5_119, 900_000, true),
+            (0, 0, false),
+        ] {
+            let mut facts = AlertingFacts::default();
+            facts.add_disk("a", free_mib << 20, used_mib << 20);
+            assert_eq!(
+                facts.problems.len(),
+                usize::from(is_low),
+                "{free_mib} MiB free, {used_mib} used"
             );
         }
     }

@@ -5,6 +5,7 @@
 //! [`alerting`] concludes whether an alarm can get through.
 
 use std::{
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering},
@@ -52,6 +53,7 @@ pub(crate) struct AgentService<S: Scenario> {
     pub(crate) senders: Arc<senders::SenderLog>,
     counter: Arc<counting::VoteCounter>,
     rules: AgentRules,
+    state_dir: PathBuf,
     started_ms: i64,
     /// When this instance was last unable to process reports, in ms since 1970.
     interrupted_ms: AtomicI64,
@@ -65,6 +67,7 @@ impl<S: Scenario> AgentService<S> {
         activity: Arc<AgentActivity>,
         senders: Arc<senders::SenderLog>,
         mut rules: AgentRules,
+        state_dir: PathBuf,
     ) -> Self {
         // A scenario may not expect votes without reports.
         let needed =
@@ -82,6 +85,7 @@ impl<S: Scenario> AgentService<S> {
             activity,
             senders,
             rules,
+            state_dir,
             started_ms: now_ms(),
             interrupted_ms: AtomicI64::new(0),
             silences: Mutex::default(),
@@ -133,6 +137,11 @@ impl<S: Scenario> AgentService<S> {
         let view = query.view().borrow().clone();
         if let Some(why) = view.not_ready.filter(|_| !tasks.is_empty()) {
             facts.add_not_ready(&view.instance, &why);
+        }
+        if let Ok(disk) = rustix::fs::statvfs(&self.state_dir) {
+            let [free, used] = [disk.f_bavail, disk.f_blocks.saturating_sub(disk.f_bfree)]
+                .map(|blocks| blocks.saturating_mul(disk.f_frsize));
+            facts.add_disk(&view.instance, free, used);
         }
         for (agent_id, fates) in self.activity.fates().iter(now_ms) {
             facts.add_agent(agent_id, fates, now_ms);

@@ -9,7 +9,7 @@ use axum::{
 use common::{
     http::{
         Problem,
-        access::{Access, Caller, Peer},
+        access::{Caller, Peer},
     },
     process::time::now_ms,
     schema::{MuteAgent, UnmuteAgent},
@@ -122,8 +122,14 @@ pub(super) fn is_from_agent(method: &Method, uri: &Uri) -> bool {
     method == Method::POST && !path.starts_with("/v1/internal/") || path.starts_with("/v1/hooks")
 }
 
-/// The sender of a request. Its `extensions` have a [`Caller`] unless the login was refused.
-pub(super) fn sender(access: &Access, uri: &Uri, extensions: &axum::http::Extensions) -> Sender {
+/// The sender of a request. Its extensions have a [`Caller`] unless the login was refused.
+pub(super) fn sender<A>(context: &ApiContext<A>, request: &axum::extract::Request) -> Sender {
+    let (access, uri, extensions) = (&context.access, request.uri(), request.extensions());
+    // The proxy appends to what its client has sent.
+    let forwarded = context.address_header.as_ref().and_then(|name| {
+        let list = request.headers().get_all(name).iter().next_back()?;
+        list.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()
+    });
     let caller = extensions.get::<Caller>();
     let login = caller
         .and_then(|caller| caller.name.clone())
@@ -140,7 +146,7 @@ pub(super) fn sender(access: &Access, uri: &Uri, extensions: &axum::http::Extens
     };
     Sender {
         agent: (named.filter(is_allowed)).or_else(|| Some(login.as_ref()?.name.clone())),
-        address: extensions.get::<Peer>().map(|peer| peer.0),
+        address: forwarded.or(extensions.get::<Peer>().map(|peer| peer.0)),
         login,
         ..Sender::default()
     }

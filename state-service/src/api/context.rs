@@ -55,6 +55,9 @@ pub(crate) struct ContextParts<A> {
     pub(crate) budget: Arc<HttpBudget>,
     pub(crate) senders: Arc<SenderLog>,
     pub(crate) max_object_id_bytes: usize,
+    /// See `--address-header`.
+    pub(crate) address_header: Option<axum::http::HeaderName>,
+    pub(crate) wanted_standbys: usize,
     /// Cancelled when this instance begins to stop.
     pub(crate) stopping: Shutdown,
 }

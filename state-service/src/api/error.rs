@@ -83,3 +83,14 @@ pub(super) fn no_such_route() -> Problem {
     let why = "there is nothing under this path; monitors send to /v1/hooks/{tool}; write %2F for a slash in an object id";
     Problem::new(StatusCode::NOT_FOUND, why)
 }
+
+/// The proxy of an installation passes requests for unknown scenarios on, so that their refusal is noted for the agent.
+pub(super) fn not_found(path: &str) -> Problem {
+    if path.starts_with("/scenarios/") {
+        return Problem::new(
+            StatusCode::NOT_FOUND,
+            "no such scenario; /v1/scenarios lists them",
+        );
+    }
+    no_such_route()
+}

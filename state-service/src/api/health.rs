@@ -71,6 +71,8 @@ pub(super) struct ClusterAnswer {
     other_rules: Vec<String>,
     /// How far the state is behind the present, for each partition that runs on this instance.
     behind_ms: BTreeMap<u32, i64>,
+    /// The `--num-standby-replicas` of the instance that answers.
+    wanted_standbys: usize,
 }
 
 /// GET /v1/cluster: the instances and partitions of the application.
@@ -90,5 +92,6 @@ pub(super) async fn cluster<A>(
         rules_meaning,
         other_rules: cluster.peers.with_other_rules(),
         behind_ms,
+        wanted_standbys: context.wanted_standbys,
     }))
 }

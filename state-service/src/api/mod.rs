@@ -96,7 +96,7 @@ async fn answer<A: Send + Sync + 'static>(
     let response = async {
         let refused = access::refuse(&context.access, internal, &mut request).await;
         let from_agent = agents::is_from_agent(request.method(), request.uri()).then(|| {
-            let sender = agents::sender(&context.access, request.uri(), request.extensions());
+            let sender = agents::sender(&context, &request);
             request.extensions_mut().insert(sender.clone());
             Box::new((sender, request.uri().clone()))
         });

@@ -25,7 +25,7 @@ use super::{
         self, NoteBody, OverrideBody, WithdrawalBody, WrittenToAll, with_body, without_body,
     },
     context::{ApiContext, ScenarioApp},
-    error::no_such_route,
+    error::not_found,
     extract::{ReadOptions, WriteOptions},
     health, incidents,
     lists::{self, ListOptions},
@@ -162,7 +162,7 @@ impl<A: Send + Sync + 'static> Routes<A> {
         );
         openapi::router(self.operations, self.schemas)
             .merge(self.others)
-            .fallback(async || no_such_route())
+            .fallback(async |uri: axum::http::Uri| not_found(uri.path()))
             .method_not_allowed_fallback(async || no_such_method)
             .with_state(context)
     }

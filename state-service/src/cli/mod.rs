@@ -8,7 +8,7 @@ use common::{
     http::server::raise_file_limit,
     kafka::certificates,
     process::{
-        config::{Validate, installed, program, with_short_help},
+        config::{Validate, installed, program, validation, with_short_help},
         logging, output,
         shutdown::{self, Shutdown},
     },
@@ -45,6 +45,8 @@ pub(crate) enum CliCommand {
     Repartition,
     /// Build the state of an application again from its reports
     Reset,
+    /// Check the settings and the files that they name, without Kafka
+    Validate,
     /// Check the file of a scenario, and say what it means
     Check,
 }
@@ -83,6 +85,9 @@ impl Invocation {
         let code = match self.command {
             Some(CliCommand::Backtest) => backtest::main::<S>(&self.args),
             Some(CliCommand::Verify) => verify::main::<S>(self.args),
+            Some(CliCommand::Validate) => {
+                validation::run(self.args, server::validation::of_scenario::<S>)
+            }
             Some(_) => self.run_offline::<RuleFlags<S>>(),
             None => self.serve::<ProgramSettings<S>>(
                 |settings| &settings.config.telemetry,
@@ -166,7 +171,7 @@ impl Invocation {
 }
 
 /// The complete `main` of a state service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. It also
-/// has the commands `backtest`, `verify`, `dead-letters`, `export`, `import`, `repartition` and `reset`.
+/// has the commands `backtest`, `verify`, `dead-letters`, `export`, `import`, `repartition`, `reset` and `validate`.
 /// A panic ends the process.
 #[must_use]
 pub fn main<S: Scenario>() -> ExitCode {
@@ -178,6 +183,7 @@ pub fn main<S: Scenario>() -> ExitCode {
         CliCommand::Import,
         CliCommand::Repartition,
         CliCommand::Reset,
+        CliCommand::Validate,
     ])
     .run::<S>()
 }

@@ -81,6 +81,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         settings: Common,
         name: &'static str,
         routes: Routes<A>,
+        address_header: Option<axum::http::HeaderName>,
         stopping: &Shutdown,
     ) -> anyhow::Result<Self> {
         // After an error, the service cancels this token itself. It is a child token, because cancelling the token of
@@ -107,6 +108,8 @@ impl<A: Send + Sync + 'static> Host<A> {
             budget: Arc::new(HttpBudget::of(settings.application.memory_mb)),
             senders: Arc::clone(&senders),
             max_object_id_bytes: settings.application.max_object_id_bytes,
+            address_header,
+            wanted_standbys: settings.application.rules().standbys,
             stopping: stopping.clone(),
         });
         let serving = Shutdown::new();

@@ -13,3 +13,4 @@ pub(crate) mod service;
 mod source_topic;
 pub(crate) mod stored_rules;
 pub(crate) mod topics;
+pub(crate) mod validation;

@@ -46,6 +46,7 @@ pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::
     let settings = ProgramSettings {
         config,
         installed_scenarios: Vec::new(),
+        address_header: None,
     };
     run_with(settings, None, shutdown).await
 }
@@ -61,6 +62,7 @@ pub(crate) async fn run_with<S: Scenario>(
         config.common(),
         S::name(),
         routes::of_scenario::<S>(),
+        settings.address_header.clone(),
         &shutdown,
     )
     .await?;
@@ -288,6 +290,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             self.activity,
             senders,
             config.agent_rules(),
+            config.application.state_dir.clone(),
         );
         Ok(ScenarioApp {
             agents: Arc::new(agents),

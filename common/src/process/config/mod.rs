@@ -22,6 +22,8 @@ pub mod installed;
 mod list;
 mod peek;
 pub mod secret;
+#[doc(hidden)]
+pub mod validation;
 mod variables;
 
 pub use help::with_short_help;

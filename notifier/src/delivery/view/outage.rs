@@ -3,7 +3,7 @@
 use common::http::alerting::ProblemReason;
 
 use super::{ZonedClock, cut_line, lasted};
-use crate::policy::outage::{Outage, OutageCause};
+use crate::policy::outage::{Outage, OutageCause, OutageScope};
 
 /// Maximum number of characters of an error.
 const MAX_DETAIL_CHARS: usize = 400;
@@ -11,6 +11,22 @@ const MAX_DETAIL_CHARS: usize = 400;
 /// Sentences that say what is or was wrong, and what follows from it.
 pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
     let (name, began) = (outage.scope.name(), clock.show(outage.began_ms));
+    if outage.scope == OutageScope::Disk {
+        return match outage.ended_ms {
+            Some(ended_ms) => vec![format!(
+                "A disk was almost full from {began} to {}.",
+                clock.show(ended_ms)
+            )],
+            None => vec![
+                "A disk is almost full.".to_owned(),
+                "Make room soon: once it is full, no alarm gets through.".to_owned(),
+                format!(
+                    "First warning: {}",
+                    cut_line(&outage.failure.detail, MAX_DETAIL_CHARS)
+                ),
+            ],
+        };
+    }
     let (is, cannot) = if outage.is_open() {
         ("is", "cannot")
     } else {

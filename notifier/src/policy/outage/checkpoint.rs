@@ -17,6 +17,32 @@ pub(crate) struct OutageCheckpoint {
     pub outages: Vec<StoredOutage>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<(OutageScope, Gap)>,
+    /// Like `outages`, for [`OutageScope::Disk`]. Earlier releases would refuse it there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<StoredOutage>,
+}
+
+impl OutageCheckpoint {
+    pub(crate) fn new(
+        at_ms: i64,
+        unfinished: Vec<StoredOutage>,
+        gaps: Vec<(OutageScope, Gap)>,
+    ) -> Self {
+        let (warnings, outages) = unfinished
+            .into_iter()
+            .partition(|one| one.outage.scope == OutageScope::Disk);
+        Self {
+            at_ms,
+            outages,
+            gaps,
+            warnings,
+        }
+    }
+
+    /// Does only the time differ?
+    pub(crate) fn repeats(&self, old: &Self) -> bool {
+        self.outages == old.outages && self.gaps == old.gaps && self.warnings == old.warnings
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +62,7 @@ pub(crate) struct OutageReceipt {
 impl OutageDetector {
     /// Continues from the `checkpoint` in the journal of the application `id`. Returns the outages that it has adopted.
     ///
-    /// The journal of the first of `all_ids` also speaks for Kafka, and for applications that were removed.
+    /// The journal of the first of `all_ids` also speaks for Kafka, for the disks, and for applications that were removed.
     pub(crate) fn restore(
         &mut self,
         checkpoint: &OutageCheckpoint,
@@ -58,6 +84,13 @@ impl OutageDetector {
             }
             (scopes.contains(&outage.scope) || is_first && is_removed) && self.adopt(outage)
         });
+        adopted.extend(
+            checkpoint
+                .warnings
+                .iter()
+                .filter(|one| is_first && self.adopt(&one.outage))
+                .cloned(),
+        );
         let has_watched = self.started_ms.is_some_and(|ms| ms <= checkpoint.at_ms);
         let mut gaps = checkpoint.gaps.clone();
         gaps.retain(|(scope, gap)| scopes.contains(scope) && !self.has_reported(scope, *gap));

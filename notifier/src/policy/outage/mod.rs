@@ -29,18 +29,24 @@ pub(crate) enum OutageScope {
     /// All applications.
     Kafka,
     Application(String),
+    /// Nothing yet: a disk is almost full. One message covers all applications, because they often share the disk.
+    Disk,
 }
 
 impl OutageScope {
     pub(crate) fn application_id(&self) -> Option<&str> {
         match self {
-            Self::Kafka => None,
+            Self::Kafka | Self::Disk => None,
             Self::Application(id) => Some(id),
         }
     }
 
     pub(crate) fn name(&self) -> &str {
-        self.application_id().unwrap_or("Kafka")
+        match self {
+            Self::Kafka => "Kafka",
+            Self::Application(id) => id,
+            Self::Disk => "disk space",
+        }
     }
 }
 
@@ -95,6 +101,8 @@ pub(crate) struct ProbeRound {
 pub(crate) struct ApplicationProbe {
     pub id: String,
     pub result: Result<(), ProbeFailure>,
+    /// Have the disks of the service enough room? `None` if it has not answered.
+    pub disk: Option<Result<(), ProbeFailure>>,
     /// Is another notifier known to be the active one?
     pub is_standby: bool,
     /// When a report last counted, or 0 if none has. `None` if the service does not say.
@@ -108,6 +116,13 @@ impl ProbeRound {
             |probe: &&ApplicationProbe| scope.application_id().is_none_or(|id| id == probe.id);
         let mut own = self.applications.iter().filter(is_own);
         self.kafka.is_ok() && own.all(|probe| probe.result.is_ok())
+    }
+
+    /// Have all disks enough room? `None` if that is not known.
+    fn disks(&self) -> Option<Result<(), ProbeFailure>> {
+        let mut all = self.applications.iter().map(|probe| probe.disk.clone());
+        let low = all.clone().flatten().find(Result::is_err);
+        low.or_else(|| all.all(|disk| disk.is_some()).then_some(Ok(())))
     }
 
     /// Does this round allow a heartbeat? One from a standby would hide that the active notifier cannot deliver.
@@ -274,7 +289,23 @@ impl OutageDetector {
                 outage.failure.clone_from(failure);
             }
         }
+        self.observe_disks(round, step_ms, now_ms);
         self.outages()
+    }
+
+    /// The active notifier of the first application reports them.
+    fn observe_disks(&mut self, round: &ProbeRound, step_ms: i64, now_ms: i64) {
+        let (Some(result), Some(first)) = (round.disks(), round.applications.first()) else {
+            return;
+        };
+        let of_first = self.scopes.get(&OutageScope::Application(first.id.clone()));
+        let may_report = of_first.is_some_and(|history| history.journal_wait_ms == 0);
+        let history = self.scopes.entry(OutageScope::Disk).or_default();
+        history.take(&OutageScope::Disk, &result, step_ms, self.after_ms, now_ms);
+        history.end_if_stable(self.after_ms);
+        if let Some(outage) = history.open() {
+            outage.is_ours |= may_report;
+        }
     }
 
     /// The latest outage of each scope that has had one.

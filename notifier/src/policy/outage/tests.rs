@@ -74,7 +74,7 @@ fn accepted(policy: &mut NotificationPolicy, seconds: std::ops::Range<i64>) -> S
 
 /// `.`: all works. `a`: the application `a` fails. `2`: `a` and `b` fail. `k`: Kafka and both applications fail.
 /// `_`, `A` and `K` are the same on a standby. `l`: `a` loses reports. `r`: it has restarted, and none has counted.
-/// `o`: it works, and its last counted report is that of `l`.
+/// `o`: it works, and its last counted report is that of `l`. `d`: the disk is almost full; `D` on a standby.
 fn round(letter: char) -> ProbeRound {
     let result = |letters: &str, cause| match letters.find(letter) {
         Some(_) => Err(ProbeFailure {
@@ -83,10 +83,11 @@ fn round(letter: char) -> ProbeRound {
         }),
         None => Ok(()),
     };
-    let application = |(id, letters): (&str, _)| ApplicationProbe {
+    let application = |(id, letters): (&str, &str)| ApplicationProbe {
         id: id.to_owned(),
         result: result(letters, OutageCause::ServiceUnavailable),
-        is_standby: "_AK".contains(letter),
+        disk: (!letters.contains(letter)).then(|| result("dD", OutageCause::ServiceUnavailable)),
+        is_standby: "_AKD".contains(letter),
         last_counted_ms: Some(match letter {
             'r' => 0,
             'l' | 'o' => 1,
@@ -147,6 +148,17 @@ fn failures_become_outages() {
             "aaaaaaakkkkkkk",
             "60: a 0-, 130: Kafka 70-",
         ),
+        (
+            "a disk fills",
+            ".ddddddd....",
+            "70: disk space 10-, 110: disk space 10-80",
+        ),
+        (
+            "a full disk has no room",
+            "ddddddd22222",
+            "60: disk space 0-",
+        ),
+        ("a standby sees the disk", "DDDDDDDD", ""),
         ("a crash loop", "aaaa.aaaa.aaaa", "80: a 0-"),
         ("a relapse", "aaaaaaa...a....", "60: a 0-, 140: a 0-110"),
         ("a standby", "AAAAAAAA____.", ""),
@@ -199,6 +211,7 @@ fn restored(id: &str, checkpoint_s: i64, stored: Option<Outage>, rounds: &str) -
         receipts: BTreeMap::new(),
     };
     let checkpoint = OutageCheckpoint {
+        warnings: Vec::new(),
         at_ms: checkpoint_s * 1_000,
         gaps: Vec::new(),
         outages: stored.map(store).into_iter().collect(),
@@ -303,6 +316,7 @@ fn a_successor_reports_the_stored_gaps() {
     let (scope, mut detector) = (outage("a", None).scope, OutageDetector::new(60_000));
     let gaps = vec![(scope, Gap::lost_records(0))];
     let checkpoint = OutageCheckpoint {
+        warnings: Vec::new(),
         at_ms: 0,
         outages: Vec::new(),
         gaps,
@@ -432,4 +446,28 @@ fn a_failed_message_is_retried_with_the_latest_state() {
     ] {
         assert_eq!(attempts(MAIL, answers), expected, "{answers:?}");
     }
+}
+
+#[test]
+fn a_warning_about_a_disk_survives_a_restart_and_is_hidden_from_earlier_releases() {
+    let route = "recipients = ['ops@example.com']";
+    let (mut first, mut next) = (outbox(route), outbox(route));
+    first.outage(
+        &Outage {
+            scope: OutageScope::Disk,
+            ..outage("a", None)
+        },
+        0,
+    );
+    assert_eq!(accepted(&mut first, 0..10), "4: +disk space");
+    let checkpoint = OutageCheckpoint::new(10_000, first.unfinished_outages(), Vec::new());
+    assert_eq!(checkpoint.outages, []);
+
+    let mut adopted =
+        OutageDetector::new(60_000).restore(&checkpoint, "a", &["a".to_owned()], 10_000);
+    next.restore_outage(&adopted[0], 10_000);
+    assert_eq!(accepted(&mut next, 10..20), "");
+    adopted[0].outage.ended_ms = Some(20_000);
+    next.outage(&adopted[0].outage, 20_000);
+    assert!(accepted(&mut next, 20..30).ends_with(": -disk space"));
 }

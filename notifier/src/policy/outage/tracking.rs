@@ -15,9 +15,17 @@ use crate::{
     routing::contact::RecipientKind,
 };
 
-const INTERRUPTED: &str = "ALERTING_INTERRUPTED";
-const RESTORED: &str = "ALERTING_RESTORED";
-const ALERT_NAME: &str = "alerting-outage";
+/// The names of an alert, of its verdict while it lasts, and of the verdict at its end.
+fn names(scope: &OutageScope) -> (&'static str, &'static str, &'static str) {
+    match scope {
+        OutageScope::Disk => ("low-disk-space", "LOW", "ENOUGH"),
+        _ => (
+            "alerting-outage",
+            "ALERTING_INTERRUPTED",
+            "ALERTING_RESTORED",
+        ),
+    }
+}
 
 /// The message about an end is retried for this time.
 const MAX_END_AGE_MS: i64 = 24 * 60 * 60_000;
@@ -53,6 +61,7 @@ impl NotificationPolicy {
     /// Takes an outage that is new or has changed.
     pub(crate) fn outage(&mut self, outage: &Outage, now_ms: i64) {
         let (name, subject) = (outage.scope.name(), Subject::Outage(outage.clone().into()));
+        let (alert, begun, over) = names(&outage.scope);
         match self.objects.get_mut(name) {
             Some(open) if open.tracked.may_be_alarm() => open.tracked.subject = subject.clone(),
             ended => {
@@ -61,19 +70,19 @@ impl NotificationPolicy {
                     .map(|o| std::mem::take(&mut o.told))
                     .unwrap_or_default();
                 told.retain(|(_, known)| known.is_open);
-                let mut state = normal_state(name, ALERT_NAME, INTERRUPTED, outage.began_ms);
-                state.severity = Some(Severity::Critical);
+                let mut state = normal_state(name, alert, begun, outage.began_ms);
+                state.severity = Some(if outage.scope == OutageScope::Disk {
+                    Severity::Warning
+                } else {
+                    Severity::Critical
+                });
                 self.insert(subject.clone(), state, told, now_ms);
             }
         }
         if outage.is_open() {
             return;
         }
-        self.track(
-            subject,
-            normal_state(name, ALERT_NAME, RESTORED, now_ms),
-            now_ms,
-        );
+        self.track(subject, normal_state(name, alert, over, now_ms), now_ms);
         // One message covers the gap of all applications, but a pager can have an open alert for each.
         let is_covered = outage.is_plain_gap() && outage.scope != OutageScope::Kafka;
         if let Some(object) = self.objects.get_mut(name) {
@@ -89,20 +98,14 @@ impl NotificationPolicy {
     /// Takes an outage of another notifier, with what that one has delivered.
     pub(crate) fn restore_outage(&mut self, stored: &StoredOutage, now_ms: i64) {
         self.outage(&stored.outage, now_ms);
+        let (_, begun, over) = names(&stored.outage.scope);
         let Some(object) = self.objects.get_mut(stored.outage.scope.name()) else {
             return;
         };
         for (to, known) in &mut object.told {
             if let Some(receipt) = stored.receipts.get(to) {
                 *known = NotificationLogEntry {
-                    verdict: Some(
-                        if receipt.has_end {
-                            RESTORED
-                        } else {
-                            INTERRUPTED
-                        }
-                        .to_owned(),
-                    ),
+                    verdict: Some(if receipt.has_end { over } else { begun }.to_owned()),
                     is_open: !receipt.has_end,
                     thread: Some(receipt.thread_ms),
                     sent_ms: now_ms,

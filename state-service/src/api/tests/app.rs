@@ -105,6 +105,7 @@ impl TestApp {
         let ProgramSettings {
             config,
             installed_scenarios,
+            ..
         } = ProgramSettings::<SiteAttack>::parse_from(usual.iter().chain(flags));
         let listeners = [listen().await, listen().await];
         let urls = listeners.each_ref().map(url);
@@ -292,6 +293,8 @@ fn serve<A: Send + Sync + 'static>(
         budget,
         senders,
         max_object_id_bytes: 512,
+        address_header: None,
+        wanted_standbys: 1,
         stopping,
     });
     tokio::spawn(api::serve(listener, routes, context, Shutdown::new()));
