@@ -3,11 +3,11 @@
 .DEFAULT_GOAL := help
 # The targets share one build folder.
 .NOTPARALLEL:
-.PHONY: help setup setup-servers check test test-operations test-all demo servers soak bench bench-page pictures deny new-scenario package
+.PHONY: help setup setup-servers check test test-operations test-installation test-all demo servers soak bench bench-page pictures deny new-scenario package
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-18s %s\n", $$1, $$2 }' Makefile
 
 setup: ## Install what is missing; afterwards cargo and editors work as usual
 	@scripts/setup.sh
@@ -24,6 +24,9 @@ test: ## Check format and lints, and test the rules and each guarantee of the ma
 
 test-operations: ## Test snapshots, services, the watchdog and the installation, on real servers
 	@scripts/test.sh operations
+
+test-installation: ## Install in Docker, upgrade, fill the disk and cut the power; needs root (TESTS="-k upgrade" for a part)
+	@cd tests/installation && python3 -B -m unittest -v $(TESTS)
 
 test-all: ## Run every test, with random faults; needs more packages
 	@scripts/test.sh all

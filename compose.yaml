@@ -69,7 +69,7 @@ services:
     image: shared-state/notifier
     environment:
       <<: *clients
-      NOTIFIER_ROUTES: /etc/shared-state/routes.toml
+      NOTIFIER_TO: On call <on-call@example.com>
       NOTIFIER_FROM: shared-state@example.com
       SMTP_URL: smtp://mail:1025
       NOTIFIER_API_URL: http://127.0.0.1:${API_PORT:-8080}
@@ -77,8 +77,6 @@ services:
       # The attacks of the demo are short.
       NOTIFIER_GROUP_WAIT: 3s
       NOTIFIER_GROUP_INTERVAL: 10s
-    # A folder, because editors replace a file, and the container would keep the old one.
-    volumes: ["./demo/notifier:/etc/shared-state:ro"]
     depends_on:
       <<: *servers-first
       mail: { condition: service_healthy }
@@ -173,6 +171,8 @@ services:
 
   kafka:
     extends: { file: deploy/compose/servers.yaml, service: kafka }
+    build: { context: ., target: kafka }
+    image: shared-state/kafka
     environment:
       # Services ask for kafka:19092, programs on this machine for localhost:9092.
       KAFKA_LISTENERS: INTERNAL://:19092,EXTERNAL://:9092,CONTROLLER://:9093
@@ -183,6 +183,8 @@ services:
 
   registry:
     extends: { file: deploy/compose/servers.yaml, service: registry }
+    build: { context: ., target: registry }
+    image: shared-state/registry
     ports: ["127.0.0.1:${REGISTRY_PORT:-8070}:8080"]
     depends_on:
       kafka: { condition: service_healthy }

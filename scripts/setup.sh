@@ -16,6 +16,7 @@
 #
 #   ROCKSDB_COMPILE=1   for production. The programs contain both libraries, so that they also run on other machines. TLS comes
 #                       from the system's OpenSSL, which gets security updates.
+#   RDKAFKA_COMPILE=1   for production images. Only librdkafka is compiled, with the same TLS.
 #   ROCKSDB_LIB_DIR=…   a folder with a librocksdb.a to link
 #   RUSTFLAGS=…         would replace the flag with which programs find the downloaded libraries
 set -euo pipefail
@@ -192,13 +193,15 @@ rustc-link-search = ["native=$folder"]
 rustc-link-lib = ["rocksdb"]
 rustc-env = { OUT_DIR = "$folder" }
 
+# Each library contains the compression that it uses.
+[target.$host.lz4]
+END
+  [ -n "${RDKAFKA_COMPILE:-}" ] || cat >>"$settings.new" <<END
+[target.$host.zstd]
+
 [target.$host.rdkafka]
 rustc-link-search = ["native=$folder"]
 rustc-link-lib = ["rdkafka"]
-
-# Both libraries contain the compression that they use.
-[target.$host.lz4]
-[target.$host.zstd]
 END
 else
   folder=${ROCKSDB_LIB_DIR:-$(scripts/build-rocksdb.sh)}

@@ -39,7 +39,7 @@ workspace=(--locked --workspace)
 # The program of each example contains a whole service. No test of `make test` starts one, so it only checks their code
 # (tests/e2e/tests/end_to_end/example_programs.rs).
 programs=(--bins)
-if [ "$scope" = quick ]; then programs=(--bin={state-service,notifier,agent-sim,demo,test-servers,soak,bench}); fi
+if [ "$scope" = quick ]; then programs=(--bin={state-service,notifier,agent-sim,demo,installer,test-servers,soak,bench}); fi
 export E2E_SKIP_BUILD=1
 
 # ---- Which tests a stage runs, as nextest filters. `make test-all` also runs all that these leave out.
@@ -162,7 +162,6 @@ stage "the test servers' own tests, and further property tests" unit_tests "$of_
 stage "agents that fail, with 100 seeds" test_fleets
 stage "a new scenario" try_new_scenario
 stage "all other end-to-end tests" end_to_end_tests "not ($guarantees | $operations)"
-stage_with docker "the installation's containers" end_to_end_tests 'test(/^installation::/)' --run-ignored=only
 stage "the guarantees, on Kafka 3.7" test_guarantees_on_older_kafka
 stage "a cluster that is broken at random for 3 minutes" limited "$target/debug/soak" --minutes 3
 stage_with git-history "the same for 1 minute, beside the last release" soak_beside_last_release

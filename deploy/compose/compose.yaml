@@ -6,20 +6,20 @@ name: shared-state-prod
 
 x-service: &service
   restart: unless-stopped
-  # Docker's default driver never rotates its logs.
-  logging: { driver: local }
+  # By default, Docker never rotates its logs.
+  logging: { driver: json-file, options: { max-size: 10m, max-file: "3" } }
+  # Each check starts several processes. Only `docker compose ps` shows the result: up.sh and the notifier check by themselves.
+  healthcheck: { interval: 2m, retries: 2, start_period: 5m }
 
 x-build: &build
   context: ../..
-  args: { PROFILE: "${BUILD_PROFILE:-release}" }
+  args: { PROFILE: "${BUILD_PROFILE:-release}", PROGRAMS: state-service notifier }
 
 x-program: &program
   env_file: .env
   # So a file name in .env, such as SCENARIO=site-slow.toml, names a file in the folder `config`.
   working_dir: /config
   extra_hosts: ["host.docker.internal:host-gateway"]
-  # On a busy machine, the first start with several scenarios can take more than a minute.
-  healthcheck: { start_period: 3m }
 
 x-environment: &environment
   KAFKA_BOOTSTRAP: kafka:19092
@@ -33,20 +33,19 @@ x-environment: &environment
   AGENT_TOKENS: ""
 
 services:
-  # Two instances, so that each partition has a standby. up.sh adds a copy of this service for each further scenario.
+  # up.sh adds a copy of this service for each further scenario.
   state-service:
     <<: [*service, *program]
     build: { <<: *build, target: state-service }
     environment:
       <<: *environment
       NOTIFIER_URL: http://notifier:8090
+      ADDRESS_HEADER: X-Forwarded-For
       SMTP_PASSWORD: ""
     # Each instance claims a folder of its own in the volume `state`.
-    volumes: ["state:/var/lib/shared-state", "generated:/etc/shared-state:ro", "./config:/config:ro"]
-    depends_on:
-      kafka: { condition: service_healthy }
-      registry: { condition: service_healthy }
-    deploy: { replicas: 2 }
+    volumes: ["state:/var/lib/shared-state", "generated:/etc/shared-state:ro", "./config:/config:ro,z"]
+    depends_on: [kafka, registry]
+    deploy: { replicas: "${INSTANCES:-2}" }
     stop_grace_period: 30s
 
   # The only published port, because Kafka and the registry have no login.
@@ -54,7 +53,7 @@ services:
     <<: *service
     build: { <<: *build, target: proxy }
     ports: ["${PUBLISH_AT:-127.0.0.1:8080}:8080"]
-    volumes: ["generated:/etc/shared-state:ro", "./nginx.conf:/etc/nginx/nginx.conf:ro"]
+    volumes: ["generated:/etc/shared-state:ro"]
 
   notifier:
     <<: [*service, *program]
@@ -62,7 +61,7 @@ services:
     environment:
       <<: *environment
       NOTIFIER_CONFIG: /etc/shared-state/notifier.toml
-    volumes: ["generated:/etc/shared-state:ro", "./config:/config:ro"]
+    volumes: ["generated:/etc/shared-state:ro", "./config:/config:ro,z"]
     stop_grace_period: 30s
 
   # Only up.sh runs this.
@@ -70,21 +69,26 @@ services:
     <<: *program
     profiles: [setup]
     build: { <<: *build, target: setup }
-    entrypoint: [bash, /setup.sh, /etc/shared-state]
-    volumes: ["generated:/etc/shared-state", "./config:/config:ro", "./setup.sh:/setup.sh:ro", "./scenarios.sh:/scenarios.sh:ro"]
+    entrypoint: [installer]
+    volumes: ["generated:/etc/shared-state", "./config:/config:ro,z"]
 
   kafka:
     <<: *service
     extends: { file: servers.yaml, service: kafka }
+    build: { <<: *build, target: kafka }
+    environment:
+      # No other broker has a copy, so each record is on disk before it is acknowledged.
+      KAFKA_LOG_FLUSH_INTERVAL_MESSAGES: "1"
     volumes: ["kafka:/var/lib/kafka/data"]
-    # On a busy machine, the many instances that wait for Kafka would otherwise slow down its start.
+    # On a busy machine, the many instances that wait for the two servers would otherwise slow down their start.
     cpu_shares: 8192
 
   registry:
     <<: *service
     extends: { file: servers.yaml, service: registry }
-    depends_on:
-      kafka: { condition: service_healthy }
+    build: { <<: *build, target: registry }
+    depends_on: [kafka]
+    cpu_shares: 8192
 
 volumes:
   # All data. The other two volumes can be made again: `state` from Kafka, and `generated` by up.sh.

@@ -38,7 +38,6 @@ all         system   ntfy                          ^receivers::ntfy
 all         system   javac                         ^clients::curl|::a_limit_of_partitions|^brokers::settings::a_topic_does_without
 all         system   python3-requests              ^clients::curl
 all         system   valgrind
-all         system   docker
 all         system   debootstrap
 all         system   dpkg-shlibdeps
 all         system   patchelf
@@ -60,7 +59,6 @@ is_available() {
     javac) javac -version ;;
     # The accepted numbers of instructions are those of this kind of machine.
     valgrind) [ "$(uname -sm)" = "Linux x86_64" ] && command -v valgrind ;;
-    docker) docker compose ls ;;
     git-clone) git ls-files --error-unmatch Makefile ;;
     git-history) git cat-file -e "$last_release" ;;
     *) command -v "$1" ;;

@@ -1,9 +1,6 @@
-//! Tests the parts of `deploy/compose`: its set-up and its proxy outside of their containers, and the rest in Docker.
+//! Tests the installer and the proxy of `deploy/compose` outside of their containers. `tests/installation` runs the whole.
 
-// The script needs the bash and the crypt() of its image.
-#![cfg(target_os = "linux")]
-
-use std::{env, fs, path::Path, time::Duration};
+use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::{Application, TIMEOUT, api::client_builder, binary, eventually, run_test};
@@ -19,7 +16,7 @@ use tokio::process::Command;
 const PASSWORD: &str = "pa$s \"wörd\" #1 it's";
 const TOKEN: &str = "0123456789abcdef";
 
-/// Runs the script as if `.env` had valid values and then `changes`. Returns its messages: as `Err` if it refuses.
+/// Runs the installer as if `.env` had valid values and then `changes`. Returns its messages: as `Err` if it refuses.
 async fn setup(app: &Application, changes: &[(&str, &str)]) -> Result<Result<String, String>> {
     let tokens = format!("berlin:{TOKEN}, paris:x{TOKEN}");
     let valid = [
@@ -37,9 +34,8 @@ async fn setup(app: &Application, changes: &[(&str, &str)]) -> Result<Result<Str
     let program = binary("notifier")?;
     let programs = program.parent().context("no folder")?.display();
     fs::create_dir_all(app.folder().join("generated"))?;
-    let output = Command::new("bash")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/compose/setup.sh"))
-        .args(["generated", "test-mail", &names.join(" ")])
+    let output = Command::new(binary("installer")?)
+        .args(["configure", "generated", &names.join(" ")])
         .current_dir(app.folder())
         .env("PATH", format!("{programs}:{}", env::var("PATH")?))
         .envs(variables)
@@ -155,7 +151,7 @@ async fn scenarios_are_added_but_another_installation_is_left_alone() -> Result<
         for (change, expected) in [
             (
                 ("ADDRESS_BAN__FRESHNESS", "1h"),
-                Ok("address-ban\n      FRESHNESS: ${ADDRESS_BAN__FRESHNESS}"),
+                Ok(r#""FRESHNESS": "${ADDRESS_BAN__FRESHNESS}""#),
             ),
             (("FRESHNESS", "1h"), Err("SITE_DOWN__FRESHNESS")),
             (
@@ -165,18 +161,14 @@ async fn scenarios_are_added_but_another_installation_is_left_alone() -> Result<
             (("SETUP_HAS_OVERRIDE", "1"), Err("COMPOSE_FILE")),
             (("SETUP_RESTORES", "1"), Err("not a backup")),
             (("SETUP_FOLDER", "/second"), Err("belong to /first")),
-            (("SCENARIO", "site-flood"), Ok("# replace: state-service")),
+            (("SCENARIO", "site-flood"), Ok(r#""replaces_first":true"#)),
         ] {
             check(&[change], expected).await?;
         }
         // Release 0.4 did not note the folder.
         fs::remove_file(app.folder().join("generated/owner"))?;
         check(&[other_tokens], Err("--take-over")).await?;
-        check(
-            &[],
-            Ok("# services: state-service state-service-address-ban"),
-        )
-        .await?;
+        check(&[], Ok(r#"["state-service","state-service-address-ban"]"#)).await?;
         check(
             &[("SETUP_FOLDER", "/second"), ("SETUP_IS_OWNER", "1")],
             Ok("valid"),
@@ -188,7 +180,8 @@ async fn scenarios_are_added_but_another_installation_is_left_alone() -> Result<
 
 /// Starts nginx with the installation's settings. Only the addresses and the folders are replaced.
 fn start_proxy(app: &Application, port: &Port, first: &str, upstreams: &str) -> Result<Process> {
-    let settings = include_str!("../../../../deploy/compose/nginx.conf")
+    let settings = include_str!("../../../../deploy/images/nginx.conf")
+        .replace("include /tmp/network.conf;", "set_real_ip_from 127.0.0.1;")
         .replace("/tmp/", "")
         .replace(
             "listen 8080",
@@ -217,7 +210,7 @@ fn start_proxy(app: &Application, port: &Port, first: &str, upstreams: &str) -> 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_proxy_finds_the_scenario_and_keeps_the_object_id() -> Result<()> {
     run_test("setup-proxy", async |app| {
-        let service = app.state_service("a", &[])?;
+        let service = app.state_service("a", &[("address-header", "X-Forwarded-For")])?;
         service.ready().await?;
         let address = service.url().await?.replace("http://", "");
         let (port, closed) = (Port::reserve()?, Port::reserve()?);
@@ -247,84 +240,24 @@ async fn the_proxy_finds_the_scenario_and_keeps_the_object_id() -> Result<()> {
             ensure!(answer.status() == status, "{answer:?}");
             ensure!(answer.json::<Value>().await?["status"] == status);
         }
+
+        let mistyped = client.post(format!("{url}/scenarios/pu/v1/reports?agent=paris"));
+        ensure!(
+            mistyped
+                .header("X-Forwarded-For", "192.0.2.1, 192.0.2.7")
+                .send()
+                .await?
+                .status()
+                == 404
+        );
+        let agents = get("/v1/agents").await?.text().await?;
+        for trace in [
+            "/scenarios/pu/v1/reports: no such scenario",
+            "\"192.0.2.7\"",
+        ] {
+            ensure!(agents.contains(trace), "{agents}");
+        }
         Ok(())
     })
     .await
-}
-
-#[tokio::test]
-#[ignore = "needs Docker and the image debian:bookworm-slim: run make test-all"]
-async fn a_rollout_replaces_only_outdated_containers_and_stops_at_a_failure() -> Result<()> {
-    let folder = tempfile::Builder::new().prefix("rollout-").tempdir()?;
-    let service = json!({
-        "image": "debian:bookworm-slim", "network_mode": "none", "init": true, "command": "sleep 600",
-        "environment": {"OTHER__QUORUM": "${OTHER__QUORUM:-1}"},
-        "healthcheck": {"test": "$SETTING && ! rm $$(ls /fail-* | head -n 1)", "interval": "1s"},
-    });
-    fs::write(
-        folder.path().join("compose.yaml"),
-        json!({"services": {"app": service}}).to_string(),
-    )?;
-    let steps = r#"
-        trap 'docker compose down' EXIT
-        export SETTING=true scenario_variables=OTHER__QUORUM
-        mkdir config
-        forget_removed_containers
-        apply() {
-          before=$(containers_of app)
-          roll_out app 2 >&2 || printf 'failed, '
-          echo "kept $(containers_of app | grep -cxF "$before") of $(containers_of app | wc -l)"
-        }
-        apply
-        # This container fails its next 15 checks, as if it recovered from an outage.
-        sick=$(containers_of app | tail -n 1)
-        docker exec "$sick" touch /fail-{1..15}
-        while is_healthy "$sick"; do :; done
-        touch config/access.toml && OTHER__QUORUM=2 apply
-        SETTING=false apply
-        touch config/rules.toml && apply"#;
-    let script = include_str!("../../../../deploy/compose/rollout.sh").to_owned() + steps;
-    let output = Command::new("bash")
-        .args(["-euo", "pipefail", "-c", &script])
-        .current_dir(&folder)
-        .output()
-        .await?;
-    ensure!(
-        output.stdout == b"kept 0 of 2\nkept 2 of 2\nfailed, kept 2 of 2\nkept 0 of 2\n",
-        "{output:?}"
-    );
-    Ok(())
-}
-
-/// Without Kafka, Apicurio gets stuck only sometimes. So here it runs in memory, and a failing probe stands for that state.
-#[tokio::test]
-#[ignore = "needs Docker and the registry's image: run make test-all"]
-async fn a_registry_that_does_not_become_ready_is_restarted() -> Result<()> {
-    let folder = tempfile::Builder::new().prefix("registry-").tempdir()?;
-    let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/compose/servers.yaml");
-    let file = json!({"services": {"registry": {
-        "extends": {"file": servers, "service": "registry"},
-        "environment": {"APICURIO_STORAGE_KIND": "sql"},
-        "volumes": ["./probe:/http-ok:ro"],
-    }}});
-    fs::write(folder.path().join("compose.yaml"), file.to_string())?;
-    fs::write(folder.path().join("probe"), "exit 1")?;
-    let run = async |script: &str| {
-        let mut bash = Command::new("bash");
-        let output = bash
-            .args(["-c", script])
-            .current_dir(&folder)
-            .output()
-            .await?;
-        ensure!(output.status.success(), "{output:?}");
-        Ok(())
-    };
-    run("docker compose up --detach").await?;
-    let restarted = "docker compose logs | sed -n '/ stopped in /,$p' | grep ' started in '";
-    let result = eventually("a restart", Duration::from_mins(4), async || {
-        run(restarted).await
-    })
-    .await;
-    run("docker compose down").await?;
-    result
 }

@@ -2,7 +2,6 @@
 
 #![cfg(test)]
 
-mod env_file;
 mod links;
 mod metrics;
 mod release;

@@ -1,8 +1,4 @@
-//! The installation checks its file of variables before it builds or starts anything.
-
-use std::{fs, process::Command};
-
-use manual::project_path;
+use std::io::ErrorKind;
 
 const FILLED_IN: [&str; 7] = [
     "SMTP_URL=smtp+starttls://mail.example.com:587",
@@ -15,7 +11,7 @@ const FILLED_IN: [&str; 7] = [
 ];
 
 fn example() -> String {
-    fs::read_to_string(project_path("deploy/compose/example.env")).unwrap()
+    include_str!("../../../compose/example.env").to_owned()
 }
 
 /// The example with all required values. Each line of `changes` replaces the line that begins with the same name.
@@ -30,21 +26,18 @@ fn file_with(changes: &str) -> String {
 
 /// Returns the names of the variables, or the errors.
 fn check(content: impl AsRef<[u8]>) -> Result<String, String> {
-    let folder = tempfile::tempdir().unwrap();
-    fs::create_dir(folder.path().join("config")).unwrap();
-    fs::write(folder.path().join("config/mine.toml"), "").unwrap();
-    let file = folder.path().join(".env");
-    fs::write(&file, content).unwrap();
-    let script = project_path("deploy/compose/check-env.sh");
-    let output = Command::new(script).arg(file).output().unwrap();
-    let [names, errors] =
-        [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
-    assert!(!errors.contains("s3cret"), "a secret is shown: {errors}");
-    match output.status.code() {
-        Some(0) => Ok(names),
-        Some(2) => Err(errors),
-        code => panic!("exit code {code:?}: {errors}"),
-    }
+    let open = |name: &str| match name {
+        "mine.toml" => Ok(()),
+        "private.toml" => Err(ErrorKind::PermissionDenied),
+        _ => Err(ErrorKind::NotFound),
+    };
+    let checked = super::check(content.as_ref(), &open)
+        .map_err(|errors| format!("  - {}", errors.join("\n  - ")));
+    assert!(
+        !format!("{checked:?}").contains("s3cret"),
+        "a secret is shown: {checked:?}"
+    );
+    checked
 }
 
 #[test]
@@ -114,6 +107,8 @@ fn a_wrong_value_is_named() {
             "SCENARIO=site-down site-flood",
             "separate entries by commas",
         ),
+        ("SCENARIO=private.toml", "chmod a+r"),
+        ("INSTANCES=0", "INSTANCES is wrong"),
         ("SCENARIO=,", "SCENARIO is wrong"),
         ("SITE_DOWN__LISTEN=[::]:1", "is set by the installation"),
         ("PUBLIC_URL=vote.example.com", "PUBLIC_URL is wrong"),

@@ -1,0 +1,56 @@
+#!/usr/bin/env bash
+# The steps that deploy/installer/src/steps.rs plans and describes. The first argument of each is the service. up.sh sources this
+# file, so it must work with the bash 3.2 of macOS.
+
+list_containers() { docker ps --all --no-trunc --filter "label=com.docker.compose.project=${project:?}" "$@"; }
+containers_of() { list_containers --quiet --filter "label=com.docker.compose.service=$1" --filter label=com.docker.compose.oneoff=False; }
+
+# Docker runs a health check rarely, so its last result may be outdated. This runs the check until it passes.
+await() { # arguments: the container, and the time limit in seconds
+  local deadline=$((SECONDS + $2)) check running
+  check=$(docker inspect --format '{{index .Config.Healthcheck.Test 1}}' "$1")
+  running=$(docker inspect --format 'running {{.RestartCount}}' "$1")
+  until docker exec "$1" timeout 5 sh -c "$check" >/dev/null 2>&1; do
+    [ "$(docker inspect --format '{{.State.Status}} {{.RestartCount}}' "$1")" = "$running" ] && [ $SECONDS -lt $deadline ] || return 1
+    sleep 1
+  done
+}
+await_start() { await "$1" 300 || { docker logs --tail 10 "$1" >&2; return 1; }; }
+
+step_revive() {
+  # It may only be starting, or recovering from an outage of Kafka.
+  await "$2" 60 || { say "starting $1 again" && docker restart "$2" >/dev/null && await_start "$2"; }
+}
+
+step_remove() { docker stop "$2" >/dev/null && docker rm --volumes "$2" >/dev/null; }
+
+step_add() {
+  local before id status=0
+  before=$(containers_of "$1")
+  docker compose up --detach --no-deps --no-recreate --scale "$1=$3" "$1" || status=1
+  id=$(containers_of "$1" | grep -vxF "${before:-none}") || return 1
+  if [ $status = 0 ] && await_start "$id"; then echo "$id $2" >>.applied && return; fi
+  if [ -n "$before" ]; then step_remove "$1" "$id"; fi
+  return 1
+}
+
+step_recreate() {
+  docker compose up --detach --no-deps --force-recreate "$1" && echo "$(containers_of "$1") $2" >>.applied && step_check "$1"
+}
+
+step_reload() { docker compose exec -T "$1" nginx -s reload; }
+
+step_restore() {
+  docker compose stop "$1" || return 1
+  # The container's user may not be allowed to read the backup, so it gets a copy.
+  docker compose run --rm -T --no-deps "$1" \
+    sh -c "cat >/tmp/backup.jsonl && exec state-service import /tmp/backup.jsonl --replace ${skip_reports:-}" <"${backup:?}" && return
+  for id in $(containers_of "$1"); do docker start "$id" >/dev/null; done
+  say "the backup is not restored: remove the cause, and run this again"
+  exit 1
+}
+
+step_check() {
+  local id
+  for id in $(containers_of "$1"); do await_start "$id" || return 1; done
+}

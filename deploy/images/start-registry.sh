@@ -1,0 +1,16 @@
+#!/bin/bash
+# Starts Apicurio when Kafka listens, because Docker ignores `depends_on` after a reboot. Without Kafka at its start, Apicurio may
+# keep running without its schemas, and answer as an empty registry.
+set -u
+kafka=${APICURIO_KAFKASQL_BOOTSTRAP_SERVERS:?}
+kafka_listens() { (: <"/dev/tcp/${kafka/://}") 2>/dev/null; }
+
+kafka_listens || echo "waiting for Kafka at $kafka" >&2
+until kafka_listens; do sleep 1; done
+
+# If Kafka goes away during the start, the container ends, and Docker runs this script again.
+until http-ok 9000 /health/ready 2>/dev/null; do
+  kafka_listens || { echo "Kafka has stopped, starting again" >&2 && kill -KILL $$; }
+  sleep 1
+done &
+exec /opt/java/bin/java -Dquarkus.http.host=0.0.0.0 -jar /opt/registry/quarkus-run.jar
