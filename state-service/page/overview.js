@@ -68,8 +68,8 @@ async function readHistories(states, cached) {
 /** @param {number} incidents @param {number} alarmMs */
 const total = (incidents, alarmMs) => (incidents ? `${count(incidents, "incident")}, ${duration(alarmMs)}` : "no incident");
 
-/** A state has only the fresh votes. @param {Vote[]} votes */
-export const lastHeard = (votes) => (votes.length ? `last heard ${ago(Math.max(...votes.map((vote) => vote.observed_at_ms)))} ago` : "no fresh report");
+/** A state has only the fresh votes. @param {Vote[]} [votes] */
+export const lastHeard = (votes = []) => (votes.length ? `last heard ${ago(Math.max(...votes.map((vote) => vote.observed_at_ms)))} ago` : "no fresh report");
 
 /** What a new installation shows in place of objects. */
 export const firstSteps = () => h("div", { class: "first-steps" }, h("h2", {}, "Waiting for the first report"),

@@ -190,13 +190,21 @@ fn an_export_survives_jq_and_gzip() {
 fn validate_reads_the_files_of_the_settings_without_kafka() {
     for (flag, file, expected_code, expected) in [
         ("--config=file", "quorum = 3", 0, "the settings are valid"),
-        ("--json", "", 0, r#"{"application_id":"site-attack","variables":["#),
+        (
+            "--json",
+            "",
+            0,
+            r#"{"application_id":"site-attack","variables":["#,
+        ),
         ("--config=file", "quorom = 3", 2, "quorom"),
         ("--access-file=file", "[[user]]", 2, "line 1"),
         ("--mapping=missing.toml", "", 2, "missing.toml"),
         ("--scenario=file", "name = 1", 2, "line 1"),
     ] {
         let (code, said) = run(&["validate", flag], file);
-        assert!(code == Some(expected_code) && said.contains(expected), "{flag}: {code:?} {said}");
+        assert!(
+            code == Some(expected_code) && said.contains(expected),
+            "{flag}: {code:?} {said}"
+        );
     }
 }
