@@ -66,7 +66,7 @@ impl HeartbeatEchoes {
         }
     }
 
-    /// The pauses between the heartbeats of a lone instance are no delays.
+    /// A lone instance sends its heartbeats late on purpose, so their delays say nothing about Kafka.
     pub(super) fn forget_delays(&mut self) {
         self.delays.clear();
     }

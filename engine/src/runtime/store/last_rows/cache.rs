@@ -13,7 +13,7 @@ use crate::runtime::{
     store::hash_index::{Hash, HashIndex, to_u32},
 };
 
-/// One in this many evictions takes the oldest chunk, so that rows which are no longer used leave in the end.
+/// Every 16th eviction takes the oldest chunk. Otherwise, the cache could keep unused rows for ever.
 const OLDEST_ONE_IN: u64 = 16;
 
 #[derive(Debug, Default)]
