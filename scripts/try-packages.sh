@@ -65,7 +65,6 @@ start() { # argument: a unit; does what systemd does for its user, variables, st
   mapfile -t variables < <(grep '^[A-Z]' "$root$(setting EnvironmentFile)")
   # /proc is mounted only for this process, so nothing stays behind.
   as_unit=(env -i "${variables[@]}" "$(command -v unshare)" --mount-proc="$root/proc" "$(command -v chroot)" --userspec="$user:$user" "$root")
-  if read -ra command < <(setting ExecStartPre); then "${as_unit[@]}" "${command[@]}"; fi
   read -ra command < <(setting ExecStart)
   "${as_unit[@]}" "${command[@]}" >"$work/$1.log" 2>&1 &
   pids+=($!)
