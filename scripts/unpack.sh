@@ -12,6 +12,7 @@ say() { printf 'unpack: %s\n' "$*" >&2; }
 
 packages_of() {
   case $1 in
+    apache2) echo apache2-bin libapache2-mod-security2 modsecurity-crs ;;
     chromedriver) echo chromium-driver fonts-dejavu-core ;;
     cscli) echo crowdsec ;;
     dovecot) echo dovecot-submissiond ;;

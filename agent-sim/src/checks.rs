@@ -14,7 +14,7 @@ use crate::schema::{Field, Schema};
 /// The names and types of the check fields.
 static FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
     let codec = CheckCodec::new(r#"{"type": "record", "name": "Checks", "fields": []}"#);
-    let schema = Schema::parse(codec.expect("it is a record").schema(), &[]);
+    let schema = Schema::parse(codec.expect("it is a record").window_schema(), &[]);
     schema.expect("the codec makes a valid schema").fields
 });
 
@@ -47,7 +47,8 @@ pub(crate) struct CheckWriter {
     codec: CheckCodec,
     registry: Registry,
     topic: String,
-    schema_id: OnceLock<u32>,
+    /// The ids of the schemas without and with a window.
+    schema_ids: [OnceLock<u32>; 2],
 }
 
 impl CheckWriter {
@@ -61,7 +62,7 @@ impl CheckWriter {
             codec: CheckCodec::new(report_schema)?,
             registry,
             topic: CheckCodec::subject_topic(topic),
-            schema_id: OnceLock::new(),
+            schema_ids: Default::default(),
         })
     }
 
@@ -71,16 +72,17 @@ impl CheckWriter {
         report: &[u8],
         fields: &CheckFields,
     ) -> anyhow::Result<Vec<u8>> {
-        let schema_id = match self.schema_id.get() {
+        let (known_id, text) = match fields.event_window_ms {
+            None => (&self.schema_ids[0], self.codec.schema()),
+            Some(_) => (&self.schema_ids[1], self.codec.window_schema()),
+        };
+        let schema_id = match known_id.get() {
             Some(id) => *id,
             None => {
-                let schema = self
-                    .registry
-                    .register(&self.topic, self.codec.schema())
-                    .await;
+                let schema = self.registry.register(&self.topic, text).await;
                 let schema =
                     schema.context("cannot send check_id, began_at_ms or valid_until_ms")?;
-                *self.schema_id.get_or_init(|| schema.id)
+                *known_id.get_or_init(|| schema.id)
             }
         };
         Ok(self.codec.append(report, fields, schema_id))

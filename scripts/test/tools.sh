@@ -33,6 +33,7 @@ all         package  fail2ban-server               $edges
 all         package  nft                           $edges
 all         package  modsec-rules-check            ^bans::attacks::
 all         package  syslog-ng                     ^bans::attacks::
+all         package  apache2                       ^bans::attacks::
 all         system   root                          ^mail::postfix|^receivers::dovecot|$edges
 all         system   ntfy                          ^receivers::ntfy
 all         system   javac                         ^clients::curl|::a_limit_of_partitions|^brokers::settings::a_topic_does_without

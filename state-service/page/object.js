@@ -73,7 +73,7 @@ function eventsOf({ open, events, events_needed, valid_until_ms }) {
   for (const { kind, key } of events) keysByKind.set(kind, [...(keysByKind.get(kind) ?? []), key]);
   const lines = [...keysByKind].map(([kind, keys]) => h("li", { translate: "no" },
     h("bdi", {}, kind ?? "events"), ": ", h("bdi", {}, keys.includes(null) ? count(keys.length, "time") : keys.join(", "))));
-  const status = open ? [`has reached its threshold of ${events_needed}, ends `, time(valid_until_ms, "minute")] : `${events.length} of the ${events_needed} needed`;
+  const status = open ? [`has reached its threshold of ${events_needed}${events.length < events_needed ? " with others" : ""}, ends `, time(valid_until_ms, "minute")] : `${events.length} of the ${events_needed} needed`;
   return [", ", status, h("ul", {}, lines)];
 }
 

@@ -23,7 +23,7 @@ use engine::{runtime::kafka::transactional::transactional, scenario::general::Sc
 use crate::{
     agents::{keys, list::AgentRules},
     incidents::rules::{as_ms, parse_lifetime},
-    objects::mapping::Mappings,
+    objects::mapping::{Mappings, parse_sites},
 };
 
 /// Turns the reports of agents into one trusted state per object, and answers a REST API on any instance
@@ -232,6 +232,15 @@ impl<S: Scenario> Validate for Config<S> {
 pub(crate) struct ProgramSettings<S: Scenario> {
     #[command(flatten)]
     pub(crate) config: Config<S>,
+    /// Your sites, such as example.com,*.example.com; hooks skip the events of other sites
+    #[arg(
+        long,
+        env = "SITES",
+        value_name = "PATTERN",
+        value_delimiter = ',',
+        help_heading = "Vote"
+    )]
+    pub(crate) sites: Vec<String>,
     /// Application ids of all scenarios that one proxy serves at /scenarios/ID/, with commas between them; the page then covers
     /// all of them
     #[arg(
@@ -256,6 +265,7 @@ pub(crate) struct ProgramSettings<S: Scenario> {
 impl<S: Scenario> Validate for ProgramSettings<S> {
     fn validate(&self) -> Vec<String> {
         let mut errors = self.config.validate();
+        errors.extend(parse_sites(&self.sites).err());
         let (all, own) = (&self.installed_scenarios, self.config.application_id());
         let is_id = |id: &String| {
             !id.is_empty()

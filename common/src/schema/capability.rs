@@ -59,6 +59,8 @@ capabilities! {
     AwaitedCopies = 11,
     /// Ticks that have a header instead of a value.
     TicksInHeaders = 11,
+    /// Events that are counted by their own times, and their summaries.
+    EventWindows = 12,
 }
 
 impl Capability {

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::events::EventSummary;
 use crate::{
     avro::{AvroError, Schema, put::Put as _, wire},
     process::time::other_unit,
@@ -15,13 +16,17 @@ use crate::{
 /// Maximum length of [`CheckFields::check_id`] and [`CheckFields::event_key`], in bytes.
 const MAX_NAME_BYTES: usize = 200;
 /// The name and the Avro type of each field.
-const FIELDS: [(&str, &str); 5] = [
+const FIELDS: [(&str, &str); 7] = [
     ("check_id", "string"),
     ("began_at_ms", "long"),
     ("valid_until_ms", "long"),
     ("events_needed", "long"),
     ("event_key", "string"),
+    ("event_window_ms", "long"),
+    ("event_summary", "string"),
 ];
+/// The number of [`FIELDS`] in [`CheckCodec::schema`].
+const USUAL_FIELDS: usize = 5;
 
 /// What a report says about the check that it comes from. By default, nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +47,13 @@ pub struct CheckFields {
     /// Events with the same key, such as the address of an attacker, count as one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub event_key: Option<String>,
+    /// The needed events must have been observed within this time of each other, in ms. A late event can then be valid from its
+    /// arrival on, and scattered events that arrive together are no trouble.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event_window_ms: Option<i64>,
+    /// With this, a hook describes the events of the same second that it does not report one by one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event_summary: Option<String>,
 }
 
 /// Why the [`CheckFields`] of a report are refused.
@@ -126,6 +138,17 @@ impl CheckFields {
             }
             _ => {}
         }
+        match (self.event_window_ms, &self.event_summary) {
+            (Some(..=0), _) => return refuse("event_window_ms must be more than 0".into()),
+            (Some(_), _) if self.events_needed.is_none() => {
+                return refuse("event_window_ms needs events_needed".into());
+            }
+            (None, Some(_)) => return refuse("event_summary needs event_window_ms".into()),
+            (_, Some(text)) if EventSummary::decode(text).is_none() => {
+                return refuse("event_summary was not written by a hook: leave it out".into());
+            }
+            _ => {}
+        }
         let began = ("began_at_ms", self.began_at_ms);
         for (name, time) in [began, ("valid_until_ms", self.valid_until_ms)] {
             if let Some(unit) = time.and_then(other_unit) {
@@ -154,6 +177,7 @@ pub struct CheckCodec {
     /// For each of [`FIELDS`]: does the scenario's schema leave this name free?
     is_free: [bool; FIELDS.len()],
     schema: String,
+    window_schema: String,
 }
 
 impl CheckCodec {
@@ -167,17 +191,37 @@ impl CheckCodec {
         let fields = schema.get_mut("fields").and_then(Value::as_array_mut);
         let fields = fields.ok_or_else(|| AvroError::Schema("it is not a record".into()))?;
         let is_free = FIELDS.map(|(name, _)| fields.iter().all(|field| field["name"] != name));
-        for ((name, kind), _) in FIELDS.into_iter().zip(is_free).filter(|(_, free)| *free) {
-            fields.push(json!({"name": name, "type": ["null", kind], "default": null}));
-        }
-        let schema = schema.to_string();
-        Ok(Self { is_free, schema })
+        let own = std::mem::take(fields);
+        let [schema, window_schema] = [USUAL_FIELDS, FIELDS.len()].map(|count| {
+            let free = FIELDS
+                .into_iter()
+                .zip(is_free)
+                .take(count)
+                .filter(|(_, free)| *free);
+            let added = free.map(
+                |((name, kind), _)| json!({"name": name, "type": ["null", kind], "default": null}),
+            );
+            schema["fields"] = own.iter().cloned().chain(added).collect();
+            schema.to_string()
+        });
+        Ok(Self {
+            is_free,
+            schema,
+            window_schema,
+        })
     }
 
     /// The scenario's schema, with the check fields appended.
     #[must_use]
     pub fn schema(&self) -> &str {
         &self.schema
+    }
+
+    /// Like [`Self::schema`], for reports with [`CheckFields::event_window_ms`]. Other reports do not depend on this schema,
+    /// because a read-only registry may lack it.
+    #[must_use]
+    pub fn window_schema(&self) -> &str {
+        &self.window_schema
     }
 
     /// What stands for the topic in the subject of [`Self::schema`]. The schema has its own subject, because producers
@@ -232,12 +276,21 @@ impl CheckCodec {
         fields.map_err(|error| AvroError::Unresolvable(error.0))
     }
 
-    /// Adds `fields` to `report`, a framed value of the scenario's schema. `schema_id` is the id of [`Self::schema`].
+    /// Adds `fields` to `report`, a framed value of the scenario's schema. `schema_id` is the id of [`Self::schema`], or of
+    /// [`Self::window_schema`] if the fields have a window.
     #[must_use]
     pub fn append(&self, report: &[u8], fields: &CheckFields, schema_id: u32) -> Vec<u8> {
         let mut value = wire::header(schema_id);
         value.extend_from_slice(report.get(wire::HEADER_LEN..).unwrap_or_default());
-        let [has_id, has_began, has_until, has_needed, has_key] = self.is_free;
+        let [
+            has_id,
+            has_began,
+            has_until,
+            has_needed,
+            has_key,
+            has_window,
+            has_summary,
+        ] = self.is_free;
         if has_id {
             fields.check_id.put(&mut value);
         }
@@ -252,6 +305,12 @@ impl CheckCodec {
         }
         if has_key {
             fields.event_key.put(&mut value);
+        }
+        if has_window && fields.event_window_ms.is_some() {
+            fields.event_window_ms.put(&mut value);
+            if has_summary {
+                fields.event_summary.put(&mut value);
+            }
         }
         value
     }
@@ -269,6 +328,11 @@ mod tests {
     #[test]
     fn impossible_values_are_refused() {
         let fields = || CheckFields::named("probe");
+        let windowed = |event_window_ms, summary: Option<&str>| CheckFields {
+            event_window_ms,
+            event_summary: summary.map(str::to_owned),
+            ..fields().valid_until(NOW).event(2, None)
+        };
         let cases = [
             (fields().began_at(NOW - 1).valid_until(NOW), ""),
             // The clock of a monitor can be ahead of the time that its hook has given to the report.
@@ -286,6 +350,10 @@ mod tests {
             (fields().valid_until(NOW).event(101, None), "from 1 to 100"),
             (fields().valid_until(NOW).event(0, None), "from 1 to 100"),
             (fields().event(2, None), "needs valid_until_ms"),
+            (windowed(Some(1), None), ""),
+            (windowed(Some(0), None), "more than 0"),
+            (windowed(None, Some("{}")), "needs event_window_ms"),
+            (windowed(Some(1), Some("many")), "not written by a hook"),
             (
                 fields().valid_until(NOW).event(2, Some(&"x".repeat(201))),
                 "event_key has 201",

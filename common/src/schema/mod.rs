@@ -25,6 +25,8 @@ mod any_command;
 mod capability;
 mod check;
 mod commands;
+#[doc(hidden)]
+pub mod events;
 pub mod incident;
 mod mutes;
 #[doc(hidden)]

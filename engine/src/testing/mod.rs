@@ -102,6 +102,7 @@ use processor::{STATE, as_json};
 const REPORT: u32 = 1;
 const INCIDENT_EVENT: u32 = 11;
 const REPORT_WITH_CHECK: u32 = 12;
+const REPORT_WITH_WINDOW: u32 = 19;
 
 /// The schema id of the command at this position of [`schema::COMMAND_SCHEMAS`]. Tests rely on the first seven ids.
 fn command_id(index: usize) -> u32 {
@@ -137,6 +138,9 @@ impl<S: Scenario> TestDriver<S> {
         registry
             .remember(REPORT_WITH_CHECK, codecs.checks().schema())
             .expect("a record schema");
+        registry
+            .remember(REPORT_WITH_WINDOW, codecs.checks().window_schema())
+            .expect("a record schema");
         let codecs = Arc::new(codecs.with_registry(registry.clone()).with_archive(events));
         let scenario = Arc::new(scenario);
         let create =
@@ -166,13 +170,15 @@ impl<S: Scenario> TestDriver<S> {
 
     /// Processes a report about `object_id` that names its check, or says when its trouble began or how long it holds.
     pub fn report_check(&mut self, object_id: &str, report: &S::Report, check: &CheckFields) {
-        let value = self.encode(REPORT, report);
-        let value = self
-            .processor()
-            .codecs
-            .checks
-            .append(&value, check, REPORT_WITH_CHECK);
+        let value = self.with_check(&self.encode(REPORT, report), check);
         self.raw(Some(object_id.as_bytes()), Some(&value));
+    }
+
+    fn with_check(&self, report: &[u8], check: &CheckFields) -> Vec<u8> {
+        let id = check
+            .event_window_ms
+            .map_or(REPORT_WITH_CHECK, |_| REPORT_WITH_WINDOW);
+        self.processor().codecs.checks.append(report, check, id)
     }
 
     /// Commits, and restarts the task as with `--forget-after`. The time is in ms.

@@ -136,6 +136,7 @@ impl SenderLog {
         mut speakers: Speakers,
         now_ms: i64,
     ) -> Vec<String> {
+        let is_heartbeat = speakers.0.is_empty();
         if let Some(agent) = &sender.agent {
             speakers.add(agent, None);
         }
@@ -146,7 +147,12 @@ impl SenderLog {
             let Some(known) = agents.entry(agent, now_ms) else {
                 continue;
             };
-            known.fates.counted(now_ms);
+            if is_heartbeat {
+                // An empty batch does not show that the agent's reports count again.
+                known.fates.counted_ms = Some(now_ms);
+            } else {
+                known.fates.counted(now_ms);
+            }
             address
                 .iter()
                 .for_each(|one| known.addresses.add(one, now_ms));

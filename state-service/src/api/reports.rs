@@ -23,7 +23,7 @@ use crate::{
         execute::WriteReceipt,
         fields::Fields,
         ingest::{BatchOrigin, Ingested, Item, MAX_REPORTS, OnItem, named_agent},
-        mapping::{HookOptions, HookRequest, MappedBody, ReportFields, Speakers},
+        mapping::{HookOptions, HookRequest, MappedBody, Mapping, ReportFields, Speakers},
     },
 };
 
@@ -98,8 +98,20 @@ pub(super) async fn hook<S: Scenario>(
     PathParam(tool): PathParam,
     Params(given): Params<HookOptions>,
     body: TextBody,
-) -> ApiResult<Received> {
-    receive_hook(&app, tool, &sender, given, body).await
+) -> ApiResult<Response> {
+    let is_log = app
+        .objects
+        .mappings
+        .get(&tool)
+        .is_ok_and(Mapping::has_events);
+    let mut answer = receive_hook(&app, tool, &sender, given, body)
+        .await?
+        .into_response();
+    // After an error, a log shipper pauses or retries, and the next lines wait.
+    if is_log && answer.status() == StatusCode::UNPROCESSABLE_ENTITY {
+        *answer.status_mut() = StatusCode::ACCEPTED;
+    }
+    Ok(answer)
 }
 
 /// POST /api/v2/alerts: accepts what Prometheus sends to an Alertmanager.
@@ -150,6 +162,7 @@ async fn receive_hook<S: Scenario>(
             login: login.as_ref(),
             scenario: S::name(),
             arrived_ms: now_ms(),
+            timing: objects.event_timing(),
         };
         let mut on_report = |report: Result<Option<ReportFields>, _>| {
             on_item(report.map(|fields| fields.map(Fields::from)));

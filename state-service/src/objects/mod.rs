@@ -43,6 +43,8 @@ pub(crate) struct ObjectService<S: Scenario> {
     pub(crate) encoder: report::ReportEncoder<S>,
     /// Id of the schema of reports with checks, once it is registered.
     pub(crate) checks_schema_id: Arc<OnceLock<u32>>,
+    /// The same for events with a window.
+    pub(crate) window_schema_id: Arc<OnceLock<u32>>,
     pub(crate) registry: Registry,
     pub(crate) late: Arc<LateReports>,
     pub(crate) mappings: mapping::Mappings,

@@ -191,16 +191,12 @@ impl<S: Scenario> ObjectService<S> {
             while let Some(check) = checks.next_if(|check| check.agent_id == view.agent_id) {
                 let (report, fields) = self.decode_report(&check.report).await?;
                 let mut events = check.events;
-                let deciding = events
-                    .last()
-                    .filter(|_| check.is_open)
-                    .map(|event| event.valid_until_ms);
                 events.retain(|event| check.is_open || event.valid_until_ms > now_ms());
                 view.checks.push(CheckView {
                     check_id: fields.check_id,
                     open: check.is_open,
                     began_at_ms: fields.began_at_ms,
-                    valid_until_ms: deciding.or(fields.valid_until_ms),
+                    valid_until_ms: check.events_end_ms.or(fields.valid_until_ms),
                     events_needed: fields.events_needed,
                     events,
                     report,

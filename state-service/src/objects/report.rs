@@ -14,15 +14,20 @@ use engine::{
     voting::processor::{Codecs, check_time},
 };
 
-use super::{ObjectError, ObjectResult, ObjectService, fields::Fields, login::Login, times};
+use super::{
+    ObjectError, ObjectResult, ObjectService, fields::Fields, login::Login, mapping::EventTiming,
+    times,
+};
 
 /// The names of the fields of [`CheckFields`].
-const CHECK_FIELDS: [&str; 5] = [
+const CHECK_FIELDS: [&str; 7] = [
     "check_id",
     "began_at_ms",
     "valid_until_ms",
     "events_needed",
     "event_key",
+    "event_window_ms",
+    "event_summary",
 ];
 /// The field in which Fluent Bit adds the time to each record.
 const SHIPPER_TIME: &str = "date";
@@ -48,12 +53,12 @@ pub(crate) struct EncodedReport {
 
 impl<S: Scenario> ReportEncoder<S> {
     /// Encodes a report, and checks what depends on neither the sender nor the clock. `is_given` is as in [`Fields::read`].
-    /// `checks_schema_id` is the id of the schema of reports with checks, if it is registered.
+    /// `schema_ids` are those of reports with checks and with a window, if they are registered.
     pub(crate) fn encode(
         &self,
         mut fields: Fields<'_>,
         is_given: impl Fn(&str) -> bool,
-        checks_schema_id: Option<u32>,
+        schema_ids: [Option<u32>; 2],
     ) -> ObjectResult<EncodedReport> {
         let check = fields.take_any(&CHECK_FIELDS, |all| self.codecs.checks().take(all));
         let check = check.transpose().map_err(ObjectError::invalid)?;
@@ -71,7 +76,8 @@ impl<S: Scenario> ReportEncoder<S> {
             .validate(observed_at_ms)
             .map_err(ObjectError::invalid)?;
         if !check.is_empty() {
-            let id = checks_schema_id.ok_or(ObjectError::ChecksNotRegistered)?;
+            let id = schema_ids[usize::from(check.event_window_ms.is_some())]
+                .ok_or(ObjectError::ChecksNotRegistered)?;
             value = self.codecs.checks().append(&value, &check, id);
         }
         Ok(EncodedReport {
@@ -110,6 +116,17 @@ impl ReportOrigin<'_> {
 }
 
 impl<S: Scenario> ObjectService<S> {
+    /// How the events of hooks can count at present.
+    pub(crate) fn event_timing(&self) -> EventTiming {
+        if self.window_schema_id.get().is_some()
+            && self.cluster.query.all_have(Capability::EventWindows)
+        {
+            EventTiming::Live
+        } else {
+            EventTiming::Plain
+        }
+    }
+
     /// Completes, encodes and checks a report. Refuses what would become a dead letter, as far as that is known without
     /// the object's state.
     pub(super) fn check_report(
@@ -138,9 +155,11 @@ impl<S: Scenario> ObjectService<S> {
         }
         added.extend(complete(&mut fields, origin));
         let is_given = |name: &str| origin.is_strict && !added.contains(&name);
-        let mut report =
-            self.encoder
-                .encode(fields, is_given, self.checks_schema_id.get().copied())?;
+        let mut report = self.encoder.encode(
+            fields,
+            is_given,
+            [&self.checks_schema_id, &self.window_schema_id].map(|id| id.get().copied()),
+        )?;
         let (object, agent, observed_at_ms) =
             (&report.object, &report.agent, report.observed_at_ms);
         if agent.trim().is_empty() {
@@ -156,6 +175,7 @@ impl<S: Scenario> ObjectService<S> {
             ));
         }
         if report.check.events_needed.is_some() && !self.cluster.query.all_have(Capability::Events)
+            || report.check.event_window_ms.is_some() && self.event_timing() == EventTiming::Plain
         {
             return Err(ObjectError::EarlierRelease);
         }
@@ -326,7 +346,7 @@ mod tests {
         let error = |name: &str, value: &Value, schema_id| {
             let report = json!({"object_id": "shop", "agent_id": "a", "verdict": "UNDER_ATTACK", "observed_at_ms": 7, "sequence": 1, name: value});
             let fields = report.as_object().unwrap().clone().into();
-            encoder.encode(fields, |_| true, schema_id).err()
+            encoder.encode(fields, |_| true, [schema_id; 2]).err()
         };
         assert_eq!(error("detail", &json!("no check"), None), None);
         for (name, value) in CHECK_FIELDS

@@ -46,6 +46,7 @@ pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::
     let settings = ProgramSettings {
         config,
         installed_scenarios: Vec::new(),
+        sites: Vec::new(),
         address_header: None,
     };
     run_with(settings, None, shutdown).await
@@ -87,7 +88,9 @@ async fn prepare<S: Scenario>(
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
     let config = &settings.config;
-    let mappings = config.read_mappings();
+    let mappings = config
+        .read_mappings()
+        .and_then(|all| all.with_sites(&settings.sites));
     let mappings = mappings.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
     let keys = read_keys(config, host, tasks)?;
     let identity = host.claim()?;
@@ -277,6 +280,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
                 reports: schemas.reports,
             },
             checks_schema_id: schemas.checks_schema_id,
+            window_schema_id: schemas.window_schema_id,
             registry: schemas.registry,
             late: self.late,
             mappings: self.mappings,

@@ -40,6 +40,8 @@ pub(crate) struct RegisteredSchemas<S: Scenario> {
     pub(crate) reports: Encoder<S::Report>,
     /// Id of the schema of reports with checks, once it is registered.
     pub(crate) checks_schema_id: Arc<OnceLock<u32>>,
+    /// The same for events with a window.
+    pub(crate) window_schema_id: Arc<OnceLock<u32>>,
 }
 
 impl<S: Scenario> RegisteredSchemas<S> {
@@ -69,8 +71,18 @@ impl<S: Scenario> RegisteredSchemas<S> {
         let (codecs, events, mutes, dead_letters, commands) =
             tokio::try_join!(codecs, events, mutes, dead_letters, commands)?;
         let reports = registry.encoder(&names.reports, S::report_schema()).await;
-        let checks_schema_id =
-            register_checks(&registry, codecs.checks(), names, RETRY_INTERVAL).await;
+        let checks = codecs.checks();
+        for field in checks.shadowed() {
+            tracing::warn!(
+                field,
+                "the scenario's reports have their own field with this name, so it says nothing about checks"
+            );
+        }
+        let register =
+            |schema, loss| register_checks(&registry, (schema, loss), names, RETRY_INTERVAL);
+        let loss = "reports by HTTP with check_id, began_at_ms or valid_until_ms get status 503";
+        let checks_schema_id = register(checks.schema(), loss).await;
+        let window_schema_id = register(checks.window_schema(), "late events do not count").await;
         add_default_subjects(&registry, names, schema::STATE);
         tracing::debug!("the schemas are registered");
         Ok(Self {
@@ -80,6 +92,7 @@ impl<S: Scenario> RegisteredSchemas<S> {
             commands,
             reports,
             checks_schema_id,
+            window_schema_id,
         })
     }
 }
@@ -101,30 +114,24 @@ pub(super) fn add_default_subjects(registry: &Registry, names: &TopicNames, stat
     });
 }
 
-/// Registers the schema of reports with checks. If that fails, the service starts anyway and goes on trying, because a
-/// read-only registry that was filled for an earlier release lacks this schema.
+/// Registers a schema of reports with checks. If that fails, the service starts anyway and goes on trying, because a
+/// read-only registry that was filled for an earlier release lacks this schema. `loss` says what happens until then.
 async fn register_checks(
     registry: &Registry,
-    codec: &CheckCodec,
+    (schema, loss): (&str, &str),
     names: &TopicNames,
     retry_interval: Duration,
 ) -> Arc<OnceLock<u32>> {
-    for field in codec.shadowed() {
-        tracing::warn!(
-            field,
-            "the scenario's reports have their own field with this name, so it says nothing about checks"
-        );
-    }
-    let (registry, codec) = (registry.clone(), codec.clone());
+    let (registry, schema) = (registry.clone(), schema.to_owned());
     let topic = CheckCodec::subject_topic(&names.reports);
-    let error = match registry.register(&topic, codec.schema()).await {
+    let error = match registry.register(&topic, &schema).await {
         Ok(schema) => return Arc::new(schema.id.into()),
         Err(error) => error,
     };
     tracing::warn!(
         %error,
-        schema = codec.schema(),
-        "reports by HTTP with check_id, began_at_ms or valid_until_ms get status 503 until this schema is registered, retrying"
+        schema,
+        "{loss} until this schema is registered, retrying"
     );
     let id = Arc::new(OnceLock::new());
     let wanted = Arc::downgrade(&id);
@@ -133,7 +140,7 @@ async fn register_checks(
         while wanted.upgrade().is_some_and(|id| id.get().is_none()) {
             tokio::time::sleep(pause).await;
             pause = retry_interval.min(pause * 2);
-            let registered = registry.register(&topic, codec.schema()).await;
+            let registered = registry.register(&topic, &schema).await;
             if let (Ok(schema), Some(id)) = (registered, wanted.upgrade()) {
                 tracing::info!("the schema of reports with checks is registered");
                 id.get_or_init(|| schema.id);
@@ -179,7 +186,7 @@ mod tests {
 
         let id = register_checks(
             &registry,
-            &codec,
+            (codec.schema(), "checks are refused"),
             &TopicNames::of("a"),
             Duration::from_millis(1),
         )

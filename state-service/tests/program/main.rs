@@ -5,3 +5,4 @@
 mod backtest;
 mod help;
 mod input;
+mod logs;

@@ -9,6 +9,7 @@ use crate::process::output;
 
 #[derive(Parser)]
 #[command(about = "Check the settings and the files that they name, without Kafka", long_about = None)]
+#[command(override_usage = format!("{} validate [OPTIONS]", super::program()))]
 struct ValidateArgs<C: Args> {
     /// Print the application id and the names of all environment variables that the program reads, as JSON
     #[arg(long)]

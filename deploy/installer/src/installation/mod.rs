@@ -23,13 +23,15 @@ const OWN_VARIABLES: [&str; 7] = [
     "PUBLISH_AT",
 ];
 /// With several scenarios, these need the prefix of one.
-const OF_ONE_SCENARIO: [&str; 8] = [
+const OF_ONE_SCENARIO: [&str; 10] = [
     "APPLICATION_ID",
+    "COUNT_TOGETHER",
     "EXPECT_AGENT",
     "FORGET_AFTER",
     "FRESHNESS",
     "MAPPING",
     "QUORUM",
+    "SITES",
     "VOTES_FOR",
     "WEIGHT",
 ];

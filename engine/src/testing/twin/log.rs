@@ -6,6 +6,7 @@ use common::{
         CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence, DeleteObject, MuteAgent,
         SetAcknowledgement, SetPatternSilence, SetSilence, SetState, UnmuteAgent, Verdict as _,
         WithdrawVote,
+        events::{EventDetails, EventSummary},
     },
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Observation, Twins};
 use crate::{
     runtime::task::clock::Tick,
-    testing::{REPORT, REPORT_WITH_CHECK, Random},
+    testing::{REPORT, Random},
     voting::scenario::general::Scenario,
 };
 
@@ -91,12 +92,17 @@ impl<S: Scenario> Twins<S> {
                                 random.pick(&[1, 2, 2, 2, 3]),
                                 random.pick(&[None, Some("x"), Some("y"), Some("z")]),
                             );
+                            if check.check_id.as_deref() == Some("waf")
+                                && (index == 0 || offset % 2 == 0)
+                            {
+                                let mut event = EventDetails::default();
+                                (event.id, event.key) =
+                                    (i64::unsigned_abs(offset), check.event_key.clone());
+                                check.event_window_ms = Some(20 * step_ms);
+                                check.event_summary = Some(EventSummary::of([&event]).encode());
+                            }
                         }
-                        value = (self.driver.processor().codecs.checks).append(
-                            &value,
-                            &check,
-                            REPORT_WITH_CHECK,
-                        );
+                        value = self.driver.with_check(&value, &check);
                     }
                     (object_id.as_bytes(), value)
                 }

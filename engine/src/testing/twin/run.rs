@@ -28,7 +28,7 @@ use crate::{
             timers,
         },
     },
-    testing::{Random, command_id, processor::KnownSchemas},
+    testing::{REPORT_WITH_WINDOW, Random, command_id, processor::KnownSchemas},
     voting::{
         agents::changes::ChangeId, audit::changelog::source_record, object::Object,
         processor::ScenarioProcessor, scenario::general::Scenario,
@@ -171,7 +171,7 @@ impl<S: Scenario> Twins<S> {
             }
             let is_beside = is_mixed && faults.as_mut().is_none_or(|random| random.below(2) == 0);
             layout.store(
-                if is_beside && !is_later_command(record.value) {
+                if is_beside && !is_later_record(record.value) {
                     unqueued
                 } else {
                     self.layout
@@ -235,8 +235,10 @@ impl<S: Scenario> Twins<S> {
     }
 }
 
-/// Is this a command that came after the queue of changes? Beside an instance without the queue, it would be refused.
-fn is_later_command(value: Option<&[u8]>) -> bool {
+/// Is this a kind of record that came after the queue of changes? Beside an instance without the queue, it would be refused.
+fn is_later_record(value: Option<&[u8]>) -> bool {
     let id = value.and_then(|value| Some(wire::split(value).ok()?.0));
-    (SetPatternSilence::INDEX + 1..COMMAND_SCHEMAS.len()).any(|index| Some(command_id(index)) == id)
+    id == Some(REPORT_WITH_WINDOW)
+        || (SetPatternSilence::INDEX + 1..COMMAND_SCHEMAS.len())
+            .any(|index| Some(command_id(index)) == id)
 }

@@ -9,7 +9,7 @@ use crate::voting::{
     scenario::general::{Scenario, VoteValue},
     votes::{
         Decision, MAX_VOTES_BYTES, Opinion, StoredVote,
-        checks::{AgentChecks, Check, Checks, ChecksExpired, Validity, describe},
+        checks::{AgentChecks, Check, Checks, ChecksExpired, Validity},
     },
 };
 
@@ -71,6 +71,7 @@ impl<S: Scenario> Object<S> {
         match agent.compare(&new, latest_ms) {
             Ordering::Less => return Err(CheckRefusal::Outdated),
             Ordering::Equal => return Err(CheckRefusal::Repeated),
+            Ordering::Greater if self.is_told(&new, now_ms) => return Err(CheckRefusal::Outdated),
             Ordering::Greater => {}
         }
         if new.events.is_some() {
@@ -204,7 +205,12 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Sets the vote of an agent to its most serious check. If it has none left, its last report stays as an expired vote.
-    fn vote_by_checks(&mut self, agent_id: &str, agent: &AgentChecks, expired: &ChecksExpired) {
+    pub(super) fn vote_by_checks(
+        &mut self,
+        agent_id: &str,
+        agent: &AgentChecks,
+        expired: &ChecksExpired,
+    ) {
         let checks = agent.checks().iter();
         let leading = checks.max_by_key(|c| (seriousness::<S>(c), c.voted_at_ms(), c.sequence));
         let Some(check) = leading.or(expired.silent.as_ref()) else {
@@ -225,18 +231,6 @@ impl<S: Scenario> Object<S> {
         if leading.is_none() {
             self.release(agent_id);
         }
-    }
-
-    /// Describes the events that have reached their threshold, if there are any.
-    pub(super) fn describe_events(&self) -> Option<String> {
-        let checks = self.checks.as_ref()?.iter();
-        let open = checks.filter(|(agent_id, check)| {
-            check.has_enough_events() && !self.is_held(agent_id.as_bytes())
-        });
-        describe(
-            open.flat_map(|(_, check)| &check.events)
-                .flat_map(|events| &events.newest),
-        )
     }
 
     /// Removes the checks of an agent whose vote does not count.

@@ -24,6 +24,7 @@ use super::{
 use crate::voting::votes::first_report::TroubleThreshold;
 
 mod checks;
+pub(crate) mod events;
 pub(crate) mod exclusions;
 pub(crate) mod grace;
 pub mod history;
@@ -116,6 +117,7 @@ pub struct Object<S: Scenario> {
     pub(crate) votes: Votes,
     /// `None` unless an agent has checks.
     pub(crate) checks: Option<Box<Checks>>,
+    pub(crate) event_alarm: Option<Box<events::EventAlarm>>,
     /// `None` unless a vote is muted or withdrawn.
     pub(crate) exclusions: Option<Box<exclusions::Exclusions>>,
     /// `None` unless agents are awaited after an outage.
@@ -196,6 +198,7 @@ impl<S: Scenario> Default for Object<S> {
             history: None,
             votes: Votes::default(),
             checks: None,
+            event_alarm: None,
             exclusions: None,
             grace: None,
             copy_expiry_ms: None,

@@ -13,7 +13,10 @@ use common::{
 };
 use serde::de::DeserializeOwned;
 
-use super::{CurrentState, Object, OverrideRow, exclusions::Exclusions, grace::GracePeriod};
+use super::{
+    CurrentState, Object, OverrideRow, events::EventAlarm, exclusions::Exclusions,
+    grace::GracePeriod,
+};
 use crate::{
     runtime::{store::OBJECT_LAYOUT, task::processor::Value},
     voting::{
@@ -54,6 +57,10 @@ const EVENTS_SECTION: u8 = 2;
 const SCHEDULE_SECTION: u8 = 3;
 /// The tag of the section with the [`ChangeId`].
 const CHANGE_SECTION: u8 = 4;
+/// The tag of the section with the [windows](Checks::windows) of the checks.
+const WINDOWS_SECTION: u8 = 5;
+/// The tag of the section with the [`EventAlarm`].
+const EVENT_ALARM_SECTION: u8 = 6;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -77,6 +84,7 @@ impl<S: Scenario> Value for Object<S> {
         if self.grace.is_some()
             || self.checks.is_some()
             || self.schedule.is_some()
+            || self.event_alarm.is_some()
             || self.copy_expiry_ms.is_some()
             || self.last_change != ChangeId::NONE
         {
@@ -151,6 +159,7 @@ impl<S: Scenario> Value for Object<S> {
             schedule,
             last_change,
             copy_expiry_ms,
+            event_alarm,
         } = read(bytes)?;
         let (mut tally, mut trouble) = (S::Tally::default(), AlarmVotes::default());
         for vote in votes.iter().filter(|vote| vote.counted) {
@@ -181,6 +190,7 @@ impl<S: Scenario> Value for Object<S> {
             schedule,
             last_change,
             copy_expiry_ms,
+            event_alarm,
             tally,
         })
     }
@@ -241,6 +251,14 @@ impl<S: Scenario> Object<S> {
         if self.last_change != ChangeId::NONE {
             sections.push(CHANGE_SECTION);
             packed::put_bytes(&mut sections, &postcard::to_allocvec(&self.last_change)?);
+        }
+        if let Some(windows) = self.checks.as_ref().and_then(|checks| checks.windows()) {
+            sections.push(WINDOWS_SECTION);
+            packed::put_bytes(&mut sections, &postcard::to_allocvec(&windows)?);
+        }
+        if let Some(alarm) = &self.event_alarm {
+            sections.push(EVENT_ALARM_SECTION);
+            packed::put_bytes(&mut sections, &postcard::to_allocvec(alarm)?);
         }
         if !sections.is_empty() {
             out.push(SECTIONS_LAYOUT);
@@ -374,6 +392,7 @@ pub(crate) struct ObjectRow {
     pub(crate) schedule: Option<Box<SilenceSchedule>>,
     pub(crate) last_change: ChangeId,
     pub(crate) copy_expiry_ms: Option<NonZeroI64>,
+    pub(crate) event_alarm: Option<Box<EventAlarm>>,
 }
 
 /// Can the object in this row have a part that is stored in a section?
@@ -455,6 +474,9 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let schedule = schedule.map(|mut bytes| take(&mut bytes)).transpose()?;
     let last_change = take_prefix(&mut sections, CHANGE_SECTION)?;
     let last_change = last_change.map_or(Ok(ChangeId::NONE), |mut bytes| take(&mut bytes))?;
+    let windows = take_prefix(&mut sections, WINDOWS_SECTION)?;
+    let event_alarm = take_prefix(&mut sections, EVENT_ALARM_SECTION)?;
+    let event_alarm = event_alarm.map(|mut bytes| take(&mut bytes)).transpose()?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -463,7 +485,7 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let exclusions = take_prefix(&mut front, EXCLUSIONS_LAYOUT)?;
     let exclusions = exclusions.map(|mut bytes| take(&mut bytes)).transpose()?;
     let checks = take_prefix(&mut front, CHECKS_LAYOUT)?
-        .map(|bytes| Checks::decode(bytes, events))
+        .map(|bytes| Checks::decode(bytes, events, windows))
         .transpose();
     let checks = checks.map_err(|e| e.to_string())?.map(Box::new);
     let (layout, mut rest) = split_layout(row)?;
@@ -493,5 +515,6 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         schedule,
         last_change,
         copy_expiry_ms,
+        event_alarm,
     })
 }

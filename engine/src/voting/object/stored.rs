@@ -47,6 +47,8 @@ pub struct StoredCheck {
     pub report: Vec<u8>,
     /// If its reports are events: the newest ones, up to the threshold. Some may have ended.
     pub events: Vec<Event>,
+    /// Until when the events reach their threshold, in ms since 1970.
+    pub events_end_ms: Option<i64>,
 }
 
 impl StoredCheck {
@@ -61,11 +63,11 @@ impl StoredCheck {
             agent_id: agent_id.to_owned(),
             is_open: check.is_trouble || check.has_enough_events(),
             report: check.report.clone(),
-            events: check
-                .events
-                .as_ref()
-                .map(|all| all.newest.clone())
-                .unwrap_or_default(),
+            events: (check.events.iter())
+                .flat_map(|all| all.counted(check.has_enough_events()))
+                .cloned()
+                .collect(),
+            events_end_ms: check.has_enough_events().then(|| check.expiry_ms(0)),
         });
         Ok(stored.collect())
     }

@@ -2,7 +2,7 @@
 
 use common::{
     process::time::other_unit,
-    schema::{Capability, Cause, CheckFields},
+    schema::{Capability, Cause, CheckFields, events::EventSummary},
 };
 
 use super::{
@@ -18,7 +18,7 @@ use crate::{
         scenario::general::{Scenario, VoteValue as _},
         votes::{
             MAX_VOTES_BYTES, Opinion,
-            checks::{Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity},
+            checks::{Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity, Window},
         },
     },
 };
@@ -202,7 +202,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         };
         fields.validate(opinion.observed_at_ms).map_err(invalid)?;
         // Counted as a plain check, a single event would be a whole vote.
-        if fields.events_needed.is_some() && !Capability::Events.is_in(layout) {
+        if fields.events_needed.is_some() && !Capability::Events.is_in(layout)
+            || fields.event_window_ms.is_some() && !Capability::EventWindows.is_in(layout)
+        {
             return Err(Rejected::new(Reason::EarlierRelease, EARLIER_RELEASE));
         }
         // An earlier release cannot read a row with checks. While one is running, reports count as they do there.
@@ -240,7 +242,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 sequence: opinion.sequence,
                 valid_until_ms: until_ms.min(at_ms.saturating_add(self.max_validity_ms)),
             };
-            Box::new(Events::one(needed, event))
+            let summary = fields
+                .event_summary
+                .as_deref()
+                .and_then(EventSummary::decode);
+            let window = (fields.event_window_ms)
+                .map(|length_ms| Window::new(length_ms, summary, at_ms, now_ms));
+            Box::new(Events::one(needed, event, window))
         });
         Check {
             id: fields.check_id.unwrap_or_default(),
@@ -321,6 +329,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         // After an outage, the first few events do not say that an attack is over.
         let awaited_id =
             (object.grace.is_some() && !check.overrules_report()).then(|| check.id.clone());
+        if check.window().is_some() && !is_excluded {
+            object.plan_update();
+        }
         let applied = object.apply_check(&self.scenario, agent_id, check, is_excluded, now_ms);
         self.note_stored(
             update,

@@ -146,6 +146,14 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             is_by_operator = self.command.is_some();
         }
         let mutes = &suppressions.mutes;
+        let mut is_update = false;
+        if object.checks.is_some() {
+            let followed = object.follow_events(scenario, mutes, now_ms);
+            first_expiry_ms = first_expiry_ms.into_iter().chain(followed.next_ms).min();
+            self.has_trouble_ended |= followed.has_trouble_ended;
+            is_update = followed.is_update && !must_publish && cause == Cause::Expiry;
+            must_publish |= followed.is_update;
+        }
         if object.may_exclude(mutes) {
             let applied = object.apply_exclusions(mutes, scenario.freshness_ms(), now_ms);
             first_expiry_ms = first_expiry_ms.into_iter().chain(applied.next_ms).min();
@@ -167,8 +175,12 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let replaced = has_state.then(|| object.decide(scenario, cause, now_ms, must_publish));
         let replaced = replaced.flatten();
         if let Some(replaced) = &replaced {
-            if let Some(current) = object.current.as_mut().filter(|_| is_by_operator) {
-                current.cause = Cause::Override;
+            match &mut object.current {
+                Some(current) if is_by_operator => current.cause = Cause::Override,
+                Some(current) if is_update && current.previous == Some(current.verdict) => {
+                    current.cause = Cause::Vote;
+                }
+                _ => {}
             }
             object.remember(replaced, self.command.take(), self.upgraded);
             if self.is_new_outage {
@@ -184,6 +196,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         }
         if object.incident.is_some() {
             self.note_total(object, replaced.is_some());
+            if object.checks.is_some() {
+                object.note_event_alarm();
+            }
         }
         if replaced.is_some() {
             self.publish(object);

@@ -4,7 +4,7 @@ use std::{marker::PhantomData, time::Duration};
 
 use smallvec::SmallVec;
 
-pub use super::k_of_n::KOfN;
+pub use super::{edges::EdgeRules, k_of_n::KOfN};
 use common::schema::{Verdict, VoteValue as _};
 
 use crate::voting::votes::{Decision, Opinion, Tally};

@@ -67,6 +67,9 @@ pub trait Scenario: Send + Sync + 'static {
     #[must_use]
     fn meaning(rules: &Self::Rules) -> Option<String> {
         let rules: &dyn Any = rules;
+        if let Some(rules) = rules.downcast_ref::<majority::EdgeRules>() {
+            return Some(rules.meaning());
+        }
         let plain = rules
             .downcast_ref::<majority::Rules>()
             .cloned()
@@ -151,6 +154,12 @@ pub trait Scenario: Send + Sync + 'static {
     where
         Self: Sized,
     {
+        None
+    }
+
+    /// Return a vote if the agents share an object's traffic, so that each sees only some of its events. Their events then count
+    /// together, and each agent that takes part gives this vote. By default, each agent must reach the threshold alone.
+    fn vote_of_combined_events(&self) -> Option<Self::Vote> {
         None
     }
 
@@ -297,6 +306,10 @@ impl<S: super::Scenario> Scenario for S {
 
     fn why(&self, case: &Case<'_, Self>, verdict: Option<Self::Verdict>) -> Option<String> {
         super::Scenario::why(self, case, verdict)
+    }
+
+    fn vote_of_combined_events(&self) -> Option<Self::Vote> {
+        super::Scenario::vote_of_combined_events(self)
     }
 
     fn unit() -> &'static str {

@@ -106,6 +106,12 @@ pub trait Scenario: Send + Sync + 'static {
         None
     }
 
+    /// Return a vote if the agents share an object's traffic, so that each sees only some of its events. Their events then count
+    /// together, and each agent that takes part gives this vote. By default, each agent must reach the threshold alone.
+    fn vote_of_combined_events(&self) -> Option<Self::Verdict> {
+        None
+    }
+
     /// An object is decided again after this time in ms, even without a new report. Return a time if
     /// [`Self::decide_case`] depends on [`Case::now_ms`]. An object without fresh votes is decided again only during an
     /// alarm. By default, only reports, expiries and operators cause a decision.

@@ -33,6 +33,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         exclusions,
         grace: stored_grace,
         copy_expiry_ms,
+        event_alarm,
         schedule,
         // After an import, all objects are compared with the present mutes and silences.
         last_change: _,
@@ -66,6 +67,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         exclusions,
         grace: stored_grace.map(|stored| grace(&stored, names)),
         copy_expiry_ms,
+        event_alarm,
         trouble_lasted_ms: checks.and_then(|checks| checks.trouble_lasted_ms),
         votes,
     })
@@ -125,6 +127,7 @@ fn check(check: &Check, names: &Vocabulary) -> ExportedCheck {
         recurrence: check.recurrence,
         report: ExportedRecord::of(&check.report).ok(),
         events: check.events.clone(),
+        window: check.window().cloned(),
     }
 }
 

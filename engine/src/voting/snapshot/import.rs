@@ -139,6 +139,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             .transpose()?
             .flatten();
         object.copy_expiry_ms = exported.copy_expiry_ms;
+        object.event_alarm = exported.event_alarm;
         object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));
         for vote in &exported.votes {
             self.add_vote(&mut object, vote)
@@ -272,7 +273,10 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             validity: check.validity,
             recurrence: check.recurrence,
             report: report.map_or(Ok(Vec::new()), |report| self.schemas.value(report))?,
-            events: check.events.clone(),
+            events: check.events.clone().map(|mut events| {
+                events.window = check.window.clone().map(Box::new);
+                events
+            }),
         })
     }
 

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Vocabulary;
 use crate::voting::{
-    object::{exclusions::Exclusions, history::HistoryCommand},
+    object::{events::EventAlarm, exclusions::Exclusions, history::HistoryCommand},
     silences::SilenceSchedule,
-    votes::checks::{Events, Recurrence, Validity},
+    votes::checks::{Events, Recurrence, Validity, Window},
 };
 
 /// All that is stored about an object, with names instead of indexes.
@@ -45,6 +45,8 @@ pub struct ExportedObject {
     pub(super) trouble_lasted_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) copy_expiry_ms: Option<NonZeroI64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) event_alarm: Option<Box<EventAlarm>>,
     pub(super) votes: Vec<ExportedVote>,
 }
 
@@ -176,6 +178,8 @@ pub(super) struct ExportedCheck {
     pub(super) report: Option<ExportedRecord>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) events: Option<Box<Events>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) window: Option<Window>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -8,11 +8,11 @@ use common::schema::{
 use engine::{
     runtime::task::processor::Value as _,
     scenario::{Scenario as _, majority},
-    testing::{Random, TestDriver},
+    testing::{Random, TestDriver, twin::Twins},
     voting::object::StoredCheck,
 };
 
-use crate::SiteAttack;
+use crate::{SiteAttack, SiteAttackBy};
 
 const SITE: &str = "shop.example.com";
 const T0: i64 = 1_700_000_000_000;
@@ -227,4 +227,50 @@ fn events_are_stored_in_a_section() {
         .into_iter()
         .map(|event| event.key.unwrap());
     assert_eq!(Vec::from_iter(keys), ["b", "a"]);
+}
+
+#[test]
+fn an_event_with_a_window_is_a_dead_letter_beside_release_0_5() {
+    let (mut site, mut check) = (
+        Site::new(),
+        CheckFields::named("waf").event(1, None).valid_until(T0 + 1),
+    );
+    check.event_window_ms = Some(WITHIN);
+    site.0.run_release_with(9);
+    site.send(SiteAttackVerdict::UnderAttack, T0, &check);
+    assert_eq!(site.0.dead_letters()[0].reason, "earlier-release");
+}
+
+fn together() -> majority::EdgeRules {
+    let mut rules = majority::EdgeRules::default();
+    rules.count_together = true;
+    rules
+}
+
+#[test]
+fn edges_that_count_together_cannot_need_two_votes() {
+    let mut rules = together();
+    assert_eq!(SiteAttackBy::check(&rules), [""; 0]);
+    rules.vote.votes_for = vec![("UNDER_ATTACK".to_owned(), 2)];
+    assert!(SiteAttackBy::check(&rules)[0].contains("remove --votes-for"));
+}
+
+#[test]
+fn twins_agree_if_edges_count_together() {
+    let twins = Twins::new(
+        SiteAttackBy::new(together()),
+        ["a.example", "b.example", "c.example"],
+        |_, seen| {
+            let verdict = if seen.is_trouble {
+                SiteAttackVerdict::UnderAttack
+            } else {
+                SiteAttackVerdict::Clear
+            };
+            super::time::report(seen.object_id, seen.agent_id, verdict, seen.at_ms)
+        },
+    );
+    twins.assert_equal();
+    twins
+        .with_new_rules(SiteAttackBy::new(majority::EdgeRules::default()))
+        .assert_equal();
 }

@@ -21,7 +21,12 @@ const MINUTE: i64 = 60_000;
 /// When the outage of most tests ends.
 const BACK: i64 = T0 + 5 * MINUTE;
 
-fn report(site: &str, agent: &str, verdict: SiteAttackVerdict, at_ms: i64) -> SiteAttackReport {
+pub(super) fn report(
+    site: &str,
+    agent: &str,
+    verdict: SiteAttackVerdict,
+    at_ms: i64,
+) -> SiteAttackReport {
     SiteAttackReport {
         object_id: site.to_owned(),
         agent_id: agent.to_owned(),

@@ -9,7 +9,7 @@ use super::{rules::UsedRules, sources::ReplayResult};
 use crate::cli::offline::time;
 
 /// The text lists at most this number of incidents of each kind.
-const MAX_LISTED: usize = 20;
+pub(super) const MAX_LISTED: usize = 20;
 
 /// The result of a backtest.
 #[derive(Debug, Serialize)]
@@ -147,7 +147,7 @@ impl Comparison {
     }
 }
 
-fn more(f: &mut fmt::Formatter<'_>, rows: usize) -> fmt::Result {
+pub(super) fn more(f: &mut fmt::Formatter<'_>, rows: usize) -> fmt::Result {
     match rows.saturating_sub(MAX_LISTED) {
         0 => Ok(()),
         more => write!(f, "\n  and {more} more; --json lists all"),

@@ -5,6 +5,7 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::Arc, time::Dura
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser};
 use common::{
+    avro::Encoder,
     process::{
         config::{Validate, parse_part, program, texts_of_part},
         output,
@@ -27,9 +28,11 @@ use engine::{
 use crate::{
     cli::offline::{OfflineApp, OfflineArgs, encoder},
     incidents::rules::RuleFlags,
+    objects::report::ReportEncoder,
 };
 
 mod comparison;
+mod logs;
 mod picture;
 mod rules;
 mod sorter;
@@ -47,10 +50,12 @@ const OBJECTS_BYTES: usize = 32 << 20;
 /// Today's rules come from the incidents topic, to which each instance writes them. Without those, and for a recording, they
 /// come from the settings file and the environment. --today corrects them. Flags such as --quorum change them into the new
 /// ones. Nothing is written to Kafka.
+///
+/// With the LOG files of a firewall, it needs no Kafka, and shows what becomes of their lines, and which incidents they raise.
 #[derive(Debug, Parser)]
 #[command(
-    override_usage = format!("{} backtest [OPTIONS]", program()),
-    after_help = format!("Example: {} backtest --since 7d --quorum 3", program())
+    override_usage = format!("{} backtest [OPTIONS] [LOG]...", program()),
+    after_help = format!("Examples:\n  {0} backtest --since 7d --quorum 3\n  {0} backtest --count-together edge-1.json edge-2.json.gz", program())
 )]
 #[group(skip)]
 struct BacktestConfig<S: Scenario> {
@@ -91,6 +96,8 @@ struct BacktestConfig<S: Scenario> {
     application: OfflineArgs,
     #[command(flatten, next_help_heading = "Rules")]
     rules: RuleFlags<S>,
+    #[command(flatten, next_help_heading = "Logs")]
+    logs: logs::LogArgs,
 }
 
 impl<S: Scenario> Validate for BacktestConfig<S> {
@@ -172,8 +179,11 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
         .application
         .run(("backtest", S::name()), ExitCode::FAILURE, |application| {
             let has_today = (args.iter()).any(|arg| arg.as_encoded_bytes().starts_with(b"--today"));
-            let (archived, source) =
-                rules::of_today::<S>(application, given.recording.is_some(), has_today)?;
+            let (archived, source) = rules::of_today::<S>(
+                application,
+                given.recording.is_some() || given.logs.has_files(),
+                has_today,
+            )?;
             let [today, new] = split(&archived.to_args()).map(|args| {
                 let texts = texts_of_part::<BacktestConfig<S>>(args, &service);
                 archived.changed_to(
@@ -206,6 +216,16 @@ fn run<S: Scenario>(
             record_bytes: config.max_record_bytes,
         },
     };
+    if config.logs.has_files() {
+        let time = config.since.unwrap_or(i64::MIN)..=config.until.unwrap_or(i64::MAX);
+        let findings = logs::replay(&factory, &config.logs, time, rules.new)?;
+        output::say(if config.json {
+            serde_json::to_string(&findings)?
+        } else {
+            findings.to_string()
+        });
+        return findings.check();
+    }
     let read = match &config.recording {
         Some(path) => sources::recording(&factory, path, config.since, config.until)
             .with_context(|| path.display().to_string())?,
@@ -254,22 +274,41 @@ impl<S: Scenario> ReplayFactory<'_, S> {
         needs(self.rules[0]).max(needs(self.rules[1]))
     }
 
-    fn replays(&self, partition: u32, partitions: u32) -> anyhow::Result<[Replay<S>; 2]> {
-        let replay = |rules: &RuleFlags<S>| {
-            let settings = task::TaskSettings {
-                source_topic: self.application.names.reports.as_str().into(),
-                partitions,
-                limits: self.limits,
-                dead_letters: encoder(schema::DEAD_LETTER)?,
-                objects: MemoryPool::of(OBJECTS_BYTES),
-            };
-            anyhow::Ok(Replay::new(
-                rules.processor(&self.codecs),
-                partition,
-                settings,
-            )?)
+    /// The encoder of reports for today's rules (0) or the new ones (1), with the schema ids that it needs.
+    fn encoder(&self, side: usize) -> anyhow::Result<(ReportEncoder<S>, [Option<u32>; 2])> {
+        let (registry, checks) = (&self.application.registry, self.codecs.checks());
+        let encoder = ReportEncoder {
+            scenario: Arc::new(S::new(self.rules[side].scenario.clone())),
+            codecs: Arc::clone(&self.codecs),
+            reports: Encoder::new(registry.remember(1, S::report_schema())?),
         };
-        Ok([replay(self.rules[0])?, replay(self.rules[1])?])
+        let schemas = [
+            registry.remember(2, checks.schema())?,
+            registry.remember(3, checks.window_schema())?,
+        ];
+        Ok((encoder, schemas.map(|schema| Some(schema.id))))
+    }
+
+    fn replay(&self, side: usize, partition: u32, partitions: u32) -> anyhow::Result<Replay<S>> {
+        let settings = task::TaskSettings {
+            source_topic: self.application.names.reports.as_str().into(),
+            partitions,
+            limits: self.limits,
+            dead_letters: encoder(schema::DEAD_LETTER)?,
+            objects: MemoryPool::of(OBJECTS_BYTES),
+        };
+        Ok(Replay::new(
+            self.rules[side].processor(&self.codecs),
+            partition,
+            settings,
+        )?)
+    }
+
+    fn replays(&self, partition: u32, partitions: u32) -> anyhow::Result<[Replay<S>; 2]> {
+        Ok([
+            self.replay(0, partition, partitions)?,
+            self.replay(1, partition, partitions)?,
+        ])
     }
 }
 

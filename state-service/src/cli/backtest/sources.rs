@@ -12,7 +12,7 @@ use std::{
 use anyhow::{anyhow, bail, ensure};
 use common::{
     avro::{
-        Encoder, Schema, recording,
+        Schema, recording,
         registry::{self, Registry},
     },
     kafka::{reader::READ_TIMEOUT, record::add_frame},
@@ -38,7 +38,7 @@ use super::{
     ReplayFactory,
     sorter::{RecordedReport, ReportSorter},
 };
-use crate::{cli::archived_rules, objects::report::ReportEncoder};
+use crate::cli::archived_rules;
 
 /// Number of records that are taken from librdkafka at once.
 const BATCH: usize = 1_000;
@@ -72,7 +72,7 @@ impl ReplayResult {
 }
 
 /// Looks schemas up, and waits for the answer.
-struct BlockingLookup<'r>(&'r Registry);
+pub(super) struct BlockingLookup<'r>(pub(super) &'r Registry);
 
 impl Schemas for BlockingLookup<'_> {
     fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>> {
@@ -202,13 +202,7 @@ pub(super) fn recording<S: Scenario>(
         _ => Box::new(BufReader::new(File::open(path)?)),
     })?;
     let registry = &factory.application.registry;
-    let schema = registry.remember(1, S::report_schema())?;
-    let [of_today, of_new] = factory.rules.map(|rules| ReportEncoder {
-        scenario: Arc::new(S::new(rules.scenario.clone())),
-        codecs: Arc::clone(&factory.codecs),
-        reports: Encoder::new(Arc::clone(&schema)),
-    });
-    let with_checks = registry.remember(2, factory.codecs.checks().schema())?;
+    let [(of_today, ids), (of_new, _)] = [factory.encoder(0)?, factory.encoder(1)?];
     let mut replays = factory.replays(0, 1)?;
     let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
     let mut replay = |sorter: &mut ReportSorter, is_at_end| {
@@ -236,14 +230,10 @@ pub(super) fn recording<S: Scenario>(
                 return Ok(());
             };
             let sequence = fields.get("sequence").and_then(serde_json::Value::as_i64);
-            let report = match of_today.encode(fields.into(), |_| false, Some(with_checks.id)) {
+            let report = match of_today.encode(fields.into(), |_| false, ids) {
                 Ok(report) => report,
                 // The new rules may accept what today's refuse.
-                Err(_) => of_new.encode(
-                    parse()?.unwrap_or_default().into(),
-                    |_| false,
-                    Some(with_checks.id),
-                )?,
+                Err(_) => of_new.encode(parse()?.unwrap_or_default().into(), |_| false, ids)?,
             };
             let observed_at_ms = report.observed_at_ms;
             if let Some(unit) = other_unit(observed_at_ms) {

@@ -1,28 +1,23 @@
-//! Applies a mapping to all items in the body of a request, a few thousand at a time.
+//! Applies a mapping to all items in the body of a request.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, HashMap},
-    hash::BuildHasher as _,
-};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    HookRequest, Mapping, Mappings, MonitorWarning, Rank, ReportFields, events,
-    report::Vote,
+    HookRequest, Mapping, Mappings, MonitorWarning, NoVote, Vote,
     selectors::{BodyItem, as_list},
     warning::WarningCause,
 };
-use crate::objects::{batch::BatchValues, ingest::CHUNK_ITEMS};
+use crate::objects::batch::BatchValues;
 
+/// Where log shippers put a line: Vector and Filebeat, Fluent Bit and Docker, journald and syslog-ng, and Elastic's modules.
+const SHIPPER_FIELDS: [&str; 4] = ["/message", "/log", "/MESSAGE", "/event/original"];
 /// Maximum number of JSON values in one item. Expressions work on a copy of their item.
 const MAX_ITEM_VALUES: usize = 50_000;
 /// Maximum number of warnings about one body.
 const MAX_WARNINGS: usize = 1_000;
-
-/// What an item means: `None` if it is skipped, or what is wrong with it.
-pub(super) type Mapped<T> = Result<Option<T>, String>;
 
 /// What a body says about its sender.
 #[derive(Debug, Default)]
@@ -53,48 +48,68 @@ struct BodyReader<'r> {
     all: &'r Mappings,
     mapping: &'r Mapping,
     request: &'r HookRequest<'r>,
-    on_report: &'r mut dyn FnMut(Mapped<ReportFields>),
+    on_vote: &'r mut dyn FnMut(Result<Vote, NoVote>),
     /// The number of items so far.
     count: usize,
-    /// The items that have not been passed on yet.
-    chunk: Vec<Mapped<Vote>>,
-    /// For the hash of each slot: the rank and the validity of its most serious vote so far, and the number of its item.
-    most_serious: HashMap<u64, (Rank, Option<i64>, Reverse<usize>)>,
     /// By [`MonitorWarning::topic`].
     warnings: HashMap<String, (usize, MonitorWarning)>,
     speakers: Speakers,
 }
 
 impl Mappings {
-    /// Passes what each item of a body means to `on_report`, in their order.
-    pub(crate) fn reports(
+    /// The first mapping for events that has the key `require`, and understands this line.
+    pub(crate) fn recognise(
+        &self,
+        line: &Value,
+        request: &HookRequest<'_>,
+    ) -> Option<(&str, &Mapping)> {
+        let inner = unwrapped(line);
+        let items = Vec::from_iter(
+            inner
+                .iter()
+                .chain([line])
+                .map(|json| BodyItem::new(json, request)),
+        );
+        let mut all = self
+            .by_name
+            .iter()
+            .map(|(name, mapping)| (name.as_str(), mapping));
+        all.find(|(_, mapping)| {
+            mapping.has_events()
+                && !mapping.require.is_empty()
+                && items
+                    .iter()
+                    .any(|item| mapping.require.missing(item).is_none())
+        })
+    }
+
+    /// Passes what each item of a body means to `on_vote`, in their order.
+    pub(crate) fn votes(
         &self,
         mapping: &Mapping,
         body: &str,
         request: &HookRequest<'_>,
-        on_report: &mut dyn FnMut(Mapped<ReportFields>),
+        on_vote: &mut dyn FnMut(Result<Vote, NoVote>),
     ) -> MappedBody {
         let mut reader = BodyReader {
             all: self,
             mapping,
             request,
-            on_report,
+            on_vote,
             count: 0,
-            chunk: Vec::new(),
-            most_serious: HashMap::new(),
             warnings: HashMap::new(),
             speakers: Speakers::default(),
         };
         if body.trim().is_empty() {
-            reader.add(Err("the body is empty".to_owned()));
+            reader.refuse("the body is empty".to_owned());
         }
         for place in BatchValues::new(body.as_bytes(), mapping.splits_arrays()) {
-            match serde_json::from_str(&body[place]) {
-                Ok(value) => reader.read_value(&value),
-                Err(error) => reader.add(Err(format!("not JSON: {error}"))),
+            let text = &body[place];
+            match serde_json::from_str(text) {
+                Ok(value) => reader.read_value(&value, xxh3_64(text.as_bytes())),
+                Err(error) => reader.refuse(format!("not JSON: {error}")),
             }
         }
-        reader.pass_on();
         let mut warnings = Vec::from_iter(reader.warnings.into_values());
         warnings.sort_by_key(|(index, _)| *index);
         MappedBody {
@@ -105,7 +120,7 @@ impl Mappings {
 }
 
 impl BodyReader<'_> {
-    fn read_value(&mut self, value: &Value) {
+    fn read_value(&mut self, value: &Value, id: u64) {
         let (mapping, whole) = (self.mapping, BodyItem::new(value, self.request));
         let mut agent = None;
         match mapping
@@ -113,15 +128,18 @@ impl BodyReader<'_> {
             .as_ref()
             .map(|places| (places, places.find(&whole)))
         {
-            None => agent = self.read_item(value),
+            None => agent = self.read_item(value, id),
             Some((_, Ok(Some(items)))) => {
                 for item in as_list(&items) {
-                    let voter = self.read_item(item);
+                    let id = mapping
+                        .has_events()
+                        .then(|| xxh3_64(item.to_string().as_bytes()));
+                    let voter = self.read_item(item, id.unwrap_or_default());
                     agent = agent.or(voter);
                 }
             }
-            Some((places, Ok(None))) => self.add(Err(format!("the body has nothing at {places}"))),
-            Some((_, Err(why))) => self.add(Err(why)),
+            Some((places, Ok(None))) => self.refuse(format!("the body has nothing at {places}")),
+            Some((_, Err(why))) => self.refuse(why),
         }
         let truncated = mapping.truncated.find(&whole).ok().flatten();
         if let Some(count @ 1..) = truncated.and_then(|count| count.as_u64()) {
@@ -130,23 +148,49 @@ impl BodyReader<'_> {
         }
     }
 
-    /// Returns the agent, if the item is a vote.
-    fn read_item(&mut self, item: &Value) -> Option<String> {
-        if count_values(item) > MAX_ITEM_VALUES {
-            self.add(Err(format!(
-                "the item has more than {MAX_ITEM_VALUES} values"
-            )));
+    /// Returns the agent, if the item is a vote. `id` is equal for equal items.
+    fn read_item(&mut self, json: &Value, id: u64) -> Option<String> {
+        if count_values(json) > MAX_ITEM_VALUES {
+            self.refuse(format!("the item has more than {MAX_ITEM_VALUES} values"));
             return None;
         }
         let (all, mapping, request) = (self.all, self.mapping, self.request);
-        let item = BodyItem::new(item, request);
+        let outer = BodyItem::new(json, request);
+        let inner = mapping
+            .require
+            .missing(&outer)
+            .and_then(|_| unwrapped(json));
+        let item = inner
+            .as_ref()
+            .map_or(outer, |inner| BodyItem::new(inner, request));
+        if let Some(place) = mapping.require.missing(&item) {
+            self.refuse(match all.recognise(json, request) {
+                Some((name, _)) => format!("not understood: this line needs the mapping {name}"),
+                None => format!("not understood: nothing at {place}"),
+            });
+            return None;
+        }
         let sender = mapping.agent.text(&item);
         let agent = mapping.agent_of(&sender, request);
-        let vote = all.vote(mapping, &item, &agent, request, &mut |agent, cause| {
+        let mut vote = all.vote(mapping, &item, &agent, request, &mut |agent, cause| {
             self.warn(agent, cause);
         });
-        let is_vote = matches!(vote, Ok(Some(_)));
-        if let (Ok(_), Ok(agent)) = (&vote, &agent) {
+        if let Ok(Vote {
+            event: Some(event), ..
+        }) = &mut vote
+        {
+            event.details.id = id;
+        }
+        let is_vote = vote.is_ok();
+        if let Ok(agent) = &agent
+            && !matches!(vote, Err(NoVote::Refused(_)))
+        {
+            if mapping.has_events()
+                && let Some(log) = all.logs.lock().entry(agent, request.arrived_ms)
+                && let Some(cause) = log.note(&vote)
+            {
+                self.warn(agent, cause);
+            }
             // Items without a vote count too, so that a heartbeat shows the mistake before the first outage.
             if let Some(servers) = all.change_of_server(mapping, &item, agent, request) {
                 self.warn(agent, WarningCause::SharedName(servers));
@@ -170,54 +214,27 @@ impl BodyReader<'_> {
         }
     }
 
-    fn add(&mut self, vote: Mapped<Vote>) {
-        self.chunk.push(vote);
+    fn add(&mut self, vote: Result<Vote, NoVote>) {
+        (self.on_vote)(vote);
         self.count += 1;
-        if self.chunk.len() == CHUNK_ITEMS {
-            self.pass_on();
-        }
     }
 
-    /// Passes the chunk on, without the votes that would change nothing.
-    fn pass_on(&mut self) {
-        if self.mapping.events.is_some() {
-            events::keep_the_newest(&mut self.chunk);
-        } else if self.mapping.time.is_none() {
-            self.keep_the_most_serious();
-        }
-        for vote in self.chunk.drain(..) {
-            (self.on_report)(vote.map(|vote| vote.map(|vote| vote.fields)));
-        }
+    fn refuse(&mut self, why: String) {
+        self.add(Err(NoVote::Refused(why)));
     }
+}
 
-    /// If a body has several votes for one slot, keeps the most serious one. Among equals, it keeps the one that is valid
-    /// for the longest time, and then the first. A vote in an earlier chunk is replaced by the later report.
-    fn keep_the_most_serious(&mut self) {
-        let first = self.count - self.chunk.len();
-        let slot_and_rank = |vote: &Mapped<Vote>, number| {
-            let vote = vote.as_ref().ok()?.as_ref()?;
-            Some((
-                self.all.hasher.hash_one(&vote.slot),
-                (vote.rank, vote.valid_until_ms, Reverse(number)),
-            ))
-        };
-        for (slot, rank) in self
-            .chunk
-            .iter()
-            .zip(first..)
-            .filter_map(|(vote, number)| slot_and_rank(vote, number))
-        {
-            let known = self.most_serious.entry(slot).or_insert(rank);
-            *known = rank.max(*known);
-        }
-        for (vote, number) in self.chunk.iter_mut().zip(first..) {
-            if slot_and_rank(vote, number)
-                .is_some_and(|(slot, rank)| self.most_serious[&slot] != rank)
-            {
-                *vote = Ok(None);
+/// The line that a log shipper has put into a field of its own, as text or parsed.
+fn unwrapped(item: &Value) -> Option<Value> {
+    SHIPPER_FIELDS
+        .iter()
+        .find_map(|place| match item.pointer(place)? {
+            // Each value but the first follows a comma or a bracket. So a small text cannot become a huge item.
+            Value::String(line) if line.matches([',', '[', '{']).count() < MAX_ITEM_VALUES => {
+                serde_json::from_str(line).ok()
             }
-        }
-    }
+            parsed => parsed.is_object().then(|| parsed.clone()),
+        })
 }
 
 fn count_values(value: &Value) -> usize {

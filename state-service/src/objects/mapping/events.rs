@@ -1,22 +1,34 @@
 //! The table `[events]` of a mapping: its items are events, of which several make a vote.
 
-use std::{
-    cmp::Reverse,
-    collections::{HashMap, HashSet},
-    net::{IpAddr, Ipv6Addr},
-    time::Duration,
-};
+use std::time::Duration;
 
-use common::schema::CheckFields;
+use common::schema::{CheckFields, events::EventDetails};
 use serde::{Deserialize, Deserializer, de::Error as _};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     HookOptions, Mapping,
-    body::Mapped,
-    report::{Vote, check_id},
+    clients::Client,
+    report::check_id,
     selectors::{BodyItem, Selectors},
 };
+
+/// An event that is older than this when it arrives does not count; in ms.
+const MAX_DELAY_MS: i64 = 24 * 3_600_000;
+/// A longer delay causes a warning, because its reason may be a wrong clock; in ms.
+pub(super) const USUAL_DELAY_MS: i64 = 15 * 60_000;
+/// Longer paths and rules are cut off, in bytes.
+const MAX_TEXT_BYTES: usize = 200;
+
+/// How events count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EventTiming {
+    /// Each is valid from its own time, and has no window. Earlier releases know only this.
+    Plain,
+    /// Each is valid from its arrival, and has a window.
+    Live,
+    /// As if each had arrived at once.
+    Recorded,
+}
 
 /// `docs/reference/mappings.md` explains the fields.
 #[derive(Debug, Deserialize)]
@@ -25,7 +37,13 @@ pub(super) struct EventRule {
     threshold: u8,
     #[serde(deserialize_with = "duration")]
     within: Duration,
+    #[serde(default, deserialize_with = "duration")]
+    interval: Duration,
     distinct: Option<Selectors>,
+    #[serde(default)]
+    path: Selectors,
+    #[serde(default)]
+    rule: Selectors,
 }
 
 fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
@@ -33,11 +51,11 @@ fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
 }
 
 /// What makes a report an event.
-pub(super) struct Event {
-    pub(super) needed: u8,
-    pub(super) key: Option<String>,
-    /// Equal for events that count as one. It is the sequence number of the report.
-    pub(super) identity: u64,
+pub(crate) struct Event {
+    pub(crate) needed: u8,
+    pub(crate) within_ms: i64,
+    pub(super) has_window: bool,
+    pub(crate) details: EventDetails,
 }
 
 impl EventRule {
@@ -69,49 +87,52 @@ impl EventRule {
         self.within.as_millis().try_into().unwrap_or(i64::MAX)
     }
 
-    pub(super) fn read(&self, item: &BodyItem<'_>, given: &HookOptions) -> Result<Event, String> {
-        let key = self.distinct.as_ref().map(|places| {
+    /// Until when an event with a window is valid, in ms since 1970. It lasts until the next part of its log is due.
+    pub(super) fn valid_until_ms(&self, observed_ms: i64, arrived_ms: i64) -> i64 {
+        let from_ms = arrived_ms.clamp(observed_ms, observed_ms.saturating_add(MAX_DELAY_MS));
+        let lifetime = self.within.saturating_add(self.interval);
+        from_ms.saturating_add(lifetime.as_millis().try_into().unwrap_or(i64::MAX))
+    }
+
+    pub(super) fn read(
+        &self,
+        item: &BodyItem<'_>,
+        given: &HookOptions,
+        has_window: bool,
+    ) -> Result<Event, String> {
+        let mut details = EventDetails::default();
+        if let Some(places) = &self.distinct {
             let key = places
                 .text(item)?
                 .ok_or_else(|| format!("nothing at {places}"))?;
-            Ok::<_, String>(client(&key).unwrap_or_else(|| check_id(&key)))
-        });
-        let key = key.transpose()?;
-        let hash = xxh3_64(
-            key.clone()
-                .unwrap_or_else(|| item.json.to_string())
-                .as_bytes(),
-        );
-        // JavaScript reads only 53 bits of a number.
+            let client = Client::parse(&key);
+            details.key = Some(client.map_or_else(|| check_id(&key), Client::key));
+            details.is_proxy = client.is_some_and(Client::is_proxy);
+        }
+        // An event counts without these.
+        let text = |places: &Selectors| places.text(item).ok().flatten();
+        let short = |text: &str| {
+            text[..text.floor_char_boundary(MAX_TEXT_BYTES)].replace(char::is_control, " ")
+        };
+        details.path = text(&self.path).map(|target| short(path_of(&target)));
+        details.rule = text(&self.rule).as_deref().map(short);
         Ok(Event {
             needed: given.threshold.unwrap_or(self.threshold),
-            key,
-            identity: hash >> 11,
+            within_ms: self.within_ms(),
+            has_window,
+            details,
         })
     }
 }
 
-/// The client with this address. One IPv6 client usually has a whole /64, and must not pass for many attackers.
-fn client(address: &str) -> Option<String> {
-    Some(match address.parse::<IpAddr>().ok()?.to_canonical() {
-        IpAddr::V4(address) => address.to_string(),
-        IpAddr::V6(address) => format!("{}/64", Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
-    })
-}
-
-/// Skips all events but the newest distinct ones of each slot, of which the service keeps as many as the threshold.
-pub(super) fn keep_the_newest(votes: &mut [Mapped<Vote>]) {
-    let mut events = Vec::from_iter(votes.iter().enumerate().filter_map(|(index, vote)| {
-        let vote = vote.as_ref().ok()?.as_ref()?;
-        Some((index, vote, vote.event.as_ref()?))
-    }));
-    events.sort_by_key(|(_, vote, event)| Reverse((vote.valid_until_ms, event.identity)));
-    let mut kept = HashMap::<_, HashSet<_>>::new();
-    events.retain(|(_, vote, event)| {
-        let known = kept.entry(&vote.slot).or_default();
-        known.len() >= event.needed.into() || !known.insert(event.identity)
-    });
-    for index in Vec::from_iter(events.into_iter().map(|(index, ..)| index)) {
-        votes[index] = Ok(None);
+/// The path in the target of a request. Its query and its parameters can have secrets.
+fn path_of(target: &str) -> &str {
+    let target = target.split(['?', '#', ';']).next().unwrap_or_default();
+    match target
+        .split_once("://")
+        .filter(|_| !target.starts_with('/'))
+    {
+        Some((_, rest)) => rest.find('/').map_or("/", |at| &rest[at..]),
+        None => target,
     }
 }

@@ -12,8 +12,12 @@ use serde_json::json;
 
 use super::*;
 
-static MAPPINGS: LazyLock<Mappings> =
-    LazyLock::new(|| Mappings::read::<SiteAttackVerdict>(&[], SITE_ATTACK_REPORT).unwrap());
+static MAPPINGS: LazyLock<Mappings> = LazyLock::new(|| {
+    Mappings::read::<SiteAttackVerdict>(&[], SITE_ATTACK_REPORT)
+        .unwrap()
+        .with_sites(&["*".into()])
+        .unwrap()
+});
 
 /// A body with the fields that the shipped mappings look at.
 fn body() -> Value {
@@ -24,6 +28,11 @@ fn body() -> Value {
         "heartbeat": {"status": 0, "important": true, "time": "2026-01-31 11:59:58.000", "msg": "timeout"},
         "monitor": {"id": 4, "type": "port", "hostname": "db", "port": 5432},
         "machine_id": "m", "scenario": "scan", "source": {"value": "192.0.2.1"}, "decisions": [{"duration": "4h"}],
+        "transaction": {
+            "client_ip": "192.0.2.1", "unique_id": "shop 1769860799", "request": {"uri": "/", "headers": {"Host": "shop"}},
+            "is_interrupted": true, "messages": [{"details": {"ruleId": "1"}}],
+        },
+        "Action": "block", "Datetime": 1_769_860_799, "ClientIP": "192.0.2.1", "ClientRequestHost": "shop", "ClientRequestPath": "/",
     });
     item["alerts"] = json!([item]);
     item["truncatedAlerts"] = json!(0);
@@ -77,6 +86,7 @@ fn apply(mapping: &Mapping, body: &Value) {
         }),
         scenario: "site-attack",
         arrived_ms: 1_769_860_800_000,
+        timing: EventTiming::Live,
     };
     drop(MAPPINGS.reports(mapping, &body.to_string(), &request, &mut drop));
 }

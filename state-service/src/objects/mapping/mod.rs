@@ -8,7 +8,7 @@ use std::{
 
 use common::{
     process::recent::RecentNames,
-    schema::{Severity, Verdict},
+    schema::{Severity, Verdict, pattern::ObjectPatterns},
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -17,28 +17,37 @@ use serde_json::{Map, Value};
 use super::ObjectError;
 
 mod body;
+mod clients;
 mod events;
 mod expiry;
+mod filters;
+mod reduction;
 mod report;
 mod selectors;
 mod warning;
 
 pub(crate) use body::{MappedBody, Speakers};
+pub(crate) use events::EventTiming;
 use expiry::{AlertMemory, AlertMessage, AlertStatus};
-pub(crate) use report::HookRequest;
+pub(crate) use reduction::reduce_events;
+pub(crate) use report::{HookRequest, NoVote, Vote};
 use selectors::{Selectors, as_text};
 pub(crate) use warning::MonitorWarning;
 
 /// The mappings that need no file.
 #[rustfmt::skip]
-const SHIPPED: [(&str, &str); 9] = [
+const SHIPPED: [(&str, &str); 13] = [
     ("alertmanager", include_str!("../../../mappings/alertmanager.toml")),
+    ("aws-waf", include_str!("../../../mappings/aws-waf.toml")),
     ("bans", include_str!("../../../mappings/bans.toml")),
+    ("cloudflare", include_str!("../../../mappings/cloudflare.toml")),
+    ("coraza", include_str!("../../../mappings/coraza.toml")),
     ("crowdsec", include_str!("../../../mappings/crowdsec.toml")),
     ("crowdsec-sites", include_str!("../../../mappings/crowdsec-sites.toml")),
     ("fail2ban", include_str!("../../../mappings/fail2ban.toml")),
     ("grafana", include_str!("../../../mappings/alertmanager.toml")),
     ("modsecurity", include_str!("../../../mappings/modsecurity.toml")),
+    ("modsecurity2", include_str!("../../../mappings/modsecurity2.toml")),
     ("prometheus", include_str!("../../../mappings/prometheus.toml")),
     ("uptime-kuma", include_str!("../../../mappings/uptime-kuma.toml")),
 ];
@@ -59,10 +68,15 @@ pub(crate) struct Mapping {
     #[serde(default)]
     truncated: Selectors,
     #[serde(default)]
+    require: Selectors,
+    #[serde(default)]
     skip_if: Selectors,
     #[serde(default)]
     skip_if_null: Selectors,
+    #[serde(default)]
     object: Selectors,
+    #[serde(default)]
+    host: Selectors,
     #[serde(default)]
     agent: Selectors,
     #[serde(default)]
@@ -124,6 +138,10 @@ pub(crate) struct Mappings {
     alerts: Mutex<AlertMemory>,
     /// The server that each agent's last vote came from, for mappings with `server`.
     servers: Mutex<RecentNames<String>>,
+    /// For each agent that has sent events.
+    logs: Mutex<RecentNames<warning::LogDoubts>>,
+    /// The value of `--sites`.
+    sites: Option<ObjectPatterns>,
     hasher: RandomState,
 }
 
@@ -153,6 +171,8 @@ impl Mappings {
                 .collect(),
             alerts: Mutex::default(),
             servers: Mutex::default(),
+            logs: Mutex::default(),
+            sites: None,
             hasher: RandomState::new(),
         };
         let shipped = SHIPPED
@@ -178,9 +198,21 @@ impl Mappings {
         }
     }
 
+    /// Lets events count only if their object matches one of `patterns`, unless there are none.
+    ///
+    /// # Errors
+    /// A pattern has a mistake.
+    pub(crate) fn with_sites(mut self, patterns: &[String]) -> Result<Self, Vec<String>> {
+        self.sites = parse_sites(patterns).map_err(|why| vec![why])?;
+        Ok(self)
+    }
+
     /// Reads a user's mapping, which must fit the scenario.
     fn parse(&self, text: &str) -> Result<Mapping, String> {
         let mapping: Mapping = common::process::config::parse_toml(text)?;
+        if mapping.object.is_empty() && mapping.host.is_empty() {
+            return Err("missing field `object`".to_owned());
+        }
         if mapping.verdict.is_some() == mapping.verdicts.is_empty() {
             return Err("verdict and the table [verdicts] need each other".to_owned());
         }
@@ -253,6 +285,28 @@ impl Mappings {
         let alert = self.hasher.hash_one((identity, message.began_ms));
         self.alerts.lock().read(alert, message)
     }
+}
+
+/// Reads the value of `--sites`.
+pub(crate) fn parse_sites(patterns: &[String]) -> Result<Option<ObjectPatterns>, String> {
+    let patterns = Vec::from_iter(
+        patterns
+            .iter()
+            .map(|text| text.trim())
+            .filter(|text| !text.is_empty()),
+    );
+    for text in &patterns {
+        let has_space = text
+            .contains(char::is_whitespace)
+            .then_some("put commas between the sites");
+        if let Some(why) = has_space.or(common::schema::pattern::likely_mistake(text)) {
+            return Err(format!("sites: {text:?}: {why}"));
+        }
+    }
+    let parsed = (!patterns.is_empty()).then(|| ObjectPatterns::new(patterns));
+    parsed
+        .transpose()
+        .map_err(|error| format!("sites: {error}"))
 }
 
 #[cfg(test)]

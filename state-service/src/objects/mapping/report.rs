@@ -1,10 +1,11 @@
 //! Applies a mapping to one item of a request.
 
+use common::schema::{Severity, pattern::host_of};
 use serde_json::Value;
 
 use super::{
     HookOptions, Mapping, Mappings, NORMAL, Rank, ReportFields,
-    events::{Event, EventRule},
+    events::{Event, EventRule, EventTiming, USUAL_DELAY_MS},
     expiry::{AlertMessage, AlertStatus, END_MARGIN_MS},
     selectors::{BodyItem, as_text, fingerprint},
     warning::WarningCause,
@@ -24,22 +25,48 @@ pub(crate) struct HookRequest<'r> {
     /// The name of the service's scenario.
     pub(crate) scenario: &'r str,
     pub(crate) arrived_ms: i64,
+    pub(crate) timing: EventTiming,
 }
 
 /// The place of a vote: an agent has one for each object and check.
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Slot {
     object: String,
     agent: String,
     check: Option<String>,
 }
 
-pub(super) struct Vote {
+pub(crate) struct Vote {
     pub(super) slot: Slot,
     pub(super) rank: Rank,
+    /// The item's `time`, or else its arrival, in ms since 1970.
+    pub(crate) observed_ms: i64,
     pub(super) valid_until_ms: Option<i64>,
-    pub(super) event: Option<Event>,
-    pub(super) fields: ReportFields,
+    pub(crate) event: Option<Event>,
+    pub(crate) fields: ReportFields,
+}
+
+impl Vote {
+    pub(crate) fn object(&self) -> &str {
+        &self.slot.object
+    }
+}
+
+/// Why an item is no vote.
+#[derive(Debug)]
+pub(crate) enum NoVote {
+    /// The mapping has understood it, and skips it.
+    Harmless,
+    /// It is about this site, which is not ours.
+    OtherSite(String),
+    TooLate,
+    Refused(String),
+}
+
+impl From<String> for NoVote {
+    fn from(why: String) -> Self {
+        Self::Refused(why)
+    }
 }
 
 impl Mappings {
@@ -70,22 +97,25 @@ impl Mappings {
         agent: &Result<String, String>,
         request: &HookRequest<'_>,
         warn: &mut impl FnMut(&str, WarningCause),
-    ) -> Result<Option<Vote>, String> {
+    ) -> Result<Vote, NoVote> {
         let has_null = mapping.skip_if_null.first(item, Value::is_null)?.is_some();
         if has_null || mapping.skip_if.holds(item)? {
-            return Ok(None);
+            return Err(NoVote::Harmless);
         }
         let arrived_ms = request.arrived_ms;
         let mut word = mapping.word(item, arrived_ms)?;
         if self.verdict(word).is_none() {
-            return Ok(None);
+            return Err(NoVote::Harmless);
         }
-        let slot = mapping.slot(item, agent, request.given)?;
+        let slot = mapping.slot(item, agent, &self.object(mapping, item, request.given)?)?;
         let time = mapping.time.as_ref().map(|places| {
             let time = places.time(item)?;
             time.ok_or_else(|| format!("no time at {places}"))
         });
         let observed_ms = time.transpose()?;
+        let arrived_ms = observed_ms
+            .filter(|_| request.timing == EventTiming::Recorded)
+            .unwrap_or(arrived_ms);
         let began_ms = mapping.began.time_if_set(item)?;
         let mut valid_until_ms = mapping.valid_until_ms(item, observed_ms, arrived_ms)?;
         if let Some(ends_ms) = mapping.expires.time_if_set(item)? {
@@ -103,12 +133,22 @@ impl Mappings {
             match status {
                 AlertStatus::Firing { until_ms } => valid_until_ms = Some(until_ms),
                 AlertStatus::Resolved => word = "normal",
-                AlertStatus::Unknown => return Ok(None),
+                AlertStatus::Unknown => return Err(NoVote::Harmless),
             }
         }
         let Some((verdict, rank)) = self.verdict(word) else {
-            return Ok(None);
+            return Err(NoVote::Harmless);
         };
+        // A late attack is news. But a late ban would shut somebody out after its time.
+        let windowed = (mapping.events.as_ref())
+            .filter(|_| rank.0 != Severity::Normal && request.timing != EventTiming::Plain);
+        if let Some((rule, observed_ms)) = windowed.zip(observed_ms) {
+            valid_until_ms = Some(rule.valid_until_ms(observed_ms, arrived_ms));
+            let delay_ms = arrived_ms.saturating_sub(observed_ms);
+            if delay_ms > USUAL_DELAY_MS && valid_until_ms >= Some(arrived_ms) {
+                warn(&slot.agent, WarningCause::Delayed(delay_ms));
+            }
+        }
         let is_trouble = |_: &i64| rank != NORMAL;
         let (began_ms, valid_until_ms) = (
             began_ms.filter(is_trouble),
@@ -125,11 +165,11 @@ impl Mappings {
                     arrived_ms.saturating_sub(until_ms),
                 ),
             );
-            return Ok(None);
+            return Err(NoVote::TooLate);
         }
         let rule = mapping.events.as_ref().filter(|_| rank != NORMAL);
         let event = rule
-            .map(|rule| rule.read(item, request.given))
+            .map(|rule| rule.read(item, request.given, windowed.is_some()))
             .transpose()?;
         let known = [
             ("object_id", Value::from(&*slot.object)),
@@ -145,15 +185,24 @@ impl Mappings {
             ),
             (
                 "event_key",
-                event.as_ref().and_then(|event| event.key.as_deref()).into(),
+                event
+                    .as_ref()
+                    .and_then(|event| event.details.key.as_deref())
+                    .into(),
             ),
-            (
-                "sequence",
-                event.as_ref().map(|event| event.identity).into(),
-            ),
+            ("event_window_ms", windowed.map(EventRule::within_ms).into()),
         ];
         let known = known.into_iter().filter(|(_, value)| !value.is_null());
         let mut fields: ReportFields = known.map(|(name, value)| (name.into(), value)).collect();
+        if let Some(rule) = event
+            .as_ref()
+            .and_then(|event| event.details.rule.as_deref())
+        {
+            let names = ["attack_kind", "reason"].into_iter();
+            let names =
+                names.filter(|name| self.types.get(*name).is_some_and(|kind| kind == "string"));
+            fields.extend(names.map(|name| (name.to_owned(), rule.into())));
+        }
         for (name, places) in mapping.optional_fields.iter().chain(&mapping.fields) {
             let Some(kind) = self.types.get(name) else {
                 continue;
@@ -166,17 +215,76 @@ impl Mappings {
                 Err(why) => warn(&slot.agent, WarningCause::Field(why)),
             }
         }
-        Ok(Some(Vote {
+        Ok(Vote {
+            observed_ms: observed_ms.unwrap_or(arrived_ms),
             slot,
             rank,
             valid_until_ms,
             event,
             fields,
-        }))
+        })
+    }
+
+    /// The object of an item, if it is ours.
+    fn object(
+        &self,
+        mapping: &Mapping,
+        item: &BodyItem<'_>,
+        given: &HookOptions,
+    ) -> Result<String, NoVote> {
+        /// The name of nginx's default server, which gets the scanners that try each address of the internet.
+        const NO_SITE: &str = "_";
+        /// The longest name in DNS, with a port.
+        const MAX_HOST_BYTES: usize = 260;
+        if let Some(object) = &given.object {
+            // The requests for no site are no attack on this one.
+            return match mapping.object.text(item) {
+                Ok(Some(site)) if site == NO_SITE && mapping.has_events() => {
+                    Err(NoVote::OtherSite(site))
+                }
+                _ => Ok(object.clone()),
+            };
+        }
+        let other = |site: &str| {
+            NoVote::OtherSite(site[..site.floor_char_boundary(MAX_HOST_BYTES)].to_owned())
+        };
+        let site = match mapping.object.text(item)? {
+            Some(object) if !mapping.has_events() => return Ok(object),
+            Some(site) => site,
+            None => {
+                let host = mapping
+                    .host
+                    .text(item)?
+                    .ok_or_else(|| mapping.no_object())?;
+                if self.sites.is_none() {
+                    let why = "only the Host header names the site, and attackers choose it: list your sites in --sites";
+                    return Err(why.to_owned().into());
+                }
+                // With other ports, attackers could spread over many objects.
+                (host.len() <= MAX_HOST_BYTES)
+                    .then(|| host_of(host.trim()))
+                    .flatten()
+                    .ok_or_else(|| other(&host))?
+            }
+        };
+        let is_ours = site != NO_SITE
+            && self
+                .sites
+                .iter()
+                .all(|ours| site.len() <= MAX_TEXT_BYTES && ours.matches(&site));
+        if is_ours { Ok(site) } else { Err(other(&site)) }
     }
 }
 
 impl Mapping {
+    fn no_object(&self) -> String {
+        if self.require.is_empty() && self.host.is_empty() {
+            format!("no object at {}", self.object)
+        } else {
+            "the log names no site: let it have the host, or name the site by ?object= in the URL, or by --object in a backtest".to_owned()
+        }
+    }
+
     /// What an item means: `normal`, `alarm`, `skip`, or the name of a verdict.
     fn word(&self, item: &BodyItem<'_>, now_ms: i64) -> Result<&str, String> {
         let Some(places) = &self.verdict else {
@@ -254,13 +362,8 @@ impl Mapping {
         &self,
         item: &BodyItem<'_>,
         agent: &Result<String, String>,
-        given: &HookOptions,
+        object: &str,
     ) -> Result<Slot, String> {
-        let object = match &given.object {
-            Some(object) => Some(object.clone()),
-            None => self.object.text(item)?,
-        };
-        let object = object.ok_or_else(|| format!("no object at {}", self.object))?;
         let mut check = self.check.text(item)?;
         // Replicas repeat the same alert, each with its own beginning and end. As one check, they would undo each other.
         if !self.expires.is_empty()
@@ -269,7 +372,7 @@ impl Mapping {
             check.extend([" at ", &server]);
         }
         Ok(Slot {
-            object: without_logins(&object),
+            object: without_logins(object),
             agent: agent.clone()?,
             check: check.as_deref().map(check_id),
         })

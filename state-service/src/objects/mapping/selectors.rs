@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::HookRequest;
+use super::{HookRequest, filters};
 use crate::objects::times;
 
 /// The only names that an expression may use. Without `range` and other functions, an expression has no way to loop
@@ -24,6 +24,8 @@ static LANGUAGE: LazyLock<Environment<'static>> = LazyLock::new(|| {
         json.sort_all_objects();
         fingerprint(&json.to_string())
     });
+    language.add_filter("lookup", filters::lookup);
+    language.add_filter("attack_rule", filters::attack_rule);
     language
 });
 
@@ -184,6 +186,12 @@ impl Selectors {
         self.first(item, |value| {
             !value.is_null() && !value.as_str().is_some_and(is_empty)
         })
+    }
+
+    /// The first place that has no value, or null.
+    pub(super) fn missing(&self, item: &BodyItem<'_>) -> Option<impl fmt::Display + use<'_>> {
+        (self.0.iter())
+            .find(|place| !matches!(place.value(item), Ok(Some(value)) if !value.is_null()))
     }
 
     /// Whether any place has a value that is true in a condition: not false, null, 0 or empty.

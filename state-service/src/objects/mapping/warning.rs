@@ -2,6 +2,8 @@
 
 use std::{fmt, time::Duration};
 
+use super::{NoVote, Vote};
+
 /// Something that the operator of a monitor should mend, although no report was refused.
 #[derive(Debug, Clone)]
 pub(crate) struct MonitorWarning {
@@ -17,10 +19,58 @@ pub(super) enum WarningCause {
     Clock(i64),
     /// An alarm or an event about this object had ended this many ms before it arrived.
     Late(String, i64),
+    /// An event counts, although it has arrived after this many ms.
+    Delayed(i64),
+    /// All attackers so far have the addresses of proxies, such as this one.
+    OnlyProxies(String),
+    /// All attacks so far were on other sites, such as this one.
+    OnlyOtherSites(String),
     /// The expression of a field has failed.
     Field(String),
     /// These two servers have voted under the agent's name.
     SharedName([String; 2]),
+}
+
+/// What an agent's events have been like since the start. Each count ends for good with the first event that looks right.
+#[derive(Debug)]
+pub(super) struct LogDoubts {
+    from_proxies: Option<u8>,
+    of_other_sites: Option<u8>,
+}
+
+impl Default for LogDoubts {
+    fn default() -> Self {
+        Self {
+            from_proxies: Some(0),
+            of_other_sites: Some(0),
+        }
+    }
+}
+
+impl LogDoubts {
+    pub(super) fn note(&mut self, vote: &Result<Vote, NoVote>) -> Option<WarningCause> {
+        let is_pattern = |count: &mut Option<u8>, limit| {
+            *count = count.map(|count| count.saturating_add(1));
+            *count >= Some(limit)
+        };
+        match vote {
+            Ok(Vote {
+                event: Some(event), ..
+            }) => {
+                self.of_other_sites = None;
+                self.from_proxies.take_if(|_| !event.details.is_proxy);
+                let key = event.details.key.as_ref()?;
+                is_pattern(&mut self.from_proxies, 10)
+                    .then(|| WarningCause::OnlyProxies(key.clone()))
+            }
+            // Scanners ask for bare addresses all day.
+            Err(NoVote::OtherSite(site)) if site.contains(|c: char| c.is_alphabetic()) => {
+                is_pattern(&mut self.of_other_sites, 50)
+                    .then(|| WarningCause::OnlyOtherSites(site.clone()))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl MonitorWarning {
@@ -49,6 +99,19 @@ impl fmt::Display for MonitorWarning {
                 "an event of {agent:?} about {object:?} arrived {} too late to count: unless it has waited for the end of an outage, check the \
                  agent's clock and time zone",
                 humantime::format_duration(Duration::from_secs(ms.unsigned_abs().div_ceil(1_000)))
+            ),
+            WarningCause::Delayed(ms) => write!(
+                f,
+                "events of {agent:?} arrive {} late: unless they have waited for the end of an outage, check the agent's clock and time zone",
+                humantime::format_duration(Duration::from_mins(ms.unsigned_abs() / 60_000))
+            ),
+            WarningCause::OnlyProxies(address) => write!(
+                f,
+                "all attackers of {agent:?} look like proxies, such as {address}, so they cannot be counted: let the edge log the client's address"
+            ),
+            WarningCause::OnlyOtherSites(site) => write!(
+                f,
+                "all attacks that {agent:?} reports are on other sites, such as {site:?}: check --sites"
             ),
             WarningCause::SharedName([one, other]) => write!(
                 f,

@@ -28,7 +28,6 @@ pub(super) async fn measure(
     arguments: &[&str],
     reports: u64,
 ) -> Result<Values> {
-    let log = log(app);
     let connection = [
         "--application-id",
         app.id(),
@@ -37,15 +36,30 @@ pub(super) async fn measure(
         "--schema-registry-url",
         app.registry_url(),
     ];
+    measure_any(
+        lab,
+        app,
+        e2e::binary(program)?,
+        &[arguments, &connection].concat(),
+        reports,
+    )
+    .await
+}
+
+/// Like [`measure`], for a program that need not be ours.
+pub(super) async fn measure_any(
+    lab: &Lab,
+    app: &Application,
+    executable: PathBuf,
+    arguments: &[&str],
+    reports: u64,
+) -> Result<Values> {
+    let log = log(app);
     let (began, broker) = (Instant::now(), lab.broker().await?);
     let mut process = Process::start(Program {
-        name: program.into(),
-        executable: e2e::binary(program)?,
-        arguments: arguments
-            .iter()
-            .chain(&connection)
-            .map(|word| (*word).to_owned())
-            .collect(),
+        name: executable.display().to_string(),
+        executable,
+        arguments: arguments.iter().map(|word| (*word).to_owned()).collect(),
         environment: Vec::new(),
         folder: app.folder().to_owned(),
         log: log.clone(),

@@ -51,7 +51,7 @@ fn attacker(number: u32) -> String {
 }
 
 /// A line of ModSecurity's audit log.
-fn line(site: &str, number: u32, at_ms: i64) -> String {
+pub(super) fn line(site: &str, number: u32, at_ms: i64) -> String {
     let message = |id, text| {
         json!({"message": text, "details": {
             "match": "detected SQLi using libinjection.", "reference": "v8,11", "ruleId": id, "lineNumber": "46", "severity": "2",

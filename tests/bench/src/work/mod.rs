@@ -13,6 +13,7 @@ pub mod idle;
 pub mod latency;
 pub mod list;
 mod live;
+pub mod logs;
 pub mod notifier;
 pub mod requests;
 pub mod restore;
@@ -61,6 +62,8 @@ pub enum Work {
     Export,
     /// A firewall sends events about one site; not part of a whole run
     Events,
+    /// The log file of a firewall is tried, beside jq; not part of a whole run
+    Logs,
     /// Alarms come while silences and mutes reach all objects; not part of a whole run
     Silences,
     /// Fleets and backlogs of 100,000 to 4,000,000 objects; not part of a whole run
@@ -104,6 +107,7 @@ impl Work {
             Self::Backtest => "backtest",
             Self::Export => "export",
             Self::Events => "events",
+            Self::Logs => "logs",
             Self::Silences => "silences",
             Self::Sizes => "sizes",
         }
@@ -137,6 +141,7 @@ impl Work {
             Self::Backtest => backtest::SECONDS,
             Self::Export => export::SECONDS,
             Self::Events => (0.0, events::SECONDS),
+            Self::Logs => (0.0, logs::SECONDS),
             Self::Silences => (0.0, silences::SECONDS),
             Self::Sizes => (0.0, sizes::SECONDS),
         };
@@ -150,7 +155,7 @@ impl Work {
                 round
             }
             Self::Sizes => sizes::OUR_SECONDS,
-            Self::Notifier | Self::List | Self::Backtest | Self::Events => 0.0,
+            Self::Notifier | Self::List | Self::Backtest | Self::Events | Self::Logs => 0.0,
         };
         once + (round + before) * rounds as f64
     }
@@ -176,6 +181,7 @@ impl Work {
             Self::Backtest => backtest::run(run).await,
             Self::Export => export::run(run).await,
             Self::Events => events::run(run).await,
+            Self::Logs => logs::run(run).await,
             Self::Silences => silences::run(run).await,
             Self::Sizes => sizes::run(run).await,
         }

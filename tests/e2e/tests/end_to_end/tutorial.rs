@@ -70,7 +70,16 @@ async fn the_commands_of_the_tutorial_print_what_it_shows() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_of_the_readme_prints_what_it_shows() -> Result<()> {
     let blocks = blocks(README);
-    let [_make, ("sh", START), steps @ .., ("toml", rules), _diagram] = &blocks[..] else {
+    let [
+        _make,
+        ("sh", START),
+        steps @ ..,
+        ("toml", rules),
+        _backtest,
+        _incidents,
+        _diagram,
+    ] = &blocks[..]
+    else {
         bail!("the example must begin with `{START}`, and end with a rule file");
     };
     ensure!(matches!(steps, [("sh", _), .., ("mail", _)]), "{steps:?}");

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::Events;
+use super::{Events, Window};
 use crate::voting::votes::expiry;
 
 /// A report of this age, in ms, may come from an agent whose clock is behind. Its trouble must not end too early.
@@ -118,13 +118,22 @@ impl Check {
         self.events.is_some() && !self.overrules_report()
     }
 
+    pub(crate) fn window(&self) -> Option<&Window> {
+        self.events.as_ref()?.window.as_deref()
+    }
+
     /// A copy without the report and the events. Trouble from events counts as observed with the event that decides its end.
     pub(crate) fn outline(&self) -> Self {
-        let events = self.events.as_ref().filter(|_| self.has_enough_events());
-        let deciding = events.and_then(|events| events.deciding());
+        let observed_at_ms = match (
+            self.validity,
+            self.events.as_deref().and_then(Events::lifetime_ms),
+        ) {
+            (Validity::EndsAt(end_ms), Some(lifetime_ms)) => end_ms.saturating_sub(lifetime_ms),
+            _ => self.observed_at_ms,
+        };
         Self {
             id: self.id.clone(),
-            observed_at_ms: deciding.map_or(self.observed_at_ms, |event| event.observed_at_ms),
+            observed_at_ms,
             report: Vec::new(),
             events: None,
             ..*self

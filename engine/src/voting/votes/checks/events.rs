@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
-use super::{Check, Validity};
+use super::{Burst, Check, Validity, Window};
 
 /// Maximum length of [`Event::kind`], in bytes.
 const MAX_KIND_BYTES: usize = 100;
@@ -33,14 +33,20 @@ pub struct Event {
 }
 
 impl Event {
-    /// Without a key, only a repeat of the same report is the same event.
-    fn is_same(&self, other: &Self) -> bool {
-        let order = |event: &Self| (event.observed_at_ms, event.sequence);
-        self.key == other.key && (self.key.is_some() || order(self) == order(other))
+    /// Equal for events that count as one. Without a key, only repeats of the same report do.
+    pub(super) fn identity(&self) -> Result<&str, (i64, i64)> {
+        self.key
+            .as_deref()
+            .ok_or((self.observed_at_ms, self.sequence))
+    }
+
+    /// For how long after its observation the event is valid, in ms.
+    pub(super) fn lifetime_ms(&self) -> i64 {
+        self.valid_until_ms.saturating_sub(self.observed_at_ms)
     }
 
     /// The events with the highest ranks are kept. Different events never have the same rank.
-    fn rank(&self) -> (i64, i64, i64, Option<&str>) {
+    pub(super) fn rank(&self) -> (i64, i64, i64, Option<&str>) {
         (
             self.valid_until_ms,
             self.observed_at_ms,
@@ -60,49 +66,85 @@ impl Event {
 pub(crate) struct Events {
     /// The threshold.
     pub(crate) needed: u8,
-    /// At most `needed` distinct events, the highest [`Event::rank`] first.
+    /// At most `needed` distinct events, the highest [`Event::rank`] first. With a window, see [`Window::keep`].
     pub(crate) newest: Vec<Event>,
+    /// Rows have it in a section of its own.
+    #[serde(skip)]
+    pub(crate) window: Option<Box<Window>>,
 }
 
 impl Events {
     /// The events of a check that has only this one.
-    pub(crate) fn one(needed: u8, mut event: Event) -> Self {
+    pub(crate) fn one(needed: u8, mut event: Event, window: Option<Window>) -> Self {
         if let Some(kind) = &mut event.kind {
             kind.truncate(kind.floor_char_boundary(MAX_KIND_BYTES));
         }
         Self {
             needed,
             newest: vec![event],
+            window: window.map(Box::new),
         }
     }
 
     /// When the last event ends, in ms since 1970.
     pub(crate) fn last_end_ms(&self) -> i64 {
-        self.newest
-            .first()
-            .map_or(i64::MIN, |event| event.valid_until_ms)
+        let ends = self.newest.iter().map(|event| event.valid_until_ms);
+        ends.max().unwrap_or(i64::MIN)
     }
 
-    /// The event whose end also ends the trouble; `None` below the threshold.
-    pub(super) fn deciding(&self) -> Option<&Event> {
-        self.newest.get(usize::from(self.needed).checked_sub(1)?)
+    pub(crate) fn window_ms(&self) -> Option<i64> {
+        Some(self.window.as_ref()?.length_ms)
+    }
+
+    /// For how long trouble lasts after the event that decides its end has arrived, in ms.
+    pub(super) fn lifetime_ms(&self) -> Option<i64> {
+        self.window_ms()
+            .or(self.newest.last().map(Event::lifetime_ms))
+    }
+
+    /// The distinct events that count towards the threshold, or that have reached it if the check `is_open`.
+    pub(crate) fn counted(&self, is_open: bool) -> impl Iterator<Item = &Event> {
+        let time = self
+            .window
+            .as_ref()
+            .zip(self.newest.first())
+            .map(|(window, newest)| {
+                let burst = window.burst.filter(|_| is_open);
+                let last_ms = burst.map_or(newest.observed_at_ms, |burst| burst.last_ms);
+                last_ms.saturating_sub(window.length_ms - 1)..=last_ms
+            });
+        let inside = (self.newest.iter())
+            .filter(move |event| time.iter().all(|time| time.contains(&event.observed_at_ms)));
+        inside
+            .unique_by(|event| event.identity())
+            .take(self.needed.into())
     }
 
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.newest.iter().map(Event::bytes).sum::<usize>()
+        let window = self.window.as_deref().map_or(0, Window::bytes);
+        size_of::<Self>() + window + self.newest.iter().map(Event::bytes).sum::<usize>()
     }
 
-    /// Adds the `earlier` events that are valid at `now_ms` to a single new one. Returns `None` if that one makes no difference.
-    fn add_earlier(mut self, earlier: &[Event], now_ms: i64) -> Option<Self> {
+    /// Adds the `earlier` events to a single new one. Returns `None` if that one makes no difference.
+    fn add_earlier(mut self, earlier: &Self, now_ms: i64) -> Option<Self> {
         let new = self.newest.pop()?;
-        let valid = earlier.iter().filter(|event| event.valid_until_ms > now_ms);
+        if let Some(window) = &mut self.window {
+            if let Some(known) = &earlier.window {
+                window.add_earlier(known, new.observed_at_ms, now_ms);
+            }
+            self.newest = window.keep(&earlier.newest, &new, self.needed, now_ms);
+            return (self != *earlier).then_some(self);
+        }
+        // Events with a window can be valid although they are old.
+        let valid = (earlier.newest.iter())
+            .filter(|event| event.valid_until_ms > now_ms && earlier.window.is_none());
         let needed = usize::from(self.needed);
         let mut newer = valid.clone().take_while(|event| event.rank() >= new.rank());
         let place = newer.clone().count();
-        if place >= needed || newer.any(|event| event.is_same(&new)) {
+        if place >= needed || newer.any(|event| event.identity() == new.identity()) {
             return None;
         }
-        let others = valid.filter(|event| !event.is_same(&new));
+        let others = valid.filter(|event| event.identity() != new.identity());
         self.newest = others.take(needed - 1).cloned().collect();
         self.newest.insert(place, new);
         Some(self)
@@ -119,26 +161,61 @@ impl Check {
         now_ms: i64,
     ) -> Option<Self> {
         let earlier = old.and_then(|old| old.events.as_deref());
-        let events = self
-            .events?
-            .add_earlier(earlier.map_or(&[], |all| &all.newest), now_ms)?;
+        let mut events = *self.events?;
+        if let Some(earlier) = earlier {
+            events = events.add_earlier(earlier, now_ms)?;
+        }
+        let burst = Burst::find(events.newest.iter(), events.needed, events.window_ms())
+            .filter(|burst| burst.end_ms > now_ms);
+        if let Some((window, burst)) = events.window.as_mut().zip(burst) {
+            window.join(burst);
+        }
         if let Some(old) = old {
             (self.observed_at_ms, self.sequence) =
                 old.order().max((self.observed_at_ms, self.sequence));
         }
-        self.validity = match (events.deciding(), old.map(|old| old.validity)) {
-            (Some(event), _) => Validity::EndsAt(event.valid_until_ms),
+        self.validity = match (burst, old.map(|old| old.validity)) {
+            (Some(burst), _) => Validity::EndsAt(burst.end_ms),
             // The time of a vote never goes back.
             (None, Some(Validity::EndedAt(at_ms))) if at_ms > self.observed_at_ms => {
                 Validity::EndedAt(at_ms)
             }
             (None, _) => Validity::Freshness,
         };
-        if events.deciding().is_none() {
+        if burst.is_none() {
             (self.vote, self.is_trouble) = (normal, false);
         }
         self.events = Some(Box::new(events));
         Some(self)
+    }
+
+    /// Gives the vote `alarm` if this check has had an event around the time of `burst`, which the events of all agents make
+    /// together. Otherwise, ends its trouble.
+    pub(crate) fn follow_burst(
+        &mut self,
+        burst: Option<Burst>,
+        [normal, alarm]: [u8; 2],
+        now_ms: i64,
+    ) {
+        let Some(events) = &mut self.events else {
+            return;
+        };
+        let takes_part = |burst: &Burst| {
+            let reach_ms = |event: &Event| events.window_ms().unwrap_or(event.lifetime_ms());
+            (events.newest.iter())
+                .any(|event| burst.first_ms.saturating_sub(event.observed_at_ms) < reach_ms(event))
+        };
+        if let Some(burst) = burst.filter(takes_part) {
+            events
+                .window
+                .iter_mut()
+                .for_each(|window| window.join(burst));
+            (self.vote, self.is_trouble, self.validity) =
+                (alarm, true, Validity::EndsAt(burst.end_ms));
+        } else if self.is_trouble {
+            (self.vote, self.is_trouble, self.validity) =
+                (normal, false, Validity::EndedAt(now_ms));
+        }
     }
 }
 

@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 
 mod check;
 mod events;
+mod window;
 
 pub(crate) use check::{Check, Recurrence, SUSPICIOUS_AGE_MS, Validity, grace_ms};
 pub use events::Event;
 pub(crate) use events::{Events, describe};
+pub(crate) use window::{Burst, Period, Window};
 
 /// Maximum number of checks of one agent about one object.
 pub(crate) const MAX_CHECKS: usize = 100;
@@ -56,11 +58,22 @@ pub(crate) struct ChecksExpired {
 }
 
 impl Checks {
-    /// `events` is the encoded result of [`Self::events`], if a check has some.
-    pub(crate) fn decode(bytes: &[u8], events: Option<&[u8]>) -> Result<Self, postcard::Error> {
+    /// `events` and `windows` are the encoded results of [`Self::events`] and [`Self::windows`].
+    pub(crate) fn decode(
+        bytes: &[u8],
+        events: Option<&[u8]>,
+        windows: Option<&[u8]>,
+    ) -> Result<Self, postcard::Error> {
         let mut checks: Self = postcard::from_bytes(bytes)?;
         if let Some(events) = events {
-            let events: Vec<Option<Box<Events>>> = postcard::from_bytes(events)?;
+            let mut events: Vec<Option<Box<Events>>> = postcard::from_bytes(events)?;
+            let windows: Vec<Option<Box<Window>>> =
+                windows.map_or(Ok(Vec::new()), postcard::from_bytes)?;
+            for (events, window) in events.iter_mut().zip(windows) {
+                if let Some(events) = events {
+                    events.window = window;
+                }
+            }
             let all = checks
                 .agents
                 .values_mut()
@@ -77,6 +90,14 @@ impl Checks {
         let all = || self.iter().map(|(_, check)| check.events.as_deref());
         all()
             .any(|events| events.is_some())
+            .then(|| all().collect())
+    }
+
+    /// Like [`Self::events`], for their windows.
+    pub(crate) fn windows(&self) -> Option<Vec<Option<&Window>>> {
+        let all = || self.iter().map(|(_, check)| check.window());
+        all()
+            .any(|window| window.is_some())
             .then(|| all().collect())
     }
 
@@ -205,6 +226,11 @@ impl AgentChecks {
 
     pub(crate) fn get(&self, id: &str) -> Option<&Check> {
         self.checks.get(self.find(id).ok()?)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut Check> {
+        let at = self.find(id).ok()?;
+        self.checks.get_mut(at)
     }
 
     fn find(&self, id: &str) -> Result<usize, usize> {

@@ -32,36 +32,37 @@ fn kept(mapping: &str, query: &Value, body: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_batch_is_reduced_to_its_newest_attackers() {
+fn a_second_is_reduced_to_its_newest_attackers() {
+    let at_ms = |from, ms: i64| with(event(from, 0), &json!({"at": NOW_MS - 1_000 + ms}));
     let body = json!([
-        event("192.0.2.1", 9),
-        event("2001:db8::1", 3),
-        event("::ffff:192.0.2.2", 2),
-        event("2001:db8::2", 1),
+        at_ms("192.0.2.1", 100),
+        at_ms("2001:db8::1", 200),
+        at_ms("2001:db8::2", 400),
+        at_ms("::ffff:192.0.2.2", 300),
         event("192.0.2.3", 172_860),
     ]);
     let late = "4: an event of \"x\" about \"shop\" arrived 2days too late to count";
     let found = kept(IDS, &json!({}), &body.to_string());
     assert_eq!(
         found[..2],
-        ["58 needs 2 192.0.2.2 #", "59 needs 2 2001:db8::/64 #"]
+        ["59 needs 2 192.0.2.2 #", "59 needs 2 2001:db8::/64 #"]
     );
     assert!(found.len() == 3 && found[2].starts_with(late), "{found:?}");
     assert_eq!(
         kept(IDS, &json!({"threshold": 9}), &body.to_string())[0],
-        "51 needs 9 192.0.2.1 #"
+        "59 needs 9 192.0.2.1 #"
     );
 }
 
 #[test]
-fn without_distinct_only_equal_events_are_one() {
+fn without_distinct_equal_lines_each_count() {
     let body = json!([event("a", 1), event("a", 1), event("b", 1)]).to_string();
     let found = kept(
         &IDS.replace("distinct", "#"),
         &json!({"threshold": 3}),
         &body,
     );
-    assert_eq!(found, ["59 needs 3 #"; 2]);
+    assert_eq!(found, ["59 needs 3 #"; 3]);
 }
 
 #[test]
@@ -76,11 +77,9 @@ fn a_bad_event_costs_no_other() {
     ] {
         for body in [format!("{a}\n{bad}\r\n{b}"), format!("[{a},\n{bad}\n,{b}]")] {
             let found = kept(IDS, &json!({}), &body);
-            assert_eq!(
-                [&*found[0], &*found[2]],
-                ["60 needs 2 a #", "60 needs 2 b #"],
-                "{body}"
-            );
+            let mut good = [&*found[0], &*found[2]];
+            good.sort_unstable();
+            assert_eq!(good, ["60 needs 2 a #", "60 needs 2 b #"], "{body}");
         }
     }
 }
@@ -109,48 +108,6 @@ fn an_alarm_counts_from_its_own_time() {
     };
     assert_eq!(with_key("time"), ["-169200"]);
     assert!(with_key("valid_from")[0].contains("too late to count"));
-}
-
-#[test]
-fn modsecurity() {
-    let message = |id, text| json!({"message": text, "details": {"ruleId": id, "severity": "2"}});
-    let blocked = json!({"transaction": {
-        "client_ip": "192.0.2.7", "time_stamp": "Sat Jan 31 13:00:00 2026", "unique_id": "shop 1769860799.500 cfbeb2c4",
-        "request": {"method": "GET", "uri": "/find?token=secret"}, "response": {"http_code": 403},
-        "messages": [message("942100", "SQL Injection"), message("949110", "Inbound Anomaly Score Exceeded")],
-    }});
-    let cases = [
-        (
-            json!({}),
-            "shop edge DOWN 1769860799500 [ModSecurity] until 119 needs 10 192.0.2.7 # SQL Injection",
-        ),
-        (json!({"messages": []}), "skipped"),
-        (
-            json!({"messages": [message("920170", "GET with a body"), message("949110", "Score")]}),
-            "skipped",
-        ),
-        (
-            json!({"producer": {"secrules_engine": "DetectionOnly"}}),
-            "shop edge DOWN 1769860799500 [ModSecurity] until 119 needs 10 192.0.2.7 # SQL Injection (not blocked)",
-        ),
-        (json!({"unique_id": "_ 1769860799.500 cfbeb2c4"}), "skipped"),
-        (
-            json!({"messages": [message("920350", "Host header is a numeric IP address")]}),
-            "skipped",
-        ),
-        (json!({"unique_id": "176986079950.123456"}), "no object at"),
-    ];
-    for (changes, expected) in cases {
-        let body = with(blocked.clone(), &json!({"transaction": changes}));
-        let found = votes("modsecurity", json!({"agent": "edge"}), &body).remove(0);
-        assert!(found.starts_with(expected), "{found}");
-    }
-    let unparsed = votes(
-        "modsecurity",
-        json!({"agent": "edge"}),
-        &json!({"log": blocked.to_string()}),
-    );
-    assert!(unparsed[0].starts_with("no object at"), "{unparsed:?}");
 }
 
 #[test]

@@ -5,7 +5,9 @@ use serde_json::json;
 
 use super::*;
 
+mod attacks;
 mod events;
+mod firewalls;
 
 /// 2026-01-31T12:00:00Z
 const NOW_MS: i64 = 1_769_860_800_000;
@@ -39,6 +41,7 @@ fn map(
         login: None,
         scenario: "site-down",
         arrived_ms,
+        timing: EventTiming::Plain,
     };
     let mut reports = Vec::new();
     let warnings = all
@@ -313,7 +316,7 @@ fn crowdsec() {
         ("crowdsec", json!({"stop_at": "2026-01-31T13:00:00Z"}), "192.0.2.7 edge-1 DOWN [probing 4h] until 14400 probing"),
         ("crowdsec", json!({"scenario": "test alert"}), "skipped"),
         ("crowdsec", json!({"scenario": "crowdsecurity/http-generic-test"}), "skipped"),
-        ("crowdsec-sites", json!({}), "shop edge-1 DOWN 1769860791000 [CrowdSec] until 171 needs 5 192.0.2.7 # probing"),
+        ("crowdsec-sites", json!({}), "shop edge-1 DOWN 1769860791000 [CrowdSec] until 171 needs 5 192.0.2.7 probing #"),
         ("crowdsec-sites", json!({"simulated": true}), "skipped"),
         ("crowdsec-sites", json!({"events": [{"meta": [{"key": "service", "value": "ssh"}]}]}), "skipped"),
         ("crowdsec-sites", json!({"events": null}), "skipped"),

@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use test_servers::{MailCatcher, MailOptions};
 
-use super::{BLOG, EDGES, Edge, ROUTES, SHOP, ask, start};
+use super::{BLOG, EDGES, Edge, ROUTES, SHOP, ask, edge::output, start};
 
 /// The second one puts a byte of Latin-1 into the log.
 const ATTACKS: [&str; 2] = ["/?q=1'%20or%201=1--", "/?file=../../etc/passwd/caf%e9"];
@@ -63,7 +63,7 @@ async fn scanners_raise_nothing_and_fifty_attackers_one_mail() -> Result<()> {
         let (url, mut edges) = (service.url().await?, Vec::new());
         for name in EDGES {
             let mut edge = Edge::start(app, name, &[("vote", &url)]).await?;
-            edge.start_waf(app).await?;
+            edge.start_waf(app, false).await?;
             edges.push(edge);
         }
         let read = async |path: &str| {
@@ -157,6 +157,132 @@ async fn scanners_raise_nothing_and_fifty_attackers_one_mail() -> Result<()> {
             Ok(())
         };
         tokio::select! { ended = trial => ended, ended = usual_traffic(&edges) => ended }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stock_logs_of_nginx_and_apache_raise_one_mail_and_a_backtest_finds_the_same() -> Result<()>
+{
+    run_test("stock", async |app| {
+        let settings = app.folder().join("settings.toml");
+        std::fs::write(
+            &settings,
+            "count-together = true\nsites = ['*.example.com']",
+        )?;
+        let expected = format!("{}=10s,{}=10s", EDGES[0], EDGES[1]);
+        let service = start(
+            app,
+            "a",
+            "",
+            &[
+                ("config", &settings.display().to_string()),
+                ("expect-agent", &expected),
+            ],
+        )?;
+        let catcher = MailCatcher::start(MailOptions::default()).await?;
+        let notifier = app.notifier(
+            "notifier",
+            &format!("smtp://{}", catcher.address()),
+            ROUTES,
+            &[("group-wait", "3s")],
+        )?;
+        try_join_all([&service, &notifier].map(Service::ready)).await?;
+        let url = service.url().await?;
+        let mut nginx = Edge::start(app, EDGES[0], &[("vote", &url)]).await?;
+        nginx.start_waf(app, true).await?;
+        let mut apache = Edge::start(app, EDGES[1], &[("vote", &url)]).await?;
+        apache.start_apache(app).await?;
+        let read = async |path: &str| {
+            anyhow::Ok(
+                ask(Method::GET, &format!("{url}/v1/{path}"), EDGES[0], None)
+                    .await?
+                    .json::<Value>()
+                    .await?,
+            )
+        };
+        let refused = ask(
+            Method::POST,
+            &format!("{url}/v1/hooks/coraza"),
+            EDGES[2],
+            Some(&json!({})),
+        )
+        .await?;
+        ensure!(
+            refused.status() == 202
+                && read("agents").await?["alerting"]
+                    .to_string()
+                    .contains("not understood")
+        );
+
+        for (edge, n) in (0..12).flat_map(|n| [(&nginx, n), (&apache, n)]) {
+            edge.visit(&format!("192.0.2.{}", n % 3), BLOG, ATTACKS[n % 2])
+                .await?;
+            edge.visit(&format!("203.0.113.{n}"), "example.net", ATTACKS[0])
+                .await?;
+            edge.visit(&format!("203.0.113.{n}"), BLOG, "/login")
+                .await?;
+        }
+        // Neither edge sees enough attackers by itself.
+        for n in 0..10 {
+            [&nginx, &apache][n / 5]
+                .visit(
+                    &format!("198.51.100.{n}"),
+                    SHOP,
+                    &format!("/index.html{}", &ATTACKS[n % 2][1..]),
+                )
+                .await?;
+        }
+        let mail = catcher.wait_for_count(1, TIMEOUT).await?.remove(0).text();
+        println!("{mail}");
+        let words = Vec::from_iter(mail.split_whitespace()).join(" ");
+        let parts = [
+            SHOP,
+            "10 attackers sent 10 requests",
+            "paths: /index.html;",
+            "942100 SQL Injection",
+            "(not blocked)",
+        ];
+        ensure!(parts.iter().all(|part| words.contains(part)) && !mail.contains("passwd"));
+        let began_ms = read(&format!("objects/{SHOP}")).await?["incident"]["began_ms"].as_i64();
+
+        let logs = [
+            nginx.folder.join("var/log/nginx/modsecurity.json"),
+            apache.folder.join("var/log/apache2/modsec_audit.log"),
+        ];
+        let mut command = tokio::process::Command::new(e2e::binary("state-service")?);
+        let printed = output(
+            command
+                .args(["backtest", "--json", "--config"])
+                .arg(settings)
+                .args(logs),
+        )
+        .await?;
+        let found = &serde_json::from_str::<Value>(&printed)?["trials"][0]["incidents"];
+        let delay_ms = began_ms
+            .zip(found[0]["incident"]["began_ms"].as_i64())
+            .map(|(live, replayed)| live - replayed);
+        ensure!(
+            found[0]["object_id"] == SHOP
+                && found[1].is_null()
+                && matches!(delay_ms, Some(0..30_000)),
+            "{printed}"
+        );
+        ensure!(!printed.contains("not_understood"), "{printed}");
+
+        // The other edge has no events either, but its shipper sends heartbeats.
+        apache.stop_last().await?;
+        let is_noticed =
+            |all: &Value| all["agents"][0]["silent"] == false && all["agents"][1]["silent"] == true;
+        until(
+            "a dead shipper is noticed",
+            TIMEOUT,
+            async || read("agents").await,
+            is_noticed,
+        )
+        .await?;
+        ensure!(catcher.messages().len() == 1 && read("summary").await?["objects"] == 2);
+        Ok(())
     })
     .await
 }

@@ -15,13 +15,14 @@ use test_servers::{
 };
 use tokio::process::Command;
 
+mod firewalls;
+
 pub(super) const SHOP: &str = "shop.example.com";
 pub(super) const BLOG: &str = "blog.example.com";
 /// How long the detectors ban, in seconds.
 pub(super) const BAN_SECONDS: u64 = 120;
 
-const GUIDE: &str = include_str!("../../../../../docs/guides/bans.md");
-const WAF_GUIDE: &str = include_str!("../../../../../docs/guides/attacks.md");
+const GUIDE: &str = include_str!("../../../../../../docs/guides/bans.md");
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/edge");
 
 /// The block of a guide that begins with this comment.
@@ -229,68 +230,6 @@ impl Edge {
             .is_ok()
     }
 
-    /// Turns on ModSecurity with the Core Rule Set, and starts syslog-ng.
-    pub(super) async fn start_waf(&mut self, app: &Application) -> Result<()> {
-        let (package, root) = (
-            installed("modsec-rules-check")?.0,
-            self.folder.display().to_string(),
-        );
-        let unpacked = |path: &str| package.join(path).display().to_string();
-        let read = |path: &str| fs::read_to_string(unpacked(path));
-        let settings = read("etc/nginx/modsecurity.conf")?.replace("SecStatusEngine On", "");
-        self.write("/etc/nginx/modsecurity.conf", &self.local(&settings))?;
-        self.write(
-            "/etc/nginx/unicode.mapping",
-            &read("etc/nginx/unicode.mapping")?,
-        )?;
-        symlink(
-            unpacked("etc/modsecurity"),
-            self.folder.join("etc/modsecurity"),
-        )?;
-        let rules = self.local(block(WAF_GUIDE, "/etc/nginx/waf.rules")?);
-        self.write(
-            "/etc/nginx/waf.rules",
-            &rules.replace("/usr/share", &unpacked("usr/share")),
-        )?;
-        self.paste(WAF_GUIDE, "/etc/nginx/conf.d/waf.conf")?;
-        let module = unpacked("usr/lib/nginx/modules/ngx_http_modsecurity_module.so");
-        let main = fs::read_to_string(self.folder.join("etc/nginx/nginx.conf"))?;
-        self.write(
-            "/etc/nginx/nginx.conf",
-            &format!("load_module {module}; {main}"),
-        )?;
-        self.type_in("nginx -s reload").await?;
-        eventually("ModSecurity blocks", TIMEOUT, async || {
-            ensure!(
-                self.visit("192.0.2.1", BLOG, "/?file=../../etc/passwd")
-                    .await?
-                    == 406
-            );
-            Ok(())
-        })
-        .await?;
-
-        let shipper = self.local(block(WAF_GUIDE, "/etc/syslog-ng/conf.d/waf.conf")?);
-        let shipper = shipper.replace("disk-buffer(", &format!("disk-buffer(dir({root:?}) "));
-        let shipper = self.write(
-            "/etc/syslog-ng/syslog-ng.conf",
-            &format!("@version: current\n{shipper}"),
-        )?;
-        let (package, program) = installed("syslog-ng")?;
-        let folders = fs::read_dir(package.join("usr/lib/syslog-ng"))?.flatten();
-        let modules = folders
-            .map(|entry| entry.path())
-            .find(|path| path.is_dir())
-            .context("no modules")?;
-        let line = format!(
-            "{} --foreground --stderr --no-caps --cfgfile {} --module-path {} --persist-file {root}/persist --pidfile {root}/syslog.pid --control {root}/ctl",
-            program.display(),
-            shipper.display(),
-            modules.display(),
-        );
-        self.run(app, "syslog-ng", &line).map(drop)
-    }
-
     /// Enforces the list with nftables, in a network namespace that has nothing else.
     pub(super) async fn start_nftables(&mut self, app: &Application) -> Result<()> {
         let pid = self.run(app, "namespace", "unshare --net sleep 1h")?;
@@ -353,7 +292,7 @@ api:
             &format!("notifications: [vote]\n{profile}"),
         )?;
         self.paste(
-            include_str!("../../../../../docs/guides/monitors.md"),
+            include_str!("../../../../../../docs/guides/monitors.md"),
             "/etc/crowdsec/notifications/vote.yaml",
         )?;
         fs::create_dir(self.folder.join("plugins"))?;

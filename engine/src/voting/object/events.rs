@@ -1,0 +1,223 @@
+//! What concerns the events of all agents of an object: counting them together, and describing them. Times are in ms since 1970.
+
+use std::collections::BTreeMap;
+
+use common::schema::Phase;
+use itertools::Itertools as _;
+use serde::{Deserialize, Serialize};
+
+use super::Object;
+use crate::voting::{
+    agents::mutes::Mutes,
+    scenario::general::{Scenario, VoteValue as _},
+    votes::checks::{Burst, Check, ChecksExpired, Period, describe},
+};
+
+/// An alarm begins with the first few events, so its state is published again after this time, in ms. That is less than a
+/// notifier waits by default.
+const FIRST_UPDATE_MS: i64 = 2_000;
+/// Each further update comes when the incident is this many times as old.
+const UPDATE_FACTOR: i64 = 10;
+/// A description names keys until they have this length, in bytes.
+const KEYS_BYTES: usize = 160;
+
+/// The last alarm that events with a window have raised. Stored rows contain this type, so a change needs a new section.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct EventAlarm {
+    /// When the alarm would have ended if its events had arrived at once.
+    covers_ms: i64,
+    /// When the state is published again, because more events have come.
+    update_ms: Option<i64>,
+}
+
+/// What [`Object::follow_events`] has done.
+#[derive(Debug, Default)]
+pub(crate) struct EventsFollowed {
+    pub(crate) has_trouble_ended: bool,
+    /// Must the state be published, even if its verdict stays?
+    pub(crate) is_update: bool,
+    /// When the function must be called again.
+    pub(crate) next_ms: Option<i64>,
+}
+
+impl<S: Scenario> Object<S> {
+    /// Is this a late event from the time of an alarm that has ended, or from before it? That attack must not be told twice.
+    pub(super) fn is_told(&self, new: &Check, now_ms: i64) -> bool {
+        let (Some(window), Some(alarm)) = (new.window(), &self.event_alarm) else {
+            return false;
+        };
+        self.trouble.is_empty()
+            && new.observed_at_ms < alarm.covers_ms.min(now_ms.saturating_sub(window.length_ms))
+    }
+
+    /// Like [`Self::is_told`], for stored events. An old burst can show again when the checks of some agents have expired.
+    fn is_burst_told(&self, burst: &Burst, window_ms: Option<i64>, now_ms: i64) -> bool {
+        let (Some(window_ms), Some(alarm)) = (window_ms, &self.event_alarm) else {
+            return false;
+        };
+        let covers_ms = burst.first_ms.saturating_add(window_ms);
+        let has_ended = self
+            .incident
+            .as_ref()
+            .is_none_or(|incident| incident.phase == Phase::Calm);
+        covers_ms <= now_ms
+            && (covers_ms < alarm.covers_ms || covers_ms == alarm.covers_ms && has_ended)
+    }
+
+    /// Call this after each change of an object with checks and an incident.
+    #[inline(never)]
+    pub(crate) fn note_event_alarm(&mut self) {
+        let windows = self
+            .unmuted_checks()
+            .filter(|check| check.is_trouble)
+            .filter_map(Check::window);
+        let ends = windows
+            .filter_map(|window| Some(window.burst?.first_ms.saturating_add(window.length_ms)));
+        if let Some(covers_ms) = ends.max() {
+            let update_ms = None;
+            let alarm = self.event_alarm.get_or_insert_with(|| {
+                Box::new(EventAlarm {
+                    covers_ms,
+                    update_ms,
+                })
+            });
+            alarm.covers_ms = alarm.covers_ms.max(covers_ms);
+        }
+    }
+
+    /// Call this when an event with a window was stored.
+    pub(crate) fn plan_update(&mut self) {
+        if self.is_alarm_by_votes()
+            && let (Some(alarm), Some(incident), Some(current)) =
+                (&mut self.event_alarm, &self.incident, &self.current)
+        {
+            let age_ms = (current.since_ms - incident.began_ms).saturating_mul(UPDATE_FACTOR);
+            alarm.update_ms = Some(
+                incident
+                    .began_ms
+                    .saturating_add(age_ms.max(FIRST_UPDATE_MS)),
+            );
+        }
+    }
+
+    /// Call this in each change of an object with checks, before its exclusions are applied.
+    #[inline(never)]
+    pub(crate) fn follow_events(
+        &mut self,
+        scenario: &S,
+        mutes: &Mutes,
+        now_ms: i64,
+    ) -> EventsFollowed {
+        let mut followed = match scenario
+            .vote_of_combined_events()
+            .and_then(|alarm| Some([self.normal_vote()?, alarm.to_index()]))
+        {
+            Some(votes) => self.count_together(votes, mutes, scenario.freshness_ms(), now_ms),
+            None => EventsFollowed::default(),
+        };
+        let is_alarm = self.is_alarm_by_votes();
+        if let Some(alarm) = &mut self.event_alarm {
+            followed.is_update = alarm
+                .update_ms
+                .take_if(|at_ms| *at_ms <= now_ms || !is_alarm)
+                .is_some()
+                && is_alarm;
+            followed.next_ms = followed.next_ms.into_iter().chain(alarm.update_ms).min();
+        }
+        followed
+    }
+
+    /// Lets all checks with the same id, threshold and window vote by the union of their events. Each has kept its n newest
+    /// attackers, so the union has the n newest of all. `votes` are the normal vote and the alarm.
+    fn count_together(
+        &mut self,
+        votes: [u8; 2],
+        mutes: &Mutes,
+        freshness_ms: i64,
+        now_ms: i64,
+    ) -> EventsFollowed {
+        let mut checks = self.checks.take().unwrap_or_default();
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (agent_id, check) in checks.iter() {
+            if let Some(events) = &check.events
+                && check.weight > 0
+                && !self.is_excluded(agent_id, mutes, now_ms)
+            {
+                let group = (&check.id, events.needed, events.window_ms());
+                groups
+                    .entry(group)
+                    .or_default()
+                    .push((agent_id, &events.newest));
+            }
+        }
+        let mut members = Vec::new();
+        for ((id, needed, window_ms), group) in groups {
+            let events = group.iter().flat_map(|(_, events)| *events);
+            let burst = Burst::find(events, needed, window_ms).filter(|burst| {
+                burst.end_ms > now_ms && !self.is_burst_told(burst, window_ms, now_ms)
+            });
+            members.extend(
+                group
+                    .iter()
+                    .map(|(agent_id, _)| ((*agent_id).to_owned(), id.clone(), burst)),
+            );
+        }
+        let mut followed = EventsFollowed::default();
+        for (agent_id, id, burst) in members {
+            let mut agent = checks.take(&agent_id).unwrap_or_default();
+            let check = agent.get_mut(&id).expect("the check was just listed");
+            let was_trouble = check.is_trouble;
+            check.follow_burst(burst, votes, now_ms);
+            followed.next_ms = followed
+                .next_ms
+                .into_iter()
+                .chain([check.expiry_ms(freshness_ms)])
+                .min();
+            if check.is_trouble != was_trouble {
+                followed.has_trouble_ended |= was_trouble;
+                if let Some(incident) = self.incident.as_mut().filter(|_| !was_trouble) {
+                    incident.agree(&agent_id);
+                }
+                self.vote_by_checks(&agent_id, &agent, &ChecksExpired::default());
+            }
+            checks.put(&agent_id, agent);
+        }
+        self.checks = Some(checks);
+        followed
+    }
+
+    fn unmuted_checks(&self) -> impl Iterator<Item = &Check> {
+        let checks = self.checks.iter().flat_map(|checks| checks.iter());
+        checks.filter_map(|(agent_id, check)| (!self.is_held(agent_id.as_bytes())).then_some(check))
+    }
+
+    /// Describes the events that have reached their threshold, now or during the open incident.
+    pub(super) fn describe_events(&self) -> Option<String> {
+        let open = self
+            .unmuted_checks()
+            .filter(|check| check.has_enough_events());
+        let events = open
+            .flat_map(|check| &check.events)
+            .flat_map(|events| events.counted(true));
+        let began_ms = self
+            .incident
+            .as_ref()
+            .map_or(i64::MAX, |incident| incident.began_ms);
+        let totals = self.unmuted_checks().filter_map(|check| {
+            let window = check.window()?;
+            (check.is_trouble || window.burst?.end_ms > began_ms).then(|| window.total.clone())?
+        });
+        let Some(total) = totals.reduce(Period::merged) else {
+            return describe(events);
+        };
+        let (mut text, mut separator) = (total.describe(), "; latest attackers: ");
+        let limit = text.len() + KEYS_BYTES;
+        let newest = events.sorted_by_key(|event| event.observed_at_ms).rev();
+        for key in newest.filter_map(|event| event.key.as_deref()).unique() {
+            if text.len() < limit {
+                text.extend([std::mem::replace(&mut separator, ", "), key]);
+            }
+        }
+        Some(text)
+    }
+}

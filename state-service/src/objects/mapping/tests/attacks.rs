@@ -1,0 +1,247 @@
+//! From the lines of a log to the states of a site, with `--count-together`. Times are in seconds from [`NOW_MS`].
+
+use common::schema::{CheckCodec, MuteAgent, State};
+use engine::{
+    scenario::{Scenario as _, majority::EdgeRules},
+    testing::{Random, TestDriver},
+};
+use site_attack::SiteAttackBy;
+
+use super::*;
+
+const MAPPING: &str = "object = '/site'\ntime = '/at'\n[events]\nthreshold = 10\nwithin = '2m'\ndistinct = '/from'\npath = '/uri'\n";
+
+struct Site {
+    driver: TestDriver<SiteAttackBy<EdgeRules>>,
+    all: Mappings,
+    mapping: Mapping,
+    codec: CheckCodec,
+}
+
+impl Site {
+    fn new(more_keys: &str) -> Self {
+        let mut rules = EdgeRules::default();
+        rules.count_together = true;
+        let all = Mappings::read::<SiteAttackVerdict>(&[], SITE_ATTACK_REPORT).unwrap();
+        Self {
+            driver: TestDriver::new(SiteAttackBy::new(rules), NOW_MS),
+            mapping: all.parse(&format!("{MAPPING}{more_keys}")).unwrap(),
+            all,
+            codec: CheckCodec::new(SITE_ATTACK_REPORT).unwrap(),
+        }
+    }
+
+    /// A batch arrives. Each event has its time, and the number of its attacker.
+    fn ship(&mut self, arrives: i64, edge: usize, events: impl IntoIterator<Item = (i64, i64)>) {
+        self.driver.advance_to(NOW_MS + arrives * 1_000);
+        let line = |(at, from)| json!({"site": "shop", "at": NOW_MS / 1_000 + at, "from": from, "uri": "/pay?card=1"});
+        let body = Value::from_iter(events.into_iter().map(line)).to_string();
+        let request = HookRequest {
+            given: &serde_json::from_value(json!({"agent": format!("edge-{edge}")})).unwrap(),
+            login: None,
+            scenario: "site-attack",
+            arrived_ms: self.driver.now_ms(),
+            timing: EventTiming::Live,
+        };
+        self.all
+            .reports(&self.mapping, &body, &request, &mut |report| {
+                if let Some(mut fields) = report.unwrap() {
+                    let check = self.codec.take(&mut fields).unwrap();
+                    self.driver.report_check(
+                        "shop",
+                        &serde_json::from_value(fields.into()).unwrap(),
+                        &check,
+                    );
+                }
+            });
+    }
+
+    fn published(&mut self) -> Vec<State> {
+        self.driver.advance_to(self.driver.now_ms() + 1_000_000);
+        self.driver
+            .transitions()
+            .into_iter()
+            .filter_map(|(_, state)| state)
+            .collect()
+    }
+
+    /// The times at which alarms have begun and ended, and the number of incidents.
+    fn alarms(&mut self) -> (Vec<i64>, usize) {
+        let mut states = self.published();
+        states.retain(|state| state.incident.is_some());
+        states.dedup_by_key(|state| state.verdict.clone());
+        let times = states
+            .iter()
+            .map(|state| (state.since_ms - NOW_MS) / 1_000)
+            .collect();
+        states.dedup_by_key(|state| state.incident.as_ref().unwrap().began_ms);
+        (times, states.len())
+    }
+}
+
+fn crowd(at: i64, attackers: std::ops::Range<i64>) -> impl Iterator<Item = (i64, i64)> {
+    attackers.map(move |from| (at, from))
+}
+
+#[test]
+fn the_same_events_give_the_same_incidents_however_they_are_dealt() {
+    let mut incidents = 0;
+    for seed in engine::testing::twin::seeds() {
+        let (mut random, mut now, mut events) = (Random::new(seed), 0, Vec::new());
+        let attackers = Vec::from_iter(0..random.pick(&[11, 15, 200]));
+        for _ in 0..120 {
+            // No event comes in the second in which another ends.
+            now += 7 * random.pick(&[0, 0, 0, 0, 0, 0, 1, 1, 1, 1, 1, 2, 2, 3, 15]);
+            events.push((now, random.pick(&attackers)));
+        }
+        let is_attacked = |now: i64| {
+            let valid = events
+                .iter()
+                .filter(|(at, _)| (0..120).contains(&(now - at)));
+            std::collections::BTreeSet::from_iter(valid.map(|(_, from)| from)).len() >= 10
+        };
+        let times =
+            Vec::from_iter((0..now + 200).filter(|at| is_attacked(*at) != is_attacked(at - 1)));
+        let short_pauses = times
+            .windows(2)
+            .skip(1)
+            .step_by(2)
+            .filter(|pause| pause[1] - pause[0] < 60)
+            .count();
+        let expected = (times.clone(), times.len() / 2 - short_pauses);
+
+        let (mut site, mut sent) = (Site::new(""), Vec::new());
+        let edges = Vec::from_iter(0..=usize::try_from(seed * 11 % 20).unwrap());
+        for event in &events {
+            sent.push(*event);
+            site.ship(event.0, random.pick(&edges), [*event]);
+            match random.below(12) {
+                0..3 => site.ship(
+                    event.0,
+                    random.pick(&edges),
+                    sent.iter().rev().take(random.pick(&[1, 3, 15])).copied(),
+                ),
+                3 => {
+                    site.driver.commit();
+                    site.driver.crash();
+                }
+                _ => {}
+            }
+        }
+        assert_eq!(site.alarms(), expected, "seed {seed}");
+        incidents += expected.1;
+    }
+    assert!(incidents > 10, "{incidents}");
+}
+
+#[test]
+fn a_muted_edge_adds_no_attackers() {
+    let mut site = Site::new("");
+    site.ship(0, 1, crowd(0, 0..6));
+    site.ship(1, 2, crowd(1, 6..12));
+    assert_eq!(
+        site.driver.state("shop").unwrap().incident.unwrap().agents,
+        ["edge-1", "edge-2"]
+    );
+    site.ship(10, 1, []);
+    site.driver.command(&MuteAgent {
+        key: "agents-0".into(),
+        agent_id: "edge-2".into(),
+        operator: None,
+        note: None,
+        expires_at_ms: Some(NOW_MS + 30_000),
+        issued_at_ms: NOW_MS + 10_000,
+    });
+    site.ship(20, 2, crowd(20, 0..50));
+    assert_eq!(site.alarms(), (vec![1, 10, 30, 140], 1));
+}
+
+#[test]
+fn a_late_attack_is_told_once_with_its_time_and_size() {
+    let mut site = Site::new("");
+    // Newer scanners come before the attack and after it.
+    let scanners = |first: i64| (0..12).map(move |n| (first + 60 * n, 1_000 + n));
+    let log = || scanners(200).chain((0..750).rev().map(|n| (n / 15 * 4 - 200, n)));
+    site.ship(1_000, 1, scanners(230));
+    site.ship(1_000, 1, log());
+    for (arrives, edge) in [(1_030, 1), (1_150, 1), (1_500, 1), (1_600, 2)] {
+        site.ship(arrives, edge, log());
+    }
+    let states = site.published();
+    let mut incidents = Vec::from_iter(
+        states
+            .iter()
+            .filter_map(|state| Some(state.incident.as_ref()?.began_ms)),
+    );
+    incidents.dedup();
+    assert_eq!(incidents, [NOW_MS + 1_000_000]);
+    let line = |state: &State| {
+        format!(
+            "{} {} {}\n",
+            (state.since_ms - NOW_MS) / 1_000,
+            state.verdict,
+            state.why.as_deref().unwrap_or("-")
+        )
+    };
+    expect_test::expect![[r#"
+        1000 CLEAR -
+        1000 UNDER_ATTACK 15 attackers sent 15 requests from 2026-01-31 11:56:40 to 11:56:40 UTC, reported 20m late; paths: /pay; latest attackers: 1, 10, 12, 13, 2, 3, 4, 5, 6, 8
+        1002 UNDER_ATTACK about 750 attackers sent about 900 requests from 2026-01-31 11:56:40 to 11:59:56 UTC, reported 20m late; paths: /pay; latest attackers: 735, 736, 737, 738, 739, 740, 741, 746, 747, 748
+        1030 UNDER_ATTACK about 750 attackers sent about 900 requests from 2026-01-31 11:56:40 to 11:59:56 UTC, reported 20m late; paths: /pay; latest attackers: 735, 736, 737, 738, 739, 740, 741, 746, 747, 748
+        1120 CLEAR about 750 attackers sent about 900 requests from 2026-01-31 11:56:40 to 11:59:56 UTC, reported 20m late; paths: /pay
+    "#]].assert_eq(&String::from_iter(states.iter().map(line)));
+}
+
+#[test]
+fn a_day_of_scanners_that_arrives_at_once_is_no_attack() {
+    let mut site = Site::new("");
+    for edge in 0..3 {
+        site.ship(
+            80_000,
+            edge,
+            (0..200)
+                .map(|n| (n * 400, n))
+                .chain((0..99).map(|n| (n * 16, -n))),
+        );
+    }
+    assert_eq!(site.alarms(), (vec![], 0));
+}
+
+#[test]
+fn a_delay_postpones_an_alarm_and_does_not_shorten_its_window() {
+    for delay in [0, 100, 300] {
+        let mut site = Site::new("");
+        for n in 0..12 {
+            site.ship(
+                n * 10 + delay,
+                usize::try_from(n % 3).unwrap(),
+                [(n * 10, n)],
+            );
+        }
+        assert_eq!(site.alarms(), (vec![90 + delay, 140 + delay], 1));
+    }
+}
+
+#[test]
+fn an_attack_in_a_log_that_comes_every_five_minutes_is_one_incident() {
+    let mut site = Site::new("interval = '5m'");
+    for part in 0..4 {
+        site.ship(
+            300 * part + 310,
+            1,
+            (0..60).map(|n| (300 * part + 5 * n, n)),
+        );
+    }
+    assert_eq!(site.alarms(), (vec![310, 1_630], 1));
+}
+
+#[test]
+fn an_attack_that_goes_on_after_an_outage_has_no_pause() {
+    let mut site = Site::new("");
+    site.ship(0, 1, crowd(0, 0..6));
+    site.ship(0, 2, crowd(0, 6..12));
+    site.driver.outage_until(NOW_MS + 300_000);
+    site.ship(305, 1, crowd(305, 0..6));
+    site.ship(310, 2, crowd(310, 6..12));
+    assert_eq!(site.alarms(), (vec![0, 425], 1));
+}
