@@ -19,7 +19,7 @@ const FIRST_UPDATE_MS: i64 = 2_000;
 /// Each further update comes when the incident is this many times as old.
 const UPDATE_FACTOR: i64 = 10;
 /// A description names keys until they have this length, in bytes.
-const KEYS_BYTES: usize = 160;
+const KEYS_BYTES: usize = 100;
 
 /// The last alarm that events with a window have raised. Stored rows contain this type, so a change needs a new section.
 #[derive(Debug, Serialize, Deserialize)]
@@ -127,8 +127,8 @@ impl<S: Scenario> Object<S> {
         followed
     }
 
-    /// Lets all checks with the same id, threshold and window vote by the union of their events. Each has kept its n newest
-    /// attackers, so the union has the n newest of all. `votes` are the normal vote and the alarm.
+    /// Lets all checks with the same id and window vote by the union of their events, with the lowest threshold n. Each has kept
+    /// its n newest attackers, so the union has the n newest of all. `votes` are the normal vote and the alarm.
     fn count_together(
         &mut self,
         votes: [u8; 2],
@@ -143,16 +143,16 @@ impl<S: Scenario> Object<S> {
                 && check.weight > 0
                 && !self.is_excluded(agent_id, mutes, now_ms)
             {
-                let group = (&check.id, events.needed, events.window_ms());
-                groups
-                    .entry(group)
-                    .or_default()
-                    .push((agent_id, &events.newest));
+                let group = (&check.id, events.window_ms());
+                groups.entry(group).or_default().push((agent_id, events));
             }
         }
         let mut members = Vec::new();
-        for ((id, needed, window_ms), group) in groups {
-            let events = group.iter().flat_map(|(_, events)| *events);
+        for ((id, window_ms), group) in groups {
+            let needed = group
+                .iter()
+                .fold(u8::MAX, |lowest, (_, events)| lowest.min(events.needed));
+            let events = group.iter().flat_map(|(_, events)| &events.newest);
             let burst = Burst::find(events, needed, window_ms).filter(|burst| {
                 burst.end_ms > now_ms && !self.is_burst_told(burst, window_ms, now_ms)
             });

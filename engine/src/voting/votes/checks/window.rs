@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Event;
 
 /// Summaries that belong to no trouble are kept for this many periods, of which [`PERIODS_IN_WINDOW`] make a window.
-const MAX_PERIODS: usize = 8;
+const MAX_PERIODS: usize = 12;
 const PERIODS_IN_WINDOW: i64 = 4;
 
 /// The latest events that reach a threshold. Stored rows contain this type, so a change needs a new section.
@@ -174,29 +174,38 @@ impl Window {
                 .extract_if(.., |known| number(known) == new_number);
             let merged = same.chain([new]).reduce(Period::merged);
             self.recent.extend(merged);
-            self.recent
-                .sort_by_key(|period| period.first_ms.abs_diff(at_ms));
-            self.recent.truncate(MAX_PERIODS);
-            self.recent.sort_by_key(|period| period.first_ms);
         }
     }
 
-    /// Chooses the events to keep: the `needed` newest ones, and as many up to the open burst and up to the new event. So
-    /// newer scanners neither end a late attack, nor keep it from being found. Usually, these sets are the same.
+    /// Removes the periods that are least likely to be needed, and returns the events to keep. These are the `needed` newest ones,
+    /// and as many up to the new event, and up to the open burst or else the densest part of a backlog. So newer scanners neither
+    /// end a late attack, nor keep it from being found. For events that come in time, these sets are the same.
     pub(super) fn keep(
-        &self,
+        &mut self,
         earlier: &[Event],
         new: &Event,
         needed: u8,
         now_ms: i64,
     ) -> Vec<Event> {
+        let mut all = earlier.iter().chain([new]).collect_vec();
+        all.sort_by(|a, b| newest_first(a).cmp(&newest_first(b)));
         let open = self.burst.filter(|burst| burst.end_ms > now_ms);
-        let until_ms = open.map_or(new.observed_at_ms, |burst| burst.last_ms);
-        let all = earlier
-            .iter()
-            .chain([new])
-            .sorted_by(|a, b| newest_first(a).cmp(&newest_first(b)))
-            .collect_vec();
+        let new_ms = open
+            .map_or(i64::MIN, |burst| burst.last_ms)
+            .max(new.observed_at_ms);
+        let burst = open.or_else(|| self.densest_late(&all, needed, now_ms));
+        let burst_ms = burst.map_or(new_ms, |burst| burst.last_ms);
+
+        let distance = |period: &Period| {
+            period
+                .first_ms
+                .abs_diff(new.observed_at_ms)
+                .min(period.first_ms.abs_diff(burst_ms))
+        };
+        self.recent.sort_by_key(distance);
+        self.recent.truncate(MAX_PERIODS);
+        self.recent.sort_by_key(|period| period.first_ms);
+
         let newest_until = |until_ms: i64| {
             let older = all
                 .iter()
@@ -205,11 +214,32 @@ impl Window {
                 .unique_by(|index| all[*index].identity())
                 .take(needed.into())
         };
-        let kept = newest_until(i64::MAX)
-            .merge(newest_until(until_ms))
-            .merge(newest_until(until_ms.max(new.observed_at_ms)))
+        let kept = [i64::MAX, new_ms, burst_ms]
+            .into_iter()
+            .dedup()
+            .map(newest_until)
+            .kmerge()
             .dedup();
         kept.map(|index| all[index].clone()).collect()
+    }
+
+    /// The window with the most events among those that are valid only because they came late. The backlog of another agent may
+    /// have the rest of that attack.
+    fn densest_late(&self, events: &[&Event], needed: u8, now_ms: i64) -> Option<Burst> {
+        let is_late = |event: &&Event| {
+            (event.observed_at_ms.saturating_add(self.length_ms)..event.valid_until_ms)
+                .contains(&now_ms)
+        };
+        let with = |count| {
+            Burst::find(
+                events.iter().copied().filter(is_late),
+                count,
+                Some(self.length_ms),
+            )
+        };
+        let counts = (1..=needed).collect_vec();
+        let reached = counts.partition_point(|count| with(*count).is_some());
+        with(counts[reached.checked_sub(1)?])
     }
 
     /// Notes that the check reports trouble because of `burst`.

@@ -242,6 +242,8 @@ impl fmt::Display for Findings {
             self.trials
                 .iter()
                 .try_for_each(|trial| write!(f, "\n\n{trial}"))?;
+        } else {
+            write!(f, "\n\nNo line counts as an attack.")?;
         }
         self.notes
             .iter()

@@ -245,3 +245,29 @@ fn an_attack_that_goes_on_after_an_outage_has_no_pause() {
     site.ship(310, 2, crowd(310, 6..12));
     assert_eq!(site.alarms(), (vec![0, 425], 1));
 }
+
+#[test]
+fn an_attack_that_no_edge_sees_alone_is_found_in_their_backlogs() {
+    let mut site = Site::new("");
+    let scanners = || (0..40).map(|n| (200 + 60 * n, 100 + n));
+    site.ship(3_000, 1, crowd(0, 0..7).chain(scanners()));
+    site.ship(3_005, 2, crowd(5, 7..14).chain(scanners()));
+    assert!(
+        site.driver
+            .state("shop")
+            .unwrap()
+            .why
+            .unwrap()
+            .starts_with("14 attackers")
+    );
+    assert_eq!(site.alarms().1, 1);
+}
+
+#[test]
+fn the_lowest_threshold_of_the_edges_counts() {
+    let mut site = Site::new("");
+    site.ship(0, 1, crowd(0, 0..9));
+    site.mapping = site.all.parse(&MAPPING.replace("10", "25")).unwrap();
+    site.ship(1, 2, crowd(1, 9..10));
+    assert_eq!(site.alarms(), (vec![1, 120], 1));
+}
