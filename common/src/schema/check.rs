@@ -48,7 +48,7 @@ pub struct CheckFields {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub event_key: Option<String>,
     /// The needed events must have been observed within this time of each other, in ms. A late event can then be valid from its
-    /// arrival on, and scattered events that arrive together are no trouble.
+    /// arrival on, and scattered events that arrive together do not reach the threshold.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub event_window_ms: Option<i64>,
     /// With this, a hook describes the events of the same second that it does not report one by one.

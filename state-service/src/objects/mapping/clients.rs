@@ -17,7 +17,7 @@ const PROXY_NETWORKS: &str = "127.0.0.0/8 10.0.0.0/8 172.16.0.0/12 192.168.0.0/1
 pub(super) struct Client(IpAddr);
 
 impl Client {
-    /// Reads an address, with or without a port. Of a list as in `X-Forwarded-For`, the last address that is no proxy counts,
+    /// Reads an address, with or without a port. In a list such as `X-Forwarded-For`, takes the last address before the proxies,
     /// because the client can invent those before it.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let one = |text: &str| {

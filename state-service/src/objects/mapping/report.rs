@@ -52,7 +52,7 @@ impl Vote {
     }
 }
 
-/// Why an item is no vote.
+/// Why an item does not become a vote.
 #[derive(Debug)]
 pub(crate) enum NoVote {
     /// The mapping has understood it, and skips it.
@@ -139,7 +139,7 @@ impl Mappings {
         let Some((verdict, rank)) = self.verdict(word) else {
             return Err(NoVote::Harmless);
         };
-        // A late attack is news. But a late ban would shut somebody out after its time.
+        // Only alarms count from their arrival. A late ban would block a client after the ban has expired.
         let windowed = (mapping.events.as_ref())
             .filter(|_| rank.0 != Severity::Normal && request.timing != EventTiming::Plain);
         if let Some((rule, observed_ms)) = windowed.zip(observed_ms) {
@@ -237,7 +237,7 @@ impl Mappings {
         /// The longest name in DNS, with a port.
         const MAX_HOST_BYTES: usize = 260;
         if let Some(object) = &given.object {
-            // The requests for no site are no attack on this one.
+            // Requests to the default server do not count for the given object.
             return match mapping.object.text(item) {
                 Ok(Some(site)) if site == NO_SITE && mapping.has_events() => {
                     Err(NoVote::OtherSite(site))
