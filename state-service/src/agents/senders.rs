@@ -245,3 +245,35 @@ impl SenderLog {
         }
     }
 }
+
+#[test]
+fn only_a_report_ends_a_run_of_refusals() {
+    let rate = engine::runtime::task::fates::LossRate::in_minutes(3, 3);
+    let sender = Sender {
+        agent: Some("edge".into()),
+        ..Sender::default()
+    };
+    for has_report in [false, true] {
+        let log = SenderLog::default();
+        for now_ms in [1_000, 2_000, 3_000] {
+            log.refused(&sender, 422, "not understood", now_ms);
+        }
+        let mut speakers = Speakers::default();
+        if has_report {
+            speakers.add("edge", None);
+        }
+        log.heard(&sender, speakers, 4_000);
+        let fates = log
+            .agents
+            .lock()
+            .0
+            .entry("edge", 4_000)
+            .unwrap()
+            .fates
+            .clone();
+        assert_eq!(
+            (fates.counted_ms, fates.loses_all(rate, 4_000)),
+            (Some(4_000), !has_report)
+        );
+    }
+}

@@ -96,6 +96,7 @@ fn modsecurity() {
         (json!({"messages": [message("1001", "0")], "is_interrupted": false}), "Harmless"),
         (json!({"messages": [message("1001", "0")], "response": {"http_code": 502}}), "Harmless"),
         (json!({"messages": []}), "Harmless"),
+        (json!({"messages": [], "is_interrupted": true}), "="),
         (json!({"messages": [message("920350", "4")]}), "Harmless"),
         (json!({"messages": [message("920170", "2"), message("949110", "2")]}), "Harmless"),
         (json!({"messages": [message("951230", "2"), message("959100", "2")]}), "Harmless"),
