@@ -22,6 +22,7 @@ mod comparison;
 mod cuts;
 mod election;
 mod feed;
+mod group_offsets;
 pub(crate) mod journal;
 pub(crate) mod rate_limits;
 mod rates;
@@ -34,6 +35,7 @@ use comparison::Comparison;
 use cuts::JournalIntegrity;
 use election::LeaderElection;
 use feed::StatesFeed;
+use group_offsets::OffsetCommits;
 use journal::{Journal, JournalContent, JournalWriter, TopicChange};
 use rate_limits::{RateEvent, SharedRateLimits};
 use rates::LiveRates;
@@ -51,8 +53,6 @@ use crate::{
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 /// Time between two transactions that only store positions, and between two updates of the gauges.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two commits of the group's offsets, which are only for lag monitoring.
-const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 /// After the shutdown signal, how long to wait for the outcomes of the current notices.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -244,7 +244,8 @@ fn work(
     };
     health.set_load(Some(load(&policy)));
     health.set_ok(Component::KAFKA);
-    let [mut checkpointed, mut committed, mut checked] = [Instant::now(); 3];
+    let [mut checkpointed, mut checked] = [Instant::now(); 2];
+    let mut commits = OffsetCommits::new(Instant::now());
     let mut rates = LiveRates::new(config, &parts.access);
     let mut others = OtherApplications::new(&parts.others, &parts.access);
     let mut agents = agents::poll(config, &parts.access);
@@ -320,7 +321,7 @@ fn work(
                 }
             }
             senders.unstored.clear();
-            if has_passed(&mut committed, COMMIT_INTERVAL) || is_last {
+            if commits.is_due(Instant::now(), || feed.group_offsets()) || is_last {
                 election.commit(&feed.group_offsets());
             }
         }

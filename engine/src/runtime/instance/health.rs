@@ -192,7 +192,7 @@ fn threads_of(worker: u32) -> [String; 2] {
 /// Why reads have not been answered for a while, if so. `expired_for` is how long the instance has lacked its lease.
 fn why_no_reads(controller: &Controller, expired_for: Duration, now: Duration) -> Option<String> {
     let returns = controller.returns();
-    if now > returns.last_at() + SILENT_AFTER {
+    if returns.is_silent(SILENT_AFTER, now) {
         let cause = common::kafka::last_connection_error()
             .map_or_else(String::new, |words| format!(": {words}"));
         return Some(format!(

@@ -81,6 +81,7 @@ impl<P: Processor> Workers<P> {
             layout: Arc::clone(&query.layout),
             shared: worker::WorkerOptions {
                 adapts_to_load: options.adapts_to_load,
+                has_no_standbys: settings.rules.standbys == 0,
                 abort_hanging: Some(Arc::new(move |partition| {
                     drop(
                         report.send(ControllerMessage::Restore(RestoreResult::LeftOpen(

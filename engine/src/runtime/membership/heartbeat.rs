@@ -9,7 +9,7 @@ use super::{
 /// Time between two heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// An instance that is meant to run alone sends one heartbeat in this many intervals. No standby waits to take over from it.
-pub(crate) const LONE_INTERVALS: u32 = 4;
+pub(crate) const LONE_INTERVALS: u32 = 8;
 
 /// The row of this instance, and when it must be written next.
 #[derive(Debug)]
@@ -112,7 +112,7 @@ fn a_lone_instance_beats_rarely_and_asks_for_a_long_lease() {
         OwnRow::new(InstanceRow::first("a-1", Vec::new())),
         Duration::ZERO,
     );
-    for (is_alone, expected) in [(false, (4, 400)), (true, (16, 1_600)), (false, (15, 400))] {
+    for (is_alone, expected) in [(false, (4, 400)), (true, (16, 3_200)), (false, (15, 400))] {
         own.is_alone = is_alone;
         let suspected_after = own.take_due(now).unwrap().suspected_after();
         assert_eq!((suspected_after, own.due_in(now).as_millis()), expected);

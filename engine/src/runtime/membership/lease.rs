@@ -71,9 +71,9 @@ impl HeartbeatEchoes {
         self.delays.clear();
     }
 
-    /// When the last heartbeat returned. Before the first one, when the process started.
-    pub(crate) fn last_at(&self) -> Duration {
-        self.last_at
+    /// Has no heartbeat returned within `timeout`? Rare heartbeats are not missed while their long lease lasts.
+    pub(crate) fn is_silent(&self, timeout: Duration, now: Duration) -> bool {
+        now > self.lease_ends().max(self.last_at + timeout)
     }
 
     pub(super) fn lease_ends(&self) -> Duration {
@@ -133,6 +133,26 @@ pub fn now() -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn silence_begins_after_the_timeout_and_the_lease() {
+        for (suspected_after, expected_ms) in
+            [(SUSPECTED_AFTER, 4_001), (MAX_SUSPECTED_AFTER, 5_601)]
+        {
+            let sent = Duration::ZERO;
+            let mut echoes = HeartbeatEchoes::new(sent);
+            echoes.add(
+                HeartbeatEcho {
+                    sent,
+                    suspected_after,
+                },
+                sent,
+            );
+            let is_silent =
+                |ms: &u64| echoes.is_silent(Duration::from_secs(4), Duration::from_millis(*ms));
+            assert_eq!((0..10_000).find(is_silent), Some(expected_ms));
+        }
+    }
 
     /// The echoes of runs of heartbeats. Each run has its length, and its delay in ms.
     fn echoes_of(runs: &[(u32, u64)]) -> HeartbeatEchoes {

@@ -277,7 +277,7 @@ impl<P: Processor> Worker<P> {
             watchdog_checked: Instant::now(),
             committer_hangs: false,
             epoch_started: Instant::now(),
-            schedule: CommitSchedule::new(Instant::now()),
+            schedule: CommitSchedule::new(options.has_no_standbys, Instant::now()),
             options,
             is_drained: true,
             batch: reading::BATCH,

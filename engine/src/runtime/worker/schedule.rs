@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 
 /// Average time between two commits of all tasks.
 const FULL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same without standbys. Such a service usually has a single broker, which syncs each record of a commit to disk.
+const FULL_INTERVAL_WITHOUT_STANDBYS: Duration = Duration::from_secs(2);
 /// After a quiet time, this many commits of all tasks may follow each other at the commit interval.
 const BURST: u32 = 10;
 /// A commit that takes this long may have been throttled.
@@ -31,21 +33,28 @@ pub(super) enum CommitScope {
 
 /// Limits the rate of commits of all tasks with a token bucket.
 pub(super) struct CommitSchedule {
+    /// The time in which the bucket gains a token.
+    interval: Duration,
     /// When the bucket is full again.
     full_at: Instant,
     throttled_until: Instant,
 }
 
 impl CommitSchedule {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(has_no_standbys: bool, now: Instant) -> Self {
         Self {
+            interval: if has_no_standbys {
+                FULL_INTERVAL_WITHOUT_STANDBYS
+            } else {
+                FULL_INTERVAL
+            },
             full_at: now,
             throttled_until: now,
         }
     }
 
     pub(super) fn scope(&self, now: Instant) -> CommitScope {
-        if self.full_at <= now + FULL_INTERVAL * (BURST - 1) {
+        if self.full_at <= now + self.interval * (BURST - 1) {
             CommitScope::All
         } else {
             CommitScope::Urgent
@@ -54,7 +63,7 @@ impl CommitSchedule {
 
     /// Call this for each commit of all tasks, also for one that the schedule has not asked for.
     pub(super) fn take_token(&mut self, now: Instant) {
-        self.full_at = (self.full_at.max(now) + FULL_INTERVAL).min(now + FULL_INTERVAL * BURST);
+        self.full_at = (self.full_at.max(now) + self.interval).min(now + self.interval * BURST);
     }
 
     /// Lets the next commits include all tasks, so that a task which starts is soon known to be current.
@@ -95,9 +104,9 @@ mod tests {
     use super::*;
 
     /// The times of the commits of all tasks, in ms, if an epoch is due at each of `due_ms`.
-    fn full_commits(due_ms: impl Iterator<Item = u64>) -> Vec<u64> {
+    fn full_commits(has_no_standbys: bool, due_ms: impl Iterator<Item = u64>) -> Vec<u64> {
         let start = Instant::now();
-        let mut schedule = CommitSchedule::new(start);
+        let mut schedule = CommitSchedule::new(has_no_standbys, start);
         let is_full = |ms: &u64| {
             let now = start + Duration::from_millis(*ms);
             let is_full = schedule.scope(now) == CommitScope::All;
@@ -116,13 +125,19 @@ mod tests {
         let expected = every_100_ms(0..1_000)
             .chain([1_000, 2_000, 3_000])
             .chain(every_100_ms(20_000..20_500));
-        assert_eq!(full_commits(load), Vec::from_iter(expected));
+        assert_eq!(full_commits(false, load), Vec::from_iter(expected));
+    }
+
+    #[test]
+    fn without_standbys_a_lasting_load_commits_every_two_seconds() {
+        let commits = full_commits(true, (0..7_000).step_by(100));
+        assert_eq!(commits[9..], [900, 2_000, 4_000, 6_000]);
     }
 
     #[test]
     fn the_commits_of_a_backlog_delay_the_next_one_by_at_most_a_second() {
         let now = Instant::now();
-        let mut schedule = CommitSchedule::new(now);
+        let mut schedule = CommitSchedule::new(false, now);
         (0..100).for_each(|_| schedule.take_token(now));
         assert_eq!(schedule.scope(now), CommitScope::Urgent);
         assert_eq!(schedule.scope(now + FULL_INTERVAL), CommitScope::All);
@@ -131,7 +146,7 @@ mod tests {
     #[test]
     fn a_slow_commit_counts_as_throttled_for_a_minute() {
         let now = Instant::now();
-        let mut schedule = CommitSchedule::new(now);
+        let mut schedule = CommitSchedule::new(false, now);
         schedule.committed(SLOW_COMMIT / 2, now);
         assert!(!schedule.is_throttled(now));
         schedule.committed(SLOW_COMMIT, now);

@@ -86,6 +86,7 @@ pub(crate) struct WorkerOptions {
     pub(crate) time: time::TimeSettings,
     /// See [`InstanceOptions::adapts_to_load`](crate::runtime::instance::InstanceOptions::adapts_to_load).
     pub(crate) adapts_to_load: bool,
+    pub(crate) has_no_standbys: bool,
     pub(crate) abort_hanging: Option<super::output_check::AbortHanging>,
     pub(crate) waiters: CommitWaiters,
     /// Memory of the committed rows of all stores.
