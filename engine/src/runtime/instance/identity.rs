@@ -1,13 +1,15 @@
 //! The id of an instance, and its folder on this machine.
 //!
 //! The folder `<state-dir>/<application>/<slot>/` has a lock file, the instance's id and its stores. An instance with a
-//! configured id uses the slot of that name. Other instances use the first slot that is not locked, so several can
+//! configured id uses the slot of that name. Other instances use the free slot with the newest stores, so several can
 //! share a state directory, and a restarted instance finds its id and stores again.
 
 use std::{
+    cmp::Reverse,
     fs::{self, File, TryLockError},
     io,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use anyhow::{Context as _, bail};
@@ -104,13 +106,24 @@ pub fn claim(
         };
         return identity(&slot, lock, Some(id));
     }
-    for number in 0.. {
-        let slot = application.join(format!("slot-{number}"));
+    let numbered = (0_u32..).map(|number| application.join(format!("slot-{number}")));
+    // A rollout leaves the slot of the replaced instance behind.
+    let mut used = Vec::from_iter(numbered.clone().take_while(|slot| slot.is_dir()));
+    used.sort_by_cached_key(|slot| Reverse(last_flush(slot)));
+    for slot in used.into_iter().chain(numbered) {
         if let Some(lock) = try_lock(&slot)? {
             return identity(&slot, lock, None);
         }
     }
     unreachable!("the loop ends at the first free slot")
+}
+
+/// When a store of this slot last got a new file.
+fn last_flush(slot: &Path) -> Option<SystemTime> {
+    let entries = fs::read_dir(slot.join(STORES)).ok()?;
+    let stores =
+        entries.filter_map(|entry| entry.ok()?.metadata().ok().filter(fs::Metadata::is_dir));
+    stores.filter_map(|store| store.modified().ok()).max()
 }
 
 fn try_lock(slot: &Path) -> anyhow::Result<Option<File>> {
@@ -159,6 +172,23 @@ mod tests {
         let id = first.instance_id.clone();
         drop(first);
         assert_eq!(claim(dir.path(), "app", None).unwrap().instance_id, id);
+    }
+
+    #[test]
+    fn after_a_rollout_a_restart_finds_the_newest_stores() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || claim(dir.path(), "app", None).unwrap();
+        // The last one has failed before it has opened a store.
+        let all = [start(), start(), start()];
+        for (written_s, one) in (1..=2).zip(&all) {
+            let store = one.stores.join("0");
+            fs::create_dir_all(&store).unwrap();
+            let written = std::time::UNIX_EPOCH + std::time::Duration::from_secs(written_s);
+            File::open(store).unwrap().set_modified(written).unwrap();
+        }
+        let [old, new, failed] = all.map(|one| one.instance_id);
+        let again = [start(), start(), start()];
+        assert_eq!(again.map(|one| one.instance_id), [new, old, failed]);
     }
 
     #[test]
