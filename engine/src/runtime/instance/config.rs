@@ -74,7 +74,7 @@ pub struct InstanceArgs {
     #[arg(long, env = "OPEN_TRANSACTION_LIMIT", value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub open_transaction_limit: Duration,
     /// Time between commits; a change can be read after its commit. Ten times longer while the instance catches up. If not
-    /// set, a busy instance commits reports that change no state only once a second
+    /// set, a busy instance commits reports that change no state only once a second, or every two seconds without standbys
     #[arg(long, env = "COMMIT_INTERVAL", value_name = "DURATION", default_value = "100ms", value_parser = humantime::parse_duration)]
     pub commit_interval: Duration,
     /// Memory of the process, in MiB; it is divided among stores, caches, epochs, queues and HTTP
