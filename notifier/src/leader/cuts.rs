@@ -95,13 +95,14 @@ pub(super) enum JournalIntegrity {
 
 impl JournalIntegrity {
     /// `stored` is `None` in a journal that is empty or comes from an earlier release. `own` is what this process wrote last.
+    /// `is_emptied` means that an empty journal has replaced another one.
     pub(super) fn of(
         stored: Option<JournalWriter>,
-        is_empty: bool,
+        is_emptied: bool,
         own: Option<JournalWriter>,
     ) -> Self {
         match (stored, own) {
-            (None, Some(_)) if is_empty => Self::Cut,
+            (None, _) if is_emptied => Self::Cut,
             (Some(stored), Some(own)) if stored.sequence < own.sequence => Self::Cut,
             (Some(stored), Some(own)) if stored.started_ms == own.started_ms => Self::Whole,
             (Some(stored), _) if !stored.has_stopped => Self::InDoubt,
@@ -188,8 +189,9 @@ mod tests {
             })
         };
         let own = by(1, 5, false);
-        for (case, stored, is_empty, own, expected) in [
-            ("the first start", None, true, None, Whole),
+        for (case, stored, is_emptied, own, expected) in [
+            ("the first start", None, false, None, Whole),
+            ("lost before the first write", None, true, None, Cut),
             ("a lost topic", None, true, own, Cut),
             ("an earlier release", None, false, own, Whole),
             ("opened again", own, false, own, Whole),
@@ -199,7 +201,7 @@ mod tests {
             ("a crash", by(2, 9, false), false, None, InDoubt),
         ] {
             assert_eq!(
-                JournalIntegrity::of(stored, is_empty, own),
+                JournalIntegrity::of(stored, is_emptied, own),
                 expected,
                 "{case}"
             );

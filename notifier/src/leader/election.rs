@@ -194,6 +194,13 @@ impl LeaderElection {
         is_lost
     }
 
+    /// The topic id of the journal; `None` if the brokers do not tell it.
+    pub(super) fn journal_id(&self, within: Duration) -> Option<u128> {
+        kafka::await_connection(self.consumer.client());
+        let found = kafka::access::topics(self.consumer.client(), &[&self.group_id], within);
+        found.ok()?.first()?.id
+    }
+
     /// The offsets that the group has committed for these partitions of the states topic.
     pub(super) fn committed(&self, partitions: &[i32]) -> Result<Positions> {
         let list = self.list(partitions.iter().map(|p| (*p, Offset::Invalid)))?;

@@ -87,11 +87,21 @@ impl LeaderContext {
 struct LeaderMemory {
     /// When the process started, in ms since 1970.
     started_ms: i64,
+    /// The topic id that the journal had then.
+    journal_id: Option<u128>,
     /// Its last committed transaction.
     written: Option<JournalWriter>,
     /// True from the replacement of an expired journal producer until the new one has committed. A second expiry in that
     /// time counts as an error.
     is_renewed: bool,
+}
+
+impl LeaderMemory {
+    /// For an empty journal: does it replace one that this process has written or seen?
+    fn knew_other_journal(&self, election: &LeaderElection, within: Duration) -> bool {
+        let is_replaced = |first| election.journal_id(within).is_some_and(|id| id != first);
+        self.written.is_some() || self.journal_id.is_some_and(is_replaced)
+    }
 }
 
 /// Stays in the consumer group until `shutdown`. Reads states and sends notices while this notifier is the active one.
@@ -106,6 +116,7 @@ pub(crate) fn run(
     let (mut election, timeouts) = (join()?, parts.shared.timeouts);
     let mut memory = LeaderMemory {
         started_ms: now_ms(),
+        journal_id: election.journal_id(timeouts.topic_check),
         written: None,
         is_renewed: false,
     };
@@ -208,8 +219,9 @@ fn work(
     let (config, health, topic) = (&parts.config, &parts.shared.health, &parts.topic);
     let timeouts = parts.shared.timeouts;
     let (mut journal, mut stored) = Journal::open(&config.kafka, &config.journal())?;
-    let mut integrity =
-        JournalIntegrity::of(journal.writer(), stored.positions.is_none(), memory.written);
+    let is_emptied =
+        stored.positions.is_none() && memory.knew_other_journal(election, timeouts.topic_check);
+    let mut integrity = JournalIntegrity::of(journal.writer(), is_emptied, memory.written);
     if integrity == JournalIntegrity::Cut {
         let since_ms = journal.last_read.map_or_else(now_ms, |(_, at_ms)| at_ms);
         parts.report_loss(since_ms, "the journal has become shorter");

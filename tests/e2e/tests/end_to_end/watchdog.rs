@@ -443,6 +443,25 @@ async fn lost_topics_are_an_outage_until_they_are_back() -> Result<()> {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_notifier_reports_a_lost_journal_that_it_has_never_written() -> Result<()> {
+    run_test("lost-journal", async |app| {
+        let topics = app.topics()?;
+        topics.create(&app.names().states, 1).await?;
+        let mut ops = Operators::start().await?;
+        let mut active = ops.notifier(app, "active", &[])?;
+        ops.next_heartbeat().await?;
+        let mut standby = ops.notifier(app, "standby", &[("outage-after", "2m")])?;
+        standby.ready().await?;
+        standby.pause()?;
+        active.kill().await?;
+        topics.delete(&format!("{}.notifier", app.id())).await?;
+        standby.resume()?;
+        ops.next_mail("ALERTING INTERRUPTED", "may have lost").await
+    })
+    .await
+}
+
 /// A proxy for the registry, with its URL. It closes all connections while the switch is `false`.
 async fn registry_proxy(app: &Application) -> Result<(String, watch::Sender<bool>)> {
     let address = app
