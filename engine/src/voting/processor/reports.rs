@@ -411,8 +411,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 is_trouble,
                 was_forwarded = is_copy,
                 age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,
-                "a report is older than --freshness and does not count: the agent's clock is behind, or the report \
-                 has reached Kafka late"
+                "a report is older than --freshness and does not count: the agent's clock is behind, the report \
+                 has reached Kafka late, or it has waited in a topic without LogAppendTime"
             );
         }
     }
