@@ -43,8 +43,10 @@ pub struct SourceRecord<'a> {
 }
 
 const OK: rdsys::rd_kafka_resp_err_t = rdsys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
-/// Smallest value that [`bound_queue`] sets for `fetch.max.bytes`.
-const MIN_FETCH_BYTES: usize = 1 << 20;
+/// Smallest value that [`bound_queue`] sets for the size of a fetch, and for the part of one partition.
+const MIN_FETCH_BYTES: usize = 128 << 10;
+/// librdkafka's default for `message.max.bytes`.
+const DEFAULT_MESSAGE_BYTES: usize = 1_000_000;
 /// When a consumer is dropped, its queue counts as empty if no message arrives for this time.
 const DRAINED_AFTER: Duration = Duration::from_millis(20);
 /// librdkafka needs about this time to put a response into the queue.
@@ -207,15 +209,19 @@ pub fn bound_queue(config: &mut ClientConfig, bytes: usize) {
     let bounds = [
         ("queued.max.messages.kbytes", (bytes >> 10).max(1)),
         ("fetch.max.bytes", bytes.max(MIN_FETCH_BYTES)),
-        (
-            "fetch.message.max.bytes",
-            (bytes / 8).max(MIN_FETCH_BYTES / 8),
-        ),
+        ("fetch.message.max.bytes", (bytes / 8).max(MIN_FETCH_BYTES)),
     ];
     for (key, bound) in bounds {
         if config.get(key).is_none() {
             config.set(key, bound.to_string());
         }
+    }
+    // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`, which does not limit the records that it reads.
+    let size = |key| config.get(key)?.parse::<usize>().ok();
+    if let (Some(fetch @ ..DEFAULT_MESSAGE_BYTES), None) =
+        (size("fetch.max.bytes"), size("message.max.bytes"))
+    {
+        config.set("message.max.bytes", fetch.to_string());
     }
 }
 
@@ -475,4 +481,27 @@ unsafe fn fetched<'b>(message: &'b rdsys::rd_kafka_message_t) -> Fetched<'b> {
 unsafe fn bytes<'b>(pointer: *mut std::ffi::c_void, len: usize) -> Option<&'b [u8]> {
     // SAFETY: as the caller promises.
     (!pointer.is_null()).then(|| unsafe { slice::from_raw_parts(pointer.cast(), len) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn librdkafka_accepts_the_bounds_of_any_queue() {
+        for (queue, chosen, fetch) in [
+            (0, None, "131072"),
+            (250_000, None, "250000"),
+            (5_000_000, None, "5000000"),
+            (5_000_000, Some("50000"), "50000"),
+        ] {
+            let mut config = ClientConfig::new();
+            if let Some(chosen) = chosen {
+                config.set("fetch.max.bytes", chosen);
+            }
+            bound_queue(&mut config, queue);
+            assert_eq!(config.get("fetch.max.bytes"), Some(fetch));
+            let _: kafka::Consumer = kafka::create(&config).unwrap();
+        }
+    }
 }

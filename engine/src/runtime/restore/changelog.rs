@@ -146,13 +146,8 @@ impl ChangelogClient {
         let mut config = settings.kafka.consumer(&format!("{id}-restore"), id);
         // A fetch may fill half of the queue: it is processed while the next one arrives. Its limits count compressed
         // bytes, which are about half. One partition may take it all, because long changelogs are read one at a time.
-        // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`, which does not limit the records that it reads.
         let bytes = (settings.queue_bytes / 4).to_string();
-        for key in [
-            "fetch.message.max.bytes",
-            "fetch.max.bytes",
-            "message.max.bytes",
-        ] {
+        for key in ["fetch.message.max.bytes", "fetch.max.bytes"] {
             if config.get(key).is_none() {
                 config.set(key, &bytes);
             }

@@ -22,8 +22,8 @@ const TAKES_PERCENT: usize = 115;
 const MESSAGE_OVERHEAD: usize = 12;
 /// Memory that changelog records take in librdkafka's queue, divided by the bytes that librdkafka counts for them.
 const ROW_OVERHEAD: usize = 6;
-/// Minimum size of a consumer's queue, in bytes. A smaller queue would often be empty while the consumer waits for
-/// brokers.
+/// Minimum size of the restorer's queue, and of the queues of all workers together, in bytes. Smaller queues would often
+/// be empty while the consumers wait for brokers.
 const MIN_QUEUE: usize = 1 << 20;
 
 /// How the memory budget of an instance is divided among its parts, in bytes.
@@ -53,7 +53,7 @@ impl MemoryShares {
             stores: percent(25),
             objects: percent(38),
             epoch: percent(24) / workers,
-            queue: queue(percent(6) / workers, MESSAGE_OVERHEAD),
+            queue: queue(percent(6), MESSAGE_OVERHEAD) / workers,
             restore_queue: queue(percent(6), ROW_OVERHEAD),
         }
     }
@@ -254,8 +254,8 @@ mod tests {
             for workers in [1_u32, 2, 8] {
                 let shares = MemoryShares::of(mib, workers);
                 let total = shares.total(workers as usize);
-                // With a small budget and many workers, the minimum size of the queues can exceed the budget.
-                let queues = MIN_QUEUE * MESSAGE_OVERHEAD * (workers as usize + 1);
+                // With a small budget, the minimum size of the queues can exceed the budget.
+                let queues = MIN_QUEUE * (MESSAGE_OVERHEAD + ROW_OVERHEAD);
                 let floor = queues / 100 * TAKES_PERCENT;
                 assert!(
                     total <= (mib << 20) + floor,
