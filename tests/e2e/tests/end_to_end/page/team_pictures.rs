@@ -146,6 +146,8 @@ async fn pictures() -> Result<()> {
         let [start, end] = ["22:00", "23:30"].map(|hour| format!("{}T{hour}", day.as_str().unwrap_or_default()));
         let objects = "*.globex.example\npay.acme.example\nlogin.acme.example";
         fill_in(browser, json!({"objects": objects, "start": start, "end": end, "note": "database upgrade"})).await?;
+        browser.run("document.querySelector('dialog textarea').dispatchEvent(new Event('input', {bubbles: true}))", json!([])).await?;
+        shows(browser, "dialog .coverage", " objects").await?;
         take(browser, "maintenance", "dialog", "All 3 scenarios").await?;
         browser.point("dialog .go", true).await?;
         browser.point("#headline", false).await?;
