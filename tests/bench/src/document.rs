@@ -168,8 +168,9 @@ fn machines(results: &Results) -> String {
             results.scale
         );
     }
-    if !results.failures.is_empty() {
-        let _ = write!(text, "\n- **{} runs failed**", results.failures.len());
+    for failure in &results.failures {
+        let step = failure.split(" failed").next().unwrap_or(failure);
+        let _ = write!(text, "\n- **no result**: {step}");
     }
     text
 }
@@ -284,6 +285,16 @@ mod tests {
         let text = fs::read_to_string(folder.path().join("performance-appendix.md")).unwrap();
         assert!(text.contains("(performance/flame-ours.svg)"), "{text}");
         assert!(!text.contains("flame-streams"), "{text}");
+    }
+
+    #[test]
+    fn a_run_that_failed_is_named() {
+        let mut results = sample(&[("drain", "few", OURS, &[("cpu_s", 1.0)])]);
+        let failure = "drain, many, a, round 1 failed: the start failed:\nits log";
+        results.failures.push(failure.to_owned());
+        let text = machines(&results);
+        let last = text.lines().last();
+        assert_eq!(last, Some("- **no result**: drain, many, a, round 1"));
     }
 
     #[test]

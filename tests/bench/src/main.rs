@@ -141,7 +141,17 @@ async fn run(lab: &Lab, args: &RunArgs) -> Result<()> {
     let most_rounds = works.iter().map(rounds).max().unwrap_or(1);
     let names = works.iter().map(|work| work.name().to_owned()).collect();
     let file = plots.join("results.json");
-    let mut run = Run::new(lab, names, most_rounds, args.scale, expected_s, file);
+    let published = is_published(args)
+        .then(|| Results::read(&file))
+        .transpose()?;
+    let mut run = Run::new(
+        lab,
+        names,
+        most_rounds,
+        args.scale,
+        expected_s,
+        file.clone(),
+    );
     run.matching.clone_from(&args.matching);
     if let Some(program) = &args.before {
         let path = program.canonicalize();
@@ -152,16 +162,26 @@ async fn run(lab: &Lab, args: &RunArgs) -> Result<()> {
         run.rounds = rounds(work);
         work.run(&mut run).await?;
     }
-    let results = run.results();
+    let mut results = run.results();
     // Print the results first, so that they are not lost if the document cannot be written.
     tell(&results, &folder);
+    let failed = results.failures.len();
+    if let Some(published) = published {
+        results.complete_from(published)?;
+        results.write(&file)?;
+    }
     document::write(&results, &folder)?;
-    ensure!(
-        results.failures.is_empty(),
-        "{} runs failed",
-        results.failures.len()
-    );
+    ensure!(failed == 0, "{failed} runs failed");
     Ok(())
+}
+
+/// Only a complete run replaces the published document.
+fn is_published(args: &RunArgs) -> bool {
+    args.out.is_none()
+        && args.only.is_empty()
+        && args.matching.is_empty()
+        && args.rounds.is_none_or(|rounds| rounds >= 2)
+        && (args.scale - 1.0).abs() < 1e-9
 }
 
 fn folder(args: &RunArgs) -> Result<PathBuf> {
@@ -172,12 +192,7 @@ fn folder(args: &RunArgs) -> Result<PathBuf> {
         .ancestors()
         .nth(2)
         .context("the crate is not in the project")?;
-    // Replace the published document only after a complete run.
-    let complete = args.only.is_empty()
-        && args.matching.is_empty()
-        && args.rounds.is_none_or(|rounds| rounds >= 2)
-        && (args.scale - 1.0).abs() < 1e-9;
-    Ok(project.join(if complete {
+    Ok(project.join(if is_published(args) {
         "docs/explanations"
     } else {
         "target/bench"

@@ -182,7 +182,7 @@ pub struct Results {
     pub measurements: Vec<Measurement>,
     /// All failed measurements, each with its reason.
     pub failures: Vec<String>,
-    /// Kinds of work that come from a later run, with its date and machine.
+    /// Kinds of work that come from another run, with its date and machine.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub later: BTreeMap<String, String>,
 }
@@ -247,20 +247,9 @@ impl Results {
         later
             .works
             .retain(|work| later.measurements.iter().any(|run| run.work == *work));
-        let is_new = |work: &str| later.works.iter().any(|new| new == work);
-        self.measurements.retain(|run| !is_new(&run.work));
-        // A key or a failure begins with the kind of work.
-        let work_of = |key: &str| key.split([',', ':']).next().map(str::to_owned);
-        self.settings
-            .retain(|key, _| !work_of(key).is_some_and(|work| is_new(&work)));
-        self.failures
-            .retain(|text| !work_of(text).is_some_and(|work| is_new(&work)));
-        let Machine {
-            cores, processor, ..
-        } = &later.machine;
-        let run = format!("{}, on {cores} cores of an {processor}", later.day());
+        self.remove(&later.works);
         for work in &later.works {
-            self.later.insert(work.clone(), run.clone());
+            self.later.insert(work.clone(), later.origin(work));
             if !self.works.contains(work) {
                 self.works.push(work.clone());
             }
@@ -269,6 +258,29 @@ impl Results {
         self.settings.extend(later.settings);
         self.failures.extend(later.failures);
         Ok(())
+    }
+
+    /// Takes over the kinds of work that only the `published` results have.
+    ///
+    /// # Errors
+    /// The runs had different sizes.
+    pub fn complete_from(&mut self, mut published: Self) -> Result<()> {
+        published.remove(&self.works);
+        self.update(published)
+    }
+
+    fn remove(&mut self, works: &[String]) {
+        let stays = |work: &str| works.iter().all(|gone| gone != work);
+        self.measurements.retain(|run| stays(&run.work));
+        self.settings.retain(|key, _| stays(work_of(key)));
+        self.failures.retain(|text| stays(work_of(text)));
+    }
+
+    /// When and where a kind of work was measured.
+    fn origin(&self, work: &str) -> String {
+        let (cores, processor) = (self.machine.cores, &self.machine.processor);
+        let own = || format!("{}, on {cores} cores of an {processor}", self.day());
+        self.later.get(work).cloned().unwrap_or_else(own)
     }
 
     /// The date on which the run began, such as `2026-01-31`.
@@ -373,6 +385,11 @@ impl Results {
     }
 }
 
+/// The kind of work with which a key of the settings, or a failure, begins.
+fn work_of(text: &str) -> &str {
+    text.split([',', ':']).next().unwrap_or_default()
+}
+
 fn in_order<'t>(names: impl Iterator<Item = &'t str>) -> Vec<&'t str> {
     let mut found = Vec::new();
     for name in names {
@@ -437,6 +454,20 @@ mod tests {
         assert_eq!(results.works, ["drain", "requests"]);
         later.scale = 0.1;
         assert!(results.update(later).is_err());
+    }
+
+    #[test]
+    fn a_whole_run_keeps_the_published_work_that_is_not_part_of_it() {
+        let run = |work, case| sample(&[(work, case, "a", &[("cpu_s", 1.0)])]);
+        let (mut published, mut sizes) = (run("drain", "old"), run("sizes", "old"));
+        sizes.machine.processor = "older processor".into();
+        published.update(sizes).unwrap();
+        let mut results = run("drain", "new");
+        results.complete_from(published).unwrap();
+        assert_eq!(results.cases("drain"), ["new"]);
+        assert_eq!(results.cases("sizes"), ["old"]);
+        assert!(results.origin("sizes").ends_with("older processor"));
+        assert!(!results.later.contains_key("drain"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::live::{self, FRESHNESS_S, LiveLoad, Start};
+use super::live::{self, LiveLoad};
 use crate::run::Run;
 use crate::traffic::{Attacks, Keys};
 
@@ -16,13 +16,9 @@ pub const ONE_EVEN: &str = "one instance, even";
 pub const ONE_WAVES: &str = "one instance, waves";
 /// Name of the case with 200 reports a second.
 pub const SMALL: &str = "small site";
-/// Name of the case with ten times as many objects.
-pub const LARGE: &str = "large fleet";
 
-/// Expected duration of the large fleet, in seconds.
-const LARGE_SECONDS: f64 = 150.0;
 /// Expected duration of all cases for one release of shared-state, in seconds.
-pub(crate) const OUR_SECONDS: f64 = 5.0 * live::OUR_SECONDS + LARGE_SECONDS;
+pub(crate) const OUR_SECONDS: f64 = 5.0 * live::OUR_SECONDS;
 /// Expected duration of a round, in seconds.
 pub(crate) const SECONDS: f64 = OUR_SECONDS + 6.0 * live::PEER_SECONDS;
 
@@ -41,16 +37,6 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
         (ONE_WAVES, fleet(Attacks::Waves, 1)),
         (SMALL, LiveLoad::new(Keys::Fleet(1_300), 200, even, 1)),
     ];
-    // Two cores do not bear ten times the rate. So a turn, an attack and the freshness all last ten times as long.
-    let freshness_s = 10 * FRESHNESS_S;
-    let large = LiveLoad {
-        start: Start::Filled {
-            objects: 10 * objects,
-            freshness_s,
-        },
-        from_s: 10,
-        ..LiveLoad::new(Keys::Fleet(10 * objects), rate, Attacks::Even(600), 1)
-    };
     live::warm_broker(run).await;
     for round in 1..=run.rounds {
         for (case, load) in cases {
@@ -58,12 +44,6 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
             for variant in live::variants(run, round).into_iter().chain(on_disk) {
                 load.step(run, ("fleet", case, round), variant).await?;
             }
-        }
-        let ours = live::ours().with("freshness", &format!("{freshness_s}s"));
-        for variant in &run.in_turns(&ours, round) {
-            let measuring = large.measure(run.lab, variant);
-            run.step(("fleet", LARGE, round), variant, LARGE_SECONDS, measuring)
-                .await?;
         }
     }
     Ok(())
