@@ -266,6 +266,10 @@ impl Memtables {
         self.active.rows.bytes() > self.reservation.limit()
     }
 
+    pub(super) fn fair_share(&self) -> usize {
+        self.reservation.fair_share()
+    }
+
     /// Whether to flush early: the store is idle and uses more than half of its share,
     /// and more than half of the pool is taken.
     pub(super) fn should_flush_early(&mut self) -> bool {

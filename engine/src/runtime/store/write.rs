@@ -26,6 +26,8 @@ use super::{
 const INGEST_FROM: usize = 1_000;
 /// So are memtables of at least this size. A write batch needs several copies of its rows, and a file needs none.
 const INGEST_FROM_BYTES: usize = 2 << 20;
+/// Between a commit and its flush, the stores may exceed their memory by one sixteenth.
+const EXCESS_PART: usize = 16;
 /// Pause before a retry when RocksDB's memtables are full.
 const RETRY_AFTER: Duration = Duration::from_millis(2);
 /// How often an unchanged store saves the time at which it was last complete. Otherwise it would count as too old after
@@ -48,13 +50,26 @@ impl Store {
         position: i64,
         changes: &[ClassChange],
     ) -> Result<(), StoreError> {
+        self.add_committed(rows, timers, digest, position, changes);
+        self.flush_if_full()
+    }
+
+    /// Like [`Self::apply_committed`], but leaves [`Self::flush_if_full`] to the caller.
+    pub(crate) fn add_committed(
+        &self,
+        rows: &Rows,
+        timers: &Rows,
+        digest: u64,
+        position: i64,
+        changes: &[ClassChange],
+    ) {
         let checkpoint = Checkpoint {
             position,
             written: Some(position),
             digest: Some(digest),
         };
         let all = rows.iter().chain(timers.iter());
-        self.put(all, checkpoint, |counts| counts.commit(rows, changes))
+        self.put(all, checkpoint, |counts| counts.commit(rows, changes));
     }
 
     /// Applies committed rows (`None` deletes) with the changelog position that they reach, and the digest of all
@@ -75,7 +90,8 @@ impl Store {
         };
         self.put(rows.into_iter(), checkpoint, |counts| {
             *counts = ClassCounts::default();
-        })
+        });
+        self.flush_if_full()
     }
 
     #[cfg(test)]
@@ -93,13 +109,20 @@ impl Store {
         rows: impl Iterator<Item = RowRef<'r>>,
         checkpoint: Checkpoint,
         count: impl FnOnce(&mut ClassCounts),
-    ) -> Result<(), StoreError> {
-        let is_full = {
-            let mut memtables = self.memtables_mut();
-            memtables.put(rows, checkpoint);
-            count(&mut self.counts.lock());
-            memtables.is_full()
-        };
+    ) {
+        let mut memtables = self.memtables_mut();
+        memtables.put(rows, checkpoint);
+        count(&mut self.counts.lock());
+    }
+
+    /// May the store exceed its memory by `bytes` for a moment?
+    pub(crate) fn may_flush_later(&self, bytes: usize) -> bool {
+        bytes <= self.memtables().fair_share() / EXCESS_PART
+    }
+
+    /// Writes the rows in memory to RocksDB if they exceed the store's share of the memory.
+    pub(crate) fn flush_if_full(&self) -> Result<(), StoreError> {
+        let is_full = self.memtables().is_full();
         if is_full {
             self.write_memtables()
         } else {

@@ -104,7 +104,7 @@ proptest! {
                         written: written.then_some(model.position),
                         digest: written.then_some(7),
                     };
-                    store.put(rows, checkpoint, |_| {}).unwrap();
+                    store.put(rows, checkpoint, |_| {}); store.flush_if_full().unwrap();
                     model.unverified = written.then_some(model.position - 1);
                     model.digest = checkpoint.digest;
                 }

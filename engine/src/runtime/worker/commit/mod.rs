@@ -34,6 +34,7 @@ use crate::{
             produce::{BatchProducer, TopicIndex},
             transactional::abort_hanging,
         },
+        store::StoreError,
         task::epoch::{Epoch, TaskEpoch},
         worker::watchdog::Pulse,
     },
@@ -318,10 +319,7 @@ impl Committer {
             }
             Err((_, reason)) => CommitOutcome::Lost(reason),
         };
-        if matches!(
-            outcome,
-            CommitOutcome::Committed | CommitOutcome::Aborted(_)
-        ) {
+        if matches!(outcome, CommitOutcome::Aborted(_)) {
             self.settings.signal.end();
         }
         metrics::histogram!(COMMIT_SECONDS).record(started.elapsed());
@@ -512,31 +510,41 @@ impl Committer {
         })
     }
 
-    /// After the commit: writes the rows and changelog positions to the stores.
+    /// After the commit: writes the rows and changelog positions to the stores, and lets their readers go on.
     fn store(&self, epoch: &Epoch) -> CommitOutcome {
         // While this guard is held, the worker cannot revoke the access.
         let _access = match self.lock_stores() {
             Ok(access) => access,
             Err(reason) => return CommitOutcome::Lost(reason),
         };
+        // A flush takes longer than a commit, so waiting requests come first, as far as memory allows.
+        let mut unflushed = Vec::new();
         for task in &epoch.tasks {
             self.settings.last_outputs.committed(task.partition);
             let Some(store) = task.store.upgrade() else {
                 return CommitOutcome::Lost("the store is closed".into());
             };
-            if let Some(position) = self.position(self.topics.changelog, task)
-                && let Err(error) = task.apply_to(&store, position)
-            {
-                // The epoch is committed, so a restored store will have its rows.
-                return if error.ends_the_instance() {
-                    CommitOutcome::Failed(error.to_string())
-                } else {
-                    CommitOutcome::Lost(error.to_string())
-                };
+            if let Some(position) = self.position(self.topics.changelog, task) {
+                store.add_committed(
+                    &task.rows,
+                    &task.timers,
+                    task.digest,
+                    position,
+                    &task.class_changes,
+                );
+                if store.may_flush_later(task.rows.bytes() + task.timers.bytes()) {
+                    unflushed.push(store);
+                } else if let Err(error) = store.flush_if_full() {
+                    return not_flushed(&error);
+                }
             }
             (self.settings.committed)(task);
         }
-        CommitOutcome::Committed
+        self.settings.signal.end();
+        match unflushed.iter().try_for_each(|store| store.flush_if_full()) {
+            Ok(()) => CommitOutcome::Committed,
+            Err(error) => not_flushed(&error),
+        }
     }
 
     /// Describes the error of the first record that was not delivered.
@@ -601,6 +609,15 @@ fn producer(
             archive,
         },
     ))
+}
+
+/// The outcome if a store cannot flush. The epoch is committed, so a restored store will have its rows.
+fn not_flushed(error: &StoreError) -> CommitOutcome {
+    if error.ends_the_instance() {
+        CommitOutcome::Failed(error.to_string())
+    } else {
+        CommitOutcome::Lost(error.to_string())
+    }
 }
 
 /// A committer's access to the stores. It is revoked if the committer hangs in a call to a broker: if the call returns

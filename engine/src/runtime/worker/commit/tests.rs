@@ -1,7 +1,11 @@
 //! Tests the committer against librdkafka's mock cluster, which runs in this process and returns the errors that a test
 //! asks for.
 
-use std::path::Path;
+use std::{
+    path::Path,
+    pin::pin,
+    task::{Context, Waker},
+};
 
 use rdkafka::{
     consumer::Consumer as _,
@@ -507,4 +511,40 @@ fn a_producer_is_stuck_if_brokers_answer_only_other_clients() {
     assert!(!stall.is_stuck(7 + ANSWERS_WITHOUT_DELIVERY, 2));
     assert!(!stall.is_stuck(6 + 2 * ANSWERS_WITHOUT_DELIVERY, 2));
     assert!(stall.is_stuck(7 + 2 * ANSWERS_WITHOUT_DELIVERY, 2));
+}
+
+/// The flush fails, which shows what was done before it.
+#[test]
+fn readers_of_a_small_epoch_do_not_wait_for_a_flush() {
+    for (row_bytes, expected) in [(100, true), (100_000, false)] {
+        let (sender, heard) = mpsc::channel();
+        let mut bench = Bench::hearing(move |_, _| sender.send(()).unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let shared = StoreResources::on_disk(1 << 20);
+        bench.store = Arc::new(Store::open(&shared, folder.path(), "app", PARTITION).unwrap());
+        std::fs::create_dir(folder.path().join("0/rows.ingest")).unwrap();
+        let rows = |key, bytes| {
+            let mut rows = Rows::default();
+            rows.push(&row_key(OBJECT, key), Some(&vec![7; bytes]));
+            rows
+        };
+        bench
+            .store
+            .add_committed(&rows(b"old", 3 << 20), &Rows::default(), 0, 0, &[]);
+        let rows = rows(b"new", row_bytes);
+        bench.committer.initialise(&Pulse::default()).unwrap();
+        let outcome = bench
+            .committer
+            .commit(&bench.with(rows, Outputs::default()));
+        assert!(
+            format!("{outcome:?}").contains("a directory"),
+            "{outcome:?}"
+        );
+        let mut barrier = bench.committer.settings.signal.barrier();
+        let read = pin!(barrier.wait_for(1)).poll(&mut Context::from_waker(Waker::noop()));
+        assert_eq!(
+            (heard.try_recv().is_ok(), read.is_ready()),
+            (expected, expected)
+        );
+    }
 }
