@@ -132,15 +132,17 @@ async fn run(lab: &Lab, args: &RunArgs) -> Result<()> {
     } else {
         &args.only
     };
-    let folder = folder(args)?;
-    let plots = folder.join("performance");
-    std::fs::create_dir_all(&plots).with_context(|| format!("cannot make {}", plots.display()))?;
+    let folder = folder_of(args, is_published(args))?;
+    // A run that is stopped halfway must leave the published results alone.
+    let progress = folder_of(args, false)?.join("performance");
+    std::fs::create_dir_all(&progress)
+        .with_context(|| format!("cannot make {}", progress.display()))?;
     let rounds = |work: &Work| args.rounds.unwrap_or(work.default_rounds());
     let expected_s = |work: &Work| work.expected_s(rounds(work), args.before.is_some());
     let expected_s: f64 = works.iter().map(expected_s).sum();
     let most_rounds = works.iter().map(rounds).max().unwrap_or(1);
     let names = works.iter().map(|work| work.name().to_owned()).collect();
-    let file = plots.join("results.json");
+    let file = folder.join("performance/results.json");
     let published = is_published(args)
         .then(|| Results::read(&file))
         .transpose()?;
@@ -150,7 +152,7 @@ async fn run(lab: &Lab, args: &RunArgs) -> Result<()> {
         most_rounds,
         args.scale,
         expected_s,
-        file.clone(),
+        progress.join("results.json"),
     );
     run.matching.clone_from(&args.matching);
     if let Some(program) = &args.before {
@@ -184,7 +186,7 @@ fn is_published(args: &RunArgs) -> bool {
         && (args.scale - 1.0).abs() < 1e-9
 }
 
-fn folder(args: &RunArgs) -> Result<PathBuf> {
+fn folder_of(args: &RunArgs, is_published: bool) -> Result<PathBuf> {
     if let Some(folder) = &args.out {
         return Ok(folder.clone());
     }
@@ -192,7 +194,7 @@ fn folder(args: &RunArgs) -> Result<PathBuf> {
         .ancestors()
         .nth(2)
         .context("the crate is not in the project")?;
-    Ok(project.join(if is_published(args) {
+    Ok(project.join(if is_published {
         "docs/explanations"
     } else {
         "target/bench"

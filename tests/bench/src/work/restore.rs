@@ -88,6 +88,10 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
                         .await?;
                 }
             }
+            // The first one meets a broker that is still busy with the peer, so our releases take turns.
+            if let [ours @ .., _peer] = &mut prepared[..] {
+                ours.reverse();
+            }
         }
         for one in &prepared {
             topic::delete_all(&one.app).await?;
