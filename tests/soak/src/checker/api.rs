@@ -82,14 +82,15 @@ pub fn check(
     findings
 }
 
-/// Are both states equal, apart from votes, evidence and incident? An instance returns the current ones, but a published
-/// state has those of its transition.
+/// Are both states equal, apart from votes, evidence, incident and `why`? An instance returns the current ones, but a
+/// published state has those of its transition.
 fn same(published: &State, answered: &State) -> bool {
     let (votes, evidence) = (answered.votes.clone(), answered.evidence.clone());
     State {
         votes,
         evidence,
         incident: answered.incident.clone(),
+        why: answered.why.clone(),
         ..published.clone()
     } == *answered
 }
@@ -123,4 +124,25 @@ fn votes_differ(object: &Object, state: &State, moment: Moment) -> Option<String
             state.votes
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use e2e::topics::published;
+
+    use super::*;
+
+    #[test]
+    fn an_answer_may_have_a_newer_reason_but_no_other_transition() {
+        let state = published("shop.example.com", "UNDER_ATTACK", None);
+        let fits = |change: fn(&mut State)| {
+            let mut answered = state.clone();
+            change(&mut answered);
+            same(&state, &answered)
+        };
+        assert!(fits(|state| state.why = Some("kept".to_owned())));
+        assert!(!fits(|state| state.verdict = "CLEAR".to_owned()));
+        assert!(!fits(|state| state.version += 1));
+        assert!(!fits(|state| state.since_ms += 1));
+    }
 }
