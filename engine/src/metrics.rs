@@ -1,6 +1,6 @@
 //! The metrics of the engine: one table, which `docs/reference/metrics.md` shows to operators.
 
-use common::process::metrics::{Metric, MetricKind, recorder};
+use common::process::metrics::{Metric, MetricKind};
 
 macro_rules! metrics {
     ($($constant:ident = $kind:ident $name:literal, $help:literal $(, $former:ident($($old:literal),+))?;)+) => {
@@ -89,14 +89,6 @@ metrics! {
     STANDBY_LAG = Gauge "shared_state_standby_lag_records",
         "Changelog records that a standby lacks, by partition",
         formerly("standby_lag_records");
-}
-
-/// Starts the counters that processors update at 0, so that each instance exports them from its start.
-pub(crate) fn start_processor_counters() {
-    metrics::counter!(VOTES_EXPIRED).increment(0);
-    metrics::counter!(SIGNATURE_FAILURES).increment(0);
-    metrics::counter!(TRANSITIONS).increment(0);
-    recorder().start_at_zero(REPORTS_IGNORED, "reason", ["repeated", "outdated", "late"]);
 }
 
 /// Counts records that the retention has deleted before they were read.

@@ -157,8 +157,9 @@ impl TopicCopier {
             }
             let until = Instant::now() + BATCH_INTERVAL;
             producer.begin_transaction()?;
+            let mut dead_letters = Vec::new();
             while let Some(record) = next {
-                self.copy(&record, &producer)?;
+                dead_letters.extend(self.copy(&record, &producer)?);
                 (position.next_offsets).insert(record.partition().to_string(), record.offset() + 1);
                 bytes += record.payload_len();
                 let left = until
@@ -186,6 +187,7 @@ impl TopicCopier {
             }
             producer.send_offsets_to_transaction(&offsets, &group, REQUEST_TIMEOUT)?;
             producer.commit_transaction(REQUEST_TIMEOUT)?;
+            dead_letters.into_iter().for_each(count_dead_letter);
             works();
         }
         Ok(())
@@ -314,19 +316,24 @@ impl TopicCopier {
     }
 
     /// Copies a record, unless it is the command of an operator. A bad record becomes a dead letter later, and one that is too
-    /// large for the reports topic at once.
-    fn copy(&self, record: &BorrowedMessage<'_>, producer: &kafka::Producer) -> anyhow::Result<()> {
+    /// large for the reports topic at once. Returns the reason if it has written a dead letter.
+    fn copy(
+        &self,
+        record: &BorrowedMessage<'_>,
+        producer: &kafka::Producer,
+    ) -> anyhow::Result<Option<Reason>> {
         let framed = TopicRecord::framed(record, &self.registry)?;
         if let Ok((id, _)) = wire::split(framed.value.as_deref().unwrap_or_default()) {
             let known = self.registry.known(id).map(Ok);
             match known.unwrap_or_else(|| Handle::current().block_on(self.registry.resolve(id))) {
-                Ok(schema) if schema.name.starts_with("sharedstate.command.") => return Ok(()),
+                Ok(schema) if schema.name.starts_with("sharedstate.command.") => return Ok(None),
                 Ok(_) | Err(registry::RegistryError::Unknown { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
         if let Some(why) = self.too_large(record) {
-            return self.reject(&framed, &Rejected::new(Reason::TooLarge, why), producer);
+            self.reject(&framed, &Rejected::new(Reason::TooLarge, why), producer)?;
+            return Ok(Some(Reason::TooLarge));
         }
         // Records without a key keep the order of their partition.
         let own = record.partition().unsigned_abs() % self.partitions;
@@ -340,7 +347,8 @@ impl TopicCopier {
         let (key, value) = (ORIGINAL_TIME.to_str()?, Some(&time));
         let headers = record.headers().map(BorrowedHeaders::detach);
         copy.headers = Some(headers.unwrap_or_default().insert(Header { key, value }));
-        producer.send(copy).map_err(|(error, _)| error.into())
+        producer.send(copy).map_err(|(error, _)| error)?;
+        Ok(None)
     }
 
     fn too_large(&self, record: &BorrowedMessage<'_>) -> Option<String> {
@@ -362,7 +370,6 @@ impl TopicCopier {
         rejected: &Rejected,
         producer: &kafka::Producer,
     ) -> anyhow::Result<()> {
-        count_dead_letter(rejected.reason);
         let partition = record.partition.unsigned_abs();
         let letter = dead_letter(
             &self.from,

@@ -15,9 +15,8 @@ use tokio::sync::watch;
 use crate::{
     metrics::{
         COMMITS, DEAD_LETTERS, DELETED_RECORDS, DIGEST_MISMATCHES, GROUP_MEMBERS, METRICS,
-        MISROUTED_RECORDS, OUTPUTS_REPAIRED, RECORDS_CONSUMED, RECORDS_PROCESSED, RESTORE_TABLES,
-        RESTORED_RECORDS, STANDBY_RECORDS, STORES_DISCARDED, TASKS_RUNNING, TIMERS_FIRED,
-        TRUNCATED_RECORDS,
+        OUTPUTS_REPAIRED, RECORDS_CONSUMED, RECORDS_PROCESSED, RESTORE_TABLES, RESTORED_RECORDS,
+        STANDBY_RECORDS, STORES_DISCARDED, TASKS_RUNNING, TIMERS_FIRED, TRUNCATED_RECORDS,
     },
     runtime::{
         instance::{
@@ -32,6 +31,7 @@ use crate::{
             TaskSettings,
             lookup::SchemaLookup,
             processor::{Processor, Reason},
+            result_counts::ResultCounts,
         },
         threads::spawn_thread,
         worker::{
@@ -266,7 +266,6 @@ fn define_metrics() {
         RECORDS_PROCESSED,
         DELETED_RECORDS,
         TRUNCATED_RECORDS,
-        MISROUTED_RECORDS,
         OUTPUTS_REPAIRED,
         TIMERS_FIRED,
         DIGEST_MISMATCHES,
@@ -281,7 +280,7 @@ fn define_metrics() {
     }
     let reasons = Reason::ALL.map(Reason::name);
     recorder.start_at_zero(DEAD_LETTERS, "reason", reasons);
-    crate::metrics::start_processor_counters();
+    ResultCounts::default().add_to_metrics();
     recorder.start_at_zero(
         COMMITS,
         "outcome",

@@ -7,15 +7,12 @@ use common::{kafka::partitioner::partition_of, schema::Capability};
 use super::{
     Task, TaskSettings,
     clock::Tick,
-    dead_letter::{self, count_dead_letter},
+    dead_letter,
     epoch::{Destination, Output},
     intake::{self, Intake, TaskRecord},
     processor::{Failure, Processor, Reason, Rejected},
 };
-use crate::{
-    metrics::MISROUTED_RECORDS,
-    runtime::kafka::headers::{ORIGINAL_KEY, ORIGINAL_TIME},
-};
+use crate::runtime::kafka::headers::{ORIGINAL_KEY, ORIGINAL_TIME};
 
 impl<P: Processor> Task<P> {
     /// Forwards a record to the partition of its key. It was read from `added`, a partition that was added to the
@@ -102,7 +99,7 @@ impl<P: Processor> Task<P> {
                 );
             });
         }
-        metrics::counter!(MISROUTED_RECORDS).increment(1);
+        self.outputs.counts.misrouted_records += 1;
         self.push_copy(
             record,
             Output {
@@ -123,9 +120,6 @@ impl<P: Processor> Task<P> {
         // Shorten the detail, because instances keep the last rejections of each partition in memory.
         dead_letter::shorten(&mut rejected);
         let reason = rejected.reason;
-        if self.time.replay.is_none() {
-            count_dead_letter(reason);
-        }
         if partition == self.partition {
             self.wall.has_future_records |= reason == Reason::FromTheFuture;
             self.outputs.note_rejected(record.offset, rejected.clone());

@@ -19,7 +19,7 @@ const TRUNCATED_BYTES: usize = CONTENT_BYTES / 3;
 /// Maximum length of the detail, in bytes. It may quote the record, which can be long.
 const DETAIL_BYTES: usize = 4 << 10;
 
-/// Counts a dead letter in the metric.
+/// Counts a committed dead letter in the metric.
 pub fn count_dead_letter(reason: Reason) {
     metrics::counter!(DEAD_LETTERS, "reason" => reason.name()).increment(1);
 }

@@ -13,7 +13,11 @@ use crate::runtime::{
         produce::{KeyValue, PinnedRecords},
     },
     store::{ClassChange, Store, StoreError, rows::trim},
-    task::processor::{Reason, Rejected},
+    task::{
+        count_dead_letter,
+        processor::{Reason, Rejected},
+        result_counts::ResultCounts,
+    },
 };
 
 /// The part of an epoch that belongs to one task. Immutable.
@@ -117,6 +121,7 @@ pub struct Outputs {
     /// The headers of the records that have any, by index.
     headers: BTreeMap<usize, Headers>,
     header_bytes: usize,
+    pub(crate) counts: ResultCounts,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -233,6 +238,17 @@ impl Outputs {
             self.push(output);
         }
         (self.rejected, self.header_bytes) = (old.rejected, old.header_bytes);
+        self.counts = old.counts;
+    }
+
+    /// Adds the counts and the dead letters to the metrics. Call this once, after the commit.
+    pub(crate) fn add_to_metrics(&self) {
+        self.counts.add_to_metrics();
+        for to in &self.to {
+            if let Destination::DeadLetters(reason) = to.destination {
+                count_dead_letter(reason);
+            }
+        }
     }
 
     /// The records in this range.

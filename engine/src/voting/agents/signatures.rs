@@ -17,9 +17,9 @@ use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{
-    metrics::SIGNATURE_FAILURES,
-    runtime::task::processor::{Reason, Rejected},
+use crate::runtime::task::{
+    epoch::Outputs,
+    processor::{Reason, Rejected},
 };
 
 /// The detail of each dead letter of this module begins with this text.
@@ -73,7 +73,6 @@ impl From<&DeadLetter> for FailedCheck {
 #[cold]
 pub(crate) fn refuse(why: impl std::fmt::Display) -> Rejected {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
-    metrics::counter!(SIGNATURE_FAILURES).increment(1);
     let mut logged = LOGGED.lock();
     if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
         *logged = Some(Instant::now());
@@ -85,6 +84,14 @@ pub(crate) fn refuse(why: impl std::fmt::Display) -> Rejected {
         );
     }
     Rejected::new(Reason::Refused, format!("{DETAIL_PREFIX}{why}"))
+}
+
+/// Counts a rejection if it comes from [`refuse`].
+#[cold]
+pub(crate) fn count_signature_failure(rejected: &Rejected, outputs: &mut Outputs) {
+    if rejected.reason == Reason::Refused && rejected.detail.starts_with(DETAIL_PREFIX) {
+        outputs.counts.signature_failures += 1;
+    }
 }
 
 impl SigningKeys {

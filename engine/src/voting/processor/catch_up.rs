@@ -118,7 +118,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             return Ok(());
         };
         if (self.forgets_at_ms(object, i64::MIN)).is_some_and(|forgets_ms| forgets_ms <= at_ms) {
-            self.counters.forgotten.increment(1);
+            update.outputs.counts.forgotten_objects += 1;
             entry.remove();
             update.outputs.emit(key, None);
             return Ok(());

@@ -8,13 +8,15 @@ use common::{
 };
 
 use super::{
-    agents::{activity::AgentActivity, signatures::Keyring},
+    agents::{
+        activity::AgentActivity,
+        signatures::{Keyring, count_signature_failure},
+    },
     object::{Object, has_incident},
     processor::late::LateReports,
     scenario::general::Scenario,
 };
 use crate::{
-    metrics::{OBJECTS_FORGOTTEN, REPORTS_IGNORED, TRANSITIONS, VOTES_EXPIRED},
     runtime::task::{
         epoch::Outputs,
         processor::{
@@ -188,7 +190,6 @@ pub struct ScenarioProcessor<S: Scenario> {
     new_rules_ms: Option<i64>,
     /// An incident is over when its object has been normal for this time, in ms.
     pub(crate) calm_for_ms: i64,
-    pub(crate) counters: Counters,
     /// When a late report may be logged again, in ms since 1970: a normal one, and one of trouble.
     pub(crate) warns_again_ms: [Cell<i64>; 2],
     pub(crate) late: Arc<LateReports>,
@@ -198,16 +199,6 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) activity: Option<Arc<AgentActivity>>,
     /// `None` if records need no signatures.
     pub(crate) keys: Option<Arc<Keyring>>,
-}
-
-/// Metrics handles. They are looked up once, because a lookup takes longer than processing a report.
-pub(crate) struct Counters {
-    pub(crate) transitions: metrics::Counter,
-    pub(crate) repeated: metrics::Counter,
-    pub(crate) outdated: metrics::Counter,
-    pub(crate) late: metrics::Counter,
-    pub(crate) forgotten: metrics::Counter,
-    pub(crate) expired: metrics::Counter,
 }
 
 impl<S: Scenario> ScenarioProcessor<S> {
@@ -230,14 +221,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
             partition: partition::PartitionState::default(),
             activity: None,
             keys: None,
-            counters: Counters {
-                transitions: metrics::counter!(TRANSITIONS),
-                repeated: metrics::counter!(REPORTS_IGNORED, "reason" => "repeated"),
-                outdated: metrics::counter!(REPORTS_IGNORED, "reason" => "outdated"),
-                late: metrics::counter!(REPORTS_IGNORED, "reason" => "late"),
-                expired: metrics::counter!(VOTES_EXPIRED),
-                forgotten: metrics::counter!(OBJECTS_FORGOTTEN),
-            },
         }
     }
 
@@ -396,7 +379,11 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
         if record.schema.name != self.codecs.report.name() {
             let (schema, datum) = record.schema.branch(record.datum);
             if schema.name != self.codecs.report.name() {
-                return commands::process(self, &record, context);
+                let result = commands::process(self, &record, context);
+                if let Err(Failure::Rejected(why)) = &result {
+                    count_signature_failure(why, context.outputs);
+                }
+                return result;
             }
             (record.schema, record.datum) = (schema, datum);
         }

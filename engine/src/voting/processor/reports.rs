@@ -14,6 +14,7 @@ use crate::{
         processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected},
     },
     voting::{
+        agents::signatures::count_signature_failure,
         object::{CheckRefusal, MAX_AGENT_BYTES, Object, VoteOutcome, VotePosition, is_routine},
         scenario::general::{Scenario, VoteValue as _},
         votes::{
@@ -41,8 +42,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
             opinion.observed_at_ms = self.corrected_time_ms(&opinion, context.now_ms);
         }
         let result = self.vote(record, report, &opinion, context);
-        if let (Err(Failure::Rejected(why)), Some(activity)) = (&result, &self.activity) {
-            activity.rejected(opinion.agent_id, why, context.now_ms);
+        if let Err(Failure::Rejected(why)) = &result {
+            count_signature_failure(why, context.outputs);
+            if let Some(activity) = &self.activity {
+                activity.rejected(opinion.agent_id, why, context.now_ms);
+            }
         }
         result
     }
@@ -114,14 +118,14 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let position = match object.check(opinion) {
             VoteOutcome::Newer(position) => position,
             VoteOutcome::Repeated => {
-                self.counters.repeated.increment(1);
+                update.outputs.counts.repeated_reports += 1;
                 return Ok(());
             }
             VoteOutcome::Outdated => {
                 let latest_ms = self.latest_ms(update.now_ms);
                 let Some(position) = object.vote_from_the_future(opinion.agent_id, latest_ms)
                 else {
-                    self.counters.outdated.increment(1);
+                    update.outputs.counts.outdated_reports += 1;
                     return Ok(());
                 };
                 position
@@ -146,7 +150,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             expires_at_ms.is_some(),
         );
         if expires_at_ms.is_none() {
-            self.count_late(opinion, now_ms, update.is_copy);
+            self.count_late(&mut update, opinion);
             object.prune();
         } else if self.threshold.is_reached_by(opinion.verdict) && !is_excluded {
             self.note_trouble(&update, object, position, report, opinion);
@@ -287,7 +291,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             .as_ref()
             .is_some_and(|one| one.last_end_ms() <= now_ms)
         {
-            self.count_late(opinion, now_ms, update.is_copy);
+            self.count_late(update, opinion);
             return Ok(());
         }
         let admit = |object: &Object<S>| {
@@ -306,11 +310,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let check = match admitted {
             Ok(check) => check,
             Err(CheckRefusal::Repeated) => {
-                self.counters.repeated.increment(1);
+                update.outputs.counts.repeated_reports += 1;
                 return Ok(());
             }
             Err(CheckRefusal::Outdated) => {
-                self.counters.outdated.increment(1);
+                update.outputs.counts.outdated_reports += 1;
                 return Ok(());
             }
             Err(CheckRefusal::TooManyChecks) => return Err(too_many_checks(agent_id).into()),
@@ -342,7 +346,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         );
         update.has_trouble_ended = applied.has_trouble_ended;
         match applied.is_trouble {
-            None => self.count_late(opinion, now_ms, update.is_copy),
+            None => self.count_late(update, opinion),
             Some(_) if is_excluded => {}
             Some(true) if applied.is_new_outage => update.begin_new_outage(object),
             Some(true) => self.note_trouble(update, object, applied.position, report, opinion),
@@ -351,7 +355,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 if applied.has_trouble_ended
                     && update.clock.outages_at(now_ms).next().is_some() =>
             {
-                self.count_late(opinion, now_ms, update.is_copy);
+                self.count_late(update, opinion);
             }
             Some(false) => {}
         }
@@ -381,13 +385,14 @@ impl<S: Scenario> ScenarioProcessor<S> {
 
     /// Counts a report that is too old for a vote. Logs one such report a minute.
     #[cold]
-    fn count_late(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64, is_copy: bool) {
+    fn count_late(&self, update: &mut ObjectUpdate<'_, S>, opinion: &Opinion<'_, S::Vote>) {
+        let (now_ms, is_copy) = (update.now_ms, update.is_copy);
         let why = if is_copy {
             "the report was older than --freshness when it was forwarded: check the agent's partitioner and clock"
         } else {
             "the report is older than --freshness: check the agent's clock"
         };
-        self.counters.late.increment(1);
+        update.outputs.counts.late_reports += 1;
         // After an outage of Kafka, very many reports are late. So note at most one in each ms.
         if self.late_added_ms.replace(now_ms) != now_ms {
             if let Some(activity) = &self.activity {

@@ -119,9 +119,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 expired.votes += votes;
                 self.has_trouble_ended |= has_trouble_ended;
             }
-            if expired.votes > 0 {
-                self.processor.counters.expired.increment(expired.votes);
-            }
+            self.outputs.counts.expired_votes += expired.votes;
             if expired.votes > 0 || object.incident.is_some() {
                 active_ms = now_ms;
             }
@@ -262,7 +260,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
 
     /// Publishes the state. The state that ends an alarm still has the evidence, which is deleted after that.
     pub(super) fn publish(&mut self, object: &mut Object<S>) {
-        self.processor.counters.transitions.increment(1);
+        self.outputs.counts.transitions += 1;
         let is_normal = object.is_normal();
         if object.evidence.is_none() && !is_normal {
             let raise =

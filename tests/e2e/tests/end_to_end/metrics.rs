@@ -1,10 +1,17 @@
-//! Checks that metrics have explanations and are documented, and that the names of the first release still exist.
+//! Checks that metrics have explanations and are documented, and that the names of the first release still exist. Also checks
+//! that counters count each result once.
 
 use std::{collections::BTreeSet, io::Write as _, path::Path, process::Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use common::schema::SiteAttackVerdict::UnderAttack;
-use e2e::{TIMEOUT, eventually, run_test};
+use common::{
+    kafka::partitioner::partition_of,
+    schema::{
+        SITE_ATTACK_REPORT,
+        SiteAttackVerdict::{Clear, UnderAttack},
+    },
+};
+use e2e::{Service, TIMEOUT, eventually, run_test};
 use test_servers::{MailCatcher, MailOptions};
 
 use crate::report;
@@ -139,6 +146,90 @@ async fn metrics_are_described_documented_and_complete() -> Result<()> {
             ensure!(all.lines().any(is), "{name} is not exported any more");
         }
         Ok(())
+    })
+    .await
+}
+
+/// Counters of results, with the reasons of those that have one.
+const RESULTS: [(&str, &[(&str, &str)]); 8] = [
+    ("transitions", &[]),
+    ("votes_expired", &[]),
+    ("objects_forgotten", &[]),
+    ("reports_ignored", &[("reason", "repeated")]),
+    ("reports_ignored", &[("reason", "outdated")]),
+    ("reports_ignored", &[("reason", "late")]),
+    ("misrouted_records", &[]),
+    ("dead_letters", &[("reason", "wrong-magic-byte")]),
+];
+
+/// Waits until the counters of [`RESULTS`] have these values.
+async fn await_results(service: &Service, expected: [u8; RESULTS.len()]) -> Result<()> {
+    let look = async || {
+        let metrics = service.metrics().await?;
+        let found = RESULTS
+            .map(|(name, labels)| metrics.sum(&format!("shared_state_{name}_total"), labels));
+        ensure!(found.into_iter().eq(expected.map(f64::from)), "{found:?}");
+        Ok(())
+    };
+    eventually("the results are counted", TIMEOUT, look).await
+}
+
+/// Otherwise, the history of an application would make its alerts ring after a reset or a restore.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_counts_no_result_again() -> Result<()> {
+    run_test("metrics-replay", async |app| {
+        let flags = [
+            ("quorum", "1"),
+            ("partitions", "2"),
+            ("freshness", "8s"),
+            ("forget-after", "8s"),
+            ("incident-ends-after", "1s"),
+        ];
+        let mut service = app.state_service("a", &flags)?;
+        service.ready().await?;
+        let (topics, reports) = (app.topics()?, app.names().reports);
+        let encoder = topics
+            .registry()
+            .encoder(&reports, SITE_ATTACK_REPORT)
+            .await;
+        let (site, now_ms) = ("shop.example", common::now_ms());
+        let wrong = i32::from(partition_of(site.as_bytes(), 2) == 0);
+        let send = async |partition, value: &[u8]| {
+            topics
+                .produce(&reports, partition, Some(site.as_bytes()), Some(value))
+                .await
+        };
+        // A vote, one repeated report, two outdated ones, and three late ones, of which one is misrouted.
+        for (agent, age_ms, partition) in [
+            ("a", 0, None),
+            ("a", 0, None),
+            ("a", 1, None),
+            ("a", 2, None),
+            ("b", 60_000, None),
+            ("c", 60_000, None),
+            ("d", 60_000, Some(wrong)),
+        ] {
+            let mut report = report(site, agent, Clear, 1);
+            report.observed_at_ms = now_ms - age_ms;
+            send(partition, &encoder.encode(&report)?).await?;
+        }
+        send(None, b"garbage").await?;
+        await_results(&service, [2, 1, 1, 1, 2, 3, 1, 1]).await?;
+
+        service.terminate().await?;
+        let (code, said) = app
+            .command("state-service", &["reset", "--execute"])
+            .await?;
+        ensure!(code == Some(0), "{said}");
+        service.restart().await?;
+        service.ready().await?;
+        // Each partition gets to its new record after the replay. One forwards it.
+        send(None, b"garbage").await?;
+        let mut late = report(site, "e", Clear, 1);
+        late.observed_at_ms = now_ms - 60_000;
+        send(Some(wrong), &encoder.encode(&late)?).await?;
+        // The late report creates the object again, until it is forgotten.
+        await_results(&service, [1, 0, 1, 0, 0, 1, 1, 1]).await
     })
     .await
 }

@@ -187,6 +187,12 @@ async fn only_signed_records_count_and_keys_change_without_a_restart() -> Result
                 .is_empty()
         );
         ensure!(service.log().lines_with("is trusted like").is_empty());
+        let metrics = client.get(format!("{url}/metrics")).bearer_auth(TOKEN);
+        let metrics = metrics.send().await?.text().await?;
+        ensure!(
+            metrics.contains("signature_failures_total 4\n"),
+            "{metrics}"
+        );
         let (code, said) = app.command("state-service", &["verify"]).await?;
         ensure!(code == Some(0), "{said}");
         Ok(())

@@ -37,6 +37,9 @@ The state service and the notifier serve these at `/metrics`. [Monitoring](../op
 
 A series with the label `partition` exists only on the instance that has the partition.
 
+Results, such as transitions, expired votes and dead letters, are counted when they are committed. The replay after a reset or an
+import does not count them again. Consumed records, timers and panics are counted at each attempt.
+
 | metric | type | meaning |
 |---|---|---|
 {}

@@ -305,6 +305,9 @@ impl Committer {
         let outcome = match result {
             Ok(()) => {
                 self.refusals.committed(tasks);
+                for task in &epoch.tasks {
+                    task.outputs.add_to_metrics();
+                }
                 self.store(epoch)
             }
             Err((ErrorAction::Abort, reason)) => self.abort(epoch, reason),

@@ -95,7 +95,9 @@ async fn lost_answers_and_a_distant_kafka_double_nothing() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bad_record_or_a_value_that_is_too_large_stops_nothing() -> Result<()> {
     run_test("counter-bad", async |app| {
-        let service = start(app, "a", &ONE).await?;
+        let mut service = start(app, "a", &ONE).await?;
+        // In a backlog, the panic also discards the dead letter before it.
+        service.terminate().await?;
         let (topics, reports) = (app.topics()?, app.names().reports);
         round(&topics, &reports).await?;
         let large = json!({"user": "user-1", "grow": 9 << 20});
@@ -111,7 +113,11 @@ async fn a_bad_record_or_a_value_that_is_too_large_stops_nothing() -> Result<()>
             .produce(&reports, None, Some(b"user-3"), None)
             .await?;
         round(&topics, &reports).await?;
+        service.restart().await?;
+        service.ready().await?;
         counted(&service, 2).await?;
+        let count = service.metrics().await?.sum("dead_letters_total", &[]);
+        ensure!(count == 5.0, "{count} dead letters were counted");
         let letters = topics.dead_letters().await?;
         let reasons = letters.iter().map(|letter| &*letter.reason);
         ensure!(
