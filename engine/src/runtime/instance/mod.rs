@@ -16,7 +16,8 @@ use crate::{
     metrics::{
         COMMITS, DEAD_LETTERS, DELETED_RECORDS, DIGEST_MISMATCHES, GROUP_MEMBERS, METRICS,
         OUTPUTS_REPAIRED, RECORDS_CONSUMED, RECORDS_PROCESSED, RESTORE_TABLES, RESTORED_RECORDS,
-        STANDBY_RECORDS, STORES_DISCARDED, TASKS_RUNNING, TIMERS_FIRED, TRUNCATED_RECORDS,
+        ResultCounts, STANDBY_RECORDS, STORES_DISCARDED, TASKS_RUNNING, TIMERS_FIRED,
+        TRUNCATED_RECORDS,
     },
     runtime::{
         instance::{
@@ -31,7 +32,6 @@ use crate::{
             TaskSettings,
             lookup::SchemaLookup,
             processor::{Processor, Reason},
-            result_counts::ResultCounts,
         },
         threads::spawn_thread,
         worker::{

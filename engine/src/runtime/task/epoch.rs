@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use crate::metrics::ResultCounts;
 pub use crate::runtime::store::rows::{ROW_BYTES, Row, Rows};
 use crate::runtime::{
     kafka::{
@@ -16,7 +17,6 @@ use crate::runtime::{
     task::{
         count_dead_letter,
         processor::{Reason, Rejected},
-        result_counts::ResultCounts,
     },
 };
 

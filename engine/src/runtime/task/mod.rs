@@ -66,7 +66,6 @@ pub(crate) mod raw;
 mod records;
 #[doc(hidden)]
 pub mod replay;
-pub(crate) mod result_counts;
 #[doc(hidden)]
 pub mod rules_id;
 #[doc(hidden)]
