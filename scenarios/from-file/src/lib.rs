@@ -184,6 +184,10 @@ impl Scenario for FromFile {
         mistakes
     }
 
+    fn question(&self) -> Option<&str> {
+        self.file.question.as_deref()
+    }
+
     fn rule_file(&self) -> Option<&str> {
         Some(&self.file.text)
     }
@@ -191,6 +195,7 @@ impl Scenario for FromFile {
     fn meaning(rules: &Rules) -> Option<String> {
         let File {
             text: _,
+            question: _,
             votes: _,
             shape,
             thresholds,

@@ -73,6 +73,10 @@ impl Scenario for LinkHealth {
         address::canonical(object_id)
     }
 
+    fn question(&self) -> Option<&str> {
+        Some("Is this network connected?")
+    }
+
     fn opinion<'r>(&self, report: &'r Report) -> Result<Opinion<'r, u8>, String> {
         let lost = u8::try_from(report.lost_rounds).ok().filter(|l| *l <= 10);
         let lost = lost.ok_or("lost_rounds must be from 0 to 10")?;

@@ -68,6 +68,10 @@ where
         mistakes
     }
 
+    fn question(&self) -> Option<&str> {
+        Some("Is this site under attack?")
+    }
+
     /// The canonical spelling of a site; see [`site::canonical`].
     fn canonical(object_id: &str) -> Cow<'_, str> {
         site::canonical(object_id)

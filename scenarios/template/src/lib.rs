@@ -44,6 +44,10 @@ impl Scenario for MyScenario {
         rules.check::<State>()
     }
 
+    fn question(&self) -> Option<&str> {
+        Some("Is this object broken?")
+    }
+
     fn opinion<'r>(&self, report: &'r Report) -> Opinion<'r, State> {
         let state = match report.is_broken {
             true => State::Broken,

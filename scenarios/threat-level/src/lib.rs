@@ -77,6 +77,10 @@ impl Scenario for ThreatLevel {
         address::canonical(object_id)
     }
 
+    fn question(&self) -> Option<&str> {
+        Some("How dangerous is this address?")
+    }
+
     fn opinion<'r>(&self, report: &'r Report) -> Result<Opinion<'r, u8>, String> {
         let severity = u8::try_from(report.severity).ok().filter(|s| *s <= 10);
         let severity = severity.ok_or("severity must be from 0 to 10")?;

@@ -28,6 +28,9 @@ use crate::cluster::{
 pub(crate) struct Summary {
     /// The scenario that decides, such as `site-attack`.
     scenario: String,
+    /// The question that the agents answer, if the scenario states one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    question: Option<String>,
     /// The unit of the scenario's measurements, such as `/s` or `ms`.
     #[serde(default)]
     unit: String,
@@ -105,6 +108,7 @@ impl ObjectCounts {
         };
         Summary {
             scenario: S::name().to_owned(),
+            question: None,
             unit: S::unit().to_owned(),
             objects: self.by_verdict.values().sum(),
             verdicts: view::verdicts::<S>().map(count).collect(),
@@ -144,6 +148,9 @@ impl<S: Scenario> ObjectService<S> {
                 }
             }
         }
-        Ok(total.summary::<S>(&late, behind_ms, found.is_partial))
+        Ok(Summary {
+            question: self.encoder.scenario.question().map(str::to_owned),
+            ..total.summary::<S>(&late, behind_ms, found.is_partial)
+        })
     }
 }

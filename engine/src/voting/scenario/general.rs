@@ -56,6 +56,11 @@ pub trait Scenario: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The question that the agents answer, such as `Is this site down?`. The page shows it in its headline.
+    fn question(&self) -> Option<&str> {
+        None
+    }
+
     /// The content of the file that the flag `--scenario` names, if the rules come from one. It is archived with the flags.
     /// That flag must then also accept such a content instead of a name; a content has a line break.
     fn rule_file(&self) -> Option<&str> {
@@ -281,6 +286,10 @@ impl<S: super::Scenario> Scenario for S {
 
     fn check(rules: &Self::Rules) -> Vec<String> {
         <S as super::Scenario>::check(rules)
+    }
+
+    fn question(&self) -> Option<&str> {
+        super::Scenario::question(self)
     }
 
     fn canonical(object_id: &str) -> Cow<'_, str> {

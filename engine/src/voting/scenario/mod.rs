@@ -50,6 +50,11 @@ pub trait Scenario: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The question that the agents answer, such as `Is this site down?`. The page shows it in its headline.
+    fn question(&self) -> Option<&str> {
+        None
+    }
+
     /// The canonical spelling of an object id. Reports and requests in any spelling then reach the same object. Applied
     /// to its own result, this function must return the same text.
     #[must_use]

@@ -31,12 +31,15 @@ const STANDARD_FIELDS: [(&str, Role); 5] = [
     ("sequence", Role::Sequence),
 ];
 const MOST_VERDICTS: usize = 32;
+/// The question must fit into the headline of the page.
+const MAX_QUESTION_CHARS: usize = 100;
 
 /// The content of a file, with the place of each value.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Written {
     name: Spanned<String>,
+    question: Option<Spanned<String>>,
     #[serde(default)]
     objects: Objects,
     never: Option<Spanned<Vec<Spanned<String>>>>,
@@ -118,6 +121,7 @@ impl Mistakes {
 #[derive(Debug, Clone)]
 pub struct File {
     pub(crate) text: String,
+    pub(crate) question: Option<String>,
     pub(crate) shape: Shape,
     pub(crate) votes: KOfN,
     pub(crate) thresholds: Option<Thresholds>,
@@ -156,6 +160,7 @@ impl File {
             Ok(written) => {
                 written.check_names(&mut mistakes);
                 written.check_fields(&mut mistakes);
+                let question = written.question(&mut mistakes);
                 let votes = written.votes(&mut mistakes);
                 let thresholds = written.thresholds(&mut mistakes);
                 let addresses = written.addresses(&mut mistakes);
@@ -165,6 +170,7 @@ impl File {
                     let shape = written.shape(thresholds.as_ref(), addresses.as_ref());
                     return Ok(Self {
                         text: text.to_owned(),
+                        question,
                         shape,
                         votes,
                         thresholds,
@@ -323,6 +329,17 @@ impl Written {
                 format!("{name}: list a normal verdict before a routine one"),
             );
         }
+    }
+
+    fn question(&self, mistakes: &mut Mistakes) -> Option<String> {
+        let question = self.question.as_ref()?;
+        let text = question.get_ref().trim();
+        mistakes.unless(
+            (1..=MAX_QUESTION_CHARS).contains(&text.chars().count()),
+            question.span(),
+            format!("question: write 1 to {MAX_QUESTION_CHARS} characters"),
+        );
+        Some(text.to_owned())
     }
 
     fn check_fields(&self, mistakes: &mut Mistakes) {

@@ -10,6 +10,12 @@ fn a_mistake_is_named_with_its_line() {
     let cases = [
         (
             DOWN,
+            "Is this site down?",
+            " ",
+            "line 3: question: write 1 to 100 characters",
+        ),
+        (
+            DOWN,
             "\"site-down\"",
             "\"Site Down\"",
             "line 2: name: write small letters",
@@ -18,177 +24,177 @@ fn a_mistake_is_named_with_its_line() {
             DOWN,
             "\"sites\"",
             "\"hosts\"",
-            "line 3: unknown variant `hosts`",
+            "line 4: unknown variant `hosts`",
         ),
         (
             DOWN,
             "quorum = 1",
             "quorum = 0",
-            "line 9: without_votes: with quorum = 0",
+            "line 10: without_votes: with quorum = 0",
         ),
         (
             SLOW,
             "\"30d\"",
             "\"0s\"",
-            "line 6: forget_after: write a time",
+            "line 7: forget_after: write a time",
         ),
-        (DOWN, "\"24h\"", "\"24\"", "line 6: freshness: write a time"),
+        (DOWN, "\"24h\"", "\"24\"", "line 7: freshness: write a time"),
         (
             DOWN,
             "quorum =",
             "quorom =",
-            "line 7: unknown field `quorom`",
+            "line 8: unknown field `quorom`",
         ),
         (
             DOWN,
             "severity = \"normal\"",
             "severity = \"warning\"",
-            "line 12: verdicts: list a normal one",
+            "line 13: verdicts: list a normal one",
         ),
         (
             DOWN,
             "severity = \"normal\"",
             "severity = \"normal\", votes = 1",
-            "line 13: votes: only an alarm",
+            "line 14: votes: only an alarm",
         ),
-        (DOWN, "\"DOWN\"", "\"UP\"", "line 14: UP is listed twice"),
+        (DOWN, "\"DOWN\"", "\"UP\"", "line 15: UP is listed twice"),
         (
             DOWN,
             "\"DOWN\"",
             "\"down\"",
-            "line 14: down: write capital letters",
+            "line 15: down: write capital letters",
         ),
         (
             DOWN,
             "\"DOWN\"",
             "\"NEW\"",
-            "line 14: NEW has a special meaning",
+            "line 15: NEW has a special meaning",
         ),
         (
             DOWN,
             "votes = 2",
             "from = 2",
-            "line 14: from, step and margin need rule",
+            "line 15: from, step and margin need rule",
         ),
         (
             DOWN,
             "reason = \"text\"",
             "reason = \"number\"",
-            "line 19: add reason = \"text\" to [fields]",
+            "line 20: add reason = \"text\" to [fields]",
         ),
         (
             DOWN,
             "measurement = \"latency_ms\"",
             "",
-            "line 18: unit: name the field",
+            "line 19: unit: name the field",
         ),
         (
             DOWN,
             "[fields]",
             "[fields]\nverdict = \"text\"",
-            "line 22: verdict is a standard field",
+            "line 23: verdict is a standard field",
         ),
         (
             DOWN,
             "[fields]",
             "[fields]\na-b = \"text\"",
-            "line 22: a-b: write letters",
+            "line 23: a-b: write letters",
         ),
         (
             SLOW,
             "step = 10",
             "step = 1",
-            "line 18: from: measurements count up to 255",
+            "line 19: from: measurements count up to 255",
         ),
         (
             SLOW,
             "step = 10",
             "step = inf",
-            "line 11: step: write a number",
+            "line 12: step: write a number",
         ),
         (
             SLOW,
             "margin = 50",
             "margin = 200",
-            "line 13: margin: must be from 0",
+            "line 14: margin: must be from 0",
         ),
         (
             SLOW,
             "from = 1000",
             "from = 100",
-            "line 18: from: must be more than 200",
+            "line 19: from: must be more than 200",
         ),
         (
             SLOW,
             ", from = 1000",
             "",
-            "line 18: VERY_SLOW: add its threshold",
+            "line 19: VERY_SLOW: add its threshold",
         ),
         (
             SLOW,
             "from = 1000",
             "from = 1000, votes = 2",
-            "line 18: votes: with a median",
+            "line 19: votes: with a median",
         ),
         (
             SLOW,
             "severity = \"normal\"",
             "severity = \"normal\", from = 0",
-            "line 16: FAST: the first verdict",
+            "line 17: FAST: the first verdict",
         ),
         (
             SLOW,
             "step = 10",
             "step = 10\ncap = 5",
-            "line 12: cap needs rule = \"sum\"",
+            "line 13: cap needs rule = \"sum\"",
         ),
         (
             FLOOD,
             "cap = 500",
             "",
-            "line 4: rule: add the most that one agent",
+            "line 5: rule: add the most that one agent",
         ),
         (
             FLOOD,
             "cap = 500",
             "cap = 511",
-            "line 9: cap: must be from 2 to 510",
+            "line 10: cap: must be from 2 to 510",
         ),
         (
             FLOOD,
             "[fields]",
             "kind = 'a'\n[fields]\na = 'text'",
-            "line 23: kind: a sum has",
+            "line 24: kind: a sum has",
         ),
         (
             BAN,
             "\"::1\"",
             "\"office\"",
-            "line 8: never: \"office\" is not",
+            "line 9: never: \"office\" is not",
         ),
         (
             BAN,
             "widest_ipv4 = 24",
             "widest_ipv4 = 33",
-            "line 12: widest_ipv4: write a prefix length from 1 to 32",
+            "line 13: widest_ipv4: write a prefix length from 1 to 32",
         ),
         (
             BAN,
             "ipv6_prefix = 64",
             "ipv6_prefix = 40",
-            "line 11: ipv6_prefix: write a prefix length from 48",
+            "line 12: ipv6_prefix: write a prefix length from 48",
         ),
         (
             DOWN,
             "quorum = 1",
             "never = ['::1']",
-            "line 7: this key needs objects = \"addresses\"",
+            "line 8: this key needs objects = \"addresses\"",
         ),
         (
             BAN,
             "verdicts = [",
             "verdicts = [{ name = 'A', severity = 'routine' },",
-            "line 20: A: list a normal verdict before",
+            "line 21: A: list a normal verdict before",
         ),
     ];
     for (text, right, wrong, expected) in cases {
@@ -219,5 +225,23 @@ fn a_file_says_what_it_means() {
     assert!(
         described(SLOW)
             .contains("FAST needs a median below 200 ms\n  SLOW needs a median from 200 ms")
+    );
+}
+
+#[test]
+fn the_question_is_not_one_of_the_rules() {
+    use engine::scenario::general::Scenario as _;
+
+    use crate::{FromFile, Rules};
+
+    let rules = |text: &str| Rules::from(File::parse(text).unwrap());
+    let reworded = DOWN.replace("Is this site down?", "Can customers reach us?");
+    assert_eq!(
+        FromFile::meaning(&rules(DOWN)),
+        FromFile::meaning(&rules(&reworded))
+    );
+    assert_eq!(
+        FromFile::new(rules(&reworded)).question(),
+        Some("Can customers reach us?")
     );
 }

@@ -27,6 +27,7 @@ async fn each_instance_gives_the_same_answer() {
         ("objects?limit=5000", "/limit", json!(1000)),
         ("alarms", "/objects/0/object_id", json!("shop.example")),
         ("summary", "/objects", json!(2)),
+        ("summary", "/question", json!("Is this site under attack?")),
         ("incidents?status=open", "/incidents/0/object_id", json!("shop.example")),
     ];
     for (path, pointer, expected) in cases {
