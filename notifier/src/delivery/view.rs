@@ -285,8 +285,8 @@ fn totals(items: &[&NoticeItem], has_more: bool, clock: &ZonedClock) -> Vec<Stri
     let taken = items.iter().filter_map(|item| item.taken.as_ref());
     let by = taken.map(|t| operator(t.operator.as_deref())).collect_vec();
     let taken = match by.len() {
-        0 => "none taken".to_owned(),
-        count => format!("{count} taken by {}", some_of(by.iter().unique())),
+        0 => "none acknowledged".to_owned(),
+        count => format!("{count} acknowledged by {}", some_of(by.iter().unique())),
     };
     let totals = [sum, Some(kinds), began, Some(taken)].into_iter().flatten();
     totals.filter(|total| !total.is_empty()).collect()

@@ -59,7 +59,7 @@ impl Timeline {
                 .as_deref()
                 .map(|note| format!(": {}", code(note)));
             lines.push(format!(
-                "- Taken by {by} after {after}{}",
+                "- Acknowledged by {by} after {after}{}",
                 note.unwrap_or_default()
             ));
         }
@@ -86,7 +86,9 @@ fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
             until_ms: Some(until_ms),
         } => format!("the agents were silent for {}", span(at_ms, *until_ms)),
         TimelineEvent::AgentsSilent { until_ms: None } => "the agents fell silent".to_owned(),
-        TimelineEvent::Taken { operator: by } => format!("{} took it", operator(by.as_deref())),
+        TimelineEvent::Taken { operator: by } => {
+            format!("{} acknowledged it", operator(by.as_deref()))
+        }
         TimelineEvent::Notified { recipient, news } => {
             format!("{} was told: {}", code(recipient), code(news))
         }

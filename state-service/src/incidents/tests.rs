@@ -203,7 +203,7 @@ fn a_story_tells_everything_in_order_and_keeps_texts_as_text() {
         - Peak: 11537/s `http|flood`
         - Agents that agreed: `waf-1`, `` `a|b` <b>[x](y) ``
         - Pauses: 2
-        - Taken by `ann` after 1m 35s: `@all`
+        - Acknowledged by `ann` after 1m 35s: `@all`
         - Incident: 1798167600000-9750ba2ac58d8966
 
         | time (UTC) | what happened |
@@ -212,7 +212,7 @@ fn a_story_tells_everything_in_order_and_keeps_texts_as_text() {
         | 2026-12-25 03:00:00 | the alarm began |
         | 2026-12-25 03:00:03 | `oncall@example.com` was told: `UNDER ATTACK` |
         | 2026-12-25 03:00:20 | peak: 11537/s `http\|flood` |
-        | 2026-12-25 03:01:35 | `ann` took it |
+        | 2026-12-25 03:01:35 | `ann` acknowledged it |
         | 2026-12-25 03:02:00 | a pause of 10s |
         | 2026-12-25 03:03:20 | the agents were silent for 5m |
         | 2026-12-25 03:08:20 | the alarm ended |

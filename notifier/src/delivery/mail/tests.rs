@@ -213,7 +213,7 @@ pub(crate) fn agent_notice(states: Vec<State>) -> Notice {
     policy.due(SINCE + 4_000, |_, _| ()).remove(0).1
 }
 
-/// Sixty sites are under attack, and an operator has taken some of them.
+/// Sixty sites are under attack, and an operator has acknowledged some of them.
 pub(crate) fn large_storm() -> Notice {
     let names = ["shop", "blog", "api", "www", "pay", "login"];
     let sites = (1..=60_i64)
@@ -263,7 +263,7 @@ fn a_storm_has_its_sum_then_the_ten_strongest_then_names() {
     let (plain, _) = text.split_once("<!DOCTYPE").unwrap();
     let parts = [
         "989,530/s in all, at their peaks",
-        "12 taken by ann",
+        "12 acknowledged by ann",
         "login-60.example.com, syn-flood 47,300/s",
         "m=C3=BCnchen.example, http-flood",
         "api-51.example.com, http-flood",
@@ -405,10 +405,10 @@ fn an_end_says_who_took_the_incident_and_a_pause_is_named() {
         assert!(text.replace("=\r\n", "").contains(expected), "{text}");
     };
     has(&notice, "; paused since 2026-01-31 13:00:00 CET");
-    has(&notice, "; taken by ann after 2 min");
+    has(&notice, "; acknowledged by ann after 2 min");
     notice.items.drain(..3);
     notice.covers.drain(..3);
-    has(&notice, "Taken by:    ann after 2 min\r\n");
+    has(&notice, "Acknowledged by ann after 2 min\r\n");
 }
 
 #[test]

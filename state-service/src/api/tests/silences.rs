@@ -144,6 +144,32 @@ async fn the_scenarios_of_the_installation_are_listed() {
     assert_eq!(all[0]["url"], "/scenarios/site-down/");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_links_of_the_page_are_listed() {
+    let app = TestApp::start(&["--page-link", "Mails=http://mail.example:8025/?a=b"]).await;
+    assert_eq!(
+        app.get("/v1/scenarios").await["links"],
+        json!([{"name": "Mails", "url": "http://mail.example:8025/?a=b"}])
+    );
+}
+
+#[test]
+fn a_link_of_the_page_needs_a_name_and_a_web_address() {
+    use clap::Parser as _;
+
+    for link in [
+        "http://a.example",
+        "=http://a.example",
+        "a=a.example",
+        "a=javascript:alert(1)",
+    ] {
+        let args = ["test", "--page-link", link];
+        let parsed = crate::config::ProgramSettings::<SiteAttack>::try_parse_from(args);
+        let error = parsed.err().unwrap().to_string();
+        assert!(error.contains("begins with http://"), "{error}");
+    }
+}
+
 #[test]
 fn the_installed_scenarios_must_be_ids_and_include_the_own() {
     use clap::Parser as _;

@@ -214,7 +214,7 @@ async fn any_instance_tells_an_incident_that_has_outlived_its_owner() -> Result<
         let text = get(&api, &format!("/v1/incidents/{id}?format=markdown")).await?;
         ensure!(
             text.as_str()
-                .is_some_and(|text| text.contains("`ann` took it")),
+                .is_some_and(|text| text.contains("`ann` acknowledged it")),
             "{text}"
         );
         let reader = common::kafka::record::ValueDecoder::<IncidentEvent>::new(

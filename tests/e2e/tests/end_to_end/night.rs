@@ -254,7 +254,8 @@ async fn night(app: &Application, says: watch::Sender<(SiteAttackVerdict, usize)
     ensure!(is_right && subjects.len() == begins.len(), "{subjects:#?}");
     let end = mails[3].text();
     ensure!(
-        end.contains("61 taken by ann") && end.matches("taken by ann after").count() == 10,
+        end.contains("61 acknowledged by ann")
+            && end.matches("acknowledged by ann after").count() == 10,
         "{end}"
     );
     Ok(())
