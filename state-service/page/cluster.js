@@ -1,7 +1,7 @@
 // The cluster: which instance processes which partition, how far standbys and restores are, and which mails wait.
 
 import { ask, count, duration, fill, h, number, time } from "./show.js";
-import { unroutedText } from "./status.js";
+import { expectsStandbys, unroutedText } from "./status.js";
 
 const READ_MS = 1_000;
 const MOST_CHANGES = 50;
@@ -100,7 +100,7 @@ export class ClusterView {
       ...(error ? [error] : []),
       h("p", { class: idle.length ? "failed" : null },
         idle.length ? `✕ Not processed: ${count(idle.length, "partition")} (${ranges(idle)})` : `● All ${count(view.tasks.length, "partition")} are processed`,
-        alone > 0 && view.wanted_standbys !== 0 && `; ${alone} without a standby that is up to date`),
+        alone > 0 && expectsStandbys(view) && `; ${alone} without a standby that is up to date`),
       ...view.instances.map((instance) => this.#instance(instance, view)),
       view.strangers.length > 0 && h("p", { class: "failed" }, `Other consumers in the group: ${view.strangers.join(", ")}`),
       this.#notices && h("section", { "aria-label": "Mails" }, h("h2", {}, "Mails"), this.#mails()),

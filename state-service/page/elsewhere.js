@@ -30,10 +30,17 @@ export function drawTabs(element, scenarios, ownFacts) {
   if (wasHidden) element.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 }
 
+/** @param {HTMLElement} element @param {Installation["links"]} links */
+export function drawLinks(element, links) {
+  element.hidden = !links.length;
+  const here = location.origin + location.pathname;
+  fill(element, links.map(({ name, url }) => h("a", { href: url, rel: "noreferrer", "aria-current": url === here && "page" }, name)));
+}
+
 /** @param {Scenario} scenario @param {Row} row */
 function incidentLine({ name, url }, { id, condition, alarm, severity, incident, since, acknowledgement, silence }) {
   const isAlarm = condition === "alarm";
-  const facts = [name, isAlarm && `for ${ago(since)}`, acknowledgement && `taken by ${acknowledgement.operator ?? "somebody"}`, silence && "silenced"];
+  const facts = [name, isAlarm && `for ${ago(since)}`, acknowledgement && `acknowledged by ${acknowledgement.operator ?? "somebody"}`, silence && "silenced"];
   const said = isAlarm ? words(alarm) : `${words(alarm)}, ${condition === "overruled" ? "overridden" : condition ? `agents ${condition}` : "recovering"}`;
   return h("li", {}, h("a", { href: url + objectLink(id) },
     badge(silence ? "ROUTINE" : isAlarm ? severity : (condition && incident?.severity) || "WARNING", h("b", {}, said)), " ",

@@ -18,13 +18,13 @@ function storm(rows) {
   return [
     rate != null && [h("b", {}, amount(rate)), objects > 1 && (unit.isRate() ? " in all" : " at most"), way && `, ${way}`],
     ["since ", h("b", {}, time(since, "minute")), ` (${ago(since)})`],
-    objects > 1 ? [h("b", {}, number(taken)), ` of ${number(objects)} taken`] : taken ? "taken" : "not taken",
+    objects > 1 ? [h("b", {}, number(taken)), ` of ${number(objects)} acknowledged`] : taken ? "acknowledged" : "not acknowledged",
     kinds.length > 0 && [h("bdi", { translate: "no" }, kinds.slice(0, MOST_KINDS).join(", ")), others],
   ];
 }
 
 /** The content of the headline. `status` comes from status.js. */
-export function headline({ look, headline, reasons, unused }, { rows, counts, severities, query, mentions, scenarios }) {
+export function headline({ look, headline, reasons, unused }, { rows, counts, severities, query, mentions, scenarios, question }) {
   const [worst, ...others] = reasons;
   const troubled = (worst?.rows ?? rows).filter((row) => row.condition && row.condition === worst?.name && !isInMaintenance(row));
   const hasAlarms = Object.keys(counts).some((verdict) => counts[verdict] && looks(severities[verdict]).rank < 2);
@@ -44,6 +44,7 @@ export function headline({ look, headline, reasons, unused }, { rows, counts, se
   const said = isOne ? [before, h("bdi", { dir: "ltr", translate: "no" }, shortened(idText(troubled[0].id))), after] : headline;
   return [
     h("span", { class: `emblem ${look}`, "aria-hidden": "true" }, SIGNS[look]),
+    h("p", { class: "question", title: question }, h("span", { translate: "no" }, "shared-state"), question && [h("span", {}, " asks its agents"), ": ", h("b", {}, question)]),
     h("h1", { title: headline }, said),
     h("p", { class: "totals" }, facts.filter(Boolean).map((fact) => h("span", {}, fact))),
     h("p", { class: "reasons" }, others.map(reason), mentions.map((text) => h("a", { class: "chip mention", href: `#/silences${query()}` }, text))),

@@ -175,11 +175,11 @@ export class List {
       onchange: () => this.pickAll(),
     });
     all.indeterminate = picked > 0 && picked < rows.length;
-    const [kind, since, taken] = isRoutine(this.#page) ? ["Reason", "Ends", "Action"] : ["Kind", "Since", "Taken by"];
+    const [kind, since, taken] = isRoutine(this.#page) ? ["Reason", "Ends", "Action"] : ["Kind", "Since", "Acknowledged by"];
     const head = (name, text) => h("th", { class: name, scope: "col" }, text);
     return h(
       "tr", {}, h("th", { class: "pick", scope: "col" }, all), head("name", "Object"), head("rate", unit.isRate() ? "Rate" : "Value"), head("curve", "Trend"),
-      head("kind", kind), head("since", since), head("agents", "Agents"), head("taken", taken),
+      head("kind", kind), head("since", since), head("agents", "Votes"), head("taken", taken),
     );
   }
 

@@ -5,7 +5,7 @@ import { AgentsView, readAgents } from "./agents.js";
 import { Alarms } from "./alarms.js";
 import { Bell, isWorse, stayAwake } from "./bell.js";
 import { ClusterView, readNotices } from "./cluster.js";
-import { drawTabs, otherAlarms } from "./elsewhere.js";
+import { drawLinks, drawTabs, otherAlarms } from "./elsewhere.js";
 import { headline } from "./headline.js";
 import { showKeys } from "./help.js";
 import { Incidents, endMs } from "./incidents.js";
@@ -38,6 +38,8 @@ const AGENTS_MS = 5_000;
 const UNDO_MS = 20_000;
 /** Height of the lines of the timeline above the list, in pixels. */
 const LANES = 112;
+/** With more rows in the list than this, the other objects are not shown below it. */
+const FEW_ROWS = 10;
 const OPERATOR_MS = 10_000;
 /** How long a text for screen readers stays. */
 const NEWS_MS = 10_000;
@@ -233,7 +235,7 @@ function draw() {
 
 /** Draws the icon, the title and the headline. */
 function drawStatus() {
-  const { summary: { scenario, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, agentsError, problems, alarms, watch, installation } = page;
+  const { summary: { scenario, question, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, agentsError, problems, alarms, watch, installation } = page;
   // The counts of verdicts that are not watched are some seconds old. So they can lack the objects whose alarms have ended.
   const isCounted = Object.values(counts).some(Boolean) || !Object.values(page.summary.objects).some(Boolean);
   const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && agents !== undefined && isCounted && !trouble;
@@ -243,8 +245,9 @@ function drawStatus() {
   const icon = `page/${now.icon}.svg`;
   if (element("icon").getAttribute("href") !== icon) element("icon").setAttribute("href", icon);
   element("headline").className = now.look;
-  fill(element("headline"), headline(now, { rows, counts, severities, query, mentions: isLost() ? [] : mentions(page.silences.value), scenarios: installation.all.length }));
+  fill(element("headline"), headline(now, { rows, counts, severities, query, mentions: isLost() ? [] : mentions(page.silences.value), scenarios: installation.all.length, question }));
   drawTabs(element("scenarios"), installation.all, own);
+  drawLinks(element("links"), installation.links);
 }
 
 /** Draws what is below the list. While no object is in trouble, the overview takes the place of the timeline. */
@@ -254,7 +257,7 @@ function drawOverview() {
   const isCalm = ![...rows, ...list.shown].some((row) => row.condition);
   timeline.element.hidden = !hasHistory || (isCalm && !verdict && (Boolean(find) || !list.shown.length));
   fill(element("elsewhere"), verdict || find ? [] : [otherAlarms(installation.others)]);
-  const isShown = !verdict && (find || (hasHistory && isCalm && watch.wasLive && Object.values(counts).some(Boolean)));
+  const isShown = !verdict && (find || (hasHistory && (isCalm || rows.length <= FEW_ROWS) && watch.wasLive && Object.values(counts).some(Boolean)));
   if (isShown) overview.render(list.all.map((row) => row.id), hasHistory);
   else overview.hide();
 }

@@ -34,7 +34,7 @@ export function summary(incidents) {
     `${count(incidents.length, "incident")} on ${count(objects, "object")}`,
     open ? `${number(open)} not ended` : "all ended",
     `the longest ${duration(longest)}`,
-    waits.length ? `${number(waits.length)} taken, half of them within ${duration(waits[(waits.length - 1) >> 1])}` : "none taken",
+    waits.length ? `${number(waits.length)} acknowledged, half of them within ${duration(waits[(waits.length - 1) >> 1])}` : "none acknowledged",
   ];
 }
 
@@ -46,7 +46,7 @@ export function report(incidents, from, until, caveat) {
     endMs(one) === null ? `not ended after ${lasted(one)}` : `for ${lasted(one)}`,
     one.peak && `peak ${peak(one)}`,
     one.pause_count > 0 && count(one.pause_count, "pause"),
-    one.taken ? `taken by ${taker(one)}` : "not taken",
+    one.taken ? `acknowledged by ${taker(one)}` : "not acknowledged",
   ].filter(Boolean).join(", ");
   const lines = [...incidents].sort(strongest).map((one) => `- ${idText(one.object_id)}: ${plain(line(one)).replace(/\s/g, " ")}`);
   return [`${utc(from)} to ${utc(until)} UTC: ${summary(incidents).join(", ")}`, ...(caveat ? [caveat] : []), "", ...lines, ""].join("\n");
@@ -133,7 +133,7 @@ export class Night {
     };
     return [
       h("table", {},
-        h("thead", {}, h("tr", {}, head("name", "Object"), head("rate", "Peak"), head("kind", "Kind"), head("since", "Began"), head("lasted", "Lasted"), head("taken", "Taken by"))),
+        h("thead", {}, h("tr", {}, head("name", "Object"), head("rate", "Peak"), head("kind", "Kind"), head("since", "Began"), head("lasted", "Lasted"), head("taken", "Acknowledged by"))),
         h("tbody", {}, incidents.slice(0, this.#limit).map(row))),
       h("p", { class: "quiet" }, incidents.length > this.#limit &&
         [`The strongest ${number(this.#limit)} of ${number(incidents.length)}. `, h("button", { type: "button", onclick: showMore }, "Show more")]),

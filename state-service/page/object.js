@@ -31,10 +31,8 @@ export function outlook(state, { agents = {}, votes = {} }, severities) {
   const least = state.votes.some((vote) => vote.weight !== state.votes[0].weight) ? "At least " : "";
   return Object.keys(votes).filter((verdict) => verdict !== state.verdict).flatMap((verdict) => {
     const effect = isAlarm && severities[verdict] === "NORMAL" ? "to end it" : `to make it ${words(verdict)}`;
-    const said = state.votes.filter((vote) => vote.verdict === verdict).length;
     if (agents[verdict]) {
-      const now = said ? ` ${number(said)} ${said === 1 ? "does" : "do"}.` : "";
-      return [`${least}${number(agents[verdict])} of ${count(state.votes.length, "agent")} must say ${words(verdict)} ${effect}.${now}`];
+      return [`${least}${number(agents[verdict])} of ${count(state.votes.length, "agent")} must say ${words(verdict)} ${effect}.`];
     }
     return votes[verdict] ? [`${count(votes[verdict], "more agent")} must say ${words(verdict)} ${effect}.`] : [];
   });
@@ -47,12 +45,13 @@ export function explanation(state) {
   }
   const votes = state.votes;
   const agree = agreeing(state);
+  if (state.basis === "OVERRIDE") return `An operator decides, not the votes${state.why ? `: ${state.why}` : ""}.`;
+  if (state.why && state.basis !== "TIE") return `${state.why}.`;
   return {
-    OVERRIDE: "An operator decides, not the votes.",
     TIE: "The votes are tied.",
     NO_QUORUM: `${count(votes.length, "vote")}: too few for a verdict.`,
     VOTES: agree === null ? `The votes of ${count(votes.length, "agent")} decide.` : `${agree} of ${count(votes.length, "agent")} say so.`,
-  }[state.basis] + (state.why ? ` Why: ${state.why}.` : "");
+  }[state.basis];
 }
 
 /** The further fields of a report, short: `11,537/s http-flood`. Numbers come first, because long texts are cut off. */
@@ -283,18 +282,8 @@ export class ObjectView {
 
   #why(state) {
     const { severities = {} } = this.#page.summary ?? {};
-    const votes = state.votes;
-    const verdicts = Object.keys(severities).filter((verdict) => severities[verdict]);
-    const weight = (verdict) => votes.reduce((sum, vote) => sum + (vote.verdict === verdict ? vote.weight : 0), 0);
-    const bars = verdicts.filter(weight).sort((a, b) => weight(b) - weight(a)).map((verdict) => {
-      const { look, sign } = looks(shade(verdict, severities[verdict]));
-      const part = h("span", { class: look }, `${sign} ${words(verdict)} ${number(weight(verdict))}`);
-      part.style.flexGrow = weight(verdict);
-      return part;
-    });
     const next = outlook(state, this.#needed, severities);
     return h("section", { "aria-label": "Why" }, h("h2", {}, "Why"),
-      bars.length > 0 && h("div", { class: "balance" }, bars),
       h("p", {}, explanation(state)),
       h("ul", { class: "next" }, next.map((sentence) => h("li", {}, sentence))));
   }

@@ -1,20 +1,22 @@
-// The objects that need no attention, each with its last days: all of them on a calm day, or the hits of a search. It reads
+// The objects that need no attention, each with its votes and its last days: all of them, or the hits of a search. It reads
 // one page of objects, their histories and one page of incidents, so its cost does not depend on the number of objects.
 
 import { days, earliestMs, midnights, monitored, unarchived } from "./days.js";
 import { Poll } from "./poll.js";
 import { TYPING_MS, searchFilter } from "./search.js";
 import { ago, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, shade, time, words } from "./show.js";
+import { ballot, chipsOf, outvoted } from "./votes.js";
 
 /**
  * @import {Day, Incident, Transition} from "./days.js"
  * @typedef {{version: number, since_ms: number, verdict_since_ms: ?number}} Age
- * @typedef {{observed_at_ms: number}} Vote
- * @typedef {Age & {object_id: string, verdict: string, severity: ?string, override: ?object, silence: ?{expires_at_ms: number}, votes: Vote[]}} State
+ * @typedef {{agent_id: string, verdict: string, observed_at_ms: number}} Vote
+ * @typedef {Age & {object_id: string, verdict: string, basis: string, severity: ?string, override: ?object, silence: ?{expires_at_ms: number}, votes: Vote[]}} State
  * @typedef {object} Page
  * @property {{find: string}} filter
  * @property {Record<string, number>} counts
  * @property {{severities: Record<string, ?string>}} summary
+ * @property {{known: string[]}} watch
  * @property {?string} openId
  * @property {{between: (from: number, until: null) => Incident[]}} incidents
  * @property {(filter?: object) => string} query
@@ -92,6 +94,8 @@ export class Overview {
   #histories = null;
   /** What the cards were drawn from. They have thousands of elements, and the page is drawn every second. @type {unknown[]} */
   #drawn = [];
+  /** The ids that the list above had at the last drawing. @type {string[]} */
+  #listed = [];
 
   /** @param {Page} page @param {HTMLElement} element */
   constructor(page, element) {
@@ -124,12 +128,15 @@ export class Overview {
 
   /** @param {string[]} listed the ids that the list above shows @param {boolean} hasHistory can the scenario have incidents? */
   render(listed, hasHistory) {
-    const { filter: { find }, counts, openId, query, changed } = this.#page;
+    const { filter: { find }, counts, watch, openId, query, changed } = this.#page;
     if (!this.#objects || find !== this.#find) {
       this.#objects?.stop();
       [this.#find, this.#limit] = [find, STEP];
       this.#objects = new Poll(() => readObjects(find, this.#limit), OBJECTS_MS, changed, find ? TYPING_MS : 0);
     }
+    // The card of an object that has left the list needs its new verdict.
+    if (!find && this.#listed.some((id) => !listed.includes(id))) this.#objects.refresh();
+    this.#listed = listed;
     if (hasHistory) this.#archive ??= new Poll(readArchive, ARCHIVE_MS, changed);
     const { value, error } = this.#objects;
     if (value !== this.#drawn[0]) this.#histories?.refresh();
@@ -139,7 +146,9 @@ export class Overview {
     if (inputs.every((one, i) => one === this.#drawn[i])) return;
     this.#drawn = inputs;
 
-    const states = value?.objects.filter((state) => !listed.includes(state.object_id)) ?? [];
+    const unlisted = value?.objects.filter((state) => !listed.includes(state.object_id)) ?? [];
+    // The list has all objects with a watched verdict. So an unlisted state with such a verdict is outdated.
+    const states = unlisted.filter((state) => find || !watch.known.includes(state.verdict));
     const showMore = () => {
       this.#limit += STEP;
       this.refresh();
@@ -149,7 +158,7 @@ export class Overview {
     const legend = [["normal", "no incident"], ["warning", "warning"], ["critical", "critical"], ["blank", "no data"]];
     fill(this.#element, [
       h("div", { class: "title", hidden: !states.length },
-        h("h2", {}, find ? (listed.length ? "Other matches" : "Matches") : `The last ${DAYS} days`),
+        h("h2", {}, find ? (listed.length ? "Other matches" : "Matches") : `${listed.length ? "Other objects: votes" : "Votes"} and the last ${DAYS} days`),
         hasHistory && h("p", { class: "legend" }, legend.map(([look, text]) => h("span", {}, h("i", { class: `key ${look}` }), text)))),
       h("p", { class: "failed" }, caveats.filter(Boolean).join(" ")),
       h("ul", { class: "cards" }, this.#cards(states)),
@@ -188,15 +197,17 @@ export class Overview {
       const isPartial = Boolean(cutMs) || gaps.some(([, untilMs]) => untilMs > bounds[0]);
       const [whole] = days(own, [bounds[0], bounds[DAYS]], known, nowMs);
       const orders = [override && "overridden", override && silence && ", ", silence && ["silenced until ", time(silence.expires_at_ms, "minute")]];
+      const dissent = outvoted(state, summary.severities);
       return h("li", { "data-key": id, class: id === openId && "open" },
         h("p", {},
           h("a", { href: objectLink(id, query()), title: idText(id) }, h("bdi", { dir: "ltr", translate: "no" }, idText(id))),
           badge(shade(verdict, severity), words(verdict))),
+        ballot(chipsOf(state.votes, summary.severities)),
         this.#archive && h("div", { class: "days" }, days(own, bounds, known, nowMs, gaps).map(bar)),
         h("p", { class: "quiet" },
           h("span", {}, whole.look !== "blank" && (!isPartial || whole.incidents > 0) && [isPartial && "at least ", total(whole.incidents, whole.alarmMs)]),
           override || silence ? h("b", {}, orders) : h("span", {}, `${words(verdict)} for ${ago(verdictSinceMs(state))}`)),
-        h("p", { class: "quiet" }, lastHeard(state.votes)));
+        dissent ? h("p", { class: "outvoted" }, h("span", { title: dissent }, dissent)) : h("p", { class: "quiet" }, lastHeard(state.votes)));
     });
   }
 }

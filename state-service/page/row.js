@@ -3,6 +3,7 @@
 import { attempts, perform } from "./acts.js";
 import { ago, amount, badge, clock, count, h, idText, isInMaintenance, number, objectLink, shade, svg, time, words } from "./show.js";
 import { sumOfCurves, trend } from "./storm.js";
+import { ballot } from "./votes.js";
 
 /** An object is marked as new for this time. */
 const NEW_MS = 60_000;
@@ -87,12 +88,12 @@ export function objectRow(row, { isSelected, isOpen, query }) {
     h("td", { class: "pick" }, h("input", { type: "checkbox", "aria-label": `Select ${id}`, checked: isSelected, tabindex: "-1" })),
     h("td", { class: "name" },
       h("span", { title: said }, badge(row.isOver ? "NORMAL" : isInMaintenance(row) ? "ROUTINE" : severity(row)), h("span", { class: "unseen" }, said, " ")), name,
-      h("span", { class: "brief" }, brief)),
+      h("span", { class: "brief" }, ballot(row.chips), brief)),
     h("td", { class: "rate" }, rate(row)),
     h("td", { class: "curve" }, curve(row.curve)),
     h("td", { class: "kind", translate: "no" }, row.kind),
     h("td", { class: "since" }, row.isOver ? "over" : end ?? [h("b", {}, ago(row.since)), " ", time(row.since)]),
-    h("td", { class: "agents" }, agents(row)),
+    h("td", { class: "agents" }, h("div", {}, h("span", { class: "share" }, agents(row)), ballot(row.chips))),
     h("td", { class: "taken" }, row.isOver ? null : taken(row)),
   );
 }
@@ -116,7 +117,7 @@ export function groupRow(group, { selected, toggle }) {
       h("a", { href: "#", role: "button", "aria-expanded": String(isOpen), title: name, onclick },
         h("span", { class: "sign", "aria-hidden": "true" }, "›"), h("bdi", { translate: group.condition === "alarm" && "no" }, name)),
       h("span", { class: "number" }, number(objects)), more > 0 && h("span", { class: "tag" }, `show ${number(more)} more`),
-      h("span", { class: "brief" }, [all, `${number(taken)} taken`].filter(Boolean).join(" · "))),
+      h("span", { class: "brief" }, [all, `${number(taken)} acknowledged`].filter(Boolean).join(" · "))),
     h("td", { class: "rate" }, all),
     h("td", { class: "curve" }, curve(sumOfCurves(members))),
     h("td", { class: "kind" }),
@@ -124,6 +125,6 @@ export function groupRow(group, { selected, toggle }) {
     h("td", { class: "agents" }),
     h("td", { class: "taken" },
       free.length > 0 && button(`Acknowledge ${number(free.length)}`, name, () => perform(free, "acknowledge")),
-      taken > 0 && h("span", { class: "tag" }, `${number(taken)} taken`)),
+      taken > 0 && h("span", { class: "tag", title: `${number(taken)} acknowledged` }, `✓ ${number(taken)}`)),
   );
 }

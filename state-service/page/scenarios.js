@@ -27,12 +27,12 @@ const MAX_ALARMS = 100;
 
 /**
  * Converts the answer of GET /v1/summary.
- * @param {{scenario: string, verdicts: {verdict: string, severity: ?string, routine?: boolean, objects: number}[],
+ * @param {{scenario: string, question?: string, verdicts: {verdict: string, severity: ?string, routine?: boolean, objects: number}[],
  *   late?: object[], idle?: number, behind_ms?: number}} body
  */
-export function summaryOf({ scenario, verdicts, late = [], idle = 0, behind_ms }) {
+export function summaryOf({ scenario, question, verdicts, late = [], idle = 0, behind_ms }) {
   return {
-    scenario, late, idle, behindMs: behind_ms,
+    scenario, question, late, idle, behindMs: behind_ms,
     objects: Object.fromEntries(verdicts.map((one) => [one.verdict, one.objects])),
     severities: Object.fromEntries(verdicts.map((one) => [one.verdict, one.severity])),
     routine: verdicts.filter((one) => one.routine).map(({ verdict }) => verdict),
@@ -78,6 +78,8 @@ export class Installation {
   all = [{ name: "", url: "", current: true }];
   /** Has the service said which scenarios there are? */
   isListed = false;
+  /** The links of `--page-link`. @type {{name: string, url: string}[]} */
+  links = [];
   #poll;
   /** @type {(value?: unknown) => void} */
   #endWait = () => {};
@@ -131,9 +133,10 @@ export class Installation {
   }
 
   async #list() {
-    /** An instance of an earlier release has no such route. @type {Scenario[]} */
-    const listed = await ask("v1/scenarios", { signal: AbortSignal.timeout(TIMEOUT_MS) })
-      .then(({ body }) => body.scenarios, (error) => (error.status === 404 ? [] : Promise.reject(error)));
+    /** An instance of an earlier release has no such route. @type {{scenarios?: Scenario[], links?: Installation["links"]}} */
+    const { scenarios: listed = [], links = [] } = await ask("v1/scenarios", { signal: AbortSignal.timeout(TIMEOUT_MS) })
+      .then(({ body }) => body, (error) => (error.status === 404 ? {} : Promise.reject(error)));
+    this.links = links;
     if (!listed.some((one) => one.current)) listed.unshift({ name: "", url: "", current: true });
     this.isListed = true;
     if (listed.map((one) => one.name).join() === this.all.map((one) => one.name).join()) return;

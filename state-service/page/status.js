@@ -40,6 +40,9 @@ function mailTrouble(notices) {
 /** Has a scenario no objects, although it should? Detectors that ban report only attackers, so there it is normal. */
 const isUnused = ({ counts, routine = [] }) => !routine.length && !Object.values(counts).some(Boolean);
 
+/** A standby needs a second instance. One that has stopped its heartbeats still counts. */
+export const expectsStandbys = (cluster) => cluster.wanted_standbys !== 0 && cluster.instances.length > 1;
+
 /** All reasons not to be calm, the worst first. */
 function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], agentsError, problems = [], unread }) {
   const found = [];
@@ -111,7 +114,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   const isStopped = problems.some((one) => one.reason === "partition_stopped");
   if (agentsError && !isStopped) add("unread", "warning", "Agents cannot be read", "The list of agents cannot be read", { detail: agentsError, link: "/agents" });
   const alone = cluster?.tasks.filter((task) => !task.standbys.length).length;
-  if (alone && cluster.wanted_standbys !== 0) {
+  if (alone && expectsStandbys(cluster)) {
     const detail = `No other instance has a copy of ${count(alone, "partition")}, so a takeover would be slow.`;
     add("standby", "warning", "No standby", "No standby", { detail, link: "/cluster" });
   }

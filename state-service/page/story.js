@@ -15,7 +15,7 @@ const STEPS = {
   PEAK: ({ rate, kind }) => ["peak: ", [rate != null && amount(rate), kind].filter(Boolean).join(" ")],
   PAUSED: ({ at_ms, until_ms }) => `a pause of ${duration(until_ms - at_ms)}`,
   AGENTS_SILENT: ({ at_ms, until_ms }) => (until_ms ? `the agents were silent for ${duration(until_ms - at_ms)}` : "the agents fell silent"),
-  TAKEN: ({ operator }) => [name(operator), " took it"],
+  TAKEN: ({ operator }) => [name(operator), " acknowledged it"],
   TOLD: ({ recipient, news }) => [name(recipient), ` was told: ${news}`],
   ENDED: () => "the alarm ended",
   OVER: () => "the incident was over",
@@ -93,7 +93,7 @@ export class IncidentView {
       h("p", { class: "verdict" }, badge(severity, h("b", {}, words(verdict))), ` for ${duration((end ?? clock.now()) - began_ms)}`, end === null ? " so far" : ", ended"),
       h("dl", { class: "facts" },
         agents.length > 0 && [h("dt", {}, "Reported by"), h("dd", { translate: "no" }, agents.join(", "))],
-        h("dt", {}, "Taken by"), h("dd", {}, taken ? [name(taken.operator), taken.note && [": ", h("bdi", {}, taken.note)]] : "nobody")),
+        h("dt", {}, "Acknowledged by"), h("dd", {}, taken ? [name(taken.operator), taken.note && [": ", h("bdi", {}, taken.note)]] : "nobody")),
       problem,
     ]);
     fill(this.#steps, [h("h2", {}, "What happened"), steps(story)]);

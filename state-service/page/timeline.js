@@ -16,7 +16,7 @@ const STEPS = [5, 10, 30, 60, 120, 300, 600, 1_800, 3_600, 7_200, 21_600, 43_200
 const GAP_MS = 180_000;
 /** From this number of objects on, the strongest third of the alarms is darker. Otherwise, a storm would be one red area. */
 const SHADED_FROM = 12;
-const LEGEND = { alarm: "alarm", strong: "strongest third", pause: "first votes, pause", unsure: "silent, tied, overruled", taken: "taken" };
+const LEGEND = { alarm: "alarm", strong: "strongest third", pause: "first votes, pause", unsure: "silent, tied, overruled", taken: "acknowledged" };
 
 /**
  * The parts of the line of an incident, as `[look, from, until]`. The looks are the keys of `LEGEND`. The first part lies
@@ -210,7 +210,7 @@ export class Timeline {
     this.#range.style.cssText = `left: ${Math.min(x, this.#pressedX - box.left)}px; width: ${Math.abs(event.clientX - this.#pressedX)}px`;
     if (!incident) return;
     const { object_id, began_ms, peak, taken } = incident;
-    const facts = [duration((endMs(incident) ?? clock.now()) - began_ms), peak?.rate != null && `peak ${amount(peak.rate)}`, taken && `taken by ${taken.operator ?? "somebody"}`];
+    const facts = [duration((endMs(incident) ?? clock.now()) - began_ms), peak?.rate != null && `peak ${amount(peak.rate)}`, taken && `acknowledged by ${taken.operator ?? "somebody"}`];
     fill(this.#tip, [h("b", { translate: "no" }, idText(object_id)), h("span", {}, time(began_ms, "second"), ", ", facts.filter(Boolean).join(", "))]);
     this.#tip.style.cssText = `top: ${y + 14}px; ${x > box.width / 2 ? `right: ${box.width - x}px` : `left: ${x}px`}`;
   }

@@ -1,6 +1,7 @@
 // Follows GET /v1/watch: holds a row for each object with a watched verdict, and knows whether the page is live.
 
 import { agreeing, api, clock, looks } from "./show.js";
+import { chipsOf } from "./votes.js";
 
 /** Without news for this time, the page is not live. The service sends news every 2 s. */
 const SILENCE_MS = 4_800;
@@ -33,8 +34,8 @@ async function statusOf(url) {
 const CONDITIONS = { AGENTS_SILENT: "silent", FADING: "silent", AGENTS_TIED: "tied", SET_TO_NORMAL: "overruled" };
 
 /**
- * What the list shows of a state. A storm can have many objects, so their votes are not kept. `overruled` is the alarm
- * that an override hides, if that is known.
+ * What the list shows of a state. A storm can have many objects, so a row keeps only a few `chips` of the votes.
+ * `overruled` is the alarm that an override hides, if that is known.
  *
  * `condition` says why the object needs attention: `alarm`, or one of `CONDITIONS`. `alarm` is the verdict in question.
  */
@@ -59,6 +60,7 @@ export function row(state, severities, overruled) {
     dissenting: state.votes.filter((vote) => vote.verdict === alarm).length,
     agreeing: agreeing(state),
     votes: state.votes.length,
+    chips: chipsOf(state.votes, severities),
     override: state.override,
     acknowledgement: state.acknowledgement,
     silence: state.silence,

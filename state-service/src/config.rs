@@ -251,6 +251,16 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Page"
     )]
     pub(crate) installed_scenarios: Vec<String>,
+    /// Link at the top of the page, such as Mails=http://127.0.0.1:8025; repeatable
+    #[arg(
+        long = "page-link",
+        env = "PAGE_LINKS",
+        value_name = "NAME=URL",
+        value_delimiter = ',',
+        value_parser = PageLink::parse,
+        help_heading = "Page"
+    )]
+    pub(crate) page_links: Vec<PageLink>,
     /// Header in which a proxy names the address of its client, such as X-Forwarded-For; the address is only shown, and grants
     /// nothing
     #[arg(
@@ -260,6 +270,30 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Page"
     )]
     pub(crate) address_header: Option<axum::http::HeaderName>,
+}
+
+/// A link from the page to another one.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct PageLink {
+    name: String,
+    url: String,
+}
+
+impl PageLink {
+    /// Accepts only HTTP and HTTPS, because a link with another scheme could run a script.
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        const EXPECTED: &str = "write a name, = and a URL that begins with http:// or https://";
+        let (name, url) = text.split_once('=').ok_or(EXPECTED)?;
+        let name = name.trim();
+        let url = reqwest::Url::parse(url).map_err(|_| EXPECTED)?;
+        if name.is_empty() || !matches!(url.scheme(), "http" | "https") {
+            return Err(EXPECTED);
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            url: url.into(),
+        })
+    }
 }
 
 impl<S: Scenario> Validate for ProgramSettings<S> {

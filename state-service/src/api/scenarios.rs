@@ -1,15 +1,19 @@
-//! Tells the page which scenarios are behind the same proxy.
+//! Tells the page which scenarios are behind the same proxy, and which other pages it links to.
 
 use axum::Json;
 use engine::scenario::general::Scenario;
 use serde::{Deserialize, Serialize};
 
 use super::extract::App;
+use crate::config::PageLink;
 
 /// The scenarios of an installation, in the order of `--installed-scenarios`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct InstalledScenarios {
     scenarios: Vec<InstalledScenario>,
+    /// The links of `--page-link`.
+    #[serde(default)]
+    links: Vec<PageLink>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -23,7 +27,7 @@ struct InstalledScenario {
 }
 
 impl InstalledScenarios {
-    pub(crate) fn new(names: &[String], own: &str) -> Self {
+    pub(crate) fn new(names: &[String], own: &str, links: &[PageLink]) -> Self {
         let scenario = |name: &String| InstalledScenario {
             name: name.clone(),
             url: format!("/scenarios/{name}/"),
@@ -31,6 +35,7 @@ impl InstalledScenarios {
         };
         Self {
             scenarios: names.iter().map(scenario).collect(),
+            links: links.to_vec(),
         }
     }
 }

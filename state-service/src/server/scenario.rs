@@ -25,7 +25,7 @@ use crate::{
     agents::{AgentService, checkpoint, keys::KeyFiles, monitor, senders::SenderLog},
     api::{context::ScenarioApp, routes, scenarios::InstalledScenarios},
     cluster::Cluster,
-    config::{Config, ProgramSettings},
+    config::{Config, PageLink, ProgramSettings},
     incidents::{
         IncidentService,
         archive::IncidentArchive,
@@ -46,6 +46,7 @@ pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::
     let settings = ProgramSettings {
         config,
         installed_scenarios: Vec::new(),
+        page_links: Vec::new(),
         sites: Vec::new(),
         address_header: None,
     };
@@ -153,6 +154,7 @@ async fn prepare<S: Scenario>(
         layout,
         Arc::clone(&host.senders),
         &settings.installed_scenarios,
+        &settings.page_links,
     )?;
     tasks.spawn(monitor::run(Arc::clone(&app.agents)));
     tasks.spawn(checkpoint::run(
@@ -244,6 +246,7 @@ impl<S: Scenario> ScenarioParts<'_, S> {
         layout: TopicLayout,
         senders: Arc<SenderLog>,
         installed_scenarios: &[String],
+        page_links: &[PageLink],
     ) -> anyhow::Result<ScenarioApp<S>> {
         let (config, schemas) = (self.config, self.schemas);
         let names = TopicNames::of(config.application_id());
@@ -302,7 +305,11 @@ impl<S: Scenario> ScenarioParts<'_, S> {
             incidents: Arc::new(IncidentService { objects, archive }),
             feed: Arc::new(feed),
             notifier_urls: config.notifier_urls.clone(),
-            scenarios: InstalledScenarios::new(installed_scenarios, config.application_id()),
+            scenarios: InstalledScenarios::new(
+                installed_scenarios,
+                config.application_id(),
+                page_links,
+            ),
         })
     }
 }

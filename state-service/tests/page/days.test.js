@@ -30,11 +30,11 @@ const outage = (n, more) => incident(daysAgo(n), daysAgo(n) + 60_000, more);
 
 /** Shows the overview of one object for a minute. Returns its number of green days, and its text. */
 async function show(state) {
-  answers.set("GET /v1/objects", [200, { objects: [{ object_id: "a.example", verdict: "UP", version: 1, since_ms: 1, ...state }] }]);
+  answers.set("GET /v1/objects", [200, { objects: [{ object_id: "a.example", verdict: "UP", version: 1, since_ms: 1, votes: [], ...state }] }]);
   const element = new Node();
   const changed = () => overview.render([], true);
   const overview = new Overview({ filter: { find: "" }, counts: {}, summary: { severities: { UP: "NORMAL", DOWN: "CRITICAL" } },
-    incidents: { between: () => [] }, query: () => "", changed }, element);
+    incidents: { between: () => [] }, watch: { known: ["DOWN"] }, query: () => "", changed }, element);
   changed();
   await pass(60_000);
   const all = (node) => [node, ...node.childNodes.flatMap(all)];
@@ -93,4 +93,10 @@ test("without its history, an object is green only since its last change", async
   const { green, text } = await show({ version: 5, since_ms: daysAgo(2) });
   assert.equal(green, 3);
   assert.match(text, /Cannot read the last days: restoring/);
+});
+
+test("an outdated alarm gets no card, because the list has all present ones", async () => {
+  answers.set("GET /v1/incidents", [200, { incidents: [] }]);
+  assert.match((await show({})).text, /a\.example/);
+  assert.doesNotMatch((await show({ verdict: "DOWN" })).text, /a\.example/);
 });

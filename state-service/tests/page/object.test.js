@@ -9,7 +9,7 @@ import { Story, steps } from "../../page/story.js";
 test("the outlook counts the present agents, or else further ones", () => {
   const votes = Array.from({ length: 7 }, (_, n) => ({ verdict: n ? "UNDER_ATTACK" : "CLEAR", weight: 1 }));
   const said = (needed) => outlook({ verdict: "UNDER_ATTACK", severity: "CRITICAL", votes }, needed, { CLEAR: "NORMAL" });
-  assert.deepEqual(said({ votes: { CLEAR: 6, UNDER_ATTACK: 0 }, agents: { CLEAR: 4 } }), ["4 of 7 agents must say clear to end it. 1 does."]);
+  assert.deepEqual(said({ votes: { CLEAR: 6, UNDER_ATTACK: 0 }, agents: { CLEAR: 4 } }), ["4 of 7 agents must say clear to end it."]);
   assert.deepEqual(said({ votes: { CLEAR: 6 } }), ["6 more agents must say clear to end it."]);
   assert.deepEqual(said({ votes: { CLEAR: null }, agents: { CLEAR: null } }), []);
 });
@@ -55,4 +55,12 @@ test("a kept verdict is not shown as the result of the votes", () => {
   const state = { verdict: "UNDETERMINED", basis: "TIE", votes: [], kept_until_ms: null };
   assert.equal(explanation(state), "The votes are tied.");
   assert.match(explanation({ ...state, kept_until_ms: clock.now() + 170_000 }), /^The verdict is kept after an outage.* 2 min left/);
+});
+
+test("the explanation says the count once, in the scenario's words if it has some", () => {
+  const state = { verdict: "DOWN", basis: "VOTES", votes: [{ verdict: "DOWN" }, { verdict: "DOWN" }] };
+  const why = "2 votes for DOWN, 2 needed";
+  assert.equal(explanation(state), "2 of 2 agents say so.");
+  assert.equal(explanation({ ...state, why }), `${why}.`);
+  assert.equal(explanation({ ...state, why, basis: "OVERRIDE" }), `An operator decides, not the votes: ${why}.`);
 });

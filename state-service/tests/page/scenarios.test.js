@@ -8,7 +8,7 @@ import { status } from "../../page/status.js";
 
 const CALM = { severities: { UP: "NORMAL", SLOW: "WARNING", DOWN: "CRITICAL" }, counts: { UP: 9 }, rows: [], isComplete: true };
 const other = (name, facts, error) => ({ name, url: `/${name}/`, facts: facts && { ...CALM, ...facts }, error });
-const ALONE = { cluster: { tasks: [{ standbys: [] }] } };
+const ALONE = { cluster: { instances: [{}, {}], tasks: [{ standbys: [] }] } };
 
 test("the headline has the worst reason of all scenarios, and is not calm while one is unknown", () => {
   for (const [facts, headline, reasons] of [

@@ -22,7 +22,7 @@ test("the worst reason decides the icon and the title", () => {
     [{}, "calm", "site-attack"],
     [{ notices: { waiting: 3, is_retrying: false, problems: [] } }, "calm", "site-attack"],
     [{ counts: { CLEAR: 9, UNDETERMINED: 1 } }, "warning", "1 object without a verdict"],
-    [{ cluster: { tasks: [{ standbys: [] }] } }, "warning", "No standby"],
+    [{ cluster: { instances: [{}, {}], tasks: [{ standbys: [] }] } }, "warning", "No standby"],
     [{ unread: "an earlier release is running" }, "warning", "Incidents cannot be read"],
     [{ notices: { waiting: 3, problems: [] } }, "warning", "Mails cannot be sent"],
     [{ notices: { failed: "no notifier is active" } }, "warning", "Mails cannot be sent"],
@@ -95,7 +95,7 @@ test("a silenced alarm is maintenance, and hides nothing else", () => {
   }
 });
 
-test("a standby is missed only if one is wanted", () => {
-  const icons = [0, 1].map((wanted) => status({ ...CALM, cluster: { wanted_standbys: wanted, tasks: [{ standbys: [] }] } }).icon);
-  assert.deepEqual(icons, ["calm", "warning"]);
+test("a standby is missed only if one is wanted, and there is a second instance", () => {
+  const icon = (wanted, instances) => status({ ...CALM, cluster: { wanted_standbys: wanted, instances, tasks: [{ standbys: [] }] } }).icon;
+  assert.deepEqual([icon(0, [{}, {}]), icon(1, [{}]), icon(1, [{}, { present: false }])], ["calm", "calm", "warning"]);
 });

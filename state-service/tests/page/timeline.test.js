@@ -65,9 +65,9 @@ test("a wrong time span in the address means the last 12 hours", () => {
 test("the report has one line for each incident", () => {
   const one = incident({ began_ms: 0, ended_ms: 500_000, peak: { rate: 11_537, kind: "http\nflood" }, pause_count: 2, taken: { operator: "ann", at_ms: 95_000 } });
   assert.equal(report([one], 0, 3_600_000), `\
-1970-01-01 00:00:00 to 1970-01-01 01:00:00 UTC: 1 incident on 1 object, all ended, the longest 8 min, 1 taken, half of them within 1 min
+1970-01-01 00:00:00 to 1970-01-01 01:00:00 UTC: 1 incident on 1 object, all ended, the longest 8 min, 1 acknowledged, half of them within 1 min
 
-- shop: under attack from 1970-01-01 00:00:00, for 8 min, peak 11,537/s http flood, 2 pauses, taken by ann after 1 min
+- shop: under attack from 1970-01-01 00:00:00, for 8 min, peak 11,537/s http flood, 2 pauses, acknowledged by ann after 1 min
 `);
 });
 

@@ -105,6 +105,7 @@ impl TestApp {
         let ProgramSettings {
             config,
             installed_scenarios,
+            page_links,
             ..
         } = ProgramSettings::<SiteAttack>::parse_from(usual.iter().chain(flags));
         let listeners = [listen().await, listen().await];
@@ -138,6 +139,7 @@ impl TestApp {
                     layout,
                     Arc::clone(&senders),
                     &installed_scenarios,
+                    &page_links,
                 )
                 .unwrap();
             let stage = ServiceStage::Running(cluster, Arc::new(app));

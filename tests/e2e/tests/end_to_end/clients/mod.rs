@@ -152,7 +152,7 @@ async fn the_page_is_live_behind_caddy_and_nginx() -> Result<()> {
                 shows(
                     browser,
                     "#headline",
-                    &format!("{attacked} of {attacked} taken"),
+                    &format!("{attacked} of {attacked} acknowledged"),
                 )
                 .await?;
                 browser.point("#toast button", true).await?;

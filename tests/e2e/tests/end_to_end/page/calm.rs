@@ -68,7 +68,15 @@ async fn the_page_is_not_calm_when_nothing_is() -> Result<()> {
         says("warning", "Nobody reports", "Nobody reports").await?;
 
         vote("shop.example", Clear, 60_000).await?;
-        says("warning", "No standby", "No standby").await?;
+        says("calm", "site-attack", "All is calm").await?;
+        shows(browser, "#headline", "Is this site under attack?").await?;
+
+        // One agent is wrong, and the page shows that the others outvote it.
+        let wrong = report("shop.example", "waf-3", UnderAttack, 1);
+        topics.report(&wrong).await?;
+        shows(browser, ".cards .ballot .critical", "waf-3").await?;
+        shows(browser, ".cards", "only 1 of 3 says under attack").await?;
+        says("calm", "site-attack", "All is calm").await?;
 
         notices.send(mails(&["smtp: connection refused"]))?;
         says("warning", "Mails cannot be sent", "Mails cannot be sent").await?;

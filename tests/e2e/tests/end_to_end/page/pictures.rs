@@ -209,3 +209,31 @@ async fn picture_of_agents() -> Result<()> {
     })
     .await
 }
+
+/// The agents and the links are like those in `compose.yaml`.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "makes the picture in README.md: run make pictures"]
+async fn picture_of_the_demo() -> Result<()> {
+    const LINKS: &str = "site-attack=http://127.0.0.1:8080,site-down=http://127.0.0.1:8183,Mails=http://127.0.0.1:8025";
+    const BLOG: &str = "simulate --rate=2 --object=blog.example.com --attacked=0 --alarming=1";
+    const OTHERS: &str = "simulate --rate=10 --attack=shop.example.com@3s --ramp-up=2s --attacked=0 \
+        --object=docs.example.com --object=login.example.com --object=news.example.com --object=pay.example.com";
+    let flags = [("page-link", LINKS), ("freshness", "60s")];
+    run_page_test("picture-demo", &flags, async |app, _, browser| {
+        let desk = json!({"width": 1440, "height": 800, "deviceScaleFactor": 1, "mobile": false});
+        emulate(browser, "Emulation.setDeviceMetricsOverride", desk).await?;
+        let blog = app.agents("blog", &Vec::from_iter(BLOG.split(' ')))?;
+        let others = app.agents("others", &Vec::from_iter(OTHERS.split(' ')))?;
+        shows(browser, "#rows", "5 of 5").await?;
+        shows(browser, ".cards", "only 1 of 5").await?;
+        // The trend needs some time.
+        shows(browser, "#rows td.since", "20 s").await?;
+        picture(browser, "demo").await?;
+        let phone = json!({"width": 390, "height": 844, "deviceScaleFactor": 2, "mobile": true});
+        emulate(browser, "Emulation.setDeviceMetricsOverride", phone).await?;
+        picture(browser, "demo-phone").await?;
+        blog.stop().await?;
+        others.stop().await.map(drop)
+    })
+    .await
+}

@@ -107,7 +107,7 @@ async fn a_storm_among_100_000_objects_is_acknowledged_with_one_click() -> Resul
             .await?;
         browser.point("#headline", false).await?;
         go_to(browser, "#/").await?;
-        shows(browser, "#headline", "0 of 200 taken").await?;
+        shows(browser, "#headline", "0 of 200 acknowledged").await?;
         shows(browser, ".group", "show 196 more").await?;
         browser.point(".group a", true).await?;
         shows(browser, "#rows tr:nth-child(201)", "shop-").await?;
@@ -234,7 +234,7 @@ async fn an_hour_of_storm_is_measured() -> Result<()> {
             browser.go("about:blank").await?;
             emulate(browser, "Network.clearBrowserCache", json!({})).await?;
             browser.go(api.url()).await?;
-            shows(browser, "#headline", "0 of 1,000 taken").await?;
+            shows(browser, "#headline", "0 of 1,000 acknowledged").await?;
             let ms = browser
                 .run("return Math.round(window.firstRowMs)", json!([]))
                 .await?;
@@ -280,7 +280,7 @@ async fn an_hour_of_storm_is_measured() -> Result<()> {
 /// Attacks nine more sites during a storm of 1,000. Returns the sorted times from each report to the frame that counts it.
 async fn times_until_shown(app: &Application, browser: &Browser) -> Result<Vec<i64>> {
     let watch = "window.shownMs = {}; const look = () => { \
-        shownMs[document.getElementById('headline').textContent.match(/of 1,00(\\d) taken/)?.[1]] ??= Date.now(); \
+        shownMs[document.getElementById('headline').textContent.match(/of 1,00(\\d) acknowledged/)?.[1]] ??= Date.now(); \
         requestAnimationFrame(look) }; look()";
     browser.run(watch, json!([])).await?;
     let (topics, mut times) = (app.topics()?, Vec::new());
