@@ -57,14 +57,15 @@ COPY deploy/installer deploy/installer
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     cargo build --locked --profile first-look -p installer && mv target/first-look/installer / && rm -r target
 
-# Passes connections on to whatever `state-service` resolves to.
+# The demo's one address for all instances. It also prints the attacks.
 FROM debian:bookworm-slim AS api
 RUN apt-get update \
- && apt-get install -y --no-install-recommends socat \
+ && apt-get install -y --no-install-recommends curl jq socat \
  && rm -rf /var/lib/apt/lists/*
+COPY --chmod=755 deploy/images/start-api.sh /usr/local/bin/start-api
 USER 65534
 EXPOSE 8080
-CMD ["sh", "-c", "echo Open http://127.0.0.1:${API_PORT:-8080} && exec socat TCP-LISTEN:8080,fork,reuseaddr TCP:state-service:8080"]
+CMD ["start-api"]
 
 # The proxy of deploy/compose. It has the programs' user, to read what their set-up writes.
 FROM debian:bookworm-slim AS proxy

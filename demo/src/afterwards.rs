@@ -55,7 +55,7 @@ pub(crate) async fn invite(app: &Application, cast: &Cast, narrator: &Narrator) 
             ),
         ),
         (
-            "take it over: no more reminders",
+            "acknowledge it: no more reminders",
             format!(
                 "curl -s -X PUT '{b}/v1/objects/{BLOG}/acknowledgement?wait=5s' \
                  -H 'content-type: application/json' -d '{{\"operator\":\"me\"}}'"

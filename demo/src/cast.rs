@@ -12,13 +12,9 @@ use e2e::{Agents, Application, Service};
 pub(crate) const SHOP: &str = "shop.example.com";
 /// A site that is never attacked. An operator overrides its state.
 pub(crate) const BLOG: &str = "blog.example.com";
-pub(crate) const SITES: [&str; 5] = [
-    SHOP,
-    BLOG,
-    "api.example.com",
-    "docs.example.com",
-    "news.example.com",
-];
+/// A site that is never attacked, although one agent says so.
+pub(crate) const NEWS: &str = "news.example.com";
+pub(crate) const SITES: [&str; 5] = [SHOP, BLOG, "api.example.com", "docs.example.com", NEWS];
 /// Number of simulated agents. Three equal votes are enough for a verdict (`quorum`).
 pub(crate) const AGENTS: usize = 5;
 
@@ -37,6 +33,8 @@ pub(crate) struct Cast {
     instances: Vec<Service>,
     notifier: Option<Service>,
     agents: Option<Agents>,
+    /// The same agents, as they report on [`NEWS`].
+    agents_of_news: Option<Agents>,
     phases: usize,
 }
 
@@ -51,6 +49,7 @@ impl Cast {
             instances: Vec::new(),
             notifier: None,
             agents: None,
+            agents_of_news: None,
             phases: 0,
         })
     }
@@ -85,7 +84,7 @@ impl Cast {
         let mut line = vec!["simulate", "--agents", &count, "--rate", "50"];
         // Turn off random attacks.
         line.extend(["--attacked", "0", "--ramp-up", "1s"]);
-        for site in SITES {
+        for site in SITES.into_iter().filter(|site| *site != NEWS) {
             line.extend(["--object", site]);
         }
         if let Some(site) = attacked {
@@ -94,6 +93,16 @@ impl Cast {
         self.phases += 1;
         let name = format!("agents-{}", self.phases);
         self.agents = Some(app.agents(&name, &line)?);
+        Ok(())
+    }
+
+    /// Starts the reports on [`NEWS`], in which one agent is wrong.
+    pub(crate) fn one_agent_errs(&mut self, app: &Application) -> Result<()> {
+        let command = format!(
+            "simulate --agents {AGENTS} --rate 5 --attacked 0 --alarming 1 --object {NEWS}"
+        );
+        let arguments: Vec<&str> = command.split(' ').collect();
+        self.agents_of_news = Some(app.agents("agents-of-news", &arguments)?);
         Ok(())
     }
 
@@ -125,7 +134,7 @@ impl Cast {
     /// Sends SIGTERM to each program that is still running, and waits until it has ended. Fails if an exit code is not
     /// 0.
     pub(crate) async fn stop(mut self) -> Result<()> {
-        if let Some(agents) = self.agents.take() {
+        for agents in self.agents.into_iter().chain(self.agents_of_news) {
             agents.stop().await?;
         }
         for service in self.instances.iter_mut().chain(&mut self.notifier) {

@@ -23,7 +23,7 @@ use narrator::Narrator;
 /// Show the whole system on this machine, from the reports of agents to the mail
 ///
 /// Starts Apache Kafka, a schema registry, a mail server that keeps all mails, two state services, a notifier and agents. The
-/// first run downloads the servers. Then the demo plays a story and checks each step: a site comes under attack, the vote
+/// first run downloads the servers. Then the demo plays a story and checks each step: one agent is wrong, and is outvoted; a site comes under attack, the vote
 /// changes, and a mail arrives; any instance answers for any site; an operator overrides the vote; the owner of the site is
 /// killed, and the other instance continues with the same state; the attack ends, and a second mail arrives. Afterwards,
 /// everything keeps running until Ctrl-C, with commands to try.

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use common::schema::{Basis, State, UNDETERMINED};
 use test_servers::mail::Message;
 
-use crate::cast::{AGENTS, BLOG, Cast, SHOP, SITES};
+use crate::cast::{AGENTS, BLOG, Cast, NEWS, SHOP, SITES};
 use crate::narrator::{Narrator, seconds};
 use crate::takeover;
 use e2e::api::{Api, Set};
@@ -37,6 +37,7 @@ pub(crate) async fn tell(
         ));
     }
     reports_flow(app, cast, narrator).await?;
+    one_agent_is_outvoted(cast, narrator).await?;
     the_attack(app, cast, narrator).await?;
     mail(cast, narrator, "The mail arrives", UNDER_ATTACK).await?;
     any_instance(cast, narrator).await?;
@@ -51,6 +52,7 @@ pub(crate) async fn tell(
 async fn reports_flow(app: &Application, cast: &mut Cast, narrator: &mut Narrator) -> Result<()> {
     narrator.chapter(&format!("{AGENTS} agents report on {} sites", SITES.len()));
     cast.agents_see(app, None).await?;
+    cast.one_agent_errs(app)?;
     let apis = cast.apis().await?;
     let both = narrator.step(
         "both instances process reports",
@@ -83,6 +85,20 @@ async fn counts(apis: &[Api; 2]) -> Result<[f64; 2]> {
         anyhow::Ok(metrics.sum("records_processed_total", &[]))
     };
     Ok([processed(&apis[0]).await?, processed(&apis[1]).await?])
+}
+
+async fn one_agent_is_outvoted(cast: &Cast, narrator: &mut Narrator) -> Result<()> {
+    narrator.chapter(&format!("One agent is wrong about {NEWS}"));
+    let [api, _] = cast.apis().await?;
+    let what = format!("it says {UNDER_ATTACK}, and the others outvote it");
+    let outvoted = until(&what, TIMEOUT, async || api.state(NEWS).await, is_outvoted);
+    let state = narrator.step(&what, outvoted).await?;
+    narrator.note(&votes(&state));
+    Ok(())
+}
+
+fn is_outvoted(state: &State) -> bool {
+    state.verdict == CLEAR && state.votes.iter().any(|vote| vote.verdict == UNDER_ATTACK)
 }
 
 async fn the_attack(app: &Application, cast: &mut Cast, narrator: &mut Narrator) -> Result<()> {
@@ -236,9 +252,12 @@ async fn nothing_else(app: &Application, cast: &Cast, narrator: &mut Narrator) -
         let about = |mail: &&Message| mail.subject().contains(SHOP);
         let subjects: Vec<_> = mails.iter().filter(about).map(Message::subject).collect();
         ensure!(subjects.len() == 2, "{subjects:#?}");
+        let is_needless = mails.iter().any(|mail| mail.subject().contains(NEWS));
+        ensure!(!is_needless, "the wrong agent has caused a mail");
         Ok(mails.len())
     };
-    let what = format!("the notifier is done: exactly two mails about {SHOP}");
+    let what =
+        format!("the notifier is done: exactly two mails about {SHOP}, and none about {NEWS}");
     let all = narrator.step(&what, mailed).await?;
     narrator.note(&format!(
         "{all} mails in all; the others are about the override on {BLOG}"

@@ -33,6 +33,25 @@ require compose 2.20.0
 require buildx 0.10.0
 if is_at_least "$(version_of compose)" 2.40.2; then require buildx 0.17.0 ", for this version of compose"; fi
 
+# Docker would notice a port that is in use only at the last step.
+require_free_ports() {
+  local config name host port
+  # If Compose cannot read .env, the installer says why.
+  config=$(docker compose config 2>/dev/null) || return 0
+  name=$(sed -n 's/^name: //p' <<<"$config")
+  while read -r host port; do
+    (: <"/dev/tcp/$host/$port") 2>/dev/null || continue
+    # The running installation may have the port itself.
+    docker ps --filter "label=com.docker.compose.project=$name" --format '{{.Ports}}' | grep -F ":$port->" >/dev/null ||
+      die "port $port is in use. Stop the program that has it, such as the demo, or choose another port with PUBLISH_AT and" \
+        "PUBLIC_URL in .env. Nothing was started or changed"
+  done < <(awk '
+    $1 == "-" { host = "127.0.0.1" }
+    { gsub(/["\047]/, "") }
+    $1 == "host_ip:" && $2 != "0.0.0.0" { host = $2 }
+    $1 == "published:" { print host, $2 }' <<<"$config")
+}
+
 if [ ! -e .env ]; then
   (
     umask 077
@@ -45,12 +64,14 @@ if [ ! -e .env ]; then
   exit 2
 fi
 
+# Compose would prefer variables of this shell to those in .env.
+unset BUILD_PROFILE INSTANCES PUBLISH_AT
+require_free_ports
+
 say "checking .env; the first time, this takes a few minutes"
 docker build --quiet --load --target installer --tag shared-state/installer ../.. >/dev/null
 names=$(docker run --rm --interactive --network none --volume "$PWD/config:/config:ro,z" shared-state/installer installer check <.env) ||
   die "nothing was started or changed"
-# Compose would prefer variables of this shell to those in .env.
-unset BUILD_PROFILE INSTANCES PUBLISH_AT
 for name in $names; do if [[ $name == *__* ]]; then unset "$name"; fi; done
 
 override=compose.override.yaml heading='# Written by up.sh from .env. Do not edit.' has_own_override=''

@@ -9,8 +9,8 @@ resources: [namespace.yaml, state-service.yaml, notifier.yaml]
 
 # docker build --build-arg PROFILE=release --target state-service .
 images:
-  - { name: state-service, newName: registry.example.com/shared-state/state-service, newTag: 0.6.0 }
-  - { name: notifier, newName: registry.example.com/shared-state/notifier, newTag: 0.6.0 }
+  - { name: state-service, newName: registry.example.com/shared-state/state-service, newTag: 0.7.0 }
+  - { name: notifier, newName: registry.example.com/shared-state/notifier, newTag: 0.7.0 }
 
 # A change of these settings replaces the pods, one after another. Passwords belong into a Secret with the name
 # shared-state, as variables such as KAFKA_SETTINGS and SMTP_PASSWORD.

@@ -20,6 +20,7 @@ services:
 
   my-scenario-agents:
     image: shared-state/agent-sim
+    pull_policy: never
     command: [agent-sim, simulate, --application-id=my-scenario, --agents=5, --objects=20, --rate=20]
     environment:
       KAFKA_BOOTSTRAP: kafka:19092

@@ -5,13 +5,14 @@ import itertools
 import os
 import random
 import shutil
+import socket
 import subprocess
 import threading
 import unittest
 
 from machine import NO_ANSWER, TOKENS, Machine, eventually, run
 
-LAST_RELEASE = "d8f33cf7"
+LAST_RELEASE = "db503ccd"
 QUICK_MAILS = {"NOTIFIER_GROUP_WAIT": "1s", "NOTIFIER_GROUP_INTERVAL": "2s"}
 ROUTES = "[[routes]]\nname = 'all'\nrecipients = ['{}@example.com']\n"
 
@@ -79,6 +80,16 @@ class Installation(unittest.TestCase):
         other.up("--restore", backup)
         self.assertEqual(other.verdicts(), verdicts)
         other.raise_alarm("docs.example")
+
+    def test_port_in_use(self):
+        machine = Machine(self)
+        with socket.create_server(("127.0.0.1", 0)) as other:
+            port = other.getsockname()[1]
+            for address in [f"127.0.0.1:{port}", f"0.0.0.0:{port}", port]:
+                machine.set(PUBLISH_AT=address)
+                said = machine.up(status=2)
+                self.assertIn(f"port {port} is in use", said)
+                self.assertNotIn("checking .env", said)
 
     def test_upgrade(self):
         machine = Machine(self, LAST_RELEASE, SCENARIO="site-down,site-attack", **QUICK_MAILS)
