@@ -19,10 +19,10 @@ setup-servers:
 check: setup ## Check format and lints of one crate, and run its tests: make check CRATE=notifier
 	@scripts/check.sh $(CRATE)
 
-test: ## Check format and lints, and test the rules and each guarantee of the manual, on real servers
+test: ## Check Rust's format and lints, run the unit tests, and test the guarantees on real Kafka
 	@scripts/test.sh
 
-test-operations: ## Test snapshots, services, the watchdog and the installation, on real servers
+test-operations: ## Run the other linters, and test the page, monitors, snapshots, services, the watchdog and the installation
 	@scripts/test.sh operations
 
 test-installation: ## Install in Docker, upgrade, fill the disk and cut the power; needs root (TESTS="-k upgrade" for a part)

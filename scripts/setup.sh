@@ -4,7 +4,8 @@
 #
 #   scripts/setup.sh                 for cargo and editors
 #   scripts/setup.sh servers         also downloads Kafka, a schema registry and Java, while this script and cargo go on
-#   scripts/setup.sh servers node    also for `make test`
+#   scripts/setup.sh servers runner  also for `make test`
+#   scripts/setup.sh node            also for the tests of the page
 #   scripts/setup.sh servers tests   also for `make test-all`
 #   scripts/setup.sh npm python      also what installs the linters of JavaScript and Python
 #   scripts/setup.sh packages-only   ends before Rust and the libraries
@@ -26,16 +27,17 @@ say() { printf 'setup: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
-servers='' node='' tests='' npm='' python='' packages_only='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
+servers='' runner='' node='' tests='' npm='' python='' packages_only='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
 for word in "$@"; do
   case $word in
     servers) servers=1 ;;
+    runner) runner=1 ;;
     node) node=1 ;;
-    tests) node=1 tests=1 python=1 ;;
+    tests) runner=1 node=1 tests=1 python=1 ;;
     npm) npm=1 ;;
     python) python=1 ;;
     packages-only) packages_only=1 ;;
-    *) die "usage: scripts/setup.sh [servers] [node] [tests] [npm] [python] [packages-only]" ;;
+    *) die "usage: scripts/setup.sh [servers] [runner] [node] [tests] [npm] [python] [packages-only]" ;;
   esac
 done
 
@@ -85,7 +87,7 @@ check() {
     have cmake || need "CMake (RocksDB)" cmake
     has_libclang || need "libclang (to read RocksDB's header)" libclang-dev
   fi
-  if [ -n "$node" ] && [ "$(uname -sm)" = "Linux x86_64" ]; then
+  if [ -n "$runner" ] && [ "$(uname -sm)" = "Linux x86_64" ]; then
     have zstd || have cargo-nextest || need "zstd (unpacks the test runner)" zstd
   fi
   required=${#missing[@]}

@@ -10,9 +10,9 @@ if [ "${BASH_VERSINFO[0]}" -lt 4 ]; then echo "this needs bash 4 or later; on ma
 
 scope=${1:-quick}
 case $scope in
-  quick) setup=(servers node npm python) ;;
-  operations) setup=(servers node) ;;
-  all) setup=(servers npm tests) ;;
+  quick) setup=(servers runner) ;;
+  operations) setup=(servers runner node npm python) ;;
+  all) setup=(servers runner npm tests) ;;
   *) echo "usage: scripts/test.sh [operations|all]" >&2 && exit 2 ;;
 esac
 
@@ -33,13 +33,17 @@ cores=$(getconf _NPROCESSORS_ONLN)
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 # Clippy compiles here, instead of rustc. With `cargo clippy`, all dependencies would be compiled a second time.
 export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
-# Let each stage select the whole workspace. Another selection has other features, and cargo would compile dependencies
-# again.
+# Let each stage select the same crates. Another selection has other features, and cargo would compile dependencies again.
 workspace=(--locked --workspace)
-# The program of each example contains a whole service. No test of `make test` starts one, so it only checks their code
-# (tests/e2e/tests/end_to_end/example_programs.rs).
-programs=(--bins)
-if [ "$scope" = quick ]; then programs=(--bin={state-service,notifier,agent-sim,demo,installer,test-servers,soak,bench}); fi
+targets=(--lib --bins --tests --benches)
+# `make test` leaves out these crates, which are not a part of the product. They turn on no feature that the others lack.
+later_crates=(bench soak 'release-*')
+if [ "$scope" = quick ]; then
+  workspace+=("${later_crates[@]/#/--exclude=}")
+  # The program of each example contains a whole service. No test of `make test` starts one, so it only checks their code
+  # (tests/e2e/tests/end_to_end/example_programs.rs).
+  targets=(--lib --bin={state-service,notifier,agent-sim,demo,installer,test-servers} --tests --test=end_to_end)
+fi
 export E2E_SKIP_BUILD=1
 
 # ---- Which tests a stage runs, as nextest filters. `make test-all` also runs all that these leave out.
@@ -47,17 +51,21 @@ export E2E_SKIP_BUILD=1
 # The manual names a test for each guarantee.
 mapfile -t named < <(sed -n '/^## What is guaranteed/,/^## How/p' docs/explanations/reliability.md | tr '`' '\n' | grep -x '[a-z_]*::[a-z0-9_:]*')
 named+=(
+  page::calm::the_page_is_not_calm_when_nothing_is
   page::units::a_latency_has_its_unit_and_a_verdict_its_reason
   bans::a_new_protected_network_leaves_the_list_and_a_route_gets_the_bans
-  tutorial::the_commands_of_the_tutorial_print_what_it_shows
-  tutorial::the_example_of_the_readme_prints_what_it_shows
+  tutorial::the_readme_and_then_the_tutorial_print_what_they_show
+  tutorial::the_rule_file_of_the_readme_is_enough_for_its_example
 )
-guarantees="$(printf 'test(=%s) | ' "${named[@]}")none()"
+guarantees="($(printf 'test(=%s) | ' "${named[@]}")none())"
+# These need a browser or Prometheus, so `make test-operations` runs them.
+with_other_tools='test(/^(page|recipes)::/)'
+of_later_crates="$(printf 'package(%s) | ' "${later_crates[@]}")none()"
 # A broker's policy needs a JDK, which only `make test-all` installs.
 operations='(test(/^(snapshots|services|watchdog|installation)::/) - test(::a_limit_of_partitions))'
 of_servers='package(faults) & test(/^tests::/) | package(test-servers) & (kind(test) | test(/^registry::/))'
-# The crates tests/*-release have copies of the example scenarios, whose property tests repeat those of the originals.
-repeated='package(*-release) & test(/_decides_in_random_histories$/)'
+# The crates in tests/releases have copies of the example scenarios, whose property tests repeat those of the originals.
+repeated='package(release-*) & test(/_decides_in_random_histories$/)'
 # The twin tests also run `verify` on random histories.
 repeated+=' | test(/verify::what_(checks_and_forgetting|a_majority|a_scenario_that_looks_at_the_time|mutes_and_withdrawals)_publish(es)?_is_right$/)'
 
@@ -70,13 +78,13 @@ end_to_end_tests() { # arguments: a filter, and further flags
   RUNNER=$target/debug/test-servers run_tests "$@" "${workspace[@]}" --test=end_to_end
 }
 
-test_guarantees() {
+test_guarantees() { # argument: a filter that selects some of them; by default all
   local known
   known=$(cargo test "${workspace[@]}" --test=end_to_end -- --list | sed -n 's/: test$//p')
   if printf '%s\n' "${named[@]}" | grep -vxF "$known"; then
     echo "docs/explanations/reliability.md or this script names the tests above, which do not exist" && return 1
   fi
-  end_to_end_tests "$guarantees"
+  end_to_end_tests "$guarantees & (${1:-all()})"
 }
 
 test_guarantees_on_older_kafka() {
@@ -100,7 +108,11 @@ test_guarantees_with_compiled_libraries() {
 
 test_fleets() { FLEET_SEEDS=100 unit_tests 'test(agents::tests::faulty)'; }
 
-check_notices() { scripts/notices.sh state-service notifier agent-sim | grep 'GNU LESSER GENERAL PUBLIC LICENSE'; }
+check_notices() {
+  scripts/notices.sh state-service notifier agent-sim >"$results/NOTICES"
+  grep 'We use RocksDB under Apache-2.0' "$results/NOTICES"
+  if grep -E 'GNU (LESSER )?GENERAL PUBLIC LICENSE|Mozilla Public License' "$results/NOTICES"; then return 1; fi
+}
 
 try_new_scenario() { # a scenario from the template must work unchanged, in this workspace and outside of it
   cp Cargo.lock "$target/Cargo.lock.before"
@@ -134,8 +146,8 @@ soak_beside_last_release() {
   limited "$target/debug/soak" --minutes 1 --beside "$program"
 }
 
-if [ "$scope" != operations ]; then
-  stage "format" cargo fmt --all --check
+if [ "$scope" != operations ]; then stage "format" cargo fmt --all --check; fi
+if [ "$scope" != quick ]; then
   stage_with "git-clone shellcheck" "lints of shell" scripts/lint/run.sh --only shell
   stage_with "git-clone node npm" "lints of JavaScript" scripts/lint/run.sh --only javascript
   stage_with "git-clone python3" "lints of Python" scripts/lint/run.sh --only python
@@ -143,16 +155,18 @@ if [ "$scope" != operations ]; then
   stage_with node "the modules of the page" limited node --test state-service/tests/page/*.test.js
   stage "the workspace without its code" try_skeleton
 fi
-required_stage "lints and build" cargo build "${workspace[@]}" --lib "${programs[@]}" --tests --benches --keep-going
+required_stage "lints and build" cargo build "${workspace[@]}" "${targets[@]}" --keep-going
 if [ "$scope" != operations ]; then
-  stage "unit, property and golden tests" unit_tests "not ($of_servers | $repeated)"
+  stage "unit, property and golden tests" unit_tests "not ($of_servers | $repeated | $of_later_crates)"
   stage "doc tests" limited cargo test "${workspace[@]}" --doc --no-fail-fast --quiet
-  stage "guarantees, page, list, README and tutorial, on real servers" test_guarantees
+  stage "guarantees, list, README and tutorial, on real servers" test_guarantees "not $with_other_tools"
 fi
 if [ "$scope" = quick ]; then exit 0; fi
-stage "snapshots, services, watchdog and installation, on real servers" end_to_end_tests "$operations"
+stage "unit tests of the bench, the soak and the programs of earlier releases" unit_tests "($of_later_crates) - ($repeated)"
+stage "page, monitors, snapshots, services, watchdog and installation, on real servers" \
+  end_to_end_tests "$guarantees & $with_other_tools | $operations"
 stage "the summary's own tests" limited scripts/test/stages.test.sh
-stage "the search for installed tools" scripts/test/unpack.test.sh
+stage "the search for tools, and their unpacking" scripts/test/unpack.test.sh
 if [ "$scope" = operations ]; then exit 0; fi
 
 stage_with promtool "alert rules" promtool test rules examples/monitoring/alerts.test.yml

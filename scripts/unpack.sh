@@ -5,7 +5,8 @@
 # and the missing dependencies are unpacked into the user's cache. Unlike an installation, this needs no root, and starts
 # no service. To get newer versions, delete shared-state/debian in the cache.
 #
-# If some programs cannot be provided, a second line names them, and the exit code is 1.
+# Each unpacked program is started once. If some programs cannot be provided or do not start, a second line names them, and the
+# exit code is 1.
 set -euo pipefail
 
 say() { printf 'unpack: %s\n' "$*" >&2; }
@@ -53,10 +54,40 @@ installed() { # prints the path of a program, which other systems may have under
 system=$({ dpkg-query --show --showformat '${Package} ' 'lib*' 2>/dev/null || true; cat "$0"; } | cksum)
 root=${XDG_CACHE_HOME:-$HOME/.cache}/shared-state/debian
 launchers=$root/usr/launchers
-mkdir -p "$launchers"
+mkdir -p "$launchers" "$root/usr/share"
 if command -v flock >/dev/null; then exec 9>"$root/lock" && flock 9; fi
 
+try_program() { # argument: an unpacked program
+  local run=(timeout --kill-after=5s 60s "$launchers/$1") profile status=0
+  case $1 in
+    chromium)
+      # Chromium prints its version also without its data files, so let it show a page.
+      profile=$(mktemp -d)
+      XDG_CONFIG_HOME=$profile "${run[@]}" --headless --no-sandbox --disable-gpu --disable-background-networking --disable-component-update \
+        --no-first-run --user-data-dir="$profile" --dump-dom about:blank || status=$?
+      rm -rf "$profile"
+      return $status
+      ;;
+    apache2 | nginx | saslpasswd2) "${run[@]}" -v ;;
+    caddy | cscli) "${run[@]}" version ;;
+    modsec-rules-check) "${run[@]}" ;;
+    # It has no harmless command that works without settings. Higher exit codes come from the loader, a signal or the time limit.
+    postfix) "${run[@]}" -c /nonexistent status || [ $? -lt 124 ] ;;
+    *) "${run[@]}" --version ;;
+  esac
+}
+
+wanted=("$@")
 finish() { # arguments: the programs that cannot be provided
+  local program output
+  for program in "${wanted[@]}"; do
+    grep -sqxF "# $system" "$launchers/$program" || continue
+    if ! output=$(try_program "$program" 2>&1 </dev/null 9>&-); then
+      say "$program does not start: $(tail -n 5 <<<"$output")"
+      rm "$launchers/$program"
+      set -- "$@" "$program"
+    fi
+  done
   echo "$launchers"
   if [ $# = 0 ]; then exit 0; fi
   echo "$*"
@@ -109,6 +140,19 @@ for program in "${missing[@]}"; do
   fi
 done
 if [ ${#available[@]} = 0 ]; then finish "${missing[@]}"; fi
+
+# A dependency on an exact version is a part of the same program, such as chromium-common. The program looks for those files
+# beside itself, so they are unpacked also if they are installed.
+print_with_parts() { # argument: a package
+  local part
+  echo "$1"
+  for part in $(apt-cache -c "$work/apt.conf" show --no-all-versions "$1" | sed -n 's/^Depends://p' | tr , '\n' |
+    sed -n 's/^ *\([^ |]*\) (= [^|]*$/\1/p'); do
+    print_with_parts "$part"
+  done
+}
+mapfile -t packages < <(for package in "${packages[@]}"; do print_with_parts "$package"; done | sort -u)
+
 say "downloading ${available[*]} to $root"
 download install --download-only --reinstall --no-install-recommends --yes "${packages[@]}"
 for package in "$work"/archives/*.deb; do dpkg-deb --extract "$package" "$root"; done

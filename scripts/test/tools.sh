@@ -2,24 +2,24 @@
 # Provides the tools of other projects that tests need, and notes those that this machine cannot get.
 
 # The commit whose state service runs beside today's.
-last_release=d8f33cf7
+last_release=db503ccd
 
 edges='^bans::(attacks::|outage::|what_two_edges|a_flood)'
 browser='^page::|^clients::the_page|^outages::without_kafka'
-# Each line has a target that needs a tool (`all` needs every tool), where the tool comes from, the tool, and the
-# end-to-end tests that need it. `package` means scripts/unpack.sh, and `system` means `is_available`.
+# Each line has a target that needs a tool (`all` needs every tool, and `make test` none), where the tool comes from,
+# the tool, and the end-to-end tests that need it. `package` means scripts/unpack.sh, and `system` means `is_available`.
 tools="
-quick       system   git-clone
-quick       system   node
-quick       system   npm
-quick       system   python3                       ^python::|$edges
-quick       system   actionlint
-quick       package  shellcheck
-quick       package  chromium                      $browser
-quick       package  chromedriver                  $browser
-quick       package  prometheus                    ^recipes::|^monitors::two_of_three
-quick       package  prometheus-blackbox-exporter  ^recipes::|^monitors::two_of_three
-quick       package  prometheus-alertmanager       ^recipes::|^night::
+operations  system   git-clone
+operations  system   node
+operations  system   npm
+operations  system   python3                       ^python::|$edges
+operations  system   actionlint
+operations  package  shellcheck
+operations  package  chromium                      $browser
+operations  package  chromedriver                  $browser
+operations  package  prometheus                    ^recipes::|^monitors::two_of_three
+operations  package  prometheus-blackbox-exporter  ^recipes::|^monitors::two_of_three
+operations  package  prometheus-alertmanager       ^recipes::|^night::
 operations  package  nginx                         ^installation::the_proxy|^clients::the_page|$edges
 all         package  promtool                      ^metrics::
 all         package  caddy                         ^clients::the_page
@@ -74,6 +74,7 @@ provide_tools() { # argument: a target
     echo "the test runner cargo-nextest is missing: install it as https://nexte.st says" >&2
     exit 1
   fi
+  if [ -z "$needed" ]; then return; fi
   mapfile -t packages < <(awk '$2 == "package" { print $3 }' <<<"$needed")
   # The second line is only there if programs are missing.
   { read -r launchers; read -r unavailable || true; } < <(scripts/unpack.sh "${packages[@]}")
