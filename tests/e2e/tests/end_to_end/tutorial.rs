@@ -12,8 +12,8 @@ const README: &str = include_str!("../../../../README.md");
 const TUTORIAL: &str = include_str!("../../../../docs/learn/tutorial.md");
 const COMPOSE: &str = include_str!("../../../../compose.yaml");
 
-const START: &str = "docker compose --profile site-down up --build --wait";
-const STOP: &str = "docker compose --profile site-down down --volumes";
+const START: &str = "docker compose up --wait";
+const STOP: &str = "docker compose down --volumes";
 const URL: &str = "http://127.0.0.1:8183";
 const ROUTES: &str = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
 
@@ -49,30 +49,42 @@ async fn run(command: &str, expected: &str) -> Result<()> {
     Ok(())
 }
 
+/// A reader who has followed the README goes on with the tutorial, in the same demo.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_commands_of_the_tutorial_print_what_it_shows() -> Result<()> {
+async fn the_readme_and_then_the_tutorial_print_what_they_show() -> Result<()> {
     for setting in [
-        "profiles: [scenarios, site-down]",
         "command: [state-service, --scenario=site-down]",
         "127.0.0.1:${SITE_DOWN_PORT:-8183}:8080",
         "NOTIFIER_TO: ops@example.com",
     ] {
         ensure!(COMPOSE.contains(setting), "compose.yaml lacks {setting}");
     }
-    let blocks = blocks(TUTORIAL);
-    let [("sh", START), steps @ .., ("sh", STOP)] = &blocks[..] else {
+    let tutorial = blocks(TUTORIAL);
+    let [("sh", START), tutorial @ .., ("sh", STOP)] = &tutorial[..] else {
         bail!("the tutorial must begin with `{START}`, and end with `{STOP}`");
     };
-    follow(steps, "site-down").await
+    let mut steps = readme_example()?.steps;
+    steps.extend(tutorial);
+    follow(&steps, "site-down").await
 }
 
-/// The example must work with the shipped rules, and with the shorter file that the README shows.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_example_of_the_readme_prints_what_it_shows() -> Result<()> {
+async fn the_rule_file_of_the_readme_is_enough_for_its_example() -> Result<()> {
+    let example = readme_example()?;
+    let file = tempfile::NamedTempFile::with_suffix(".toml")?;
+    std::fs::write(&file, example.rules)?;
+    follow(&example.steps, &file.path().display().to_string()).await
+}
+
+struct Example {
+    steps: Vec<(&'static str, &'static str)>,
+    rules: &'static str,
+}
+
+fn readme_example() -> Result<Example> {
     let blocks = blocks(README);
     let [
-        _make,
-        ("sh", START),
+        ("sh", start),
         steps @ ..,
         ("toml", rules),
         _backtest,
@@ -80,17 +92,14 @@ async fn the_example_of_the_readme_prints_what_it_shows() -> Result<()> {
         _diagram,
     ] = &blocks[..]
     else {
-        bail!("the example must begin with `{START}`, and end with a rule file");
+        bail!("the example must end with a rule file");
     };
+    ensure!(start.starts_with("docker compose up "), "{start}");
     ensure!(matches!(steps, [("sh", _), .., ("mail", _)]), "{steps:?}");
-    let file = tempfile::NamedTempFile::with_suffix(".toml")?;
-    std::fs::write(&file, rules)?;
-    let path = file.path().display().to_string();
-    tokio::try_join!(
-        Box::pin(follow(steps, "site-down")),
-        Box::pin(follow(steps, &path))
-    )?;
-    Ok(())
+    Ok(Example {
+        steps: steps.to_vec(),
+        rules,
+    })
 }
 
 /// Starts `scenario` and a notifier, runs the commands in `steps`, and checks their output and the mails.
