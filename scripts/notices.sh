@@ -32,7 +32,7 @@ cat <<'END'
 Third-party software in shared-state
 
 The programs contain the Rust crates below, unmodified. `cargo vendor` in the sources of shared-state fetches their source code.
-To relink the programs with a modified crate, as the LGPL allows, add a [patch] to Cargo.toml and build them again.
+RocksDB and Zstandard offer a choice of licences. We use RocksDB under Apache-2.0, and Zstandard under BSD-3-Clause.
 END
 while IFS='|' read -r crate licence repository; do
   manifest=$(grep -m 1 -F "/${crate/ v/-}/Cargo.toml" <<<"$manifests") || die "cargo has no sources of $crate"
@@ -41,12 +41,16 @@ while IFS='|' read -r crate licence repository; do
   mapfile -t files < <(find "$folder" -type f -regextype posix-extended \
     -iregex '.*/((un)?licen[cs]e|copying|copyright|notice)[^/]*' ! -name '*.rs' -printf '%P\n' |
     grep -vE '(^|/)(contrib|debian|examples|packaging|programs|tests)/' | sort)
-  for file in "${files[@]}"; do print_once "$crate, $file" "$folder/$file"; done
-  # The LGPL is a supplement to the GPL. And some crates are published without their licence file.
+  for file in "${files[@]}"; do
+    case $file in
+      # The licences that we do not choose.
+      rocksdb/COPYING | rocksdb/*/COPYING.*GPL* | zstd/COPYING) ;;
+      *) print_once "$crate, $file" "$folder/$file" ;;
+    esac
+  done
+  # Some crates are published without their licence file.
   case ${#files[@]}:$licence in
-    *LGPL-3*) standard=GPL-3 ;;
     0:*Apache-2.0*) standard=Apache-2.0 ;;
-    0:MPL-2.0) standard=MPL-2.0 ;;
     0:*) die "$crate has no licence file: add a case for $licence" ;;
     *) continue ;;
   esac

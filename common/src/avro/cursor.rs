@@ -8,13 +8,15 @@ use std::collections::HashMap;
 
 use apache_avro::{
     Schema as Avro,
-    schema::{NamesRef, RecordSchema},
+    schema::{NamesRef, RecordField, RecordSchema},
     types::Value,
 };
 use serde::de::value::Error;
-use serde_avro_fast::schema::{Record, RegularType as Type, SchemaKey, SchemaMut};
 
-use super::flat::{array, boolean, bytes, is_id, long, lossy, take, wrong};
+use super::{
+    flat::{array, boolean, bytes, choice, is_id, long, lossy, take, wrong},
+    types::{Field, Name, Type, TypeKey, Types},
+};
 
 /// Maximum nesting of values. Each record, union, array and map is a level.
 const MAX_DEPTH: usize = 128;
@@ -25,7 +27,7 @@ const VALUES_PER_BYTE: usize = 8;
 /// A position in a datum.
 pub(super) struct Cursor<'a, 'de> {
     /// The types of the writer's schema.
-    types: &'a SchemaMut,
+    types: &'a Types,
     rest: &'a mut &'de [u8],
     /// Length of `rest` at the beginning.
     len: usize,
@@ -37,7 +39,7 @@ pub(super) struct Cursor<'a, 'de> {
 
 impl<'a, 'de> Cursor<'a, 'de> {
     /// A cursor at the beginning of `rest`, which it shortens as it moves.
-    pub(super) fn new(types: &'a SchemaMut, rest: &'a mut &'de [u8]) -> Self {
+    pub(super) fn new(types: &'a Types, rest: &'a mut &'de [u8]) -> Self {
         Self {
             types,
             len: rest.len(),
@@ -48,7 +50,7 @@ impl<'a, 'de> Cursor<'a, 'de> {
     }
 
     /// A cursor that counts all values, so that [`Self::skip`] fails if decoding them would be too expensive.
-    pub(super) fn counting(types: &'a SchemaMut, rest: &'a mut &'de [u8]) -> Self {
+    pub(super) fn counting(types: &'a Types, rest: &'a mut &'de [u8]) -> Self {
         Self {
             visits_items: true,
             ..Self::new(types, rest)
@@ -56,27 +58,28 @@ impl<'a, 'de> Cursor<'a, 'de> {
     }
 
     /// Moves past a value of the type `key`. `depth` is the number of values around it.
-    pub(super) fn skip(&mut self, key: SchemaKey, depth: usize) -> Result<(), Error> {
-        let (kind, depth) = (self.enter(key, depth)?, depth + 1);
+    pub(super) fn skip(&mut self, key: TypeKey, depth: usize) -> Result<(), Error> {
+        let kind = self.enter(key, depth)?;
+        let depth = depth + 1;
         match kind {
             Type::Null => Ok(()),
             Type::Boolean => take(self.rest, 1).map(drop),
             Type::Float => take(self.rest, 4).map(drop),
             Type::Double => take(self.rest, 8).map(drop),
-            Type::Fixed(fixed) => take(self.rest, fixed.size).map(drop),
-            Type::Int | Type::Long | Type::Enum(_) => long(self.rest).map(drop),
+            Type::Fixed { size, .. } => take(self.rest, *size).map(drop),
+            Type::Int | Type::Long | Type::Enum { .. } => long(self.rest).map(drop),
             Type::Bytes | Type::String => bytes(self.rest).map(drop),
-            Type::Union(union) => {
-                let branch = *self.choice(&union.variants)?;
+            Type::Union(branches) => {
+                let branch = *choice(self.rest, branches)?;
                 self.skip(branch, depth)
             }
-            Type::Record(record) => {
-                (record.fields.iter()).try_for_each(|field| self.skip(field.type_, depth))
-            }
-            Type::Array(array) => self.items(!self.visits_items, |at| at.skip(array.items, depth)),
-            Type::Map(map) => self.items(!self.visits_items, |at| {
+            Type::Record { fields, .. } => fields
+                .iter()
+                .try_for_each(|field| self.skip(field.key, depth)),
+            Type::Array(item) => self.items(!self.visits_items, |at| at.skip(*item, depth)),
+            Type::Map(item) => self.items(!self.visits_items, |at| {
                 bytes(at.rest)?;
-                at.skip(map.values, depth)
+                at.skip(*item, depth)
             }),
         }
     }
@@ -84,42 +87,45 @@ impl<'a, 'de> Cursor<'a, 'de> {
     /// Reads the parts of a value that `reader` needs. Fields get the names that they have there.
     pub(super) fn read(
         &mut self,
-        key: SchemaKey,
+        key: TypeKey,
         reader: ReaderType<'_>,
         depth: usize,
     ) -> Result<Value, Error> {
-        let (kind, depth) = (self.enter(key, depth)?, depth + 1);
+        let kind = self.enter(key, depth)?;
+        let depth = depth + 1;
         Ok(match kind {
             Type::Null => Value::Null,
             Type::Boolean => Value::Boolean(boolean(self.rest)?),
             Type::Float => Value::Float(f32::from_le_bytes(array(self.rest)?)),
             Type::Double => Value::Double(f64::from_le_bytes(array(self.rest)?)),
-            Type::Fixed(fixed) => Value::Fixed(fixed.size, take(self.rest, fixed.size)?.to_vec()),
+            Type::Fixed { size, .. } => Value::Fixed(*size, take(self.rest, *size)?.to_vec()),
             Type::Int => Value::Int(long(self.rest)?.try_into().map_err(wrong)?),
             Type::Long => Value::Long(long(self.rest)?),
             // The conversion to the reader's schema looks only at the symbol.
-            Type::Enum(symbols) => Value::Enum(0, self.choice(&symbols.symbols)?.clone()),
+            Type::Enum { symbols, .. } => Value::Enum(0, choice(self.rest, symbols)?.clone()),
             Type::Bytes | Type::String => {
                 reader.text(bytes(self.rest)?, matches!(kind, Type::String))?
             }
-            Type::Union(union) => {
-                let branch = *self.choice(&union.variants)?;
+            Type::Union(branches) => {
+                let branch = *choice(self.rest, branches)?;
                 self.read(branch, reader, depth)?
             }
-            Type::Record(record) => self.record(record, reader, depth)?,
-            Type::Array(array) => {
-                let (mut items, reader) = (Vec::new(), reader.items());
+            Type::Record { name, fields } => self.record(name, fields, reader, depth)?,
+            Type::Array(item) => {
+                let mut items = Vec::new();
+                let reader = reader.items();
                 self.items(false, |at| {
-                    items.push(at.read(array.items, reader, depth)?);
+                    items.push(at.read(*item, reader, depth)?);
                     Ok(())
                 })?;
                 Value::Array(items)
             }
-            Type::Map(map) => {
-                let (mut values, reader) = (HashMap::new(), reader.items());
+            Type::Map(item) => {
+                let mut values = HashMap::new();
+                let reader = reader.items();
                 self.items(false, |at| {
                     let key = lossy(bytes(at.rest)?, false)?;
-                    values.insert(key, at.read(map.values, reader, depth)?);
+                    values.insert(key, at.read(*item, reader, depth)?);
                     Ok(())
                 })?;
                 Value::Map(values)
@@ -129,20 +135,17 @@ impl<'a, 'de> Cursor<'a, 'de> {
 
     fn record(
         &mut self,
-        record: &Record,
+        name: &Name,
+        fields: &[Field],
         reader: ReaderType<'_>,
         depth: usize,
     ) -> Result<Value, Error> {
-        let wanted = reader.record(record.name.name());
+        let wanted = reader.record(name.short());
         let wanted = wanted.map_or(&[][..], |wanted| &wanted.fields);
-        let is_written = |name: &str| record.fields.iter().any(|field| field.name == name);
         let mut values = Vec::new();
-        for field in &record.fields {
-            let Some(own) = wanted.iter().find(|own| {
-                own.name == field.name
-                    || own.aliases.contains(&field.name) && !is_written(&own.name)
-            }) else {
-                self.skip(field.type_, depth)?;
+        for field in fields {
+            let Some(own) = wanted.iter().find(|own| is_read_as(field, own, fields)) else {
+                self.skip(field.key, depth)?;
                 continue;
             };
             let reader = ReaderType {
@@ -150,13 +153,13 @@ impl<'a, 'de> Cursor<'a, 'de> {
                 is_id: is_id(&own.name),
                 ..reader
             };
-            values.push((own.name.clone(), self.read(field.type_, reader, depth)?));
+            values.push((own.name.clone(), self.read(field.key, reader, depth)?));
         }
         Ok(Value::Record(values))
     }
 
     /// Counts a value, and returns its type.
-    fn enter(&mut self, key: SchemaKey, depth: usize) -> Result<&'a Type, Error> {
+    fn enter(&mut self, key: TypeKey, depth: usize) -> Result<&'a Type, Error> {
         self.values += 1;
         if depth >= MAX_DEPTH {
             return Err(wrong(format_args!("it has more than {MAX_DEPTH} levels")));
@@ -164,14 +167,7 @@ impl<'a, 'de> Cursor<'a, 'de> {
         if self.values > FREE_VALUES + VALUES_PER_BYTE * (self.len - self.rest.len()) {
             return Err(wrong("it has too many values for its size"));
         }
-        Ok(&self.types[key].type_)
-    }
-
-    /// Reads the index of a union's branch or an enum's symbol.
-    fn choice<'c, T>(&mut self, all: &'c [T]) -> Result<&'c T, Error> {
-        let index = long(self.rest)?;
-        let chosen = usize::try_from(index).ok().and_then(|index| all.get(index));
-        chosen.ok_or_else(|| wrong(format_args!("there is no branch or symbol {index}")))
+        Ok(&self.types[key].kind)
     }
 
     /// Calls `item` for each item of an array or a map. If `may_jump`, it is left out where the end of a block is known.
@@ -204,6 +200,14 @@ impl<'a, 'de> Cursor<'a, 'de> {
             }
         }
     }
+}
+
+/// Is the writer's `field` the reader's field `own`? An alias counts only if none of the `written` fields has the new name.
+fn is_read_as(field: &Field, own: &RecordField, written: &[Field]) -> bool {
+    if own.name == field.name {
+        return true;
+    }
+    own.aliases.contains(&field.name) && written.iter().all(|other| other.name != own.name)
 }
 
 /// The type that the reader's schema has for a value.
@@ -250,8 +254,9 @@ impl<'r> ReaderType<'r> {
 
     /// A string or bytes, which Avro converts into each other. If the reader takes both, the writer's type stays.
     fn text(self, bytes: &[u8], is_string: bool) -> Result<Value, Error> {
-        let takes_bytes =
-            (self.branches()).any(|kind| matches!(kind, Avro::Bytes | Avro::Fixed(_)));
+        let takes_bytes = self
+            .branches()
+            .any(|kind| matches!(kind, Avro::Bytes | Avro::Fixed(_)));
         let takes_string = self.branches().any(|kind| matches!(kind, Avro::String));
         if takes_bytes && !(is_string && takes_string) {
             return Ok(Value::Bytes(bytes.to_vec()));

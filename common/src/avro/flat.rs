@@ -19,10 +19,13 @@ use serde::{
     Deserialize,
     de::{self, IntoDeserializer as _, value::Error},
 };
-use serde_avro_fast::schema::{RegularType as Type, SchemaKey, SchemaMut};
 use serde_json::{Map, Value as Json};
 
-use super::{AvroError, cursor::Cursor};
+use super::{
+    AvroError,
+    cursor::Cursor,
+    types::{Type, TypeKey, Types},
+};
 
 /// The fields of a record.
 #[derive(Debug)]
@@ -63,8 +66,8 @@ enum Kind {
 /// A type that is not flat, and can only be skipped.
 #[derive(Debug)]
 struct Nested {
-    types: Arc<SchemaMut>,
-    key: SchemaKey,
+    types: Arc<Types>,
+    key: TypeKey,
 }
 
 /// Such types are not compared, so they count as different.
@@ -76,14 +79,18 @@ impl PartialEq for Nested {
 
 impl FlatSchema {
     /// Prepares a schema for decoding. Returns `None` if it is not a record.
-    pub(super) fn of(types: &Arc<SchemaMut>) -> Option<Self> {
-        let Type::Record(record) = &types.root().type_ else {
+    pub(super) fn of(types: &Arc<Types>) -> Option<Self> {
+        let Type::Record { fields, .. } = &types[types.root()].kind else {
             return None;
         };
-        let fields = &record.fields;
         let kinds = fields.iter().map(|field| {
-            let (types, key) = (Arc::clone(types), field.type_);
-            Kind::of(&types, key, is_id(&field.name)).unwrap_or(Kind::Nested(Nested { types, key }))
+            let flat = Kind::of(types, field.key, is_id(&field.name));
+            flat.unwrap_or_else(|| {
+                Kind::Nested(Nested {
+                    types: Arc::clone(types),
+                    key: field.key,
+                })
+            })
         });
         Some(Self {
             kinds: kinds.collect(),
@@ -93,7 +100,10 @@ impl FlatSchema {
 
     /// Are all fields flat?
     pub(super) fn is_flat(&self) -> bool {
-        !(self.kinds.iter()).any(|kind| matches!(kind, Kind::Nested(_)))
+        !self
+            .kinds
+            .iter()
+            .any(|kind| matches!(kind, Kind::Nested(_)))
     }
 
     /// Decodes a datum. Fails if bytes are left over. If a field cannot be decoded, returns the result of `otherwise`.
@@ -137,18 +147,20 @@ impl FlatSchema {
         if !has_names || !self.kinds.starts_with(&shorter.kinds) {
             return None;
         }
-        let skip = |kinds: &[Kind], mut rest: &'de [u8]| {
-            for kind in kinds {
-                let rest = &mut rest;
-                Value { kind, rest }.skip().ok()?;
-            }
-            Some(rest)
-        };
         let (first, appended) = self.kinds.split_at(shorter.kinds.len());
-        let rest = skip(first, datum)?;
-        let is_whole = skip(appended, rest)?.is_empty();
+        let rest = skip_fields(first, datum)?;
+        let is_whole = skip_fields(appended, rest)?.is_empty();
         is_whole.then(|| &datum[..datum.len() - rest.len()])
     }
+}
+
+/// The bytes after the fields with these types; `None` if they are malformed.
+fn skip_fields<'de>(kinds: &[Kind], mut rest: &'de [u8]) -> Option<&'de [u8]> {
+    for kind in kinds {
+        let rest = &mut rest;
+        Value { kind, rest }.skip().ok()?;
+    }
+    Some(rest)
 }
 
 impl PartialEq for Names {
@@ -183,20 +195,19 @@ impl Names {
 
 impl Kind {
     /// Returns `None` if the type is not flat.
-    fn of(types: &SchemaMut, key: SchemaKey, is_id: bool) -> Option<Self> {
-        let is_null = |key: SchemaKey| matches!(types[key].type_, Type::Null);
-        Some(match &types[key].type_ {
+    fn of(types: &Types, key: TypeKey, is_id: bool) -> Option<Self> {
+        Some(match &types[key].kind {
             Type::Boolean => Self::Boolean,
             Type::Int => Self::Int,
             Type::Long => Self::Long,
             Type::Float => Self::Float,
             Type::Double => Self::Double,
             Type::String => Self::Text { is_id },
-            Type::Enum(symbols) => Self::Enum(Names::new(symbols.symbols.clone())),
-            Type::Union(union) => {
-                let (null, other) = match union.variants[..] {
-                    [first, other] if is_null(first) => (0, other),
-                    [other, second] if is_null(second) => (1, other),
+            Type::Enum { symbols, .. } => Self::Enum(Names::new(symbols.clone())),
+            Type::Union(branches) => {
+                let (null, other) = match branches[..] {
+                    [first, other] if types.is_null(first) => (0, other),
+                    [other, second] if types.is_null(second) => (1, other),
                     _ => return None,
                 };
                 let kind = Box::new(Self::of(types, other, is_id)?);
@@ -511,6 +522,13 @@ pub(super) fn bytes<'de>(rest: &mut &'de [u8]) -> Result<&'de [u8], Error> {
     take(rest, len)
 }
 
+/// Reads the index of a union's branch or an enum's symbol.
+pub(super) fn choice<'c, T>(rest: &mut &[u8], all: &'c [T]) -> Result<&'c T, Error> {
+    let index = long(rest)?;
+    let chosen = usize::try_from(index).ok().and_then(|index| all.get(index));
+    chosen.ok_or_else(|| wrong(format_args!("there is no branch or symbol {index}")))
+}
+
 /// Does a field with this name hold an id?
 pub(super) fn is_id(field: &str) -> bool {
     matches!(field, "object_id" | "agent_id" | "check_id")
@@ -526,7 +544,7 @@ pub(super) fn lossy(text: &[u8], is_id: bool) -> Result<String, Error> {
 
 /// Reads a string. Nearly all strings are ASCII, which takes less time to check than UTF-8.
 #[inline(always)]
-fn text<'de>(rest: &mut &'de [u8]) -> Result<&'de str, Error> {
+pub(super) fn text<'de>(rest: &mut &'de [u8]) -> Result<&'de str, Error> {
     let text = bytes(rest)?;
     match ascii(text) {
         Some(ascii) => Ok(ascii),

@@ -2,7 +2,7 @@
 //!
 //! `cursor` reads what the reader's schema needs of a datum, and `apache-avro` converts that to this schema. If the writer's
 //! schema is the same, data are decoded directly into the Rust type, which is much faster: flat records by `flat`, all others by
-//! `serde_avro_fast`.
+//! `nested`. `encode` goes the other way. All of them walk the `types` of a schema.
 
 use std::{marker::PhantomData, sync::Arc};
 
@@ -11,21 +11,25 @@ use serde::{
     Deserialize, Serialize,
     de::{DeserializeOwned, IgnoredAny},
 };
-use serde_avro_fast::schema::{SchemaKey, SchemaMut};
 use serde_json::{Map, Value};
 
 #[doc(hidden)]
 pub use crate::compat::in_avro::*;
 use cursor::{Cursor, ReaderType};
 use flat::{FlatSchema, malformed};
+use types::Types;
 
 mod cursor;
+mod encode;
 mod flat;
+mod logical;
+mod nested;
 mod plain;
 pub mod put;
 #[doc(hidden)]
 pub mod recording;
 pub mod registry;
+mod types;
 mod union;
 pub mod wire;
 
@@ -37,9 +41,9 @@ pub struct Schema {
     /// Full name of the record, such as `namespace.Name`. For a union, this is `union`.
     pub name: String,
     avro: apache_avro::Schema,
-    fast: serde_avro_fast::Schema,
-    /// The types, without logical types.
-    types: Arc<SchemaMut>,
+    /// See [`Self::text`].
+    text: String,
+    types: Arc<Types>,
     /// `None` unless this is a record, and all its fields are flat.
     flat: Option<FlatSchema>,
     /// Like `flat`, for any record.
@@ -112,7 +116,7 @@ impl Schema {
     #[doc(hidden)]
     #[must_use]
     pub fn text(&self) -> &str {
-        self.fast.json()
+        &self.text
     }
 
     fn simplified(
@@ -121,24 +125,17 @@ impl Schema {
         referenced: &[String],
         kept: &[&str],
     ) -> Result<Self, AvroError> {
-        let simplified = |text: &str| {
-            let mut schema = serde_json::from_str(text).map_err(unusable)?;
-            plain::simplify(&mut schema, kept);
-            Ok(schema.to_string())
-        };
-        let mut avro = simplified(text)?;
-        if !referenced.is_empty() {
-            let others = referenced.iter().map(|text| simplified(text));
-            let others = others.collect::<Result<Vec<String>, AvroError>>()?;
-            let whole = SchemaMut::from_schemata(&avro, others).and_then(SchemaMut::freeze);
-            avro = whole.map_err(unusable)?.json().to_owned();
-        }
-        // Try the complete text first, because the schemas of this project may use logical types. That fails for some
+        let written: Value = serde_json::from_str(text).map_err(unusable)?;
+        let plain = plain::standalone(&written, referenced, kept)?;
+        // Try the schema as it is written, because the schemas of this project may use logical types. That fails for some
         // schemas of other programs: they have invalid logical types, which must be ignored, or refer to types of other
-        // schemas. Then parse the simplified text.
-        let fast = text.parse().or_else(|_| avro.parse()).map_err(unusable)?;
-        let types: Arc<SchemaMut> = Arc::new(avro.parse().map_err(unusable)?);
-        let avro = apache_avro::Schema::parse_str(&avro).map_err(unusable)?;
+        // schemas.
+        let (types, text) = match Types::parse(&written, &[]) {
+            Ok(types) => (types, written.to_string()),
+            Err(_) => (Types::parse(&plain, &[])?, plain.to_string()),
+        };
+        let types = Arc::new(types);
+        let avro = apache_avro::Schema::parse(&plain).map_err(unusable)?;
         let branches = union::branches(id, &types)?;
         let name = match avro.name() {
             Some(name) => name.to_string(),
@@ -152,7 +149,7 @@ impl Schema {
             flat: FlatSchema::of(&types).filter(FlatSchema::is_flat),
             fields: FlatSchema::of(&types),
             avro,
-            fast,
+            text,
             types,
             branches,
         })
@@ -184,21 +181,28 @@ impl Schema {
     /// field of `T`, or the field has another type.
     pub fn read<'d, T: Deserialize<'d>>(&self, datum: &'d [u8]) -> Result<T, AvroError> {
         let (schema, datum) = self.branch(datum);
-        let any = || {
-            let mut rest = datum;
-            let counted = Cursor::counting(&schema.types, &mut rest).skip(SchemaKey::root(), 0);
-            counted.map_err(malformed)?;
-            whole(rest.len() as u64)?;
-            nested(&schema.fast, datum).map_err(as_unresolvable)
-        };
         match &schema.fields {
             Some(fields) if schema.flat.is_some() => fields.read_or(datum, |error| {
                 fields.read_or::<IgnoredAny>(datum, Err)?;
                 Err(as_unresolvable(error))
             }),
-            Some(fields) => fields.read_or(datum, |_| any()),
-            None => any(),
+            Some(fields) => fields.read_or(datum, |_| schema.read_nested(datum)),
+            None => schema.read_nested(datum),
         }
+    }
+
+    /// Checks the datum first, so that a later error can only mean that `T` does not fit the schema.
+    fn read_nested<'d, T: Deserialize<'d>>(&self, datum: &'d [u8]) -> Result<T, AvroError> {
+        let rest = self.check_size(datum)?;
+        whole(rest.len() as u64)?;
+        nested::read(&self.types, datum).map_err(as_unresolvable)
+    }
+
+    /// Checks that decoding a datum costs no more than its size allows. Returns the bytes after the datum.
+    fn check_size<'d>(&self, mut datum: &'d [u8]) -> Result<&'d [u8], AvroError> {
+        let mut cursor = Cursor::counting(&self.types, &mut datum);
+        cursor.skip(self.types.root(), 0).map_err(malformed)?;
+        Ok(datum)
     }
 
     /// A whole datum as JSON. Bytes become lists of numbers.
@@ -208,8 +212,7 @@ impl Schema {
     #[doc(hidden)]
     pub fn to_json(&self, datum: &[u8]) -> Result<Value, AvroError> {
         // This checks the lengths in the datum, so that the library allocates no more than they say.
-        let counted = Cursor::counting(&self.types, &mut &*datum).skip(SchemaKey::root(), 0);
-        counted.map_err(malformed)?;
+        self.check_size(datum)?;
         let reader = apache_avro::reader::datum::GenericDatumReader::builder(&self.avro).build();
         let value = reader.and_then(|reader| reader.read_value(&mut &*datum));
         value.and_then(Value::try_from).map_err(unresolvable)
@@ -340,7 +343,7 @@ fn converted<'d, T: Deserialize<'d>>(
         named: resolved.get_names(),
         is_id: false,
     };
-    let value = Cursor::new(&writer.types, &mut datum).read(SchemaKey::root(), wanted, 0);
+    let value = Cursor::new(&writer.types, &mut datum).read(writer.types.root(), wanted, 0);
     let value = value.map_err(malformed)?;
     whole(datum.len() as u64)?;
     let value = value.resolve(&reader.avro).map_err(unresolvable)?;
@@ -356,25 +359,8 @@ fn converted<'d, T: Deserialize<'d>>(
 fn exact<'d, T: Deserialize<'d>>(schema: &Schema, datum: &'d [u8]) -> Result<T, AvroError> {
     match &schema.flat {
         Some(flat) => flat.read_or(datum, Err),
-        None => nested(&schema.fast, datum),
+        None => nested::read(&schema.types, datum),
     }
-}
-
-/// Decodes a datum that is not a flat record, with `serde_avro_fast`.
-fn nested<'d, T: Deserialize<'d>>(
-    schema: &serde_avro_fast::Schema,
-    datum: &'d [u8],
-) -> Result<T, AvroError> {
-    let reader = serde_avro_fast::de::read::SliceRead::new(datum);
-    let mut config = serde_avro_fast::de::DeserializerConfig::new(schema);
-    // Only items without any bytes can be more.
-    config.max_seq_size = datum.len() + cursor::FREE_VALUES;
-    let mut state = serde_avro_fast::de::DeserializerState::with_config(reader, config);
-    let value =
-        T::deserialize(state.deserializer()).map_err(|e| AvroError::Malformed(e.to_string()))?;
-    let left = std::io::copy(&mut state.into_reader(), &mut std::io::sink()).unwrap_or(u64::MAX);
-    whole(left)?;
-    Ok(value)
 }
 
 fn unusable(why: impl ToString) -> AvroError {
@@ -434,12 +420,11 @@ impl<T: Serialize> Encoder<T> {
     /// # Errors
     /// [`AvroError::Encode`] if the value does not fit the schema.
     pub fn encode(&self, value: &T) -> Result<Vec<u8>, AvroError> {
-        serde_avro_fast::to_datum(
-            value,
-            wire::header(self.schema.id),
-            &mut serde_avro_fast::ser::SerializerConfig::new(&self.schema.fast),
-        )
-        .map_err(|e| AvroError::Encode(e.to_string()))
+        let mut out = wire::header(self.schema.id);
+        match encode::append(&mut out, &self.schema.types, value) {
+            Ok(()) => Ok(out),
+            Err(error) => Err(AvroError::Encode(error.to_string())),
+        }
     }
 
     /// The schema with which values are encoded.

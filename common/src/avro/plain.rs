@@ -7,14 +7,40 @@
 
 use serde_json::Value;
 
+use super::{AvroError, types::Types, unusable};
+
 /// Attributes that only the schema of a reader needs.
 pub(super) const OF_READERS: &[&str] = &["aliases", "default"];
 
+/// The simplified schema, with the definitions of the types that it takes from the schemas `referenced`.
+pub(super) fn standalone(
+    schema: &Value,
+    referenced: &[String],
+    kept: &[&str],
+) -> Result<Value, AvroError> {
+    let mut schema = schema.clone();
+    simplify(&mut schema, kept);
+    if referenced.is_empty() {
+        return Ok(schema);
+    }
+    let mut others = Vec::new();
+    for text in referenced {
+        let mut other = serde_json::from_str(text).map_err(unusable)?;
+        simplify(&mut other, kept);
+        others.push(other);
+    }
+    let types = Types::parse(&schema, &others)?;
+    types.schema_of(types.root())
+}
+
 /// Removes all attributes that do not change how data are decoded, except those in `kept`.
-pub(super) fn simplify(schema: &mut Value, kept: &[&str]) {
-    let simplify = |schema: &mut Value| simplify(schema, kept);
+fn simplify(schema: &mut Value, kept: &[&str]) {
     match schema {
-        Value::Array(variants) => variants.iter_mut().for_each(simplify),
+        Value::Array(variants) => {
+            for variant in variants {
+                simplify(variant, kept);
+            }
+        }
         // The object is a type, or a field of a record.
         Value::Object(attributes) => {
             let own = match attributes.get("type").and_then(Value::as_str) {
@@ -29,10 +55,15 @@ pub(super) fn simplify(schema: &mut Value, kept: &[&str]) {
             attributes
                 .retain(|name, _| needed.contains(&name.as_str()) || kept.contains(&name.as_str()));
             for inner in ["type", "items", "values"] {
-                attributes.get_mut(inner).into_iter().for_each(simplify);
+                if let Some(inner) = attributes.get_mut(inner) {
+                    simplify(inner, kept);
+                }
             }
-            let fields = attributes.get_mut("fields").and_then(Value::as_array_mut);
-            fields.into_iter().flatten().for_each(simplify);
+            if let Some(Value::Array(fields)) = attributes.get_mut("fields") {
+                for field in fields {
+                    simplify(field, kept);
+                }
+            }
         }
         _ => {}
     }

@@ -24,7 +24,8 @@ type Input = Box<dyn BufRead + Send>;
 pub fn open(
     from: Box<dyn BufRead + Send>,
 ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
-    let (mut from, mut is_truncated) = (as_lines(from)?, false);
+    let mut from = as_lines(from)?;
+    let mut is_truncated = false;
     let mut next = move || {
         if is_truncated {
             from.skip_until(b'\n')?;

@@ -89,12 +89,15 @@ fn base(url: &Url) -> String {
     url.as_str().trim_end_matches('/').to_owned()
 }
 
+fn is_http(url: &Url) -> bool {
+    matches!(url.scheme(), "http" | "https") && url.has_host()
+}
+
 /// Parses a list of URLs that are separated by commas. The error does not show them, because they can contain
 /// passwords.
 fn urls(list: &str) -> Result<Vec<Url>, String> {
-    let usable = |url: &Url| matches!(url.scheme(), "http" | "https") && url.has_host();
     let urls = list.split(',').map(|url| Url::parse(url.trim()).ok());
-    let urls = urls.map(|url| url.filter(usable)).collect::<Option<_>>();
+    let urls = urls.map(|url| url.filter(is_http)).collect::<Option<_>>();
     urls.ok_or_else(|| {
         "write http://HOST:PORT or https://HOST:PORT; several with commas".to_owned()
     })
@@ -165,17 +168,16 @@ impl UnknownIds {
     /// Notes that the registry does not know `id`. Returns `true` if it first said so at least [`PROPAGATION_DELAY`] ago:
     /// then no node will learn of the schema any more.
     fn is_final(&mut self, id: u128, now: Instant) -> bool {
-        let waited = |since: Instant| now.duration_since(since);
         if self.0.len() >= Self::MANY {
             self.0
-                .retain(|_, (first, _)| waited(*first) < PROPAGATION_DELAY);
+                .retain(|_, (first, _)| now.duration_since(*first) < PROPAGATION_DELAY);
         }
         let (first, last) = self.0.entry(id).or_insert((now, now));
-        if waited(*last) >= Self::FORGOTTEN_AFTER {
+        if now.duration_since(*last) >= Self::FORGOTTEN_AFTER {
             *first = now;
         }
         *last = now;
-        waited(*first) >= PROPAGATION_DELAY
+        now.duration_since(*first) >= PROPAGATION_DELAY
     }
 }
 
@@ -300,16 +302,11 @@ impl Registry {
     /// Sends a request to each URL in turn until one returns a schema. If none does, returns the most useful error:
     /// that the schema does not exist is more useful than another refusal, and a refusal is more useful than no answer.
     async fn ask(&self, call: SrCall<'_>) -> Result<RawRegisteredSchema, SRCError> {
-        let says = |error: &SRCError| match status(error) {
-            Some(404) => 2,
-            Some(_) => 1,
-            None => 0,
-        };
         let mut failed = SRCError::non_retryable_without_cause("the list of registries is empty");
         for node in &*self.nodes {
             match perform_sr_call(node, call).await {
                 Ok(found) => return Ok(found),
-                Err(error) if says(&error) >= says(&failed) => failed = error,
+                Err(error) if usefulness(&error) >= usefulness(&failed) => failed = error,
                 Err(_) => {}
             }
         }
@@ -416,8 +413,9 @@ impl Registry {
         let name = uuid::Uuid::from_u128(guid);
         let plain = self.plain.as_ref().context("there is no registry");
         let answer = async { plain?.id_of_guid(name).await }.await;
-        let unavailable = |why| RegistryError::Unavailable(format!("look up GUID {name}: {why:#}"));
-        let status = match answer.map_err(unavailable)? {
+        let answer = answer
+            .map_err(|why| RegistryError::Unavailable(format!("look up GUID {name}: {why:#}")))?;
+        let status = match answer {
             Ok(id) => {
                 self.guids.write().insert(guid, id);
                 return Ok(id);
@@ -573,16 +571,27 @@ fn body(text: &str) -> String {
 }
 
 fn id_of(found: &RawRegisteredSchema) -> Result<u32, SRCError> {
-    let missing = || SRCError::non_retryable_without_cause("the answer has no schema id");
-    found.id.ok_or_else(missing)
+    found
+        .id
+        .ok_or_else(|| SRCError::non_retryable_without_cause("the answer has no schema id"))
 }
 
 fn text_of(found: RawRegisteredSchema) -> Result<String, SRCError> {
     if found.schema_type.is_some_and(|name| name != "AVRO") {
         return Err(SRCError::non_retryable_without_cause(NOT_AVRO));
     }
-    let missing = || SRCError::non_retryable_without_cause("the answer has no schema");
-    found.schema.ok_or_else(missing)
+    found
+        .schema
+        .ok_or_else(|| SRCError::non_retryable_without_cause("the answer has no schema"))
+}
+
+/// Ranks the errors of several registries; see [`Registry::ask`].
+fn usefulness(error: &SRCError) -> u8 {
+    match status(error) {
+        Some(404) => 2,
+        Some(_) => 1,
+        None => 0,
+    }
 }
 
 /// The HTTP status of a refusal. [`SRCError`] has it only in its text.

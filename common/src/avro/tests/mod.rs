@@ -1,6 +1,7 @@
 //! Tests decoding of data that were written with other versions of a schema, and of invalid data.
 
 mod fuzz;
+mod rust_types;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -632,7 +633,7 @@ struct Shuffled {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// For any bytes, the decoder for flat records and `serde_avro_fast` return the same report, or both return an
+    /// For any bytes, the decoder for flat records and the one for all records return the same report, or both return an
     /// error, if strings are borrowed and therefore cannot be repaired.
     #[test]
     fn plain_records_are_read_alike(
@@ -664,14 +665,14 @@ proptest! {
         }
         // Compare the results as text, because NaN is not equal to itself.
         let show = |read: Result<SiteAttackReport, AvroError>| read.map(|r| format!("{r:?}")).ok();
-        let expected = show(nested(&schema.fast, &datum));
+        let expected = show(nested::read(&schema.types, &datum));
         prop_assert_eq!(show(exact(&schema, &datum).map(owned)), expected.clone());
-        // `Shuffled` lacks some strings of the report, and `serde_avro_fast` does not check strings that it skips. So
+        // `Shuffled` lacks some strings of the report, and `nested` does not check strings that it skips. So
         // compare only if the datum is valid.
         if expected.is_some() {
             prop_assert_eq!(show(exact(&schema, &datum)), expected);
             let shuffled = |read: Result<Shuffled, AvroError>| read.map(|r| format!("{r:?}")).ok();
-            prop_assert_eq!(shuffled(exact(&schema, &datum)), shuffled(nested(&schema.fast, &datum)));
+            prop_assert_eq!(shuffled(exact(&schema, &datum)), shuffled(nested::read(&schema.types, &datum)));
         }
     }
 }

@@ -10,7 +10,7 @@ fn no_setting_has_gone() {
     let mut missing = Vec::new();
     for setting in settings.lines() {
         let mut words = setting.split(' ');
-        let help = folder.join("../..").join(words.next().unwrap());
+        let help = folder.join("../../..").join(words.next().unwrap());
         let help = fs::read_to_string(&help).unwrap();
         let mut known = help.split(|letter: char| letter.is_whitespace() || ",]=".contains(letter));
         let is_missing = |word: &str| !known.any(|other| other == word);

@@ -1,14 +1,9 @@
-//! Programs written against the third release, `c12bd5b`. **Do not adapt them**: where they no longer compile or pass, a
+//! Programs written against the second release, `b7c1b24`. **Do not adapt them**: where they no longer compile or pass, a
 //! later release has broken the programs of its users.
 //!
-//! `paths` names every public item, and `signatures` calls functions. The other modules are that release's own examples with their tests: a
-//! `Scenario`, a `general::Scenario` and a `Service`.
+//! The three modules are that release's own examples with their tests: a `Scenario`, a `general::Scenario` and a `Service`.
 //! The functions are what a `main` calls. They need Kafka, so they are only compiled. They are private, which saves
 //! the time for generating their code.
-#![allow(
-    deprecated,
-    reason = "a deprecation is a warning, but this workspace denies warnings"
-)]
 
 use std::{process::ExitCode, time::Duration};
 
@@ -19,12 +14,10 @@ use state_service::processor;
 
 #[path = "../agent-monitor/src/lib.rs"]
 pub mod agent_monitor;
-mod paths;
-mod signatures;
+#[path = "../link-health/src/lib.rs"]
+pub mod link_health;
 #[path = "../template/src/lib.rs"]
 pub mod template;
-#[path = "../threat-level/src/lib.rs"]
-pub mod threat_level;
 
 /// The `main` of each kind of program.
 #[expect(dead_code, reason = "only the compiler checks it")]
@@ -32,7 +25,7 @@ fn mains() -> [fn() -> ExitCode; 4] {
     [
         state_service::main::<SiteAttack>,
         state_service::main::<template::MyScenario>,
-        state_service::main::<threat_level::ThreatLevel>,
+        state_service::main::<link_health::LinkHealth>,
         processor::main::<agent_monitor::AgentMonitor>,
     ]
 }
@@ -43,10 +36,10 @@ fn mains() -> [fn() -> ExitCode; 4] {
 /// When one of them cannot go on.
 #[expect(dead_code, reason = "only the compiler checks it")]
 async fn run(
-    threats: state_service::Config<threat_level::ThreatLevel>,
+    links: state_service::Config<link_health::LinkHealth>,
     agents: processor::Config<agent_monitor::AgentMonitor>,
 ) -> anyhow::Result<()> {
-    state_service::run(threats, Shutdown::new()).await?;
+    state_service::run(links, Shutdown::new()).await?;
     processor::run(agents, Shutdown::new()).await
 }
 
@@ -62,5 +55,5 @@ pub fn site_attack() -> SiteAttack {
 
 // Checks the flags in this crate's `settings.txt`.
 #[cfg(test)]
-#[path = "../../first-release/src/settings.rs"]
+#[path = "../../0.1/src/settings.rs"]
 mod settings;
