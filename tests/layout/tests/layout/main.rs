@@ -9,6 +9,19 @@ use std::{
     path::Path,
 };
 
+mod stability;
+
+/// The crates that programs of users can depend on.
+const LIBRARIES: [&str; 7] = [
+    "common",
+    "engine",
+    "state-service",
+    "notifier",
+    "agent-sim",
+    "scenarios/site-attack",
+    "scenarios/from-file",
+];
+
 /// The layers of each crate, lowest first. A layer is a module with its submodules, except those that are layers too.
 const LAYERS: &[(&str, &[&str])] = &[
     ("common", &["process", "avro", "schema", "kafka", "http"]),
@@ -91,7 +104,10 @@ fn imports_point_down() {
         let mut checked = 0;
         for (module, code) in modules(name) {
             // These assemble the layers.
-            if ["lib", "main", "compat"].contains(&module.as_str()) {
+            if ["lib", "main", "compat"]
+                .iter()
+                .any(|top| is_within(&module, top))
+            {
                 continue;
             }
             let is_pure = *name == "engine" && !is_within(&module, "runtime");
@@ -166,10 +182,7 @@ fn the_methods_of_a_struct_are_in_two_files_at_most() {
 #[test]
 fn new_public_types_can_grow() {
     let mut found = BTreeSet::new();
-    for name in
-        "common engine state-service notifier agent-sim scenarios/site-attack scenarios/from-file"
-            .split(' ')
-    {
+    for name in LIBRARIES {
         for code in modules(name).values() {
             found.extend(exhaustive_types(code).map(|one| format!("{name}::{one}")));
         }
@@ -224,8 +237,18 @@ fn is_within(path: &str, module: &str) -> bool {
 
 /// The production code of a crate, without comments, by the path of its module. Tests may import anything.
 fn modules(name: &str) -> BTreeMap<String, String> {
+    let mut modules = sources(name);
+    for text in modules.values_mut() {
+        *text = production_code(text);
+    }
+    modules
+}
+
+/// The files of a crate by the path of their module, apart from files of tests.
+fn sources(name: &str) -> BTreeMap<String, String> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../{name}/src"));
-    let (mut modules, mut paths) = (BTreeMap::new(), vec![source.clone()]);
+    let mut modules = BTreeMap::new();
+    let mut paths = vec![source.clone()];
     while let Some(path) = paths.pop() {
         let stem = path.file_stem().unwrap();
         if stem == "tests" || stem == "sim" {
@@ -245,7 +268,7 @@ fn modules(name: &str) -> BTreeMap<String, String> {
             .strip_suffix(".rs")
         {
             let module = file.trim_end_matches("/mod").replace('/', "::");
-            modules.insert(module, production_code(&fs::read_to_string(&path).unwrap()));
+            modules.insert(module, fs::read_to_string(&path).unwrap());
         }
     }
     modules
