@@ -65,7 +65,8 @@
 //! let now_ms = 1_700_000_000_000;
 //! let mut driver = TestDriver::new(SiteDown::new(majority::Rules::default()), now_ms);
 //! for (probe, is_down) in [("paris", true), ("tokyo", true), ("lima", false)] {
-//!     let (site, probe) = ("a.example".to_owned(), probe.to_owned());
+//!     let site = "a.example".to_owned();
+//!     let probe = probe.to_owned();
 //!     driver.report("a.example", &Report { site, probe, at_ms: now_ms, is_down });
 //! }
 //! assert_eq!(driver.state("a.example").unwrap().verdict, "DOWN");

@@ -22,7 +22,7 @@ use engine::{runtime::kafka::transactional::transactional, scenario::general::Sc
 
 use crate::{
     agents::{keys, list::AgentRules},
-    incidents::rules::{as_ms, parse_lifetime},
+    incidents::rules::{RuleFlags, as_ms, parse_lifetime},
     objects::mapping::{Mappings, parse_sites},
 };
 
@@ -173,6 +173,16 @@ impl<S: Scenario> Config<S> {
             kafka: self.kafka.clone(),
             registry: self.registry.clone(),
             telemetry: self.telemetry.clone(),
+        }
+    }
+
+    /// The settings that decide about states.
+    pub(crate) fn rule_flags(&self) -> RuleFlags<S> {
+        RuleFlags {
+            incident_ends_after: self.incident_ends_after,
+            max_validity: self.max_validity,
+            forget_after: self.forget_after,
+            scenario: self.rules.clone(),
         }
     }
 
@@ -427,7 +437,29 @@ fn reachable_from(brokers: &str, bound: SocketAddr) -> impl Iterator<Item = Sock
 
 #[cfg(test)]
 mod tests {
+    use clap::{Args as _, CommandFactory as _};
+    use site_attack::SiteAttackScenario;
+
     use super::*;
+
+    /// The fields of `Config` are public, so it cannot contain the two structs, and must repeat their flags.
+    #[test]
+    fn repeated_flags_have_the_same_variables_and_defaults() {
+        let config = Config::<SiteAttackScenario>::command();
+        let parts = Common::augment_args(clap::Command::new("parts"));
+        let parts = RuleFlags::<SiteAttackScenario>::augment_args(parts);
+        for flag in parts.get_arguments() {
+            let name = flag.get_long();
+            let twin = config.get_arguments().find(|twin| twin.get_long() == name);
+            let twin = twin.unwrap_or_else(|| panic!("Config lacks {name:?}"));
+            assert_eq!(twin.get_env(), flag.get_env(), "{name:?}");
+            assert_eq!(
+                twin.get_default_values(),
+                flag.get_default_values(),
+                "{name:?}"
+            );
+        }
+    }
 
     #[test]
     fn an_endpoint_is_an_http_url_without_a_login() {

@@ -61,6 +61,10 @@ pub struct CheckFields {
 #[error("{0}")]
 pub struct InvalidCheck(String);
 
+fn refuse(why: String) -> Result<(), InvalidCheck> {
+    Err(InvalidCheck(why))
+}
+
 impl CheckFields {
     /// The largest value of [`Self::events_needed`].
     pub const MAX_EVENTS: u8 = 100;
@@ -99,7 +103,8 @@ impl CheckFields {
     /// ```
     #[must_use]
     pub fn event(mut self, needed: u8, key: Option<&str>) -> Self {
-        (self.events_needed, self.event_key) = (Some(needed.into()), key.map(str::to_owned));
+        self.events_needed = Some(needed.into());
+        self.event_key = key.map(str::to_owned);
         self
     }
 
@@ -114,7 +119,6 @@ impl CheckFields {
     /// # Errors
     /// Names the field and the rule that it breaks.
     pub fn validate(&self, observed_at_ms: i64) -> Result<(), InvalidCheck> {
-        let refuse = |why| Err(InvalidCheck(why));
         for (name, text) in [("check_id", &self.check_id), ("event_key", &self.event_key)] {
             let bytes = text.as_ref().map_or(0, String::len);
             if bytes > MAX_NAME_BYTES {

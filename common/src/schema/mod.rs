@@ -21,7 +21,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::avro::put;
 
-mod any_command;
 mod capability;
 mod check;
 mod commands;
@@ -35,7 +34,7 @@ mod site_attack;
 mod state;
 
 #[doc(hidden)]
-pub use any_command::*;
+pub use crate::compat::in_schema::*;
 pub use capability::Capability;
 pub use check::{CheckCodec, CheckFields, InvalidCheck};
 pub use commands::*;

@@ -2,3 +2,4 @@
 
 mod decisions;
 mod timers;
+pub(crate) mod voting;

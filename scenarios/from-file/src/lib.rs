@@ -232,7 +232,10 @@ impl Scenario for FromFile {
 
     #[inline]
     fn check_object(&self, object_id: &str) -> Result<(), String> {
-        (self.addresses.as_ref()).map_or(Ok(()), |rules| rules.check(object_id))
+        match &self.addresses {
+            Some(rules) => rules.check(object_id),
+            None => Ok(()),
+        }
     }
 
     #[inline]

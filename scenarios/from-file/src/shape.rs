@@ -1,5 +1,6 @@
 //! What a compiled scenario has in its types: its name, its verdicts, and the fields of its reports. A process has one
-//! shape, because the engine asks types for these things, not values.
+//! shape, in a static, because the public traits ask types for these things, not values: `Verdict::all`, `Scenario::name` and
+//! `Scenario::canonical` have no `self`. The numbers of the rules are values in [`FromFile`](crate::FromFile).
 
 use std::{borrow::Cow, sync::OnceLock};
 
@@ -90,23 +91,14 @@ impl Shape {
     /// Makes this the shape of the process, unless it has one. Returns `false` if that one stores or reads other things.
     pub(crate) fn adopt(&self) -> bool {
         let used = adopted().get_or_init(|| self.clone());
-        (
-            &used.schema,
-            &used.verdict_names,
-            &used.severities,
-            &used.roles,
-            used.step,
-            (used.objects, used.ipv6_prefix),
-            &used.routines,
-        ) == (
-            &self.schema,
-            &self.verdict_names,
-            &self.severities,
-            &self.roles,
-            self.step,
-            (self.objects, self.ipv6_prefix),
-            &self.routines,
-        )
+        used.schema == self.schema
+            && used.verdict_names == self.verdict_names
+            && used.severities == self.severities
+            && used.routines == self.routines
+            && used.roles == self.roles
+            && used.step == self.step
+            && used.objects == self.objects
+            && used.ipv6_prefix == self.ipv6_prefix
     }
 
     /// Makes the text for [`Self::schema`] from the other fields.

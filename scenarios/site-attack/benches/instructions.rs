@@ -7,7 +7,7 @@ mod drain;
 use drain::Drain;
 use engine::scenario::{general::Scenario, majority};
 use from_file::{File, FromFile};
-use site_attack::SiteAttack;
+use site_attack::SiteAttackScenario;
 
 /// site-attack as a file.
 const FILE: &str = r#"
@@ -26,7 +26,7 @@ const REPORTS: usize = 20_000;
 fn main() {
     // `cargo bench` adds its own flags.
     let case = std::env::args().skip(1).find(|arg| !arg.starts_with('-'));
-    let compiled = || SiteAttack::new(majority::Rules::default());
+    let compiled = || SiteAttackScenario::new(majority::EdgeRules::default());
     match case.as_deref() {
         None | Some("10-agents") => run(Drain::new(compiled(), 2_000, 10, false)),
         Some("signed") => run(Drain::new(compiled(), 2_000, 10, true)),

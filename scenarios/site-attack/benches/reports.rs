@@ -14,7 +14,7 @@ use common::{
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use drain::Drain;
 use engine::scenario::{Scenario as _, Tally as _, majority};
-use site_attack::SiteAttack;
+use site_attack::SiteAttackScenario;
 
 fn decode(c: &mut Criterion) {
     let schema = Schema::parse(1, SITE_ATTACK_REPORT).expect("a record schema");
@@ -40,7 +40,7 @@ fn decode(c: &mut Criterion) {
 }
 
 fn tally(c: &mut Criterion) {
-    let scenario = SiteAttack::new(majority::Rules::default());
+    let scenario = SiteAttackScenario::new(majority::EdgeRules::default());
     let mut count = majority::Count::default();
     for _ in 0..9 {
         count.add(SiteAttackVerdict::Clear, 1);
@@ -68,7 +68,12 @@ fn task(c: &mut Criterion) {
         ("signed", 10, 12_500, true),
         ("1000 agents", 1_000, 125, false),
     ] {
-        let mut drain = Drain::new(SiteAttack::new(Default::default()), objects, agents, signed);
+        let mut drain = Drain::new(
+            SiteAttackScenario::new(Default::default()),
+            objects,
+            agents,
+            signed,
+        );
         group.bench_function(format!("process/{case}"), |b| {
             b.iter_custom(|times| timed(times, &mut drain, Drain::process));
         });
@@ -87,8 +92,8 @@ fn task(c: &mut Criterion) {
 /// The time for `times` epochs, without generating the reports.
 fn timed(
     times: u64,
-    drain: &mut Drain<SiteAttack>,
-    work: impl Fn(&mut Drain<SiteAttack>, &[drain::Encoded]),
+    drain: &mut Drain<SiteAttackScenario>,
+    work: impl Fn(&mut Drain<SiteAttackScenario>, &[drain::Encoded]),
 ) -> Duration {
     let mut total = Duration::ZERO;
     for _ in 0..times {

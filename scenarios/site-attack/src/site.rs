@@ -20,7 +20,6 @@ pub fn canonical(object_id: &str) -> Cow<'_, str> {
 
 /// The canonical spelling of a host name; `None` if the text is not one.
 fn host(text: &str) -> Option<Cow<'_, str>> {
-    let is_usual = |b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_');
     let name = text.strip_suffix('.').unwrap_or(text);
     let ascii = match name.bytes().all(is_usual) {
         true => Cow::Borrowed(name),
@@ -30,13 +29,21 @@ fn host(text: &str) -> Option<Cow<'_, str>> {
     Some(ascii).filter(|ascii| ascii.as_bytes().last().is_some_and(|last| *last != b'.'))
 }
 
+/// Can this byte stay as it is in a host name?
+fn is_usual(byte: u8) -> bool {
+    matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_')
+}
+
+fn is_scheme(text: &str) -> bool {
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
+}
+
 /// The canonical spelling of a URL, or of a host with a port or a path; `None` if the text is none of these.
 #[cold]
 fn url(text: &str) -> Option<Cow<'_, str>> {
-    let is_scheme = |scheme: &str| {
-        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"+-.".contains(&b);
-        !scheme.is_empty() && scheme.bytes().all(is_allowed)
-    };
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme, rest)) if is_scheme(scheme) => (scheme.to_ascii_lowercase() + "://", rest),
         _ => (String::new(), text),

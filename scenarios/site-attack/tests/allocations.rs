@@ -6,7 +6,7 @@ mod drain;
 
 use drain::Drain;
 use engine::scenario::Scenario as _;
-use site_attack::SiteAttack;
+use site_attack::SiteAttackScenario;
 
 /// Maximum number of allocations for a published state: its key, its growing value, and the encoder.
 const PER_STATE: u64 = 12;
@@ -14,7 +14,12 @@ const PER_STATE: u64 = 12;
 #[test]
 fn only_reports_that_change_the_state_allocate() {
     let (objects, agents, reports) = (200, 10, 4_000);
-    let mut drain = Drain::new(SiteAttack::new(Default::default()), objects, agents, false);
+    let mut drain = Drain::new(
+        SiteAttackScenario::new(Default::default()),
+        objects,
+        agents,
+        false,
+    );
     // Let buffers for rare strings reach their final size.
     for _ in 0..10 {
         let reports = drain.reports(reports);

@@ -53,7 +53,8 @@ impl Scenario for MyScenario {
             true => State::Broken,
             false => State::Fine,
         };
-        let (object, agent) = (&report.object_id, &report.agent_id);
+        let object = &report.object_id;
+        let agent = &report.agent_id;
         self.0.vote(object, agent, state, report.observed_at_ms)
     }
 

@@ -12,7 +12,11 @@ use engine::{
     },
 };
 
-use crate::{config::ProgramSettings, incidents::rules::RuleFlags, server::stored_rules};
+use crate::{
+    config::ProgramSettings,
+    incidents::{rule_set::RuleSet, rules::RuleFlags},
+    server::stored_rules,
+};
 
 /// A scenario or another service. The type has the flags that decide about its rows. The defaults are for a service that does not
 /// vote.
@@ -35,8 +39,8 @@ pub(crate) trait StateKind: clap::Args + 'static {
         Self::report_schema().is_some()
     }
 
-    /// Can this program run with these archived flags?
-    fn accepts(_flags: &[String]) -> bool {
+    /// Can this program run with these archived rules?
+    fn accepts(_rules: &RuleSet) -> bool {
         false
     }
 
@@ -104,8 +108,8 @@ impl<S: Scenario> StateKind for RuleFlags<S> {
         Some(S::report_schema())
     }
 
-    fn accepts(flags: &[String]) -> bool {
-        Self::of(flags).is_ok()
+    fn accepts(rules: &RuleSet) -> bool {
+        Self::archived(rules).is_ok()
     }
 
     fn mistakes(&self) -> Vec<String> {

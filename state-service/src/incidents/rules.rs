@@ -10,31 +10,35 @@ use common::{
     schema::{RULE_FILE, RULES_IN_FORCE, RULES_KEY, RuleFile, RulesInForce},
 };
 use engine::{
+    runtime::task::rules_id::RulesId,
     scenario::general::Scenario,
     voting::processor::{Codecs, ScenarioProcessor},
 };
 use rdkafka::producer::FutureRecord;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::rule_set::RuleSet;
+
 /// A running instance writes its rules again after this time, so that the retention of the topic never removes them.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_hours(1);
 /// Time until the next attempt if the rules could not be written.
 const RETRY_INTERVAL: Duration = Duration::from_mins(1);
 
+// The service copies these from `Config`, and the commands that replay records parse them directly.
 /// The flags that decide about states.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(crate) struct RuleFlags<S: Scenario> {
     /// An incident is over when its object has been normal for this time
     #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration)]
-    incident_ends_after: Duration,
+    pub(crate) incident_ends_after: Duration,
     /// A report with valid_until_ms counts for at most this time
     #[arg(long, env = "MAX_VALIDITY", value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
-    max_validity: Duration,
+    pub(crate) max_validity: Duration,
     /// Remove an object that has had no fresh vote, override, silence or open incident for this time; default: as in the
     /// scenario's file, or never
     #[arg(long, env = "FORGET_AFTER", value_name = "DURATION", value_parser = parse_lifetime)]
-    forget_after: Option<Duration>,
+    pub(crate) forget_after: Option<Duration>,
     #[command(flatten)]
     pub(crate) scenario: S::Rules,
 }
@@ -72,8 +76,13 @@ impl<S: Scenario> RuleFlags<S> {
         flags
     }
 
+    /// Reads rules that an instance has archived.
+    pub(crate) fn archived(rules: &RuleSet) -> Result<Self, String> {
+        Self::of(&rules.to_args())
+    }
+
     /// Reads what [`Self::flags`] has returned.
-    pub(crate) fn of(flags: &[String]) -> Result<Self, String> {
+    fn of(flags: &[String]) -> Result<Self, String> {
         let matches =
             Self::command().try_get_matches_from(flags.iter().map(|flag| format!("--{flag}")));
         let rules = matches.and_then(|matches| Self::from_arg_matches(&matches));
@@ -91,15 +100,29 @@ impl<S: Scenario> RuleFlags<S> {
         }
     }
 
+    /// Identifies the rules in each commit. `written` is `None` if a program has built its `Config` itself.
+    pub(crate) fn id(&self, written: Option<&RuleSet>) -> RulesId {
+        match (written, self.meaning()) {
+            (Some(written), meaning) => RulesId::new(written.spelling(), meaning),
+            // Without any id, quiet objects would never be decided again. `Debug` is the only text that all rules have.
+            (None, 0) => RulesId::new(0, self.fingerprint(&format!("{:?}", self.scenario))),
+            (None, meaning) => RulesId::new(0, meaning),
+        }
+    }
+
+    /// The fingerprint of what the rules mean; 0 if the scenario does not say.
     pub(crate) fn meaning(&self) -> u64 {
-        meaning::<S>(
-            &self.scenario,
-            (
-                self.incident_ends_after,
-                self.max_validity,
-                self.forget_after,
-            ),
-        )
+        S::meaning(&self.scenario).map_or(0, |text| self.fingerprint(&text))
+    }
+
+    /// The fingerprint of a text about the scenario's rules, and of the other flags.
+    fn fingerprint(&self, text: &str) -> u64 {
+        let times = (
+            self.incident_ends_after,
+            self.max_validity,
+            self.forget_after,
+        );
+        xxh3_64(format!("{times:?} {text}").as_bytes())
     }
 
     /// The time after which an incident ends, in ms.
@@ -116,20 +139,16 @@ impl<S: Scenario> RuleFlags<S> {
     pub(crate) fn processor(&self, codecs: &Arc<Codecs<S>>) -> ScenarioProcessor<S> {
         let scenario = Arc::new(S::new(self.scenario.clone()));
         let processor = ScenarioProcessor::new(scenario, Arc::clone(codecs), i64::MAX);
+        self.apply_to(processor).without_warnings()
+    }
+
+    /// Gives a processor the rules that are not the scenario's own.
+    pub(crate) fn apply_to(&self, processor: ScenarioProcessor<S>) -> ScenarioProcessor<S> {
         processor
             .with_calm_for(self.calm_for_ms())
             .with_max_validity(self.max_validity_ms())
             .with_forget_after(self.forget_after.map(as_ms))
-            .without_warnings()
     }
-}
-
-/// The fingerprint of what the rules mean; 0 if the scenario does not say. `times` are those of [`RuleFlags`].
-pub(crate) fn meaning<S: Scenario>(
-    rules: &S::Rules,
-    times: (Duration, Duration, Option<Duration>),
-) -> u64 {
-    S::meaning(rules).map_or(0, |text| xxh3_64(format!("{times:?} {text}").as_bytes()))
 }
 
 pub(crate) fn as_ms(duration: Duration) -> i64 {
@@ -209,10 +228,11 @@ async fn write(
 #[cfg(test)]
 mod tests {
     use engine::scenario::majority::KOfN;
+    use site_attack::SiteAttackBy;
 
     use super::*;
 
-    type Tested = RuleFlags<site_attack::SiteAttackBy<KOfN>>;
+    type Tested = RuleFlags<site_attack::SiteAttackScenario>;
 
     #[tokio::test]
     async fn the_rules_are_written_again_after_a_success_and_after_a_failure() {
@@ -256,6 +276,37 @@ mod tests {
         }
     }
 
+    /// Commits store this number, so another one would make all instances decide again after an upgrade.
+    #[test]
+    fn the_fingerprint_of_the_shipped_rules_stays() {
+        let rules = Tested::of(&["count-together".to_owned()]).unwrap();
+        let text = "(60s, 604800s, None) (60000, 2, {}, {}) together";
+        assert_eq!(rules.id(None), RulesId::new(0, xxh3_64(text.as_bytes())));
+    }
+
+    #[derive(Debug, Clone, clap::Args)]
+    struct OwnRules {
+        #[command(flatten)]
+        vote: KOfN,
+    }
+
+    impl From<OwnRules> for KOfN {
+        fn from(rules: OwnRules) -> Self {
+            rules.vote
+        }
+    }
+
+    /// A task decides again about its quiet objects if the id of its rules is known and has changed.
+    #[test]
+    fn rules_without_flags_and_without_a_meaning_have_an_id() {
+        let [one, same, other] = ["quorum=2", "freshness=1m", "quorum=3"].map(|flag| {
+            let rules = RuleFlags::<SiteAttackBy<OwnRules>>::of(&[flag.to_owned()]);
+            rules.unwrap().id(None)
+        });
+        assert_eq!(one.is_same_as(same), Some(true));
+        assert_eq!(one.is_same_as(other), Some(false));
+    }
+
     #[test]
     fn only_other_values_change_the_meaning_of_a_file() {
         let meaning = |text: &str| {
@@ -280,7 +331,7 @@ mod tests {
             flags.join(" "),
             "incident-ends-after=1m max-validity=7d freshness=60s quorum=3 weight=a=2 weight=b=4"
         );
-        let rules = Tested::of(&flags).unwrap().scenario;
+        let rules = Tested::of(&flags).unwrap().scenario.vote;
         assert_eq!((rules.quorum, rules.weight.len()), (3, 2));
         let unknown = Tested::of(&["colour=red".to_owned()]).err().unwrap();
         assert!(unknown.contains("--colour"), "{unknown}");

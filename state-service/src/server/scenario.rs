@@ -8,7 +8,7 @@ use common::{
     schema::RulesInForce,
 };
 use engine::{
-    runtime::{instance::Instance, task::rules_id::RulesId, worker::ProcessorFactory},
+    runtime::{instance::Instance, worker::ProcessorFactory},
     scenario::general::Scenario,
     voting::{
         agents::{activity::AgentActivity, signatures::Keyring},
@@ -100,18 +100,11 @@ async fn prepare<S: Scenario>(
     let (registry, layout) = tokio::try_join!(host.registry(), topics)?;
     host.pin_schemas(&registry, &layout).await;
     let schemas = RegisteredSchemas::register(names, registry).await?;
-    let (registry, dead_letters) = (schemas.registry.clone(), schemas.dead_letters.clone());
+    let registry = schemas.registry.clone();
+    let dead_letters = schemas.dead_letters.clone();
     let file = scenario.rule_file().map(str::to_owned);
     let written = flags.map(|flags| RuleSet { flags, file });
-    let times = (
-        config.incident_ends_after,
-        config.max_validity,
-        config.forget_after,
-    );
-    let rules_id = RulesId::new(
-        written.as_ref().map_or(0, RuleSet::spelling),
-        rules::meaning::<S>(&config.rules, times),
-    );
+    let rules_id = config.rule_flags().id(written.as_ref());
     match (&layout.archive, written) {
         (Err(why), _) => tracing::warn!("{why}"),
         (Ok(()), Some(RuleSet { flags, file })) => {
@@ -210,29 +203,22 @@ pub(crate) struct ScenarioParts<'c, S: Scenario> {
 impl<S: Scenario> ScenarioParts<'_, S> {
     /// Creates the processor of each partition.
     pub(crate) fn factory(&self) -> ProcessorFactory<ScenarioProcessor<S>> {
-        let (scenario, codecs, late) = (
-            Arc::clone(&self.scenario),
-            Arc::clone(&self.schemas.codecs),
-            Arc::clone(&self.late),
-        );
+        let scenario = Arc::clone(&self.scenario);
+        let codecs = Arc::clone(&self.schemas.codecs);
+        let late = Arc::clone(&self.late);
         let activity = Arc::clone(&self.activity);
         let keys = self
             .config
             .signing_keys
             .as_ref()
             .map(|_| Arc::clone(&self.keys));
-        let Config {
-            max_skew,
-            incident_ends_after,
-            max_validity,
-            forget_after,
-            ..
-        } = *self.config;
+        let rules = self.config.rule_flags();
+        let max_skew_ms = as_ms(self.config.max_skew);
         Arc::new(move |_| {
-            ScenarioProcessor::new(Arc::clone(&scenario), Arc::clone(&codecs), as_ms(max_skew))
-                .with_calm_for(as_ms(incident_ends_after))
-                .with_max_validity(as_ms(max_validity))
-                .with_forget_after(forget_after.map(as_ms))
+            let processor =
+                ScenarioProcessor::new(Arc::clone(&scenario), Arc::clone(&codecs), max_skew_ms);
+            rules
+                .apply_to(processor)
                 .with_late_reports(Arc::clone(&late))
                 .with_activity(Arc::clone(&activity))
                 .with_signatures(keys.clone())
@@ -248,7 +234,8 @@ impl<S: Scenario> ScenarioParts<'_, S> {
         installed_scenarios: &[String],
         page_links: &[PageLink],
     ) -> anyhow::Result<ScenarioApp<S>> {
-        let (config, schemas) = (self.config, self.schemas);
+        let config = self.config;
+        let schemas = self.schemas;
         let names = TopicNames::of(config.application_id());
         let consumer = |purpose| config.kafka.consumer(purpose, config.application_id());
         let archive = match layout.archive {

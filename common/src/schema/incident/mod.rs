@@ -130,7 +130,8 @@ impl Incident {
         } else {
             None
         };
-        (self.phase, self.phase_since_ms) = (phase, now_ms);
+        self.phase = phase;
+        self.phase_since_ms = now_ms;
     }
 
     fn add_pause(&mut self, from_ms: i64, until_ms: i64, agents_silent: bool) {
@@ -159,7 +160,8 @@ impl Incident {
         }
         self.ended_ms.get_or_insert(over_ms);
         self.over_ms = Some(over_ms);
-        (self.phase, self.phase_since_ms) = (Phase::Over, over_ms);
+        self.phase = Phase::Over;
+        self.phase_since_ms = over_ms;
     }
 
     /// Notes that an agent reports trouble.

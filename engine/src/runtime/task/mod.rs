@@ -56,6 +56,7 @@ pub mod epoch;
 mod epoch_size;
 #[doc(hidden)]
 pub mod fates;
+mod hooks;
 pub mod intake;
 pub mod lookup;
 pub mod objects;
@@ -278,8 +279,10 @@ impl<P: Processor> Task<P> {
 
     /// The offset of the next record.
     fn position(&self) -> i64 {
-        let staged = || self.epochs.staged.as_ref()?.next_offset;
-        (self.epochs.next_offset.or_else(staged)).unwrap_or(self.epochs.committed_offset)
+        self.epochs
+            .next_offset
+            .or_else(|| self.epochs.staged.as_ref()?.next_offset)
+            .unwrap_or(self.epochs.committed_offset)
     }
 
     /// See [`SourcePositions::inherit`].

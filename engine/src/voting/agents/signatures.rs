@@ -22,7 +22,8 @@ use crate::runtime::task::{
     processor::{Reason, Rejected},
 };
 
-/// The detail of each dead letter of this module begins with this text.
+/// The detail of each dead letter of this module begins with this text. Dead letters have no reason of their own for signatures,
+/// so this text is part of their stored format. `refuse` writes it, and only [`FailedCheck`] reads it.
 pub const DETAIL_PREFIX: &str = "signature: ";
 /// Commands can arrive out of order by this time, in ms, because the clocks of instances differ.
 const MAX_DISORDER_MS: i64 = 60_000;
@@ -56,20 +57,25 @@ pub enum FailedCheck {
     Content,
 }
 
-impl From<&DeadLetter> for FailedCheck {
-    fn from(letter: &DeadLetter) -> Self {
-        match Reason::ALL
-            .into_iter()
-            .find(|reason| reason.name() == letter.reason)
-        {
-            Some(Reason::FromTheFuture) => Self::Clock,
-            // Stored dead letters have no reason of their own for signatures, so the prefix is part of their format.
-            Some(Reason::Refused) if letter.detail.starts_with(DETAIL_PREFIX) => Self::Signature,
-            _ => Self::Content,
+impl FailedCheck {
+    fn of(reason: &str, detail: &str) -> Self {
+        if reason == Reason::FromTheFuture.name() {
+            Self::Clock
+        } else if reason == Reason::Refused.name() && detail.starts_with(DETAIL_PREFIX) {
+            Self::Signature
+        } else {
+            Self::Content
         }
     }
 }
 
+impl From<&DeadLetter> for FailedCheck {
+    fn from(letter: &DeadLetter) -> Self {
+        Self::of(&letter.reason, &letter.detail)
+    }
+}
+
+/// Rejects a record for its signature.
 #[cold]
 pub(crate) fn refuse(why: impl std::fmt::Display) -> Rejected {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
@@ -89,7 +95,7 @@ pub(crate) fn refuse(why: impl std::fmt::Display) -> Rejected {
 /// Counts a rejection if it comes from [`refuse`].
 #[cold]
 pub(crate) fn count_signature_failure(rejected: &Rejected, outputs: &mut Outputs) {
-    if rejected.reason == Reason::Refused && rejected.detail.starts_with(DETAIL_PREFIX) {
+    if FailedCheck::of(rejected.reason.name(), &rejected.detail) == FailedCheck::Signature {
         outputs.counts.signature_failures += 1;
     }
 }
@@ -109,8 +115,7 @@ impl SigningKeys {
                 "the report of agent {agent_id:?} has no header `signature` of 32 bytes"
             )));
         };
-        let has_signed = |key: &SigningKey| key.has_signed(value, signature);
-        if own.iter().any(has_signed) || self.instances.iter().any(has_signed) {
+        if has_signed(own, value, signature) || has_signed(&self.instances, value, signature) {
             return Ok(());
         }
         Err(match own {
@@ -129,14 +134,19 @@ impl SigningKeys {
         value: &[u8],
         signature: Option<Signature>,
     ) -> Result<Signature, Rejected> {
-        let is_valid = |found: &_| {
-            self.instances
-                .iter()
-                .any(|key| key.has_signed(value, found))
-        };
-        let why = "the command was not signed by an instance: send it to the API";
-        signature.filter(is_valid).ok_or_else(|| refuse(why))
+        match signature {
+            Some(signature) if has_signed(&self.instances, value, &signature) => Ok(signature),
+            _ => Err(refuse(
+                "the command was not signed by an instance: send it to the API",
+            )),
+        }
     }
+}
+
+/// Has one of these keys signed `value`?
+#[inline(always)]
+fn has_signed(keys: &[SigningKey], value: &[u8], signature: &Signature) -> bool {
+    keys.iter().any(|key| key.has_signed(value, signature))
 }
 
 /// Recognises signed records that another writer has copied. Times are in ms since 1970.
@@ -181,11 +191,12 @@ impl ReplayGuard {
             self.floor_ms = self.floor_ms.max(processed_ms);
         }
         let command = (issued_at_ms, std::array::from_fn(|at| signature[at]));
-        if issued_at_ms <= self.floor_ms || !self.commands.insert(command) {
+        if issued_at_ms <= self.floor_ms || self.commands.contains(&command) {
             return Err(refuse(
                 "the command is a copy of an earlier one, or older than the commands before it; issue it again if it is needed",
             ));
         }
+        self.commands.insert(command);
         self.newest_ms = self.newest_ms.max(processed_ms).max(issued_at_ms);
         let oldest_kept_ms = issued_at_ms.min(now_ms).saturating_sub(MAX_DISORDER_MS);
         while let Some(&(at_ms, _)) = self.commands.first()

@@ -7,9 +7,6 @@ pub mod changelog;
 pub mod comparison;
 pub mod replay;
 mod routines;
+
 #[doc(hidden)]
-#[allow(
-    deprecated,
-    reason = "only programs of earlier releases use this module"
-)]
-pub mod verify;
+pub use crate::compat::in_audit::*;

@@ -50,21 +50,23 @@ impl Histogram {
     pub fn median(&self) -> u8 {
         let total: u64 = self.weights.values().sum();
         let mut up_to = 0;
-        let mut reached = self.weights.iter().filter(|(_, weight)| {
-            up_to += **weight;
-            2 * up_to >= total
-        });
-        reached.next().map_or(0, |(value, _)| *value)
+        for (value, weight) in &self.weights {
+            up_to += weight;
+            if 2 * up_to >= total {
+                return *value;
+            }
+        }
+        0
     }
 
     /// The weighted sum, in which no value counts for more than `cap`.
     #[must_use]
     pub fn sum(&self, cap: f64) -> f64 {
-        let share = |(value, weight): (&u8, &u64)| f64::from(*value).min(cap) * *weight as f64;
-        self.weights
-            .iter()
-            .map(share)
-            .fold(0.0, |sum, one| sum + one)
+        let mut sum = 0.0;
+        for (value, weight) in &self.weights {
+            sum += f64::from(*value).min(cap) * *weight as f64;
+        }
+        sum
     }
 
     /// The weighted mean. Returns 0 if there are no votes.

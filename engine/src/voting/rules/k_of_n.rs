@@ -36,7 +36,7 @@ impl Deref for KOfN {
 }
 
 impl KOfN {
-    /// See [`Scenario::meaning`](crate::voting::scenario::general::Scenario::meaning).
+    /// See [`Scenario::meaning`](crate::voting::scenario::Scenario::meaning).
     #[must_use]
     pub fn meaning(&self) -> String {
         let Self {
@@ -100,7 +100,8 @@ impl KOfN {
 
     fn decide_by_numbers<V: Verdict>(&self, count: &Count<V>) -> Decision<V> {
         let mut reached: Option<V> = None;
-        let (mut leading, mut most) = (None, 0);
+        let mut leading = None;
+        let mut most = 0;
         for &verdict in V::all() {
             let weight = count.weight_of(verdict);
             match self.needs(verdict) {
@@ -109,7 +110,8 @@ impl KOfN {
                     reached = other.or(Some(verdict));
                 }
                 None if weight > most => {
-                    (leading, most) = (Some(Decision::Verdict(verdict)), weight);
+                    leading = Some(Decision::Verdict(verdict));
+                    most = weight;
                 }
                 None if weight == most && most > 0 => leading = Some(Decision::Tie),
                 _ => {}
@@ -139,7 +141,8 @@ impl KOfN {
         }
         let mut verdicts = verdict.iter().chain(V::all()).copied();
         let alarm = verdicts.find(|v| self.needs(*v).is_some() && support(count, *v) > 0)?;
-        let (has, needs) = (support(count, alarm), self.needs(alarm)?);
+        let has = support(count, alarm);
+        let needs = self.needs(alarm)?;
         if has >= needs && verdict.is_some_and(|verdict| verdict.severity() > alarm.severity()) {
             // The majority has decided, so the votes for the milder alarm explain nothing.
             return None;
@@ -163,10 +166,9 @@ impl KOfN {
 
 /// The weight of the votes for `alarm`, and for more serious verdicts.
 fn support<V: Verdict>(count: &Count<V>, alarm: V) -> u64 {
-    let agrees = |other: &&V| **other == alarm || other.severity() > alarm.severity();
     V::all()
         .iter()
-        .filter(agrees)
+        .filter(|other| **other == alarm || other.severity() > alarm.severity())
         .map(|other| count.weight_of(*other))
         .sum()
 }
@@ -290,7 +292,8 @@ mod tests {
             ),
         ];
         for (quorum, votes_for, votes, decision, why) in cases {
-            let (rules, count) = (rules(quorum, votes_for), count(votes));
+            let rules = rules(quorum, votes_for);
+            let count = count(votes);
             assert_eq!(
                 rules.decide(&count),
                 decision,

@@ -83,10 +83,12 @@ impl Rules {
         if count.votes == 0 {
             return Decision::normal();
         }
-        let (mut leading, mut most) = (Decision::Tie, 0);
+        let mut leading = Decision::Tie;
+        let mut most = 0;
         for (verdict, weight) in V::all().iter().zip(&count.weights) {
             if *weight > most {
-                (leading, most) = (Decision::Verdict(*verdict), *weight);
+                leading = Decision::Verdict(*verdict);
+                most = *weight;
             } else if *weight == most {
                 leading = Decision::Tie;
             }

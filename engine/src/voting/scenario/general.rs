@@ -6,11 +6,14 @@
 //!
 //! [`general::Scenario`]: Scenario
 
-use std::{any::Any, borrow::Cow};
+use std::borrow::Cow;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::voting::votes::{StoredVote, Votes, checks::Checks, expiry};
+use crate::{
+    compat::in_general::default_meaning,
+    voting::votes::{StoredVote, Votes, checks::Checks, expiry},
+};
 // All that a general scenario needs.
 pub use super::{Decision, Measurement, Opinion, Tally, address, histogram::Histogram, majority};
 pub use common::schema::{Verdict, VoteValue};
@@ -67,19 +70,10 @@ pub trait Scenario: Send + Sync + 'static {
         None
     }
 
-    /// A text that is equal for all spellings of the same rules, and differs for other rules. It must not have secrets. With `None`,
-    /// each change of a flag makes the service decide again about all objects. By default, only the types of [`majority`] have one.
+    /// A text that is equal for all spellings of the same rules, and differs for other rules. It must not have secrets.
     #[must_use]
     fn meaning(rules: &Self::Rules) -> Option<String> {
-        let rules: &dyn Any = rules;
-        if let Some(rules) = rules.downcast_ref::<majority::EdgeRules>() {
-            return Some(rules.meaning());
-        }
-        let plain = rules
-            .downcast_ref::<majority::Rules>()
-            .cloned()
-            .map(majority::KOfN::from);
-        Some(rules.downcast_ref().or(plain.as_ref())?.meaning())
+        default_meaning(rules)
     }
 
     /// The field of a report whose number is the vote, if a setting chooses it.
@@ -232,24 +226,36 @@ impl<'c, S: Scenario> Case<'c, S> {
     /// All fresh votes, sorted by agent id. The time to read them grows with the number of agents. The tally does not
     /// have this cost.
     pub fn votes(&self) -> impl Iterator<Item = FreshVote<S::Vote>> + use<'c, S> {
-        let read = |vote: StoredVote<'_>| {
-            Some(FreshVote {
-                value: S::Vote::from_index(vote.verdict)?,
-                weight: vote.weight,
-                observed_at_ms: vote.observed_at_ms,
-            })
-        };
-        let (now_ms, freshness_ms) = (self.now_ms, self.freshness_ms);
-        // After a restart with a shorter freshness, votes can still be marked as counted although they are not fresh
-        // any more.
         let checks = self.checks;
-        let is_fresh = move |vote: &StoredVote<'_>| {
-            let has_checks = || checks.is_some_and(|checks| checks.of(vote.agent).is_some());
-            vote.counted && (expiry(vote.observed_at_ms, freshness_ms) > now_ms || has_checks())
-        };
-        let fresh = self.votes.iter().filter(is_fresh);
-        fresh.filter_map(read)
+        let now_ms = self.now_ms;
+        let freshness_ms = self.freshness_ms;
+        self.votes
+            .iter()
+            .filter(move |vote| is_fresh(vote, checks, now_ms, freshness_ms))
+            .filter_map(|vote| {
+                Some(FreshVote {
+                    value: S::Vote::from_index(vote.verdict)?,
+                    weight: vote.weight,
+                    observed_at_ms: vote.observed_at_ms,
+                })
+            })
     }
+}
+
+/// After a restart with a shorter freshness, a vote can still be marked as counted although it has expired. The vote of an agent
+/// with checks expires with these checks instead.
+#[inline]
+fn is_fresh(
+    vote: &StoredVote<'_>,
+    checks: Option<&Checks>,
+    now_ms: i64,
+    freshness_ms: i64,
+) -> bool {
+    if !vote.counted {
+        return false;
+    }
+    expiry(vote.observed_at_ms, freshness_ms) > now_ms
+        || checks.is_some_and(|checks| checks.of(vote.agent).is_some())
 }
 
 impl<S: Scenario<Vote = u8>> Case<'_, S> {
@@ -257,7 +263,8 @@ impl<S: Scenario<Vote = u8>> Case<'_, S> {
     /// freshness of votes. Returns 0 without votes.
     #[must_use]
     pub fn fading_mean(&self) -> f64 {
-        let (mut sum, mut all) = (0.0, 0.0);
+        let mut sum = 0.0;
+        let mut all = 0.0;
         for vote in self.votes() {
             // The clock of an agent can be ahead.
             let age_ms = (self.now_ms - vote.observed_at_ms).max(0);
@@ -286,6 +293,10 @@ impl<S: super::Scenario> Scenario for S {
 
     fn check(rules: &Self::Rules) -> Vec<String> {
         <S as super::Scenario>::check(rules)
+    }
+
+    fn meaning(rules: &Self::Rules) -> Option<String> {
+        <S as super::Scenario>::meaning(rules)
     }
 
     fn question(&self) -> Option<&str> {

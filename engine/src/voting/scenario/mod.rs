@@ -18,6 +18,7 @@ pub use super::{
     rules::{histogram, majority},
     votes::{Decision, Measurement, Opinion, Tally},
 };
+use crate::compat::in_general::default_meaning;
 #[doc(hidden)]
 pub use crate::compat::in_scenario::*;
 pub use common::schema::{Severity, Verdict};
@@ -48,6 +49,14 @@ pub trait Scenario: Send + Sync + 'static {
     /// Validates the rules. Returns one sentence for each mistake.
     fn check(_rules: &Self::Rules) -> Vec<String> {
         Vec::new()
+    }
+
+    /// A text that is equal for all spellings of the same rules, such as `60s` and `1m`, and differs for other rules. It must not
+    /// have secrets. When it changes, the service decides again about all stored objects. With `None`, the service does so
+    /// after each change of a flag. By default, only the types of [`majority`] have a meaning.
+    #[must_use]
+    fn meaning(rules: &Self::Rules) -> Option<String> {
+        default_meaning(rules)
     }
 
     /// The question that the agents answer, such as `Is this site down?`. The page shows it in its headline.

@@ -15,12 +15,27 @@ pub struct Vocabulary {
     vote_field: Option<String>,
 }
 
+/// The label of the vote with this index; empty if there is no such vote.
+fn label<S: Scenario>(index: u8) -> String {
+    S::Vote::from_index(index).map_or_else(String::new, |vote| vote.label().into_owned())
+}
+
+/// The names, with an empty one in place of each that is not `used`.
+fn only(names: &[String], used: &[&str]) -> Vec<String> {
+    let mut names = names.to_vec();
+    for name in &mut names {
+        if !used.contains(&name.as_str()) {
+            name.clear();
+        }
+    }
+    names
+}
+
 impl Vocabulary {
     /// The vocabulary of this program.
     #[must_use]
     pub fn of<S: Scenario>() -> Self {
-        let label = |index| S::Vote::from_index(index).map(|vote| vote.label().into_owned());
-        let mut votes = Vec::from_iter((0..=u8::MAX).map(|index| label(index).unwrap_or_default()));
+        let mut votes = Vec::from_iter((0..=u8::MAX).map(label::<S>));
         while votes.pop_if(|last| last.is_empty()).is_some() {}
         Self {
             verdicts: S::Verdict::all()
@@ -40,12 +55,6 @@ impl Vocabulary {
 
     /// The part of this vocabulary that has these names.
     pub(crate) fn restricted_to(&self, verdicts: &[&str], votes: &[&str]) -> Self {
-        let only = |names: &[String], used: &[&str]| {
-            let kept = names
-                .iter()
-                .map(|name| used.contains(&name.as_str()).then(|| name.clone()));
-            kept.map(Option::unwrap_or_default).collect()
-        };
         Self {
             verdicts: only(&self.verdicts, verdicts),
             votes: only(&self.votes, votes),

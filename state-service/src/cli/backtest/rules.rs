@@ -66,7 +66,7 @@ pub(super) fn of_today<S: Scenario>(
     Ok(match last() {
         Err(error) => settings(&format!("the archive cannot be read: {error:#}")),
         Ok(None) => settings("no archived rules were found"),
-        Ok(Some(last)) => match RuleFlags::<S>::of(&last.rules.to_args()) {
+        Ok(Some(last)) => match RuleFlags::<S>::archived(&last.rules) {
             Err(why) if !has_today && last.rules.file.is_some() => anyhow::bail!(
                 "today's rule file cannot be compared with the new one: {}. Try the new numbers in a copy of today's file",
                 printable(&why)

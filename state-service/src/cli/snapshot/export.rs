@@ -124,7 +124,7 @@ fn stored_vocabulary<K: StateKind>(application: &FoundApp<'_>) -> Result<Option<
         && let Some(last) = archived_rules::read(offline, 0)?.pop()
     {
         ensure!(
-            last.rules.file.is_none() || K::accepts(&last.rules.to_args()),
+            last.rules.file.is_none() || K::accepts(&last.rules),
             unexportable(
                 "an earlier release has stored the objects with another rule file: export with that file, and import with the new one"
             )

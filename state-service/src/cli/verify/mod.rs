@@ -159,14 +159,10 @@ fn known_rules<'c, S: Scenario>(
     let file = S::new(config.rules.scenario.clone())
         .rule_file()
         .map(str::to_owned);
-    let own_id = RulesId::new(
-        RuleSet {
-            file,
-            ..flags.clone()
-        }
-        .spelling(),
-        config.rules.meaning(),
-    );
+    let own_id = config.rules.id(Some(&RuleSet {
+        file,
+        ..flags.clone()
+    }));
     // These are the first rules that matter.
     let first = starts.partition_point(|start| start.started_ms < config.since);
     summary.note(match starts.get(first.saturating_sub(1)) {
@@ -184,7 +180,7 @@ fn known_rules<'c, S: Scenario>(
             time(start.started_ms),
             starts.get(index + 1).map(|next| next.started_ms),
         );
-        match RuleFlags::<S>::of(&start.rules.to_args()) {
+        match RuleFlags::<S>::archived(&start.rules) {
             Ok(rules) => drop(archived.insert(start.rules.spelling(), rules)),
             Err(_) if next_ms.is_some_and(|next_ms| next_ms <= config.since) => {}
             Err(why) if start.rules.file.is_some() => {

@@ -1,6 +1,9 @@
-//! The paths and names of earlier releases. They stay valid, and `tests/third-release` checks them. New code does not
-//! use them.
+//! What only programs of earlier releases use: old paths and names, and the old verifier. All of it stays valid, which
+//! `tests/releases` checks. New code does not use it.
 #![allow(missing_docs, reason = "documented at their present paths")]
+
+#[allow(deprecated, reason = "it defines the deprecated verifier")]
+mod verifier;
 
 // Old paths.
 pub use crate::{
@@ -169,10 +172,35 @@ pub(crate) mod in_scenario {
     }
 
     pub mod verify {
-        pub use crate::voting::audit::verify::{
+        pub use crate::compat::verifier::{
             InputRecord as Input, ObjectTimeline as Past, PartitionFacts as Partition,
             PublishedState as Published, StateCheck as Outcome, *,
         };
+    }
+}
+
+/// Re-exported by `voting::audit`.
+pub(crate) mod in_audit {
+    pub mod verify {
+        pub use crate::compat::verifier::*;
+    }
+}
+
+pub(crate) mod in_general {
+    use std::any::Any;
+
+    use crate::voting::scenario::majority::{EdgeRules, KOfN, Rules};
+
+    /// The default of `Scenario::meaning`. Scenarios of release 0.6 got the meaning of the ready-made rules without implementing
+    /// that method, and their commits have stored it. No trait can provide it, because any type can be the rules of a scenario.
+    pub(crate) fn default_meaning(rules: &dyn Any) -> Option<String> {
+        if let Some(rules) = rules.downcast_ref::<Rules>() {
+            return Some(KOfN::from(rules.clone()).meaning());
+        }
+        if let Some(rules) = rules.downcast_ref::<KOfN>() {
+            return Some(rules.meaning());
+        }
+        rules.downcast_ref().map(EdgeRules::meaning)
     }
 }
 

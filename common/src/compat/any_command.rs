@@ -1,8 +1,10 @@
 //! The commands of release 0.4 as one enum, for programs of earlier releases. It cannot grow, so new code does not use it.
 #![allow(deprecated, reason = "this file defines the deprecated items")]
 
-use super::commands::*;
-use crate::avro::{AvroError, Decoder, Schema};
+use crate::{
+    avro::{AvroError, Decoder, Schema},
+    schema::*,
+};
 
 macro_rules! any_command {
     ($($command:ident)*) => {

@@ -1,6 +1,8 @@
-//! The paths and names of earlier releases. They stay valid, and `tests/third-release` checks them. New code does not
-//! use them.
+//! What only programs of earlier releases use: old paths and names, and a few old types. All of it stays valid, which
+//! `tests/releases` checks. New code does not use it.
 #![allow(missing_docs, reason = "documented at their present paths")]
+
+mod any_command;
 
 // Old paths.
 pub use crate::{
@@ -90,6 +92,11 @@ pub(crate) mod in_kafka {
 /// Re-exported by `kafka::permissions`.
 pub(crate) mod in_kafka_permissions {
     pub use crate::kafka::permissions::{AclCheck as Answer, MissingAcls as Missing};
+}
+
+/// Re-exported by `schema`.
+pub(crate) mod in_schema {
+    pub use super::any_command::*;
 }
 
 // Items that only earlier releases use.

@@ -1,4 +1,4 @@
-//! Tests the rules of the scenario.
+//! Tests the vote through the test driver, with a scenario about sites.
 
 mod changes;
 mod clocks;
@@ -13,23 +13,22 @@ mod operators;
 mod rows;
 mod signatures;
 mod silences;
+mod sites;
 mod time;
-#[allow(deprecated, reason = "it tests the verifier of earlier releases")]
-mod verify;
 
 use common::schema::{
     Basis, Cause, SetState, SiteAttackReport, SiteAttackVerdict, UNDETERMINED, Verdict as _,
 };
-use engine::testing::TestDriver;
 
-use super::*;
+pub(crate) use self::sites::Sites;
+use crate::{scenario::majority, testing::TestDriver};
 
 const T0: i64 = 1_700_000_000_000;
 const SITE: &str = "shop.example.com";
 const FRESHNESS_MS: i64 = 60_000;
 
-fn driver(rules: majority::Rules) -> TestDriver<SiteAttack> {
-    TestDriver::new(SiteAttack::new(rules), T0)
+fn driver(rules: majority::Rules) -> TestDriver<Sites> {
+    TestDriver::new(Sites::majority(rules), T0)
 }
 
 fn report(agent: &str, verdict: SiteAttackVerdict, at_ms: i64, sequence: i64) -> SiteAttackReport {
@@ -75,19 +74,6 @@ fn the_timer_of_an_object_fires_only_when_its_agents_fall_silent() {
     driver.advance_to(lost_ms);
     let state = driver.transitions().pop().unwrap().1.unwrap();
     assert_eq!((&*state.verdict, state.since_ms), (UNDETERMINED, lost_ms));
-}
-
-#[test]
-fn simulated_agents_need_no_profile() {
-    for (in_wave, expected) in [(false, "CLEAR"), (true, "UNDER_ATTACK")] {
-        let mut driver = driver(majority::Rules::default());
-        let reports = agent_sim::profile::sample(SITE_ATTACK_REPORT, SITE, in_wave, T0);
-        for report in reports.unwrap() {
-            driver.report(SITE, &report);
-        }
-        assert!(driver.dead_letters().is_empty());
-        assert_eq!(driver.state(SITE).unwrap().verdict, expected);
-    }
 }
 
 /// The verdict and its basis after these votes.
@@ -274,80 +260,6 @@ fn an_override_that_has_ended_before_it_is_processed_ends_the_one_before_it() {
 }
 
 #[test]
-fn all_spellings_of_a_host_name_are_one_site() {
-    let cases = [
-        ("shop.example.com", "shop.example.com"),
-        ("Shop.Example.COM", "shop.example.com"),
-        ("shop.example.com.", "shop.example.com"),
-        ("münchen.example", "xn--mnchen-3ya.example"),
-        ("MÜNCHEN.example.", "xn--mnchen-3ya.example"),
-        ("xn--mnchen-3ya.example", "xn--mnchen-3ya.example"),
-        ("_dmarc.example.com", "_dmarc.example.com"),
-        ("10.0.0.7", "10.0.0.7"),
-        // Ids that are not host names stay as they are.
-        ("Shop/Checkout", "Shop/Checkout"),
-        ("Example.com:8443", "example.com:8443"),
-        ("shop.example.com:443", SITE),
-        ("Shop.example.com.:80", SITE),
-        ("HTTPS://shop.example.com/", SITE),
-        ("http://shop.example.com:443", SITE),
-        (
-            "https://münchen.example:8443/",
-            "xn--mnchen-3ya.example:8443",
-        ),
-        ("https://intranet", "intranet"),
-        (
-            "https://shop.example.com/Login",
-            "https://shop.example.com/Login",
-        ),
-        (
-            "HTTPS://Shop.example.com.:443/Login?A",
-            "https://shop.example.com/Login?A",
-        ),
-        ("München.example:8443/A", "xn--mnchen-3ya.example:8443/A"),
-        ("https://me@shop.example.com", SITE),
-        (
-            "https://me:p@ss@shop.example.com/a@b",
-            "https://shop.example.com/a@b",
-        ),
-        ("postgres://me:secret@DB:443/shop", "postgres://db:443/shop"),
-        ("redis://me:secret@a:1,b:2", "redis://a:1,b:2"),
-        ("Me@example.com", "Me@example.com"),
-        ("2001:DB8:0::1", "2001:db8::1"),
-        ("https://[2001:DB8:0::1]:443/", "2001:db8::1"),
-        ("[2001:DB8:0::1]:5432", "[2001:db8::1]:5432"),
-        ("http://[2001:DB8:0::1]/A", "[2001:db8::1]/A"),
-        ("2001:DB8::/32", "2001:db8::/32"),
-        ("example.com..", "example.com.."),
-        ("ftp://shop.example.com", "ftp://shop.example.com"),
-        ("queue:80", "queue:80"),
-        ("2001:db8::80", "2001:db8::80"),
-        ("192.0.2.0/24", "192.0.2.0/24"),
-        ("a b", "a b"),
-        (".", "."),
-    ];
-    for (id, canonical) in cases {
-        assert_eq!(SiteAttack::canonical(id), canonical, "{id}");
-        assert_eq!(SiteAttack::canonical(canonical), canonical, "{id}");
-    }
-    let mut driver = driver(majority::Rules::default());
-    for (agent, id) in [
-        ("a", "Shop.Example.com"),
-        ("b", "https://shop.example.com.:443/"),
-        ("c", SITE),
-    ] {
-        let report = SiteAttackReport {
-            object_id: id.into(),
-            ..report(agent, UnderAttack, T0, 1)
-        };
-        driver.report(id, &report);
-    }
-    let state = driver.state("SHOP.example.com").unwrap();
-    assert_eq!((state.object_id.as_str(), state.votes.len()), (SITE, 3));
-    assert!(driver.dead_letters().is_empty());
-}
-
-#[test]
 fn times_in_another_unit_are_dead_lettered_with_the_unit() {
     let mut driver = driver(majority::Rules::default());
     let times = [T0 / 1_000, T0 * 1_000, T0 * 1_000_000];
@@ -381,7 +293,7 @@ fn invalid_reports_are_dead_lettered_and_change_nothing() {
     let mut driver = driver(majority::Rules::default());
     let good = report("a", Clear, T0, 1);
     let framed = driver.encode(1, &good);
-    let future = report("a", Clear, T0 + engine::testing::MAX_SKEW_MS + 1, 1);
+    let future = report("a", Clear, T0 + crate::testing::MAX_SKEW_MS + 1, 1);
     driver.raw(Some(b"other.example.com"), Some(&framed));
     driver.raw(Some(SITE.as_bytes()), Some(&framed[..framed.len() - 1]));
     driver.raw(Some(SITE.as_bytes()), Some(&[&framed[..], b"x"].concat()));

@@ -2,17 +2,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use common::{
-    avro::{Encoder, Schema},
-    schema::{
-        Basis, COMMAND_SCHEMAS, Cause, CheckCodec, CheckFields, ClearAcknowledgement,
-        ClearOverride, ClearSilence, Command, DeleteObject, MuteAgent, SITE_ATTACK_REPORT, STATE,
-        SetAcknowledgement, SetSilence, SetState, SiteAttackReport,
-        SiteAttackVerdict::{self, Clear, UnderAttack},
-        State, UnmuteAgent, WithdrawVote,
-    },
-};
-use engine::{
+use crate::{
     scenario::general::{Case, Decision, Opinion, Scenario, majority},
     testing::{Random, TestDriver},
     voting::{
@@ -24,8 +14,18 @@ use engine::{
         processor::{Codecs, ScenarioProcessor},
     },
 };
+use common::{
+    avro::{Encoder, Schema},
+    schema::{
+        Basis, COMMAND_SCHEMAS, Cause, CheckCodec, CheckFields, ClearAcknowledgement,
+        ClearOverride, ClearSilence, Command, DeleteObject, MuteAgent, SITE_ATTACK_REPORT, STATE,
+        SetAcknowledgement, SetSilence, SetState, SiteAttackReport,
+        SiteAttackVerdict::{self, Clear, UnderAttack},
+        State, UnmuteAgent, WithdrawVote,
+    },
+};
 
-use crate::SiteAttack;
+use crate::tests::voting::Sites;
 
 const SITE: &str = "shop.example.com";
 const START_MS: i64 = 1_800_000_000_000;
@@ -377,7 +377,7 @@ impl<S: Scenario> Run<S> {
 }
 
 fn rules<S: Scenario>() -> S::Rules {
-    use engine::clap::{Args as _, Command, FromArgMatches as _};
+    use crate::clap::{Args as _, Command, FromArgMatches as _};
     let matches = S::Rules::augment_args(Command::new("test")).get_matches_from(["test"]);
     S::Rules::from_arg_matches(&matches).unwrap()
 }
@@ -433,17 +433,17 @@ fn everything_is_right_with<S: Scenario>(usual: u64, has_checks: bool, has_mutes
 
 #[test]
 fn what_a_majority_publishes_is_right() {
-    everything_is_right::<SiteAttack>(30, false);
+    everything_is_right::<Sites>(30, false);
 }
 
 #[test]
 fn what_checks_and_forgetting_publish_is_right() {
-    everything_is_right::<SiteAttack>(30, true);
+    everything_is_right::<Sites>(30, true);
 }
 
 #[test]
 fn a_check_behind_a_more_serious_one_is_no_difference() {
-    let mut run = Run::<SiteAttack>::new();
+    let mut run = Run::<Sites>::new();
     // The report of d leads to a tie. The last report would lead to the same one, if it and the end of a's trouble were
     // processed at that time.
     for (after_ms, agent_id, check_id, verdict, until_ms) in [
@@ -460,15 +460,12 @@ fn a_check_behind_a_more_serious_one_is_no_difference() {
     }
     run.driver.advance_to(START_MS + 3_600_000);
     run.collect();
-    assert_eq!(
-        run.check(&mut verifier::<SiteAttack>(None), &run.states, 0),
-        []
-    );
+    assert_eq!(run.check(&mut verifier::<Sites>(None), &run.states, 0), []);
 }
 
 #[test]
 fn a_report_that_came_just_after_a_newer_one_expired_is_no_difference() {
-    let mut run = Run::<SiteAttack>::new();
+    let mut run = Run::<Sites>::new();
     run.report_check(("a", "probe"), Clear, START_MS..START_MS + 2_000);
     run.driver.advance_to(START_MS + 2_600);
     run.report_check(("a", "flood"), UnderAttack, START_MS - 5..START_MS + 50_000);
@@ -479,16 +476,16 @@ fn a_report_that_came_just_after_a_newer_one_expired_is_no_difference() {
     }
     run.driver.advance_to(START_MS + 3_600_000);
     run.collect();
-    let found = run.check(&mut verifier::<SiteAttack>(None), &run.states, 0);
+    let found = run.check(&mut verifier::<Sites>(None), &run.states, 0);
     assert_eq!(found, []);
 }
 
 #[test]
 fn what_busy_agents_with_slow_clocks_publish_is_right() {
-    let (mut verifier, mut wrong) = (verifier::<SiteAttack>(None), Vec::new());
+    let (mut verifier, mut wrong) = (verifier::<Sites>(None), Vec::new());
     let codec = CheckCodec::new(SITE_ATTACK_REPORT).unwrap();
     for seed in seeds(2) {
-        let (mut run, mut random) = (Run::<SiteAttack>::new(), Random::new(seed));
+        let (mut run, mut random) = (Run::<Sites>::new(), Random::new(seed));
         let (mut written_ms, mut reports) = (START_MS, Vec::new());
         for sequence in 0..100 {
             written_ms += random.pick(&[200, 700, 1_500, 4_000]);
@@ -522,14 +519,14 @@ fn what_busy_agents_with_slow_clocks_publish_is_right() {
 
 #[test]
 fn what_mutes_and_withdrawals_publish_is_right() {
-    everything_is_right_with::<SiteAttack>(20, false, true);
+    everything_is_right_with::<Sites>(20, false, true);
 }
 
 #[test]
 fn the_timestamps_that_agents_set_do_not_matter() {
-    let mut verifier = verifier::<SiteAttack>(None);
+    let mut verifier = verifier::<Sites>(None);
     for shift_ms in [-7_200_000, 1_800_000] {
-        let mut run = Run::<SiteAttack>::new();
+        let mut run = Run::<Sites>::new();
         for sequence in 0..20 {
             let observed_at_ms = START_MS + sequence * 20_000;
             run.driver.advance_to(observed_at_ms + 5);
@@ -568,7 +565,7 @@ fn the_timestamps_that_agents_set_do_not_matter() {
 
 #[test]
 fn an_object_that_can_have_been_forgotten_at_several_times_is_no_difference() {
-    let mut run = Run::<SiteAttack>::new();
+    let mut run = Run::<Sites>::new();
     run.driver.restart_with_forget_after(FORGET_AFTER_MS);
     // The object is forgotten at 90 s. Within the skew, that can also have been after the report of c. Then the vote of e
     // takes the place of c's, and there are as many votes.
@@ -593,15 +590,15 @@ fn an_object_that_can_have_been_forgotten_at_several_times_is_no_difference() {
         skew_ms: 120_000,
         ..TOLERANCE
     };
-    let mut verifier = verifier_with::<SiteAttack>(Some(FORGET_AFTER_MS), tolerance);
+    let mut verifier = verifier_with::<Sites>(Some(FORGET_AFTER_MS), tolerance);
     assert_eq!(run.check(&mut verifier, &run.states, 0), []);
 }
 
 #[test]
 fn an_object_that_was_forgotten_too_early_is_a_difference() {
-    let mut verifier = verifier::<SiteAttack>(Some(100 * FORGET_AFTER_MS));
+    let mut verifier = verifier::<Sites>(Some(100 * FORGET_AFTER_MS));
     let found = seeds(6).flat_map(|seed| {
-        let run = Run::<SiteAttack>::random(seed, true);
+        let run = Run::<Sites>::random(seed, true);
         run.check(&mut verifier, &run.states, 0)
     });
     assert_ne!(found.count(), 0);
@@ -645,9 +642,9 @@ fn a_changed_state_is_one_difference() {
             state.votes.iter_mut().for_each(|vote| vote.weight = 2);
         }),
     ];
-    let mut verifier = verifier::<SiteAttack>(None);
+    let mut verifier = verifier::<Sites>(None);
     for seed in seeds(4) {
-        let (run, mut random) = (Run::<SiteAttack>::random(seed, false), Random::new(seed));
+        let (run, mut random) = (Run::<Sites>::random(seed, false), Random::new(seed));
         let has_votes = |state: &&PublishedState| matches!(&state.state, Ok(Some(state)) if !state.votes.is_empty());
         let offsets: Vec<i64> = run
             .states
@@ -676,9 +673,9 @@ fn a_changed_state_is_one_difference() {
 
 #[test]
 fn missing_and_repeated_states_are_found() {
-    let (mut verifier, mut expiries) = (verifier::<SiteAttack>(None), 0);
+    let (mut verifier, mut expiries) = (verifier::<Sites>(None), 0);
     for seed in seeds(6) {
-        let run = Run::<SiteAttack>::random(seed, false);
+        let run = Run::<Sites>::random(seed, false);
         let is_inner = |at: &usize| {
             run.states[*at..][..2]
                 .iter()

@@ -36,7 +36,7 @@ pub(super) fn withdraw(agent: &str, expires_at_ms: Option<i64>, issued_at_ms: i6
 }
 
 /// The agent `noisy` has a weight with which it outvotes two others. Its votes are not committed yet.
-fn false_alarm() -> TestDriver<SiteAttack> {
+fn false_alarm() -> TestDriver<Sites> {
     let weight = vec![("noisy".to_owned(), 3)];
     let mut driver = driver(majority::Rules {
         weight,
@@ -48,7 +48,7 @@ fn false_alarm() -> TestDriver<SiteAttack> {
     driver
 }
 
-fn verdict(driver: &mut TestDriver<SiteAttack>) -> String {
+fn verdict(driver: &mut TestDriver<Sites>) -> String {
     driver.state(SITE).unwrap().verdict
 }
 

@@ -1,7 +1,7 @@
 //! Silences for patterns.
 
+use crate::testing::Random;
 use common::schema::{SetPatternSilence, SetSilence};
-use engine::testing::Random;
 
 use super::*;
 
@@ -23,7 +23,7 @@ pub(super) fn silence(
 }
 
 /// The time of each transition, and the end of its silence; both from [`T0`].
-fn published(driver: &mut TestDriver<SiteAttack>) -> Vec<(i64, Option<i64>)> {
+fn published(driver: &mut TestDriver<Sites>) -> Vec<(i64, Option<i64>)> {
     let states = driver
         .transitions()
         .into_iter()

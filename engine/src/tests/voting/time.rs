@@ -1,19 +1,19 @@
 //! Time comes from the log, and an outage of ours is not the agents' silence.
 
-use common::schema::{
-    Cause, CheckFields, Event, MuteAgent, ObjectState, Phase, SetAcknowledgement, SiteAttackReport,
-    SiteAttackVerdict::{self, Clear, UnderAttack},
-    State,
-};
-use engine::{
+use crate::{
     scenario::{
         general::{Case, Decision, Opinion, Scenario},
         majority,
     },
     testing::{TestDriver, twin::Twins},
 };
+use common::schema::{
+    Cause, CheckFields, Event, MuteAgent, ObjectState, Phase, SetAcknowledgement, SiteAttackReport,
+    SiteAttackVerdict::{self, Clear, UnderAttack},
+    State,
+};
 
-use crate::SiteAttack;
+use super::Sites;
 
 const SITE: &str = "shop.example.com";
 const T0: i64 = 1_700_000_000_000;
@@ -44,7 +44,7 @@ struct Fading<const PANICS: bool>;
 
 impl<const PANICS: bool> Scenario for Fading<PANICS> {
     const NAME: &'static str = "fading";
-    const REPORT_SCHEMA: &'static str = SiteAttack::REPORT_SCHEMA;
+    const REPORT_SCHEMA: &'static str = Sites::REPORT_SCHEMA;
     type Report = SiteAttackReport;
     type Read<'r> = SiteAttackReport;
     type Vote = u8;
@@ -81,11 +81,11 @@ impl<const PANICS: bool> Scenario for Fading<PANICS> {
     }
 }
 
-trait SiteScenario: Scenario<Report = SiteAttackReport, Rules = majority::Rules> + Sized {
+trait SiteScenario: Scenario<Report = SiteAttackReport, Rules: Default> + Sized {
     fn twins() -> Twins<Self> {
         let sites = ["a.example", "b.example", "c.example"];
         Twins::new(
-            Self::new(majority::Rules::default()),
+            Self::new(Self::Rules::default()),
             sites,
             |random, seen| {
                 let verdict = if seen.is_trouble { UnderAttack } else { Clear };
@@ -98,11 +98,11 @@ trait SiteScenario: Scenario<Report = SiteAttackReport, Rules = majority::Rules>
     }
 
     fn site() -> Site<Self> {
-        Site(TestDriver::new(Self::new(majority::Rules::default()), T0))
+        Site(TestDriver::new(Self::new(Self::Rules::default()), T0))
     }
 }
 
-impl<S: Scenario<Report = SiteAttackReport, Rules = majority::Rules>> SiteScenario for S {}
+impl<S: Scenario<Report = SiteAttackReport, Rules: Default>> SiteScenario for S {}
 
 struct Site<S: Scenario>(TestDriver<S>);
 
@@ -167,12 +167,12 @@ fn valid_until(at_ms: i64) -> CheckFields {
 
 #[test]
 fn twins_agree() {
-    SiteAttack::twins().assert_equal();
+    Sites::twins().assert_equal();
 }
 
 #[test]
 fn twins_agree_during_an_upgrade() {
-    SiteAttack::twins().during_upgrade().assert_equal();
+    Sites::twins().during_upgrade().assert_equal();
 }
 
 #[test]
@@ -182,18 +182,18 @@ fn twins_agree_if_the_decision_depends_on_the_time() {
 
 #[test]
 fn verify_does_not_begin_where_compaction_has_removed_the_mutes() {
-    SiteAttack::twins().check(2_250).unwrap();
+    Sites::twins().check(2_250).unwrap();
 }
 
 #[test]
 fn twins_differ_by_the_wall_clock() {
-    let error = SiteAttack::twins().with_wall_clock().check(1).unwrap_err();
+    let error = Sites::twins().with_wall_clock().check(1).unwrap_err();
     assert!(error.to_string().contains("publish different"), "{error}");
 }
 
 #[test]
 fn a_late_timer_takes_effect_at_its_due_time_and_before_the_next_report() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.send("ab", Clear, T0);
     site.0.transitions();
     site.0.hold_timers(true);
@@ -207,7 +207,7 @@ fn no_verdict_changes_if_the_agents_report_again_after_an_outage() {
     // The second outage ends just before the votes expire.
     for back_ms in [BACK, T0 + MINUTE - 1] {
         for (most, few) in [(Clear, UnderAttack), (UnderAttack, Clear)] {
-            let mut site = SiteAttack::site();
+            let mut site = Sites::site();
             site.send("abc", most, T0);
             site.send("de", few, T0);
             site.outage_until(back_ms);
@@ -234,7 +234,7 @@ fn a_fading_alarm_outlasts_an_outage() {
 
 #[test]
 fn agents_that_stay_away_are_silent_one_freshness_after_the_last_outage() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.send("ab", UnderAttack, T0);
     site.outage_until(BACK);
     site.0.advance_to(BACK + 1_000);
@@ -246,7 +246,7 @@ fn agents_that_stay_away_are_silent_one_freshness_after_the_last_outage() {
 
 #[test]
 fn a_change_is_published_at_once_if_the_awaited_votes_make_no_difference() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.send("abc", Clear, T0);
     site.outage_until(BACK);
     site.send("ab", UnderAttack, BACK);
@@ -255,7 +255,7 @@ fn a_change_is_published_at_once_if_the_awaited_votes_make_no_difference() {
 
 #[test]
 fn an_expired_vote_never_helps_to_raise_an_alarm() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.send("a", UnderAttack, T0);
     site.outage_until(BACK);
     site.send("b", UnderAttack, BACK);
@@ -273,7 +273,7 @@ fn an_expired_vote_never_helps_to_raise_an_alarm() {
 
 #[test]
 fn reports_that_have_waited_at_their_agents_change_nothing() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.send("ab", UnderAttack, T0);
     site.outage_until(BACK);
     for (agent, number) in ["a", "b"]
@@ -295,7 +295,7 @@ fn an_announced_end_in_an_outage_waits_for_the_repeat() {
         (Some(BACK), &[Event::Over, Event::Began]),
     ];
     for (began_ms, expected) in cases {
-        let mut site = SiteAttack::site();
+        let mut site = Sites::site();
         site.send_check(
             "ab",
             UnderAttack,
@@ -326,7 +326,7 @@ fn an_announced_end_in_an_outage_waits_for_the_repeat() {
 
 #[test]
 fn a_mute_ends_an_alarm_that_is_kept_after_an_outage() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.send("ab", UnderAttack, T0);
     site.outage_until(BACK);
     site.mute("a");
@@ -340,7 +340,7 @@ fn a_mute_ends_an_alarm_that_is_kept_after_an_outage() {
 
 #[test]
 fn beside_release_0_4_no_row_has_a_grace_period() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.0.run_release_with(8);
     site.send("ab", Clear, T0);
     site.outage_until(BACK);
@@ -350,7 +350,7 @@ fn beside_release_0_4_no_row_has_a_grace_period() {
 #[test]
 fn a_muted_agent_ends_no_incident() {
     for valid_ms in [-1, 3_000] {
-        let mut site = SiteAttack::site();
+        let mut site = Sites::site();
         site.mute("m");
         site.send("ab", UnderAttack, T0);
         site.0.advance_to(BACK);
@@ -374,14 +374,14 @@ fn a_scenario_that_panics_at_a_timer_goes_on_with_the_next_report() {
 
 #[test]
 fn a_tick_that_has_lost_its_header_is_no_dead_letter() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.0.raw(Some(b"."), None);
     assert_eq!(site.0.dead_letters(), []);
 }
 
 #[test]
 fn only_forwarded_votes_are_awaited_while_the_service_is_away() {
-    let forward = |site: &mut Site<SiteAttack>, at_ms| {
+    let forward = |site: &mut Site<Sites>, at_ms| {
         for agent in ["a", "b"] {
             site.0.written_at(at_ms);
             site.send(agent, UnderAttack, at_ms);
@@ -394,7 +394,7 @@ fn only_forwarded_votes_are_awaited_while_the_service_is_away() {
         (true, vec![T0 + MINUTE, BACK - MINUTE + 1], BACK + MINUTE),
         (true, vec![T0 + MINUTE, BACK + 7], BACK + 7 + MINUTE),
     ] {
-        let mut site = SiteAttack::site();
+        let mut site = Sites::site();
         site.0.tick(true);
         match is_copy {
             true => forward(&mut site, T0),
@@ -413,7 +413,7 @@ fn only_forwarded_votes_are_awaited_while_the_service_is_away() {
 
 #[test]
 fn a_state_says_until_when_its_verdict_is_kept() {
-    let mut site = SiteAttack::site();
+    let mut site = Sites::site();
     site.send("ab", UnderAttack, T0);
     site.outage_until(BACK);
     for expected in [Some(BACK + MINUTE), None] {

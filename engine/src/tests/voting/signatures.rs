@@ -1,14 +1,14 @@
 //! With signatures, a writer with the key of one agent is one vote, whatever it writes or copies.
 
-use std::sync::Arc;
+use std::{fmt::Debug, sync::Arc};
 
-use common::{
-    kafka::signature::SigningKey,
-    schema::{ClearOverride, Command, DeleteObject, SetSilence},
-};
-use engine::{
+use crate::{
     testing::Random,
     voting::agents::signatures::{Keyring, SigningKeys},
+};
+use common::{
+    kafka::signature::SigningKey,
+    schema::{ClearOverride, Command, DeleteObject, SITE_ATTACK_REPORT, SetSilence},
 };
 
 use super::{
@@ -29,7 +29,7 @@ fn key(owner: &str) -> SigningKey {
     )
 }
 
-fn require_signatures(driver: &mut TestDriver<SiteAttack>) {
+fn require_signatures(driver: &mut TestDriver<Sites>) {
     let agents = HONEST.into_iter().chain(["stolen"]);
     let keys = Arc::new(Keyring::new(SigningKeys {
         instances: vec![key("instances")],
@@ -40,7 +40,7 @@ fn require_signatures(driver: &mut TestDriver<SiteAttack>) {
 
 /// A partition, and the records that its rightful writers have written.
 struct Topic {
-    driver: TestDriver<SiteAttack>,
+    driver: TestDriver<Sites>,
     records: Vec<Record>,
 }
 

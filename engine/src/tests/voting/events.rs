@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use common::schema::{
-    CheckFields, Phase, SiteAttackReport, SiteAttackVerdict, State, WithdrawVote,
-};
-use engine::{
+use crate::{
     runtime::task::processor::Value as _,
     scenario::{Scenario as _, majority},
     testing::{Random, TestDriver, twin::Twins},
     voting::object::StoredCheck,
 };
+use common::schema::{
+    CheckFields, Phase, SiteAttackReport, SiteAttackVerdict, State, WithdrawVote,
+};
 
-use crate::{SiteAttack, SiteAttackBy};
+use super::Sites;
 
 const SITE: &str = "shop.example.com";
 const T0: i64 = 1_700_000_000_000;
@@ -21,7 +21,7 @@ const WITHIN: i64 = 120_000;
 const NEEDED: u8 = 3;
 
 /// A site with one edge.
-struct Site(TestDriver<SiteAttack>);
+struct Site(TestDriver<Sites>);
 
 impl Site {
     fn new() -> Self {
@@ -29,7 +29,7 @@ impl Site {
             quorum: 0,
             ..majority::Rules::default()
         };
-        Self(TestDriver::new(SiteAttack::new(rules), T0))
+        Self(TestDriver::new(Sites::majority(rules), T0))
     }
 
     fn send(&mut self, verdict: SiteAttackVerdict, at_ms: i64, check: &CheckFields) {
@@ -242,23 +242,24 @@ fn an_event_with_a_window_is_a_dead_letter_beside_release_0_5() {
 }
 
 fn together() -> majority::EdgeRules {
-    let mut rules = majority::EdgeRules::default();
-    rules.count_together = true;
-    rules
+    majority::EdgeRules {
+        count_together: true,
+        ..Default::default()
+    }
 }
 
 #[test]
 fn edges_that_count_together_cannot_need_two_votes() {
     let mut rules = together();
-    assert_eq!(SiteAttackBy::check(&rules), [""; 0]);
+    assert_eq!(Sites::check(&rules), [""; 0]);
     rules.vote.votes_for = vec![("UNDER_ATTACK".to_owned(), 2)];
-    assert!(SiteAttackBy::check(&rules)[0].contains("remove --votes-for"));
+    assert!(Sites::check(&rules)[0].contains("remove --votes-for"));
 }
 
 #[test]
 fn twins_agree_if_edges_count_together() {
     let twins = Twins::new(
-        SiteAttackBy::new(together()),
+        Sites::new(together()),
         ["a.example", "b.example", "c.example"],
         |_, seen| {
             let verdict = if seen.is_trouble {
@@ -271,6 +272,6 @@ fn twins_agree_if_edges_count_together() {
     );
     twins.assert_equal();
     twins
-        .with_new_rules(SiteAttackBy::new(majority::EdgeRules::default()))
+        .with_new_rules(Sites::new(majority::EdgeRules::default()))
         .assert_equal();
 }

@@ -330,7 +330,7 @@ fn what_cannot_be_acknowledged_is_dead_lettered_with_the_reason() {
         .collect();
     let unknown = "object \"shop.example.com\" is not known";
     let normal = "the verdict of object \"shop.example.com\" is CLEAR, which needs no attention";
-    let earlier = engine::runtime::task::processor::EARLIER_RELEASE;
+    let earlier = crate::runtime::task::processor::EARLIER_RELEASE;
     assert_eq!(
         found,
         [

@@ -1,13 +1,14 @@
 //! The rows of objects: what users have stored can be read by every later release.
 
-use common::schema::{Acknowledgement, CheckFields, Evidence, SetAcknowledgement, Silence};
-use engine::{
+use crate::{
     runtime::task::processor::Value as _,
+    scenario::Opinion,
     voting::{
         object::{CurrentState, Object, OverrideRow, StoredObject, VoteOutcome},
         processor::view,
     },
 };
+use common::schema::{Acknowledgement, CheckFields, Evidence, SetAcknowledgement, Silence};
 
 use super::*;
 
@@ -23,8 +24,8 @@ const OVERRIDDEN: &[u8] =
     \x07shop.ex\x02\x07\x01\x16\x00\x01\r\x00h\xe5\xcf\x8b\x01\x07ample.coma...\
     \x07\x01\x16\t\x01\r\x00h\xe5\xcf\x8b\x01\x07ample.comb...";
 
-fn attacked() -> Object<SiteAttack> {
-    let mut object = Object::<SiteAttack>::default();
+fn attacked() -> Object<Sites> {
+    let mut object = Object::<Sites>::default();
     for agent in ["a", "b"] {
         let report = [SITE.as_bytes(), agent.as_bytes(), b"..."].concat();
         let opinion = Opinion {
@@ -52,13 +53,13 @@ fn attacked() -> Object<SiteAttack> {
     object
 }
 
-fn row(object: &Object<SiteAttack>) -> Vec<u8> {
+fn row(object: &Object<Sites>) -> Vec<u8> {
     let mut row = Vec::new();
     object.encode(&mut row);
     row
 }
 
-fn overridden() -> Object<SiteAttack> {
+fn overridden() -> Object<Sites> {
     let mut object = attacked();
     object.override_ = Some(Box::new(OverrideRow {
         verdict: 0,
@@ -77,14 +78,11 @@ fn objects_without_anything_new_are_stored_as_in_the_first_release() {
             row(&object).escape_ascii().to_string(),
             expected.escape_ascii().to_string()
         );
-        let read = Object::<SiteAttack>::decode(expected).unwrap();
+        let read = Object::<Sites>::decode(expected).unwrap();
         assert_eq!(row(&read), expected);
-        assert_eq!(
-            Object::<SiteAttack>::timer_ms(expected),
-            Some(T0 + FRESHNESS_MS)
-        );
+        assert_eq!(Object::<Sites>::timer_ms(expected), Some(T0 + FRESHNESS_MS));
         let stored = StoredObject::decode(expected).unwrap();
-        let state = view::state::<SiteAttack>("o", expected).unwrap().unwrap();
+        let state = view::state::<Sites>("o", expected).unwrap().unwrap();
         assert_eq!(
             (state.version, state.votes.len(), state.incident),
             (2, 2, None)
@@ -128,10 +126,10 @@ fn acknowledgement_silence_and_evidence_are_stored() {
         row(&object).escape_ascii().to_string(),
         WITH_EXTRAS.escape_ascii().to_string()
     );
-    let read = Object::<SiteAttack>::decode(WITH_EXTRAS).unwrap();
+    let read = Object::<Sites>::decode(WITH_EXTRAS).unwrap();
     assert_eq!(row(&read), WITH_EXTRAS);
     assert_eq!(
-        Object::<SiteAttack>::timer_ms(WITH_EXTRAS),
+        Object::<Sites>::timer_ms(WITH_EXTRAS),
         Some(T0 + FRESHNESS_MS)
     );
     let stored = StoredObject::decode(WITH_EXTRAS).unwrap();
@@ -156,7 +154,7 @@ fn acknowledgement_silence_and_evidence_are_stored() {
 }
 
 /// An acknowledged attack with a history, and with the first report of trouble after a calm time.
-fn history(driver: &mut TestDriver<SiteAttack>) {
+fn history(driver: &mut TestDriver<Sites>) {
     for (at_ms, agent, verdict) in [
         (0, "a", Clear),
         (0, "b", Clear),
@@ -204,13 +202,13 @@ fn incidents_are_stored_only_if_all_instances_can_read_them() {
             written.escape_ascii().to_string(),
             expected.escape_ascii().to_string()
         );
-        let read = view::state::<SiteAttack>(SITE, expected).unwrap();
+        let read = view::state::<Sites>(SITE, expected).unwrap();
         assert_eq!(read, driver.transitions().pop().unwrap().1);
         assert_eq!(read.unwrap().incident.is_some(), layout == 6);
         assert_eq!(StoredObject::decode(expected).unwrap().transitions.len(), 4);
         for cut in 0..expected.len() {
             assert!(
-                Object::<SiteAttack>::decode(&expected[..cut]).is_err(),
+                Object::<Sites>::decode(&expected[..cut]).is_err(),
                 "cut at {cut}"
             );
         }
@@ -238,18 +236,15 @@ fn checks_are_stored_in_front_of_the_other_parts() {
     let written = row(&driver.value(SITE).unwrap());
     assert_eq!((written[0], written.len()), (7, WITH_CHECKS.len() + 4));
     assert_eq!(
-        row(&Object::<SiteAttack>::decode(WITH_CHECKS).unwrap()),
+        row(&Object::<Sites>::decode(WITH_CHECKS).unwrap()),
         WITH_CHECKS
     );
     assert_eq!(
-        view::state::<SiteAttack>(SITE, WITH_CHECKS),
+        view::state::<Sites>(SITE, WITH_CHECKS),
         Ok(driver.state(SITE))
     );
-    assert_eq!(
-        Object::<SiteAttack>::timer_ms(WITH_CHECKS),
-        Some(T0 + 9_000)
-    );
-    assert!(!view::may_be_in_trouble::<SiteAttack>(WITH_CHECKS));
+    assert_eq!(Object::<Sites>::timer_ms(WITH_CHECKS), Some(T0 + 9_000));
+    assert!(!view::may_be_in_trouble::<Sites>(WITH_CHECKS));
     for cut in 0..WITH_CHECKS.len() {
         assert!(
             StoredObject::decode(&WITH_CHECKS[..cut]).is_err(),
@@ -281,7 +276,7 @@ fn a_waiting_change_is_stored() {
 }
 
 /// Returns the rows of the object and of the partition.
-fn mute_and_withdraw(driver: &mut TestDriver<SiteAttack>) -> [Vec<u8>; 2] {
+fn mute_and_withdraw(driver: &mut TestDriver<Sites>) -> [Vec<u8>; 2] {
     for agent in ["a", "b"] {
         driver.report(SITE, &report(agent, Clear, T0, 1));
     }
@@ -297,7 +292,7 @@ fn mute_and_withdraw(driver: &mut TestDriver<SiteAttack>) -> [Vec<u8>; 2] {
 fn mutes_and_withdrawals_are_stored() {
     let mut driver = driver(majority::Rules::default());
     driver.run_release_with(9);
-    let scenario = SiteAttack::new(majority::Rules::default());
+    let scenario = Sites::majority(majority::Rules::default());
     let written = mute_and_withdraw(&mut driver);
     assert_eq!(
         written.map(|row| row.escape_ascii().to_string()),
@@ -365,10 +360,10 @@ mod fuzz {
                 let at = at.index(bytes.len() + 1);
                 bytes.splice(at..(at + removed).min(bytes.len()), added);
             }
-            _ = (Object::<SiteAttack>::timer_ms(&bytes), view::is_unusual::<SiteAttack>(&bytes));
-            drop((StoredObject::decode(&bytes), view::state::<SiteAttack>("o", &bytes)));
-            if let Ok(object) = Object::<SiteAttack>::decode(&bytes) {
-                prop_assert!(Object::<SiteAttack>::decode(&row(&object)).is_ok());
+            _ = (Object::<Sites>::timer_ms(&bytes), view::is_unusual::<Sites>(&bytes));
+            drop((StoredObject::decode(&bytes), view::state::<Sites>("o", &bytes)));
+            if let Ok(object) = Object::<Sites>::decode(&bytes) {
+                prop_assert!(Object::<Sites>::decode(&row(&object)).is_ok());
             }
         }
     }

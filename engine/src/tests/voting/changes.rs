@@ -9,7 +9,7 @@ use super::{
 const OTHER: &str = "other.example.org";
 
 /// The site is clear by two votes, and no sweep runs.
-fn without_sweep() -> TestDriver<SiteAttack> {
+fn without_sweep() -> TestDriver<Sites> {
     let mut driver = driver(majority::Rules::default());
     for agent in ["a", "b"] {
         driver.report(SITE, &report(agent, Clear, T0, 1));
@@ -20,7 +20,7 @@ fn without_sweep() -> TestDriver<SiteAttack> {
 }
 
 /// Each transition as its time from [`T0`], its verdict, and whether it is silenced.
-fn published(driver: &mut TestDriver<SiteAttack>, site: &str) -> Vec<String> {
+fn published(driver: &mut TestDriver<Sites>, site: &str) -> Vec<String> {
     let states = driver
         .transitions()
         .into_iter()

@@ -23,6 +23,8 @@ mod compare;
 mod machine;
 mod mutes;
 mod search;
+#[cfg(test)]
+mod tests;
 mod times;
 
 pub use times::{Anchor, Times};

@@ -1,13 +1,13 @@
 //! Expired votes and idle objects do not pile up.
 
+use crate::runtime::task::processor::Value as _;
 use common::schema::{CheckFields, SetSilence};
-use engine::runtime::task::processor::Value as _;
 
 use super::*;
 
 const HOUR_MS: i64 = 3_600_000;
 
-fn row_bytes(driver: &mut TestDriver<SiteAttack>) -> usize {
+fn row_bytes(driver: &mut TestDriver<Sites>) -> usize {
     let mut row = Vec::new();
     driver.value(SITE).unwrap().encode(&mut row);
     row.len()
@@ -115,8 +115,8 @@ fn bans_that_end_hours_apart_end_their_incident() {
 
 #[test]
 fn an_object_is_forgotten_only_after_it_was_idle() {
-    type Prepare = fn(&mut TestDriver<SiteAttack>);
-    fn attack(driver: &mut TestDriver<SiteAttack>, check: &CheckFields) {
+    type Prepare = fn(&mut TestDriver<Sites>);
+    fn attack(driver: &mut TestDriver<Sites>, check: &CheckFields) {
         for agent in ["a", "b"] {
             driver.report_check(SITE, &report(agent, UnderAttack, T0, 2), check);
         }
@@ -188,7 +188,7 @@ fn objects_that_became_idle_under_other_settings_are_forgotten_too() {
         driver.advance_to(T0 + 10 * HOUR_MS);
         driver.report(SITE, &report("a", Clear, T0 + 10 * HOUR_MS, 1));
         driver.advance_to(T0 + 11 * HOUR_MS);
-        let deletions = |driver: &mut TestDriver<SiteAttack>| {
+        let deletions = |driver: &mut TestDriver<Sites>| {
             driver
                 .transitions()
                 .iter()

@@ -5,7 +5,7 @@ use common::schema::{Event, Incident, Pause, Phase, SetAcknowledgement};
 use super::*;
 
 /// A site whose agents `a`, `b` and `c` report when the test says so.
-struct Site(TestDriver<SiteAttack>);
+struct Site(TestDriver<Sites>);
 
 impl Site {
     fn new() -> Self {

@@ -1,0 +1,156 @@
+//! Tests the rules of the scenario. The engine tests what all scenarios have, such as expiry, overrides and incidents.
+
+use common::schema::{
+    SITE_ATTACK_REPORT, SiteAttackReport,
+    SiteAttackVerdict::{Clear, UnderAttack},
+    UNDETERMINED,
+};
+use engine::testing::TestDriver;
+
+use super::*;
+
+const T0: i64 = 1_700_000_000_000;
+const SITE: &str = "shop.example.com";
+
+fn driver(rules: majority::EdgeRules) -> TestDriver<SiteAttackScenario> {
+    TestDriver::new(SiteAttackScenario::new(rules), T0)
+}
+
+fn report(agent: &str, verdict: SiteAttackVerdict) -> SiteAttackReport {
+    SiteAttackReport {
+        object_id: SITE.into(),
+        agent_id: agent.into(),
+        verdict,
+        observed_at_ms: T0,
+        sequence: 1,
+        attack_kind: None,
+        requests_per_second: None,
+        detail: None,
+    }
+}
+
+#[test]
+fn the_majority_decides_unless_edges_count_together() {
+    let cases: [(&[SiteAttackVerdict], &str, &str); 4] = [
+        (&[Clear], UNDETERMINED, "CLEAR"),
+        (&[UnderAttack], UNDETERMINED, "UNDER_ATTACK"),
+        (&[UnderAttack, Clear, Clear], "CLEAR", "UNDER_ATTACK"),
+        (
+            &[UnderAttack, UnderAttack, Clear],
+            "UNDER_ATTACK",
+            "UNDER_ATTACK",
+        ),
+    ];
+    for (votes, by_majority, together) in cases {
+        for (count_together, expected) in [(false, by_majority), (true, together)] {
+            let mut rules = majority::EdgeRules::default();
+            rules.count_together = count_together;
+            let mut driver = driver(rules);
+            for (agent, verdict) in ["a", "b", "c"].iter().zip(votes) {
+                driver.report(SITE, &report(agent, *verdict));
+            }
+            assert_eq!(driver.state(SITE).unwrap().verdict, expected, "{votes:?}");
+        }
+    }
+}
+
+#[test]
+fn a_vote_has_the_weight_of_its_agent_and_its_measurement_is_evidence() {
+    let mut rules = majority::EdgeRules::default();
+    rules.vote.rules.weight = vec![("waf".into(), 2)];
+    let mut driver = driver(rules);
+    let mut attack = report("waf", UnderAttack);
+    attack.attack_kind = Some("http-flood".into());
+    driver.report(SITE, &report("a", Clear));
+    driver.report(SITE, &attack);
+    let state = driver.state(SITE).unwrap();
+    assert_eq!(state.verdict, "UNDER_ATTACK");
+    assert_eq!(state.evidence.unwrap().kind, attack.attack_kind);
+}
+
+#[test]
+fn simulated_agents_need_no_profile() {
+    for (in_wave, expected) in [(false, "CLEAR"), (true, "UNDER_ATTACK")] {
+        let mut driver = driver(majority::EdgeRules::default());
+        let reports = agent_sim::profile::sample(SITE_ATTACK_REPORT, SITE, in_wave, T0);
+        for report in reports.unwrap() {
+            driver.report(SITE, &report);
+        }
+        assert!(driver.dead_letters().is_empty());
+        assert_eq!(driver.state(SITE).unwrap().verdict, expected);
+    }
+}
+
+#[test]
+fn all_spellings_of_a_host_name_are_one_site() {
+    let cases = [
+        ("shop.example.com", "shop.example.com"),
+        ("Shop.Example.COM", "shop.example.com"),
+        ("shop.example.com.", "shop.example.com"),
+        ("münchen.example", "xn--mnchen-3ya.example"),
+        ("MÜNCHEN.example.", "xn--mnchen-3ya.example"),
+        ("xn--mnchen-3ya.example", "xn--mnchen-3ya.example"),
+        ("_dmarc.example.com", "_dmarc.example.com"),
+        ("10.0.0.7", "10.0.0.7"),
+        // Ids that are not host names stay as they are.
+        ("Shop/Checkout", "Shop/Checkout"),
+        ("Example.com:8443", "example.com:8443"),
+        ("shop.example.com:443", SITE),
+        ("Shop.example.com.:80", SITE),
+        ("HTTPS://shop.example.com/", SITE),
+        ("http://shop.example.com:443", SITE),
+        (
+            "https://münchen.example:8443/",
+            "xn--mnchen-3ya.example:8443",
+        ),
+        ("https://intranet", "intranet"),
+        (
+            "https://shop.example.com/Login",
+            "https://shop.example.com/Login",
+        ),
+        (
+            "HTTPS://Shop.example.com.:443/Login?A",
+            "https://shop.example.com/Login?A",
+        ),
+        ("München.example:8443/A", "xn--mnchen-3ya.example:8443/A"),
+        ("https://me@shop.example.com", SITE),
+        (
+            "https://me:p@ss@shop.example.com/a@b",
+            "https://shop.example.com/a@b",
+        ),
+        ("postgres://me:secret@DB:443/shop", "postgres://db:443/shop"),
+        ("redis://me:secret@a:1,b:2", "redis://a:1,b:2"),
+        ("Me@example.com", "Me@example.com"),
+        ("2001:DB8:0::1", "2001:db8::1"),
+        ("https://[2001:DB8:0::1]:443/", "2001:db8::1"),
+        ("[2001:DB8:0::1]:5432", "[2001:db8::1]:5432"),
+        ("http://[2001:DB8:0::1]/A", "[2001:db8::1]/A"),
+        ("2001:DB8::/32", "2001:db8::/32"),
+        ("example.com..", "example.com.."),
+        ("ftp://shop.example.com", "ftp://shop.example.com"),
+        ("queue:80", "queue:80"),
+        ("2001:db8::80", "2001:db8::80"),
+        ("192.0.2.0/24", "192.0.2.0/24"),
+        ("a b", "a b"),
+        (".", "."),
+    ];
+    for (id, canonical) in cases {
+        assert_eq!(SiteAttackScenario::canonical(id), canonical, "{id}");
+        assert_eq!(SiteAttackScenario::canonical(canonical), canonical, "{id}");
+    }
+    let mut driver = driver(majority::EdgeRules::default());
+    for (agent, id) in [
+        ("a", "Shop.Example.com"),
+        ("b", "https://shop.example.com.:443/"),
+        ("c", SITE),
+    ] {
+        let report = SiteAttackReport {
+            object_id: id.into(),
+            ..report(agent, UnderAttack)
+        };
+        driver.report(id, &report);
+    }
+    let state = driver.state("SHOP.example.com").unwrap();
+    assert_eq!((state.object_id.as_str(), state.votes.len()), (SITE, 3));
+    assert!(driver.dead_letters().is_empty());
+}
