@@ -37,7 +37,8 @@ pub(crate) struct CheckApplied {
     pub(crate) expires_at_ms: Option<i64>,
     /// Does the report count as trouble (`true`), or as normal? `None` if it does not count.
     pub(crate) is_trouble: Option<bool>,
-    /// Does trouble that has come back carry the alarm? Then the outage of the open incident has ended unseen.
+    /// Would the checks whose trouble has come back be enough for the alarm? Then the outage of the open incident has
+    /// ended without a report, and this is a new outage.
     pub(crate) is_new_outage: bool,
     /// Had the trouble in the report already reached its announced end?
     pub(crate) has_trouble_ended: bool,
@@ -51,7 +52,8 @@ impl<S: Scenario> Object<S> {
         checks.is_some_and(|checks| checks.of(agent).is_some())
     }
 
-    /// Returns what [`Self::apply_check`] must store for this report. No right clock shows more than `latest_ms`.
+    /// Returns what [`Self::apply_check`] must store for this report. A stored time after `latest_ms` comes from a
+    /// clock that was ahead.
     pub(crate) fn admit_check(
         &self,
         agent_id: &str,
@@ -75,10 +77,8 @@ impl<S: Scenario> Object<S> {
             Ordering::Greater => {}
         }
         if new.events.is_some() {
-            let (old, normal) = (
-                agent.get(&new.id),
-                self.normal_vote().ok_or(CheckRefusal::NoNormalVote)?,
-            );
+            let old = agent.get(&new.id);
+            let normal = self.normal_vote().ok_or(CheckRefusal::NoNormalVote)?;
             new = new
                 .count_event(old, normal, now_ms)
                 .ok_or(CheckRefusal::Repeated)?;
@@ -169,7 +169,8 @@ impl<S: Scenario> Object<S> {
         let position = self.position_of(agent_id);
         self.vote_by_checks(agent_id, &agent, &expired);
         let expiries = agent.checks().iter().map(|one| one.expiry_ms(freshness_ms));
-        let (expires_at_ms, is_trouble) = (expiries.min(), agent.get(&id).map(|c| c.is_trouble));
+        let expires_at_ms = expiries.min();
+        let is_trouble = agent.get(&id).map(|c| c.is_trouble);
         checks.put(agent_id, agent);
         let is_new_outage =
             has_recurred && self.is_carried_by_recurrences(scenario, &checks, now_ms);
@@ -191,7 +192,8 @@ impl<S: Scenario> Object<S> {
         let due = checks.iter();
         let due = due.filter(|(_, check)| check.expiry_ms(freshness_ms) <= now_ms);
         let due: BTreeSet<String> = due.map(|(agent_id, _)| agent_id.to_owned()).collect();
-        let (mut votes, mut has_trouble_ended) = (0, false);
+        let mut votes = 0;
+        let mut has_trouble_ended = false;
         for agent_id in due {
             let mut agent = checks.take(&agent_id).unwrap_or_default();
             let expired = agent.expire(self.normal_vote(), freshness_ms, now_ms);
@@ -237,9 +239,10 @@ impl<S: Scenario> Object<S> {
     pub(super) fn remove_checks_of(&mut self, agent_id: &str) {
         let agent = self.checks.as_mut().and_then(|all| all.take(agent_id));
         self.checks.take_if(|checks| checks.is_empty());
-        let (Some(agent), at) = (agent, self.position_of(agent_id)) else {
+        let Some(agent) = agent else {
             return;
         };
+        let at = self.position_of(agent_id);
         let orders = agent
             .checks()
             .iter()
@@ -255,7 +258,7 @@ impl<S: Scenario> Object<S> {
 
     /// Would the votes decide for an alarm if all trouble were over, except that which has come back?
     fn is_carried_by_recurrences(&self, scenario: &S, checks: &Checks, now_ms: i64) -> bool {
-        let (Some(recurred), Some(normal)) = (checks.recurred(), self.normal_vote()) else {
+        let Some((recurred, normal)) = checks.recurred().zip(self.normal_vote()) else {
             return false;
         };
         let mut imagined = Self::default();
@@ -270,10 +273,15 @@ impl<S: Scenario> Object<S> {
             let vote = Opinion::new("", agent_id, value, now_ms).with_weight(vote.weight);
             imagined.put_vote(imagined.position_of(agent_id), &vote, true, &[]);
         }
-        let is_alarm = |decision: Decision<S::Verdict>| matches!(decision, Decision::Verdict(verdict) if verdict.severity() != Severity::Normal);
         self.override_.is_none()
-            && is_alarm(imagined.vote(scenario, now_ms))
-            && is_alarm(self.vote(scenario, now_ms))
+            && imagined.votes_for_alarm(scenario, now_ms)
+            && self.votes_for_alarm(scenario, now_ms)
+    }
+
+    /// Do the votes decide for an alarm, whatever an operator has set?
+    pub(crate) fn votes_for_alarm(&self, scenario: &S, now_ms: i64) -> bool {
+        let decision = self.vote(scenario, now_ms);
+        matches!(decision, Decision::Verdict(verdict) if verdict.severity() != Severity::Normal)
     }
 
     /// Like [`Self::set_vote`], for a vote that is given by its index.

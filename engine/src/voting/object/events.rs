@@ -1,4 +1,4 @@
-//! What concerns the events of all agents of an object: counting them together, and describing them. Times are in ms since 1970.
+//! Counts the events of all agents of an object together, and describes them. Times are in ms since 1970.
 
 use std::collections::BTreeMap;
 
@@ -41,9 +41,10 @@ pub(crate) struct EventsFollowed {
 }
 
 impl<S: Scenario> Object<S> {
-    /// Is this a late event from the time of an alarm that has ended, or from before it? That attack must not be told twice.
+    /// Is this a late event from the time of an alarm that has ended, or from before it? Such an event must not raise a
+    /// second alarm for the same attack.
     pub(super) fn is_told(&self, new: &Check, now_ms: i64) -> bool {
-        let (Some(window), Some(alarm)) = (new.window(), &self.event_alarm) else {
+        let Some((window, alarm)) = new.window().zip(self.event_alarm.as_ref()) else {
             return false;
         };
         self.trouble.is_empty()
@@ -52,7 +53,7 @@ impl<S: Scenario> Object<S> {
 
     /// Like [`Self::is_told`], for stored events. An old burst can show again when the checks of some agents have expired.
     fn is_burst_told(&self, burst: &Burst, window_ms: Option<i64>, now_ms: i64) -> bool {
-        let (Some(window_ms), Some(alarm)) = (window_ms, &self.event_alarm) else {
+        let Some((window_ms, alarm)) = window_ms.zip(self.event_alarm.as_ref()) else {
             return false;
         };
         let covers_ms = burst.first_ms.saturating_add(window_ms);
@@ -88,8 +89,9 @@ impl<S: Scenario> Object<S> {
     /// Call this when an event with a window was stored.
     pub(crate) fn plan_update(&mut self) {
         if self.is_alarm_by_votes()
-            && let (Some(alarm), Some(incident), Some(current)) =
-                (&mut self.event_alarm, &self.incident, &self.current)
+            && let Some(alarm) = &mut self.event_alarm
+            && let Some(incident) = &self.incident
+            && let Some(current) = &self.current
         {
             let age_ms = (current.since_ms - incident.began_ms).saturating_mul(UPDATE_FACTOR);
             alarm.update_ms = Some(
@@ -127,8 +129,9 @@ impl<S: Scenario> Object<S> {
         followed
     }
 
-    /// Lets all checks with the same id and window vote by the union of their events, with the lowest threshold n. Each has kept
-    /// its n newest attackers, so the union has the n newest of all. `votes` are the normal vote and the alarm.
+    /// Counts the events of all checks with the same id and window together, and lets each of these checks vote by the
+    /// result. The threshold n is the lowest among them. Each check has kept its n newest attackers, so together they
+    /// have the n newest of all. `votes` are the normal vote and the alarm.
     fn count_together(
         &mut self,
         votes: [u8; 2],
@@ -210,7 +213,8 @@ impl<S: Scenario> Object<S> {
         let Some(total) = totals.reduce(Period::merged) else {
             return describe(events);
         };
-        let (mut text, mut separator) = (total.describe(), "; latest attackers: ");
+        let mut text = total.describe();
+        let mut separator = "; latest attackers: ";
         let limit = text.len() + KEYS_BYTES;
         let newest = events.sorted_by_key(|event| event.observed_at_ms).rev();
         for key in newest.filter_map(|event| event.key.as_deref()).unique() {

@@ -67,7 +67,10 @@ impl Exclusions {
     /// Appends the excluded votes to the scenario's explanation.
     #[cold]
     pub(super) fn explain(&self, why: Option<String>) -> String {
-        let muted = (self.held.iter()).filter(|id| !self.withdrawals.contains_key(*id));
+        let muted = self
+            .held
+            .iter()
+            .filter(|id| !self.withdrawals.contains_key(*id));
         let muted = muted.map(|id| format!("{id} (muted)"));
         let withdrawn = self
             .withdrawals
@@ -90,7 +93,9 @@ impl<S: Scenario> Object<S> {
     /// Is the vote of this agent fresh, but excluded?
     pub(super) fn is_held(&self, agent: &[u8]) -> bool {
         let agent_id = str::from_utf8(agent).unwrap_or_default();
-        (self.exclusions.as_ref()).is_some_and(|all| all.held.contains(agent_id))
+        self.exclusions
+            .as_ref()
+            .is_some_and(|all| all.held.contains(agent_id))
     }
 
     /// Call this when a vote has stopped being fresh before its usual time.
@@ -130,9 +135,10 @@ impl<S: Scenario> Object<S> {
             let found = mutes.active(now_ms).map(|m| self.votes.find(&m.agent_id));
             Either::Left(found.flatten())
         } else {
-            let is_muted =
-                move |at: &usize| mutes.until_ms(self.votes.get(*at).agent, now_ms).is_some();
-            Either::Right((0..self.votes.len()).filter(is_muted))
+            Either::Right(
+                (0..self.votes.len())
+                    .filter(move |at| mutes.until_ms(self.votes.get(*at).agent, now_ms).is_some()),
+            )
         };
         positions.filter(|at| self.votes.head(*at).counted)
     }
@@ -142,7 +148,10 @@ impl<S: Scenario> Object<S> {
         let mut held = self.exclusions.iter().flat_map(|all| &all.held);
         held.any(|agent_id| self.excluded_until_ms(agent_id, mutes, now_ms) < self.timer_ms)
             || self.muted_positions(mutes, now_ms).next().is_some()
-            || (self.grace.as_ref()).is_some_and(|grace| grace.awaits_muted(mutes, now_ms))
+            || self
+                .grace
+                .as_ref()
+                .is_some_and(|grace| grace.awaits_muted(mutes, now_ms))
     }
 
     /// Removes excluded votes from the tally, and adds those whose exclusion has ended.
@@ -153,7 +162,8 @@ impl<S: Scenario> Object<S> {
         freshness_ms: i64,
         now_ms: i64,
     ) -> ExclusionsApplied {
-        let (mut applied, mut held) = (ExclusionsApplied::default(), BTreeSet::new());
+        let mut applied = ExclusionsApplied::default();
+        let mut held = BTreeSet::new();
         if let Some(grace) = &mut self.grace {
             applied.has_changed = grace.awaits_muted(mutes, now_ms);
             applied.has_removed_trouble =
@@ -257,8 +267,10 @@ impl<S: Scenario> Object<S> {
         let all = self.exclusions.get_or_insert_default();
         all.withdrawals
             .insert(agent_id.to_owned(), (withdrawal, order));
-        let was_awaited =
-            (self.grace.as_mut()).is_some_and(|grace| grace.exclude(|id| id == agent_id));
+        let was_awaited = self
+            .grace
+            .as_mut()
+            .is_some_and(|grace| grace.exclude(|id| id == agent_id));
         was_awaited || vote.is_some_and(|vote| self.is_trouble(vote.verdict))
     }
 }

@@ -77,7 +77,9 @@ impl GracePeriod {
     }
 
     pub(super) fn awaits_muted(&self, mutes: &Mutes, now_ms: i64) -> bool {
-        (self.awaited.keys()).any(|(agent, _)| mutes.until_ms(agent.as_bytes(), now_ms).is_some())
+        self.awaited
+            .keys()
+            .any(|(agent, _)| mutes.until_ms(agent.as_bytes(), now_ms).is_some())
     }
 
     /// Stops waiting for some agents. Returns `true` if one of them had voted for trouble.
@@ -114,7 +116,7 @@ impl Interruption {
 
     fn of_absence(time: Range<i64>) -> Self {
         Self {
-            // The copies from this time arrive afterwards, and may expire before the next ones come.
+            // Reports from the time of the absence are forwarded after it, and may expire before newer ones arrive.
             covers_ms: time.end,
             // While the absence goes on, each end of a wait costs a timer.
             earliest_end_ms: time.end.saturating_add(MAX_GAP_MS),
@@ -126,9 +128,13 @@ impl Interruption {
     fn until_ms(&self, check: &Check, freshness_ms: i64) -> i64 {
         let valid_ms = match check.validity {
             Validity::EndsAt(end_ms) => grace_ms(check.observed_at_ms, end_ms),
-            _ => (check.expiry_ms(freshness_ms)).saturating_sub(check.voted_at_ms()),
+            _ => check
+                .expiry_ms(freshness_ms)
+                .saturating_sub(check.voted_at_ms()),
         };
-        (self.time.end.saturating_add(valid_ms))
+        self.time
+            .end
+            .saturating_add(valid_ms)
             .clamp(self.earliest_end_ms, remembered_until_ms(&self.time))
     }
 }
@@ -141,7 +147,8 @@ impl<S: Scenario> Object<S> {
 
     /// Call this after expired votes were removed.
     pub(crate) fn forget_expired_copies(&mut self, now_ms: i64) {
-        (self.copy_expiry_ms).take_if(|at_ms| at_ms.get() <= now_ms && self.grace.is_none());
+        self.copy_expiry_ms
+            .take_if(|at_ms| at_ms.get() <= now_ms && self.grace.is_none());
     }
 
     /// Begins to wait for the votes that expire now because of an outage. Call this before they are removed.
@@ -173,7 +180,8 @@ impl<S: Scenario> Object<S> {
         let is_fading = scenario.decides_every_ms().is_some();
         let mut size = grace.bytes();
         for (agent_id, check) in self.counted_checks() {
-            // An alarm that ends too early hides trouble. But a ban that ends too late shuts somebody out.
+            // A routine verdict, such as a ban, gets no grace period: an alarm that ends too early hides trouble, but a
+            // ban that ends too late blocks a client.
             if check.validity != Validity::Freshness && is_routine::<S>(check.vote) {
                 continue;
             }
@@ -219,15 +227,16 @@ impl<S: Scenario> Object<S> {
         all
     }
 
-    /// Call this when a report was stored. A report from the time of the outage does not end the wait, because it has waited
-    /// at its agent, and newer ones are about to follow.
+    /// Call this when a report was stored. A report from the time of the outage does not end the wait, because the
+    /// agent had queued it, and will send newer ones next.
     #[cold]
     pub(crate) fn note_awaited(&mut self, opinion: &Opinion<'_, S::Vote>, check_id: &str) {
         let Some(grace) = &mut self.grace else { return };
         let key = (opinion.agent_id.to_owned(), check_id.to_owned());
         match grace.awaited.get_mut(&key) {
             Some(vote) if opinion.observed_at_ms < vote.resumed_ms => {
-                (vote.check.vote, vote.check.weight) = (opinion.verdict.to_index(), opinion.weight);
+                vote.check.vote = opinion.verdict.to_index();
+                vote.check.weight = opinion.weight;
                 vote.check.is_trouble = self.trouble.threshold.is_reached_by(opinion.verdict);
             }
             _ => drop(grace.awaited.remove(&key)),
@@ -259,7 +268,8 @@ impl<S: Scenario> Object<S> {
         fresh: Decision<S::Verdict>,
         now_ms: i64,
     ) -> Option<Decision<S::Verdict>> {
-        let (grace, current) = (self.grace.as_ref()?, self.current.as_ref()?);
+        let grace = self.grace.as_ref()?;
+        let current = self.current.as_ref()?;
         let present = match current.basis {
             Basis::Votes => Decision::Verdict(verdict_at(current.verdict?)?),
             Basis::Tie => Decision::Tie,

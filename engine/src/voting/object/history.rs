@@ -67,13 +67,16 @@ pub(crate) struct HistoryCommand {
 impl HistoryCommand {
     /// Creates a command. Long texts are cut.
     pub(crate) fn new(action: OperatorAction, operator: Option<&str>, note: Option<&str>) -> Self {
-        let cut = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
         Self {
             action,
-            operator: operator.map(cut),
-            note: note.map(cut),
+            operator: operator.map(truncated),
+            note: note.map(truncated),
         }
     }
+}
+
+fn truncated(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()
 }
 
 impl HistoryEntry {
@@ -306,10 +309,8 @@ mod tests {
     #[test]
     fn the_stored_form_stays_the_same() {
         let mut history = None;
-        let (calm, attacked) = (
-            state(2, Some(0), Basis::Votes),
-            state(3, Some(1), Basis::Override),
-        );
+        let calm = state(2, Some(0), Basis::Votes);
+        let attacked = state(3, Some(1), Basis::Override);
         let command = HistoryCommand::new(OperatorAction::SetState, Some("ann"), None);
         TransitionHistory::add(&mut history, Some(&calm), &attacked, Some(command));
         let mut row = Vec::new();

@@ -33,7 +33,7 @@ pub(crate) mod row;
 mod stored;
 
 pub use super::votes::checks::Event;
-pub(crate) use checks::{CheckRefusal, MAX_AGENT_BYTES, is_routine};
+pub(crate) use checks::{CheckApplied, CheckRefusal, MAX_AGENT_BYTES, is_routine};
 pub use exclusions::Withdrawal;
 pub(crate) use row::{class_of_row, has_exclusions, split_class, verdict_of_row};
 #[doc(hidden)]
@@ -106,7 +106,8 @@ pub struct Object<S: Scenario> {
     pub silence: Option<Box<Silence>>,
     /// `None` unless the object has a state, and matches a silence for patterns.
     pub(crate) schedule: Option<Box<SilenceSchedule>>,
-    /// The last change of the mutes or silences that the object has taken, if any was waiting at its last update.
+    /// The last change of the mutes or silences that was applied to the object. It is set only if changes were queued
+    /// at the time of its last update.
     pub(crate) last_change: ChangeId,
     /// What the agents measured since the verdict was last normal.
     pub evidence: Option<Box<Evidence>>,
@@ -325,17 +326,26 @@ impl<S: Scenario> Object<S> {
                 expired.votes += 1;
             }
         }
-        let over = |o: &OverrideRow| o.expires_at_ms.is_some_and(|at| at <= now_ms);
-        if self.override_.as_deref().is_some_and(over) {
+        if self
+            .override_
+            .as_deref()
+            .is_some_and(|o| o.expires_at_ms.is_some_and(|at| at <= now_ms))
+        {
             self.override_ = None;
         }
-        let over = |a: &Acknowledgement| a.expires_at_ms.is_some_and(|at| at <= now_ms);
-        if self.acknowledgement.as_deref().is_some_and(over) {
+        if self
+            .acknowledgement
+            .as_deref()
+            .is_some_and(|a| a.expires_at_ms.is_some_and(|at| at <= now_ms))
+        {
             self.acknowledgement = None;
             expired.note = true;
         }
-        let over = |s: &Silence| s.expires_at_ms <= now_ms;
-        if self.silence.as_deref().is_some_and(over) {
+        if self
+            .silence
+            .as_deref()
+            .is_some_and(|s| s.expires_at_ms <= now_ms)
+        {
             self.silence = None;
             expired.note = true;
         }
@@ -427,9 +437,11 @@ impl<S: Scenario> Object<S> {
     #[cold]
     fn without_votes(&self, scenario: &S) -> Decision<S::Verdict> {
         // The trouble may be the reason for the agents' silence.
-        let is_alarm_open = |open: &Incident| open.phase != Phase::Calm && !open.agents.is_empty();
         if !scenario.is_normal_without_votes()
-            || self.incident.as_deref().is_some_and(is_alarm_open)
+            || self
+                .incident
+                .as_deref()
+                .is_some_and(|open| open.phase != Phase::Calm && !open.agents.is_empty())
         {
             return Decision::NoQuorum;
         }
@@ -439,13 +451,18 @@ impl<S: Scenario> Object<S> {
     /// Explains the verdict, unless an operator has set it.
     #[inline]
     pub(crate) fn explain(&self, scenario: &S, now_ms: i64) -> Explanation {
-        let Some(current) = (self.current.as_ref()).filter(|one| one.basis != Basis::Override)
+        let Some(current) = self
+            .current
+            .as_ref()
+            .filter(|one| one.basis != Basis::Override)
         else {
             return Explanation::default();
         };
-        let is_kept = |_: &_| self.vote(scenario, now_ms) != self.fresh_vote(scenario, now_ms);
-        let kept_until_ms =
-            (self.grace.as_deref().filter(is_kept)).and_then(grace::GracePeriod::last_end_ms);
+        let kept_until_ms = self
+            .grace
+            .as_deref()
+            .filter(|_| self.vote(scenario, now_ms) != self.fresh_vote(scenario, now_ms))
+            .and_then(grace::GracePeriod::last_end_ms);
         let why = match kept_until_ms {
             Some(_) => Some(KEPT.to_owned()),
             None => self.why(current, scenario, now_ms),
@@ -453,7 +470,8 @@ impl<S: Scenario> Object<S> {
         Explanation { why, kept_until_ms }
     }
 
-    /// Why the votes have their result, if the scenario says so, their events, and which votes do not count.
+    /// The explanation in a state: the scenario's reason for the verdict, the events behind it, and the votes that do
+    /// not count.
     #[inline]
     fn why(&self, current: &CurrentState, scenario: &S, now_ms: i64) -> Option<String> {
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);

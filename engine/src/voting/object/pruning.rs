@@ -39,12 +39,16 @@ impl<S: Scenario> Object<S> {
 
     /// Is there room for `more` bytes of checks, if expired votes do not count?
     pub(super) fn has_room_for_checks(&self, more: usize, freshness_ms: i64, now_ms: i64) -> bool {
-        let fits = |votes: usize| votes + self.reserved_for_checks() + 2 * more <= MAX_VOTES_BYTES;
         let fresh = self
             .votes
             .iter()
             .filter(|vote| self.is_fresh(vote, freshness_ms, now_ms));
-        fits(self.votes.estimated_bytes()) || fits(fresh.map(|vote| vote.estimated_bytes()).sum())
+        let for_checks = self.reserved_for_checks() + 2 * more;
+        if self.votes.estimated_bytes() + for_checks <= MAX_VOTES_BYTES {
+            return true;
+        }
+        let fresh_bytes: usize = fresh.map(|vote| vote.estimated_bytes()).sum();
+        fresh_bytes + for_checks <= MAX_VOTES_BYTES
     }
 
     /// Are the stored reports beyond their limit, including the expired ones?
@@ -88,8 +92,9 @@ impl<S: Scenario> Object<S> {
         // The next incident names the agent that saw the trouble first.
         let first = self.trouble.first().map(|first| first.vote as usize);
         let expired = heads.filter(|(at, head)| !head.counted && Some(*at) != first);
-        let is_held = |at| self.exclusions.is_some() && self.is_held(self.votes.get(at).agent);
-        let expired = expired.filter(|(at, _)| !is_held(*at));
+        let expired = expired.filter(|(at, _)| {
+            self.exclusions.is_none() || !self.is_held(self.votes.get(*at).agent)
+        });
         let mut expired: Vec<_> = expired
             .map(|(at, head)| (head.observed_at_ms, at))
             .collect();

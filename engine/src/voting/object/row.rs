@@ -161,7 +161,8 @@ impl<S: Scenario> Value for Object<S> {
             copy_expiry_ms,
             event_alarm,
         } = read(bytes)?;
-        let (mut tally, mut trouble) = (S::Tally::default(), AlarmVotes::default());
+        let mut tally = S::Tally::default();
+        let mut trouble = AlarmVotes::default();
         for vote in votes.iter().filter(|vote| vote.counted) {
             // A vote that another release has stored can have a verdict that this release does not know. It does not
             // count until the agent reports again.
@@ -464,7 +465,8 @@ fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
 pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let mut front = row;
     let mut sections = take_prefix(&mut front, SECTIONS_LAYOUT)?.unwrap_or_default();
-    let (mut grace, mut copy_expiry_ms) = (None, None);
+    let mut grace = None;
+    let mut copy_expiry_ms = None;
     if let Some(mut bytes) = take_prefix(&mut sections, GRACE_SECTION)? {
         grace = Some(take::<Box<GracePeriod>>(&mut bytes)?).filter(|one| !one.awaited.is_empty());
         copy_expiry_ms = (!bytes.is_empty()).then(|| take(&mut bytes)).transpose()?;
@@ -490,8 +492,7 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let checks = checks.map_err(|e| e.to_string())?.map(Box::new);
     let (layout, mut rest) = split_layout(row)?;
     let (head, override_, extras, parts) = read_front(layout, &mut rest)?;
-    let has = |part| parts & part != 0;
-    let first = if has(HAS_FIRST) {
+    let first = if has_part(parts, HAS_FIRST) {
         Some(FirstAlarmReport {
             at_ms: i64::from_le_bytes(take(&mut rest)?),
             vote: u32::try_from(packed::length(&mut rest)?).map_err(|e| e.to_string())?,
@@ -504,8 +505,10 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         override_,
         extras,
         first,
-        incident: has(HAS_INCIDENT).then(|| take(&mut rest)).transpose()?,
-        history: has(HAS_HISTORY)
+        incident: has_part(parts, HAS_INCIDENT)
+            .then(|| take(&mut rest))
+            .transpose()?,
+        history: has_part(parts, HAS_HISTORY)
             .then(|| TransitionHistory::decode(&mut rest))
             .transpose()?,
         votes: Votes::decode(rest)?,
@@ -517,4 +520,9 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         copy_expiry_ms,
         event_alarm,
     })
+}
+
+#[inline(always)]
+fn has_part(parts: u8, part: u8) -> bool {
+    parts & part != 0
 }

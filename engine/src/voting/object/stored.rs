@@ -63,7 +63,9 @@ impl StoredCheck {
             agent_id: agent_id.to_owned(),
             is_open: check.is_trouble || check.has_enough_events(),
             report: check.report.clone(),
-            events: (check.events.iter())
+            events: check
+                .events
+                .iter()
                 .flat_map(|all| all.counted(check.has_enough_events()))
                 .cloned()
                 .collect(),
@@ -90,7 +92,8 @@ impl ExcludedVote {
     /// The row is damaged.
     pub fn decode_all(row: &[u8]) -> anyhow::Result<BTreeMap<String, Self>> {
         let all = read(row).map_err(anyhow::Error::msg)?.exclusions;
-        let (all, mut found) = (all.unwrap_or_default(), BTreeMap::<_, Self>::new());
+        let all = all.unwrap_or_default();
+        let mut found = BTreeMap::<_, Self>::new();
         for agent_id in all.held {
             let is_muted = !all.withdrawals.contains_key(&agent_id);
             found.entry(agent_id).or_default().is_muted = is_muted;
@@ -198,15 +201,6 @@ impl StoredObject {
         } = read(bytes)?;
         let entries = TransitionHistory::entries(history.as_ref(), current.as_ref())?;
         let transitions = entries.into_iter().map(StoredTransition::of).collect();
-        let slot = |vote: StoredVote<'_>| AgentVote {
-            agent_id: String::from_utf8_lossy(vote.agent).into_owned(),
-            observed_at_ms: vote.observed_at_ms,
-            sequence: vote.sequence,
-            verdict: vote.verdict,
-            weight: vote.weight,
-            counted: vote.counted,
-            report: vote.report.concat(),
-        };
         Ok(Self {
             timer_ms,
             verdict_since_ms: verdict_since_ms(current.as_ref(), history.as_ref()),
@@ -216,7 +210,19 @@ impl StoredObject {
             acknowledgement: acknowledgement.map(|a| *a),
             silence: silence.map(|s| *s),
             evidence: evidence.map(|e| *e),
-            slots: votes.iter().map(slot).collect(),
+            slots: votes.iter().map(agent_vote).collect(),
         })
+    }
+}
+
+fn agent_vote(vote: StoredVote<'_>) -> AgentVote {
+    AgentVote {
+        agent_id: String::from_utf8_lossy(vote.agent).into_owned(),
+        observed_at_ms: vote.observed_at_ms,
+        sequence: vote.sequence,
+        verdict: vote.verdict,
+        weight: vote.weight,
+        counted: vote.counted,
+        report: vote.report.concat(),
     }
 }

@@ -7,7 +7,10 @@ use std::cell::LazyCell;
 
 use common::{process::panics, schema::Cause};
 
-use super::{ScenarioProcessor, changes::ObjectKey, new_rules::is_outdated, update::ObjectUpdate};
+use super::{
+    ScenarioProcessor, changes::ObjectKey, findings::Findings, new_rules::is_outdated,
+    update::ObjectUpdate,
+};
 use crate::{
     metrics::TIMER_PANICS,
     runtime::task::processor::{Context, Failure, TaskRequest, Value as _},
@@ -75,18 +78,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         self.catch_up(key, None, context)?;
-        let (Some(object), now_ms) = (context.objects.entry(key)?.get(), context.now_ms) else {
+        let now_ms = context.now_ms;
+        let Some(object) = context.objects.entry(key)?.get() else {
             return Ok(());
         };
         let times = object.timer_ms.zip(self.forgets_at_ms(object, now_ms));
         let is_neglected = self.watches_idle_objects()
             && times.is_none_or(|(timer_ms, forgets_ms)| timer_ms > forgets_ms)
             && object.idle_since_ms(self.scenario.freshness_ms()).is_some()
-            && {
-                let mut row = Vec::new();
-                object.encode(&mut row);
-                self.is_neglected(&row, now_ms)
-            };
+            && self.is_neglected(&row_of(object), now_ms);
         if is_neglected || self.partition.present().is_ahead_of(key, object, now_ms) {
             let before = (object.timer_ms, object.current.clone());
             if let Some(timer_ms) = object.timer_ms {
@@ -112,20 +112,25 @@ impl<S: Scenario> ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         let (mut update, objects) = ObjectUpdate::begin(self, key, context);
-        (update.now_ms, update.suppressions) = (at_ms, in_force);
+        update.now_ms = at_ms;
+        update.suppressions = in_force;
         let entry = objects.entry(key)?;
         let Some(object) = entry.get_mut() else {
             return Ok(());
         };
-        if (self.forgets_at_ms(object, i64::MIN)).is_some_and(|forgets_ms| forgets_ms <= at_ms) {
+        if self
+            .forgets_at_ms(object, i64::MIN)
+            .is_some_and(|forgets_ms| forgets_ms <= at_ms)
+        {
             update.outputs.counts.forgotten_objects += 1;
             entry.remove();
             update.outputs.emit(key, None);
             return Ok(());
         }
         object.timer_ms = None;
-        // A panic can have a cause that passes, so there is a second attempt.
-        if !update.try_finish(object)? && !update.try_finish(object)? {
+        // The cause of a panic may be temporary, so there is a second attempt.
+        let mut found = Findings::default();
+        if !update.try_finish(object, &mut found)? && !update.try_finish(object, &mut found)? {
             update.skip_timer(object);
         }
         if object.is_empty() {
@@ -137,16 +142,19 @@ impl<S: Scenario> ScenarioProcessor<S> {
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Handles what has expired. Returns `false` if the scenario has panicked.
-    fn try_finish(&mut self, object: &mut Object<S>) -> Result<bool, Failure> {
+    fn try_finish(
+        &mut self,
+        object: &mut Object<S>,
+        found: &mut Findings,
+    ) -> Result<bool, Failure> {
         let version = object.current.as_ref().map(|current| current.version);
-        if panics::catch(|| self.finish(object, Cause::Expiry, None)).is_ok() {
+        if panics::catch(|| self.finish(object, Cause::Expiry, found)).is_ok() {
             return Ok(true);
         }
         metrics::counter!(TIMER_PANICS).increment(1);
+        *found = found.for_retry();
         // The panic may have interrupted a change of the tally, so count the votes again.
-        let mut row = Vec::new();
-        object.encode(&mut row);
-        *object = Object::decode(&row).map_err(Failure::Broken)?;
+        *object = Object::decode(&row_of(object)).map_err(Failure::Broken)?;
         object.set_threshold(self.processor.threshold);
         if object.current.as_ref().map(|current| current.version) != version {
             self.emit(object, &Explanation::default());
@@ -178,4 +186,10 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             self.set_timer(object, next_ms);
         }
     }
+}
+
+fn row_of<S: Scenario>(object: &Object<S>) -> Vec<u8> {
+    let mut row = Vec::new();
+    object.encode(&mut row);
+    row
 }

@@ -15,8 +15,8 @@ use crate::{
     voting::{object::Object, scenario::general::Scenario},
 };
 
-/// An agent is alone for long after one freshness, but at the latest after this time, in ms. Until then, the other agents may
-/// just not have reported yet.
+/// An agent counts as "alone for long" when it has been the only one with trouble for `--freshness`, or for this time
+/// in ms if that is shorter. Until then, the other agents may just not have reported yet.
 const MAX_LEAD_MS: i64 = 5 * 60_000;
 
 /// The numbers of objects for one agent.
@@ -93,23 +93,31 @@ impl Census {
     }
 
     fn add<S: Scenario>(&mut self, object: &Object<S>, freshness_ms: i64) {
-        let counted = || object.votes.iter().filter(|vote| vote.counted);
-        let is_only_voter = counted().count() == 1;
-        let has_one_alarm = counted().filter(|v| object.is_trouble(v.verdict)).count() == 1;
+        let mut voters = 0;
+        let mut alarms = 0;
+        for vote in object.votes.iter().filter(|vote| vote.counted) {
+            voters += 1;
+            alarms += usize::from(object.is_trouble(vote.verdict));
+        }
+        let is_only_voter = voters == 1;
+        let has_one_alarm = alarms == 1;
         let long_ago_ms = self.at_ms.saturating_sub(freshness_ms.min(MAX_LEAD_MS));
         for (position, vote) in object.votes.iter().enumerate() {
             let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
-            let is_muted =
-                (object.exclusions.as_ref()).is_some_and(|all| all.held.contains(agent_id));
+            let is_muted = object
+                .exclusions
+                .as_ref()
+                .is_some_and(|all| all.held.contains(agent_id));
             let Some(counts) = self.counts_of(agent_id, vote.counted || is_muted) else {
                 continue;
             };
             let is_alone = has_one_alarm && vote.counted && object.is_trouble(vote.verdict);
-            let is_long = || alone_since_ms(object, position).is_some_and(|ms| ms <= long_ago_ms);
+            let is_alone_for_long =
+                is_alone && alone_since_ms(object, position).is_some_and(|ms| ms <= long_ago_ms);
             counts.fresh += u64::from(vote.counted);
             counts.muted += u64::from(is_muted);
             counts.alone += u64::from(is_alone);
-            counts.alone_for_long += u64::from(is_alone && is_long());
+            counts.alone_for_long += u64::from(is_alone_for_long);
             counts.only_voter += u64::from(is_only_voter && vote.counted);
             counts.newest_ms = counts.newest_ms.max(vote.observed_at_ms);
         }

@@ -47,12 +47,11 @@ impl Change<'_> {
 
     /// Can [`Self::affects`] be true for this row? The row is not decoded.
     pub(super) fn may_affect(self, key: &ObjectKey<'_>, row: &[u8]) -> bool {
-        let by_mutes = || self.after.mutes.len() > 0 || has_exclusions(row);
         match self.scope {
-            ChangeScope::Mutes => by_mutes(),
+            ChangeScope::Mutes => self.may_affect_by_mutes(row),
             ChangeScope::Silence(id) => self.covers(id, key),
             ChangeScope::Unknown => {
-                by_mutes()
+                self.may_affect_by_mutes(row)
                     || has_sections(row)
                     || self
                         .after
@@ -61,6 +60,10 @@ impl Change<'_> {
                         .is_some()
             }
         }
+    }
+
+    fn may_affect_by_mutes(self, row: &[u8]) -> bool {
+        self.after.mutes.len() > 0 || has_exclusions(row)
     }
 
     fn covers(self, id: &str, key: &ObjectKey<'_>) -> bool {

@@ -65,8 +65,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         lacks_something && !has_incident(row) && !is_overridden(row)
     }
 
-    /// Refuses a signed report that is old enough for its object to have been forgotten since. A newer report of its agent
-    /// may have been forgotten too, so a copy would undo that.
+    /// Refuses a signed report that is old enough for its object to have been forgotten since. The report may be a
+    /// replayed copy, and a newer report of its agent may have been forgotten with the object. The copy would then
+    /// bring the old vote back.
     pub(super) fn check_not_forgotten(
         &self,
         object: &Object<S>,

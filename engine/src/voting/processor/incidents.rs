@@ -11,6 +11,7 @@ use common::{
 
 use super::{
     evidence::{self, whole},
+    findings::Findings,
     update::ObjectUpdate,
 };
 use crate::{
@@ -18,7 +19,7 @@ use crate::{
     voting::{
         object::{Object, VotePosition, verdict_at},
         scenario::general::Scenario,
-        votes::{Decision, Measurement, Opinion, first_report::FirstAlarmReport},
+        votes::{Measurement, Opinion, first_report::FirstAlarmReport},
     },
 };
 
@@ -49,13 +50,26 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
+    /// Adds the latest measurements to the open incident, if there is one.
+    #[inline(always)]
+    pub(super) fn measure_incident(&self, object: &mut Object<S>, is_published: bool) {
+        if object.incident.is_none() {
+            return;
+        }
+        self.note_total(object, is_published);
+        if object.checks.is_some() {
+            object.note_event_alarm();
+        }
+    }
+
     /// Adds the [total](Scenario::total) of an object in trouble to its evidence and its incident. This reads all reports, so
     /// an object with very many agents is only sampled, unless it `is_published`.
     #[inline(always)]
-    pub(crate) fn note_total(&self, object: &mut Object<S>, is_published: bool) {
+    fn note_total(&self, object: &mut Object<S>, is_published: bool) {
         /// The average number of stored reports that one new report may cause to be read.
         const READS: u64 = 32;
-        let (agents, processor) = (object.votes.len() as u64, self.processor);
+        let agents = object.votes.len() as u64;
+        let processor = self.processor;
         if agents > READS && !is_published && self.now_ms.unsigned_abs() % agents >= READS {
             return;
         }
@@ -70,16 +84,36 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
+    /// Begins an incident, or moves the open one to its next phase. Finds the time at which it will be over.
+    /// `may_have_changed` is `false` if the state is the same as before and no timer was due.
+    #[inline(always)]
+    pub(super) fn follow_incident(
+        &mut self,
+        object: &mut Object<S>,
+        cause: Cause,
+        found: &Findings,
+        may_have_changed: bool,
+    ) -> Findings {
+        // Most reports only confirm that an object is normal, or that its alarm goes on. Neither changes an incident.
+        let incident = object.incident.as_ref();
+        if !may_have_changed && incident.is_none_or(|open| open.phase == Phase::Alarm) {
+            return Findings::default();
+        }
+        self.follow_decision(object, cause, found);
+        Findings::expiry_at(object.incident.as_ref().and_then(|open| open.over_ms))
+    }
+
     /// Lets the incident follow the latest decision. If the verdict is an alarm and there is no incident, one begins.
-    pub(crate) fn follow_decision(&mut self, object: &mut Object<S>, cause: Cause) {
-        let Some(sight) = self.sight(object, cause) else {
+    fn follow_decision(&mut self, object: &mut Object<S>, cause: Cause, found: &Findings) {
+        let Some(input) = self.incident_input(object, cause, found) else {
             return;
         };
         let calm_for_ms = self.processor.calm_for_ms;
-        match (&mut object.incident, sight) {
+        match (&mut object.incident, input) {
             (Some(incident), _) => {
-                // The operator has taken a less serious alarm than this one.
-                if incident.see(sight, self.now_ms, calm_for_ms) {
+                let has_escalated = incident.see(input, self.now_ms, calm_for_ms);
+                // The operator has acknowledged a less serious alarm than this one.
+                if has_escalated {
                     object.acknowledgement = None;
                 }
             }
@@ -90,46 +124,36 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
-    /// `None` before the first decision.
-    fn sight(&self, object: &Object<S>, cause: Cause) -> Option<IncidentInput<'static>> {
+    /// What the latest decision means for the incident. `None` before the first decision.
+    fn incident_input(
+        &self,
+        object: &Object<S>,
+        cause: Cause,
+        found: &Findings,
+    ) -> Option<IncidentInput<'static>> {
         let current = object.current.as_ref()?;
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
-        let is_alarm = |verdict: S::Verdict| verdict.severity() != Severity::Normal;
-        let agents_say_alarm = || {
-            let voted = object.vote(&self.processor.scenario, self.now_ms);
-            matches!(voted, Decision::Verdict(verdict) if is_alarm(verdict))
-        };
-        let was_alarm = || (object.incident.as_ref()).is_some_and(|i| i.phase == Phase::Alarm);
+        let is_counted_report = cause == Cause::Vote && !found.is_excluded_report;
         Some(match (verdict, current.basis) {
-            (Some(verdict), _) if is_alarm(verdict) => {
+            (Some(verdict), _) if verdict.severity() != Severity::Normal => {
                 IncidentInput::Alarm(verdict.name(), verdict.severity())
             }
-            (Some(_), Basis::Override) if agents_say_alarm() => IncidentInput::SetToNormal,
-            (Some(_), Basis::Override) => IncidentInput::Normal,
-            (Some(_), _)
-                if cause == Cause::Vote && !self.is_excluded_report || self.has_trouble_ended =>
+            (Some(_), Basis::Override)
+                if object.votes_for_alarm(&self.processor.scenario, self.now_ms) =>
             {
-                IncidentInput::Normal
+                IncidentInput::SetToNormal
             }
+            (Some(_), Basis::Override) => IncidentInput::Normal,
+            (Some(_), _) if is_counted_report || found.has_trouble_ended => IncidentInput::Normal,
             (Some(_), _) => IncidentInput::NormalByExpiry,
             // The operator has ended the alarm, so the missing votes are no sign of an attack.
-            (None, _) if self.has_excluded_trouble && was_alarm() => IncidentInput::Normal,
+            (None, _) if found.has_excluded_trouble && is_in_phase(object, Phase::Alarm) => {
+                IncidentInput::Normal
+            }
             (None, Basis::Tie) => IncidentInput::Tied,
-            (None, _) if self.has_last_trouble_ended(object) => IncidentInput::Normal,
+            (None, _) if has_last_trouble_ended(object, found) => IncidentInput::Normal,
             (None, _) => IncidentInput::Silent,
         })
-    }
-
-    /// Has the last trouble just reached its announced end? That ends the incident even without a quorum, which is missing
-    /// if the checks of the other agents have ended long before.
-    #[inline]
-    pub(crate) fn has_last_trouble_ended(&self, object: &Object<S>) -> bool {
-        self.has_trouble_ended
-            && object.trouble.is_empty()
-            && !object
-                .grace
-                .as_ref()
-                .is_some_and(|grace| grace.awaits_trouble())
     }
 
     #[cold]
@@ -137,31 +161,14 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         // An alarm can be older than its incident if it began while an earlier release was running.
         let began_ms = object.verdict_since_ms().unwrap_or(self.now_ms);
         let mut incident = Box::new(Incident::begin(self.key, verdict, severity, began_ms));
-        let noted = object.trouble.first();
-        let mut first = None;
-        let total = (self.processor.codecs).total(&self.processor.scenario, object, self.now_ms);
+
+        let total = self
+            .processor
+            .codecs
+            .total(&self.processor.scenario, object, self.now_ms);
         let total = total.filter(|_| object.override_.is_none());
         incident.measure(None, whole(total), self.now_ms);
-        incident.agents.reserve(object.votes.len().min(MAX_LISTED));
-        for (vote, position) in object.votes.iter().zip(0..) {
-            let is_trouble = vote.counted && (total.is_some() || object.is_trouble(vote.verdict));
-            let noted = noted.filter(|noted| noted.vote == position);
-            let seen_ms = noted.map(|noted| noted.at_ms);
-            let Some(at_ms) = seen_ms.or(is_trouble.then_some(vote.observed_at_ms)) else {
-                continue;
-            };
-            // Rows with other ids than UTF-8 are refused.
-            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
-            incident.agree(agent_id);
-            if first.is_none_or(|(first_ms, _)| at_ms < first_ms) {
-                first = Some((at_ms, agent_id));
-            }
-        }
-        incident.first_report = first.map(|(at_ms, agent_id)| FirstReport {
-            agent_id: shortened(agent_id).to_owned(),
-            // The clock of an agent can be ahead.
-            at_ms: at_ms.min(began_ms),
-        });
+        list_agents(&mut incident, object, total.is_some(), began_ms);
         object.trouble.forget();
         if let Some(checks) = &mut object.checks {
             checks.clear_recurrences();
@@ -194,7 +201,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
 
     /// Notes in the incident that an operator has just acknowledged the object.
     pub(crate) fn take_incident(&mut self, object: &mut Object<S>) {
-        if let (Some(incident), Some(by)) = (&mut object.incident, &object.acknowledgement) {
+        if let Some(incident) = &mut object.incident
+            && let Some(by) = &object.acknowledgement
+        {
             incident.taken.get_or_insert_with(|| taken(by, self.now_ms));
             self.archive(incident, Event::Taken, self.now_ms, by.operator.as_deref());
         }
@@ -212,15 +221,21 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
 
     /// Ends the incident of an outage whose end was not reported, so that the present alarm gets its own.
     #[cold]
-    pub(crate) fn begin_new_outage(&mut self, object: &mut Object<S>) {
-        // The time at which an incident begins is part of its id.
-        if let Some(incident) = object.incident.take_if(|old| old.began_ms < self.now_ms) {
-            self.end_incident(*incident, Event::Over, None);
-            (object.acknowledgement, object.evidence) = (None, None);
-            if let Some(checks) = &mut object.checks {
-                checks.forget_earlier_beginnings();
-            }
-            self.is_new_outage = true;
+    pub(super) fn begin_new_outage(&mut self, object: &mut Object<S>) -> Findings {
+        // The time at which an incident begins is part of its id, so two incidents must not begin in the same ms.
+        let Some(incident) = object.incident.take_if(|old| old.began_ms < self.now_ms) else {
+            return Findings::default();
+        };
+        self.end_incident(*incident, Event::Over, None);
+        object.acknowledgement = None;
+        object.evidence = None;
+        if let Some(checks) = &mut object.checks {
+            checks.forget_earlier_beginnings();
+        }
+        Findings {
+            is_new_outage: true,
+            must_publish: true,
+            ..Findings::default()
         }
     }
 
@@ -254,11 +269,64 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     }
 }
 
+/// Does an incident end whose agents had gone silent? The verdict may stay undetermined then, but the state must be
+/// published, so that notifiers learn of the end.
+#[inline(always)]
+pub(super) fn ends_silent_incident<S: Scenario>(object: &Object<S>, found: &Findings) -> bool {
+    has_last_trouble_ended(object, found) && is_in_phase(object, Phase::AgentsSilent)
+}
+
+/// Has the last trouble just reached its announced end? That ends the incident even without a quorum, which is missing
+/// if the checks of the other agents have ended long before.
+#[inline]
+fn has_last_trouble_ended<S: Scenario>(object: &Object<S>, found: &Findings) -> bool {
+    let grace = object.grace.as_ref();
+    found.has_trouble_ended
+        && object.trouble.is_empty()
+        && !grace.is_some_and(|grace| grace.awaits_trouble())
+}
+
+/// Lists in a new incident the agents that report trouble, and the one that was first. If the scenario `adds_up` the
+/// measurements of all agents, each fresh vote is a part of the trouble.
+fn list_agents<S: Scenario>(
+    incident: &mut Incident,
+    object: &Object<S>,
+    adds_up: bool,
+    began_ms: i64,
+) {
+    let noted = object.trouble.first();
+    let mut first = None;
+    incident.agents.reserve(object.votes.len().min(MAX_LISTED));
+    for (vote, position) in object.votes.iter().zip(0..) {
+        let is_trouble = vote.counted && (adds_up || object.is_trouble(vote.verdict));
+        let noted = noted.filter(|noted| noted.vote == position);
+        let seen_ms = noted.map(|noted| noted.at_ms);
+        let Some(at_ms) = seen_ms.or(is_trouble.then_some(vote.observed_at_ms)) else {
+            continue;
+        };
+        // Rows with other ids than UTF-8 are refused.
+        let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+        incident.agree(agent_id);
+        if first.is_none_or(|(first_ms, _)| at_ms < first_ms) {
+            first = Some((at_ms, agent_id));
+        }
+    }
+    incident.first_report = first.map(|(at_ms, agent_id)| FirstReport {
+        agent_id: shortened(agent_id).to_owned(),
+        // The clock of an agent can be ahead.
+        at_ms: at_ms.min(began_ms),
+    });
+}
+
+fn is_in_phase<S: Scenario>(object: &Object<S>, phase: Phase) -> bool {
+    let incident = object.incident.as_ref();
+    incident.is_some_and(|open| open.phase == phase)
+}
+
 fn taken(by: &Acknowledgement, at_ms: i64) -> Taken {
-    let text = |text: &Option<String>| text.as_deref().map(|text| shortened(text).to_owned());
     Taken {
-        operator: text(&by.operator),
-        note: text(&by.note),
+        operator: by.operator.as_deref().map(shortened).map(str::to_owned),
+        note: by.note.as_deref().map(shortened).map(str::to_owned),
         at_ms,
     }
 }

@@ -33,11 +33,15 @@ mod catch_up;
 #[doc(hidden)]
 pub mod census;
 mod changes;
+mod checks;
 mod commands;
 mod evidence;
+mod expiry;
+mod findings;
 mod forgetting;
 mod incidents;
 pub mod late;
+mod mutes;
 mod new_rules;
 mod numbers;
 mod partition;
@@ -385,7 +389,8 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
                 }
                 return result;
             }
-            (record.schema, record.datum) = (schema, datum);
+            record.schema = schema;
+            record.datum = datum;
         }
         self.report(&record, context)
     }
@@ -408,7 +413,8 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     }
 
     fn producer_time(&self, schema: &common::avro::Schema, datum: &[u8]) -> Option<ProducerTime> {
-        let ((schema, datum), mut scratch) = (schema.branch(datum), Vec::new());
+        let (schema, datum) = schema.branch(datum);
+        let mut scratch = Vec::new();
         if schema.name != self.codecs.report.name() {
             return None;
         }
@@ -450,11 +456,10 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
 
     fn needs_revisit(&self, row: &[u8], now_ms: i64) -> bool {
         // A damaged row counts, so that the task reads it and finds the error.
-        let is_outdated = |at_ms| {
-            Object::decode(row).map_or(true, |one| new_rules::is_outdated(self, &one, at_ms))
-        };
         self.watches_idle_objects() && self.is_neglected(row, now_ms)
-            || self.new_rules_ms.is_some_and(is_outdated)
+            || self.new_rules_ms.is_some_and(|at_ms| {
+                Object::decode(row).map_or(true, |one| new_rules::is_outdated(self, &one, at_ms))
+            })
     }
 
     fn lacks_change(&self, key: &[u8], row: &[u8], now_ms: i64) -> bool {

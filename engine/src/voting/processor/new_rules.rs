@@ -7,7 +7,7 @@ use common::{process::panics, schema::Basis};
 
 use super::ScenarioProcessor;
 use crate::voting::{
-    object::{Object, verdict_index},
+    object::{CurrentState, Object, verdict_index},
     scenario::general::Scenario,
 };
 
@@ -27,15 +27,23 @@ pub(super) fn is_outdated<S: Scenario>(
         return false;
     };
     let expiry_ms = object.first_expiry_ms(scenario.freshness_ms());
-    let has_other_decision = || {
-        if let Some(set) = &object.override_ {
-            return (Some(set.verdict), Basis::Override) != (current.verdict, current.basis);
-        }
-        let (verdict, basis) = object.vote(scenario, at_ms).parts();
-        (verdict.map(verdict_index), basis) != (current.verdict, current.basis)
-    };
     // A decision that depends on the time is repeated anyway.
     let is_comparable = object.override_.is_some() || scenario.decides_every_ms().is_none();
     expiry_ms.is_some() && expiry_ms < object.timer_ms
-        || is_comparable && panics::catch(has_other_decision).unwrap_or(false)
+        || is_comparable
+            && panics::catch(|| has_other_decision(scenario, object, current, at_ms))
+                .unwrap_or(false)
+}
+
+fn has_other_decision<S: Scenario>(
+    scenario: &S,
+    object: &Object<S>,
+    current: &CurrentState,
+    at_ms: i64,
+) -> bool {
+    if let Some(set) = &object.override_ {
+        return (Some(set.verdict), Basis::Override) != (current.verdict, current.basis);
+    }
+    let (verdict, basis) = object.vote(scenario, at_ms).parts();
+    (verdict.map(verdict_index), basis) != (current.verdict, current.basis)
 }

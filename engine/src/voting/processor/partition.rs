@@ -203,12 +203,15 @@ impl PartitionState {
     pub(super) fn is_ahead_of_row<S: Scenario>(&self, key: &[u8], row: &[u8], now_ms: i64) -> bool {
         let unknown = (self.row.progress == ChangeProgress::Unknown)
             .then(|| Change::to(self.present(), now_ms));
-        let changes = |id| self.changes_after(id).chain(unknown);
         let key = &ObjectKey::new(key);
         // A damaged row counts, so that the task reads it and finds the error.
-        changes(ChangeId::NONE).any(|change| change.may_affect(key, row))
+        self.changes_after(ChangeId::NONE)
+            .chain(unknown)
+            .any(|change| change.may_affect(key, row))
             && Object::<S>::decode(row).map_or(true, |one| {
-                changes(one.last_change).any(|change| change.affects(key, &one))
+                self.changes_after(one.last_change)
+                    .chain(unknown)
+                    .any(|change| change.affects(key, &one))
             })
     }
 

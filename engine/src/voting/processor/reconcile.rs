@@ -8,7 +8,7 @@ use common::{
     schema::{Cause, Event, ObjectState, State, Verdict as _},
 };
 
-use super::{ScenarioProcessor, update::ObjectUpdate, view};
+use super::{ScenarioProcessor, findings::Findings, update::ObjectUpdate, view};
 use crate::{
     runtime::task::processor::{Context, Failure, KeyOutputs},
     voting::{
@@ -38,14 +38,15 @@ pub(super) fn reconcile<S: Scenario>(
         if let Some(open) = object.incident.take() {
             update.end_incident(*open, Event::Deleted, None);
         }
-        (object.acknowledgement, object.schedule) = (None, None);
+        object.acknowledgement = None;
+        object.schedule = None;
         if outputs.published.is_some() {
             update.outputs.emit(outputs.key, None);
         }
         if object.is_empty() {
             entry.remove();
         } else {
-            update.finish(object, Cause::Expiry, None);
+            update.finish(object, Cause::Expiry, &mut Findings::default());
         }
         return Ok(());
     }
@@ -57,7 +58,7 @@ pub(super) fn reconcile<S: Scenario>(
         update.archive_beginning(object);
     }
     let version = object.current.as_ref().map(|current| current.version);
-    update.finish(object, Cause::Expiry, None);
+    update.finish(object, Cause::Expiry, &mut Findings::default());
     if object.current.as_ref().map(|current| current.version) == version {
         if is_changed {
             update.publish(object);
@@ -70,7 +71,8 @@ pub(super) fn reconcile<S: Scenario>(
 
 /// `None` if the value is not a state. Without its schema, the value is read with that of this release.
 pub(super) fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]) -> Option<State> {
-    let (codecs, (id, datum)) = (&processor.codecs, wire::split(value).ok()?);
+    let codecs = &processor.codecs;
+    let (id, datum) = wire::split(value).ok()?;
     let writer = codecs.registry.as_ref().and_then(|all| all.known(id));
     let read = writer.and_then(|writer| writer.read(datum).ok());
     let own = codecs.state.schema();
@@ -79,11 +81,10 @@ pub(super) fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]
 
 /// Gives the object the override, the acknowledgement and the open incident of the published state.
 pub(super) fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, now_ms: i64) {
-    let lasts = |end_ms: Option<i64>| end_ms.is_none_or(|end_ms| end_ms > now_ms);
     let set = state
         .override_
         .clone()
-        .filter(|set| lasts(set.expires_at_ms));
+        .filter(|set| lasts_beyond(now_ms, set.expires_at_ms));
     object.override_ = set.and_then(|set| {
         Some(Box::new(OverrideRow {
             verdict: verdict_index(S::Verdict::named(&set.verdict)?),
@@ -96,24 +97,32 @@ pub(super) fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, no
     let open = state.incident.clone().filter(|one| !one.is_over(now_ms));
     let acknowledgement = state.acknowledgement.clone();
     let is_over = state.incident.is_some() && open.is_none();
-    object.acknowledgement =
-        (acknowledgement.filter(|one| !is_over && lasts(one.expires_at_ms))).map(Box::new);
+    object.acknowledgement = acknowledgement
+        .filter(|one| !is_over && lasts_beyond(now_ms, one.expires_at_ms))
+        .map(Box::new);
     // The same incident of the replay also has the agents and peaks since the last transition.
     if object.incident.as_ref().map(|own| &own.id) != open.as_ref().map(|open| &open.id) {
         object.incident = open.map(Box::new);
     }
 }
 
+fn lasts_beyond(now_ms: i64, end_ms: Option<i64>) -> bool {
+    end_ms.is_none_or(|end_ms| end_ms > now_ms)
+}
+
 pub(super) fn current_of<S: Scenario>(state: &State) -> CurrentState {
-    let index = |name: &String| S::Verdict::named(name).map(verdict_index);
     CurrentState {
-        verdict: index(&state.verdict),
-        previous: state.previous_verdict.as_ref().map(index),
+        verdict: index_of::<S>(&state.verdict),
+        previous: state.previous_verdict.as_deref().map(index_of::<S>),
         basis: state.basis,
         cause: state.cause,
         since_ms: state.since_ms,
         version: state.version,
     }
+}
+
+fn index_of<S: Scenario>(verdict: &str) -> Option<u8> {
+    S::Verdict::named(verdict).map(verdict_index)
 }
 
 /// Makes the object's state the published one, or its successor. Returns `true` for a successor.
@@ -123,7 +132,8 @@ fn continue_from<S: Scenario>(
     update: &ObjectUpdate<'_, S>,
 ) -> bool {
     let published = current_of::<S>(state);
-    let (replayed, acknowledgement) = (object.current.clone(), object.acknowledgement.take());
+    let replayed = object.current.clone();
+    let acknowledgement = object.acknowledgement.take();
     object.decide(
         &update.processor.scenario,
         Cause::Expiry,

@@ -1,4 +1,4 @@
-//! Makes an object and the states topic agree again, after Kafka has lost records. The side that knows more wins.
+//! Makes an object and the states topic agree again, after Kafka has lost records. The newer of the two states wins.
 
 use common::{
     avro::wire,
@@ -43,9 +43,9 @@ pub(super) fn of_row<S: Scenario>(row: &[u8]) -> Option<u64> {
 /// Reads only the first fields of a state. All releases have the same ones, so this needs no registry.
 pub(super) fn of_state(value: &[u8]) -> Option<u64> {
     fn long(rest: &mut &[u8]) -> Option<i64> {
-        let number;
         // Postcard encodes signed numbers as Avro does.
-        (number, *rest) = postcard::take_from_bytes(rest).ok()?;
+        let (number, after) = postcard::take_from_bytes(rest).ok()?;
+        *rest = after;
         Some(number)
     }
     fn text<'v>(rest: &mut &'v [u8]) -> Option<&'v [u8]> {
@@ -53,12 +53,17 @@ pub(super) fn of_state(value: &[u8]) -> Option<u64> {
         rest.split_off(..length)
     }
     let rest = &mut wire::split(value).ok()?.1;
-    let [_object_id, _scenario, verdict] = [text(rest)?, text(rest)?, text(rest)?];
+    let _object_id = text(rest)?;
+    let _scenario = text(rest)?;
+    let verdict = text(rest)?;
     let has_previous_verdict = long(rest)? == 1;
     if has_previous_verdict {
         text(rest)?;
     }
-    let [_basis, _cause, since_ms, version] = [long(rest)?, long(rest)?, long(rest)?, long(rest)?];
+    let _basis = long(rest)?;
+    let _cause = long(rest)?;
+    let since_ms = long(rest)?;
+    let version = long(rest)?;
     Some(fingerprint(verdict, since_ms, version))
 }
 
@@ -69,7 +74,8 @@ pub(super) fn repair<S: Scenario>(
     lost_since_ms: i64,
     context: &mut Context<'_, Object<S>>,
 ) -> Result<(), Failure> {
-    let (key, value) = (&difference.key[..], difference.published.as_deref());
+    let key = &difference.key[..];
+    let value = difference.published.as_deref();
     let (mut update, objects) = ObjectUpdate::begin(processor, key, context);
     let entry = objects.entry(key)?;
     let current = entry.get().and_then(|object| object.current.clone());
@@ -78,11 +84,11 @@ pub(super) fn repair<S: Scenario>(
     }
     let published = value.and_then(|value| reconcile::decode(processor, value));
     let published = published.filter(|state| state.object_id.as_bytes() == key);
-    let is_ahead = |state: &&State| match &current {
+    let ahead = published.as_ref().filter(|state| match &current {
         Some(own) => (state.since_ms, state.version) > (own.since_ms, own.version),
         None => state.since_ms >= lost_since_ms,
-    };
-    if let Some(state) = published.as_ref().filter(is_ahead) {
+    });
+    if let Some(state) = ahead {
         let object = entry.get_mut_or(Object::default);
         adopt_votes(object, state);
         object
@@ -133,11 +139,14 @@ fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &State) {
 
 /// The vote with this label. A state has numbers as the agents sent them, so a number becomes the step below it.
 fn vote_index<S: Scenario>(label: &str) -> Option<u8> {
-    let labels =
-        || (0..=u8::MAX).filter_map(|index| Some((index, S::Vote::from_index(index)?.label())));
-    let by_number = || {
-        let number: f64 = label.parse().ok()?;
-        labels().rfind(|(_, step)| step.parse().is_ok_and(|step: f64| step <= number))
-    };
-    Some(labels().find(|(_, own)| own == label).or_else(by_number)?.0)
+    let mut labels =
+        (0..=u8::MAX).filter_map(|index| Some((index, S::Vote::from_index(index)?.label())));
+    if let Some((index, _)) = labels.clone().find(|(_, own)| own == label) {
+        return Some(index);
+    }
+    // A number belongs to the highest step that it reaches.
+    let number: f64 = label.parse().ok()?;
+    let (index, _) =
+        labels.rfind(|(_, step)| step.parse().is_ok_and(|step: f64| step <= number))?;
+    Some(index)
 }

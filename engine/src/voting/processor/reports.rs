@@ -1,30 +1,58 @@
-//! Processes the reports of agents.
+//! Processes the reports of agents: decodes a report, finds its place in the object, and stores it as the agent's vote.
 
 use common::{
     process::time::other_unit,
-    schema::{Capability, Cause, CheckFields, events::EventSummary},
+    schema::{Capability, Cause, CheckFields},
 };
 
 use super::{
-    ScenarioProcessor, evidence, late::LateReport, other_spelling, same_key, update::ObjectUpdate,
+    ScenarioProcessor, evidence, findings::Findings, late::LateReport, other_spelling, same_key,
+    update::ObjectUpdate,
 };
 use crate::{
-    runtime::task::{
-        objects::Entry,
-        processor::{Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected},
-    },
+    runtime::task::processor::{Context, Failure, Reason, Record, Rejected},
     voting::{
         agents::signatures::count_signature_failure,
-        object::{CheckRefusal, MAX_AGENT_BYTES, Object, VoteOutcome, VotePosition, is_routine},
-        scenario::general::{Scenario, VoteValue as _},
-        votes::{
-            MAX_VOTES_BYTES, Opinion,
-            checks::{Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity, Window},
-        },
+        object::{Object, VoteOutcome, VotePosition},
+        scenario::general::Scenario,
+        votes::{MAX_VOTES_BYTES, Opinion},
     },
 };
 
+/// A report in its three forms.
+pub(super) struct AgentReport<'a, 'r, S: Scenario> {
+    /// The bytes from Kafka. The object stores them, so that the API can show the report.
+    pub(super) record: &'a Record<'a>,
+    /// The fields of the scenario's Avro schema.
+    pub(super) decoded: &'a S::Read<'r>,
+    /// What the scenario reads in the fields: who votes for what, about which object.
+    pub(super) opinion: &'a Opinion<'a, S::Vote>,
+}
+
+/// What a report means for its object.
+enum Placement {
+    /// It becomes the vote of its agent.
+    Vote(VoteSlot),
+    /// It is about one of several checks of its agent.
+    Check(CheckFields),
+    /// The object has this report already.
+    Repeated,
+    /// The object has a newer report of the agent.
+    Outdated,
+    /// The object id has another, canonical spelling. The report is processed under this key instead.
+    OtherKey(Vec<u8>),
+}
+
+/// Where a new vote is stored.
+#[derive(Clone, Copy)]
+struct VoteSlot {
+    position: VotePosition,
+    /// `false` if the report fits only after expired reports were removed.
+    has_room: bool,
+}
+
 impl<S: Scenario> ScenarioProcessor<S> {
+    /// Decodes a report, asks the scenario for the vote in it, and applies that to the object.
     #[inline]
     pub(crate) fn report(
         &self,
@@ -41,7 +69,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if opinion.observed_at_ms > context.now_ms {
             opinion.observed_at_ms = self.corrected_time_ms(&opinion, context.now_ms);
         }
-        let result = self.vote(record, report, &opinion, context);
+        let report = AgentReport {
+            record,
+            decoded: report,
+            opinion: &opinion,
+        };
+        let result = self.vote(&report, context);
         if let Err(Failure::Rejected(why)) = &result {
             count_signature_failure(why, context.outputs);
             if let Some(activity) = &self.activity {
@@ -51,8 +84,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         result
     }
 
-    /// If the API has dated a report by a clock that is ahead, the agent is not to blame: the report counts from its arrival.
-    /// That does not hold for a signed report, because its copies would count, too.
+    /// The time of a report that is dated in the future. If the API has dated it by a clock that is ahead, the agent is not
+    /// to blame, so the report counts from its arrival. A signed report keeps its time: otherwise each replayed copy of it
+    /// would count as new.
     #[inline(always)]
     fn corrected_time_ms(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64) -> i64 {
         let is_ahead = opinion.observed_at_ms > self.latest_ms(now_ms);
@@ -64,22 +98,56 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// The latest time that a report may have at `now_ms`.
-    fn latest_ms(&self, now_ms: i64) -> i64 {
+    pub(super) fn latest_ms(&self, now_ms: i64) -> i64 {
         now_ms.saturating_add(self.max_skew_ms)
     }
 
+    /// Applies a report to its object. A report that is rejected has changed no object.
     #[inline(always)]
     fn vote(
         &self,
-        record: &Record<'_>,
-        report: &S::Read<'_>,
-        opinion: &Opinion<'_, S::Vote>,
+        report: &AgentReport<'_, '_, S>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
+        self.admit(report, context)?;
+        let is_copy = context.is_copy() && context.all_have(Capability::GracePeriods);
+        let (mut update, objects) = ObjectUpdate::begin(self, report.record.key, context);
+        update.is_copy = is_copy;
+        let entry = objects.entry(report.record.key)?;
+        let placement = match entry.get() {
+            Some(object) => self.place(report, object, &update)?,
+            None => self.place_in_new_object(report, &update)?,
+        };
+        match placement {
+            Placement::Vote(slot) => {
+                let object = entry.get_mut_or(|| Object::new(self.threshold));
+                let mut found = self.store_vote(&mut update, object, slot, report);
+                update.finish(object, Cause::Vote, &mut found);
+            }
+            Placement::Check(fields) => self.vote_on_check(&mut update, entry, report, fields)?,
+            Placement::Repeated => update.outputs.counts.repeated_reports += 1,
+            Placement::Outdated => update.outputs.counts.outdated_reports += 1,
+            Placement::OtherKey(key) => context.process_under(key),
+        }
+        Ok(())
+    }
+
+    /// Checks what can be checked without the object: the report's signature, its key and its time.
+    #[inline(always)]
+    fn admit(
+        &self,
+        report: &AgentReport<'_, '_, S>,
+        context: &Context<'_, Object<S>>,
+    ) -> Result<(), Rejected> {
+        let record = report.record;
+        let opinion = report.opinion;
         if let Some(keys) = &self.keys {
             let signature = context.signature();
-            (keys.read()).check_report(opinion.agent_id, record.value, signature.as_ref())?;
-            (self.partition.replays()).admit_report(record.key, opinion.observed_at_ms)?;
+            keys.read()
+                .check_report(opinion.agent_id, record.value, signature.as_ref())?;
+            self.partition
+                .replays()
+                .admit_report(record.key, opinion.observed_at_ms)?;
         }
         same_key::<S>(record.key, opinion.object_id)?;
         check_time(
@@ -87,306 +155,142 @@ impl<S: Scenario> ScenarioProcessor<S> {
             opinion.observed_at_ms,
             context.now_ms,
             self.max_skew_ms,
-        )?;
-        let freshness_ms = self.scenario.freshness_ms();
-        let layout = context.layout;
-        let is_copy = context.is_copy() && context.all_have(Capability::GracePeriods);
-        let (mut update, objects) = ObjectUpdate::begin(self, record.key, context);
-        update.is_copy = is_copy;
-        let entry = objects.entry(record.key)?;
-        let new;
-        let object = match entry.get() {
-            Some(object) => object,
-            None => {
-                if let Some(key) = other_spelling::<S>(record.key, opinion.object_id) {
-                    context.process_under(key);
-                    return Ok(());
-                }
-                new = Object::new(self.threshold);
-                &new
-            }
-        };
+        )
+    }
+
+    /// Compares a report with what the object has stored of its agent. Only reads the object, so a report that is
+    /// ignored or rejected costs no write.
+    #[inline(always)]
+    fn place(
+        &self,
+        report: &AgentReport<'_, '_, S>,
+        object: &Object<S>,
+        update: &ObjectUpdate<'_, S>,
+    ) -> Result<Placement, Rejected> {
+        let opinion = report.opinion;
+        let agent_id = opinion.agent_id;
         if self.keys.is_some() {
             self.check_not_forgotten(object, opinion, update.now_ms)?;
         }
-        if (!self.codecs.report.is_same(record.schema) || object.checks.is_some())
-            && let Some(fields) = self.check_fields(record, object, opinion, layout)?
+        // The fields of a check are not in the scenario's own schema. A report without them can still be about the
+        // agent's unnamed check.
+        if (!self.codecs.report.is_same(report.record.schema) || object.checks.is_some())
+            && let Some(fields) = self.check_fields(report, object, update.layout)?
         {
-            let check = self.check_of(report, opinion, fields, record.value, &update);
-            return self.report_about_check(&mut update, entry, report, opinion, check);
+            return Ok(Placement::Check(fields));
         }
         let position = match object.check(opinion) {
             VoteOutcome::Newer(position) => position,
-            VoteOutcome::Repeated => {
-                update.outputs.counts.repeated_reports += 1;
-                return Ok(());
-            }
+            VoteOutcome::Repeated => return Ok(Placement::Repeated),
             VoteOutcome::Outdated => {
-                let latest_ms = self.latest_ms(update.now_ms);
-                let Some(position) = object.vote_from_the_future(opinion.agent_id, latest_ms)
-                else {
-                    update.outputs.counts.outdated_reports += 1;
-                    return Ok(());
-                };
-                position
+                match object.vote_from_the_future(agent_id, self.latest_ms(update.now_ms)) {
+                    Some(position) => position,
+                    None => return Ok(Placement::Outdated),
+                }
             }
         };
-        let (agent_id, now_ms) = (opinion.agent_id, update.now_ms);
-        let has_room = object.has_room(position, agent_id, record.value);
-        if !has_room
-            && !object.has_room_without_expired(agent_id, record.value, freshness_ms, now_ms)
+        let value = report.record.value;
+        let freshness_ms = self.scenario.freshness_ms();
+        let has_room = object.has_room(position, agent_id, value);
+        if has_room || object.has_room_without_expired(agent_id, value, freshness_ms, update.now_ms)
         {
-            return Err(full(agent_id).into());
+            return Ok(Placement::Vote(VoteSlot { position, has_room }));
         }
-        let object = entry.get_mut_or(|| Object::new(self.threshold));
-        object.apply(position, opinion, freshness_ms, now_ms, record.value);
-        let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
-        let expires_at_ms = Some(expires_at_ms).filter(|at| *at > now_ms);
-        let is_excluded = self.note_stored(
-            &mut update,
-            object,
-            opinion,
-            Some(""),
-            expires_at_ms.is_some(),
-        );
-        if expires_at_ms.is_none() {
-            self.count_late(&mut update, opinion);
-            object.prune();
-        } else if self.threshold.is_reached_by(opinion.verdict) && !is_excluded {
-            self.note_trouble(&update, object, position, report, opinion);
-        }
-        if !has_room {
-            object.prune();
-        }
-        update.finish(object, Cause::Vote, expires_at_ms);
-        Ok(())
+        Err(full(agent_id))
     }
 
-    /// Call this when a report was stored. Returns `true` if the votes of its agent do not count. `check_id` is `None` if
-    /// the report does not replace an awaited vote.
+    /// Like [`Self::place`], for the first report under a key.
     #[inline(always)]
-    fn note_stored(
+    fn place_in_new_object(
+        &self,
+        report: &AgentReport<'_, '_, S>,
+        update: &ObjectUpdate<'_, S>,
+    ) -> Result<Placement, Rejected> {
+        match other_spelling::<S>(report.record.key, report.opinion.object_id) {
+            Some(key) => Ok(Placement::OtherKey(key)),
+            None => self.place(report, &Object::new(self.threshold), update),
+        }
+    }
+
+    /// Replaces the agent's previous vote in the object and in its tally. Finds when the new vote expires.
+    #[inline(always)]
+    fn store_vote(
         &self,
         update: &mut ObjectUpdate<'_, S>,
         object: &mut Object<S>,
-        opinion: &Opinion<'_, S::Vote>,
-        check_id: Option<&str>,
-        is_fresh: bool,
-    ) -> bool {
+        slot: VoteSlot,
+        report: &AgentReport<'_, '_, S>,
+    ) -> Findings {
+        let opinion = report.opinion;
         let now_ms = update.now_ms;
-        if object.grace.is_some()
-            && let Some(check_id) = check_id
-        {
-            object.note_awaited(opinion, check_id);
+        let freshness_ms = self.scenario.freshness_ms();
+        object.apply(
+            slot.position,
+            opinion,
+            freshness_ms,
+            now_ms,
+            report.record.value,
+        );
+        let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
+        let is_fresh = expires_at_ms > now_ms;
+        if object.grace.is_some() {
+            object.note_awaited(opinion, "");
         }
+        self.note_heard(opinion, is_fresh, now_ms);
+        let is_excluded = update.hold_if_muted(object, opinion.agent_id);
+        if !is_fresh {
+            self.count_late(update, opinion);
+            object.prune();
+        } else if self.threshold.is_reached_by(opinion.verdict) && !is_excluded {
+            self.note_trouble(update, object, slot.position, report);
+        }
+        if !slot.has_room {
+            object.prune();
+        }
+        Findings {
+            is_excluded_report: is_excluded,
+            next_ms: is_fresh.then_some(expires_at_ms),
+            ..Findings::default()
+        }
+    }
+
+    /// Notes for the list of agents that this one has reported.
+    #[inline(always)]
+    pub(super) fn note_heard(&self, opinion: &Opinion<'_, S::Vote>, is_fresh: bool, now_ms: i64) {
         if let Some(activity) = &self.activity {
             activity.heard(opinion.agent_id, opinion.observed_at_ms, is_fresh, now_ms);
         }
-        let mutes = self.partition.mutes();
-        update.is_excluded_report =
-            object.may_exclude(mutes) && object.hold_if_excluded(opinion.agent_id, mutes, now_ms);
-        update.is_excluded_report
-    }
-
-    /// What a report says about its check; `None` if it replaces the vote of its agent instead.
-    #[inline(never)]
-    fn check_fields(
-        &self,
-        record: &Record<'_>,
-        object: &Object<S>,
-        opinion: &Opinion<'_, S::Vote>,
-        layout: u8,
-    ) -> Result<Option<CheckFields>, Rejected> {
-        let fields = self.codecs.checks.read(record.schema, record.datum)?;
-        let invalid = |why| {
-            Rejected::new(
-                Reason::Malformed,
-                format!("agent {}: {why}", opinion.agent_id),
-            )
-        };
-        fields.validate(opinion.observed_at_ms).map_err(invalid)?;
-        // Counted as a plain check, a single event would be a whole vote.
-        if fields.events_needed.is_some() && !Capability::Events.is_in(layout)
-            || fields.event_window_ms.is_some() && !Capability::EventWindows.is_in(layout)
-        {
-            return Err(Rejected::new(Reason::EarlierRelease, EARLIER_RELEASE));
-        }
-        // An earlier release cannot read a row with checks. While one is running, reports count as they do there.
-        let can_store = Capability::Checks.is_in(layout) || object.checks.is_some();
-        let is_check = !fields.is_empty() || object.has_checks_of(opinion.agent_id.as_bytes());
-        Ok((can_store && is_check).then_some(fields))
-    }
-
-    #[inline(never)]
-    fn check_of(
-        &self,
-        report: &S::Read<'_>,
-        opinion: &Opinion<'_, S::Vote>,
-        fields: CheckFields,
-        value: &[u8],
-        update: &ObjectUpdate<'_, S>,
-    ) -> Check {
-        let (is_trouble, at_ms) = (
-            self.threshold.is_reached_by(opinion.verdict),
-            opinion.observed_at_ms,
-        );
-        let now_ms = update.now_ms;
-        let has_waited = (update.clock.outages_at(now_ms))
-            .any(|outage| now_ms - outage.end < SUSPICIOUS_AGE_MS.start);
-        // A normal report ends a check with events, like any other.
-        let needed = fields
-            .events_needed
-            .and_then(|needed| needed.try_into().ok())
-            .filter(|_| is_trouble || is_routine::<S>(opinion.verdict.to_index()));
-        let events = needed.zip(fields.valid_until_ms).map(|(needed, until_ms)| {
-            let event = Event {
-                key: fields.event_key,
-                kind: self.scenario.measurement(report).kind.map(str::to_owned),
-                observed_at_ms: at_ms,
-                sequence: opinion.sequence,
-                valid_until_ms: until_ms.min(at_ms.saturating_add(self.max_validity_ms)),
-            };
-            let summary = fields
-                .event_summary
-                .as_deref()
-                .and_then(EventSummary::decode);
-            let window = (fields.event_window_ms)
-                .map(|length_ms| Window::new(length_ms, summary, at_ms, now_ms));
-            Box::new(Events::one(needed, event, window))
-        });
-        Check {
-            id: fields.check_id.unwrap_or_default(),
-            observed_at_ms: at_ms,
-            sequence: opinion.sequence,
-            vote: opinion.verdict.to_index(),
-            is_trouble,
-            weight: opinion.weight,
-            began_at_ms: fields.began_at_ms.filter(|_| events.is_none()),
-            validity: Validity::of(
-                fields.valid_until_ms,
-                is_trouble,
-                at_ms,
-                now_ms,
-                has_waited,
-                self.max_validity_ms,
-            ),
-            recurrence: None,
-            report: value.to_vec(),
-            events,
-        }
-    }
-
-    #[inline(never)]
-    fn report_about_check(
-        &self,
-        update: &mut ObjectUpdate<'_, S>,
-        entry: &mut Entry<Object<S>>,
-        report: &S::Read<'_>,
-        opinion: &Opinion<'_, S::Vote>,
-        check: Check,
-    ) -> Result<(), Failure> {
-        let (agent_id, now_ms) = (opinion.agent_id, update.now_ms);
-        if check
-            .events
-            .as_ref()
-            .is_some_and(|one| one.last_end_ms() <= now_ms)
-        {
-            self.count_late(update, opinion);
-            return Ok(());
-        }
-        let admit = |object: &Object<S>| {
-            object.admit_check(
-                agent_id,
-                check,
-                self.scenario.freshness_ms(),
-                now_ms,
-                self.latest_ms(now_ms),
-            )
-        };
-        let admitted = match entry.get() {
-            Some(object) => admit(object),
-            None => admit(&Object::new(self.threshold)),
-        };
-        let check = match admitted {
-            Ok(check) => check,
-            Err(CheckRefusal::Repeated) => {
-                update.outputs.counts.repeated_reports += 1;
-                return Ok(());
-            }
-            Err(CheckRefusal::Outdated) => {
-                update.outputs.counts.outdated_reports += 1;
-                return Ok(());
-            }
-            Err(CheckRefusal::TooManyChecks) => return Err(too_many_checks(agent_id).into()),
-            Err(CheckRefusal::ShareUsed) => return Err(share_used(agent_id).into()),
-            Err(CheckRefusal::ObjectFull) => return Err(full(agent_id).into()),
-            Err(CheckRefusal::NoNormalVote) => {
-                return Err(Rejected::new(
-                    Reason::Refused,
-                    "events need a scenario in which agents can vote for normal",
-                )
-                .into());
-            }
-        };
-        let object = entry.get_mut_or(|| Object::new(self.threshold));
-        let is_excluded = object.is_excluded(agent_id, self.partition.mutes(), now_ms);
-        // After an outage, the first few events do not say that an attack is over.
-        let awaited_id =
-            (object.grace.is_some() && !check.overrules_report()).then(|| check.id.clone());
-        if check.window().is_some() && !is_excluded {
-            object.plan_update();
-        }
-        let applied = object.apply_check(&self.scenario, agent_id, check, is_excluded, now_ms);
-        self.note_stored(
-            update,
-            object,
-            opinion,
-            awaited_id.as_deref(),
-            applied.is_trouble.is_some(),
-        );
-        update.has_trouble_ended = applied.has_trouble_ended;
-        match applied.is_trouble {
-            None => self.count_late(update, opinion),
-            Some(_) if is_excluded => {}
-            Some(true) if applied.is_new_outage => update.begin_new_outage(object),
-            Some(true) => self.note_trouble(update, object, applied.position, report, opinion),
-            // The trouble has begun and ended while its report was delayed by an outage.
-            Some(false)
-                if applied.has_trouble_ended
-                    && update.clock.outages_at(now_ms).next().is_some() =>
-            {
-                self.count_late(update, opinion);
-            }
-            Some(false) => {}
-        }
-        if applied.expires_at_ms.is_none() || object.is_overfull() {
-            object.prune();
-        }
-        update.finish(object, Cause::Vote, applied.expires_at_ms);
-        Ok(())
     }
 
     /// Adds a fresh report of trouble to the evidence and to the incident.
     #[inline(always)]
-    fn note_trouble(
+    pub(super) fn note_trouble(
         &self,
         update: &ObjectUpdate<'_, S>,
         object: &mut Object<S>,
         position: VotePosition,
-        report: &S::Read<'_>,
-        opinion: &Opinion<'_, S::Vote>,
+        report: &AgentReport<'_, '_, S>,
     ) {
-        let measure = || self.scenario.measurement(report);
         if update.upgraded && !object.is_normal() {
-            evidence::raise(&mut object.evidence, measure());
+            evidence::raise(
+                &mut object.evidence,
+                self.scenario.measurement(report.decoded),
+            );
         }
-        update.note_trouble(object, position, opinion, measure);
+        update.note_trouble(object, position, report.opinion, || {
+            self.scenario.measurement(report.decoded)
+        });
     }
 
-    /// Counts a report that is too old for a vote. Logs one such report a minute.
+    /// Counts a report that is too old for a vote, and notes its agent for the API.
     #[cold]
-    fn count_late(&self, update: &mut ObjectUpdate<'_, S>, opinion: &Opinion<'_, S::Vote>) {
-        let (now_ms, is_copy) = (update.now_ms, update.is_copy);
+    pub(super) fn count_late(
+        &self,
+        update: &mut ObjectUpdate<'_, S>,
+        opinion: &Opinion<'_, S::Vote>,
+    ) {
+        let now_ms = update.now_ms;
+        let is_copy = update.is_copy;
         let why = if is_copy {
             "the report was older than --freshness when it was forwarded: check the agent's partitioner and clock"
         } else {
@@ -405,6 +309,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 at_ms: now_ms,
             });
         }
+        self.warn_of_late(opinion, is_copy, now_ms);
+    }
+
+    /// Logs at most one late report a minute that reports trouble, and one that does not.
+    fn warn_of_late(&self, opinion: &Opinion<'_, S::Vote>, is_copy: bool, now_ms: i64) {
         // Late reports that say "normal" must not hide the warning about late trouble.
         let is_trouble = self.threshold.is_reached_by(opinion.verdict);
         let warns_again_ms = &self.warns_again_ms[usize::from(is_trouble)];
@@ -423,8 +332,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 }
 
-/// The API gives a report without a time and a sequence number its time of arrival as both. The sequence number is in
-/// microseconds, plus the report's index in its request.
+/// Has the API filled in the report's time? It then uses the time of arrival twice: as `observed_at_ms`, and in
+/// microseconds as the sequence number, to which it adds the report's index in its request.
 pub(super) fn is_dated_by_the_api<V>(opinion: &Opinion<'_, V>) -> bool {
     (0..1_000).contains(&(opinion.sequence / 1_000).saturating_sub(opinion.observed_at_ms))
 }
@@ -461,32 +370,12 @@ pub fn check_time(
     ))
 }
 
-fn full(agent_id: &str) -> Rejected {
+pub(super) fn full(agent_id: &str) -> Rejected {
     Rejected::new(
         Reason::ObjectTooLarge,
         format!(
             "with this report of agent {agent_id}, the reports of all agents would exceed the \
              {MAX_VOTES_BYTES} bytes that an object may hold: send smaller reports, or delete the object"
-        ),
-    )
-}
-
-fn share_used(agent_id: &str) -> Rejected {
-    Rejected::new(
-        Reason::ObjectTooLarge,
-        format!(
-            "with this report, the checks of agent {agent_id} would exceed the {MAX_AGENT_BYTES} bytes that one agent may \
-             have in an object: send smaller reports"
-        ),
-    )
-}
-
-fn too_many_checks(agent_id: &str) -> Rejected {
-    Rejected::new(
-        Reason::ObjectTooLarge,
-        format!(
-            "agent {agent_id} already has {MAX_CHECKS} open checks for this object, which is the limit: use the same \
-             check_id for all reports of a check"
         ),
     )
 }

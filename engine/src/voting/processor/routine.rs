@@ -39,7 +39,9 @@ pub type Routine = RoutineWith<State>;
 #[must_use]
 pub fn is_routine<S: Scenario>(row: &[u8]) -> bool {
     let verdict = verdict_of_row(row).flatten();
-    (verdict.and_then(verdict_at::<S::Verdict>)).is_some_and(S::Verdict::is_routine)
+    verdict
+        .and_then(verdict_at::<S::Verdict>)
+        .is_some_and(S::Verdict::is_routine)
 }
 
 impl<T: From<ObjectState>> RoutineWith<T> {
@@ -65,10 +67,14 @@ impl<T: From<ObjectState>> RoutineWith<T> {
             &object.explain(scenario, now_ms),
         );
         let mut kind = None;
-        let agrees = |vote: S::Vote| vote.label() == state.verdict;
-        codecs.measure_some_votes(scenario, &object.votes, agrees, |measured, _| {
-            kind = kind.take().or(measured.kind.map(str::to_owned));
-        });
+        codecs.measure_some_votes(
+            scenario,
+            &object.votes,
+            |vote: S::Vote| vote.label() == state.verdict,
+            |measured, _| {
+                kind = kind.take().or(measured.kind.map(str::to_owned));
+            },
+        );
         Ok(Some(Self {
             until_ms: end_ms(object, scenario),
             votes_until_ms: votes_end_ms(
@@ -92,15 +98,18 @@ pub fn until_ms<S: Scenario>(scenario: &S, row: &[u8]) -> Option<i64> {
 
 /// Lets the votes and the override of an object expire one after another, until its verdict changes.
 fn end_ms<S: Scenario>(mut object: Object<S>, scenario: &S) -> Option<i64> {
-    let verdict = |object: &Object<S>| object.current.as_ref().map(|current| current.verdict);
-    let first = verdict(&object);
+    let first = verdict_of(&object);
     for _ in 0..MAX_EXPIRIES {
         let at_ms = expire_next(&mut object, scenario)?;
-        if verdict(&object) != first {
+        if verdict_of(&object) != first {
             return Some(at_ms);
         }
     }
     None
+}
+
+fn verdict_of<S: Scenario>(object: &Object<S>) -> Option<Option<u8>> {
+    object.current.as_ref().map(|current| current.verdict)
 }
 
 /// Lets the votes of an object expire, until none is for `verdict`. Votes that are numbers are for the verdict that they decide.
@@ -115,7 +124,9 @@ fn votes_end_ms<S: Scenario>(
     }
     let mut end_ms = None;
     for _ in 0..MAX_EXPIRIES {
-        let has_vote = (object.votes.iter())
+        let has_vote = object
+            .votes
+            .iter()
             .any(|vote| vote.counted && vote_label::<S>(vote.verdict) == verdict);
         if !has_vote && name::<S>(object.current.as_ref()?.verdict) != verdict {
             break;

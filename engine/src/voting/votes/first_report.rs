@@ -64,7 +64,8 @@ impl AlarmVotes {
         threshold: TroubleThreshold,
         fresh: impl Iterator<Item = impl VoteValue>,
     ) {
-        (self.threshold, self.votes) = (threshold, 0);
+        self.threshold = threshold;
+        self.votes = 0;
         fresh.for_each(|vote| self.add(vote));
     }
 
@@ -107,7 +108,8 @@ impl AlarmVotes {
     #[inline]
     pub(crate) fn begin(&mut self, first: FirstAlarmReport) {
         if self.first_vote == NONE || first.at_ms < self.first_ms {
-            (self.first_vote, self.first_ms) = (first.vote, first.at_ms);
+            self.first_vote = first.vote;
+            self.first_ms = first.at_ms;
         }
     }
 

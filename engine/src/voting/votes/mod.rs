@@ -186,7 +186,9 @@ impl Votes {
             bytes[position * ENTRY_BYTES..][..ENTRY_BYTES].copy_from_slice(&entry);
             bytes.extend_from_slice(&self.stored()[self.start_of(old)..self.start_of(old + 1)]);
         }
-        (self.bytes, self.len, self.capacity) = (bytes, to_u32(len), to_u32(len));
+        self.bytes = bytes;
+        self.len = to_u32(len);
+        self.capacity = to_u32(len);
     }
 
     /// Marks a vote as removed from the tally.
@@ -216,7 +218,8 @@ impl Votes {
             }
         }
         // Unlike the search of the standard library, this ends at the first hit.
-        let (mut low, mut high) = (0, index.len());
+        let mut low = 0;
+        let mut high = index.len();
         while low < high {
             let middle = low.midpoint(high);
             match self.agent_at(index[middle]).cmp(agent) {
@@ -280,8 +283,11 @@ impl Votes {
         let with_new = self.estimated_bytes() + StoredVote::estimate(agent_id, report);
         // Usually, the new vote fits even if the old one is not subtracted. So the size of the old vote is computed
         // only if needed.
-        let old = || position.map_or(0, |at| self.len_of(at) + VOTE_BYTES);
-        with_new <= limit || with_new - old() <= limit
+        if with_new <= limit {
+            return true;
+        }
+        let old = position.map_or(0, |at| self.len_of(at) + VOTE_BYTES);
+        with_new - old <= limit
     }
 
     /// The offset of the vote at this position, or the end of the votes if there is none.
@@ -373,12 +379,14 @@ impl Votes {
 
     /// Gives the bytes in `old` the length `len`, by moving the votes from the position `next` on.
     fn move_votes(&mut self, is_new: bool, next: usize, old: std::ops::Range<usize>, len: usize) {
-        let (at, old_len) = (old.start, old.len());
+        let at = old.start;
+        let old_len = old.len();
         let more = len.saturating_sub(old_len);
         if self.bytes.capacity() - self.bytes.len() < more || is_new && self.len == self.capacity {
             self.reserve(more);
         }
-        let (begins, end) = (self.index_bytes() + at, self.bytes.len());
+        let begins = self.index_bytes() + at;
+        let end = self.bytes.len();
         self.bytes.resize(end + more, 0);
         self.bytes.copy_within(begins + old_len..end, begins + len);
         self.bytes.truncate(end + len - old_len);
@@ -394,7 +402,8 @@ impl Votes {
     }
 
     fn insert(&mut self, position: usize, entry: IndexEntry) {
-        let (begins, end) = (position * ENTRY_BYTES, self.len() * ENTRY_BYTES);
+        let begins = position * ENTRY_BYTES;
+        let end = self.len() * ENTRY_BYTES;
         self.bytes.copy_within(begins..end, begins + ENTRY_BYTES);
         self.bytes[begins..begins + ENTRY_BYTES].copy_from_slice(&entry);
         self.len += 1;
@@ -403,7 +412,8 @@ impl Votes {
     /// Reallocates the buffer with room for one more vote of `more` bytes, and with spare capacity for half as many
     /// votes as it has now. An object with few votes gets none, because they are cheap to copy.
     fn reserve(&mut self, more: usize) {
-        let (index, stored) = (&self.bytes[..self.len() * ENTRY_BYTES], self.stored());
+        let index = &self.bytes[..self.len() * ENTRY_BYTES];
+        let stored = self.stored();
         let half = match self.len() {
             ..SPARE_FROM_VOTES => 0,
             len => len / 2,
@@ -414,7 +424,8 @@ impl Votes {
         bytes.extend_from_slice(index);
         bytes.resize(capacity * ENTRY_BYTES, 0);
         bytes.extend_from_slice(stored);
-        (self.bytes, self.capacity) = (bytes, to_u32(capacity));
+        self.bytes = bytes;
+        self.capacity = to_u32(capacity);
     }
 
     /// Appends the stored form: the common prefix, the number of votes, then the [`VoteHead`] and body of each vote. The
@@ -475,7 +486,8 @@ fn read<'v>(votes: &mut &'v [u8], prefix: &'v [u8]) -> Option<StoredVote<'v>> {
     let (head, at) = VoteHead::read(votes)?;
     let (body, behind) = votes[at..].split_at_checked(head.len as usize)?;
     *votes = behind;
-    let (agent_at, agent_len) = (head.agent_at as usize, head.agent_len as usize);
+    let agent_at = head.agent_at as usize;
+    let agent_len = head.agent_len as usize;
     let agent = body.get(agent_at..)?.get(..agent_len)?;
     let prefix = if head.has_prefix { prefix } else { &[] };
     let rest = if head.agent_in_report {

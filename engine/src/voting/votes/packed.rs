@@ -46,14 +46,14 @@ impl VoteHead {
     /// Writes the head to the start of `out` and returns its length.
     pub(super) fn write(&self, out: &mut [u8; MAX_HEAD_BYTES]) -> usize {
         let numbers = [self.agent_at, self.agent_len, self.len];
-        let (time_len, sequence_len) = (signed_len(self.observed_at_ms), signed_len(self.sequence));
-        let flag = |is: bool, flag: u8| if is { flag } else { 0 };
+        let time_len = signed_len(self.observed_at_ms);
+        let sequence_len = signed_len(self.sequence);
         let long = numbers.iter().any(|number| *number > u8::MAX.into());
-        out[0] = flag(self.counted, COUNTED)
-            | flag(self.has_prefix, HAS_PREFIX)
-            | flag(self.agent_in_report, AGENT_IN_REPORT)
-            | flag(self.weight != 1, WEIGHTED)
-            | flag(long, LONG);
+        out[0] = flag_if(self.counted, COUNTED)
+            | flag_if(self.has_prefix, HAS_PREFIX)
+            | flag_if(self.agent_in_report, AGENT_IN_REPORT)
+            | flag_if(self.weight != 1, WEIGHTED)
+            | flag_if(long, LONG);
         out[1] = self.verdict;
         out[2] = time_len | sequence_len << 4;
         let mut at = FIXED;
@@ -80,18 +80,19 @@ impl VoteHead {
     #[inline(always)]
     pub(super) fn read(bytes: &[u8]) -> Option<(Self, usize)> {
         let [flags, verdict, lens] = *bytes.first_chunk::<FIXED>()?;
-        let has = |flag: u8| flags & flag != 0;
-        let (mut at, numbers) = if has(LONG) {
+        let (mut at, numbers) = if has_flag(flags, LONG) {
             let long = bytes.get(FIXED..)?.first_chunk::<12>()?;
-            let number = |i: usize| u32::from_le_bytes([0, 1, 2, 3].map(|j| long[4 * i + j]));
-            (FIXED + 12, [number(0), number(1), number(2)])
+            (
+                FIXED + 12,
+                [number_at(long, 0), number_at(long, 4), number_at(long, 8)],
+            )
         } else {
             let short = bytes.get(FIXED..)?.first_chunk::<3>()?;
             (FIXED + 3, short.map(u32::from))
         };
         let [agent_at, agent_len, len] = numbers;
         let mut weight = 1;
-        if has(WEIGHTED) {
+        if has_flag(flags, WEIGHTED) {
             weight = u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?);
             at += 4;
         }
@@ -104,15 +105,25 @@ impl VoteHead {
             sequence,
             weight,
             verdict,
-            counted: has(COUNTED),
-            has_prefix: has(HAS_PREFIX),
-            agent_in_report: has(AGENT_IN_REPORT),
+            counted: has_flag(flags, COUNTED),
+            has_prefix: has_flag(flags, HAS_PREFIX),
+            agent_in_report: has_flag(flags, AGENT_IN_REPORT),
             agent_at,
             agent_len,
             len,
         };
         Some((head, at))
     }
+}
+
+#[inline(always)]
+fn has_flag(flags: u8, flag: u8) -> bool {
+    flags & flag != 0
+}
+
+#[inline(always)]
+fn flag_if(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
 }
 
 /// Reads only the agent id of a vote.
@@ -146,7 +157,8 @@ fn signed(bytes: &[u8], len: u8) -> Option<i64> {
         // Fewer than eight bytes are left in the row.
         None => {
             let mut all = [0; 8];
-            let (here, there) = (bytes.get(..usize::from(len))?, all.get_mut(..len.into())?);
+            let here = bytes.get(..usize::from(len))?;
+            let there = all.get_mut(..len.into())?;
             there.copy_from_slice(here);
             all
         }
@@ -198,6 +210,11 @@ pub(crate) fn bytes<'r>(row: &mut &'r [u8]) -> Result<&'r [u8], String> {
 }
 
 pub(crate) const CUT_OFF: &str = "the row is cut off";
+
+#[inline(always)]
+fn number_at(bytes: &[u8; 12], at: usize) -> u32 {
+    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+}
 
 #[cfg(test)]
 mod tests {

@@ -10,7 +10,7 @@ use crate::{
             Object,
             history::{HistoryCommand, OperatorAction},
         },
-        processor::view,
+        processor::{findings::Findings, view},
         scenario::general::Scenario,
     },
 };
@@ -18,7 +18,8 @@ use crate::{
 impl Apply for SetAcknowledgement {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         check_end(self.expires_at_ms)?;
-        let (operator, note) = (self.operator.as_deref(), self.note.as_deref());
+        let operator = self.operator.as_deref();
+        let note = self.note.as_deref();
         let by = HistoryCommand::new(OperatorAction::Acknowledge, operator, note);
         let acknowledgement = Acknowledgement {
             operator: self.operator,
@@ -54,8 +55,8 @@ fn replace<S: Scenario>(
         check_acknowledgeable(update.object_id(), known, now_ms)?;
     }
     // A command that is processed after its expiry still ends the previous acknowledgement.
-    let has_expired = |a: &Acknowledgement| a.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
-    let acknowledgement = acknowledgement.filter(|a| !has_expired(a));
+    let acknowledgement =
+        acknowledgement.filter(|new| new.expires_at_ms.is_none_or(|at_ms| at_ms > now_ms));
     let had_one = known.is_some_and(|object| object.acknowledgement.is_some());
     if (had_one || acknowledgement.is_some())
         && let Some(object) = entry.get_mut()
@@ -64,7 +65,11 @@ fn replace<S: Scenario>(
         object.acknowledgement = acknowledgement.map(Box::new);
         update.take_incident(object);
         update.command = Some(by);
-        update.finish(object, Cause::Override, expires_at_ms);
+        update.finish(
+            object,
+            Cause::Override,
+            &mut Findings::expiry_at(expires_at_ms),
+        );
     }
     Ok(())
 }

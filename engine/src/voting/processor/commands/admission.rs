@@ -40,11 +40,9 @@ pub(super) fn admit<S: Scenario>(
     }
     let conditions = record.read::<Conditions>()?;
     if let Some(signature) = &signature {
-        // A command is noted even if it is then rejected, because its copy could succeed later.
-        let (replays, newest_ms) = (
-            processor.partition.replays_mut(),
-            context.commands.newest_ms(),
-        );
+        // Note the command even if it is rejected below. Otherwise, a replayed copy of it could succeed later.
+        let replays = processor.partition.replays_mut();
+        let newest_ms = context.commands.newest_ms();
         replays.admit_command(
             signature,
             conditions.issued_at_ms,

@@ -91,7 +91,8 @@ pub(super) fn process<S: Scenario>(
     record: &Record<'_>,
     context: &mut Context<'_, Object<S>>,
 ) -> Result<(), Failure> {
-    let (codecs, name) = (&processor.codecs, &record.schema.name);
+    let codecs = &processor.codecs;
+    let name = &record.schema.name;
     if let Some(index) = codecs.commands.0.iter().position(|one| one.name() == name) {
         return handlers::<S>()[index](processor, record, context);
     }
@@ -113,7 +114,8 @@ fn handle<S: Scenario, C: Apply>(
     let decoder = &processor.codecs.commands.0[C::INDEX];
     debug_assert_eq!(decoder.name(), record.schema.name, "the order of handlers");
     let command: C = decoder.read(record.schema, record.datum, &mut Vec::new())?;
-    let (key, named) = (record.key, command.object_id());
+    let key = record.key;
+    let named = command.object_id();
     if admission::admit(processor, C::SCOPE, C::NEEDS, named, record, context)? {
         command.apply(Target {
             processor,

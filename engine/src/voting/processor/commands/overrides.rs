@@ -11,6 +11,7 @@ use crate::{
             history::{HistoryCommand, OperatorAction},
             verdict_index,
         },
+        processor::findings::Findings,
         scenario::general::Scenario,
     },
 };
@@ -25,7 +26,8 @@ impl Apply for SetState {
             )
         })?;
         let scenario = &update.processor.scenario;
-        (scenario.check_object(&self.object_id))
+        scenario
+            .check_object(&self.object_id)
             .map_err(|why| Rejected::new(Reason::Refused, why))?;
         let expires_at_ms = self.expires_at_ms;
         check_end(expires_at_ms)?;
@@ -36,10 +38,11 @@ impl Apply for SetState {
             // override, and would have ended since. The result must be the same now, so the previous override is
             // removed.
             object.override_ = None;
-            update.finish(object, Cause::Expiry, None);
+            update.finish(object, Cause::Expiry, &mut Findings::default());
             return Ok(());
         }
-        let (operator, note) = (self.operator.as_deref(), self.note.as_deref());
+        let operator = self.operator.as_deref();
+        let note = self.note.as_deref();
         update.command = Some(HistoryCommand::new(
             OperatorAction::SetState,
             operator,
@@ -52,7 +55,11 @@ impl Apply for SetState {
             set_at_ms: self.issued_at_ms,
             expires_at_ms,
         }));
-        update.finish(object, Cause::Override, expires_at_ms);
+        update.finish(
+            object,
+            Cause::Override,
+            &mut Findings::expiry_at(expires_at_ms),
+        );
         Ok(())
     }
 }
@@ -71,7 +78,7 @@ impl Apply for ClearOverride {
         {
             object.override_ = None;
             update.command = Some(by);
-            update.finish(object, Cause::Override, None);
+            update.finish(object, Cause::Override, &mut Findings::default());
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use crate::{
             Object,
             history::{HistoryCommand, OperatorAction},
         },
+        processor::findings::Findings,
         scenario::general::Scenario,
     },
 };
@@ -17,7 +18,8 @@ use crate::{
 impl Apply for SetSilence {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         check_end(Some(self.expires_at_ms))?;
-        let (operator, note) = (self.operator.as_deref(), self.note.as_deref());
+        let operator = self.operator.as_deref();
+        let note = self.note.as_deref();
         let by = HistoryCommand::new(OperatorAction::Silence, operator, note);
         let silence = Silence {
             operator: self.operator,
@@ -61,6 +63,10 @@ fn replace<S: Scenario>(
     let object = entry.get_mut_or(Object::default);
     object.silence = silence.map(Box::new);
     update.command = Some(by);
-    update.finish(object, Cause::Override, expires_at_ms);
+    update.finish(
+        object,
+        Cause::Override,
+        &mut Findings::expiry_at(expires_at_ms),
+    );
     Ok(())
 }

@@ -7,6 +7,7 @@ use crate::{
     runtime::task::processor::{Failure, Reason, Rejected},
     voting::{
         object::{Object, Withdrawal},
+        processor::findings::Findings,
         scenario::general::Scenario,
     },
 };
@@ -15,22 +16,27 @@ impl Apply for WithdrawVote {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         check_end(self.expires_at_ms)?;
         let (mut update, objects) = target.begin_update();
-        let (entry, agent_id) = (objects.entry(update.key)?, &self.agent_id);
-        let unknown = || Err(format!("object {:?} is not known", self.object_id));
-        let admitted = entry
-            .get()
-            .map_or_else(unknown, |one| one.admit_withdrawal(agent_id));
+        let entry = objects.entry(update.key)?;
+        let agent_id = &self.agent_id;
+        let admitted = entry.get().map_or_else(
+            || Err(format!("object {:?} is not known", self.object_id)),
+            |one| one.admit_withdrawal(agent_id),
+        );
         admitted.map_err(|why| Rejected::new(Reason::Refused, why))?;
-        let cut = |text: &Option<String>| text.as_deref().map(|text| shortened(text).to_owned());
         let withdrawal = Withdrawal {
-            operator: cut(&self.operator),
-            note: cut(&self.note),
+            operator: self.operator.as_deref().map(shortened).map(str::to_owned),
+            note: self.note.as_deref().map(shortened).map(str::to_owned),
             set_at_ms: self.issued_at_ms,
             expires_at_ms: self.expires_at_ms,
         };
         let object = entry.get_mut_or(Object::default);
-        update.has_excluded_trouble = object.withdraw(agent_id, withdrawal);
-        update.finish(object, Cause::Override, None);
+        let was_trouble = object.withdraw(agent_id, withdrawal);
+        let mut found = Findings {
+            has_excluded_trouble: was_trouble,
+            has_trouble_ended: was_trouble,
+            ..Findings::default()
+        };
+        update.finish(object, Cause::Override, &mut found);
         Ok(())
     }
 }

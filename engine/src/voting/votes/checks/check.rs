@@ -75,7 +75,8 @@ impl Validity {
         };
         let limit_ms = observed_at_ms.saturating_add(max_validity_ms);
         let age_ms = now_ms.saturating_sub(observed_at_ms);
-        // The agent has not announced an end at the limit. And a very old report must not become a vote for normal.
+        // An end that was cut to `max_validity_ms` is not one that the agent has announced, so it must not become a
+        // vote for normal. Neither must the end of a very old report.
         let is_history = until_ms <= now_ms && age_ms >= SUSPICIOUS_AGE_MS.end;
         if !is_trouble || until_ms > limit_ms || is_history {
             return Self::SilentAt(until_ms.min(limit_ms));
@@ -169,7 +170,9 @@ impl Check {
             _ => return false,
         };
         self.validity = Validity::EndedAt(at_ms);
-        (self.vote, self.is_trouble, self.recurrence) = (normal, false, None);
+        self.vote = normal;
+        self.is_trouble = false;
+        self.recurrence = None;
         true
     }
 

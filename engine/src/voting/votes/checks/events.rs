@@ -1,7 +1,8 @@
 //! Turns the events of a check into its vote. This code is pure.
 //!
-//! "n distinct events are valid" holds exactly until the end of the event that ends n-th last. So a check keeps only those
-//! n events, and its trouble has an announced end like that of any other check. It needs no counter and no timer of its own.
+//! A check with the threshold n reports trouble while n distinct events are valid. With n = 3 and events that end at
+//! 10, 20, 30 and 40, that is until 20. So a check keeps only the n events that end last, and its trouble has an
+//! announced end like that of any other check. It needs no counter and no timer of its own.
 
 use std::collections::BTreeMap;
 
@@ -113,7 +114,9 @@ impl Events {
                 let last_ms = burst.map_or(newest.observed_at_ms, |burst| burst.last_ms);
                 last_ms.saturating_sub(window.length_ms - 1)..=last_ms
             });
-        let inside = (self.newest.iter())
+        let inside = self
+            .newest
+            .iter()
             .filter(move |event| time.iter().all(|time| time.contains(&event.observed_at_ms)));
         inside
             .unique_by(|event| event.identity())
@@ -136,7 +139,9 @@ impl Events {
             return (self != *earlier).then_some(self);
         }
         // Events with a window can be valid although they are old.
-        let valid = (earlier.newest.iter())
+        let valid = earlier
+            .newest
+            .iter()
             .filter(|event| event.valid_until_ms > now_ms && earlier.window.is_none());
         let needed = usize::from(self.needed);
         let mut newer = valid.clone().take_while(|event| event.rank() >= new.rank());
@@ -171,8 +176,9 @@ impl Check {
             window.join(burst);
         }
         if let Some(old) = old {
-            (self.observed_at_ms, self.sequence) =
-                old.order().max((self.observed_at_ms, self.sequence));
+            let (observed_at_ms, sequence) = old.order().max((self.observed_at_ms, self.sequence));
+            self.observed_at_ms = observed_at_ms;
+            self.sequence = sequence;
         }
         self.validity = match (burst, old.map(|old| old.validity)) {
             (Some(burst), _) => Validity::EndsAt(burst.end_ms),
@@ -183,7 +189,8 @@ impl Check {
             (None, _) => Validity::Freshness,
         };
         if burst.is_none() {
-            (self.vote, self.is_trouble) = (normal, false);
+            self.vote = normal;
+            self.is_trouble = false;
         }
         self.events = Some(Box::new(events));
         Some(self)
@@ -200,23 +207,28 @@ impl Check {
         let Some(events) = &mut self.events else {
             return;
         };
-        let takes_part = |burst: &Burst| {
-            let reach_ms = |event: &Event| events.window_ms().unwrap_or(event.lifetime_ms());
-            (events.newest.iter())
-                .any(|event| burst.first_ms.saturating_sub(event.observed_at_ms) < reach_ms(event))
-        };
-        if let Some(burst) = burst.filter(takes_part) {
+        if let Some(burst) = burst.filter(|burst| takes_part(events, burst)) {
             events
                 .window
                 .iter_mut()
                 .for_each(|window| window.join(burst));
-            (self.vote, self.is_trouble, self.validity) =
-                (alarm, true, Validity::EndsAt(burst.end_ms));
+            self.vote = alarm;
+            self.is_trouble = true;
+            self.validity = Validity::EndsAt(burst.end_ms);
         } else if self.is_trouble {
-            (self.vote, self.is_trouble, self.validity) =
-                (normal, false, Validity::EndedAt(now_ms));
+            self.vote = normal;
+            self.is_trouble = false;
+            self.validity = Validity::EndedAt(now_ms);
         }
     }
+}
+
+/// Is one of these events recent enough to belong to the burst?
+fn takes_part(events: &Events, burst: &Burst) -> bool {
+    events.newest.iter().any(|event| {
+        let reach_ms = events.window_ms().unwrap_or(event.lifetime_ms());
+        burst.first_ms.saturating_sub(event.observed_at_ms) < reach_ms
+    })
 }
 
 /// Says what has happened and who has caused it, such as `SQL injection from 192.0.2.1, 192.0.2.7; 3 × XSS`.
@@ -233,23 +245,31 @@ pub(crate) fn describe<'e>(events: impl Iterator<Item = &'e Event>) -> Option<St
         .sorted_by_key(|(_, keys)| std::cmp::Reverse(keys.len()));
     let kinds = most_frequent.take(3).collect_vec();
     let bytes_for_each = DESCRIPTION_BYTES.checked_div(kinds.len())?;
-    let part = |(kind, all): (&str, Vec<Option<&str>>)| {
-        let keys = all.iter().flatten().sorted().dedup().collect_vec();
-        let Some((first, others)) = keys.split_first() else {
-            return format!("{} × {kind}", all.len());
-        };
-        let (mut text, mut others) = (format!("{kind} from {first}"), others.iter());
-        while text.len() < bytes_for_each
-            && let Some(key) = others.next()
-        {
-            text.extend([", ", key]);
-        }
-        match others.len() {
-            0 => text,
-            more => format!("{text} and {more} more"),
-        }
+    Some(
+        kinds
+            .into_iter()
+            .map(|(kind, keys)| describe_kind(kind, &keys, bytes_for_each))
+            .join("; "),
+    )
+}
+
+/// Describes the events of one kind by their keys. Stops naming keys when the text has `max_bytes`.
+fn describe_kind(kind: &str, all: &[Option<&str>], max_bytes: usize) -> String {
+    let keys = all.iter().flatten().sorted().dedup().collect_vec();
+    let Some((first, others)) = keys.split_first() else {
+        return format!("{} × {kind}", all.len());
     };
-    Some(kinds.into_iter().map(part).join("; "))
+    let mut text = format!("{kind} from {first}");
+    let mut others = others.iter();
+    while text.len() < max_bytes
+        && let Some(key) = others.next()
+    {
+        text.extend([", ", key]);
+    }
+    match others.len() {
+        0 => text,
+        more => format!("{text} and {more} more"),
+    }
 }
 
 #[cfg(test)]
@@ -268,7 +288,8 @@ mod tests {
             };
             describe(events.iter().map(event).collect_vec().iter())
         };
-        let (sql, xss) = (Some("SQL"), Some("XSS"));
+        let sql = Some("SQL");
+        let xss = Some("XSS");
         assert_eq!(text(&[]), None);
         assert_eq!(
             text(&[

@@ -87,18 +87,16 @@ impl Checks {
 
     /// The events of each check, in the order of [`Self::iter`]. `None` if no check has any.
     pub(crate) fn events(&self) -> Option<Vec<Option<&Events>>> {
-        let all = || self.iter().map(|(_, check)| check.events.as_deref());
-        all()
-            .any(|events| events.is_some())
-            .then(|| all().collect())
+        let has_events = self.iter().any(|(_, check)| check.events.is_some());
+        let all = self.iter().map(|(_, check)| check.events.as_deref());
+        has_events.then(|| all.collect())
     }
 
     /// Like [`Self::events`], for their windows.
     pub(crate) fn windows(&self) -> Option<Vec<Option<&Window>>> {
-        let all = || self.iter().map(|(_, check)| check.window());
-        all()
-            .any(|window| window.is_some())
-            .then(|| all().collect())
+        let has_windows = self.iter().any(|(_, check)| check.window().is_some());
+        let all = self.iter().map(|(_, check)| check.window());
+        has_windows.then(|| all.collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -183,13 +181,16 @@ impl Checks {
         true
     }
 
-    /// The checks whose trouble has come back after all of them had lost the earlier trouble. `None` unless the end of
-    /// one was missed. Monitors that restart one after the other are no such checks, because each still reported the
-    /// earlier trouble when another had begun again.
+    /// The checks whose trouble has come back after the earlier trouble had ended for all of them. `None` unless one of
+    /// these ends was not reported. This does not apply to monitors that restart one after the other: one of them still
+    /// reported the earlier trouble when another one began again.
     pub(crate) fn recurred(&self) -> Option<Vec<(&str, &Check)>> {
         let lasted_ms = self.trouble_lasted_ms?;
-        let recurrence = |check: &Check| check.recurrence.filter(|r| r.reported_at_ms > lasted_ms);
-        let recurred = self.iter().filter(|(_, check)| recurrence(check).is_some());
+        let recurred = self.iter().filter(|(_, check)| {
+            check
+                .recurrence
+                .is_some_and(|one| one.reported_at_ms > lasted_ms)
+        });
         let recurred: Vec<_> = recurred.collect();
         let mut all = recurred.iter().filter_map(|(_, check)| check.recurrence);
         all.any(|one| one.was_end_missed).then_some(recurred)
@@ -263,9 +264,12 @@ impl AgentChecks {
 
     /// Would `new` be one open check too many at `now_ms`?
     pub(crate) fn is_full_for(&self, new: &Check, freshness_ms: i64, now_ms: i64) -> bool {
-        let is_open = |check: &&Check| check.is_trouble && check.expiry_ms(freshness_ms) > now_ms;
         let others = self.checks.iter().filter(|check| check.id != new.id);
-        is_open(&new) && others.filter(is_open).count() >= MAX_CHECKS
+        is_open_trouble(new, freshness_ms, now_ms)
+            && others
+                .filter(|check| is_open_trouble(check, freshness_ms, now_ms))
+                .count()
+                >= MAX_CHECKS
     }
 
     /// Stores the latest report about a check. Call [`Self::remove_expired`] next.
@@ -304,8 +308,9 @@ impl AgentChecks {
         for check in &mut self.checks {
             has_trouble_ended |= normal.is_some_and(|normal| check.end_if_due(normal, now_ms));
         }
-        let is_silent = |check: &mut Check| check.expiry_ms(freshness_ms) <= now_ms;
-        let silent = self.checks.extract_if(.., is_silent);
+        let silent = self.checks.extract_if(.., |check: &mut Check| {
+            check.expiry_ms(freshness_ms) <= now_ms
+        });
         let silent = silent.max_by_key(|check| (check.order(), check.has_ended()));
         self.removed = self.removed.max(silent.as_ref().map(Check::order));
         while self.checks.len() > MAX_CHECKS {
@@ -324,4 +329,8 @@ impl AgentChecks {
         let checks: usize = self.checks.iter().map(Check::bytes).sum();
         size_of::<(String, Self)>() + agent_id.len() + checks
     }
+}
+
+fn is_open_trouble(check: &Check, freshness_ms: i64, now_ms: i64) -> bool {
+    check.is_trouble && check.expiry_ms(freshness_ms) > now_ms
 }

@@ -44,7 +44,8 @@ impl Burst {
         };
         events.sort_by(|a, b| newest_first(a).cmp(&newest_first(b)));
         // For each identity in the window, the index of its oldest event.
-        let (mut oldest, mut start) = (BTreeMap::new(), 0);
+        let mut oldest = BTreeMap::new();
+        let mut start = 0;
         for (index, event) in events.iter().enumerate() {
             oldest.insert(event.identity(), index);
             while start < index
@@ -62,19 +63,10 @@ impl Burst {
                 let distinct = events[start..=index]
                     .iter()
                     .unique_by(|event| event.identity());
-                // An event that has arrived after a newer one of its attacker is a repeat, and shows no delay.
-                let lifetime_ms = |event: &&Event| {
-                    let is_ahead = |newer: &&&Event| {
-                        newer.valid_until_ms < event.valid_until_ms
-                            && newer.identity() == event.identity()
-                    };
-                    events[..start]
-                        .iter()
-                        .find(is_ahead)
-                        .unwrap_or(event)
-                        .lifetime_ms()
-                };
-                let lifetime_ms = distinct.map(lifetime_ms).max()?;
+
+                let lifetime_ms = distinct
+                    .map(|event| lifetime_of(event, &events[..start]))
+                    .max()?;
                 return Some(Self {
                     first_ms: event.observed_at_ms,
                     last_ms: events[start].observed_at_ms,
@@ -84,6 +76,19 @@ impl Burst {
         }
         None
     }
+}
+
+/// The lifetime of an event, in ms. An event that has arrived after a newer one of its attacker is a repeat, and shows no
+/// delay. So the lifetime of that newer event counts.
+fn lifetime_of(event: &Event, newer_events: &[&Event]) -> i64 {
+    newer_events
+        .iter()
+        .copied()
+        .find(|newer| {
+            newer.valid_until_ms < event.valid_until_ms && newer.identity() == event.identity()
+        })
+        .unwrap_or(event)
+        .lifetime_ms()
 }
 
 /// An event comes before its repeats, which are valid for longer because they have arrived later.
@@ -106,8 +111,10 @@ pub(crate) struct Period {
 
 impl Period {
     pub(crate) fn merged(mut self, other: Self) -> Self {
-        (self.first_ms, self.delay_ms) =
-            (self.first_ms, self.delay_ms).min((other.first_ms, other.delay_ms));
+        if (other.first_ms, other.delay_ms) < (self.first_ms, self.delay_ms) {
+            self.first_ms = other.first_ms;
+            self.delay_ms = other.delay_ms;
+        }
         self.last_ms = self.last_ms.max(other.last_ms);
         self.summary.merge(&other.summary);
         self
@@ -139,47 +146,42 @@ impl Window {
         at_ms: i64,
         now_ms: i64,
     ) -> Self {
-        let period = |summary| Period {
-            first_ms: at_ms,
-            last_ms: at_ms,
-            delay_ms: now_ms.saturating_sub(at_ms),
-            summary,
-        };
         Self {
             length_ms,
             burst: None,
             total: None,
-            recent: Vec::from_iter(summary.map(period)),
+            recent: Vec::from_iter(summary.map(|summary| Period {
+                first_ms: at_ms,
+                last_ms: at_ms,
+                delay_ms: now_ms.saturating_sub(at_ms),
+                summary,
+            })),
         }
     }
 
     /// Adds what was known before the report that was observed at `at_ms`.
     pub(super) fn add_earlier(&mut self, earlier: &Self, at_ms: i64, now_ms: i64) {
-        let goes_on = |burst: &Burst| {
+        self.burst = earlier.burst.filter(|burst| {
             burst.end_ms > now_ms || at_ms.saturating_sub(burst.last_ms) / 2 < self.length_ms
-        };
-        self.burst = earlier.burst.filter(goes_on);
+        });
         self.total = self.burst.and_then(|_| earlier.total.clone());
-        let number = |period: &Period| {
-            period
-                .first_ms
-                .div_euclid((self.length_ms / PERIODS_IN_WINDOW).max(1))
-        };
+        let period_ms = (self.length_ms / PERIODS_IN_WINDOW).max(1);
         let new = self.recent.pop();
         self.recent.clone_from(&earlier.recent);
         if let Some(new) = new {
-            let new_number = number(&new);
-            let same = self
-                .recent
-                .extract_if(.., |known| number(known) == new_number);
+            let new_number = new.first_ms.div_euclid(period_ms);
+            let same = self.recent.extract_if(.., |known| {
+                known.first_ms.div_euclid(period_ms) == new_number
+            });
             let merged = same.chain([new]).reduce(Period::merged);
             self.recent.extend(merged);
         }
     }
 
-    /// Removes the periods that are least likely to be needed, and returns the events to keep. These are the `needed` newest ones,
-    /// and as many up to the new event, and up to the open burst or else the densest part of a backlog. So newer scanners neither
-    /// end a late attack, nor keep it from being found. For events that come in time, these sets are the same.
+    /// Removes the periods that are least likely to be needed, and returns the events to keep. It keeps three sets of
+    /// `needed` events: the newest of all, the newest up to the new event, and the newest up to the open burst, or else
+    /// up to the densest part of a backlog. So newer events of scanners cannot displace those of an attack that is
+    /// reported late. For events that come in time, these sets are the same.
     pub(super) fn keep(
         &mut self,
         earlier: &[Event],
@@ -196,28 +198,19 @@ impl Window {
         let burst = open.or_else(|| self.densest_late(&all, needed, now_ms));
         let burst_ms = burst.map_or(new_ms, |burst| burst.last_ms);
 
-        let distance = |period: &Period| {
+        self.recent.sort_by_key(|period| {
             period
                 .first_ms
                 .abs_diff(new.observed_at_ms)
                 .min(period.first_ms.abs_diff(burst_ms))
-        };
-        self.recent.sort_by_key(distance);
+        });
         self.recent.truncate(MAX_PERIODS);
         self.recent.sort_by_key(|period| period.first_ms);
 
-        let newest_until = |until_ms: i64| {
-            let older = all
-                .iter()
-                .positions(move |event| event.observed_at_ms <= until_ms);
-            older
-                .unique_by(|index| all[*index].identity())
-                .take(needed.into())
-        };
         let kept = [i64::MAX, new_ms, burst_ms]
             .into_iter()
             .dedup()
-            .map(newest_until)
+            .map(|until_ms| newest_until(&all, until_ms, needed))
             .kmerge()
             .dedup();
         kept.map(|index| all[index].clone()).collect()
@@ -226,20 +219,15 @@ impl Window {
     /// The window with the most events among those that are valid only because they came late. The backlog of another agent may
     /// have the rest of that attack.
     fn densest_late(&self, events: &[&Event], needed: u8, now_ms: i64) -> Option<Burst> {
-        let is_late = |event: &&Event| {
-            (event.observed_at_ms.saturating_add(self.length_ms)..event.valid_until_ms)
-                .contains(&now_ms)
-        };
-        let with = |count| {
-            Burst::find(
-                events.iter().copied().filter(is_late),
-                count,
-                Some(self.length_ms),
-            )
-        };
+        let late = events.iter().copied().filter(|event| {
+            let window_end_ms = event.observed_at_ms.saturating_add(self.length_ms);
+            (window_end_ms..event.valid_until_ms).contains(&now_ms)
+        });
+        let window_ms = Some(self.length_ms);
         let counts = (1..=needed).collect_vec();
-        let reached = counts.partition_point(|count| with(*count).is_some());
-        with(counts[reached.checked_sub(1)?])
+        let reached =
+            counts.partition_point(|count| Burst::find(late.clone(), *count, window_ms).is_some());
+        Burst::find(late, counts[reached.checked_sub(1)?], window_ms)
     }
 
     /// Notes that the check reports trouble because of `burst`.
@@ -265,4 +253,14 @@ impl Window {
                 .map(|one| size_of::<Period>() + one.summary.bytes())
                 .sum::<usize>()
     }
+}
+
+/// The positions of the `needed` newest distinct events up to `until_ms`. `all` begins with the newest event.
+fn newest_until(all: &[&Event], until_ms: i64, needed: u8) -> impl Iterator<Item = usize> {
+    let older = all
+        .iter()
+        .positions(move |event| event.observed_at_ms <= until_ms);
+    older
+        .unique_by(|index| all[*index].identity())
+        .take(needed.into())
 }
