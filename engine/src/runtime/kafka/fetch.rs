@@ -217,12 +217,16 @@ pub fn bound_queue(config: &mut ClientConfig, bytes: usize) {
         }
     }
     // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`, which does not limit the records that it reads.
-    let size = |key| config.get(key)?.parse::<usize>().ok();
-    if let (Some(fetch @ ..DEFAULT_MESSAGE_BYTES), None) =
-        (size("fetch.max.bytes"), size("message.max.bytes"))
+    if let Some(fetch) = size_setting(config, "fetch.max.bytes")
+        && fetch < DEFAULT_MESSAGE_BYTES
+        && size_setting(config, "message.max.bytes").is_none()
     {
         config.set("message.max.bytes", fetch.to_string());
     }
+}
+
+fn size_setting(config: &ClientConfig, key: &str) -> Option<usize> {
+    config.get(key)?.parse::<usize>().ok()
 }
 
 fn list(topic: &str, partition: u32, offset: Offset) -> KafkaResult<TopicPartitionList> {
@@ -377,7 +381,9 @@ impl<'b> Message<'b> {
 
     /// The value of the last header with this name.
     pub(crate) fn header(self, name: &CStr) -> Option<&'b [u8]> {
-        let (mut list, mut value, mut len) = (ptr::null_mut(), ptr::null(), 0);
+        let mut list = ptr::null_mut();
+        let mut value = ptr::null();
+        let mut len = 0;
         // SAFETY: the message owns the list, and the list owns the values.
         unsafe {
             let is_found = rdsys::rd_kafka_message_headers(self.0, &raw mut list) == OK
@@ -401,8 +407,11 @@ impl<'b> Message<'b> {
 
     /// A copy of the record's headers. librdkafka parses them only for this call.
     pub(crate) fn headers(self) -> Headers {
-        let (mut list, mut all) = (ptr::null_mut(), Vec::new());
-        let (mut name, mut value, mut len) = (ptr::null(), ptr::null(), 0);
+        let mut list = ptr::null_mut();
+        let mut all = Vec::new();
+        let mut name = ptr::null();
+        let mut value = ptr::null();
+        let mut len = 0;
         // SAFETY: the message owns the list, and the list owns the names and values. They are copied here.
         unsafe {
             let has_any = rdsys::rd_kafka_message_headers(self.0, &raw mut list) == OK;

@@ -28,16 +28,20 @@ pub(crate) fn ask(
     }
     let answer = client.offsets_for_times(list, within);
     let answer = answer.with_context(|| format!("cannot look up offsets of {topic}"))?;
-    let offset = |partition: &i32| {
-        let found = answer.find_partition(topic, *partition);
-        let found = found.context("the broker's response lacks a partition")?;
-        found.error()?;
-        match found.offset() {
-            Offset::Offset(offset) => Ok(offset),
-            other => bail!("the broker's response has no offset but {other:?}"),
-        }
-    };
-    partitions.iter().map(offset).collect()
+    partitions
+        .iter()
+        .map(|partition| offset_in(&answer, topic, *partition))
+        .collect()
+}
+
+fn offset_in(answer: &TopicPartitionList, topic: &str, partition: i32) -> anyhow::Result<i64> {
+    let found = answer.find_partition(topic, partition);
+    let found = found.context("the broker's response lacks a partition")?;
+    found.error()?;
+    match found.offset() {
+        Offset::Offset(offset) => Ok(offset),
+        other => bail!("the broker's response has no offset but {other:?}"),
+    }
 }
 
 /// Converts a partition number to the type that librdkafka uses.

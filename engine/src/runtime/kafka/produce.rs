@@ -128,7 +128,8 @@ impl BatchProducer {
             let config = rdsys::rd_kafka_default_topic_conf_dup(native);
             if has_lz4 {
                 // This cannot fail, because librdkafka always contains lz4.
-                let (key, value) = (c"compression.codec".as_ptr(), c"lz4".as_ptr());
+                let key = c"compression.codec".as_ptr();
+                let value = c"lz4".as_ptr();
                 rdsys::rd_kafka_topic_conf_set(config, key, value, ptr::null_mut(), 0);
             }
             rdsys::rd_kafka_topic_new(native, name.as_ptr(), config)
@@ -192,28 +193,24 @@ impl BatchProducer {
     ) -> KafkaResult<()> {
         use rdsys::{
             rd_kafka_vtype_t as Kind, rd_kafka_vu_s__bindgen_ty_1 as Value,
-            rd_kafka_vu_s__bindgen_ty_1__bindgen_ty_1 as Memory,
             rd_kafka_vu_s__bindgen_ty_1__bindgen_ty_2 as Header,
         };
-        let memory = |bytes| {
-            let (ptr, size) = raw_parts(bytes);
-            Value {
-                mem: Memory { ptr, size },
-            }
-        };
-        let (rkt, i32_) = (self.topics[topic.0].0, partition.unwrap_or(BY_KEY));
-        let (i, ptr) = (rdsys::RD_KAFKA_MSG_F_COPY, topic.opaque());
+        let rkt = self.topics[topic.0].0;
+        let i32_ = partition.unwrap_or(BY_KEY);
+        let i = rdsys::RD_KAFKA_MSG_F_COPY;
+        let ptr = topic.opaque();
         let fields = [
             (Kind::RD_KAFKA_VTYPE_RKT, Value { rkt }),
             (Kind::RD_KAFKA_VTYPE_PARTITION, Value { i32_ }),
             (Kind::RD_KAFKA_VTYPE_MSGFLAGS, Value { i }),
             (Kind::RD_KAFKA_VTYPE_OPAQUE, Value { ptr }),
-            (Kind::RD_KAFKA_VTYPE_KEY, memory(key)),
-            (Kind::RD_KAFKA_VTYPE_VALUE, memory(value)),
+            (Kind::RD_KAFKA_VTYPE_KEY, memory_argument(key)),
+            (Kind::RD_KAFKA_VTYPE_VALUE, memory_argument(value)),
         ];
         let headers = headers.0.iter().map(|(name, value)| {
             let (val, size) = raw_parts(value.as_deref());
-            let (name, size) = (name.as_ptr(), size.cast_signed());
+            let name = name.as_ptr();
+            let size = size.cast_signed();
             let header = Header { name, val, size };
             (Kind::RD_KAFKA_VTYPE_HEADER, Value { header })
         });
@@ -319,8 +316,11 @@ impl BatchProducer {
 
     fn serve_events(&mut self, timeout: Duration) {
         let delivered = &mut self.delivered;
-        let on_report = |message: &rdsys::rd_kafka_message_t| delivered.add(message);
-        self.events.serve(self.client.client(), timeout, on_report);
+        self.events.serve(
+            self.client.client(),
+            timeout,
+            |message: &rdsys::rd_kafka_message_t| delivered.add(message),
+        );
     }
 
     /// Forgets all delivery reports so far.
@@ -344,6 +344,14 @@ impl BatchProducer {
     #[must_use]
     pub fn position(&self, topic: TopicIndex, partition: i32) -> Option<i64> {
         self.delivered.positions.get(&(topic, partition)).copied()
+    }
+}
+
+/// A key or a value, as an argument of `rd_kafka_produceva`.
+fn memory_argument(bytes: Option<&[u8]>) -> rdsys::rd_kafka_vu_s__bindgen_ty_1 {
+    let (ptr, size) = raw_parts(bytes);
+    rdsys::rd_kafka_vu_s__bindgen_ty_1 {
+        mem: rdsys::rd_kafka_vu_s__bindgen_ty_1__bindgen_ty_1 { ptr, size },
     }
 }
 

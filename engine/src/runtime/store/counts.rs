@@ -99,14 +99,15 @@ impl ClassCounts {
         self.ids.take_if(|ids| ids.must_be_dropped());
         for change in changes {
             let row = rows.range(change.row..change.row + 1).next();
-            if let (Some(ids), Some((key, _))) = (&mut self.ids, row) {
+            if let Some(ids) = &mut self.ids
+                && let Some((key, _)) = row
+            {
                 ids.set(key, change.to);
             }
-            let is_counted = |(key, _): &(&[u8], _)| match &self.next {
+            let Some((key, _)) = row.filter(|(key, _)| match &self.next {
                 Some(next) => *key < &next[..],
                 None => true,
-            };
-            let Some((key, _)) = row.filter(is_counted) else {
+            }) else {
                 continue;
             };
             if let Some(digest) = change.from.and_then(|class| self.by_class.get_mut(&class)) {

@@ -94,7 +94,7 @@ impl Comparison {
     /// Compares a digest in the changelog with `mine`, the digest of the rows that were read.
     pub fn on_digest(&mut self, theirs: Digest, mine: u64) -> DigestResult {
         let read = self.since_last.replace(0);
-        let (Some(read), Some(written)) = (read, theirs.since_last) else {
+        let Some((read, written)) = read.zip(theirs.since_last) else {
             return DigestResult::Unknown;
         };
         self.complete &= read == written;

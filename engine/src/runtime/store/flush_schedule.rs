@@ -24,7 +24,8 @@ pub(super) struct Unflushed {
 impl Unflushed {
     /// `age` is the time since the last flush.
     pub(super) fn is_due(self, age: Duration, partition: u32) -> bool {
-        // Stores fill at the same rate, and one thread flushes them. If all were due together, a takeover could wait for all.
+        // Stores fill at the same rate, and one thread flushes them. If all flushes were due at the same time, a
+        // takeover could have to wait for all of them.
         let percent = 100 - partition % 16 * 2;
         let is_worth_it =
             100 * self.changes >= percent as usize * CHANGES_PER_OBJECT * self.objects;

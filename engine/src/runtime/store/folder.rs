@@ -153,19 +153,22 @@ impl StoreFolder {
     #[must_use]
     pub fn open_all(&self, partitions: &[u32], now_ms: i64) -> Vec<Result<Store, StoreError>> {
         let each = partitions.len().div_ceil(OPENED_AT_ONCE).max(1);
-        let open = |some: &[u32]| -> Vec<_> {
-            let stores = some.iter().map(|partition| self.open(*partition, now_ms));
-            stores.collect()
-        };
         thread::scope(|scope| {
             let threads: Vec<_> = partitions
                 .chunks(each)
-                .map(|some| scope.spawn(move || open(some)))
+                .map(|some| scope.spawn(move || self.open_each(some, now_ms)))
                 .collect();
             let opened = threads.into_iter().map(ScopedJoinHandle::join);
             let opened = opened.map(|stores| stores.unwrap_or_else(|panic| resume_unwind(panic)));
             opened.flatten().collect()
         })
+    }
+
+    fn open_each(&self, partitions: &[u32], now_ms: i64) -> Vec<Result<Store, StoreError>> {
+        let stores = partitions
+            .iter()
+            .map(|partition| self.open(*partition, now_ms));
+        stores.collect()
     }
 
     /// Replaces a store by an empty one if its rows belong to another generation or changelog than the folder's. Any other
@@ -183,11 +186,9 @@ impl StoreFolder {
         };
         let found = store.generation()?;
         let is_known = found.as_ref() == Some(generation);
-        let adopts =
-            |store: &Store| (self.changelog_id).map_or(Ok(true), |id| store.adopt_changelog(id));
         let why = if !is_known && found.is_some() && !store.is_empty()? {
             Some("the application was reset after it was written")
-        } else if !adopts(&store)? {
+        } else if !self.adopt_changelog(&store)? {
             Some("its position belongs to the changelog of another cluster")
         } else {
             None
@@ -195,12 +196,18 @@ impl StoreFolder {
         if let Some(why) = why {
             drop(store);
             store = self.replace(partition, DiscardReason::OtherGeneration, why)?;
-            adopts(&store)?;
+            self.adopt_changelog(&store)?;
         }
         if !is_known || why.is_some() {
             store.set_generation(generation)?;
         }
         Ok(store)
+    }
+
+    /// Returns `false` if the store's position belongs to another changelog.
+    fn adopt_changelog(&self, store: &Store) -> Result<bool, StoreError> {
+        self.changelog_id
+            .map_or(Ok(true), |id| store.adopt_changelog(id))
     }
 
     /// Whether a store was incomplete for so long that it may have missed tombstones.
@@ -226,13 +233,12 @@ impl StoreFolder {
     /// Looks for damage that RocksDB does not notice when it opens the store, and returns a description of it.
     pub(crate) fn known_damage(&self, partition: u32) -> Result<Option<String>, StoreError> {
         let path = self.path.join(partition.to_string());
-        let failed = |e| StoreError::io(&path, "cannot read the directory", e);
         if !self.shared.on_disk {
             return Ok(None);
         }
-        let files = names(&path).map_err(failed)?;
+        let files = names(&path).map_err(|error| unreadable(&path, error))?;
         if files.iter().any(|name| name == BROKEN) {
-            let text = fs::read(path.join(BROKEN)).map_err(failed)?;
+            let text = fs::read(path.join(BROKEN)).map_err(|error| unreadable(&path, error))?;
             return Ok(Some(String::from_utf8_lossy(&text).into_owned()));
         }
         // Without the file `CURRENT`, RocksDB would treat the directory as a new database, and delete the rows.
@@ -253,17 +259,16 @@ impl StoreFolder {
         why: &str,
     ) -> Result<(), StoreError> {
         let from = self.path.join(partition.to_string());
-        let failed = |what| {
-            let from = from.clone();
-            move |e| StoreError::io(&from, what, e)
-        };
         let aside = self.path.join(ASIDE);
         let _alone = SETTING_ASIDE.lock();
-        fs::create_dir_all(&aside)
-            .map_err(failed("cannot create the folder for stores set aside"))?;
-        let number = make_room(&aside).map_err(failed("cannot remove an older store set aside"))?;
+        fs::create_dir_all(&aside).map_err(|e| {
+            StoreError::io(&from, "cannot create the folder for stores set aside", e)
+        })?;
+        let number = make_room(&aside)
+            .map_err(|e| StoreError::io(&from, "cannot remove an older store set aside", e))?;
         let to = aside.join(format!("{partition}-{number}"));
-        fs::rename(&from, &to).map_err(failed("cannot set the directory aside"))?;
+        fs::rename(&from, &to)
+            .map_err(|e| StoreError::io(&from, "cannot set the directory aside", e))?;
         metrics::counter!(STORES_DISCARDED, "reason" => reason.name()).increment(1);
         tracing::warn!(
             partition,
@@ -274,6 +279,10 @@ impl StoreFolder {
         );
         Ok(())
     }
+}
+
+fn unreadable(path: &Path, error: io::Error) -> StoreError {
+    StoreError::io(path, "cannot read the directory", error)
 }
 
 /// Removes the oldest set-aside stores until there is room for one more. Returns the number for the next store.

@@ -1,4 +1,4 @@
-//! The ids of the objects in some classes, so that a list of them reads no rows.
+//! The ids of the objects in some classes, so that listing these objects needs no read of their rows.
 //!
 //! The index is only in memory. The first call of [`Store::scan_ids`] builds it, and commits keep it exact. It is dropped
 //! when it is too large, or has not been used for some time.
@@ -31,11 +31,18 @@ impl IdIndex {
     pub(super) fn set(&mut self, key: &[u8], class: Option<Class>) {
         let id = &key[1..];
         match class.filter(|class| (self.is_listed)(*class)) {
-            Some(class) if self.ids.insert(id.into(), class).is_none() => {
-                self.bytes += id.len() + ENTRY_BYTES;
+            Some(class) => {
+                let previous = self.ids.insert(id.into(), class);
+                if previous.is_none() {
+                    self.bytes += id.len() + ENTRY_BYTES;
+                }
             }
-            None if self.ids.remove(id).is_some() => self.bytes -= id.len() + ENTRY_BYTES,
-            _ => {}
+            None => {
+                let removed = self.ids.remove(id);
+                if removed.is_some() {
+                    self.bytes -= id.len() + ENTRY_BYTES;
+                }
+            }
         }
     }
 

@@ -47,14 +47,13 @@ impl MemoryShares {
     pub fn of(mib: usize, workers: u32) -> Self {
         let workers = usize::try_from(workers).unwrap_or(usize::MAX).max(1);
         let budget = ((mib.max(MIN_MIB) << 20) - FIXED) / TAKES_PERCENT * 100;
-        let percent = |percent: usize| budget / 100 * percent;
-        let queue = |bytes: usize, overhead: usize| (bytes / overhead).max(MIN_QUEUE);
+        let percent = budget / 100;
         Self {
-            stores: percent(25),
-            objects: percent(38),
-            epoch: percent(24) / workers,
-            queue: queue(percent(6), MESSAGE_OVERHEAD) / workers,
-            restore_queue: queue(percent(6), ROW_OVERHEAD),
+            stores: 25 * percent,
+            objects: 38 * percent,
+            epoch: 24 * percent / workers,
+            queue: queue_bytes(6 * percent, MESSAGE_OVERHEAD) / workers,
+            restore_queue: queue_bytes(6 * percent, ROW_OVERHEAD),
         }
     }
 
@@ -65,6 +64,11 @@ impl MemoryShares {
         let queues = self.queue * workers * MESSAGE_OVERHEAD + self.restore_queue * ROW_OVERHEAD;
         FIXED + (self.stores + self.objects + epochs + queues) / 100 * TAKES_PERCENT
     }
+}
+
+/// The size for librdkafka's queue, which takes `overhead` times as much memory, so that it stays within `bytes`.
+fn queue_bytes(bytes: usize, overhead: usize) -> usize {
+    (bytes / overhead).max(MIN_QUEUE)
 }
 
 /// Memory that several caches share, such as the object caches of all tasks. Cheap to clone.
@@ -288,9 +292,11 @@ mod tests {
 
     #[test]
     fn rows_use_what_the_cache_leaves_and_give_it_back() {
-        let (objects, pool) = (MemoryPool::of(1_200), MemoryPool::of(400));
+        let objects = MemoryPool::of(1_200);
+        let pool = MemoryPool::of(400);
         pool.borrow_from(&objects);
-        let (mut cache, mut rows) = (objects.open(), pool.open());
+        let mut cache = objects.open();
+        let mut rows = pool.open();
         rows.set(900);
         for (cached, expected) in [(0, (1_600, 700)), (600, (1_000, 200)), (1_300, (400, 200))] {
             cache.set(cached);
@@ -302,7 +308,8 @@ mod tests {
     #[test]
     fn an_idle_cache_makes_room() {
         let pool = MemoryPool::of(800);
-        let [mut a, mut b] = [pool.open(), pool.open()];
+        let mut a = pool.open();
+        let mut b = pool.open();
         a.set(700);
         a.set_busy(false);
         // The idle cache keeps its memory until another cache needs it.

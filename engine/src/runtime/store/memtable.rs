@@ -64,7 +64,8 @@ pub(super) struct Memtable {
 impl Memtable {
     fn rows_from(&self, from: &[u8]) -> impl Iterator<Item = RowRef<'_>> {
         if is_object(from) {
-            let (objects, order) = (self.rows.objects(), self.order());
+            let objects = self.rows.objects();
+            let order = self.order();
             let start = order.partition_point(|index| objects.get(*index).0 < from);
             let rows = (start..order.len()).map(move |at| objects.get(order[at]));
             return Either::Left(rows);
@@ -81,11 +82,10 @@ impl Memtable {
         let objects = self.rows.objects();
         if order.len() < objects.len() {
             let added = objects.sorted(order.len());
-            let key = |index: &u32| objects.get(*index).0;
             let all = order
                 .iter()
                 .copied()
-                .merge_by(added, |a, b| key(a) < key(b));
+                .merge_by(added, |a, b| objects.get(*a).0 < objects.get(*b).0);
             *order = Arc::new(all.collect());
         }
         Arc::clone(&order)
@@ -208,26 +208,32 @@ impl Memtables {
 
     /// The row under `key`: `None` if it is not in memory, `Some(None)` if it was deleted.
     pub(super) fn row(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        let frozen = || self.frozen.as_ref()?.rows.row(key);
-        self.active.rows.row(key).or_else(frozen)
+        self.active
+            .rows
+            .row(key)
+            .or_else(|| self.frozen.as_ref()?.rows.row(key))
     }
 
     /// Looks up the row of an object.
     pub(super) fn object(&self, hash: Hash, key: &[u8]) -> MemtableLookup<'_> {
         let active = self.active.rows.objects().row(hash, key);
-        let frozen = || self.frozen.as_ref()?.rows.objects().row(hash, key);
-        let may_exist = || {
-            self.in_rocksdb
-                .as_ref()
-                .is_none_or(|keys| keys.may_have(hash))
-        };
-        let found = match active.or_else(frozen).or_else(|| self.cache.row(hash, key)) {
+        let found = match active
+            .or_else(|| self.frozen.as_ref()?.rows.objects().row(hash, key))
+            .or_else(|| self.cache.row(hash, key))
+        {
             Some(row) => MemtableLookup::InMemory(row),
-            None if may_exist() => MemtableLookup::MaybeInRocksDb,
+            None if self.may_be_in_rocksdb(hash) => MemtableLookup::MaybeInRocksDb,
             None => return MemtableLookup::Missing,
         };
         self.lookups.fetch_add(1, Ordering::Relaxed);
         found
+    }
+
+    #[inline]
+    fn may_be_in_rocksdb(&self, hash: Hash) -> bool {
+        self.in_rocksdb
+            .as_ref()
+            .is_none_or(|keys| keys.may_have(hash))
     }
 
     /// Loads the rows of these objects into the CPU cache.
@@ -299,10 +305,8 @@ impl Memtables {
     pub(super) fn flushed(&mut self) {
         if let Some(flushed) = self.frozen.take() {
             self.add_to_filter(flushed.rows.objects().hashes());
-            let (lookups, rows) = (
-                mem::take(self.lookups.get_mut()),
-                flushed.rows.objects().len(),
-            );
+            let lookups = mem::take(self.lookups.get_mut());
+            let rows = flushed.rows.objects().len();
             let is_read = rows >= CACHED_FROM && lookups * ROWS_PER_LOOKUP >= rows;
             if let Some(flushed) = Arc::into_inner(flushed).filter(|_| is_read) {
                 self.cache.adopt(flushed.rows.into_objects());

@@ -66,8 +66,8 @@ pub use shared::StoreResources;
 const MAX_SCANNED: usize = 1_000;
 /// Number of rows that RocksDB looks up together. It divides larger requests into parts of this size.
 const ROWS_AT_ONCE: usize = 32;
-/// Only one in this many batches of lookups fills the block cache. That is enough for indexes and filters. Nobody asks for the block of
-/// a row again, because the row is about to be replaced.
+/// Only one in this many batches of lookups fills the block cache. That is enough for indexes and filters. Caching the
+/// block of a row would not help, because the row is about to be replaced.
 const BATCHES_PER_FILL: u64 = 8;
 /// After this number of damaged stores, the disk counts as failing.
 const MAX_DAMAGED: usize = 10;
@@ -276,8 +276,8 @@ impl Store {
         let mut in_memory = in_memory.take_while(|(key, _)| **key < *end).peekable();
         for number in 0.. {
             // A row in memory is newer than one in RocksDB.
-            let is_next = |(key, _): &RowRef<'_>| on_disk.key().is_none_or(|other| *key <= other);
-            let next = in_memory.next_if(is_next);
+            let next = in_memory
+                .next_if(|(key, _): &RowRef<'_>| on_disk.key().is_none_or(|other| *key <= other));
             let Some(key) = next.map(|(key, _)| key).or(on_disk.key()) else {
                 break;
             };

@@ -83,10 +83,11 @@ impl PendingRows {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        let size = |(key, value): (&Vec<u8>, &Option<Vec<u8>>)| {
-            ROW_BYTES + key.len() + value.as_ref().map_or(0, Vec::len)
-        };
-        let others: usize = self.others.iter().map(size).sum();
+        let others: usize = self
+            .others
+            .iter()
+            .map(|(key, value)| ROW_BYTES + key.len() + value.as_ref().map_or(0, Vec::len))
+            .sum();
         self.objects.bytes() + self.timers.bytes() + others
     }
 }

@@ -132,13 +132,14 @@ impl Rows {
     #[must_use]
     pub fn up_to(&self, from: usize, bytes: usize) -> usize {
         let mut left = bytes;
-        let fits = |span: &Span| {
-            let rest = left.checked_sub(span.bytes());
-            left = rest.unwrap_or(0);
-            rest.is_some()
-        };
-        let fitting = self.spans[from..].iter().copied();
-        let fitting = fitting.take_while(fits).count();
+        let mut fitting = 0;
+        for span in &self.spans[from..] {
+            let Some(rest) = left.checked_sub(span.bytes()) else {
+                break;
+            };
+            left = rest;
+            fitting += 1;
+        }
         self.len().min(from + fitting.max(1))
     }
 
@@ -162,12 +163,14 @@ impl Rows {
         &self,
         (from, to): (Bound<&[u8]>, Bound<&[u8]>),
     ) -> impl Iterator<Item = RowRef<'_>> {
-        let is_in =
-            |span: &Span, from, to| RangeBounds::<[u8]>::contains(&(from, to), self.key(span));
         let spans = &self.spans;
-        let start = spans.partition_point(|span| !is_in(span, from, Bound::Unbounded));
-        let end = spans.partition_point(|span| is_in(span, Bound::Unbounded, to));
+        let start = spans.partition_point(|span| !self.is_between(span, from, Bound::Unbounded));
+        let end = spans.partition_point(|span| self.is_between(span, Bound::Unbounded, to));
         self.range(start..end.max(start))
+    }
+
+    fn is_between(&self, span: &Span, from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
+        RangeBounds::<[u8]>::contains(&(from, to), self.key(span))
     }
 
     /// The row under `key`; `None` if the list does not have it, `Some(None)` if the row was deleted. The list must be
@@ -185,10 +188,9 @@ impl Rows {
     /// Sorts the rows by key. Of several rows with the same key, only the last one stays.
     pub(crate) fn sort(&mut self) {
         let mut spans = std::mem::take(&mut self.spans);
-        let key = |span: &Span| self.key(span);
-        spans.sort_by(|a, b| key(a).cmp(key(b)));
+        spans.sort_by(|a, b| self.key(a).cmp(self.key(b)));
         spans.dedup_by(|later, span| {
-            let same = key(later) == key(span);
+            let same = self.key(later) == self.key(span);
             if same {
                 *span = *later;
             }

@@ -46,8 +46,8 @@ impl<'s> RunningDigest<'s> {
     /// Updates the digest with a row that is ingested. Rows must come in the order of their keys, which makes lookups
     /// cheap.
     pub(crate) fn add(&mut self, (key, value): RowRef<'_>) {
-        let of_row = |row: &[u8]| digest::of_row(key, row);
-        let (old, new) = (self.old_row(key).map_or(0, of_row), value.map_or(0, of_row));
+        let old = self.old_row(key).map_or(0, |row| digest::of_row(key, row));
+        let new = value.map_or(0, |row| digest::of_row(key, row));
         self.digest = self.digest.wrapping_sub(old).wrapping_add(new);
     }
 

@@ -80,8 +80,12 @@ impl Store {
         };
         for (key, commit) in keys {
             match self.get(&key)?.filter(|row| is_marked(row)) {
-                Some(row) if visit(&key, &row) => {}
-                Some(_) => break,
+                Some(row) => {
+                    let goes_on = visit(&key, &row);
+                    if !goes_on {
+                        break;
+                    }
+                }
                 None => {
                     // A commit may have marked the row again since it was read.
                     let mut counts = self.counts.lock();

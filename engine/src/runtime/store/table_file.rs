@@ -71,7 +71,8 @@ impl<'s> TableFile<'s> {
         options: &'s rocksdb::Options,
         path: &'s Path,
     ) -> Result<Self, StoreError> {
-        let (writer, mut relay) = (SstFileWriter::create(options), None);
+        let writer = SstFileWriter::create(options);
+        let mut relay = None;
         let (memory, memory_path) = file_in_memory().unzip();
         writer
             .open(memory_path.as_deref().unwrap_or(path))

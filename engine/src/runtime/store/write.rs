@@ -24,7 +24,8 @@ use super::{
 /// Memtables with at least this number of rows are written as an SST file that RocksDB ingests, which is cheaper than
 /// writing the rows one by one.
 const INGEST_FROM: usize = 1_000;
-/// So are memtables of at least this size. A write batch needs several copies of its rows, and a file needs none.
+/// Memtables of at least this size, in bytes, are also written as an SST file. A write batch needs several copies of
+/// its rows, and a file needs none.
 const INGEST_FROM_BYTES: usize = 2 << 20;
 /// Between a commit and its flush, the stores may exceed their memory by one sixteenth.
 const EXCESS_PART: usize = 16;
@@ -153,7 +154,8 @@ impl Store {
         let Some(checkpoint) = memtable.checkpoint() else {
             return Ok(());
         };
-        let (meta, order) = (meta_rows(checkpoint, complete_ms), memtable.order());
+        let meta = meta_rows(checkpoint, complete_ms);
+        let order = memtable.order();
         let rows = memtable.rows(&order);
         let is_large = memtable.len() >= INGEST_FROM || memtable.bytes() >= INGEST_FROM_BYTES;
         if is_large && self.can_ingest() {
@@ -259,7 +261,8 @@ impl Store {
             digest: None,
         };
         let complete_ms = self.complete_ms.load(Ordering::Acquire);
-        let (has_filter, mut objects) = (self.memtables().has_filter(), Vec::new());
+        let has_filter = self.memtables().has_filter();
+        let mut objects = Vec::new();
         let rows = rows.into_iter().inspect(|(key, _)| {
             if has_filter && is_object(key.as_ref()) {
                 objects.push(hash_of_row(key.as_ref()));

@@ -15,7 +15,7 @@ use crate::runtime::task::intake::SourceRecord;
 pub(crate) const TICK_INTERVAL_MS: i64 = 5_000;
 /// If ticks were announced, a longer gap between two records is an outage; in ms.
 pub(crate) const MAX_GAP_MS: i64 = 2 * TICK_INTERVAL_MS;
-/// While ticks are overdue, records take their place once they have come without a gap for this time, in ms.
+/// While ticks are overdue, ordinary records count as ticks once they have arrived without a gap for this time, in ms.
 const STEADY_MS: i64 = 3 * MAX_GAP_MS;
 /// An outage is remembered for as long as it has lasted, but at least for this time, in ms.
 const MIN_REMEMBERED_MS: i64 = 5 * 60_000;
@@ -92,8 +92,8 @@ impl LogClock {
         self.now_ms = self.now_ms.max(timestamp_ms);
     }
 
-    /// Kafka often fails after the service has already stopped ticking, so the end of a steady flow of reports is an outage,
-    /// too. The gaps between rare reports are not.
+    /// Kafka often fails after the service has already stopped writing ticks, so no missing tick shows the outage.
+    /// Therefore a steady flow of reports that ends counts as an outage, too. A gap between rare reports does not.
     #[cold]
     fn note_gap(&mut self, end_ms: i64) {
         let was_steady = self.now_ms.saturating_sub(self.steady_since_ms) >= STEADY_MS;
@@ -113,7 +113,8 @@ impl LogClock {
 
     /// Is a tick announced, and not overdue?
     pub(crate) fn expects_tick(&self) -> bool {
-        (self.tick_ms).is_some_and(|tick_ms| self.now_ms.saturating_sub(tick_ms) <= MAX_GAP_MS)
+        self.tick_ms
+            .is_some_and(|tick_ms| self.now_ms.saturating_sub(tick_ms) <= MAX_GAP_MS)
     }
 
     /// Begins again at `now_ms`, because the clock was ahead.
@@ -150,11 +151,14 @@ impl LogClock {
         all.filter(move |outage| outage.start < at_ms && at_ms < remembered_until_ms(outage))
     }
 
-    /// The absences that are known and still remembered at `at_ms`. One that goes on then ends at `at_ms`, so that the
-    /// result does not depend on later records.
+    /// The absences that are known and still remembered at `at_ms`. An absence that is not over at `at_ms` is cut off
+    /// there, so that the result does not depend on later records.
     pub(crate) fn absences_at(&self, at_ms: i64) -> impl Iterator<Item = Range<i64>> {
         let open = self.tick_ms.map(|last_ms| last_ms..i64::MAX);
-        (self.absences.iter().cloned().chain(open))
+        self.absences
+            .iter()
+            .cloned()
+            .chain(open)
             .filter(move |one| at_ms.saturating_sub(one.start) > MAX_GAP_MS)
             .map(move |one| one.start..one.end.min(at_ms))
             .filter(move |one| at_ms < remembered_until_ms(one))

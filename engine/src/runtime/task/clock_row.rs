@@ -36,7 +36,7 @@ pub(crate) enum Discontinuity {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClockRow {
     pub(crate) clock: LogClock,
-    /// The time of the last processed record. The clock is further on while the next record waits.
+    /// The time of the last processed record. While the next record waits, the clock is ahead of this time.
     pub(crate) record_ms: i64,
     /// The time of the processor's last event, if the task [orders its timers](super::processor::TaskDuties::orders_timers).
     pub(crate) event_ms: i64,
@@ -89,7 +89,8 @@ impl ClockRow {
                 let parts = postcard::from_bytes(&[rest, &[0; 7]].concat());
                 let (mut row, absences, meaning): (Self, _, _) =
                     parts.map_err(|e| e.to_string())?;
-                (row.clock.absences, row.rules_meaning) = (absences, meaning);
+                row.clock.absences = absences;
+                row.rules_meaning = meaning;
                 Ok(row)
             }
             _ => Err("the row was written by another version of this service".to_owned()),

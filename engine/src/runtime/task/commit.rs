@@ -9,9 +9,10 @@ use super::{
     processor::Processor,
     replay,
 };
-use crate::runtime::store::{keys::PROCESSOR, rows::Rows};
+use crate::runtime::store::{ClassChange, keys::PROCESSOR, rows::Rows};
 
-/// How far the epochs of a task have come. One is being filled, while the one before may wait for its commit.
+/// How far the epochs of a task have come. One epoch is being filled, while the previous one may still wait for its
+/// commit.
 #[derive(Default)]
 pub(super) struct Epochs {
     /// Set if the epoch that is being filled has moved the source offset.
@@ -60,29 +61,7 @@ impl<P: Processor> Task<P> {
     /// committed.
     pub fn close_epoch(&mut self) -> Option<Arc<TaskEpoch>> {
         self.mark_outputs();
-        let digests = &mut self.digests;
-        let mut rows = std::mem::take(&mut self.epochs.spare_rows);
-        // Rows must be sorted by key: first objects and named stores, then the rows of the processor and the clock, then source offsets, then the digest.
-        let class_changes = self.objects.close_epoch(&mut digests.rows, &mut rows);
-        self.stores.close_epoch(&mut digests.rows, &mut rows);
-        self.undo.end_wait();
-        digests.count(rows.len());
-        self.processor.settled(self.settled_ms().saturating_sub(1));
-        let outputs = match self.time.replay {
-            Some(_) => &mut Outputs::default(),
-            None => &mut self.outputs,
-        };
-        if let Some(row) = self.processor.save_row(outputs, self.wall.now_ms) {
-            rows.push(&[PROCESSOR], Some(&row.bytes));
-            self.time.processor_digest = clock_row::processor_digest(Some(&row.bytes));
-        }
-        if !rows.is_empty() || !self.outputs.is_empty() || self.epochs.next_offset.is_some() {
-            self.save_clock(&mut rows);
-        }
-        self.positions
-            .close_epoch(self.epochs.next_offset, &mut rows);
-        self.digests.add_to(&mut rows, self.wall.now_ms);
-        rows.trim();
+        let (rows, class_changes) = self.changed_rows();
         self.outputs.trim();
         if rows.is_empty() && self.outputs.is_empty() && self.epochs.next_offset.is_none() {
             // There is nothing to commit. Changed timers stay in memory and belong to the next epoch. The buffers for
@@ -105,6 +84,34 @@ impl<P: Processor> Task<P> {
         });
         self.stage(Some(Arc::clone(&epoch)));
         Some(epoch)
+    }
+
+    /// Encodes all that the epoch has changed as rows for the changelog and the store. Also returns the objects whose class
+    /// has changed. Rows must be sorted by key, which gives the order: objects, named stores, the processor's row, the
+    /// clock, the source offsets, and the digest.
+    fn changed_rows(&mut self) -> (Rows, Vec<ClassChange>) {
+        let mut rows = std::mem::take(&mut self.epochs.spare_rows);
+        let class_changes = self.objects.close_epoch(&mut self.digests.rows, &mut rows);
+        self.stores.close_epoch(&mut self.digests.rows, &mut rows);
+        self.undo.end_wait();
+        self.digests.count(rows.len());
+        self.processor.settled(self.settled_ms().saturating_sub(1));
+        let outputs = match self.time.replay {
+            Some(_) => &mut Outputs::default(),
+            None => &mut self.outputs,
+        };
+        if let Some(row) = self.processor.save_row(outputs, self.wall.now_ms) {
+            rows.push(&[PROCESSOR], Some(&row.bytes));
+            self.time.processor_digest = clock_row::processor_digest(Some(&row.bytes));
+        }
+        if !rows.is_empty() || !self.outputs.is_empty() || self.epochs.next_offset.is_some() {
+            self.save_clock(&mut rows);
+        }
+        self.positions
+            .close_epoch(self.epochs.next_offset, &mut rows);
+        self.digests.add_to(&mut rows, self.wall.now_ms);
+        rows.trim();
+        (rows, class_changes)
     }
 
     /// The name of [`Self::close_epoch`] in the first release.

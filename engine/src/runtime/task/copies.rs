@@ -55,10 +55,11 @@ impl<P: Processor> Task<P> {
         rejected: Rejected,
     ) -> Result<(), Failure> {
         let now_ms = self.time.clock.now_ms;
-        let reject = |task: &mut Self| task.reject(record, task.partition, rejected, now_ms);
         match self.time.replay {
-            Some(end) if record.offset < end.next_offset => self.withholding_outputs(reject)?,
-            _ => reject(self)?,
+            Some(end) if record.offset < end.next_offset => self.withholding_outputs(|task| {
+                task.reject(record, task.partition, rejected, now_ms)
+            })?,
+            _ => self.reject(record, self.partition, rejected, now_ms)?,
         }
         self.pass(record);
         self.epochs.records += 1;

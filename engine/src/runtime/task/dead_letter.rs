@@ -42,16 +42,14 @@ pub fn letter(
     rejected: Rejected,
     now_ms: i64,
 ) -> DeadLetter {
-    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let fits = 2 * len(record.key) + len(record.value) <= CONTENT_BYTES;
+    let key_bytes = record.key.map_or(0, <[u8]>::len);
+    let value_bytes = record.value.map_or(0, <[u8]>::len);
+    let fits = 2 * key_bytes + value_bytes <= CONTENT_BYTES;
     let most = if fits { CONTENT_BYTES } else { TRUNCATED_BYTES };
-    let bytes = |bytes: Option<&[u8]>| bytes.map(|all| all[..all.len().min(most)].to_vec());
     let mut detail = rejected.detail;
     if !fits {
         detail = format!(
-            "{detail}; of the {} bytes of the key and the {} bytes of the value, only the first {most} are here",
-            len(record.key),
-            len(record.value)
+            "{detail}; of the {key_bytes} bytes of the key and the {value_bytes} bytes of the value, only the first {most} are here"
         );
     }
     DeadLetter {
@@ -61,10 +59,14 @@ pub fn letter(
         timestamp_ms: record.timestamp_ms,
         reason: rejected.reason.name().to_owned(),
         detail,
-        key: bytes(record.key),
-        value: bytes(record.value),
+        key: first_bytes(most, record.key),
+        value: first_bytes(most, record.value),
         failed_at_ms: now_ms,
     }
+}
+
+fn first_bytes(most: usize, bytes: Option<&[u8]>) -> Option<Vec<u8>> {
+    bytes.map(|all| all[..all.len().min(most)].to_vec())
 }
 
 /// May the end of the original key or value be missing?
@@ -102,10 +104,12 @@ mod tests {
             (4 * MIB, 0, false),
             (50 * MIB, 50 * MIB, false),
         ] {
-            let (key, value) = (vec![b'k'; key], vec![b'v'; value]);
+            let key = vec![b'k'; key];
+            let value = vec![b'v'; value];
             let letter = of(&key, &value, "large");
             assert_eq!(is_truncated(&letter), !whole);
-            let (kept_key, kept) = (letter.key.unwrap(), letter.value.unwrap());
+            let kept_key = letter.key.unwrap();
+            let kept = letter.value.unwrap();
             assert_eq!((kept_key == key) && (kept == value), whole);
             assert_eq!(letter.detail == "large", whole, "{}", letter.detail);
             assert!(key.starts_with(&kept_key) && value.starts_with(&kept));

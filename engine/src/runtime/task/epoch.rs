@@ -56,7 +56,9 @@ impl TaskEpoch {
     /// # Errors
     /// If memory is full, and writing older rows to RocksDB fails. The new rows are in the store nevertheless.
     pub fn apply_to(&self, store: &Store, position: i64) -> Result<(), StoreError> {
-        let (rows, timers, changes) = (&self.rows, &self.timers, &self.class_changes);
+        let rows = &self.rows;
+        let timers = &self.timers;
+        let changes = &self.class_changes;
         store.apply_committed(rows, timers, self.digest, position, changes)
     }
 }
@@ -217,7 +219,10 @@ impl Outputs {
 
     /// The last record for the output topic.
     pub(crate) fn last_state(&self) -> Option<Output<'_>> {
-        let at = (self.to.iter()).rposition(|to| to.destination == Destination::States)?;
+        let at = self
+            .to
+            .iter()
+            .rposition(|to| to.destination == Destination::States)?;
         self.range(at..at + 1).next()
     }
 
@@ -237,7 +242,8 @@ impl Outputs {
             self.headers.extend(moved);
             self.push(output);
         }
-        (self.rejected, self.header_bytes) = (old.rejected, old.header_bytes);
+        self.rejected = old.rejected;
+        self.header_bytes = old.header_bytes;
         self.counts = old.counts;
     }
 
@@ -275,12 +281,13 @@ impl Outputs {
         range: Range<usize>,
     ) -> impl Iterator<Item = (Destination, Range<usize>)> {
         let mut from = range.start;
-        let same = |a: &To, b: &To| a.destination == b.destination;
-        self.to[range].chunk_by(same).map(move |run| {
-            let start = from;
-            from += run.len();
-            (run[0].destination, start..from)
-        })
+        self.to[range]
+            .chunk_by(|a: &To, b: &To| a.destination == b.destination)
+            .map(move |run| {
+                let start = from;
+                from += run.len();
+                (run[0].destination, start..from)
+            })
     }
 
     /// Estimated memory of the records, in bytes.

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 /// The number of losses that are remembered.
 const MAX_LOSSES: usize = 10;
-/// Losses within this time count as one, so that one bad batch is no pattern; in ms.
+/// Reports that are lost within this time count as one loss, so that a single bad batch does not look like a lasting
+/// fault; in ms.
 const SAME_LOSS_MS: i64 = 1_000;
 /// Losses go on for at least this time after the last one, in ms.
 const MIN_PAUSE_MS: i64 = 15_000;
@@ -43,7 +44,8 @@ pub struct Fates {
 
 impl Fates {
     pub fn counted(&mut self, now_ms: i64) {
-        (self.counted_ms, self.in_a_row) = (Some(now_ms), 0);
+        self.counted_ms = Some(now_ms);
+        self.in_a_row = 0;
     }
 
     pub fn lost(&mut self, reason: &str, now_ms: i64) {
@@ -68,8 +70,8 @@ impl Fates {
         first_ms.is_some_and(|at_ms| (-SAME_LOSS_MS..=rate.within_ms).contains(&(now_ms - at_ms)))
     }
 
-    /// Do reports keep arriving at this rate, and none of them counts? They have stopped if a pause is half as long again as
-    /// the longest one between them.
+    /// Do reports keep arriving at this rate, and none of them counts? The reports count as having stopped after a
+    /// pause of 1.5 times the longest earlier pause.
     #[must_use]
     pub fn loses_all(&self, rate: LossRate, now_ms: i64) -> bool {
         let all = &self.lost_ms;

@@ -1,5 +1,5 @@
-//! What a task stores about its source partitions, apart from the offset in its own one: the offsets in added partitions,
-//! and what shows whether a log is still the one that was read.
+//! What a task stores about its source partitions, besides the offset in its own partition: the offsets in added
+//! partitions, and the bookmarks and topic ids that show whether a log was cut or replaced.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -59,7 +59,8 @@ impl BookmarkRow {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let times = self.commands;
         let last = self.last.map(|last| {
-            let (epoch, hash) = (last.leader_epoch.into(), last.hash.cast_signed());
+            let epoch = last.leader_epoch.into();
+            let hash = last.hash.cast_signed();
             [last.offset, epoch, last.timestamp_ms, last.read_at_ms, hash]
         });
         let numbers = [self.next, times.newest_ms, times.replayed_until_ms];
@@ -68,28 +69,28 @@ impl BookmarkRow {
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {
-        let mut numbers = value.as_chunks().0.iter();
-        let mut number = || numbers.next().copied().map(i64::from_be_bytes);
-        let next = number()?;
+        let mut numbers = value.as_chunks().0.iter().copied().map(i64::from_be_bytes);
+        let next = numbers.next()?;
         let commands = CommandTimes {
-            newest_ms: number()?,
-            replayed_until_ms: number()?,
-        };
-        let mut last = || {
-            Some(Bookmark {
-                offset: number()?,
-                leader_epoch: number()?.try_into().ok()?,
-                timestamp_ms: number()?,
-                read_at_ms: number()?,
-                hash: number()?.cast_unsigned(),
-            })
+            newest_ms: numbers.next()?,
+            replayed_until_ms: numbers.next()?,
         };
         Some(Self {
             next,
             commands,
-            last: last(),
+            last: next_bookmark(&mut numbers),
         })
     }
+}
+
+fn next_bookmark(numbers: &mut impl Iterator<Item = i64>) -> Option<Bookmark> {
+    Some(Bookmark {
+        offset: numbers.next()?,
+        leader_epoch: numbers.next()?.try_into().ok()?,
+        timestamp_ms: numbers.next()?,
+        read_at_ms: numbers.next()?,
+        hash: numbers.next()?.cast_unsigned(),
+    })
 }
 
 /// The positions of a task, including those of the epoch that is being filled.
@@ -130,7 +131,8 @@ impl SourcePositions {
         origin: Option<Origin>,
         now_ms: i64,
     ) -> Result<(), StoreError> {
-        (self.origin, self.has_bookmarks) = (origin, true);
+        self.origin = origin;
+        self.has_bookmarks = true;
         match self.stored(self.own)? {
             Some(row) => self.commands = row.commands,
             // An earlier release has processed the records, and has not noted its commands.
@@ -225,7 +227,8 @@ impl SourcePositions {
         }
         let Some(origin) = self.origin else { return };
         for (partition, _) in moved {
-            let (key, value) = (Origin::key(partition), origin.value());
+            let key = Origin::key(partition);
+            let value = origin.value();
             if !matches!(self.store.get(&key), Ok(Some(stored)) if stored == value) {
                 rows.push(&key, Some(&value));
             }

@@ -1,7 +1,7 @@
 //! What a task knows about its output topic, and how it corrects that topic.
 //!
-//! A transaction is not atomic across a power failure: the changelog and the output topic can each lose another tail. So
-//! each commit notes its last output, and the worker compares that with the topic.
+//! A transaction is not atomic across a power failure: the changelog and the output topic can each lose a different
+//! number of their last records. So each commit notes its last output, and the worker compares that with the topic.
 
 use std::collections::HashSet;
 
@@ -75,7 +75,8 @@ impl<P: Processor> Task<P> {
         if mark.last == known {
             mark.last = Some(last);
         }
-        (mark.unverified_since_ms, self.output_doubt) = (None, None);
+        mark.unverified_since_ms = None;
+        self.output_doubt = None;
     }
 
     /// Updates the mark for the epoch that is being closed, and drops the outputs that the topic has already.

@@ -38,8 +38,12 @@ impl<'a> RawRecord<'a> {
     /// The value is not Avro with a known schema, or lacks a field of `T`.
     pub fn read<T: Deserialize<'a>>(&self) -> Result<T, Rejected> {
         let (id, datum) = intake::check_value(self.value, usize::MAX)?;
-        let unknown = || Rejected::new(Reason::UnknownSchema, format!("schema {id} is not known"));
-        Ok(self.schema.ok_or_else(unknown)?.read(datum)?)
+        Ok(self
+            .schema
+            .ok_or_else(|| {
+                Rejected::new(Reason::UnknownSchema, format!("schema {id} is not known"))
+            })?
+            .read(datum)?)
     }
 
     /// Decodes a value that is JSON. A byte order mark is ignored.
@@ -47,8 +51,9 @@ impl<'a> RawRecord<'a> {
     /// # Errors
     /// The value is not JSON, or does not fit `T`.
     pub fn json<T: Deserialize<'a>>(&self) -> Result<T, Rejected> {
-        let missing = || Rejected::new(Reason::Truncated, "the record has no value");
-        let json = self.value.ok_or_else(missing)?;
+        let json = self
+            .value
+            .ok_or_else(|| Rejected::new(Reason::Truncated, "the record has no value"))?;
         serde_json::from_slice(json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)).map_err(
             |why| Rejected::new(Reason::Malformed, format!("not the expected JSON: {why}")),
         )
@@ -89,7 +94,8 @@ impl<P: Processor> Task<P> {
         };
         let headers = record.headers.all();
         let original_key = headers.find(ORIGINAL_KEY).unwrap_or(record.key);
-        let (mut key, now_ms) = (key.map(<[u8]>::to_vec), self.time.clock.now_ms);
+        let mut key = key.map(<[u8]>::to_vec);
+        let now_ms = self.time.clock.now_ms;
         self.time.event_ms = now_ms;
         self.guarded(record.offset, |task| {
             loop {

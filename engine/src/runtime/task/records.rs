@@ -13,6 +13,30 @@ use super::{
 };
 use crate::runtime::store::StoreError;
 
+/// A record that the engine itself has written to the source topic. The processor does not see it.
+enum OwnRecord {
+    Tick(Tick),
+    /// How far the copier of `--source-topic` has got.
+    SourcePosition(SourcePosition),
+    /// A tick whose content was dropped by a tool that has copied the topic.
+    StrippedTick,
+}
+
+impl OwnRecord {
+    #[inline(never)]
+    fn of<P: Processor>(record: &SourceRecord<'_>) -> Option<Self> {
+        if let Some(tick) = Tick::of(record) {
+            return Some(Self::Tick(tick));
+        }
+        if P::TASK_DUTIES.stores_source_positions
+            && let Some(position) = SourcePosition::of(record)
+        {
+            return Some(Self::SourcePosition(position));
+        }
+        Tick::is_stripped(record).then_some(Self::StrippedTick)
+    }
+}
+
 impl<P: Processor> Task<P> {
     /// Sets the signature for [`Self::process`], whose records have no headers.
     #[doc(hidden)]
@@ -73,28 +97,73 @@ impl<P: Processor> Task<P> {
         self.offer_now(record, schemas)
     }
 
+    /// Like [`Self::offer`], outside of a replay. A record that is rejected becomes a dead letter, and the task goes on.
     #[inline(always)]
     pub(super) fn offer_now(
         &mut self,
         record: &TaskRecord<'_>,
         schemas: &mut impl Schemas,
     ) -> Result<Option<RecordWait>, Failure> {
-        if P::TASK_DUTIES.commits_after_undo && self.undo.awaits_commit()
-            || P::TASK_DUTIES.orders_timers && self.has_due_timers() && self.fire_due()?
-        {
-            return Ok(Some(RecordWait::DueWork));
+        if let Some(wait) = self.do_earlier_work()? {
+            return Ok(Some(wait));
         }
         let now_ms = self.time.clock.now_ms;
-        let passed = match intake::inspect(
-            record,
-            self.partition,
-            self.settings.partitions,
-            self.settings.limits,
-        ) {
-            Intake::Reject(_) if self.take_own_record(record)? => return Ok(None),
-            _ if P::RAW_RECORDS => self.process_raw(record, schemas),
+        let intake = self.inspect(record);
+        // The engine's own records have keys that no object can have, so they are among the rejected ones.
+        if let Intake::Reject(_) = intake
+            && let Some(own) = OwnRecord::of::<P>(record)
+        {
+            self.take_own_record(own)?;
+            self.pass(record);
+            return Ok(None);
+        }
+        match self.dispatch(record, intake, schemas, now_ms) {
+            Ok(None) => {}
+            Ok(Some(wait)) => return Ok(Some(wait)),
+            Err(Failure::Rejected(why)) => self.reject(record, self.partition, why, now_ms)?,
+            Err(fatal) => return Err(fatal),
+        }
+        self.pass(record);
+        self.epochs.records += 1;
+        Ok(None)
+    }
+
+    /// Fires a batch of the timers that must come before the next record. The record must wait if more are due, or if
+    /// an undone record must be committed first.
+    #[inline(always)]
+    fn do_earlier_work(&mut self) -> Result<Option<RecordWait>, Failure> {
+        if P::TASK_DUTIES.commits_after_undo && self.undo.awaits_commit() {
+            return Ok(Some(RecordWait::DueWork));
+        }
+        if P::TASK_DUTIES.orders_timers && self.has_due_timers() {
+            let has_more = self.fire_due()?;
+            return Ok(has_more.then_some(RecordWait::DueWork));
+        }
+        Ok(None)
+    }
+
+    /// Checks the record's key, its size, its frame, and whether it is on the right partition.
+    #[inline(always)]
+    fn inspect<'r>(&self, record: &TaskRecord<'r>) -> Intake<'r> {
+        let settings = &self.settings;
+        intake::inspect(record, self.partition, settings.partitions, settings.limits)
+    }
+
+    /// Passes a record to the processor, or forwards it to the partition of its key.
+    #[inline(always)]
+    fn dispatch(
+        &mut self,
+        record: &TaskRecord<'_>,
+        intake: Intake<'_>,
+        schemas: &mut impl Schemas,
+        now_ms: i64,
+    ) -> Result<Option<RecordWait>, Failure> {
+        if P::RAW_RECORDS {
+            return self.process_raw(record, schemas);
+        }
+        match intake {
             Intake::Process { schema_id, datum } => match self.schema(schema_id, schemas) {
-                None => return Ok(Some(RecordWait::Schema(schema_id))),
+                None => Ok(Some(RecordWait::Schema(schema_id))),
                 Some(Ok(())) => self.guarded(
                     record.offset,
                     #[inline(always)]
@@ -109,18 +178,7 @@ impl<P: Processor> Task<P> {
                 Ok(None)
             }
             Intake::Reject(rejected) => Err(rejected.into()),
-        };
-        match passed {
-            Ok(None) => {}
-            Ok(wait) => return Ok(wait),
-            Err(Failure::Rejected(rejected)) => {
-                self.reject(record, self.partition, rejected, now_ms)?;
-            }
-            Err(fatal) => return Err(fatal),
         }
-        self.pass(record);
-        self.epochs.records += 1;
-        Ok(None)
     }
 
     /// Moves the position past a record of the task's own partition.
@@ -130,26 +188,25 @@ impl<P: Processor> Task<P> {
         self.time.record_ms = self.time.clock.now_ms;
     }
 
-    /// Handles a tick, or the position of the copier. Returns `false` for all other records.
+    /// Moves the clock by a tick, or stores the position of the copier.
     #[inline(never)]
-    fn take_own_record(&mut self, record: &TaskRecord<'_>) -> Result<bool, StoreError> {
-        if let Some(tick) = Tick::of(record) {
-            // A tool that copies the topic may have put the ticks of all partitions here.
-            if tick.partition.cast_unsigned() == self.partition {
-                self.time.clock.tick(tick);
+    fn take_own_record(&mut self, own: OwnRecord) -> Result<(), StoreError> {
+        match own {
+            OwnRecord::Tick(tick) => {
+                // A tool that copies the topic may have put the ticks of all partitions here.
+                if tick.partition.cast_unsigned() == self.partition {
+                    self.time.clock.tick(tick);
+                }
             }
-        } else if P::TASK_DUTIES.stores_source_positions
-            && let Some(position) = SourcePosition::of(record)
-        {
-            if let Some((key, row)) = position.row() {
-                self.stores.put(key, Some(row))?;
+            OwnRecord::SourcePosition(position) => {
+                if let Some((key, row)) = position.row() {
+                    self.stores.put(key, Some(row))?;
+                }
+                self.epochs.records += 1;
             }
-            self.epochs.records += 1;
-        } else if !Tick::is_stripped(record) {
-            return Ok(false);
+            OwnRecord::StrippedTick => {}
         }
-        self.pass(record);
-        Ok(true)
+        Ok(())
     }
 
     /// Sets `last_schema` to the schema with this id. Returns `None` while the schema is being looked up.

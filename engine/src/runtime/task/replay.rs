@@ -54,7 +54,8 @@ impl Cursor {
     /// The next few keys; none at the end.
     fn next_page(&mut self, stores: &mut NamedStores) -> Result<Vec<Vec<u8>>, Failure> {
         let mut page = Vec::new();
-        // Keys of both kinds are deleted with their row in the first store, so the second one has only the rest.
+        // A key that is in both stores is deleted from both when its row in the first store is handled. So the second
+        // store has only the remaining keys.
         for (store, from) in [REPLAYED, PUBLISHED].iter().zip(&mut self.0) {
             if page.is_empty() {
                 let prefix = row_key(store, &[]);

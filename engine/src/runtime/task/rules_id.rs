@@ -4,7 +4,8 @@
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RulesId {
-    /// Of the flags and the file as they were written. It finds the rules in the archive, and is the only one that release 0.5 has.
+    /// The fingerprint of the flags and the file as they were written. The rules are archived under it. Release 0.5 has
+    /// only this fingerprint.
     pub spelling: u64,
     /// Of the parsed values. It may change with the release.
     pub meaning: u64,
@@ -24,9 +25,13 @@ impl RulesId {
     /// One equal fingerprint is enough. `None` if the two have no kind of fingerprint in common.
     #[must_use]
     pub fn is_same_as(self, other: Self) -> Option<bool> {
-        let compare = |own, other| (own != 0 && other != 0).then_some(own == other);
-        compare(self.spelling, other.spelling).max(compare(self.meaning, other.meaning))
+        are_equal(self.spelling, other.spelling).max(are_equal(self.meaning, other.meaning))
     }
+}
+
+/// `None` if one of the hashes is unknown, which is stored as 0.
+fn are_equal(own: u64, other: u64) -> Option<bool> {
+    (own != 0 && other != 0).then_some(own == other)
 }
 
 #[test]

@@ -58,6 +58,8 @@ impl SourcePosition {
 }
 
 fn row_key(topic: &str) -> Vec<u8> {
-    let (object, store, key) = ("", STORE, topic.as_bytes());
+    let object = "";
+    let store = STORE;
+    let key = topic.as_bytes();
     NamedKey { object, store, key }.row_key()
 }

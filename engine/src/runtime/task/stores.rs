@@ -63,14 +63,17 @@ pub struct NamedKey<'k> {
 impl<'k> NamedKey<'k> {
     #[must_use]
     pub fn row_key(self) -> Vec<u8> {
-        let (object, store) = (self.object.as_bytes(), self.store.as_bytes());
+        let object = self.object.as_bytes();
+        let store = self.store.as_bytes();
         [NAMED, object, &[SEPARATOR], store, &[SEPARATOR], self.key].concat()
     }
 
     /// `None` unless the row belongs to a named store.
     #[must_use]
     pub fn of(row_key: &'k [u8]) -> Option<Self> {
-        let mut parts = (row_key.strip_prefix(NAMED)?).splitn(3, |byte| *byte == SEPARATOR);
+        let mut parts = row_key
+            .strip_prefix(NAMED)?
+            .splitn(3, |byte| *byte == SEPARATOR);
         Some(Self {
             object: str::from_utf8(parts.next()?).ok()?,
             store: str::from_utf8(parts.next()?).ok()?,
@@ -181,10 +184,9 @@ impl NamedStores {
         key: Vec<u8>,
         value: Option<Vec<u8>>,
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        let length = |value: &Option<Vec<u8>>| value.as_ref().map_or(0, Vec::len);
-        self.bytes += length(&value);
+        self.bytes += value.as_ref().map_or(0, Vec::len);
         if let Some(row) = self.changed.get_mut(&key) {
-            self.bytes -= length(&row.value);
+            self.bytes -= row.value.as_ref().map_or(0, Vec::len);
             return Ok(std::mem::replace(&mut row.value, value));
         }
         let before = self.get(&key)?;
@@ -202,25 +204,23 @@ impl NamedStores {
         let newer = changed.merge_join_by(staged, |(a, _), (b, _)| a.cmp(b));
         let newer = newer.map(|either| either.reduce(|changed, _| changed));
         let mut newer = newer.peekable();
-        let (mut page, mut bytes, mut goes_on) = (Vec::new(), 0, true);
-        let mut take = |key: &[u8], value: Option<&[u8]>| {
-            if let Some(value) = value.filter(|_| key.starts_with(prefix)) {
-                bytes += value.len();
-                page.push((key.to_vec(), value.to_vec()));
-            }
-            key.starts_with(prefix) && page.len() < PAGE_ROWS && bytes < PAGE_BYTES
+        let mut page = PageBuilder {
+            prefix,
+            rows: Vec::new(),
+            bytes: 0,
         };
+        let mut goes_on = true;
         self.store.scan(from, |key, value| {
             let mut before = newer.peeking_take_while(|(newer, _)| *newer < key);
-            goes_on = before.all(|(key, value)| take(key, value));
+            goes_on = before.all(|(key, value)| page.add(key, value));
             let same = newer.next_if(|(newer, _)| *newer == key);
-            goes_on = goes_on && take(key, same.map_or(Some(value), |(_, value)| value));
+            goes_on = goes_on && page.add(key, same.map_or(Some(value), |(_, value)| value));
             goes_on
         })?;
         if goes_on {
-            newer.all(|(key, value)| take(key, value));
+            newer.all(|(key, value)| page.add(key, value));
         }
-        Ok(page)
+        Ok(page.rows)
     }
 
     /// Deletes the rows of an object in all stores.
@@ -246,7 +246,9 @@ impl NamedStores {
         for (key, ChangedRow { value, digest }) in std::mem::take(&mut self.changed) {
             let now = value.as_ref().map(|row| digest::of_row(&key, row));
             if now != digest {
-                *sum = (sum.wrapping_sub(digest.unwrap_or(0))).wrapping_add(now.unwrap_or(0));
+                *sum = sum
+                    .wrapping_sub(digest.unwrap_or(0))
+                    .wrapping_add(now.unwrap_or(0));
                 rows.push(&key, value.as_deref());
             }
         }
@@ -330,5 +332,26 @@ impl<V: Serialize + DeserializeOwned> StoreRows<'_, V> {
 
     fn decode(&self, key: &[u8], row: &[u8]) -> Result<V, StoreError> {
         serde_json::from_slice(row).map_err(|why| self.stores.store.corrupt(key, why.to_string()))
+    }
+}
+
+/// Collects one page of the rows whose keys begin with `prefix`.
+struct PageBuilder<'p> {
+    prefix: &'p [u8],
+    rows: RowPage,
+    bytes: usize,
+}
+
+impl PageBuilder<'_> {
+    /// Adds the next row, unless it was deleted. Returns `false` when the page is complete.
+    fn add(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
+        if !key.starts_with(self.prefix) {
+            return false;
+        }
+        if let Some(value) = value {
+            self.bytes += value.len();
+            self.rows.push((key.to_vec(), value.to_vec()));
+        }
+        self.rows.len() < PAGE_ROWS && self.bytes < PAGE_BYTES
     }
 }

@@ -25,7 +25,8 @@ impl Sweep {
         processor.revisits().then(|| Self::new(false, now_ms))
     }
 
-    /// A scan in two passes. Reading a row costs much less than changing it, so the urgent ones are done much sooner.
+    /// A scan in two passes. Reading a row costs much less than changing it, so a first pass that changes only the
+    /// urgent rows finishes them much sooner.
     fn urgent_first(uncommitted: Vec<Vec<u8>>, now_ms: i64) -> Self {
         Self {
             uncommitted,
@@ -55,7 +56,8 @@ impl Sweep {
             return Ok((self.uncommitted.split_off(left), Some(self)));
         }
         let only_urgent = self.only_urgent;
-        let (mut keys, mut rows) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut rows = 0;
         let mut rest = only_urgent.then(|| Self::new(false, self.began_ms));
         store.scan(&self.next_row, |key, row| {
             rows += 1;
@@ -85,12 +87,14 @@ impl<P: Processor> Task<P> {
     /// Offers the next `rows` rows to the processor; see [`Processor::revisits`].
     pub(super) fn sweep_some(&mut self, now_ms: i64, rows: usize) -> Result<(), Failure> {
         // A row shows whether a change affects it only after its earlier timers have fired.
-        let may_go_on = |scan: &mut Sweep| !self.timers.is_due(scan.began_ms.min(now_ms));
-        let Some(scan) = self.sweep.take_if(may_go_on) else {
+        let Some(scan) = self
+            .sweep
+            .take_if(|scan| !self.timers.is_due(scan.began_ms.min(now_ms)))
+        else {
             return Ok(());
         };
-        let keys;
-        (keys, self.sweep) = scan.step(&self.store, &self.processor, now_ms, rows)?;
+        let (keys, rest) = scan.step(&self.store, &self.processor, now_ms, rows)?;
+        self.sweep = rest;
         for key in &keys {
             self.process_without_record(Event::Revisit { key }, now_ms)?;
         }

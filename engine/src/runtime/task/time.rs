@@ -37,10 +37,8 @@ pub(crate) struct WallClock {
 impl<P: Processor> Task<P> {
     /// Continues with the committed clock, and begins the sweep if one is needed.
     pub(super) fn load_clock(&mut self) -> Result<(), StoreError> {
-        let (stored, rules) = (
-            ClockRow::read(&self.store)?,
-            self.processor.identify_rules(),
-        );
+        let stored = ClockRow::read(&self.store)?;
+        let rules = self.processor.identify_rules();
         self.time = stored.unwrap_or_else(|| ClockRow {
             rules_id: rules.spelling,
             rules_meaning: rules.meaning,
@@ -53,7 +51,8 @@ impl<P: Processor> Task<P> {
         });
         let time = &mut self.time;
         let has_new_rules = rules != time.rules() && rules.is_same_as(time.rules()) != Some(true);
-        (time.rules_id, time.rules_meaning) = (rules.spelling, rules.meaning);
+        time.rules_id = rules.spelling;
+        time.rules_meaning = rules.meaning;
         time.has_had_other_rules |= has_new_rules;
         if std::mem::take(&mut time.is_interrupted) {
             time.clock.resume(self.wall.now_ms);
@@ -64,10 +63,12 @@ impl<P: Processor> Task<P> {
         if time.digest != self.digests.committed
             || stored_offset.is_some_and(|offset| offset != time.next_offset)
         {
-            // An earlier release has committed since. It worked by the wall clock, which its bookmark has.
+            // An earlier release has committed since the clock was stored. That release used the wall clock, and its
+            // bookmark has the time.
             let last = self.positions.bookmark(self.partition)?;
             let read_ms = last.map_or(self.wall.now_ms, |last| last.read_at_ms);
-            // It may have fired timers while the next record was on its way, which must not get an earlier time than they.
+            // That release may have fired timers while the next record was on its way. The record must not get an
+            // earlier time than these timers.
             let fired_ms = read_ms.saturating_add(MAX_GAP_MS).min(self.wall.now_ms);
             time.clock
                 .set_back(fired_ms.max(read_ms).max(time.clock.now_ms));
@@ -162,7 +163,10 @@ impl<P: Processor> Task<P> {
     /// See [`ClockRow::settled_ms`].
     pub(super) fn settled_ms(&self) -> i64 {
         let change = self.processor.pending_change();
-        (self.time.clock.now_ms.saturating_add(1))
+        self.time
+            .clock
+            .now_ms
+            .saturating_add(1)
             .min(self.next_timer_ms())
             .min(change.map_or(i64::MAX, |change| change.start))
             .min(self.time.new_rules_ms.unwrap_or(i64::MAX))
@@ -183,7 +187,8 @@ impl<P: Processor> Task<P> {
     /// # Errors
     /// Fails if the store or the processor fails; the task must then be closed.
     pub fn fire_timers(&mut self, now_ms: i64) -> Result<bool, Failure> {
-        (self.time.clock.now_ms, self.wall.now_ms) = (now_ms, now_ms);
+        self.time.clock.now_ms = now_ms;
+        self.wall.now_ms = now_ms;
         self.fire_due()
     }
 
@@ -243,7 +248,8 @@ impl<P: Processor> Task<P> {
         for some in due.chunks(LOOK_AHEAD) {
             self.objects.prefetch(some.iter().map(|(_, key)| &key[..]));
             for timer in some {
-                let (due_ms, key) = (timer.0, &timer.1[..]);
+                let due_ms = timer.0;
+                let key = &timer.1[..];
                 if !P::TASK_DUTIES.orders_timers {
                     self.process_without_record(Event::Timer { key, due_ms }, due_ms)?;
                 } else if self.undo.admit_timer(timer) {

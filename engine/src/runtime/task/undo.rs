@@ -50,11 +50,13 @@ impl Undo {
     /// Forgets the records before `offset`, and the timers before `settled_ms`.
     pub(super) fn committed(&mut self, offset: i64, settled_ms: i64) {
         self.undone.retain(|undone, _| *undone >= offset);
-        (self.failed_timers).retain(|(due_ms, _), _| *due_ms >= settled_ms);
+        self.failed_timers
+            .retain(|(due_ms, _), _| *due_ms >= settled_ms);
     }
 
     pub(super) fn abandoned(&mut self) {
-        (self.must_abandon, self.awaits_commit) = (false, false);
+        self.must_abandon = false;
+        self.awaits_commit = false;
     }
 }
 
@@ -96,18 +98,15 @@ impl<P: Processor> Task<P> {
 
     /// Describes what the last event has made too large for a Kafka record. The outputs from the index `from` on are its own.
     fn oversized(&mut self, from: usize) -> Option<String> {
-        let describe = |what: &str, key: &[u8], bytes: usize| {
-            let key = String::from_utf8_lossy(key);
-            format!("{what} {key:?} would have {bytes} bytes")
-        };
         let mut outputs = self.outputs.range(from..self.outputs.len());
         let output = outputs.find_map(|output| {
-            let (key, value) = (output.key?, output.value?);
+            let key = output.key?;
+            let value = output.value?;
             (output.to == Destination::States && key.len() + value.len() > MAX_VALUE_BYTES)
-                .then(|| describe("the published value of", key, value.len()))
+                .then(|| describe_size("the published value of", key, value.len()))
         });
         let value = self.objects.oversized();
-        let value = value.map(|(key, bytes)| describe("the value of", key, bytes));
+        let value = value.map(|(key, bytes)| describe_size("the value of", key, bytes));
         let what = value.or(self.stores.oversized.take()).or(output)?;
         self.undo.must_abandon = true;
         Some(format!("{what}, more than the {MAX_VALUE_BYTES} allowed"))
@@ -136,4 +135,9 @@ impl<P: Processor> Task<P> {
         *self.undo.failed_timers.entry(timer).or_default() += 1;
         Some(key)
     }
+}
+
+fn describe_size(what: &str, key: &[u8], bytes: usize) -> String {
+    let key = String::from_utf8_lossy(key);
+    format!("{what} {key:?} would have {bytes} bytes")
 }

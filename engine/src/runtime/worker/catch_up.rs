@@ -52,11 +52,12 @@ impl CatchUpScheduler {
         {
             self.leaving = Some(partition);
         }
-        let is_over = |partition: &mut u32| {
-            self.paused.contains(partition)
-                || lags.get(partition).is_none_or(|lag| *lag < NEARLY_DONE)
-        };
-        self.leaving.take_if(is_over).is_some()
+        self.leaving
+            .take_if(|partition| {
+                self.paused.contains(partition)
+                    || lags.get(partition).is_none_or(|lag| *lag < NEARLY_DONE)
+            })
+            .is_some()
     }
 
     /// Must this partition wait for its turn?
@@ -84,12 +85,14 @@ mod tests {
 
     #[test]
     fn partitions_that_are_far_behind_take_turns() {
-        let (mut turns, now) = (CatchUpScheduler::default(), Instant::now());
+        let mut turns = CatchUpScheduler::default();
+        let now = Instant::now();
         let mut choose = |lags: &[(u32, i64)], seconds| {
             let now = now + Duration::from_secs(seconds);
             chosen(&mut turns, lags, now)
         };
-        let (far, near) = (FAR_BEHIND, FAR_BEHIND - 1);
+        let far = FAR_BEHIND;
+        let near = FAR_BEHIND - 1;
         // A single partition that is far behind pauses no other, and partitions that are not far behind are never
         // paused.
         assert_eq!(choose(&[], 0), (None, vec![]));
@@ -111,7 +114,8 @@ mod tests {
     }
     #[test]
     fn a_turn_ends_when_its_partition_is_nearly_done() {
-        let (mut turns, now) = (CatchUpScheduler::default(), Instant::now());
+        let mut turns = CatchUpScheduler::default();
+        let now = Instant::now();
         let mut over = |lags: &[(u32, i64)], seconds| {
             let now = now + Duration::from_secs(seconds);
             turns.choose(&lags.iter().copied().collect(), now)

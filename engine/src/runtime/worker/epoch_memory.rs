@@ -30,7 +30,8 @@ impl EpochMemory {
         self.share - self.lent
     }
 
-    /// Sets the size of the epoch that is being filled. After a steady load, epochs stay small until the rows have made room.
+    /// Sets the size of the epoch that is being filled. After a steady load, epochs stay small until the committed rows
+    /// have returned the memory that was lent to them.
     pub(super) fn update(&mut self, bytes: usize, is_steady: bool) {
         if let Some(loan) = &mut self.loan {
             let offered = if is_steady { self.share / 3 * 2 } else { 0 };
@@ -49,8 +50,10 @@ mod tests {
 
     #[test]
     fn epochs_and_rows_never_get_the_same_memory() {
-        let (epochs, pool) = (MemoryPool::of(900), MemoryPool::of(400));
-        let (mut memory, mut rows) = (EpochMemory::new(900, &epochs, Some(&pool)), pool.open());
+        let epochs = MemoryPool::of(900);
+        let pool = MemoryPool::of(400);
+        let mut memory = EpochMemory::new(900, &epochs, Some(&pool));
+        let mut rows = pool.open();
         // The limits of an epoch and of the rows, and what a restore may take from the epochs.
         for (is_steady, row_bytes, expected) in [
             (false, 500, (900, 400, 800)),

@@ -75,7 +75,9 @@ pub(super) struct FetchTuner {
 impl FetchTuner {
     /// `None` if the user has configured how fetches wait.
     pub(super) fn new(config: ClientConfig) -> Option<Self> {
-        let chosen = (config.get("fetch.min.bytes")).or(config.get("fetch.wait.max.ms"));
+        let chosen = config
+            .get("fetch.min.bytes")
+            .or(config.get("fetch.wait.max.ms"));
         chosen.is_none().then(|| Self {
             mode: FetchMode::Immediate,
             config,
@@ -124,25 +126,34 @@ impl FetchTuner {
         topic: &str,
         partitions: &BTreeSet<u32>,
     ) -> anyhow::Result<mpsc::Receiver<(FetchMode, Fetcher)>> {
-        let (config, topic) = (with_mode(self.config.clone(), mode), topic.to_owned());
+        let config = with_mode(self.config.clone(), mode);
+        let topic = topic.to_owned();
         let partitions = Vec::from_iter(partitions.iter().copied().map(kafka_partition));
-        let connect = move || {
-            let fetcher = Fetcher::new(&config, BATCH)?;
-            let client = fetcher.consumer();
-            common::kafka::await_connection(client.client());
-            find_leaders(client, &topic);
-            if !partitions.is_empty() {
-                offsets::ask(client, &topic, &partitions, Offset::End, CONNECT_TIMEOUT)?;
-            }
-            anyhow::Ok(fetcher)
-        };
         let (sender, receiver) = mpsc::channel();
-        spawn_thread("connect", move || match connect() {
-            Ok(fetcher) => drop(sender.send((mode, fetcher))),
-            Err(error) => tracing::debug!(?mode, "cannot change the fetch mode: {error:#}"),
+        spawn_thread("connect", move || {
+            match connected_fetcher(&config, &topic, &partitions) {
+                Ok(fetcher) => drop(sender.send((mode, fetcher))),
+                Err(error) => tracing::debug!(?mode, "cannot change the fetch mode: {error:#}"),
+            }
         })?;
         Ok(receiver)
     }
+}
+
+/// A consumer that has connected to the leaders of `partitions`. Blocks.
+fn connected_fetcher(
+    config: &ClientConfig,
+    topic: &str,
+    partitions: &[i32],
+) -> anyhow::Result<Fetcher> {
+    let fetcher = Fetcher::new(config, BATCH)?;
+    let client = fetcher.consumer();
+    common::kafka::await_connection(client.client());
+    find_leaders(client, topic);
+    if !partitions.is_empty() {
+        offsets::ask(client, topic, partitions, Offset::End, CONNECT_TIMEOUT)?;
+    }
+    Ok(fetcher)
 }
 
 fn with_mode(mut config: ClientConfig, mode: FetchMode) -> ClientConfig {
@@ -188,7 +199,8 @@ mod tests {
     fn the_mode_stays_if_the_new_consumer_fails() {
         let mut config = ClientConfig::new();
         config.set("no.such.setting", "1");
-        let (mut tuner, partitions) = (FetchTuner::new(config).unwrap(), BTreeSet::from([0]));
+        let mut tuner = FetchTuner::new(config).unwrap();
+        let partitions = BTreeSet::from([0]);
         let next = tuner.connect(Batched, "reports", &partitions).unwrap();
         assert!(next.recv().is_err());
         tuner.next = Some(next);

@@ -36,6 +36,7 @@ use crate::{
             fetch_mode::{FETCH_WAIT, FetchMode, FetchTuner},
             running::RunningTask,
             schedule::{CommitSchedule, CommitScope},
+            timer_turns::FiredTimers,
             watchdog::Watchdog,
         },
     },
@@ -72,7 +73,7 @@ const EPOCH_RECORDS: u64 = 1_000_000;
 /// fewer rows, because all changes of an object in one epoch cost one row. The extra delay does no harm, because the
 /// results are late in any case.
 const INTERVALS_WHILE_BEHIND: u32 = 10;
-/// The longest wait for records before the worker looks for orders, timers and the outcome of a commit.
+/// The longest wait for records before the worker looks for commands, timers and the outcome of a commit.
 const MAX_POLL: Duration = Duration::from_millis(10);
 
 type Reporter = Rc<dyn Fn(WorkerEvent)>;
@@ -102,7 +103,7 @@ struct Worker<P: Processor> {
     committing: bool,
     /// When the committer got its last request.
     requested: Instant,
-    told: readiness::Readiness,
+    readiness: readiness::Readiness,
     stalls: stall::StallDetector,
     /// Were all batches full since the last readiness check?
     is_busy: bool,
@@ -244,13 +245,14 @@ impl<P: Processor> Worker<P> {
         let store_access = committer.store_access();
         let (requests, received) = mpsc::sync_channel(1);
         let (done, outcomes) = mpsc::channel();
-        let next = move |timeout| received.recv_timeout(timeout);
-        spawn_thread("commit", move || committer.serve(next, &done))?;
+        spawn_thread("commit", move || {
+            committer.serve(move |timeout| received.recv_timeout(timeout), &done);
+        })?;
         let time = time::Timekeeper::start(options.time.clone(), &settings)?;
         let mut watchdog = Watchdog::default();
         watchdog.watch("committer".into(), settings.commit_pulse.clone());
         report(WorkerEvent::Ready(source.origin()));
-        let told = readiness::Readiness::new(settings.failure.clone());
+        let readiness = readiness::Readiness::new(settings.failure.clone());
         Ok(Self {
             memory: EpochMemory::new(
                 settings.epoch_bytes,
@@ -270,7 +272,7 @@ impl<P: Processor> Worker<P> {
             outcomes,
             committing: false,
             requested: Instant::now(),
-            told,
+            readiness,
             is_busy: false,
             store_access,
             watchdog,
@@ -292,30 +294,65 @@ impl<P: Processor> Worker<P> {
         })
     }
 
+    /// The worker's loop. Commands of the instance come before records.
     fn run(mut self, orders: &mpsc::Receiver<WorkerCommand>) {
         let error = loop {
             self.settings.pulse.beat();
             let result = match orders.try_recv() {
                 Ok(order) => self.execute(order),
-                Err(mpsc::TryRecvError::Empty) => {
-                    let passed = common::process::panics::catch(|| self.run_once());
-                    match passed {
-                        Ok(Err(error))
-                            if self.tasks.values().any(|one| one.task.must_abandon()) =>
-                        {
-                            tracing::error!("an event is undone: {}", error.reason);
-                            self.discard_epoch()
-                        }
-                        Ok(result) => result,
-                        Err(panic) => self.recover(&*panic),
-                    }
-                }
+                Err(mpsc::TryRecvError::Empty) => self.run_once_or_undo(),
                 Err(mpsc::TryRecvError::Disconnected) => break self.finish().err(),
             };
             if let Err(error) = result {
                 break Some(error);
             }
         };
+        self.end(error);
+    }
+
+    /// One pass of the loop. Nothing in it waits for a commit, unless the next epoch is full already.
+    fn run_once(&mut self) -> Result<(), WorkerError> {
+        self.poll_outcome()?;
+        self.check_committer()?;
+        self.check_stores()?;
+        self.report_readiness()?;
+        self.keep_time();
+        if self.committing && self.is_full() {
+            // Back-pressure: the broker commits more slowly than the worker reads.
+            return self.await_outcome(self.poll_timeout());
+        }
+        self.resume_found()?;
+        let records_before = self.pending().records;
+        let now_ms = now_ms();
+        self.process_waiting(now_ms)?;
+        let timers = self.fire_timers(now_ms)?;
+        self.read(self.read_timeout(&timers))?;
+        self.measure_epoch(records_before);
+        self.poll_outcome()?;
+        self.release_idle_outputs()?;
+        if self.check_outputs()? {
+            return self.close_epoch(CommitScope::All);
+        }
+        match self.due_scope(timers.waits) {
+            Some(scope) => self.close_epoch(scope),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs one pass. If a record or a timer panics or makes a value too large, the epoch is discarded and read again.
+    fn run_once_or_undo(&mut self) -> Result<(), WorkerError> {
+        match common::process::panics::catch(|| self.run_once()) {
+            Ok(Err(error)) if self.tasks.values().any(|one| one.task.must_abandon()) => {
+                tracing::error!("an event is undone: {}", error.reason);
+                self.discard_epoch()
+            }
+            Ok(result) => result,
+            Err(panic) => self.recover(&*panic),
+        }
+    }
+
+    /// Closes the tasks without a commit, and tells the instance why the worker has ended.
+    fn end(self, error: Option<WorkerError>) {
         let Self {
             tasks,
             requests,
@@ -444,72 +481,82 @@ impl<P: Processor> Worker<P> {
         self.rewind()
     }
 
-    /// One pass of the loop: handles the outcome of a commit, fires timers, reads records, and closes the epoch if it
-    /// is due.
-    fn run_once(&mut self) -> Result<(), WorkerError> {
-        self.poll_outcome()?;
-        self.check_committer()?;
-        self.check_stores()?;
-        self.report_readiness()?;
+    /// Lets time pass on all partitions, also on those without reports.
+    fn keep_time(&mut self) {
         self.time
             .poll(&mut self.tasks, &self.source, &self.settings, now_ms());
-        if self.committing && self.is_full() {
-            // Back-pressure: the broker commits more slowly than the worker reads.
-            return self.await_outcome(self.poll_timeout());
-        }
-        self.resume_found()?;
-        let before = self.pending().records;
-        let now_ms = now_ms();
+    }
+
+    /// Starts new tasks, and processes the records that had to wait, for example for their schema.
+    fn process_waiting(&mut self, now_ms: i64) -> Result<(), WorkerError> {
         for running in self.tasks.values_mut() {
             running.start(&mut self.settings.lookup);
             running.process_waiting(&mut self.settings.lookup, now_ms)?;
         }
-        let timers = (self.timer_turns).fire(&mut self.tasks, self.behind, now_ms)?;
+        Ok(())
+    }
+
+    /// Fires a batch of due timers in each task, and more while the worker catches up.
+    fn fire_timers(&mut self, now_ms: i64) -> Result<FiredTimers, WorkerError> {
+        let fired = self
+            .timer_turns
+            .fire(&mut self.tasks, self.behind, now_ms)?;
         if self.behind {
             let started = self.tasks.values_mut().filter(|one| one.is_started());
-            timer_turns::keep_up(
-                started.map(|one| &mut one.task),
-                self.memory.limit() as u64 / 8,
-            )?;
+            let max_bytes = self.memory.limit() as u64 / 8;
+            timer_turns::keep_up(started.map(|one| &mut one.task), max_bytes)?;
         }
-        let timeout = if timers.has_more || timers.waits && !self.committing {
-            Duration::ZERO
-        } else if self.is_steady() {
-            // The responses of the brokers set the pace, so that each commit has the latest records.
-            if self.is_drained {
-                FETCH_WAIT + MAX_POLL
-            } else {
-                Duration::ZERO
-            }
+        Ok(fired)
+    }
+
+    /// How long the next read may wait for records. It does not wait while timers can go on.
+    fn read_timeout(&self, timers: &FiredTimers) -> Duration {
+        if timers.has_more || timers.waits && !self.committing {
+            return Duration::ZERO;
+        }
+        if !self.is_steady() {
+            return self.poll_timeout();
+        }
+        // The responses of the brokers set the pace, so that each commit has the latest records.
+        if self.is_drained {
+            FETCH_WAIT + MAX_POLL
         } else {
-            self.poll_timeout()
-        };
-        self.read(timeout)?;
+            Duration::ZERO
+        }
+    }
+
+    /// Counts the records of this pass, and adapts the memory limit of the epoch to its size.
+    fn measure_epoch(&mut self, records_before: u64) {
         let pending = self.pending();
-        self.consumed.increment(pending.records - before);
+        self.consumed.increment(pending.records - records_before);
         let bytes = usize::try_from(pending.bytes).unwrap_or(usize::MAX);
         self.memory.update(bytes, self.is_steady());
-        self.poll_outcome()?;
-        if !self.committing
-            && let Some(partition) = (self.settings.last_outputs)
-                .find_idle(|partition| self.tasks.contains_key(&partition))
-        {
-            self.request(CommitRequest::ReleaseOutputs(partition))?;
+    }
+
+    /// Lets an idle committer release the copy that it keeps of the last outputs of a quiet partition.
+    fn release_idle_outputs(&mut self) -> Result<(), WorkerError> {
+        if self.committing {
+            return Ok(());
         }
-        if let Some(outputs) = self.outputs.as_mut().filter(|_| !self.committing)
-            && outputs.poll(&mut self.tasks)?
-        {
-            return self.close_epoch(CommitScope::All);
-        }
-        match self.due_scope(timers.waits) {
-            Some(scope) => self.close_epoch(scope),
+        let last_outputs = &self.settings.last_outputs;
+        match last_outputs.find_idle(|partition| self.tasks.contains_key(&partition)) {
+            Some(partition) => self.request(CommitRequest::ReleaseOutputs(partition)),
             None => Ok(()),
+        }
+    }
+
+    /// Between two commits, goes on comparing the states topic with the stores. Returns `true` after a repair, which
+    /// must be committed at once.
+    fn check_outputs(&mut self) -> Result<bool, WorkerError> {
+        match &mut self.outputs {
+            Some(outputs) if !self.committing => Ok(outputs.poll(&mut self.tasks)?),
+            _ => Ok(false),
         }
     }
 
     /// Reports a change of readiness to the instance.
     fn report_readiness(&mut self) -> Result<(), WorkerError> {
-        if !self.told.is_due() {
+        if !self.readiness.is_due() {
             return Ok(());
         }
         let positions = self.source.unpaused(&self.tasks)?;
@@ -524,18 +571,16 @@ impl<P: Processor> Worker<P> {
         let waiting = self.tasks.iter().filter_map(|(partition, running)| {
             Some((running.waiting_since?.elapsed(), *partition))
         });
-        let unchecked = || {
-            self.tasks
-                .values()
-                .find_map(|one| one.check.as_ref()?.obstacle())
-        };
-        let lost = self.source.check.obstacle().or_else(unchecked);
+        let lost = self.source.check.obstacle().or_else(|| {
+            let mut tasks = self.tasks.values();
+            tasks.find_map(|one| one.check.as_ref()?.obstacle())
+        });
         let progress = readiness::WorkerProgress {
             committing: self.committing.then(|| self.requested.elapsed()),
             waiting: waiting.max(),
             stall: lost.as_deref().or(self.stalls.look(positions, is_busy)),
         };
-        if let Some(report) = self.told.update(progress) {
+        if let Some(report) = self.readiness.update(progress) {
             (self.report)(report);
         }
         Ok(())
@@ -615,8 +660,11 @@ impl<P: Processor> Worker<P> {
 
     /// Closes the epochs of the tasks in `scope` and passes them to the committer, unless they are empty.
     fn close_epoch(&mut self, scope: CommitScope) -> Result<(), WorkerError> {
-        let (now, is_all) = (Instant::now(), scope == CommitScope::All);
-        let chosen = (self.tasks.values_mut())
+        let now = Instant::now();
+        let is_all = scope == CommitScope::All;
+        let chosen = self
+            .tasks
+            .values_mut()
             .filter(|running| is_all || running.is_urgent(&self.options.waiters));
         let tasks = Vec::from_iter(chosen.filter_map(|running| {
             let is_confirmed = !self.source.check.doubts(running.partition);
@@ -625,9 +673,10 @@ impl<P: Processor> Worker<P> {
         if tasks.is_empty() && !is_all {
             return Ok(());
         }
-        (self.epoch_started, self.turn_ended) = (now, false);
+        self.epoch_started = now;
+        self.turn_ended = false;
         if tasks.is_empty() {
-            self.told.has_nothing_to_commit();
+            self.readiness.has_nothing_to_commit();
             self.time.publish(&self.tasks);
             return Ok(());
         }
@@ -716,7 +765,7 @@ impl<P: Processor> Worker<P> {
         self.committing = false;
         match outcome {
             CommitOutcome::Committed => {
-                self.told.committed();
+                self.readiness.committed();
                 self.time.publish(&self.tasks);
                 let took = self.requested.elapsed();
                 self.timer_turns.committed(took);
@@ -731,7 +780,7 @@ impl<P: Processor> Worker<P> {
                     reason,
                     "transaction aborted, reading again from the last commit"
                 );
-                self.told.failed(reason);
+                self.readiness.failed(reason);
                 self.rewind()
             }
             CommitOutcome::Done => Ok(()),

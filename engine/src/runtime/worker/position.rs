@@ -140,7 +140,8 @@ impl PositionCheck {
                 }
                 Err(mpsc::TryRecvError::Empty) => return found,
                 Err(mpsc::TryRecvError::Disconnected) => {
-                    (self.outcomes, self.searched_at) = (None, Instant::now());
+                    self.outcomes = None;
+                    self.searched_at = Instant::now();
                 }
             }
         }
@@ -177,7 +178,8 @@ impl PositionCheck {
                 return None;
             }
         };
-        let (offset, stored) = (resume.next, search.next);
+        let offset = resume.next;
+        let stored = search.next;
         let has_changed = search.is_copy || resume.last != search.last || offset < stored;
         if search.is_copy {
             tracing::warn!(
@@ -217,7 +219,8 @@ impl PositionCheck {
         if due.is_empty() {
             return;
         }
-        let (consumer, topic) = (self.consumer.clone(), self.topic.clone());
+        let consumer = self.consumer.clone();
+        let topic = self.topic.clone();
         let (sender, outcomes) = mpsc::channel();
         self.outcomes = Some(outcomes);
         // If the thread cannot be started, the channel closes, and the next call tries again.

@@ -76,8 +76,8 @@ impl Readiness {
     }
 
     pub(super) fn has_nothing_to_commit(&mut self) {
-        let is_over = |failure: &mut LastFailure| failure.at.elapsed() >= RECOVERY_WINDOW;
-        self.failure.take_if(is_over);
+        self.failure
+            .take_if(|failure| failure.at.elapsed() >= RECOVERY_WINDOW);
     }
 
     /// Is it time for the next [`Self::update`]?

@@ -8,15 +8,15 @@ use std::{
 use rdkafka::error::RDKafkaErrorCode;
 
 use super::{
-    INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, source::reader_of,
-    waiting::WaitingRecord,
+    INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, position::PositionCheck,
+    source::reader_of, stall::StallDetector, waiting::WaitingRecord,
 };
 use crate::runtime::{
     kafka::{
         LOOK_AHEAD,
-        fetch::{Batch, Fetched, Message},
+        fetch::{Batch, Fetched, Message, Messages, SourceRecord},
     },
-    task::{EpochSize, intake::TaskRecord, processor::Processor},
+    task::{EpochSize, intake::TaskRecord, lookup::SchemaLookup, processor::Processor},
 };
 
 /// Maximum number of messages taken from librdkafka at once.
@@ -29,7 +29,7 @@ const FAR_BEHIND: i64 = 10_000;
 const MIN_BATCH: usize = 20;
 
 impl<P: Processor> Worker<P> {
-    /// Reads and processes one batch of records.
+    /// Reads and processes one batch of records. Then adapts the next read to the lag and to the size of the records.
     pub(super) fn read(&mut self, timeout: Duration) -> Result<(), WorkerError> {
         let before = self.pending();
         let batch = if self.is_steady() {
@@ -37,69 +37,23 @@ impl<P: Processor> Worker<P> {
         } else {
             self.source.fetcher.next_few(timeout, self.batch)
         };
-        // Read the wall clock after the records, so that none of them seems to be from the future.
-        let now_ms = super::now_ms();
-        let (now, state) = (Instant::now(), self.settings.task.partitions);
-        preload(&mut self.tasks, &batch)?;
-        // The last processed record. Only the last one of a run from the same partition needs a bookmark.
-        let mut last = None;
-        for messages in batch.chunks(LOOK_AHEAD) {
-            messages.for_each_run(|partition, keys| {
-                if let Some(running) = self.tasks.get(&partition) {
-                    running.task.prefetch(keys);
-                }
-            });
-            for message in messages.each() {
-                let (partition, record) = match message.content() {
-                    Fetched::Record(partition, record) => (partition, record),
-                    Fetched::End(_) => continue,
-                    Fetched::Trouble(RDKafkaErrorCode::AutoOffsetReset, _) => {
-                        self.offset_is_missing = true;
-                        continue;
-                    }
-                    Fetched::Trouble(code, text) => {
-                        tracing::debug!(?code, text, "source");
-                        self.stalls.on_error(text);
-                        continue;
-                    }
-                };
-                let check = &mut self.source.check;
-                if check.has_doubts()
-                    && !check.admits(partition, || message.bookmark(&record, now_ms))
-                {
-                    continue;
-                }
-                if let Some((_, before)) = last.take_if(|(before, _)| *before != partition) {
-                    set_bookmark(&mut self.tasks, state, before, now_ms);
-                }
-                if let Some(running) = self.tasks.get_mut(&partition) {
-                    running.read = Some((record.offset + 1, now));
-                    if !running.take(message, &record, &mut self.settings.lookup, now_ms)? {
-                        continue;
-                    }
-                } else if partition >= state
-                    && let Some(reader) = self.tasks.get_mut(&reader_of(partition, state))
-                {
-                    let record = TaskRecord::new(&record, &message);
-                    reader.task.forward_added(&record, partition, now_ms)?;
-                } else {
-                    continue;
-                }
-                last = Some((partition, message));
-            }
-        }
-        if let Some((_, message)) = last {
-            set_bookmark(&mut self.tasks, state, message, now_ms);
-        }
+        let mut reader = BatchReader {
+            tasks: &mut self.tasks,
+            check: &mut self.source.check,
+            lookup: &mut self.settings.lookup,
+            stalls: &mut self.stalls,
+            offset_is_missing: &mut self.offset_is_missing,
+            state_partitions: self.settings.task.partitions,
+            // Read the wall clock after the records, so that none of them seems to be from the future.
+            now_ms: super::now_ms(),
+            now: Instant::now(),
+        };
+        reader.process(&batch)?;
+        let now = reader.now;
         self.is_drained = batch.len() < self.batch;
         self.is_busy &= !self.is_drained;
         drop(batch);
-        if self.source.check.has_doubts() {
-            self.offset_is_missing |= self.source.is_record_overdue();
-        }
-        if self.offset_is_missing {
-            self.offset_is_missing = !self.source.check_offsets(&mut self.tasks)?;
-        }
+        self.find_missing_offsets()?;
         let lags = self.lags(now);
         self.behind = lags.values().sum::<i64>() >= FAR_BEHIND;
         self.turn_ended |= self.catch_up.choose(&lags, now);
@@ -111,6 +65,17 @@ impl<P: Processor> Worker<P> {
         }
         self.source
             .adapt_fetches(after.records > before.records, &self.tasks)
+    }
+
+    /// If the source topic lacks the next record of a partition, finds out where that partition can continue.
+    fn find_missing_offsets(&mut self) -> Result<(), WorkerError> {
+        if self.source.check.has_doubts() {
+            self.offset_is_missing |= self.source.is_record_overdue();
+        }
+        if self.offset_is_missing {
+            self.offset_is_missing = !self.source.check_offsets(&mut self.tasks)?;
+        }
+        Ok(())
     }
 
     /// Continues the partitions whose position a search has found. This can commit, so the sizes of the epoch from before
@@ -191,6 +156,123 @@ impl<P: Processor> Worker<P> {
     }
 }
 
+/// Passes the records of one batch to their tasks. The batch borrows the worker's consumer, so this borrows the other
+/// parts of the worker one by one.
+struct BatchReader<'w, P: Processor> {
+    tasks: &'w mut BTreeMap<u32, RunningTask<P>>,
+    check: &'w mut PositionCheck,
+    lookup: &'w mut SchemaLookup,
+    stalls: &'w mut StallDetector,
+    offset_is_missing: &'w mut bool,
+    /// The number of partitions of the state. The source topic has more if some were added later.
+    state_partitions: u32,
+    now_ms: i64,
+    now: Instant,
+}
+
+impl<P: Processor> BatchReader<'_, P> {
+    #[inline(always)]
+    fn process(&mut self, batch: &Batch<'_>) -> Result<(), WorkerError> {
+        preload(self.tasks, batch)?;
+        // The last processed record. Only the last one of a run from the same partition needs a bookmark.
+        let mut last = None;
+        for messages in batch.chunks(LOOK_AHEAD) {
+            self.prefetch(messages);
+            for message in messages.each() {
+                let (partition, record) = match message.content() {
+                    Fetched::Record(partition, record) => (partition, record),
+                    Fetched::End(_) => continue,
+                    Fetched::Trouble(code, text) => {
+                        self.note_error(code, text);
+                        continue;
+                    }
+                };
+                if !self.admit(partition, message, &record) {
+                    continue;
+                }
+                if let Some((_, before)) = last.take_if(|(before, _)| *before != partition) {
+                    self.set_bookmark(before);
+                }
+                if self.offer(partition, message, &record)? {
+                    last = Some((partition, message));
+                }
+            }
+        }
+        if let Some((_, message)) = last {
+            self.set_bookmark(message);
+        }
+        Ok(())
+    }
+
+    /// Brings the objects of the next few records into the CPU's cache.
+    #[inline(always)]
+    fn prefetch(&self, messages: Messages<'_>) {
+        messages.for_each_run(|partition, keys| {
+            if let Some(running) = self.tasks.get(&partition) {
+                running.task.prefetch(keys);
+            }
+        });
+    }
+
+    fn note_error(&mut self, code: RDKafkaErrorCode, text: String) {
+        if code == RDKafkaErrorCode::AutoOffsetReset {
+            *self.offset_is_missing = true;
+        } else {
+            tracing::debug!(?code, text, "source");
+            self.stalls.on_error(text);
+        }
+    }
+
+    /// Returns `false` for the record that only confirms a partition's bookmark, and for all records of a partition
+    /// whose position is being searched.
+    #[inline(always)]
+    fn admit(&mut self, partition: u32, message: Message<'_>, record: &SourceRecord<'_>) -> bool {
+        !self.check.has_doubts()
+            || self
+                .check
+                .admits(partition, || message.bookmark(record, self.now_ms))
+    }
+
+    /// Offers a record to the task of its partition. Returns `true` if it was processed, and `false` if it waits or has
+    /// no task here.
+    #[inline(always)]
+    fn offer(
+        &mut self,
+        partition: u32,
+        message: Message<'_>,
+        record: &SourceRecord<'_>,
+    ) -> Result<bool, WorkerError> {
+        if let Some(running) = self.tasks.get_mut(&partition) {
+            running.read = Some((record.offset + 1, self.now));
+            return Ok(running.take(message, record, self.lookup, self.now_ms)?);
+        }
+        // A partition that was added to the topic has no state. Another task forwards its records.
+        if partition >= self.state_partitions
+            && let Some(reader) = self
+                .tasks
+                .get_mut(&reader_of(partition, self.state_partitions))
+        {
+            let record = TaskRecord::new(record, &message);
+            reader.task.forward_added(&record, partition, self.now_ms)?;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Lets the task that has processed `message` remember it.
+    #[inline]
+    fn set_bookmark(&mut self, message: Message<'_>) {
+        if let Fetched::Record(partition, record) = message.content()
+            && let Some(running) = self
+                .tasks
+                .get_mut(&reader_of(partition, self.state_partitions))
+        {
+            let bookmark = message.bookmark(&record, self.now_ms);
+            running.task.set_bookmark(partition, bookmark);
+        }
+    }
+}
+
 /// Lets the tasks load the objects of a batch.
 fn preload<P: Processor>(
     tasks: &mut BTreeMap<u32, RunningTask<P>>,
@@ -202,27 +284,14 @@ fn preload<P: Processor>(
     let mut loaded = Ok(());
     for messages in batch.chunks(BATCH) {
         messages.for_each_run(|partition, keys| {
-            if let (Ok(()), Some(running)) = (&loaded, tasks.get_mut(&partition)) {
+            if loaded.is_ok()
+                && let Some(running) = tasks.get_mut(&partition)
+            {
                 loaded = running.task.preload(keys);
             }
         });
     }
     Ok(loaded?)
-}
-
-/// Lets the task that has processed `message` remember it. `state` is the number of partitions of the state.
-fn set_bookmark<P: Processor>(
-    tasks: &mut BTreeMap<u32, RunningTask<P>>,
-    state: u32,
-    message: Message<'_>,
-    now_ms: i64,
-) {
-    if let Fetched::Record(partition, record) = message.content()
-        && let Some(running) = tasks.get_mut(&reader_of(partition, state))
-    {
-        let bookmark = message.bookmark(&record, now_ms);
-        running.task.set_bookmark(partition, bookmark);
-    }
 }
 
 /// The number of unread records that the partition can deliver. If it has delivered none for longer than `timeout`, the

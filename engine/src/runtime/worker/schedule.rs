@@ -1,7 +1,7 @@
 //! Decides which tasks commit when an epoch is due.
 //!
-//! The brokers pay for each request, and a commit sends several for each partition. So under a lasting load, a task commits
-//! only once a second unless it has outputs or a request waits for it.
+//! Each request costs the brokers CPU time, and a commit sends several requests for each partition. So under a lasting
+//! load, a task commits only once a second unless it has outputs or a request waits for it.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 
 /// Average time between two commits of all tasks.
 const FULL_INTERVAL: Duration = Duration::from_secs(1);
-/// The same without standbys. Such a service usually has a single broker, which syncs each record of a commit to disk.
+/// The longer interval for a service without standbys. Such a service usually has a single broker, which syncs each
+/// record of a commit to disk.
 const FULL_INTERVAL_WITHOUT_STANDBYS: Duration = Duration::from_secs(2);
 /// After a quiet time, this many commits of all tasks may follow each other at the commit interval.
 const BURST: u32 = 10;
@@ -95,7 +96,9 @@ impl CommitWaiters {
 
     pub(super) fn has(&self, partition: u32) -> bool {
         let counts = self.0.lock();
-        (counts.get(&partition)).is_some_and(|count| Arc::strong_count(count) > 1)
+        counts
+            .get(&partition)
+            .is_some_and(|count| Arc::strong_count(count) > 1)
     }
 }
 
@@ -157,7 +160,8 @@ mod tests {
     #[test]
     fn a_partition_is_awaited_until_its_last_request_ends() {
         let waiters = CommitWaiters::default();
-        let [first, second] = [waiters.add(3), waiters.add(3)];
+        let first = waiters.add(3);
+        let second = waiters.add(3);
         drop(first);
         assert!(waiters.has(3) && !waiters.has(4));
         drop(second);

@@ -25,7 +25,8 @@ pub(super) struct Readings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RecordTime {
     Broker,
-    /// The broker's, although the partition's clock is later. That clock has followed a wrong one.
+    /// The broker's time, although the partition's clock is later. The partition's clock has followed a clock that was
+    /// ahead.
     BackToBroker,
     Instance,
 }
@@ -87,8 +88,6 @@ impl SkewJudge {
     }
 
     pub(super) fn judge(&mut self, now: Readings, producer: Option<ProducerTime>) -> RecordTime {
-        let agrees =
-            |at_ms| producer.is_some_and(|time| is_near(time.at_ms, at_ms, MAX_SKEW_MS / 2));
         let goes_back = now.broker_ms < now.partition_ms - MAX_SKEW_MS;
         self.skew = self.skew_ms(now).map(|ms| {
             let is_steady = is_near(now.broker_ms, now.partition_ms, MAX_SKEW_MS);
@@ -107,9 +106,12 @@ impl SkewJudge {
         });
         let is_partition_ahead = if let Some(skew) = &mut self.skew {
             let has_trusted = skew.trusts_broker;
-            if agrees(now.broker_ms) {
-                (skew.trusts_broker, skew.is_confirmed) = (true, true);
-            } else if agrees(now.wall_ms) && producer.is_some_and(|time| !time.is_by_instance) {
+            if agrees(producer, now.broker_ms) {
+                skew.trusts_broker = true;
+                skew.is_confirmed = true;
+            } else if agrees(producer, now.wall_ms)
+                && producer.is_some_and(|time| !time.is_by_instance)
+            {
                 skew.trusts_broker = skew.is_confirmed;
             }
             if !skew.trusts_broker {
@@ -122,8 +124,8 @@ impl SkewJudge {
                 self.before_gap_ms = Some(now.partition_ms);
             }
             // In a backlog, a clock that was ahead for a moment looks like an outage, until the timestamps come back.
-            let was_spike =
-                agrees(now.broker_ms) && self.before_gap_ms.is_some_and(|ms| ms <= now.broker_ms);
+            let was_spike = agrees(producer, now.broker_ms)
+                && self.before_gap_ms.is_some_and(|ms| ms <= now.broker_ms);
             was_spike || now.partition_ms > now.wall_ms + MAX_SKEW_MS
         };
         if goes_back && is_partition_ahead {
@@ -147,6 +149,12 @@ impl SkewJudge {
     }
 }
 
+/// Is the time in the record itself close to `at_ms`?
+#[inline]
+fn agrees(producer: Option<ProducerTime>, at_ms: i64) -> bool {
+    producer.is_some_and(|time| is_near(time.at_ms, at_ms, MAX_SKEW_MS / 2))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -162,10 +170,13 @@ mod tests {
 
     /// Each step has the times of the broker and the instance, the record, and the partition's time after it, in seconds.
     fn check(has_history: bool, steps: &[(i64, i64, Is, i64)]) {
-        let (mut judge, mut partition_ms) = (SkewJudge::new(has_history), 0);
+        let mut judge = SkewJudge::new(has_history);
+        let mut partition_ms = 0;
         for step @ &(broker, wall, record, expected) in steps {
             let (Tick(at) | Report(at) | Http(at)) = record;
-            let (broker_ms, wall_ms, at_ms) = (broker * 1_000, wall * 1_000, at * 1_000);
+            let broker_ms = broker * 1_000;
+            let wall_ms = wall * 1_000;
+            let at_ms = at * 1_000;
             let tick_ms = matches!(record, Tick(_)).then_some(at_ms);
             let producer = ProducerTime {
                 at_ms,

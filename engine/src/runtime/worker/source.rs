@@ -88,7 +88,8 @@ impl SourceConsumer {
     ) -> Result<Self, KafkaError> {
         let origin = ask_origin(&fetcher, &settings.names)?;
         find_leaders(fetcher.consumer(), &settings.names.reports);
-        let (id, group) = (&settings.transactional_id, &settings.application_id);
+        let id = &settings.transactional_id;
+        let group = &settings.application_id;
         Ok(Self {
             check: PositionCheck::new(settings.kafka.consumer(id, group), &settings.names.reports),
             assigned: BTreeSet::new(),
@@ -106,7 +107,9 @@ impl SourceConsumer {
     }
 
     pub(super) fn fetch_mode(&self) -> FetchMode {
-        (self.tuner.as_ref()).map_or(FetchMode::Immediate, FetchTuner::mode)
+        self.tuner
+            .as_ref()
+            .map_or(FetchMode::Immediate, FetchTuner::mode)
     }
 
     /// Call this after each read. If the load has changed, goes on at the same offsets with another consumer.
@@ -177,7 +180,8 @@ impl SourceConsumer {
         next: i64,
         low: i64,
     ) -> Result<(), WorkerError> {
-        let (topic, check) = (&self.names.reports, &mut self.check);
+        let topic = &self.names.reports;
+        let check = &mut self.check;
         let last = task.positions().bookmark(partition)?;
         if !check.is_searching(partition)
             && task.positions().change(partition)? == SourceChange::Copied
@@ -236,8 +240,8 @@ impl SourceConsumer {
 
     /// Does a partition seem to end before its last processed record?
     pub(super) fn is_record_overdue(&self) -> bool {
-        let known_end = |partition| self.fetcher.last_known_end(&self.names.reports, partition);
-        self.check.is_overdue(known_end)
+        self.check
+            .is_overdue(|partition| self.fetcher.last_known_end(&self.names.reports, partition))
     }
 
     pub(super) fn set_paused(&self, partition: u32, paused: bool) -> Result<(), WorkerError> {
@@ -281,7 +285,8 @@ impl SourceConsumer {
         if unread.is_empty() {
             return Ok(());
         }
-        let (client, topic) = (self.fetcher.consumer(), &self.names.reports);
+        let client = self.fetcher.consumer();
+        let topic = &self.names.reports;
         let Ok(first) = offsets::ask(client, topic, &unread, Offset::Beginning, REQUEST_TIMEOUT)
         else {
             // Continue without the offsets: they are only needed to count deleted records correctly.
@@ -340,11 +345,16 @@ impl SourceConsumer {
         let positions = self.positions(tasks)?;
         let partitions: Vec<i32> = positions.iter().map(|(p, _)| kafka_partition(*p)).collect();
         let topic = &Arc::clone(&self.names).reports;
-        let ask = |which| {
-            let client = self.fetcher.consumer();
-            offsets::ask(client, topic, &partitions, which, REQUEST_TIMEOUT)
-        };
-        let (low, high) = match (ask(Offset::Beginning), ask(Offset::End)) {
+        let client = self.fetcher.consumer();
+        let low = offsets::ask(
+            client,
+            topic,
+            &partitions,
+            Offset::Beginning,
+            REQUEST_TIMEOUT,
+        );
+        let high = offsets::ask(client, topic, &partitions, Offset::End, REQUEST_TIMEOUT);
+        let (low, high) = match (low, high) {
             (Ok(low), Ok(high)) => (low, high),
             (Err(error), _) | (_, Err(error)) => {
                 let error = format!("{error:#}");

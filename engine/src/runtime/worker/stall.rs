@@ -74,7 +74,8 @@ impl PartitionStall {
                 (StallCause::OpenTransaction, open_transaction_limit)
             }
             Some(stable) if stable <= self.position.next => {
-                (self.suspected, self.confirmed) = (None, None);
+                self.suspected = None;
+                self.confirmed = None;
                 return;
             }
             _ => (StallCause::Unreadable, UNREADABLE_AFTER),
@@ -176,41 +177,18 @@ impl StallDetector {
         if partitions.is_empty() {
             return;
         }
-        let (client, topic) = (Arc::clone(&self.client), self.topic.clone());
-        let ask = move || {
-            let ask =
-                |which: &[i32]| offsets::ask(&client, &topic, which, Offset::End, REQUEST_TIMEOUT);
-            let all = ask(&partitions);
-            for (index, partition) in partitions.into_iter().enumerate() {
-                let stable = match &all {
-                    Ok(all) => Ok(all[index]),
-                    // One partition without a leader makes the whole request fail.
-                    Err(_) => ask(&[partition]).map(|one| one[0]),
-                };
-                let stable = stable.map_err(|error| format!("{error:#}"));
-                if sender.send((partition.unsigned_abs(), stable)).is_err() {
-                    return;
-                }
-            }
-        };
-        if let Err(error) = thread::Builder::new().name("standstill".into()).spawn(ask) {
+        let client = Arc::clone(&self.client);
+        let topic = self.topic.clone();
+        if let Err(error) = thread::Builder::new()
+            .name("standstill".into())
+            .spawn(move || send_stable_offsets(&client, &topic, &partitions, &sender))
+        {
             tracing::warn!(%error, "cannot start a thread that checks quiet partitions");
         }
     }
 
     fn describe(&self) -> Option<String> {
-        let with = |cause| {
-            let found = self
-                .partitions
-                .iter()
-                .filter(|(_, still)| still.confirmed == Some(cause));
-            match &found.map(|(partition, _)| partition).collect_vec()[..] {
-                [] => None,
-                [partition] => Some(format!("partition {partition}")),
-                several => Some(format!("partitions {}", several.iter().join(", "))),
-            }
-        };
-        if let Some(partitions) = with(StallCause::Unreadable) {
+        if let Some(partitions) = self.partitions_with(StallCause::Unreadable) {
             let error = self
                 .error
                 .as_ref()
@@ -224,8 +202,43 @@ impl StallDetector {
         Some(format!(
             "those on {} are held back by an open transaction until its producer commits or aborts it, or it times out; \
              `kafka-transactions.sh` can find and abort it",
-            with(StallCause::OpenTransaction)?
+            self.partitions_with(StallCause::OpenTransaction)?
         ))
+    }
+
+    /// Names the partitions that are stalled for this cause, as in "partitions 1, 4".
+    fn partitions_with(&self, cause: StallCause) -> Option<String> {
+        let found = self
+            .partitions
+            .iter()
+            .filter(|(_, still)| still.confirmed == Some(cause));
+        match &found.map(|(partition, _)| partition).collect_vec()[..] {
+            [] => None,
+            [partition] => Some(format!("partition {partition}")),
+            several => Some(format!("partitions {}", several.iter().join(", "))),
+        }
+    }
+}
+
+/// Asks the brokers for the last stable offset of each partition. Blocks.
+fn send_stable_offsets(
+    client: &kafka::Consumer,
+    topic: &str,
+    partitions: &[i32],
+    sender: &mpsc::Sender<Answer>,
+) {
+    let all = offsets::ask(client, topic, partitions, Offset::End, REQUEST_TIMEOUT);
+    for (index, partition) in partitions.iter().enumerate() {
+        let stable = match &all {
+            Ok(all) => Ok(all[index]),
+            // One partition without a leader makes the whole request fail.
+            Err(_) => offsets::ask(client, topic, &[*partition], Offset::End, REQUEST_TIMEOUT)
+                .map(|one| one[0]),
+        };
+        let stable = stable.map_err(|error| format!("{error:#}"));
+        if sender.send((partition.unsigned_abs(), stable)).is_err() {
+            return;
+        }
     }
 }
 
@@ -233,10 +246,8 @@ impl StallDetector {
 fn only_a_lasting_cause_makes_the_worker_not_ready() {
     /// A time in seconds, the next offset to read, the last stable offset, and the end. -1 means unknown.
     type Moment = (u64, [i64; 3]);
-    let (open, unreadable) = (
-        Some(StallCause::OpenTransaction),
-        Some(StallCause::Unreadable),
-    );
+    let open = Some(StallCause::OpenTransaction);
+    let unreadable = Some(StallCause::Unreadable);
     #[rustfmt::skip]
     let cases: [(&str, &[Moment], _); 11] = [
         ("all is read", &[(0, [5, 5, 5]), (300, [5, 5, 5])], None),
@@ -251,9 +262,8 @@ fn only_a_lasting_cause_makes_the_worker_not_ready() {
         ("no leader", &[(0, [5, -1, 5]), (12, [5, -1, 5])], unreadable),
         ("repaired", &[(0, [5, 9, -1]), (12, [5, 9, -1]), (13, [6, 9, 9])], None),
     ];
-    let (start, known) = (Instant::now(), |offset: i64| {
-        (offset >= 0).then_some(offset)
-    });
+    let start = Instant::now();
+    let known = |offset: i64| (offset >= 0).then_some(offset);
     for (case, moments, expected) in cases {
         let last = moments
             .iter()

@@ -90,7 +90,8 @@ pub(super) fn start_writer(
                 .key(Tick::KEY);
             let record = if Capability::TicksInHeaders.is_in(layout.load(Ordering::Relaxed)) {
                 let text = tick.to_json();
-                let (key, value) = (kafka::tick::HEADER, Some(&text));
+                let key = kafka::tick::HEADER;
+                let value = Some(&text);
                 record.headers(OwnedHeaders::new().insert(Header { key, value }))
             } else {
                 record.payload(&value[..])

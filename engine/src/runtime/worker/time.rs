@@ -165,13 +165,15 @@ impl PartitionTime {
 
     /// Forgets the progress that was not committed.
     pub(super) fn abandon(&mut self) {
-        (self.read_until_ms, self.closed_until_ms) = (None, None);
+        self.read_until_ms = None;
+        self.closed_until_ms = None;
         self.judge.rewind();
     }
 
     #[cold]
     fn set_back(task: &mut Task<impl Processor>, now_ms: i64) {
-        let (partition, time) = (task.partition, task.time_mut());
+        let partition = task.partition;
+        let time = task.time_mut();
         tracing::warn!(
             partition,
             ahead_s = (time.clock.now_ms - now_ms) / 1_000,
@@ -190,7 +192,8 @@ impl PartitionTime {
         has_ticks: bool,
         wall_ms: i64,
     ) -> Option<Tick> {
-        let (clock, timer_ms) = (&task.time().clock, self.by_instance(task.next_timer_ms()));
+        let clock = &task.time().clock;
+        let timer_ms = self.by_instance(task.next_timer_ms());
         let need = TickNeed {
             timer_ms,
             clock_ms: self.by_instance(clock.now_ms),
@@ -217,7 +220,8 @@ impl PartitionTime {
             issued_at_ms: wall_ms,
             repeats: need.tick(self.last_tick, wall_ms)?,
         };
-        (self.last_tick, task.wall.has_future_records) = (Some(tick), false);
+        self.last_tick = Some(tick);
+        task.wall.has_future_records = false;
         Some(tick)
     }
 }
@@ -235,10 +239,13 @@ impl Timekeeper {
         time: TimeSettings,
         settings: &WorkerSettings<impl Processor>,
     ) -> anyhow::Result<Self> {
-        let (topic, layout) = (settings.names.reports.clone(), Arc::clone(&settings.layout));
-        let start = |id| start_writer(&settings.kafka, topic, id, layout);
+        let topic = settings.names.reports.clone();
+        let layout = Arc::clone(&settings.layout);
         Ok(Self {
-            ticks: time.tick_schema_id.map(start).transpose()?,
+            ticks: time
+                .tick_schema_id
+                .map(|id| start_writer(&settings.kafka, topic, id, layout))
+                .transpose()?,
             checked: Instant::now(),
             complete: time.complete,
         })

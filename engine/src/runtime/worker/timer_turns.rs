@@ -12,7 +12,8 @@ use crate::runtime::task::{Task, processor::Processor};
 const TOO_LATE_MS: i64 = 10_000;
 /// An epoch has at least this many batches of timers, for all tasks together.
 const MIN_BATCHES: usize = 16;
-/// Far from Kafka, an epoch has one batch of timers for each such part of the time that a commit takes.
+/// If commits are slow, an epoch takes one batch of timers for each such span of a commit: 160 batches if a commit
+/// takes 480 ms.
 const TIME_PER_BATCH: Duration = Duration::from_millis(3);
 
 /// In a backlog, a task fires up to this many batches of timers after each batch of records.
@@ -47,15 +48,16 @@ impl TimerTurns {
         batches < all.div_ceil(tasks) || late_ms > TOO_LATE_MS
     }
 
-    /// Fires one batch of timers in each task whose turn it is. A worker that `is_behind` needs long epochs, so it is always
-    /// their turn.
+    /// Fires one batch of timers in each task whose turn it is. A worker that `is_behind` needs long epochs in any
+    /// case, so all its tasks may fire.
     pub(super) fn fire<P: Processor>(
         &self,
         tasks: &mut BTreeMap<u32, RunningTask<P>>,
         is_behind: bool,
         now_ms: i64,
     ) -> Result<FiredTimers, WorkerError> {
-        let (mut fired, count) = (FiredTimers::default(), tasks.len());
+        let mut fired = FiredTimers::default();
+        let count = tasks.len();
         for running in tasks.values_mut().filter(|running| running.is_started()) {
             running.task.set_wall_clock(now_ms);
             let late_ms = now_ms.saturating_sub(running.task.next_timer_ms());
@@ -70,8 +72,8 @@ impl TimerTurns {
     }
 }
 
-/// Lets timers keep up with the records of a backlog. Later, their objects would have to be loaded and written again. Stops when
-/// the epoch has grown by `bytes`.
+/// Lets timers keep up with the records of a backlog. If the timers fired later, their objects would have to be loaded
+/// and written again. Stops when the epoch has grown by `bytes`.
 pub(super) fn keep_up<'t, P: Processor>(
     tasks: impl Iterator<Item = &'t mut Task<P>>,
     mut bytes: u64,

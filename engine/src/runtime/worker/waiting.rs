@@ -35,14 +35,15 @@ impl WaitingRecord {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-        len(&self.key) + len(&self.value) + self.headers.bytes()
+        let key_bytes = self.key.as_ref().map_or(0, Vec::len);
+        let value_bytes = self.value.as_ref().map_or(0, Vec::len);
+        key_bytes + value_bytes + self.headers.bytes()
     }
 
     /// If a header names the schema, moves its id into the value, where everything else expects it. Returns `None` while
     /// the id is looked up, and an error if the registry has none.
     fn frame(&mut self, lookup: &SchemaLookup) -> Option<Result<(), String>> {
-        let (Some(schema), Some(datum)) = (self.headers.schema(), &mut self.value) else {
+        let Some((schema, datum)) = self.headers.schema().zip(self.value.as_mut()) else {
             return Some(Ok(()));
         };
         Some(lookup.id_of(schema)?.map(|id| {
@@ -58,8 +59,10 @@ impl<P: Processor> RunningTask<P> {
         self.task.abandon();
         self.waiting.clear();
         self.waiting_since = None;
-        (self.waits_for_schema, self.paused) = (false, false);
-        (self.read, self.markers) = (None, 0..0);
+        self.waits_for_schema = false;
+        self.paused = false;
+        self.read = None;
+        self.markers = 0..0;
         self.time.abandon();
         self.offset_due = Some(Instant::now() + super::running::REPEAT_OFFSET_AFTER);
     }
@@ -97,7 +100,8 @@ impl<P: Processor> RunningTask<P> {
         lookup: &mut SchemaLookup,
         now_ms: i64,
     ) -> Result<bool, Failure> {
-        // Parsing the headers is expensive, so a value with the same frame as the last one is taken at its word.
+        // Parsing the headers is expensive, so it is skipped for a value that begins with the same frame, and so the
+        // same schema id, as the last one.
         let frame = record.value.and_then(<[u8]>::first_chunk).copied();
         if self.waiting.is_empty()
             && self.is_started()
@@ -184,7 +188,8 @@ impl<P: Processor> RunningTask<P> {
             key: waiting.key.as_deref(),
             value: waiting.value.as_deref(),
         };
-        // The record keeps the time at which it was read. Otherwise, ever more timers could come before it.
+        // The record keeps the time at which it was read. With the present time, new timers would keep becoming due
+        // before it, and it could wait for ever.
         self.time.advance(
             &mut self.task,
             &record,
@@ -194,7 +199,8 @@ impl<P: Processor> RunningTask<P> {
         );
         let record = TaskRecord::new(&record, &waiting.headers);
         if let Err(why) = framed {
-            (self.task).refuse(&record, Rejected::new(Reason::UnknownSchema, why))?;
+            self.task
+                .refuse(&record, Rejected::new(Reason::UnknownSchema, why))?;
             return Ok(true);
         }
         let wait = self.task.offer(&record, lookup)?;

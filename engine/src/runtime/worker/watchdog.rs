@@ -99,23 +99,30 @@ pub fn spawn(
     ended: mpsc::Receiver<()>,
     on_stuck: impl FnOnce(String) + Send + 'static,
 ) -> io::Result<()> {
-    let watch = move || {
-        let mut watchdog = Watchdog::default();
-        watchdog.watch(name.into(), pulse);
-        let mut checked = Instant::now();
-        let timeout = Err(mpsc::RecvTimeoutError::Timeout);
-        while ended.recv_timeout(CHECK_INTERVAL.min(limit)) == timeout {
-            let passed = checked.elapsed();
-            checked = Instant::now();
-            if watchdog.look(passed, limit).is_some() {
-                return on_stuck(stuck(name, limit));
-            }
-        }
-    };
     thread::Builder::new()
         .name("watchdog".into())
-        .spawn(watch)?;
+        .spawn(move || watch_until_ended(name, pulse, limit, &ended, on_stuck))?;
     Ok(())
+}
+
+fn watch_until_ended(
+    name: &'static str,
+    pulse: Pulse,
+    limit: Duration,
+    ended: &mpsc::Receiver<()>,
+    on_stuck: impl FnOnce(String),
+) {
+    let mut watchdog = Watchdog::default();
+    watchdog.watch(name.into(), pulse);
+    let mut checked = Instant::now();
+    let timeout = Err(mpsc::RecvTimeoutError::Timeout);
+    while ended.recv_timeout(CHECK_INTERVAL.min(limit)) == timeout {
+        let passed = checked.elapsed();
+        checked = Instant::now();
+        if watchdog.look(passed, limit).is_some() {
+            return on_stuck(stuck(name, limit));
+        }
+    }
 }
 
 /// The reason to give when a thread is stuck.
@@ -132,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_thread_without_heartbeat_is_stuck() {
-        let (alive, stuck) = (Pulse::default(), Pulse::default());
+        let alive = Pulse::default();
+        let stuck = Pulse::default();
         let mut watchdog = Watchdog::default();
         watchdog.watch("alive".into(), alive.clone());
         watchdog.watch("stuck".into(), stuck.clone());

@@ -1,7 +1,8 @@
 //! Rows that are in RocksDB, and stay in memory while there is room.
 //!
-//! The cache takes over the memory of a flushed memtable, and frees it a chunk at a time. It mostly evicts its newest chunk.
-//! When agents report in turn, those rows are needed last. With skewed keys, they are those that are rarely used.
+//! The cache takes over the memory of a flushed memtable, and frees it a chunk at a time. It mostly evicts its newest
+//! chunk: if agents report about their objects in turn, the newest rows are needed last. If a few keys get most
+//! reports, the newest chunk has the rarely used ones.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +70,8 @@ impl RowCache {
                 self.by_key.insert(*hash, *at);
             }
             self.records.bytes += chunk.capacity() + size_of_val(&content.rows[..]);
-            (self.records.chunks[place], self.contents[place]) = (chunk, content);
+            self.records.chunks[place] = chunk;
+            self.contents[place] = content;
         }
     }
 

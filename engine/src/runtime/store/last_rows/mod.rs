@@ -57,8 +57,11 @@ impl LastRows {
         let hash = hash_of_row(key);
         match self.find(hash, key) {
             None => self.add(hash, key, value),
-            Some(at) if self.records.replace(at, value) => {}
             Some(at) => {
+                let has_fitted = self.records.replace(at, value);
+                if has_fitted {
+                    return;
+                }
                 let row = self.records.row(at);
                 let now = self.records.add(row, key, value);
                 self.records.remove(at);
@@ -86,8 +89,9 @@ impl LastRows {
     }
 
     fn find(&self, hash: Hash, key: &[u8]) -> Option<At> {
-        let is_key = |at: u32| self.records.key(At(at)) == key;
-        self.by_key.find(hash, is_key).map(At)
+        self.by_key
+            .find(hash, |at| self.records.key(At(at)) == key)
+            .map(At)
     }
 
     pub(crate) fn hashes(&self) -> impl Iterator<Item = Hash> {
@@ -127,8 +131,7 @@ impl LastRows {
         let heads = indexes.map(|index| (head(&self.get(index).0[self.common..]), index));
         let mut heads: Vec<_> = heads.collect();
         heads.sort_unstable_by(|(a, x), (b, y)| {
-            let keys = || self.get(*x).0.cmp(self.get(*y).0);
-            a.cmp(b).then_with(keys)
+            a.cmp(b).then_with(|| self.get(*x).0.cmp(self.get(*y).0))
         });
         heads.into_iter().map(|(_, index)| index).collect()
     }
@@ -191,21 +194,24 @@ impl Head {
     }
 
     fn read(bytes: &[u8]) -> Self {
-        let number = |index: usize| {
-            let bytes = bytes[index * 4..].first_chunk();
-            u32::from_le_bytes(*bytes.expect("a record has a header"))
-        };
         Self {
-            row: number(0),
-            key_len: number(1),
-            value_len: number(2),
-            size: number(3),
+            row: header_field(bytes, 0),
+            key_len: header_field(bytes, 1),
+            value_len: header_field(bytes, 2),
+            size: header_field(bytes, 3),
         }
     }
 
     fn value_at(&self) -> usize {
         Self::BYTES + self.key_len as usize
     }
+}
+
+/// The number at `index` in a record's header.
+#[inline]
+fn header_field(bytes: &[u8], index: usize) -> u32 {
+    let bytes = bytes[index * 4..].first_chunk();
+    u32::from_le_bytes(*bytes.expect("a record has a header"))
 }
 
 impl Records {
@@ -293,8 +299,11 @@ impl Records {
     }
 
     fn append(&mut self, parts: [&[u8]; 3], size: usize) -> At {
-        let fits = |chunk: &Vec<u8>| chunk.len() < CHUNK && chunk.capacity() - chunk.len() >= size;
-        if !self.chunks.get(self.filling).is_some_and(fits) {
+        if !self
+            .chunks
+            .get(self.filling)
+            .is_some_and(|chunk| chunk.len() < CHUNK && chunk.capacity() - chunk.len() >= size)
+        {
             self.fill_next(size);
         }
         let chunk = &mut self.chunks[self.filling];

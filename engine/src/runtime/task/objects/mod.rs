@@ -100,7 +100,8 @@ pub struct Objects<V> {
     bytes: usize,
     /// Estimated size of the rows of all entries used in this epoch, in bytes.
     touched_bytes: usize,
-    /// The bits of all estimates of rows since the last call of [`Self::oversized`]: at least the largest one.
+    /// The bitwise OR of all estimated row sizes since the last call of [`Self::oversized`]. It is a cheap upper bound
+    /// for the largest of them.
     largest_bytes: usize,
     /// Memory of the entries loaded in this epoch, in bytes. They are not evicted before the epoch is closed.
     admitted_bytes: usize,
@@ -172,9 +173,13 @@ impl<V: Value> Objects<V> {
     pub(crate) fn discard_if_unreadable(&mut self, key: &[u8]) -> Result<(), StoreError> {
         if let Err(StoreError::Corrupt { .. }) = self.entry(key) {
             let row = row_key(key);
-            let digest = (self.store.get(&row)?).map(|value| digest::of_row(&row, &value));
+            let digest = self
+                .store
+                .get(&row)?
+                .map(|value| digest::of_row(&row, &value));
             let slot = self.insert(hash(key), row, None);
-            (self.entries[slot].digest, self.entries[slot].dirty) = (digest, true);
+            self.entries[slot].digest = digest;
+            self.entries[slot].dirty = true;
         }
         self.entry(key).map(drop)
     }
@@ -218,7 +223,7 @@ impl<V: Value> Objects<V> {
     }
 
     /// Loads an object from the store, and returns the position of its new entry in the cache.
-    // Without the attribute, this is part of `entry`, which then takes longer for cached objects.
+    // If this were inlined into `entry`, that function would be slower for cached objects.
     #[inline(never)]
     fn admit(&mut self, hash: Hash, key: &[u8]) -> Result<u32, StoreError> {
         let row = row_key(key);
@@ -254,13 +259,13 @@ impl<V: Value> Objects<V> {
         keys: impl Iterator<Item = &'k [u8]>,
     ) -> Result<(), StoreError> {
         // The store is out of date for objects that were evicted with the epoch that is being committed.
-        let is_missing = |(hash, _): &(Hash, _)| {
+        let missing = keys.map(|key| (hash(key), key)).filter(|(hash, _)| {
             self.slots.prefetch(*hash).is_none()
                 && !(self.staged.is_some() && self.evicted.may_have(*hash))
-        };
-        let missing = keys.map(|key| (hash(key), key)).filter(is_missing);
+        });
         let rows = Vec::from_iter(missing.map(|(hash, key)| (hash, row_key(key))));
-        let (store, limit) = (Arc::clone(&self.store), self.admitted_bytes + PRELOAD_BYTES);
+        let store = Arc::clone(&self.store);
+        let limit = self.admitted_bytes + PRELOAD_BYTES;
         let rows = rows.iter().map(|(hash, row)| (*hash, &row[..]));
         store.objects(rows, |hash, row, bytes| {
             // A key can be repeated. A damaged row is reported when its object is used.
@@ -300,13 +305,20 @@ impl<V: Value> Objects<V> {
 
     /// Loads a value, and the part of the digest that comes from its row. `hash` is the hash of the key.
     fn load(&self, hash: Hash, row: &[u8]) -> Result<Option<(V, u64)>, StoreError> {
-        let decode = |bytes: &[u8]| decode(row, bytes).map_err(|e| self.store.corrupt(row, e));
         let staged = self.staged.as_ref().filter(|_| self.evicted.may_have(hash));
         if let Some(staged) = staged.and_then(|epoch| epoch.row(row)) {
-            return staged.map(decode).transpose();
+            return staged.map(|bytes| self.decode_row(row, bytes)).transpose();
         }
         let stored = self.store.object(hash, row)?;
-        stored.as_deref().map(decode).transpose()
+        stored
+            .as_deref()
+            .map(|bytes| self.decode_row(row, bytes))
+            .transpose()
+    }
+
+    #[inline]
+    fn decode_row(&self, row: &[u8], bytes: &[u8]) -> Result<(V, u64), StoreError> {
+        decode(row, bytes).map_err(|e| self.store.corrupt(row, e))
     }
 
     /// Closes the epoch: appends the changed rows to `rows`, sorted by key, and updates `digest`. Returns the objects
@@ -332,7 +344,8 @@ impl<V: Value> Objects<V> {
         self.reservation.set_busy(!self.touched.is_empty());
         self.has_admitted = self.admitted_bytes > 0;
         self.touched.clear();
-        (self.touched_bytes, self.admitted_bytes) = (0, 0);
+        self.touched_bytes = 0;
+        self.admitted_bytes = 0;
         self.last = None;
         self.reservation.set(self.bytes);
         self.evicted = KeyFilter::default();
@@ -426,7 +439,8 @@ impl<V: Value> Objects<V> {
         self.sampled = 0;
         self.evicted = KeyFilter::default();
         self.touched.clear();
-        (self.touched_bytes, self.admitted_bytes) = (0, 0);
+        self.touched_bytes = 0;
+        self.admitted_bytes = 0;
         self.last = None;
         self.bytes = 0;
         self.reservation.set(0);

@@ -1,7 +1,8 @@
 //! Finds out whether decoded objects are worth their memory.
 //!
-//! A row takes half as much. So a cache that rarely hits keeps only a sample of the keys, and the store caches rows in the rest of its
-//! memory. The sample has its part of the memory, and so goes on showing how often the whole cache would hit.
+//! An encoded row takes half the memory of a decoded object. So a cache with a low hit rate keeps only a sample of the
+//! keys, and leaves the rest of its memory to the store, which caches rows. The sample keeps its proportional share of
+//! the memory, so its hit rate still shows what the whole cache would achieve.
 
 use crate::runtime::store::hash_index::Hash;
 

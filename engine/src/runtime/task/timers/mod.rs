@@ -175,9 +175,10 @@ impl Timers {
         self.has_searched = true;
         self.searched_until_ms = now_ms.saturating_add(READ_AHEAD_MS);
         self.changes.sort_until(self.searched_until_ms);
-        let found;
-        (found, self.position) = self.search(self.searched_until_ms)?;
-        // The search has begun before the timers that are left, and a later one finds them again.
+        let (found, position) = self.search(self.searched_until_ms)?;
+        self.position = position;
+        // Replacing the upcoming timers loses none: the search began before all of them, so this search or a later one
+        // finds them again.
         self.upcoming = BTreeSet::from_iter(found);
         Ok(())
     }
@@ -223,16 +224,10 @@ impl Timers {
         let known = changes.merge_join_by(staged, |(a, _), (b, _)| a.cmp(b));
         let known = known.map(|either| either.reduce(|newer, _| newer));
         let mut known = known.peekable();
-        let (mut due, mut next) = (Vec::new(), (self.changes.unsorted_ms(), Vec::new()));
-        // Returns `false` when `due` is complete.
-        let mut take = |(due_ms, key): (i64, &[u8]), armed: bool| {
-            let goes_on = due_ms <= until_ms && due.len() < READ_AHEAD_TIMERS;
-            if !goes_on && due_ms < next.0 {
-                next = (due_ms, key.to_vec());
-            } else if goes_on && armed {
-                due.push((due_ms, key.to_vec()));
-            }
-            goes_on
+        let mut found = TimerSearch {
+            until_ms,
+            due: Vec::new(),
+            next: (self.changes.unsorted_ms(), Vec::new()),
         };
         let mut goes_on = true;
         self.store.scan(&from, |row, _| {
@@ -240,15 +235,15 @@ impl Timers {
                 return true;
             };
             let mut before = known.peeking_take_while(|(timer, _)| *timer < stored);
-            goes_on = before.all(|(timer, armed)| take(timer, armed));
+            goes_on = before.all(|(timer, armed)| found.add(timer, armed));
             let same = known.next_if(|(timer, _)| *timer == stored);
-            goes_on = goes_on && take(stored, same.is_none_or(|(_, armed)| armed));
+            goes_on = goes_on && found.add(stored, same.is_none_or(|(_, armed)| armed));
             goes_on
         })?;
         if goes_on {
-            known.all(|(timer, armed)| take(timer, armed));
+            known.all(|(timer, armed)| found.add(timer, armed));
         }
-        Ok((due, next))
+        Ok((found.due, found.next))
     }
 
     /// Returns the changed index rows of the epoch, sorted.
@@ -289,6 +284,27 @@ pub(crate) fn row_key(due_ms: i64, key: &[u8]) -> RowKey {
 pub(crate) fn parse(row: &[u8]) -> Option<(i64, &[u8])> {
     let (due, key) = row.get(1..)?.split_first_chunk::<8>()?;
     Some((i64::from_be_bytes(*due), key))
+}
+
+/// Collects the timers that are due by `until_ms`, in their order.
+struct TimerSearch {
+    until_ms: i64,
+    due: Vec<Timer>,
+    /// Where the next search begins.
+    next: Timer,
+}
+
+impl TimerSearch {
+    /// Adds the next timer, unless it was cancelled. Returns `false` when the search is complete.
+    fn add(&mut self, (due_ms, key): (i64, &[u8]), is_armed: bool) -> bool {
+        let goes_on = due_ms <= self.until_ms && self.due.len() < READ_AHEAD_TIMERS;
+        if !goes_on && due_ms < self.next.0 {
+            self.next = (due_ms, key.to_vec());
+        } else if goes_on && is_armed {
+            self.due.push((due_ms, key.to_vec()));
+        }
+        goes_on
+    }
 }
 
 #[cfg(test)]

@@ -25,7 +25,8 @@ impl<'k> KeyRange<'k> {
     /// The key of the range's timer: `MARK`, `until_ms`, the length of `first` (both big-endian), `first`, `last`.
     pub(crate) fn key(self) -> Vec<u8> {
         let len = u32::try_from(self.first.len()).expect("no key is so long");
-        let (until, len) = (self.until_ms.to_be_bytes(), len.to_be_bytes());
+        let until = self.until_ms.to_be_bytes();
+        let len = len.to_be_bytes();
         [&[MARK], &until[..], &len, self.first, self.last].concat()
     }
 

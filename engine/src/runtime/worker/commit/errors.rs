@@ -97,7 +97,9 @@ impl RefusedEpochs {
             let count = self.0.get(&partition).map_or(0, |(count, _)| *count);
             self.0.insert(partition, (count + 1, progress));
         }
-        (self.0.values().any(|(count, _)| *count >= MAX_REFUSED))
+        self.0
+            .values()
+            .any(|(count, _)| *count >= MAX_REFUSED)
             .then(|| format!("the brokers refused an epoch {MAX_REFUSED} times in a row: {reason}"))
     }
 

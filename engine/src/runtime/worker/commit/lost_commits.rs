@@ -205,7 +205,8 @@ impl Committer {
     /// The offsets of the last committed changelog rows and of the last committed outputs, by partition.
     fn previous_commit(&self, epoch: &Epoch) -> Result<(Offsets, Offsets), String> {
         let _access = self.lock_stores()?;
-        let (mut rows, mut outputs) = (Offsets::new(), Offsets::new());
+        let mut rows = Offsets::new();
+        let mut outputs = Offsets::new();
         for task in &epoch.tasks {
             let partition = kafka_partition(task.partition);
             if let Some(offset) = self.settings.last_outputs.aborted(task.partition) {
@@ -287,10 +288,9 @@ impl Committer {
     ) -> Result<i64, (ErrorAction, String)> {
         self.producer.forget_deliveries();
         self.call("begin", false, |producer, _| producer.begin_transaction())?;
-        let goes_on = || goes_on(&self.settings);
         let states = self.topics.states;
         self.producer
-            .produce(states, Some(partition), outputs, goes_on)
+            .produce(states, Some(partition), outputs, || goes_on(&self.settings))
             .map_err(|e| (ErrorAction::Close, e.to_string()))?;
         self.deliver()?;
         self.call("commit", true, |producer, _| {
@@ -340,24 +340,16 @@ fn search(
         .set("enable.partition.eof", "true")
         .set("fetch.wait.max.ms", "20")
         .set("auto.offset.reset", "error");
-    let failed = |error: KafkaError| format!("cannot read {topic}: {error}");
-    let consumer: kafka::Consumer = kafka::create(&config).map_err(failed)?;
+    let consumer: kafka::Consumer =
+        kafka::create(&config).map_err(|error| cannot_read(topic, &error))?;
     let partitions: Vec<i32> = offsets.keys().copied().collect();
-    let ask = |which| {
-        pulse.beat();
-        offsets::ask(&consumer, topic, &partitions, which, CALL_TIMEOUT)
-    };
-    // Far from Kafka, a new consumer needs the time of several calls to connect.
-    let again = |_| ask(Offset::End);
-    let stable = ask(Offset::End).or_else(again).or_else(again);
-    let first = ask(Offset::Beginning);
-    let unknown = |error| format!("cannot look up the offsets of {topic}: {error:#}");
-    let bounds = first.map_err(unknown)?.into_iter();
-    let bounds = bounds.zip(stable.map_err(unknown)?);
+    let bounds = readable_offsets(&consumer, topic, &partitions, pulse)
+        .map_err(|error| format!("cannot look up the offsets of {topic}: {error:#}"))?;
     let mut from = TopicPartitionList::new();
     let mut left = Offsets::new();
     for ((partition, offset), (first, stable)) in offsets.iter().zip(bounds) {
-        let (partition, offset) = (*partition, *offset);
+        let partition = *partition;
+        let offset = *offset;
         if offset < first {
             continue;
         }
@@ -369,9 +361,11 @@ fn search(
         }
         left.insert(partition, offset);
         from.add_partition_offset(topic, partition, Offset::Offset(offset))
-            .map_err(failed)?;
+            .map_err(|error| cannot_read(topic, &error))?;
     }
-    consumer.assign(&from).map_err(failed)?;
+    consumer
+        .assign(&from)
+        .map_err(|error| cannot_read(topic, &error))?;
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let mut last_error = "none".to_owned();
     while !left.is_empty() {
@@ -391,10 +385,36 @@ fn search(
                 }
             }
             Some(Err(error @ KafkaError::MessageConsumption(_))) => last_error = error.to_string(),
-            Some(Err(error)) => return Err(failed(error)),
+            Some(Err(error)) => return Err(cannot_read(topic, &error)),
         }
     }
     Ok(found)
+}
+
+/// The first offset and the last stable offset of each partition.
+fn readable_offsets(
+    consumer: &kafka::Consumer,
+    topic: &str,
+    partitions: &[i32],
+    pulse: &Pulse,
+) -> anyhow::Result<Vec<(i64, i64)>> {
+    // Far from Kafka, a new consumer needs the time of several calls to connect.
+    let mut attempts = 0;
+    let stable = loop {
+        pulse.beat();
+        let answer = offsets::ask(consumer, topic, partitions, Offset::End, CALL_TIMEOUT);
+        attempts += 1;
+        if answer.is_ok() || attempts == 3 {
+            break answer;
+        }
+    };
+    pulse.beat();
+    let first = offsets::ask(consumer, topic, partitions, Offset::Beginning, CALL_TIMEOUT)?;
+    Ok(first.into_iter().zip(stable?).collect())
+}
+
+fn cannot_read(topic: &str, error: &KafkaError) -> String {
+    format!("cannot read {topic}: {error}")
 }
 
 #[cfg(test)]

@@ -244,8 +244,10 @@ impl Committer {
         requests: &mpsc::Receiver<CommitRequest>,
         outcomes: &mpsc::Sender<CommitOutcome>,
     ) {
-        let next = |timeout| Ok((requests.recv_timeout(timeout)?, CommitOptions::default()));
-        self.serve(next, outcomes);
+        self.serve(
+            |timeout| Ok((requests.recv_timeout(timeout)?, CommitOptions::default())),
+            outcomes,
+        );
     }
 
     /// Like [`Self::run`], for requests with options. `next` waits for one.
@@ -291,6 +293,7 @@ impl Committer {
         }
     }
 
+    /// Commits an epoch and writes its rows to the stores, or aborts it.
     fn commit(&mut self, epoch: &Epoch) -> CommitOutcome {
         let started = Instant::now();
         let mut result = self.transaction(epoch);
@@ -300,7 +303,9 @@ impl Committer {
                 Err(error) => Err((ErrorAction::Close, format!("{error:#}"))),
             };
         }
-        let tasks = (epoch.tasks.iter())
+        let tasks = epoch
+            .tasks
+            .iter()
             .map(|task| (task.partition, (task.next_offset, task.outputs.len())));
         let outcome = match result {
             Ok(()) => {
@@ -351,7 +356,9 @@ impl Committer {
         tracing::info!("a worker's transactional id expired; starting a new producer");
         // A committer that was given up must not fence its successor.
         drop(self.lock_stores().map_err(anyhow::Error::msg)?);
-        (self.producer, self.topics) = producer(&self.config, &self.settings)?;
+        let (producer, topics) = producer(&self.config, &self.settings)?;
+        self.producer = producer;
+        self.topics = topics;
         self.initialise(&self.settings.pulse)?;
         let (sender, answer) = mpsc::channel();
         (self.settings.renewed)(sender);
@@ -366,40 +373,64 @@ impl Committer {
         }
     }
 
+    /// Writes an epoch to Kafka in one transaction: changelog rows, outputs and source offsets, all or nothing.
     fn transaction(&mut self, epoch: &Epoch) -> Result<(), (ErrorAction, String)> {
         self.producer.forget_deliveries();
         self.call("begin", false, |producer, _| producer.begin_transaction())?;
+        let offsets = self.group_offsets(epoch)?;
+        self.send_all(epoch, &offsets)?;
+        self.keep_outputs(epoch)
+            .map_err(|reason| (ErrorAction::Close, reason))?;
+        // Until the rows are in the stores, readers that must not miss this commit wait.
+        self.settings.signal.begin();
+        self.call("commit", true, |producer, _| {
+            producer.commit_transaction(CALL_TIMEOUT)
+        })
+    }
+
+    /// The offsets for the consumer group. They are for tools that show the lag: a task resumes at the offset in its rows.
+    fn group_offsets(&self, epoch: &Epoch) -> Result<TopicPartitionList, (ErrorAction, String)> {
         let mut offsets = TopicPartitionList::new();
-        for task in &epoch.tasks {
-            if let Some(offset) = task.next_offset.filter(|_| !self.options.skips_offsets) {
-                let offset = *self
-                    .options
-                    .group_offsets
-                    .get(&task.partition)
-                    .unwrap_or(&offset);
-                let added = offsets.add_partition_offset(
-                    &self.settings.names.reports,
-                    kafka_partition(task.partition),
-                    Offset::Offset(offset),
-                );
-                added.map_err(|e| (ErrorAction::Abort, e.to_string()))?;
-            }
+        if self.options.skips_offsets {
+            return Ok(offsets);
         }
+        for task in &epoch.tasks {
+            let Some(next_offset) = task.next_offset else {
+                continue;
+            };
+            let after_markers = self.options.group_offsets.get(&task.partition);
+            let added = offsets.add_partition_offset(
+                &self.settings.names.reports,
+                kafka_partition(task.partition),
+                Offset::Offset(after_markers.copied().unwrap_or(next_offset)),
+            );
+            added.map_err(|e| (ErrorAction::Abort, e.to_string()))?;
+        }
+        Ok(offsets)
+    }
+
+    /// Sends the offsets, and the rows and outputs of the epoch. Returns when the brokers have all of them.
+    fn send_all(
+        &mut self,
+        epoch: &Epoch,
+        offsets: &TopicPartitionList,
+    ) -> Result<(), (ErrorAction, String)> {
         let round_bytes = if self.options.has_large_rounds {
             rounds::ROUND_BYTES
         } else {
             rounds::round_bytes(self.round_trip)
         };
         let mut rounds = Rounds::of(epoch, round_bytes);
-        // Near brokers get the offsets before the records. They refuse both until the markers of the previous transaction are
-        // written, but librdkafka retries offsets after 2 ms, and records only after 20 ms.
+        // Brokers refuse offsets and records until the previous transaction has ended on all partitions. librdkafka
+        // retries offsets after 2 ms, but records only after 20 ms. So the offsets go first, unless the brokers are so
+        // distant that the extra round trip would cost more.
         let is_distant = (DISTANT..Duration::MAX).contains(&self.round_trip);
         let mut has_more =
             !is_distant || rounds.send(&mut self.producer, self.topics, &self.settings)?;
         if offsets.count() > 0 {
             let started = Instant::now();
             self.call("send offsets", false, |producer, group| {
-                producer.send_offsets_to_transaction(&offsets, group, CALL_TIMEOUT)
+                producer.send_offsets_to_transaction(offsets, group, CALL_TIMEOUT)
             })?;
             self.round_trip = self.round_trip.min(started.elapsed());
         }
@@ -408,12 +439,7 @@ impl Committer {
             has_more = rounds.send(&mut self.producer, self.topics, &self.settings)?;
             self.deliver()?;
         }
-        self.keep_outputs(epoch)
-            .map_err(|reason| (ErrorAction::Close, reason))?;
-        self.settings.signal.begin();
-        self.call("commit", true, |producer, _| {
-            producer.commit_transaction(CALL_TIMEOUT)
-        })
+        Ok(())
     }
 
     /// Locks the access to the stores. Fails if it was revoked, because another committer may have taken over.
@@ -520,7 +546,7 @@ impl Committer {
             Ok(access) => access,
             Err(reason) => return CommitOutcome::Lost(reason),
         };
-        // A flush takes longer than a commit, so waiting requests come first, as far as memory allows.
+        // A flush takes longer than a commit. So if memory allows, flush only after the waiting readers were released.
         let mut unflushed = Vec::new();
         for task in &epoch.tasks {
             self.settings.last_outputs.committed(task.partition);
@@ -569,7 +595,8 @@ impl Committer {
 
     /// The topic of the first record that was not delivered.
     fn failed_topic(&self) -> &str {
-        let (topics, names) = (&self.topics, &self.settings.names);
+        let topics = &self.topics;
+        let names = &self.settings.names;
         let all = [
             (topics.changelog, names.changelog.as_str()),
             (topics.states, &names.states),

@@ -1,4 +1,5 @@
-//! Where the committers have written to the output topic. Offsets that are given out twice show that it has lost its end.
+//! Where the committers have written to the output topic. If the brokers assign an offset a second time, the topic has
+//! lost its last records.
 
 use std::collections::BTreeMap;
 

@@ -26,9 +26,9 @@ const SMALL_ROUND_BYTES: usize = 100_000;
 /// The size of a round for each millisecond of a round trip.
 const BYTES_PER_MS: usize = 20_000;
 
-/// The size of a round for each partition, if a call to the brokers takes `round_trip`. Near brokers get small requests. If a
-/// request exceeds a user's quota, the brokers delay all of the user's connections until it is paid for. That includes the
-/// heartbeats, which reads depend on.
+/// The size of a round for each partition, if a call to the brokers takes `round_trip`. With a short round trip,
+/// requests are small: if a request exceeds a user's quota, the brokers throttle all of that user's connections. That
+/// includes the heartbeats, which reads depend on.
 pub(super) fn round_bytes(round_trip: Duration) -> usize {
     let ms = usize::try_from(round_trip.as_millis()).unwrap_or(usize::MAX);
     ms.saturating_mul(BYTES_PER_MS)
@@ -92,8 +92,9 @@ impl Sent<'_> {
         let until = rows.up_to(self.rows, self.round_bytes);
         let range = std::mem::replace(&mut self.rows, until)..until;
         let partition = Some(kafka_partition(self.task.partition));
-        let goes_on = || goes_on(settings);
-        producer.produce_held(topics.changelog, partition, rows, range, goes_on)
+        producer.produce_held(topics.changelog, partition, rows, range, || {
+            goes_on(settings)
+        })
     }
 
     fn send_outputs(
@@ -117,16 +118,20 @@ impl Sent<'_> {
                 Destination::Source { partition } => (topics.reports, Some(partition)),
             };
             let partition = partition.map(kafka_partition);
-            let goes_on = || goes_on(settings);
             let mut from = range.start;
             for (index, headers) in outputs.headers(range.clone()) {
-                producer.produce_held(topic, partition, outputs, from..index, goes_on)?;
+                producer
+                    .produce_held(topic, partition, outputs, from..index, || goes_on(settings))?;
                 from = index + 1;
                 for record in outputs.messages(index..from) {
-                    producer.produce_with_headers((topic, partition), record, headers, goes_on)?;
+                    producer.produce_with_headers((topic, partition), record, headers, || {
+                        goes_on(settings)
+                    })?;
                 }
             }
-            producer.produce_held(topic, partition, outputs, from..range.end, goes_on)?;
+            producer.produce_held(topic, partition, outputs, from..range.end, || {
+                goes_on(settings)
+            })?;
         }
         Ok(())
     }
@@ -162,7 +167,8 @@ mod tests {
             (&[third, third, third, third], 3),
             (&[1, 2 * ROUND_BYTES], 1),
         ] {
-            let (mut rows, mut outputs) = (Rows::default(), Outputs::default());
+            let mut rows = Rows::default();
+            let mut outputs = Outputs::default();
             for bytes in sizes {
                 let value = vec![0; *bytes];
                 rows.push(b"", Some(&value));

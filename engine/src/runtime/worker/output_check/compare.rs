@@ -51,17 +51,25 @@ pub(super) fn tail(
     offsets: Range<i64>,
     expected: Option<u64>,
 ) -> Result<Finding> {
-    let (mut hashes, end) = (Vec::new(), offsets.end);
+    let mut hashes = Vec::new();
+    let end = offsets.end;
     for window in WINDOWS {
         let start = offsets.start.max(end - window);
         hashes = Vec::from_iter((start == offsets.start).then_some(NO_OUTPUT));
         log.read(start..end, &mut |_, key, value| {
             hashes.push(Bookmark::hash(Some(key), value));
         })?;
-        let is_expected = |hash: &u64| expected.is_none_or(|expected| expected == *hash);
-        if let Some(last) = hashes.last().copied().filter(is_expected) {
+        if let Some(last) = hashes
+            .last()
+            .copied()
+            .filter(|last| expected.is_none_or(|hash| hash == *last))
+        {
             return Ok(Finding::Agrees { end, last });
-        } else if start == offsets.start || hashes.iter().any(is_expected) {
+        } else if start == offsets.start
+            || hashes
+                .iter()
+                .any(|one| expected.is_none_or(|hash| hash == *one))
+        {
             break;
         }
     }
@@ -74,7 +82,8 @@ pub(super) fn all(
     store: &Weak<Store>,
     fingerprints: Fingerprints,
 ) -> Result<Finding> {
-    let (offsets, mut last) = (log.offsets()?, NO_OUTPUT);
+    let offsets = log.offsets()?;
+    let mut last = NO_OUTPUT;
     // By the hash of the key: the fingerprint and the offset.
     let mut published = HashMap::new();
     log.read(offsets.clone(), &mut |offset, key, value| {
@@ -87,36 +96,32 @@ pub(super) fn all(
         }
     })?;
     // By the hash of the key: the offset of the published record, and the difference.
-    let (mut suspects, mut is_complete) = (HashMap::new(), true);
-    let mut suspect = |hash, offset: Option<i64>, key: &[u8], stored| {
-        is_complete &= suspects.len() < MAX_DIFFERENCES;
-        if is_complete {
-            let (key, published) = (key.to_vec(), None);
-            suspects.insert(
-                hash,
-                (
-                    offset,
-                    Difference {
-                        key,
-                        stored,
-                        published,
-                    },
-                ),
-            );
-        }
-    };
+    let mut suspects = HashMap::new();
+    let mut is_complete = true;
     scan(store, |key, row| {
-        let (hash, stored) = (xxh3_64(key), (fingerprints.of_row)(row));
+        let hash = xxh3_64(key);
+        let stored = (fingerprints.of_row)(row);
         let (own, offset) = published.remove(&hash).unzip();
         if own != stored {
-            suspect(hash, offset, key, stored);
+            let found = Difference {
+                key: key.to_vec(),
+                stored,
+                published: None,
+            };
+            is_complete &= add_suspect(&mut suspects, hash, offset, found);
         }
     })?;
     for (hash, (_, offset)) in published {
-        suspect(hash, Some(offset), &[], None);
+        let found = Difference {
+            key: Vec::new(),
+            stored: None,
+            published: None,
+        };
+        is_complete &= add_suspect(&mut suspects, hash, Some(offset), found);
     }
     let first = suspects.values().filter_map(|(offset, _)| *offset).min();
-    let (rest, mut bytes) = (first.unwrap_or(offsets.end)..log.offsets()?.end, 0);
+    let rest = first.unwrap_or(offsets.end)..log.offsets()?.end;
+    let mut bytes = 0;
     log.read(
         rest,
         &mut |at, key, value| match suspects.get_mut(&xxh3_64(key)) {
@@ -124,8 +129,9 @@ pub(super) fn all(
             Some(_) if at >= offsets.end => _ = suspects.remove(&xxh3_64(key)),
             Some((offset, found)) if *offset == Some(at) && bytes < MAX_DIFFERENCE_BYTES => {
                 bytes += value.map_or(0, <[u8]>::len);
-                (*offset, found.key, found.published) =
-                    (None, key.to_vec(), value.map(<[u8]>::to_vec));
+                *offset = None;
+                found.key = key.to_vec();
+                found.published = value.map(<[u8]>::to_vec);
             }
             _ => {}
         },
@@ -146,7 +152,8 @@ pub(super) fn all(
 fn scan(store: &Weak<Store>, mut visit: impl FnMut(&[u8], &[u8])) -> Result<()> {
     let mut next = Some(vec![OBJECT]);
     while let Some(from) = next.take() {
-        let (store, mut rows) = (store.upgrade().context("the partition has moved")?, 0);
+        let store = store.upgrade().context("the partition has moved")?;
+        let mut rows = 0;
         store.scan(&from, |key, row| {
             rows += 1;
             if rows > ROWS_AT_ONCE {
@@ -158,6 +165,20 @@ fn scan(store: &Weak<Store>, mut visit: impl FnMut(&[u8], &[u8])) -> Result<()> 
         })?;
     }
     Ok(())
+}
+
+/// Notes a difference under the hash of its key. Returns `false` if there are too many already.
+fn add_suspect(
+    suspects: &mut HashMap<u64, (Option<i64>, Difference)>,
+    hash: u64,
+    offset: Option<i64>,
+    found: Difference,
+) -> bool {
+    let has_room = suspects.len() < MAX_DIFFERENCES;
+    if has_room {
+        suspects.insert(hash, (offset, found));
+    }
+    has_room
 }
 
 #[cfg(test)]

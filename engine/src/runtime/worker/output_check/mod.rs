@@ -117,7 +117,8 @@ impl OutputCheck {
     pub(super) fn begin(&self, running: &mut RunningTask<impl Processor>) {
         self.checker.written.offsets.reset(running.partition);
         running.task.doubt_outputs();
-        let (time, mut due) = (running.task.time(), Instant::now());
+        let time = running.task.time();
+        let mut due = Instant::now();
         let mark = time.outputs;
         // Kafka may have been down, and the topic may have the results of the next records already.
         let follows_outage = (1..now_ms() - MAX_GAP_MS).contains(&time.clock.now_ms);
@@ -153,29 +154,9 @@ impl OutputCheck {
 
     fn start_due<P: Processor>(&mut self, tasks: &BTreeMap<u32, RunningTask<P>>) {
         let now = Instant::now();
-        let request = |running: &RunningTask<P>, by: Instant| {
-            let check = running.check.as_ref().filter(|check| check.due <= by)?;
-            let time = running.task.time();
-            let known = match check.next {
-                Check::Tail(mark) => mark.last,
-                // The records that wait may bring the store to where the topic is.
-                Check::All if time.replay.is_some() || !running.time.is_current(now_ms()) => {
-                    return None;
-                }
-                Check::All | Check::End(_) => time.outputs.last,
-            };
-            let store = Arc::downgrade(running.task.store());
-            Some(Request {
-                partition: running.partition,
-                check: check.next,
-                due: check.due,
-                store,
-                known,
-            })
-        };
         if !tasks
             .values()
-            .any(|running| request(running, now).is_some())
+            .any(|running| due_request(running, now).is_some())
         {
             return;
         }
@@ -183,9 +164,10 @@ impl OutputCheck {
         let due = Vec::from_iter(
             tasks
                 .values()
-                .filter_map(|running| request(running, now + PAUSE)),
+                .filter_map(|running| due_request(running, now + PAUSE)),
         );
-        let ((sender, findings), checker) = (mpsc::sync_channel(1), Arc::clone(&self.checker));
+        let (sender, findings) = mpsc::sync_channel(1);
+        let checker = Arc::clone(&self.checker);
         self.findings = Some(findings);
         // If the thread cannot be started, the channel closes, and a later call tries again.
         drop(spawn_thread("outputs", move || checker.run(due, sender)));
@@ -204,12 +186,11 @@ impl OutputCheck {
         else {
             return Ok(false);
         };
-        let (partition, topic, now) = (
-            request.partition,
-            &self.checker.names.states,
-            Instant::now(),
-        );
-        let (offsets, failure) = (&self.checker.written.offsets, check.failure.take());
+        let partition = request.partition;
+        let topic = &self.checker.names.states;
+        let now = Instant::now();
+        let offsets = &self.checker.written.offsets;
+        let failure = check.failure.take();
         let is_watch = matches!(check.next, Check::End(_));
         check.due = now + PAUSE;
         running.held_until.take_if(|_| finding.is_ok());
@@ -228,8 +209,8 @@ impl OutputCheck {
                     running.task.trust_outputs(request.known, last);
                     offsets.reached(partition, end);
                 }
-                (check.next, check.due) =
-                    (Check::End(offsets.of(partition).end), now + WATCH_INTERVAL);
+                check.next = Check::End(offsets.of(partition).end);
+                check.due = now + WATCH_INTERVAL;
             }
             Ok(Finding::OtherTail(published)) => {
                 tracing::info!(
@@ -275,6 +256,28 @@ impl OutputCheck {
     }
 }
 
+/// The task's next check, if it is due at the time `by` and can run.
+fn due_request<P: Processor>(running: &RunningTask<P>, by: Instant) -> Option<Request> {
+    let check = running.check.as_ref().filter(|check| check.due <= by)?;
+    let time = running.task.time();
+    let known = match check.next {
+        Check::Tail(mark) => mark.last,
+        // The records that wait may bring the store to where the topic is.
+        Check::All if time.replay.is_some() || !running.time.is_current(now_ms()) => {
+            return None;
+        }
+        Check::All | Check::End(_) => time.outputs.last,
+    };
+    let store = Arc::downgrade(running.task.store());
+    Some(Request {
+        partition: running.partition,
+        check: check.next,
+        due: check.due,
+        store,
+        known,
+    })
+}
+
 impl PartitionCheck {
     /// Why the worker is not ready, if the checks have failed for long.
     pub(super) fn obstacle(&self) -> Option<String> {
@@ -288,18 +291,17 @@ impl Checker {
         let mut reader = None;
         let watched = due.iter().filter(|one| matches!(one.check, Check::End(_)));
         let watched = Vec::from_iter(watched.map(|one| kafka_partition(one.partition)));
-        let ask = || {
-            offsets::ask(
-                &self.client,
-                &self.names.states,
-                &watched,
-                Offset::End,
-                REQUEST_TIMEOUT,
-            )
-            .ok()
-        };
         let mut ends = (!watched.is_empty())
-            .then(ask)
+            .then(|| {
+                offsets::ask(
+                    &self.client,
+                    &self.names.states,
+                    &watched,
+                    Offset::End,
+                    REQUEST_TIMEOUT,
+                )
+                .ok()
+            })
             .flatten()
             .into_iter()
             .flatten();
@@ -331,8 +333,9 @@ impl Checker {
     }
 
     fn read(&self, request: &Request, reader: &mut Option<OutputReader>) -> Result<Finding> {
-        let connect = || OutputReader::new(&self.consumer, &self.names.states);
-        let connected = reader.take().map_or_else(connect, Ok)?;
+        let connected = reader
+            .take()
+            .map_or_else(|| OutputReader::new(&self.consumer, &self.names.states), Ok)?;
         let log = reader.insert(connected);
         log.partition = request.partition;
         let Check::Tail(mark) = request.check else {

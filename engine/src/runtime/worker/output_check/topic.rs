@@ -64,7 +64,8 @@ impl OutputReader {
 
 impl OutputLog for OutputReader {
     fn offsets(&mut self) -> Result<Range<i64>> {
-        let (end, began) = (self.offset(&self.uncommitted, Offset::End)?, Instant::now());
+        let end = self.offset(&self.uncommitted, Offset::End)?;
+        let began = Instant::now();
         while self.offset(&self.committed, Offset::End)? < end {
             ensure!(began.elapsed() < HANGING_AFTER, HangingTransaction);
             std::thread::sleep(Duration::from_millis(20));
@@ -76,7 +77,8 @@ impl OutputLog for OutputReader {
         if offsets.is_empty() {
             return Ok(());
         }
-        let (mut list, partition) = (TopicPartitionList::new(), kafka_partition(self.partition));
+        let mut list = TopicPartitionList::new();
+        let partition = kafka_partition(self.partition);
         list.add_partition_offset(&self.topic, partition, Offset::Offset(offsets.start))?;
         self.committed.assign(&list)?;
         let mut read_at = Instant::now();
