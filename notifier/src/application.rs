@@ -33,6 +33,8 @@ use crate::{
     routing::{contact::RecipientKind, routes::RoutesWatch},
 };
 
+pub(crate) mod process;
+
 /// After the shutdown signal, how long the notifier may take to finish the current mails, commit its offsets and leave
 /// the group. Calls of librdkafka can block for longer. Docker kills a container after 10 s.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -67,7 +69,8 @@ pub(crate) async fn run(
         parts = start(config, health, process) => parts?,
         () = shutdown.cancelled() => return Ok(()),
     };
-    let (shared, longest) = (Arc::clone(&parts.shared), config.retry_pause_max);
+    let shared = Arc::clone(&parts.shared);
+    let longest = config.retry_pause_max;
     tokio::spawn(check_servers(
         config.application_id.clone(),
         process.routes.clone(),
@@ -76,11 +79,14 @@ pub(crate) async fn run(
     ));
     let (records, queue) = mpsc::channel(archive::MAX_QUEUED);
     let archive = tokio::spawn(archive::run(config.clone(), queue));
-    let (senders, stop) = (Senders::new(&parts.shared, records), shutdown.clone());
+    let senders = Senders::new(&parts.shared, records);
+    let stop = shutdown.clone();
     let span = tracing::Span::current();
-    let lead = move || span.in_scope(|| leader::run(&parts, senders, &stop));
     let working = async {
-        let worked = tokio::task::spawn_blocking(lead).await;
+        let worked = tokio::task::spawn_blocking(move || {
+            span.in_scope(|| leader::run(&parts, senders, &stop))
+        })
+        .await;
         drop(timeout(DRAIN_TIMEOUT, archive).await);
         worked.context("the thread of the notifier")?
     };
@@ -101,9 +107,13 @@ async fn start(
 ) -> Result<leader::LeaderContext> {
     let registry = Registry::new(&config.registry)?;
     let dispatcher = process.dispatcher.for_application(config)?;
-    let waiting = |why: &str| health.set_failed(Component::KAFKA, &why);
-    let create = || leader::journal::create_topics(config);
-    config.kafka.patiently(create, waiting).await?;
+    config
+        .kafka
+        .patiently(
+            || leader::journal::create_topics(config),
+            |why| health.set_failed(Component::KAFKA, &why),
+        )
+        .await?;
     let shared = Arc::new(SendContext {
         dispatcher,
         dead_letters: DeadLetters::new(config, registry.clone())?,
@@ -114,9 +124,9 @@ async fn start(
     let early = Arc::clone(&shared);
     tokio::spawn(async move { _ = early.dead_letters.encoder().await });
     let topic = TopicNames::of(&config.application_id).states;
-    waiting(&format!("waiting for topic {topic}"));
+    health.set_failed(Component::KAFKA, &format!("waiting for topic {topic}"));
     topics::wait_for(&config.kafka.client("notifier"), &topic).await?;
-    waiting("not a member of the group yet");
+    health.set_failed(Component::KAFKA, &"not a member of the group yet");
     health.set_failed(Component::SMTP, &"not connected yet");
     let mut others = process.configs.clone();
     others.retain(|other| other.application_id != config.application_id);
@@ -146,11 +156,7 @@ pub(crate) async fn check_servers(
 ) {
     let health = &shared.health;
     let pause = longest + MAX_ATTEMPT_DURATION;
-    let is_outdated = |part| health.is_outdated(part, pause);
-    // A server can accept logins and still refuse mails. Skip the test login then, because its success would remove the
-    // problem from `/readyz`.
-    let is_due =
-        |at: Instant| at.elapsed() > LOGIN_CHECK_INTERVAL && health.is_working(Component::SMTP);
+
     // When the last check succeeded; `None` if another one is due.
     let mut checked: Option<Instant> = None;
     loop {
@@ -166,7 +172,9 @@ pub(crate) async fn check_servers(
             .any(|to| to.kind == RecipientKind::Person)
         {
             health.set_ok(Component::SMTP);
-        } else if checked.is_none_or(is_due) || is_outdated(Component::SMTP) {
+        } else if checked.is_none_or(|at| is_login_due(health, at))
+            || health.is_outdated(Component::SMTP, pause)
+        {
             let connected = shared.dispatcher.mails.check().await;
             checked = connected.is_ok().then(Instant::now);
             match connected {
@@ -178,9 +186,15 @@ pub(crate) async fn check_servers(
                 }
             }
         }
-        if is_outdated(Component::DEAD_LETTERS) {
+        if health.is_outdated(Component::DEAD_LETTERS, pause) {
             health.set_ok(Component::DEAD_LETTERS);
         }
         sleep(longest.min(Duration::from_secs(10))).await;
     }
+}
+
+/// Is another test login due after the one at `at`? Not while the server refuses mails: the login could still succeed,
+/// and would then remove the problem from `/readyz`.
+fn is_login_due(health: &Health, at: Instant) -> bool {
+    at.elapsed() > LOGIN_CHECK_INTERVAL && health.is_working(Component::SMTP)
 }

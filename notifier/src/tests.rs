@@ -1,11 +1,23 @@
+use std::{sync::Arc, time::Duration};
+
 use common::{avro::registry::Registry, process::config::try_parse};
 use rdkafka::mocking::MockCluster;
-use tokio::time::sleep;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::*;
 use crate::{
-    application::check_servers,
-    delivery::{dead_letters::DeadLetters, senders::SendContext, smtp::tests::TestServer},
+    application::{
+        check_servers,
+        process::{read_file, reload_routes},
+    },
+    delivery::{
+        Dispatcher, dead_letters::DeadLetters, senders::SendContext, smtp::tests::TestServer,
+    },
+    health::{Component, Health},
+    routing::routes::Routes,
 };
 
 pub(crate) fn shared(config: &Config, health: &Health) -> SendContext {

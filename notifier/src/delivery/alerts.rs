@@ -84,7 +84,8 @@ fn describe(
     alert: AlertIdentity,
     ends_ms: Option<i64>,
 ) -> (Value, String) {
-    let (state, object_id) = (&item.state, &item.state.object_id);
+    let state = &item.state;
+    let object_id = &item.state.object_id;
     let mut labels = alert.labels;
     labels.insert("alertname".to_owned(), state.scenario.clone());
     labels.insert("application".to_owned(), config.application_id.clone());

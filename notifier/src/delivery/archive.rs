@@ -32,26 +32,31 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Writes the records from `queue`, until that is closed and empty.
 pub(crate) async fn run(config: Config, mut queue: mpsc::Receiver<IncidentMessage>) {
     let topic = TopicNames::of(&config.application_id).incidents;
-    let (mut batch, mut opened, mut has_warned) = (Vec::new(), None, false);
+    let mut batch = Vec::new();
+    let mut opened = None;
+    let mut has_warned = false;
     while !batch.is_empty() || queue.recv_many(&mut batch, MAX_BATCH).await > 0 {
         let attempt = async {
             let (writer, encoder) = match opened.take() {
                 Some(opened) => opened,
                 None => open(&config, &topic).await?,
             };
-            let write = async |message: &IncidentMessage| {
-                let value = encoder.encode(message)?;
-                let record = FutureRecord::to(&topic).key(&message.incident_id);
-                anyhow::Ok(writer.write(record.payload(&value)).await?)
-            };
-            let written = join_all(batch.iter().map(write)).await;
+            let written = join_all(
+                batch
+                    .iter()
+                    .map(|message| write_one(&writer, &encoder, &topic, message)),
+            )
+            .await;
             let mut results = written.iter();
             batch.retain(|_| results.next().is_some_and(Result::is_err));
             Result::<Vec<_>>::from_iter(written)?;
             anyhow::Ok((writer, encoder))
         };
         match attempt.await {
-            Ok(working) => (opened, has_warned) = (Some(working), false),
+            Ok(working) => {
+                opened = Some(working);
+                has_warned = false;
+            }
             Err(error) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(topic, "messages are sent, but not archived: {error:#}");
@@ -62,16 +67,33 @@ pub(crate) async fn run(config: Config, mut queue: mpsc::Receiver<IncidentMessag
     }
 }
 
+async fn write_one(
+    writer: &RecordWriter,
+    encoder: &Encoder<IncidentMessage>,
+    topic: &str,
+    message: &IncidentMessage,
+) -> Result<()> {
+    let value = encoder.encode(message)?;
+    let record = FutureRecord::to(topic).key(&message.incident_id);
+    writer.write(record.payload(&value)).await?;
+    Ok(())
+}
+
 /// Checks that the topic can be written, and registers the schema.
 async fn open(config: &Config, topic: &str) -> Result<(RecordWriter, Encoder<IncidentMessage>)> {
     let mut settings = config.kafka.producer("notifier-archive");
     // The brokers must not create the topic, because only the state service knows its settings.
     let writer = RecordWriter::new(settings.set("allow.auto.create.topics", "false"))?;
-    let (asking, name) = (writer.clone(), topic.to_owned());
-    let ask = move || kafka::access::topics(asking.client(), &[&name], Duration::from_secs(5));
+    let asking = writer.clone();
+    let name = topic.to_owned();
     let missing = MissingAcls(vec![Need::topic(topic, &[Operation::Write])]);
     // If this request fails, go on: the write then reports what is wrong.
-    for found in spawn_blocking(ask).await?.unwrap_or_default() {
+    for found in spawn_blocking(move || {
+        kafka::access::topics(asking.client(), &[&name], Duration::from_secs(5))
+    })
+    .await?
+    .unwrap_or_default()
+    {
         match found.access {
             Access::Absent => {
                 bail!("the topic does not exist; a state service of this release creates it")

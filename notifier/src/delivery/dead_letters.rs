@@ -43,8 +43,9 @@ impl DeadLetters {
 
     /// Registers the schema of dead letters, if that was not done yet.
     pub(crate) async fn encoder(&self) -> &Encoder<DeadLetter> {
-        let created = || self.registry.encoder(&self.topic, DEAD_LETTER);
-        self.encoder.get_or_init(created).await
+        self.encoder
+            .get_or_init(|| self.registry.encoder(&self.topic, DEAD_LETTER))
+            .await
     }
 
     /// Writes `record` with its reason. Retries until the brokers have stored the dead letter, or the future is

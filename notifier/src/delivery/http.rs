@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use itertools::Itertools as _;
 use reqwest::{
     Certificate, Response,
-    header::{CONTENT_TYPE, LOCATION, RETRY_AFTER},
+    header::{CONTENT_TYPE, HeaderName, LOCATION, RETRY_AFTER},
     redirect::Policy,
 };
 use serde_json::Value;
@@ -89,19 +89,23 @@ impl WebhookClient {
             // An operator can repair the template, and the next attempt then has the new one.
             Err(why) => return SendResult::failed(Delivery::Retry, format!("{why:#}")),
         };
-        let (mut is_divided, mut pauses) = (bodies.len() > 1, BACKOFF_SECONDS.iter());
-        let (mut accepted, mut rejected) = (None, None);
+        let mut is_divided = bodies.len() > 1;
+        let mut pauses = BACKOFF_SECONDS.iter();
+        let mut accepted = None;
+        let mut rejected = None;
         while let Some(body) = bodies.pop() {
             let answer = self.attempt(to, endpoint, &body).await;
             if let Some(halves) = (answer.code == 413).then(|| halves(&body)).flatten() {
                 bodies.extend(halves.into_iter().rev());
                 is_divided = true;
             } else if answer.is_accepted() {
-                (accepted, pauses) = (Some(answer), BACKOFF_SECONDS.iter());
+                accepted = Some(answer);
+                pauses = BACKOFF_SECONDS.iter();
             } else if answer.delivery == Delivery::Rejected {
                 rejected = Some(answer);
-            } else if let (Delivery::Retry, true, Some(seconds)) =
-                (answer.delivery, is_divided, pauses.next())
+            } else if answer.delivery == Delivery::Retry
+                && is_divided
+                && let Some(seconds) = pauses.next()
             {
                 // Retry this request here. A retry of the whole notice would repeat the requests that were already
                 // accepted.
@@ -168,10 +172,10 @@ impl WebhookClient {
                 .get(next.clone())
                 .timeout(PING_TIMEOUT);
             let reply = request.send().await.map_err(reqwest::Error::without_url)?;
-            let (status, header) = (reply.status(), |name| {
-                reply.headers().get(name)?.to_str().ok()
-            });
-            if let Some(location) = header(LOCATION).filter(|_| status.is_redirection()) {
+            let status = reply.status();
+            if let Some(location) =
+                header_text(&reply, LOCATION).filter(|_| status.is_redirection())
+            {
                 // Only `next` has the login of the URL, which a relative redirect keeps.
                 if reply.url().origin() == next.origin() {
                     next.set_path(reply.url().path());
@@ -182,7 +186,8 @@ impl WebhookClient {
                 continue;
             }
             ensure!(status.is_success(), "the server answers {status}");
-            let is_page = header(CONTENT_TYPE).is_some_and(|kind| kind.starts_with("text/html"));
+            let is_page =
+                header_text(&reply, CONTENT_TYPE).is_some_and(|kind| kind.starts_with("text/html"));
             let is_elsewhere = !reply.url().path().contains(url.path());
             ensure!(
                 !(is_page && is_elsewhere),
@@ -195,24 +200,30 @@ impl WebhookClient {
 
     async fn client(&self, url: &Url) -> reqwest::Result<&reqwest::Client> {
         let is_local = is_loopback(url);
-        let make = || async {
-            // After other redirects than 307 and 308, the client would send a GET request without the body.
-            let redirect = Policy::custom(|attempt| match attempt.status().as_u16() {
-                307 | 308 => Policy::default().redirect(attempt),
-                _ => attempt.stop(),
-            });
-            // After a redirect, the header `Referer` would give the URL away.
-            let client = reqwest::Client::builder().redirect(redirect).referer(false);
-            // A proxy cannot reach this machine's loopback address.
-            let client = if is_local { client.no_proxy() } else { client };
-            let client = client
-                .timeout(REQUEST_TIMEOUT)
-                .connect_timeout(CONNECT_TIMEOUT);
-            client.tls_certs_merge(self.authorities.clone()).build()
-        };
-        let client = self.clients[usize::from(is_local)].get_or_try_init(make);
+        let client = self.clients[usize::from(is_local)]
+            .get_or_try_init(|| async { self.new_client(is_local) });
         client.await
     }
+
+    fn new_client(&self, is_local: bool) -> reqwest::Result<reqwest::Client> {
+        // After other redirects than 307 and 308, the client would send a GET request without the body.
+        let redirect = Policy::custom(|attempt| match attempt.status().as_u16() {
+            307 | 308 => Policy::default().redirect(attempt),
+            _ => attempt.stop(),
+        });
+        // After a redirect, the header `Referer` would give the URL away.
+        let client = reqwest::Client::builder().redirect(redirect).referer(false);
+        // A proxy cannot reach this machine's loopback address.
+        let client = if is_local { client.no_proxy() } else { client };
+        let client = client
+            .timeout(REQUEST_TIMEOUT)
+            .connect_timeout(CONNECT_TIMEOUT);
+        client.tls_certs_merge(self.authorities.clone()).build()
+    }
+}
+
+fn header_text(reply: &Response, name: HeaderName) -> Option<&str> {
+    reply.headers().get(name)?.to_str().ok()
 }
 
 fn is_loopback(url: &Url) -> bool {
@@ -227,7 +238,8 @@ fn is_loopback(url: &Url) -> bool {
 /// Two requests, each with half of the alerts in `body`. `None` unless it has several.
 fn halves(body: &Value) -> Option<[Value; 2]> {
     let place = if body.is_array() { "" } else { "/alerts" };
-    let (mut first, mut second) = (body.clone(), body.clone());
+    let mut first = body.clone();
+    let mut second = body.clone();
     let alerts = first.pointer_mut(place)?.as_array_mut()?;
     let half = (alerts.len() > 1).then_some(alerts.len().div_ceil(2))?;
     *second.pointer_mut(place)? = alerts.split_off(half).into();

@@ -167,9 +167,10 @@ fn authorities(flag: &str, path: Option<&Path>) -> Result<Vec<Vec<u8>>> {
     let Some(path) = path else {
         return Ok(Vec::new());
     };
-    let shown = || format!("{flag} {}", path.display());
-    let pem = common::process::text::read(path).with_context(shown)?;
-    let all = native_tls::Certificate::stack_from_pem(pem.as_bytes()).with_context(shown)?;
-    ensure!(!all.is_empty(), "{} has no PEM certificate", shown());
+    let shown = format!("{flag} {}", path.display());
+    let pem = common::process::text::read(path).with_context(|| shown.clone())?;
+    let all =
+        native_tls::Certificate::stack_from_pem(pem.as_bytes()).with_context(|| shown.clone())?;
+    ensure!(!all.is_empty(), "{shown} has no PEM certificate");
     all.iter().map(|one| Ok(one.to_der()?)).collect()
 }

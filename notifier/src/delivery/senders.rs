@@ -90,7 +90,8 @@ impl Senders {
         if self.busy.insert(to.address.clone(), notice.at_ms) == Some(notice.at_ms) {
             return;
         }
-        let (shared, archive) = (Arc::clone(&self.shared), self.archive.clone());
+        let shared = Arc::clone(&self.shared);
+        let archive = self.archive.clone();
         let span = tracing::Span::current();
         self.tasks.spawn(async move {
             let answer = shared.send(&to, &notice).instrument(span).await;
@@ -130,7 +131,9 @@ impl Senders {
     /// knows which messages were accepted or refused for good.
     pub(crate) fn abort(&mut self) {
         while self.outcome().is_some() {}
-        (self.tasks, self.busy) = Default::default();
+        // Dropping a `JoinSet` aborts its tasks.
+        self.tasks = JoinSet::new();
+        self.busy.clear();
         self.unstored.retain(|outcome| outcome.delivery.is_final());
     }
 }
@@ -143,13 +146,12 @@ impl SendContext {
             _ => "alert",
         };
         let slow = self.timeouts.slow_server;
-        let on_slow = || {
-            self.health
-                .set_contact(to, Some(&format!("no answer for {slow:?}")));
-        };
         let (attempt, duration) = self
             .dispatcher
-            .send_in_turn(to, notice, slow, on_slow)
+            .send_in_turn(to, notice, slow, || {
+                self.health
+                    .set_contact(to, Some(&format!("no answer for {slow:?}")));
+            })
             .await;
         let Attempt { answer, title, .. } = &attempt;
         let problem = answer.is_general.then_some(answer.detail.as_str());
@@ -179,7 +181,8 @@ impl SendContext {
 
     /// Writes a refused message to the dead letters. If that is not possible, the message must be sent again.
     async fn give_up(&self, to: &ContactPoint, attempt: Attempt) -> SendResult {
-        let (mut answer, title) = (attempt.answer, attempt.title);
+        let mut answer = attempt.answer;
+        let title = attempt.title;
         let what = match answer.delivery {
             Delivery::Rejected => {
                 "notice rejected repeatedly; only its open alarms are tried again"
@@ -188,7 +191,8 @@ impl SendContext {
         };
         tracing::error!(recipient = %to, title, "{what}, writing it to the dead letters: {answer}");
         self.health.refused();
-        let (letters, detail) = (&self.dead_letters, format!("{to}: {answer}: {title}"));
+        let letters = &self.dead_letters;
+        let detail = format!("{to}: {answer}: {title}");
         let writing = letters.write_message(&to.address, &attempt.message, &detail, self.timeouts);
         match writing.await {
             Ok(()) => self.health.set_ok(Component::DEAD_LETTERS),

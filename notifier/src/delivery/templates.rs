@@ -38,19 +38,22 @@ pub(super) fn built_in() -> Result<Environment<'static>> {
         "mail.html" => AutoEscape::Html,
         _ => AutoEscape::None,
     });
-    let error = |why: String| Error::new(ErrorKind::InvalidOperation, why);
-    templates.add_function("fail", move |why| Err::<String, _>(error(why)));
+    templates.add_function("fail", move |why| Err::<String, _>(invalid_operation(why)));
     templates.add_filter("tojson", move |value: minijinja::Value| {
         if value.is_undefined() {
             Err(ErrorKind::UndefinedError.into())
         } else {
-            serde_json::to_string(&value).map_err(|why| error(why.to_string()))
+            serde_json::to_string(&value).map_err(|why| invalid_operation(why.to_string()))
         }
     });
     for (name, text) in BUILT_IN {
         templates.add_template(name, text)?;
     }
     Ok(templates)
+}
+
+fn invalid_operation(why: String) -> Error {
+    Error::new(ErrorKind::InvalidOperation, why)
 }
 
 /// Notices with which a template is tried: `one`, and one that has its object twice.
@@ -87,7 +90,8 @@ pub(crate) fn check(config: &Config, ended: &Notice) -> Result<()> {
     };
     let mut open = ended.clone();
     for (item, cover) in open.items.iter_mut().zip(&mut open.covers) {
-        (item.state.severity, cover.is_open) = (Some(Severity::Critical), true);
+        item.state.severity = Some(Severity::Critical);
+        cover.is_open = true;
         // With this id, a template that does not quote texts gives no JSON.
         item.state.object_id = r#"a"b\"#.to_owned();
     }

@@ -17,10 +17,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Polls until the receiver is dropped. The receiver changes with each answer, and never without an address of the service.
+/// Polls until the receiver is dropped. The receiver gets each answer. If the address of the service is not configured,
+/// it never gets one.
 pub(super) fn poll(config: &Config, access: &Access) -> watch::Receiver<AgentList> {
     let (answers, receiver) = watch::channel(AgentList::default());
-    let (config, access) = (config.clone(), access.clone());
+    let config = config.clone();
+    let access = access.clone();
     let polling = async move {
         let mut has_warned = false;
         // After an error, a new client is created, because the token or the certificates may have changed.

@@ -77,7 +77,8 @@ impl<'a> Comparison<'a> {
         if let Some(Ok(result)) = self.request.try_join_next() {
             let answer = match result {
                 Ok((answer, client)) => {
-                    (self.client, self.has_warned) = (Some(client), false);
+                    self.client = Some(client);
+                    self.has_warned = false;
                     answer
                 }
                 Err(error) => {
@@ -105,8 +106,9 @@ impl<'a> Comparison<'a> {
             policy.compared(ComparisonAnswer::Unsupported, now_ms());
             return;
         }
-        let (config, access, client) =
-            (self.config.clone(), self.access.clone(), self.client.take());
+        let config = self.config.clone();
+        let access = self.access.clone();
+        let client = self.client.take();
         self.request.spawn(async move {
             let client = match client {
                 Some(client) => client,
@@ -157,7 +159,8 @@ async fn unless_current(client: &ServiceClient) -> Result<Option<ComparisonAnswe
 }
 
 async fn alarms(client: &ServiceClient) -> Result<HashMap<String, ListedAlarm>> {
-    let (mut alarms, mut after) = (HashMap::new(), None::<String>);
+    let mut alarms = HashMap::new();
+    let mut after = None::<String>;
     loop {
         let page = client.get("/v1/alarms", after.as_deref()).await;
         let page: VersionsPage = page.map_err(reqwest::Error::without_url)?;

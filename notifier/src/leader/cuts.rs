@@ -1,4 +1,4 @@
-//! Notices that the states topic or the journal has lost its last records, as after a power cut.
+//! Detects that the states topic or the journal has lost its last records, as after a power cut.
 
 use std::time::{Duration, Instant};
 
@@ -58,7 +58,8 @@ pub(super) fn rewind_states(
                 continue;
             }
             // The times of the bookmark stay, to find a second cut.
-            (last.offset, at_ms) = (next - 1, last.timestamp_ms);
+            last.offset = next - 1;
+            at_ms = last.timestamp_ms;
         }
         positions.insert(partition, next);
         lost_ms.push(at_ms);
@@ -121,11 +122,9 @@ pub(super) fn check_broker(parts: &LeaderContext, journal: &Journal, started_ms:
     if started_ms < written_ms && journal.is_replicated(parts.shared.timeouts.topic_check) {
         return;
     }
-    let (config, checkpoints, span) = (
-        parts.config.clone(),
-        parts.checkpoints.clone(),
-        tracing::Span::current(),
-    );
+    let config = parts.config.clone();
+    let checkpoints = parts.checkpoints.clone();
+    let span = tracing::Span::current();
     std::thread::spawn(move || {
         let _span = span.enter();
         let why = match has_new_leader(&config, offset) {
@@ -143,7 +142,8 @@ pub(super) fn check_broker(parts: &LeaderContext, journal: &Journal, started_ms:
 fn has_new_leader(config: &Config, offset: i64) -> Result<bool> {
     let mut log = PartitionReader::new(&config.states_consumer(), &config.journal())?;
     let old = log.first_from(offset)?.context("it has become shorter")?;
-    let (mut last, began) = (old, Instant::now());
+    let mut last = old;
+    let began = Instant::now();
     while last.leader_epoch == old.leader_epoch && began.elapsed() < VISIBILITY_TIMEOUT {
         match log.first_from(last.offset + 1)? {
             Some(record) => last = record,

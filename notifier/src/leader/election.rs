@@ -176,7 +176,8 @@ impl LeaderElection {
     /// Do the brokers say that the journal does not exist? Then no notifier is active. Only if it exists does an empty
     /// assignment mean that another member has it.
     pub(super) fn is_journal_lost(&self, within: Duration) -> bool {
-        let (context, topic) = (self.consumer.context(), &self.group_id);
+        let context = self.consumer.context();
+        let topic = &self.group_id;
         let metadata = self.consumer.fetch_metadata(Some(topic), within);
         let Some(found) = metadata.iter().flat_map(Metadata::topics).next() else {
             return false;
@@ -204,7 +205,9 @@ impl LeaderElection {
     /// The offsets that the group has committed for these partitions of the states topic.
     pub(super) fn committed(&self, partitions: &[i32]) -> Result<Positions> {
         let list = self.list(partitions.iter().map(|p| (*p, Offset::Invalid)))?;
-        let found = (self.consumer).committed_offsets(list, Duration::from_secs(10));
+        let found = self
+            .consumer
+            .committed_offsets(list, Duration::from_secs(10));
         Ok(positions(
             &found.context("cannot read the committed offsets")?,
         ))

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    fmt,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -51,7 +52,8 @@ pub(super) fn find_in_copy(parts: &LeaderContext, stored: &mut JournalContent) -
             }
         };
         // The copy can have later timestamps, which must not look like records after a cut.
-        (last.offset, last.read_at_ms) = (*next - 1, now_ms());
+        last.offset = *next - 1;
+        last.read_at_ms = now_ms();
     }
     Ok(())
 }
@@ -114,7 +116,8 @@ impl<'a> StatesFeed<'a> {
         })
     }
 
-    /// Processes the next records. Returns `true` if notices can be sent now. They do not wait for a record that is held.
+    /// Processes the next records. Returns `true` if notices can be sent now. A record that is held, for example for
+    /// the schema registry, does not delay notices.
     pub(super) fn read(&mut self, policy: &mut NotificationPolicy) -> Result<bool> {
         let mut wait = POLL_TIMEOUT;
         for _ in 0..MAX_BATCH {
@@ -122,28 +125,35 @@ impl<'a> StatesFeed<'a> {
             match held.unwrap_or_else(|| self.states.next(wait)) {
                 ReadEvent::End(partition) => self.end_past(partition),
                 ReadEvent::Nothing => return Ok(self.is_up_to_date()),
-                ReadEvent::Record(record) if self.process(&record, policy)? => {
-                    if self.states.behind().contains(&record.partition) {
-                        self.read_at = Instant::now();
-                    }
-                    self.positions.insert(record.partition, record.offset + 1);
-                    let bookmark = Bookmark {
-                        offset: record.offset,
-                        leader_epoch: -1,
-                        timestamp_ms: record.timestamp_ms.unwrap_or(0),
-                        read_at_ms: now_ms(),
-                        hash: Bookmark::hash(record.key.as_deref(), record.value.as_deref()),
-                    };
-                    self.bookmarks.insert(record.partition, bookmark);
-                    (self.has_moved, wait) = (true, Duration::ZERO);
-                }
                 ReadEvent::Record(record) => {
-                    self.held = Some(record);
-                    return Ok(self.is_up_to_date());
+                    let is_done = self.process(&record, policy)?;
+                    if !is_done {
+                        self.held = Some(record);
+                        return Ok(self.is_up_to_date());
+                    }
+                    self.pass(&record);
+                    wait = Duration::ZERO;
                 }
             }
         }
         Ok(false)
+    }
+
+    /// Moves the position past a processed record.
+    fn pass(&mut self, record: &TopicRecord) {
+        if self.states.behind().contains(&record.partition) {
+            self.read_at = Instant::now();
+        }
+        self.positions.insert(record.partition, record.offset + 1);
+        let bookmark = Bookmark {
+            offset: record.offset,
+            leader_epoch: -1,
+            timestamp_ms: record.timestamp_ms.unwrap_or(0),
+            read_at_ms: now_ms(),
+            hash: Bookmark::hash(record.key.as_deref(), record.value.as_deref()),
+        };
+        self.bookmarks.insert(record.partition, bookmark);
+        self.has_moved = true;
     }
 
     /// Does a record block all later ones?
@@ -151,7 +161,8 @@ impl<'a> StatesFeed<'a> {
         self.held.is_some()
     }
 
-    /// The offsets for the consumer group. They are after the ends of transactions, or Kafka's tools would show a lag.
+    /// The offsets for the consumer group. They include the commit markers after the last record, which Kafka's tools
+    /// would otherwise show as consumer lag.
     pub(super) fn group_offsets(&self) -> Positions {
         let mut offsets = self.positions.clone();
         offsets.extend(self.states.positions());
@@ -177,21 +188,21 @@ impl<'a> StatesFeed<'a> {
 
     /// Returns `false` if the caller must call this again with the same record.
     fn process(&mut self, record: &TopicRecord, policy: &mut NotificationPolicy) -> Result<bool> {
-        // Beyond the end of a log, the consumer goes back by itself. After this error, the next start finds the cut.
-        let (partition, next) = (record.partition, self.positions.get(&record.partition));
-        ensure!(
-            next.is_none_or(|next| record.offset >= *next),
-            "partition {partition} of the states topic has become shorter"
-        );
-        let (health, now_ms) = (&self.parts.shared.health, now_ms());
+        self.check_order(record)?;
+        let health = &self.parts.shared.health;
+        let now_ms = now_ms();
         let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
-        // Any agent can create an object. With this id, it could end the warning about itself.
+        // Warnings about agents use ids of this form. Any agent can create an object, so it could otherwise end the
+        // warning about itself.
         if let RouteTarget::Agent(_) = RouteTarget::parse(&key) {
             tracing::warn!(object_id = %key, "ignoring an object whose id is reserved for expected agents");
             return Ok(true);
         }
-        let read = |value| Handle::current().block_on(self.parts.reader.read(value));
-        let outcome = match record.value.as_deref().map(read) {
+        let outcome = match record
+            .value
+            .as_deref()
+            .map(|value| Handle::current().block_on(self.parts.reader.read(value)))
+        {
             None => {
                 policy.deleted(&key, record.timestamp_ms.unwrap_or(now_ms), now_ms);
                 "tombstone"
@@ -207,16 +218,33 @@ impl<'a> StatesFeed<'a> {
                 "dead-letter"
             }
             Some(Err(DecodeError::Unavailable(why))) => {
-                if health.is_working(Component::REGISTRY) {
-                    tracing::warn!("waiting for the schema registry: {why}");
-                }
-                health.set_failed(Component::REGISTRY, &why);
-                std::thread::sleep(POLL_TIMEOUT);
+                self.wait_for_registry(&why);
                 return Ok(false);
             }
         };
         counter!(metrics::RECORDS, health.labels().with("outcome", outcome)).increment(1);
         Ok(true)
+    }
+
+    /// Fails if the consumer has gone back, which it does by itself if its position is beyond the end of a log. After this
+    /// error, the next start finds the cut.
+    fn check_order(&self, record: &TopicRecord) -> Result<()> {
+        let partition = record.partition;
+        let next = self.positions.get(&record.partition);
+        ensure!(
+            next.is_none_or(|next| record.offset >= *next),
+            "partition {partition} of the states topic has become shorter"
+        );
+        Ok(())
+    }
+
+    fn wait_for_registry(&self, why: &impl fmt::Display) {
+        let health = &self.parts.shared.health;
+        if health.is_working(Component::REGISTRY) {
+            tracing::warn!("waiting for the schema registry: {why}");
+        }
+        health.set_failed(Component::REGISTRY, why);
+        std::thread::sleep(POLL_TIMEOUT);
     }
 
     /// Passes a state on. Returns the outcome for the metrics.
@@ -226,7 +254,9 @@ impl<'a> StatesFeed<'a> {
         state: State,
         policy: &mut NotificationPolicy,
     ) -> &'static str {
-        let (object_id, since_ms, now_ms) = (state.object_id.clone(), state.since_ms, now_ms());
+        let object_id = state.object_id.clone();
+        let since_ms = state.since_ms;
+        let now_ms = now_ms();
         let is_first = state.previous_verdict.as_ref() != Some(&state.verdict)
             && state.incident.iter().all(|open| open.pause_count == 0);
         let mailed = self.past.as_ref().map(|past| past.get(&record.partition));
@@ -279,7 +309,9 @@ impl<'a> StatesFeed<'a> {
         reason: &'static str,
         detail: String,
     ) -> Result<bool> {
-        let (partition, offset, shared) = (record.partition, record.offset, &self.parts.shared);
+        let partition = record.partition;
+        let offset = record.offset;
+        let shared = &self.parts.shared;
         if self.rejecting.is_empty() {
             let what = "a record is not a state, writing it to the dead letters";
             tracing::error!(
@@ -289,7 +321,8 @@ impl<'a> StatesFeed<'a> {
                 reason,
                 "{what}: {detail}"
             );
-            let (shared, record) = (Arc::clone(shared), record.clone());
+            let shared = Arc::clone(shared);
+            let record = record.clone();
             let writing = async move { shared.dead_letters.write(&record, reason, &detail).await };
             self.rejecting.spawn(writing);
         }
@@ -318,7 +351,8 @@ impl<'a> StatesFeed<'a> {
         if !self.states.has_caught_up() || self.held.is_some() {
             return Ok(());
         }
-        let (health, now) = (&self.parts.shared.health, Instant::now());
+        let health = &self.parts.shared.health;
+        let now = Instant::now();
         let ends = election.ends(self.states.partitions(), self.timeouts.topic_check);
         let cuts = suspected_cuts(&self.positions, &ends, &Positions::new());
         ensure!(cuts.is_empty(), "the states topic has become shorter");

@@ -32,7 +32,8 @@ impl OffsetCommits {
         let offsets = offsets();
         let is_due = offsets != self.committed || now >= self.committed_at + REPEAT_INTERVAL;
         if is_due {
-            (self.committed, self.committed_at) = (offsets, now);
+            self.committed = offsets;
+            self.committed_at = now;
         }
         is_due
     }

@@ -115,16 +115,9 @@ pub(super) struct Journal {
 
 /// Creates the journal and the dead letters if they do not exist, and checks all permissions of the notifier.
 pub(crate) async fn create_topics(config: &Config) -> Result<()> {
-    let spec = |name, is_journal, config| TopicSpec {
-        name,
-        partitions: 1,
-        exact: is_journal,
-        compact: is_journal,
-        config,
-    };
     let specs = [
-        spec(config.dead_letters(), false, vec![LARGE_RECORDS]),
-        spec(config.journal(), true, vec![LARGE_RECORDS, SMALL_SEGMENTS]),
+        topic_spec(config.dead_letters(), false, vec![LARGE_RECORDS]),
+        topic_spec(config.journal(), true, vec![LARGE_RECORDS, SMALL_SEGMENTS]),
     ];
     let look = TopicAdmin::look(&config.kafka.client("notifier-admin"), REQUEST_TIMEOUT).await?;
     let found = look.find_or_create(&specs, config.replication_factor).await;
@@ -137,7 +130,23 @@ pub(crate) async fn create_topics(config: &Config) -> Result<()> {
         (Err(error), Err(missing)) => return Err(missing.or(error)),
     };
     look.close();
-    (found.last()).map_or(Ok(()), |journal| check(&config.journal(), journal))
+    found
+        .last()
+        .map_or(Ok(()), |journal| check(&config.journal(), journal))
+}
+
+fn topic_spec(
+    name: String,
+    is_journal: bool,
+    config: Vec<(&'static str, &'static str)>,
+) -> TopicSpec {
+    TopicSpec {
+        name,
+        partitions: 1,
+        exact: is_journal,
+        compact: is_journal,
+        config,
+    }
 }
 
 /// Refuses a journal from which Kafka would also delete rows by their age.
@@ -172,7 +181,8 @@ impl Journal {
         kafka::await_connection(producer.client());
         let fenced = producer.init_transactions(REQUEST_TIMEOUT);
         fenced.map_err(|error| explain(topic, error))?;
-        let (settings, mut rows) = (kafka.consumer("notifier-journal", topic), HashMap::new());
+        let settings = kafka.consumer("notifier-journal", topic);
+        let mut rows = HashMap::new();
         let mut last_read = None;
         read_to_end(settings, topic, |record| {
             last_read = Some((record.offset, record.timestamp_ms.unwrap_or(0)));
@@ -192,7 +202,9 @@ impl Journal {
         };
         if !moved.is_empty() {
             journal.producer.begin_transaction()?;
-            (moved.into_iter()).try_for_each(|(key, value)| journal.send(&key, value))?;
+            moved
+                .into_iter()
+                .try_for_each(|(key, value)| journal.send(&key, value))?;
             journal.commit()?;
         }
         Ok((journal, stored))
@@ -203,21 +215,13 @@ impl Journal {
     pub(super) fn topic_change(&mut self, states: &str, within: Duration) -> Option<TopicChange> {
         let found =
             kafka::access::topics(self.producer.client(), &[states, &self.topic], within).ok()?;
-        let is_other = |name: &str, stored: &mut Option<String>| {
-            let id = found
-                .iter()
-                .find(|topic| topic.name == name)
-                .and_then(|topic| topic.id);
-            let earlier = id.and_then(|id| stored.replace(format!("{id:032x}")));
-            earlier.is_some() && earlier != *stored
-        };
-        let is_copy = is_other(&self.topic, &mut self.metadata.journal_id);
+        let is_copy = update_id(&found, &self.topic, &mut self.metadata.journal_id);
         let change = if is_copy {
             TopicChange::Copied
         } else {
             TopicChange::Recreated
         };
-        is_other(states, &mut self.metadata.topic_id).then_some(change)
+        update_id(&found, states, &mut self.metadata.topic_id).then_some(change)
     }
 
     /// Does more than one broker store the journal? Without an answer, that is assumed.
@@ -241,7 +245,8 @@ impl Journal {
 
     /// Names the writer of the next transaction.
     pub(super) fn sign(&mut self, started_ms: i64, has_stopped: bool) {
-        // An earlier release drops the sequence. It then begins again at the clock, which has run ahead of it.
+        // An earlier release does not store the sequence number. It then starts again at the time in ms, which is
+        // higher than any earlier number.
         let sequence = self
             .writer()
             .map_or_else(common::now_ms, |last| last.sequence + 1);
@@ -324,6 +329,20 @@ impl Journal {
     }
 }
 
+/// Stores the present id of the topic `name`, if it was found. Returns `true` if it replaces another id.
+fn update_id(
+    found: &[kafka::access::TopicAccess],
+    name: &str,
+    stored: &mut Option<String>,
+) -> bool {
+    let id = found
+        .iter()
+        .find(|topic| topic.name == name)
+        .and_then(|topic| topic.id);
+    let earlier = id.and_then(|id| stored.replace(format!("{id:032x}")));
+    earlier.is_some() && earlier != *stored
+}
+
 /// If the brokers refuse the transactional id `id`, names the missing permission.
 fn explain(id: &str, error: KafkaError) -> anyhow::Error {
     if errors::code(&error) == Some(RDKafkaErrorCode::TransactionalIdAuthorizationFailed) {
@@ -377,7 +396,9 @@ pub(crate) fn read_to_end(
 fn remove_urls(rows: &mut HashMap<String, Vec<u8>>) -> Result<Vec<(String, Option<Vec<u8>>)>> {
     let mut records = Vec::new();
     for old_key in Vec::from_iter(rows.keys().cloned()) {
-        if let Some(to) = (old_key.strip_prefix(RECIPIENT)).and_then(Receiver::of_stored_url)
+        if let Some(to) = old_key
+            .strip_prefix(RECIPIENT)
+            .and_then(Receiver::of_stored_url)
             && let Some(value) = rows.remove(&old_key)
         {
             let key = RECIPIENT.to_owned() + &to.address();
@@ -393,11 +414,13 @@ fn remove_urls(rows: &mut HashMap<String, Vec<u8>>) -> Result<Vec<(String, Optio
 
 /// The content of the journal, and what is stored beside its positions.
 fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, PositionsMetadata)> {
-    let (mut stored, mut metadata) = (JournalContent::default(), PositionsMetadata::default());
+    let mut stored = JournalContent::default();
+    let mut metadata = PositionsMetadata::default();
     for (key, value) in rows {
         if key == POSITIONS {
             let positions = decode(&key, &value)?;
-            (stored.positions, metadata) = (Some(positions.row), positions.metadata);
+            stored.positions = Some(positions.row);
+            metadata = positions.metadata;
             stored.bookmarks = std::mem::take(&mut metadata.bookmarks)
                 .into_iter()
                 .collect();

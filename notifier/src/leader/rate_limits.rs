@@ -80,8 +80,11 @@ mod tests {
 
     #[test]
     fn a_pause_reaches_the_other_applications_even_after_an_overflow() {
-        let (limits, to) = (SharedRateLimits::new(), "on-call@example.com".into());
-        let (one, mut other, at_ms) = (limits.join("a"), limits.join("b"), state().since_ms);
+        let limits = SharedRateLimits::new();
+        let to = "on-call@example.com".into();
+        let one = limits.join("a");
+        let mut other = limits.join("b");
+        let at_ms = state().since_ms;
         let mut policy = NotificationPolicy::new(Timing::default(), config().routes().unwrap(), []);
         policy.due(at_ms, |_, _| ());
         for _ in 0..2 * MAX_QUEUED {

@@ -59,10 +59,16 @@ impl<'a> LiveRates<'a> {
     pub(super) fn complete(&mut self, notice: &mut Notice) {
         let mut open = Vec::from_iter(notice.items.iter_mut());
         open.retain(|item| item.level() != Level::Normal && item.is_object());
-        if (open.iter()).all(|item| notice.at_ms.abs_diff(item.state.since_ms) < MAX_AGE_MS) {
+        if open
+            .iter()
+            .all(|item| notice.at_ms.abs_diff(item.state.since_ms) < MAX_AGE_MS)
+        {
             return;
         }
-        if (self.asked).is_none_or(|at| at.elapsed() > Duration::from_millis(MAX_AGE_MS)) {
+        if self
+            .asked
+            .is_none_or(|at| at.elapsed() > Duration::from_millis(MAX_AGE_MS))
+        {
             let asking = async { timeout(REQUEST_TIMEOUT, self.ask()).await? };
             self.alarms = Handle::current().block_on(asking).unwrap_or_else(|error| {
                 tracing::warn!("a message lacks the present rates, see --service-url: {error:#}");
@@ -72,15 +78,15 @@ impl<'a> LiveRates<'a> {
         }
         for item in open {
             if let Some(alarm) = self.alarms.get(&item.state.object_id) {
-                let measured = |peak_rate, kind| worst(None, Some(&Evidence { kind, peak_rate }));
-                item.present = alarm.rate.and(measured(alarm.rate, alarm.kind.clone()));
-                item.evidence = worst(measured(alarm.peak_rate, None), item.evidence.as_ref());
+                item.present = alarm.rate.and(evidence_of(alarm.rate, alarm.kind.clone()));
+                item.evidence = worst(evidence_of(alarm.peak_rate, None), item.evidence.as_ref());
             }
         }
     }
 
     async fn ask(&self) -> Result<HashMap<String, AlarmRate>> {
-        let (mut alarms, mut after) = (HashMap::new(), None::<String>);
+        let mut alarms = HashMap::new();
+        let mut after = None::<String>;
         let Some(client) = ServiceClient::new(self.config, self.access)? else {
             return Ok(alarms);
         };
@@ -95,6 +101,10 @@ impl<'a> LiveRates<'a> {
             }
         }
     }
+}
+
+fn evidence_of(peak_rate: Option<i64>, kind: Option<String>) -> Option<Evidence> {
+    worst(None, Some(&Evidence { kind, peak_rate }))
 }
 
 #[cfg(test)]

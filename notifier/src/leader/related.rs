@@ -24,8 +24,8 @@ use crate::{
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Answers are cached for this time, so that the recipients of one alarm cause one request.
 const MAX_AGE: Duration = Duration::from_secs(1);
-/// After a failed request, its service is not asked for this many times the duration of that request. So a service
-/// that hangs delays few notices, and one that has only restarted is in the next one again.
+/// After a failed request, its service is not asked for this many times the duration of that request. So a service that
+/// hangs delays few notices, while a service that has only restarted is asked again for the next notice.
 const BACKOFF_FACTOR: u32 = 10;
 
 /// The first page of `GET /v1/incidents`, which has the 1,000 newest.
@@ -57,13 +57,15 @@ struct OtherService<'a> {
 
 impl<'a> OtherApplications<'a> {
     pub(super) fn new(configs: &'a [Config], access: &'a Access) -> Self {
-        let service = |config| OtherService {
-            config,
-            client: None,
-            retry_at: None,
-        };
         Self {
-            services: configs.iter().map(service).collect(),
+            services: configs
+                .iter()
+                .map(|config| OtherService {
+                    config,
+                    client: None,
+                    retry_at: None,
+                })
+                .collect(),
             access,
             asked: None,
             incidents: IncidentsByHost::default(),

@@ -31,7 +31,7 @@ impl ServiceClient {
             base: base.trim_end_matches('/').to_owned(),
             // The token of the instances allows everything. So it is sent only to `--service-url`, and never to
             // `--api-url`, which may be a proxy.
-            token: (config.service_url.as_ref()).and(access.instance_token()),
+            token: config.service_url.as_ref().and(access.instance_token()),
             application_id: config.application_id.clone(),
             is_confirmed: false.into(),
         }))

@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::*;
+use super::{journal::Journal, *};
 use crate::{
     delivery::{archive, mail::tests::state, smtp::tests::TestServer},
     health::Health,

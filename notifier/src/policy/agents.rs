@@ -66,7 +66,8 @@ impl AgentStatus {
             (_, Some(true), _) => DISAGREES,
             _ => OK,
         };
-        (open.map_or(is_warning(verdict), |open| open != verdict)).then_some(verdict)
+        open.map_or(is_warning(verdict), |open| open != verdict)
+            .then_some(verdict)
     }
 }
 
@@ -112,7 +113,9 @@ impl NotificationPolicy {
             }
             let agent_id = agent.agent_id.clone();
             self.track(Subject::Agent(Box::new(agent)), state, now_ms);
-            unrouted.extend(self.is_unrouted(&id).then_some(agent_id));
+            if self.is_unrouted(&id) {
+                unrouted.push(agent_id);
+            }
         }
         unrouted
     }

@@ -11,7 +11,8 @@ use crate::routing::Level;
 
 /// A state is late, and the service is behind, from this lag on. A takeover is shorter.
 const MIN_LAG_MS: i64 = 5_000;
-/// The catch-up counts as ended after this time without a sign of it. Longer than the time between two polls of the service.
+/// The catch-up counts as ended after this time without a late state or a reported lag. Longer than the time between
+/// two polls of the service.
 const MIN_QUIET_MS: i64 = 5_000;
 /// A long backlog has longer gaps between its states, so the quiet time grows by the lag divided by this number.
 const LAG_PER_QUIET: i64 = 30;
@@ -105,8 +106,12 @@ impl NotificationPolicy {
         let has_caught_up = end_ms <= now_ms;
         for (object_id, object) in &mut self.objects {
             let has_ended = object.tracked.ended_ms().is_some();
-            let ends = |hold: &mut CatchUpHold| has_caught_up || hold.is_expired(has_ended, now_ms);
-            if object.tracked.hold.take_if(ends).is_some() {
+            if object
+                .tracked
+                .hold
+                .take_if(|hold| has_caught_up || hold.is_expired(has_ended, now_ms))
+                .is_some()
+            {
                 object.compare(&self.routes, self.timing);
                 self.changed_objects.insert(object_id.clone());
             }

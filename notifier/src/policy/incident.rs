@@ -101,12 +101,14 @@ impl TrackedIncident {
 
     /// Takes the next state of the object.
     pub(crate) fn update(&mut self, mut state: State, timing: &Timing, now_ms: i64) {
-        let (level, at_ms) = (Level::of(&state), verdict_since_ms(&state, now_ms));
+        let level = Level::of(&state);
+        let at_ms = verdict_since_ms(&state, now_ms);
         let is_changed = state.verdict != self.state.verdict;
         let is_open = level == Level::Alarm || self.is_open(timing, state.since_ms.min(now_ms));
         state.previous_verdict = self.state.previous_verdict.take();
         if is_changed {
-            (state.previous_verdict, self.changed_ms) = (Some(self.state.verdict.clone()), at_ms);
+            state.previous_verdict = Some(self.state.verdict.clone());
+            self.changed_ms = at_ms;
         }
         if level == Level::Alarm {
             self.last_alarm = Some(state.verdict.clone());
@@ -115,11 +117,13 @@ impl TrackedIncident {
         let was_attended = self.state.silence.is_some() || is_open && self.is_attended();
         let agree = state.votes.iter().filter(|v| v.verdict == state.verdict);
         self.agents = (agree.count(), state.votes.len());
-        let (own, published) = (self.state.incident.take(), state.incident.take());
+        let own = self.state.incident.take();
+        let published = state.incident.take();
         self.evidence = worst(self.evidence.take(), state.evidence.as_ref());
         self.state = state;
         if was_attended && !self.is_attended() {
-            (self.unattended_ms, self.is_first_alert) = (now_ms, false);
+            self.unattended_ms = now_ms;
+            self.is_first_alert = false;
         }
         self.state.incident = if is_open {
             published.or_else(|| self.derive(own, is_changed))
@@ -127,7 +131,8 @@ impl TrackedIncident {
             own
         };
         if let Some(peak) = self.state.incident.as_ref().and_then(|i| i.peak.clone()) {
-            let (kind, peak_rate) = (peak.kind, peak.rate);
+            let kind = peak.kind;
+            let peak_rate = peak.rate;
             self.evidence = worst(self.evidence.take(), Some(&Evidence { kind, peak_rate }));
         }
         shorten(&mut self.state);
@@ -144,13 +149,14 @@ impl TrackedIncident {
 
     /// The incident after the latest state, if the state service has published none. `own` is the incident so far.
     fn derive(&self, own: Option<Incident>, is_changed: bool) -> Option<Incident> {
-        let (state, alarm) = (&self.state, self.last_alarm.as_deref()?);
+        let state = &self.state;
+        let alarm = self.last_alarm.as_deref()?;
         let severity = state.severity.filter(|s| *s != Severity::Normal);
         let severity = severity.unwrap_or(Severity::Critical);
         let object_id = state.object_id.as_bytes();
-        let begin = || Incident::begin(object_id, alarm, severity, self.started_ms);
         let is_new = own.is_none();
-        let mut incident = own.unwrap_or_else(begin);
+        let mut incident =
+            own.unwrap_or_else(|| Incident::begin(object_id, alarm, severity, self.started_ms));
         let sight = match (self.level(), state.basis, state.cause) {
             (Level::Alarm, ..) => IncidentInput::Alarm(alarm, severity),
             (Level::Normal, _, Cause::Expiry) => IncidentInput::NormalByExpiry,
@@ -190,7 +196,9 @@ impl TrackedIncident {
     pub(crate) fn over_ms(&self, timing: &Timing) -> Option<i64> {
         let incident = self.state.incident.as_ref()?;
         // An incident that an operator has set to normal has no `over_ms`, but it ends for the recipients.
-        let calm_ms = (incident.over_ms).and_then(|ms| ms.checked_sub(incident.ended_ms?));
+        let calm_ms = incident
+            .over_ms
+            .and_then(|ms| ms.checked_sub(incident.ended_ms?));
         let calm_ms = timing.keep_firing_ms.or(calm_ms).unwrap_or(CALM_FOR_MS);
         Some(self.ended_ms()?.saturating_add(calm_ms))
     }
@@ -281,7 +289,8 @@ fn shorten(state: &mut State) {
     let taken = taken.map(|a| [&mut a.operator, &mut a.note]);
     texts.extend([set, taken].into_iter().flatten().flatten().flatten());
     if let Some(silence) = &mut state.silence {
-        (silence.operator, silence.note) = (None, None);
+        silence.operator = None;
+        silence.note = None;
     }
     if let Some(incident) = &mut state.incident {
         incident.agents.truncate(1);

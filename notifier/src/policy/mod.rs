@@ -109,9 +109,10 @@ impl TrackedObject {
     fn update(&mut self, state: State, routes: &Routes, timing: &Timing, now_ms: i64) {
         // If a notice was due before this state, it must still be sent, even if this state ends the alarm. Compare with
         // the state's time and not with the clock, because after an outage of the notifier many states arrive at once.
-        let is_due = |m: Pending| m.is_transition() && m.is_due(state.since_ms.min(now_ms));
         for (_, known) in &mut self.told {
-            known.is_owed |= known.pending.is_some_and(is_due);
+            known.is_owed |= known
+                .pending
+                .is_some_and(|m| m.is_transition() && m.is_due(state.since_ms.min(now_ms)));
         }
         if !self.tracked.is_replaced_by(&state, timing, now_ms) {
             return self.tracked.update(state, timing, now_ms);
@@ -122,10 +123,11 @@ impl TrackedObject {
             &mut self.tracked,
             TrackedIncident::new(state, timing, now_ms),
         );
-        let is_pager = |to: &str| routes.kind(to) == RecipientKind::Pager;
-        (self.told).retain(|(to, known)| known.awaits_resolution() || is_pager(to));
+        self.told.retain(|(to, known)| {
+            known.awaits_resolution() || routes.kind(to) == RecipientKind::Pager
+        });
         for (to, known) in &mut self.told {
-            if is_pager(to) {
+            if routes.kind(to) == RecipientKind::Pager {
                 known.supersede();
                 continue;
             } else if old.last_alarm.is_none() {
@@ -159,7 +161,8 @@ impl TrackedObject {
         }
         self.told.reserve_exact(concerned.len());
         for (to, own_routes) in concerned {
-            let (mut known, kind) = (told.remove(&to).unwrap_or_default(), routes.kind(&to));
+            let mut known = told.remove(&to).unwrap_or_default();
+            let kind = routes.kind(&to);
             // If an operator silences or acknowledges an incident before a recipient's first notice, that notice is
             // cancelled instead of being sent later.
             let is_acknowledged =
@@ -169,7 +172,8 @@ impl TrackedObject {
             let is_told = known.is_open && known.verdict.as_ref() == Some(&tracked.state.verdict);
             known.is_owed &= !is_prevented && !is_told;
             if tracked.level() == Level::Alarm && !known.is_open {
-                (known.verdict, known.end_sent_ms) = (None, None);
+                known.verdict = None;
+                known.end_sent_ms = None;
             }
             if kind == RecipientKind::Pager && !known.is_open {
                 // A pager is not told of an alarm that has ended before it could be reached.
@@ -202,7 +206,9 @@ impl TrackedObject {
 
     /// Is no recipient waiting for an update or a resolution?
     fn is_settled(&self) -> bool {
-        (self.told.iter()).all(|(_, known)| !known.is_open && known.pending.is_none())
+        self.told
+            .iter()
+            .all(|(_, known)| !known.is_open && known.pending.is_none())
     }
 }
 
@@ -313,7 +319,8 @@ impl NotificationPolicy {
             object.compare(&self.routes, self.timing);
         }
         object.update(state, &self.routes, &self.timing, now_ms);
-        (object.tracked.hold, object.tracked.subject) = (hold, subject);
+        object.tracked.hold = hold;
+        object.tracked.subject = subject;
         object.compare(&self.routes, self.timing);
     }
 
@@ -354,14 +361,18 @@ impl NotificationPolicy {
         {
             // The first release has mailed the first state of an object only if a route had `NEW -> ...`.
             let is_mailed = state.previous_verdict.is_some()
-                || (routes.iter()).any(|route| route.wants(None, &state.verdict, Level::Unknown));
+                || routes
+                    .iter()
+                    .any(|route| route.wants(None, &state.verdict, Level::Unknown));
             let known = NotificationLogEntry {
                 verdict: is_mailed.then(|| state.verdict.clone()),
                 is_open: true,
                 sent_ms: now_ms,
                 ..NotificationLogEntry::default()
             };
-            told.extend(was_told.then_some((to, known)));
+            if was_told {
+                told.push((to, known));
+            }
         }
         self.insert(Subject::Object, state, told, now_ms);
     }
@@ -372,7 +383,9 @@ impl NotificationPolicy {
         if !self.objects.contains_key(&state.object_id) {
             let mut alarm = state.clone();
             if let Some(previous) = alarm.previous_verdict.take() {
-                (alarm.verdict, alarm.severity, alarm.incident) = (previous, None, None);
+                alarm.verdict = previous;
+                alarm.severity = None;
+                alarm.incident = None;
                 self.past_state(alarm, true, now_ms);
             }
         }
@@ -409,17 +422,18 @@ impl NotificationPolicy {
         self.release_holds(now_ms);
         self.release_unconfirmed(now_ms);
         self.forget_ended(now_ms);
-        let outdated = (self.recipients.iter_mut())
+        let outdated = self
+            .recipients
+            .iter_mut()
             .filter_map(|(to, recipient)| Some((to.clone(), recipient.give_up(now_ms)?)));
         for (to, notice) in outdated.collect_vec() {
             self.learn(&to, &notice, Delivery::Unknown, now_ms);
         }
-        let (mut all, mut notices) = (by_recipient(&self.objects), Vec::new());
+        let mut all = by_recipient(&self.objects);
+        let mut notices = Vec::new();
         for (to, recipient) in &mut self.recipients {
-            let (own, timing) = (
-                all.remove(to).unwrap_or_default(),
-                self.timing.of(recipient.kind),
-            );
+            let own = all.remove(to).unwrap_or_default();
+            let timing = self.timing.of(recipient.kind);
             let updates = own.iter().filter_map(|(_, known)| known.pending);
             if let Some(select_content) =
                 recipient.select_content(&updates.collect_vec(), timing, now_ms)
@@ -432,7 +446,9 @@ impl NotificationPolicy {
                 recipient.sending = Some(notice);
                 self.changed_recipients.insert(to.clone());
             }
-            if let (Some(notice), Some(to)) = (recipient.attempt(now_ms), self.routes.contact(to)) {
+            if let Some(notice) = recipient.attempt(now_ms)
+                && let Some(to) = self.routes.contact(to)
+            {
                 notices.push((Arc::clone(to), notice.with_secrets_of(to)));
             }
         }
@@ -502,13 +518,14 @@ impl NotificationPolicy {
 
     /// Forgets the objects without an open incident about which no recipient needs another notice.
     fn forget_ended(&mut self, now_ms: i64) {
-        let is_idle =
-            |(to, _): &(Address, NotificationLogEntry)| self.recipients[to].sending.is_none();
         let ended = self.objects.extract_if(|_, object| {
             object.is_settled()
                 && object.tracked.hold.is_none()
                 && !object.tracked.is_open(&self.timing, now_ms)
-                && object.told.iter().all(is_idle)
+                && object
+                    .told
+                    .iter()
+                    .all(|(to, _)| self.recipients[to].sending.is_none())
         });
         self.changed_objects.extend(ended.map(|(id, _)| id));
     }
@@ -541,10 +558,13 @@ impl NotificationPolicy {
     pub(crate) fn changes(&mut self) -> impl Iterator<Item = JournalRow> {
         let objects = std::mem::take(&mut self.changed_objects).into_iter();
         let recipients = std::mem::take(&mut self.changed_recipients).into_iter();
-        let object = |id: String| JournalRow::Object(id.clone(), self.objects.get(&id).cloned());
-        let recipient =
-            |to: Address| JournalRow::Recipient(to.clone(), self.recipients[&to].clone().into());
-        objects.map(object).chain(recipients.map(recipient))
+        objects
+            .map(|id| JournalRow::Object(id.clone(), self.objects.get(&id).cloned()))
+            .chain(
+                recipients.map(|to| {
+                    JournalRow::Recipient(to.clone(), self.recipients[&to].clone().into())
+                }),
+            )
     }
 
     /// The recipients with a pending change of an object: the reason for each, and why it is not sent at `now_ms`.
@@ -556,23 +576,29 @@ impl NotificationPolicy {
         let told = self.objects.get(object_id).into_iter();
         told.flat_map(|o| &o.told).filter_map(move |(to, known)| {
             let pending = known.pending.filter(Pending::is_change)?;
-            // This looks at all objects, so it is computed only if the caller asks.
-            let wait = move || match pending.due {
-                Err(wait) => Some(wait),
-                Ok(due_ms) if now_ms < due_ms => Some(Delay::TooEarly),
-                Ok(_) => {
-                    let own = by_recipient(&self.objects).remove(to)?;
-                    let updates = own.iter().filter_map(|(_, known)| known.pending);
-                    let recipient = &self.recipients[to];
-                    recipient.wait(
-                        &updates.collect_vec(),
-                        self.timing.of(recipient.kind),
-                        now_ms,
-                    )
-                }
-            };
-            Some((&**self.routes.contact(to)?, pending.reason, wait))
+
+            Some((&**self.routes.contact(to)?, pending.reason, move || {
+                self.delay_of(to, pending, now_ms)
+            }))
         })
+    }
+
+    /// Why a pending notification is not sent yet. This looks at all objects, so [`Self::explain`] leaves it to its caller.
+    fn delay_of(&self, to: &Address, pending: Pending, now_ms: i64) -> Option<Delay> {
+        match pending.due {
+            Err(wait) => Some(wait),
+            Ok(due_ms) if now_ms < due_ms => Some(Delay::TooEarly),
+            Ok(_) => {
+                let own = by_recipient(&self.objects).remove(to)?;
+                let updates = own.iter().filter_map(|(_, known)| known.pending);
+                let recipient = &self.recipients[to];
+                recipient.wait(
+                    &updates.collect_vec(),
+                    self.timing.of(recipient.kind),
+                    now_ms,
+                )
+            }
+        }
     }
 
     /// Does the object have an alarm of which no recipient was told or will be told?
@@ -602,8 +628,9 @@ impl NotificationPolicy {
     pub(crate) fn backlog(&self, now_ms: i64) -> impl Iterator<Item = i64> {
         self.objects.values().flat_map(move |object| {
             let updates = object.told.iter().filter_map(|(_, known)| known.pending);
-            let is_late = move |m: &Pending| m.is_due(now_ms) || m.was_rejected && m.due.is_ok();
-            let due = updates.filter(Pending::is_change).filter(is_late);
+            let due = updates
+                .filter(Pending::is_change)
+                .filter(move |m| m.is_due(now_ms) || m.was_rejected && m.due.is_ok());
             // The end of a silence or an acknowledgement is a change too.
             due.map(|_| object.tracked.changed_ms.max(object.tracked.unattended_ms))
         })

@@ -162,13 +162,17 @@ impl AlertIdentity {
 impl RecipientCase<'_> {
     /// What a notice at `now_ms` says about the object.
     fn describe(&self, reason: NotifyReason, now_ms: i64) -> (NoticeEntry, NoticeItem) {
-        let (tracked, known) = (self.tracked, self.known);
+        let tracked = self.tracked;
+        let known = self.known;
         let mut state = tracked.state.clone();
         let incident = state.incident.take();
-        let (mut started_ms, mut changed_ms) = (tracked.started_ms, tracked.changed_ms);
-        let (mut agents, mut paused_ms) = (tracked.agents, None);
+        let mut started_ms = tracked.started_ms;
+        let mut changed_ms = tracked.changed_ms;
+        let mut agents = tracked.agents;
+        let mut paused_ms = None;
         if reason == NotifyReason::Superseded {
-            (state.verdict, state.severity) = (OVER.to_owned(), Some(Severity::Normal));
+            state.verdict = OVER.to_owned();
+            state.severity = Some(Severity::Normal);
             changed_ms = started_ms;
         } else if self.is_firing() {
             if tracked.level() == Level::Alarm && incident.iter().any(|i| i.pause_count > 0) {
@@ -180,8 +184,9 @@ impl RecipientCase<'_> {
             state.verdict = verdict.map_or(UNDETERMINED, String::as_str).to_owned();
             let severity = incident.as_ref().map(|incident| incident.severity);
             state.severity = severity.filter(|_| state.verdict != UNDETERMINED);
-            (paused_ms, changed_ms, agents.0) =
-                (tracked.ended_ms().or(Some(changed_ms)), started_ms, 0);
+            paused_ms = tracked.ended_ms().or(Some(changed_ms));
+            changed_ms = started_ms;
+            agents.0 = 0;
         } else {
             state.verdict = self.normal_verdict().to_owned();
             state.severity = Some(Severity::Normal);
@@ -289,7 +294,8 @@ impl Notice {
         timing: Timing,
         at_ms: i64,
     ) -> Self {
-        let (mut notice, kind) = (Self::empty(to, routes, at_ms), routes.kind(to));
+        let mut notice = Self::empty(to, routes, at_ms);
+        let kind = routes.kind(to);
         // Without a template, a webhook gets all open alerts with each message, as it would from an Alertmanager.
         let gets_all = kind == RecipientKind::Webhook;
         let mut chosen = Vec::new();
@@ -356,13 +362,15 @@ impl Notice {
     /// A notice that tests the recipient `to`. It reports an incident that is already over, so that no pager rings.
     pub(crate) fn test(to: &str, routes: &Routes, now_ms: i64) -> Self {
         let state = normal_state("test-of-the-notifier", "test", "TEST", now_ms);
-        let (timing, known) = (Timing::default(), NotificationLogEntry::default());
+        let timing = Timing::default();
+        let known = NotificationLogEntry::default();
         let tracked = TrackedIncident::new(state, &timing, now_ms);
         let own = routes.of(to).collect_vec();
         let (cover, item) = RecipientCase::new(&tracked, &known, routes.kind(to), &own, timing)
             .describe(NotifyReason::Resolved, now_ms);
         let mut notice = Self::empty(to, routes, now_ms);
-        (notice.covers, notice.items) = (vec![cover], vec![item]);
+        notice.covers = vec![cover];
+        notice.items = vec![item];
         match routes.contact(to) {
             Some(contact) => notice.with_secrets_of(contact),
             None => notice,
@@ -387,12 +395,15 @@ impl Notice {
 
     /// A notice for `to` without objects.
     fn empty(to: &str, routes: &Routes, at_ms: i64) -> Self {
-        let own = || routes.of(to).map(|route| &route.settings);
         Self {
             at_ms,
-            time_zone: own().find_map(|own| own.time_zone.clone()),
-            auto_submitted: own().find_map(|own| own.auto_submitted),
-            same_subject: own().find_map(|own| own.same_subject),
+            time_zone: routes
+                .of(to)
+                .find_map(|route| route.settings.time_zone.clone()),
+            auto_submitted: routes
+                .of(to)
+                .find_map(|route| route.settings.auto_submitted),
+            same_subject: routes.of(to).find_map(|route| route.settings.same_subject),
             ..Self::default()
         }
     }

@@ -16,7 +16,8 @@ impl RecipientCase<'_> {
     /// The next event. `usual` is the update that any other recipient would need if the object were not silenced.
     pub(super) fn next_event(&self, usual: Option<Update>) -> Option<Update> {
         use NotifyReason::{Downgrade, Firing, Paused, Reminder, Repeat, Resolved};
-        let (tracked, known) = (self.tracked, self.known);
+        let tracked = self.tracked;
+        let known = self.known;
         let own = match usual {
             Some((Paused | Resolved, _)) if !known.is_open => None,
             Some((reason @ (Firing | Downgrade), _)) if tracked.state.silence.is_some() => {
@@ -50,21 +51,25 @@ impl RecipientCase<'_> {
         reason: NotifyReason,
         mut new: AlertIdentity,
     ) -> AlertIdentity {
-        let (tracked, known) = (self.tracked, self.known);
+        let tracked = self.tracked;
+        let known = self.known;
         new.since_ms = Some(tracked.alert_since_ms());
-        let is_outdated = |old: &AlertIdentity| {
-            let since_ms = old.since_ms.unwrap_or(known.sent_ms);
-            old.is_milder_than(&new)
-                || since_ms < tracked.alert_since_ms() && !tracked.is_attended()
-        };
         let old = match reason {
             NotifyReason::Superseded => known.superseded.first(),
-            NotifyReason::Firing | NotifyReason::Downgrade => {
-                known.alert.as_ref().filter(|old| !is_outdated(old))
-            }
+            NotifyReason::Firing | NotifyReason::Downgrade => known
+                .alert
+                .as_ref()
+                .filter(|old| !self.is_alert_outdated(old, &new)),
             _ => known.alert.as_ref(),
         };
         old.cloned().unwrap_or(new)
+    }
+
+    /// Must the pager get a new alert, because the open one is milder or from before the alarm was last unattended?
+    fn is_alert_outdated(&self, old: &AlertIdentity, new: &AlertIdentity) -> bool {
+        let since_ms = old.since_ms.unwrap_or(self.known.sent_ms);
+        old.is_milder_than(new)
+            || since_ms < self.tracked.alert_since_ms() && !self.tracked.is_attended()
     }
 }
 

@@ -76,18 +76,22 @@ impl NotificationLogEntry {
     ) {
         let alert = item.and_then(|item| item.alert.clone());
         if !is_certain {
-            (self.verdict, self.is_owed) = (None, true);
+            self.verdict = None;
+            self.is_owed = true;
             self.is_open |= cover.is_open;
             self.alert = self.alert.take().or(alert);
             return;
         }
-        let is_untold = |earlier: &MissedIncidents| is_past && (cover.is_open || earlier.count > 1);
         self.verdict = (!is_past).then(|| cover.verdict.clone());
-        (self.is_open, self.is_owed) = (cover.is_open, is_past);
+        self.is_open = cover.is_open;
+        self.is_owed = is_past;
         self.thread.get_or_insert(at_ms);
         self.sent_ms = at_ms;
         self.end_sent_ms = self.end_sent_ms.or(Some(at_ms)).filter(|_| !cover.is_open);
-        self.earlier = self.earlier.take().filter(is_untold);
+        self.earlier = self
+            .earlier
+            .take()
+            .filter(|earlier| is_past && (cover.is_open || earlier.count > 1));
         self.alert = alert.filter(|_| cover.is_open || !is_past);
     }
 }
@@ -214,7 +218,8 @@ impl<'a> RecipientCase<'a> {
 
     /// The update that the recipient needs next, and when it is due. `None` if its routes ask for nothing more.
     pub(super) fn pending(&self) -> Option<Pending> {
-        let (tracked, known) = (self.tracked, self.known);
+        let tracked = self.tracked;
+        let known = self.known;
         let reason = if self.is_firing() {
             self.firing().or_else(|| self.reminder())
         } else {
@@ -256,7 +261,8 @@ impl<'a> RecipientCase<'a> {
 
     /// Is the object firing for this recipient? Otherwise, its alarm is paused or resolved.
     pub(super) fn is_firing(&self) -> bool {
-        let (tracked, known) = (self.tracked, self.known);
+        let tracked = self.tracked;
+        let known = self.known;
         if tracked.level() != Level::Unknown || tracked.lost_alarm().is_some() {
             return tracked.level() != Level::Normal;
         }
@@ -265,29 +271,29 @@ impl<'a> RecipientCase<'a> {
         let awaits_end = known.awaits_resolution()
             && known.verdict.as_deref() != Some(UNDETERMINED)
             && self.routes.iter().any(|route| self.follows(route));
-        let is_asked = |route: &&Route| self.asks(route, UNDETERMINED, Level::Unknown);
-        !awaits_end && self.routes.iter().any(is_asked)
+        !awaits_end
+            && self
+                .routes
+                .iter()
+                .any(|route| self.asks(route, UNDETERMINED, Level::Unknown))
     }
 
     /// The notification of a firing object, unless the recipient already has it or no route asks for it.
     fn firing(&self) -> Option<Update> {
-        let (tracked, known) = (self.tracked, self.known);
-        let (level, verdict) = (tracked.level(), tracked.state.verdict.as_str());
+        let tracked = self.tracked;
+        let known = self.known;
+        let level = tracked.level();
+        let verdict = tracked.state.verdict.as_str();
         // If an acknowledgement or a silence has ended since the last notice, the recipient is told again.
         let is_again = known.sent_ms < tracked.unattended_ms && !tracked.is_attended();
         let told = known.verdict.as_deref().filter(|_| known.is_open);
         if told == Some(verdict) && !is_again {
             return None;
         }
-        let is_wanted = |route: &&&Route| match told.filter(|told| *told != verdict) {
-            _ if known.is_owed || known.is_open && route.transitions.is_none() => true,
-            Some(told) => route.wants(Some(told), verdict, level),
-            None => {
-                self.asks(route, verdict, level)
-                    || tracked.lost_alarm().is_some() && self.follows(route)
-            }
-        };
-        let wanting = self.routes.iter().filter(is_wanted);
+        let wanting = self
+            .routes
+            .iter()
+            .filter(|route| self.wants_firing(route, told));
         let route = wanting.min_by_key(|route| (route.after_ms, route.transitions.is_some()))?;
         let is_milder = tracked.state.severity == Some(Severity::Warning)
             && told.is_some_and(|told| told != verdict && Level::named(told) == Level::Alarm);
@@ -324,9 +330,27 @@ impl<'a> RecipientCase<'a> {
         })
     }
 
+    /// Does this route report the present alarm? `told` is the verdict of the open alarm that the recipient knows.
+    fn wants_firing(&self, route: &Route, told: Option<&str>) -> bool {
+        let verdict = self.tracked.state.verdict.as_str();
+        let level = self.tracked.level();
+        if self.known.is_owed || self.known.is_open && route.transitions.is_none() {
+            return true;
+        }
+        match told.filter(|told| *told != verdict) {
+            Some(told) => route.wants(Some(told), verdict, level),
+            None => {
+                self.asks(route, verdict, level)
+                    || self.tracked.lost_alarm().is_some() && self.follows(route)
+            }
+        }
+    }
+
     /// The reminder of an incident that the recipient was notified of, and that is neither acknowledged nor silenced.
     fn reminder(&self) -> Option<Update> {
-        let (tracked, known, repeat_ms) = (self.tracked, self.known, self.timing.repeat_ms);
+        let tracked = self.tracked;
+        let known = self.known;
+        let repeat_ms = self.timing.repeat_ms;
         let is_wanted = known.verdict.as_ref() == Some(&tracked.state.verdict)
             || self.routes.iter().any(|route| self.follows(route));
         let since_ms = known.sent_ms.max(tracked.unattended_ms);
@@ -340,7 +364,9 @@ impl<'a> RecipientCase<'a> {
 
     /// The resolution, if the recipient needs one.
     fn end(&self) -> Option<Update> {
-        let (tracked, known, normal) = (self.tracked, self.known, self.normal_verdict());
+        let tracked = self.tracked;
+        let known = self.known;
+        let normal = self.normal_verdict();
         if known.awaits_resolution() {
             let is_untold = !known.is_open && tracked.last_alarm.is_some();
             // A paused alarm is sent as a firing alert, which must not happen for an alarm of the past.
@@ -355,26 +381,39 @@ impl<'a> RecipientCase<'a> {
             };
             return Some((reason, Ok(self.end_ms())));
         }
-        // A route can ask for an end alone, as `UNDER_ATTACK -> *` does, or for a normal verdict, as `NEW -> *` does.
-        let is_wanted = |route: &&&Route| match tracked.last_alarm.as_deref() {
-            Some(alarm) => route.wants(Some(alarm), normal, Level::Normal) && !self.follows(route),
-            None => tracked.level() == Level::Normal && self.asks(route, normal, Level::Normal),
-        };
-        let wanting = self.routes.iter().filter(is_wanted);
+
+        let wanting = self
+            .routes
+            .iter()
+            .filter(|route| self.wants_end_alone(route, normal));
         let after_ms = wanting.map(|route| route.after_ms).min()?;
         let due_ms = match tracked.last_alarm {
             Some(_) => self.end_ms(),
-            None => (tracked.changed_ms).saturating_add(after_ms.max(self.timing.group_wait_ms)),
+            None => tracked
+                .changed_ms
+                .saturating_add(after_ms.max(self.timing.group_wait_ms)),
         };
         (known.verdict.as_deref() != Some(normal)).then_some((NotifyReason::Resolved, Ok(due_ms)))
+    }
+
+    /// A route can ask for an end alone, as `UNDER_ATTACK -> *` does, or for a normal verdict, as `NEW -> *` does.
+    fn wants_end_alone(&self, route: &Route, normal: &str) -> bool {
+        match self.tracked.last_alarm.as_deref() {
+            Some(alarm) => route.wants(Some(alarm), normal, Level::Normal) && !self.follows(route),
+            None => {
+                self.tracked.level() == Level::Normal && self.asks(route, normal, Level::Normal)
+            }
+        }
     }
 
     /// When an Alertmanager needs the alert again.
     fn repeat_ms(&self) -> Option<i64> {
         let known = self.known;
-        let is_recent = |end_ms: i64| known.sent_ms.saturating_sub(end_ms) < RESOLVED_RETENTION_MS;
-        let is_needed =
-            known.is_open || !self.is_firing() && known.end_sent_ms.is_some_and(is_recent);
+        let is_needed = known.is_open
+            || !self.is_firing()
+                && known.end_sent_ms.is_some_and(|end_ms| {
+                    known.sent_ms.saturating_sub(end_ms) < RESOLVED_RETENTION_MS
+                });
         (self.kind == RecipientKind::Alertmanager && is_needed)
             .then_some(known.sent_ms.saturating_add(RESEND_DELAY_MS))
     }
@@ -386,7 +425,10 @@ impl<'a> RecipientCase<'a> {
         // change. Otherwise, agents that come and go would cause a notice each time.
         let from = Some(self.normal_verdict());
         let watches_agents = self.known.verdict.as_deref() == Some(UNDETERMINED)
-            && (self.routes.iter()).any(|route| route.wants(from, UNDETERMINED, Level::Unknown));
+            && self
+                .routes
+                .iter()
+                .any(|route| route.wants(from, UNDETERMINED, Level::Unknown));
         match tracked.ended_ms().zip(tracked.over_ms(&self.timing)) {
             Some((ended_ms, over_ms)) if !watches_agents => over_ms.max(self.grouped(ended_ms)),
             _ => tracked.changed_ms.saturating_add(self.calm_ms()),
@@ -395,7 +437,8 @@ impl<'a> RecipientCase<'a> {
 
     /// The verdict with which the end is told.
     pub(super) fn normal_verdict(&self) -> &str {
-        let (tracked, state) = (self.tracked, &self.tracked.state);
+        let tracked = self.tracked;
+        let state = &self.tracked.state;
         match (tracked.level(), &state.previous_verdict) {
             (Level::Normal, _) => &state.verdict,
             (_, Some(previous)) if state.previous_verdict != tracked.last_alarm => previous,
@@ -412,8 +455,11 @@ impl<'a> RecipientCase<'a> {
 
     /// Does `route` report the beginning of this incident?
     fn follows(&self, route: &Route) -> bool {
-        let (before, alarm) = (self.tracked.before.as_deref(), &self.tracked.last_alarm);
-        (alarm.as_ref()).is_some_and(|alarm| route.wants(before, alarm, Level::Alarm))
+        let before = self.tracked.before.as_deref();
+        let alarm = &self.tracked.last_alarm;
+        alarm
+            .as_ref()
+            .is_some_and(|alarm| route.wants(before, alarm, Level::Alarm))
     }
 
     /// How long a downgrade or a resolution must last before it is sent, unless the incident has its own end time.

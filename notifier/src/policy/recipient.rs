@@ -21,8 +21,8 @@ const MAX_RESENDS: u32 = 5;
 /// be outdated.
 const MAX_RESEND_AGE_MS: u64 = 15 * 60_000;
 
-/// After each event, a pager gets only new alarms for this time. PagerDuty takes 120 events a minute, so the ends of a storm
-/// leave room for 20 alarms.
+/// After each event, a pager gets only new alarms for this time. PagerDuty takes 120 events a minute, so while the
+/// resolutions of many alerts are being sent, 20 events a minute remain for new alarms.
 const PAGER_PAUSE_MS: i64 = 600;
 
 /// The outcome of an attempt to send a notice.
@@ -36,8 +36,8 @@ pub(crate) enum Delivery {
     Retry,
     /// The server may or may not have the message.
     Unknown,
-    /// A webhook calls the message invalid. Some say that of any message while they are broken, so each object is tried
-    /// again after a pause of its own.
+    /// A webhook calls the message invalid. Some receivers say that of every message while they are broken, so each
+    /// object is tried again after a pause of its own.
     Rejected,
     /// The server refuses the message for good.
     Refused,
@@ -118,48 +118,55 @@ impl Recipient {
         } else if !updates.iter().any(|m| self.is_due(m, timing, now_ms)) {
             return Some(Delay::TooEarly);
         }
-        let becomes_due = |m, after_ms, until_ms| {
-            self.is_due(m, timing, until_ms) && !self.is_due(m, timing, after_ms)
-        };
         // After an unknown outcome, the recipient may have the last notice. So only a new update shortens the backoff.
-        let is_new = |m| becomes_due(m, attempts.written_ms, now_ms);
-        if now_ms < attempts.retry_ms && !updates.iter().any(is_new) {
+        if now_ms < attempts.retry_ms
+            && !updates
+                .iter()
+                .any(|m| self.becomes_due(m, timing, attempts.written_ms, now_ms))
+        {
             return Some(Delay::InFlight);
         }
         let bad = bad(updates, now_ms).count();
         let waited_ms = now_ms - attempts.due_since_ms.unwrap_or(now_ms);
-        // Updates cannot join the notices of another application. So those delay them for only one interval, or a busy
-        // application would hold them back for ever.
+        // The notices of another application count towards the rate limit, but cannot carry this application's updates.
+        // So they delay an update for one interval at most. Otherwise, a busy application would hold it back for ever.
         let is_shared = self.kind == RecipientKind::Pager || waited_ms < timing.group_interval_ms;
-        let had = |nth: usize, within_ms: i64| {
-            let elsewhere = self.elsewhere_ms.iter().filter(|_| is_shared);
-            let sent = self.lately_ms.iter().chain(elsewhere);
-            sent.filter(|at_ms| **at_ms > now_ms - within_ms).count() > nth
-        };
         if self.kind == RecipientKind::Pager {
             let is_limited = match attempts.rejected_ms {
                 // A rejected request counts towards the pager's limit, too.
                 Some(at_ms) if at_ms > now_ms - PAGER_PAUSE_MS => {
                     self::bad(updates, now_ms).all(|alarm| alarm.was_rejected)
                 }
-                _ => bad == 0 && had(0, PAGER_PAUSE_MS),
+                _ => bad == 0 && self.sent_within(PAGER_PAUSE_MS, is_shared, now_ms) > 0,
             };
             return is_limited.then_some(Delay::RateLimited);
         }
-        let is_small = had(RATE_LIMIT - 1, RATE_WINDOW_MS) && bad < self.last_bad;
-        if had(0, timing.group_interval_ms) && (bad == 0 || is_small) {
+        let is_small = self.sent_within(RATE_WINDOW_MS, is_shared, now_ms) >= RATE_LIMIT
+            && bad < self.last_bad;
+        if self.sent_within(timing.group_interval_ms, is_shared, now_ms) > 0
+            && (bad == 0 || is_small)
+        {
             return Some(Delay::RateLimited);
         }
         // Wait while more updates are about to become due, so that many alarms make one notice. New alarms wait only
         // for other new alarms, not for downgrades or resolutions.
         let soon_ms = now_ms.saturating_add(timing.group_wait_ms);
-        let counts = |m: &Pending| {
-            !m.was_rejected && (m.reason == NotifyReason::Firing || bad == 0 && m.is_change())
-        };
-        let is_growing = (updates.iter()).any(|m| counts(m) && becomes_due(m, now_ms, soon_ms))
-            || self::bad(updates, now_ms).any(|m| now_ms < m.fresh_until_ms);
+        let is_growing = updates.iter().any(|m| {
+            is_worth_waiting_for(m, bad > 0) && self.becomes_due(m, timing, now_ms, soon_ms)
+        }) || self::bad(updates, now_ms).any(|m| now_ms < m.fresh_until_ms);
         let may_wait = waited_ms < timing.group_wait_ms.saturating_mul(MAX_GROUP_WAITS);
         (is_growing && may_wait).then_some(Delay::TooEarly)
+    }
+
+    /// The number of notices in the last `within_ms`. With `is_shared`, those of other applications count too.
+    fn sent_within(&self, within_ms: i64, is_shared: bool, now_ms: i64) -> usize {
+        let elsewhere = self.elsewhere_ms.iter().filter(|_| is_shared);
+        let sent = self.lately_ms.iter().chain(elsewhere);
+        sent.filter(|at_ms| **at_ms > now_ms - within_ms).count()
+    }
+
+    fn becomes_due(&self, pending: &Pending, timing: Timing, after_ms: i64, until_ms: i64) -> bool {
+        self.is_due(pending, timing, until_ms) && !self.is_due(pending, timing, after_ms)
     }
 
     /// Is `pending` due at `at_ms`? The last reminder also counts for the incidents that did not fit into it.
@@ -177,9 +184,11 @@ impl Recipient {
         timing: Timing,
         now_ms: i64,
     ) -> Option<impl Fn(&Pending) -> bool + use<>> {
-        let is_due = |m: &Pending| m.is_due(now_ms) || m.reason == NotifyReason::Paused;
         let since_ms = self.attempts.due_since_ms.or(Some(now_ms));
-        let has_due = self.sending.is_none() && updates.iter().any(is_due);
+        let has_due = self.sending.is_none()
+            && updates
+                .iter()
+                .any(|m| m.is_due(now_ms) || m.reason == NotifyReason::Paused);
         self.attempts.due_since_ms = since_ms.filter(|_| has_due);
         if self.wait(updates, timing, now_ms).is_some() {
             return None;
@@ -189,21 +198,19 @@ impl Recipient {
             self.last_bad = bad;
         }
         let is_grouped = self.kind != RecipientKind::Pager;
-        let is_change = move |m: &Pending| match m.reason {
-            NotifyReason::Firing if is_grouped && !m.was_rejected => {
-                m.is_due(now_ms.saturating_add(timing.group_wait_ms))
-            }
-            NotifyReason::Paused if !m.was_rejected => m.due.is_ok(),
-            NotifyReason::Reminder => false,
-            _ => m.is_due(now_ms),
-        };
-        let changes = updates.iter().filter(|m| is_change(m)).count();
+        let changes = updates
+            .iter()
+            .filter(|m| is_selected_change(m, is_grouped, timing, now_ms))
+            .count();
         let mut reminders = updates
             .iter()
             .filter(|m| m.reason == NotifyReason::Reminder);
         let has_room = changes == 0 || changes + reminders.clone().count() <= MAX_LISTED;
         let reminds = has_room && reminders.any(|m| self.is_due(m, timing, now_ms));
-        Some(move |m: &Pending| is_change(m) || reminds && m.reason == NotifyReason::Reminder)
+        Some(move |m: &Pending| {
+            is_selected_change(m, is_grouped, timing, now_ms)
+                || reminds && m.reason == NotifyReason::Reminder
+        })
     }
 
     /// Begins an attempt, if there is a notice to send. After an unknown outcome, it is the same one as before.
@@ -217,9 +224,10 @@ impl Recipient {
 
     /// Ends the attempts to send a notice whose outcome has been unknown for [`MAX_RESEND_AGE_MS`], and returns that notice.
     pub(super) fn give_up(&mut self, now_ms: i64) -> Option<Notice> {
-        let is_old = |notice: &mut Notice| now_ms.abs_diff(notice.at_ms) >= MAX_RESEND_AGE_MS;
         let is_free = !self.attempts.is_in_flight;
-        let notice = self.sending.take_if(|notice| is_free && is_old(notice))?;
+        let notice = self
+            .sending
+            .take_if(|notice| is_free && now_ms.abs_diff(notice.at_ms) >= MAX_RESEND_AGE_MS)?;
         self.attempts.unknown = 0;
         Some(notice)
     }
@@ -269,15 +277,16 @@ impl Recipient {
             };
             return Some((self.sending.take()?, end));
         }
-        let (pause_ms, longest_ms) = (timing.backoff_ms(attempts.failed), timing.retry_ms.1);
-        let after = |longest_ms: i64| now_ms.saturating_add(pause_ms.min(longest_ms));
+        let pause_ms = timing.backoff_ms(attempts.failed);
+        let longest_ms = timing.retry_ms.1;
         attempts.is_in_flight = false;
         attempts.failed += 1;
         attempts.unknown += u32::from(delivery == Delivery::Unknown);
         attempts.written_ms = at_ms;
-        attempts.update_ms = after(longest_ms);
+        attempts.update_ms = now_ms.saturating_add(pause_ms.min(longest_ms));
         attempts.retry_ms = if delivery == Delivery::Unknown && attempts.unknown > MAX_RESENDS {
-            after(longest_ms.max(timing.unknown_pause_ms))
+            let longest_ms = longest_ms.max(timing.unknown_pause_ms);
+            now_ms.saturating_add(pause_ms.min(longest_ms))
         } else {
             attempts.update_ms
         };
@@ -294,8 +303,26 @@ impl Recipient {
     }
 }
 
+/// Is this a change that belongs in a notice written at `now_ms`? A grouped notice also takes alarms that are due soon.
+fn is_selected_change(pending: &Pending, is_grouped: bool, timing: Timing, now_ms: i64) -> bool {
+    match pending.reason {
+        NotifyReason::Firing if is_grouped && !pending.was_rejected => {
+            pending.is_due(now_ms.saturating_add(timing.group_wait_ms))
+        }
+        NotifyReason::Paused if !pending.was_rejected => pending.due.is_ok(),
+        NotifyReason::Reminder => false,
+        _ => pending.is_due(now_ms),
+    }
+}
+
+fn is_worth_waiting_for(pending: &Pending, has_bad_news: bool) -> bool {
+    !pending.was_rejected
+        && (pending.reason == NotifyReason::Firing || !has_bad_news && pending.is_change())
+}
+
 /// The new alarms that are due at `now_ms`.
 fn bad(updates: &[Pending], now_ms: i64) -> impl Iterator<Item = &Pending> {
-    (updates.iter())
+    updates
+        .iter()
         .filter(move |pending| pending.reason == NotifyReason::Firing && pending.is_due(now_ms))
 }

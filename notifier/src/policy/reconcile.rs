@@ -25,8 +25,8 @@ const RETRY_MS: i64 = 2_000;
 const SETTLE_MS: i64 = 5_000;
 /// Maximum number of states in one request.
 const MAX_STATES: usize = 200;
-/// After a start, alarms and ends wait at most this long for the first comparison. A late alarm does more harm than a
-/// false one, and a false end does more harm than a late one.
+/// After a start, alarms and ends wait at most this long for the first comparison. Ends wait longer: a late alarm does
+/// more harm than a false one, but a false end does more harm than a late one.
 const MAX_ALARM_WAIT_MS: i64 = 15_000;
 const MAX_END_WAIT_MS: i64 = 10 * 60_000;
 /// If no comparison is possible after a gap, ends wait this long for the states that the service publishes again.
@@ -167,16 +167,14 @@ impl NotificationPolicy {
 
     /// Releases the notices that have waited too long for a comparison.
     pub(super) fn release_unconfirmed(&mut self, now_ms: i64) {
-        // A deadline is further away than its wait if the clock was set back.
-        let is_over = |wait_ms| move |ms: &mut i64| !(1..=wait_ms).contains(&(*ms - now_ms));
         let own = &mut self.reconciliation;
         let alarms = own
             .alarm_deadline_ms
-            .take_if(is_over(MAX_ALARM_WAIT_MS))
+            .take_if(|at_ms| is_wait_over(*at_ms, MAX_ALARM_WAIT_MS, now_ms))
             .is_some();
         let all = own
             .end_deadline_ms
-            .take_if(is_over(MAX_END_WAIT_MS))
+            .take_if(|at_ms| is_wait_over(*at_ms, MAX_END_WAIT_MS, now_ms))
             .is_some();
         if alarms || all {
             self.confirm(|tracked| all || tracked.level() != Level::Normal);
@@ -212,7 +210,8 @@ impl NotificationPolicy {
     /// Takes the answer to the last request. Returns the number of objects that it has corrected.
     pub(crate) fn compared(&mut self, answer: ComparisonAnswer, now_ms: i64) -> usize {
         let own = &mut self.reconciliation;
-        let (asked_ms, mut corrected) = (own.asked_ms.take().unwrap_or(now_ms), 0);
+        let asked_ms = own.asked_ms.take().unwrap_or(now_ms);
+        let mut corrected = 0;
         own.next_ms = now_ms + INTERVAL_MS;
         let pause_ms = match answer {
             ComparisonAnswer::Failed => {
@@ -261,7 +260,8 @@ impl NotificationPolicy {
     ) -> BTreeSet<String> {
         let mut suspects = BTreeSet::new();
         for (id, object) in &self.objects {
-            let (tracked, listed) = (&object.tracked, list.remove(id));
+            let tracked = &object.tracked;
+            let listed = list.remove(id);
             // In a storm, many objects change while the list is read. Asking for each of them would add to the load.
             let is_newer = (asked_ms..now_ms).contains(&tracked.state.since_ms);
             if tracked.subject.is_object() && !is_newer && differs(tracked, listed) {
@@ -301,4 +301,9 @@ impl NotificationPolicy {
         corrections.extend(taken.map(|taken| (object_id, (taken, now_ms))));
         true
     }
+}
+
+/// A wait is also over if its deadline is further away than `wait_ms`, because the clock was set back then.
+fn is_wait_over(deadline_ms: i64, wait_ms: i64, now_ms: i64) -> bool {
+    !(1..=wait_ms).contains(&(deadline_ms - now_ms))
 }

@@ -38,29 +38,34 @@ pub(super) struct HttpAnswer {
 impl HttpAnswer {
     /// What this answer of `to` means.
     pub(super) fn judge(&self, to: &ContactPoint) -> SendResult {
-        let (code, body) = (self.status.as_u16(), self.body.trim());
-        let shown = || without_secrets(body, to);
+        let code = self.status.as_u16();
+        let body = self.body.trim();
         let (delivery, is_general, text) = match code {
             200..300 => match self.success(to) {
-                Success::Confirmed => (Delivery::Accepted, false, shown()),
+                Success::Confirmed => (Delivery::Accepted, false, without_secrets(body, to)),
                 Success::Queued => {
                     let why = "not confirmed, the server may still drop it";
                     (Delivery::Unconfirmed, false, why.to_owned())
                 }
                 Success::Unexpected => {
-                    let why = format!("not the answer that the template expects: {}", shown());
+                    let why = format!(
+                        "not the answer that the template expects: {}",
+                        without_secrets(body, to)
+                    );
                     (Delivery::Unconfirmed, true, why)
                 }
-                Success::Denied => (Delivery::Retry, true, shown()),
+                Success::Denied => (Delivery::Retry, true, without_secrets(body, to)),
                 Success::WebPage => {
                     let why = "a web page, probably for a login; the webhook was not reached";
                     (Delivery::Retry, true, why.to_owned())
                 }
             },
-            400 | 413 | 415 | 422 => (Delivery::Rejected, true, shown()),
+            400 | 413 | 415 | 422 => (Delivery::Rejected, true, without_secrets(body, to)),
             // A gateway can fail after the pager has opened the alert, which must then be resolved.
-            500.. if to.kind == RecipientKind::Pager => (Delivery::Unknown, true, shown()),
-            _ => (Delivery::Retry, true, shown()),
+            500.. if to.kind == RecipientKind::Pager => {
+                (Delivery::Unknown, true, without_secrets(body, to))
+            }
+            _ => (Delivery::Retry, true, without_secrets(body, to)),
         };
         let colon = if text.is_empty() { "" } else { ": " };
         SendResult {
@@ -143,8 +148,9 @@ fn without_secrets(body: &str, to: &ContactPoint) -> String {
         secrets.extend(parts.filter(|part| part.len() >= SECRET_BYTES));
     }
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-    let hide = |text: String, secret: &str| text.replace(secret, "***");
-    let text = secrets.into_iter().fold(body.to_owned(), hide);
+    let text = secrets
+        .into_iter()
+        .fold(body.to_owned(), |text, secret| text.replace(secret, "***"));
     one_line(&text.split_whitespace().join(" "))
 }
 

@@ -51,20 +51,24 @@ pub(crate) struct MailWriter {
 impl MailWriter {
     /// A writer of mails. Files `mail.txt` and `mail.html` in `--templates` replace the built-in templates.
     pub(crate) fn new(config: &Config) -> Result<Self> {
-        let (built_in, folder) = (built_in()?, config.templates.as_deref());
-        let (mut templates, mut has_own) = (built_in.clone(), false);
+        let built_in = built_in()?;
+        let folder = config.templates.as_deref();
+        let mut templates = built_in.clone();
+        let mut has_own = false;
         for name in ["mail.txt", "mail.html"] {
             let path = folder.map(|folder| folder.join(name));
             let Some(path) = path.filter(|path| path.exists()) else {
                 continue;
             };
-            let shown = || format!("--templates {}", path.display());
-            let text = common::process::text::read(&path).with_context(shown)?;
-            (templates.add_template_owned(name, text)).with_context(shown)?;
+            let shown = format!("--templates {}", path.display());
+            let text = common::process::text::read(&path).with_context(|| shown.clone())?;
+            templates
+                .add_template_owned(name, text)
+                .with_context(|| shown.clone())?;
             for sample in samples(Notice::test("", &Routes::default(), 0)) {
                 let view = Serde(TemplateData::of(config, &sample));
                 let written = templates.get_template(name)?.render(view);
-                written.with_context(shown)?;
+                written.with_context(|| shown.clone())?;
             }
             has_own = true;
         }
@@ -81,11 +85,9 @@ impl MailWriter {
     /// Writes a text with a template. If the user's template fails, the built-in one replaces it, because the message must
     /// not be lost.
     fn render(&self, name: &str, view: &TemplateData) -> Result<String> {
-        let render =
-            |templates: &Environment<'_>| templates.get_template(name)?.render(Serde(view));
-        let rendered = render(&self.templates).or_else(|error| {
+        let rendered = render_with(&self.templates, name, view).or_else(|error| {
             tracing::error!("--templates: {name} fails, using the built-in one: {error:#}");
-            render(&self.built_in)
+            render_with(&self.built_in, name, view)
         });
         rendered.with_context(|| format!("template {name}"))
     }
@@ -105,7 +107,8 @@ impl MailWriter {
             let time = ZonedClock(self.config.zone(notice.time_zone.as_deref())).show(first_ms);
             subject = format!("[{}] incident of {time}", self.config.application_id);
         }
-        // Some providers replace the Message-ID. So all mails about an incident, the first one too, also refer to a root.
+        // Some providers replace the Message-ID. To keep the thread together, all mails about an incident, including
+        // the first one, also refer to a common root id.
         let root = self
             .message_id(notice, to, first_ms)
             .replacen('<', "<root.", 1);
@@ -113,7 +116,9 @@ impl MailWriter {
         let threads: Vec<String> = threads.map(|ms| self.message_id(notice, to, *ms)).collect();
         self.build(notice, to, subject, |message| {
             let message = message.in_reply_to(threads.first().unwrap_or(&root).clone());
-            (message.references([vec![root], threads].concat().join(" "))).multipart(body)
+            message
+                .references([vec![root], threads].concat().join(" "))
+                .multipart(body)
         })
     }
 
@@ -165,7 +170,8 @@ impl MailWriter {
             .date(SystemTime::UNIX_EPOCH + Duration::from_millis(date_ms))
             .message_id(Some(message_id.clone()));
         let mut message = finish(message).context("the mail cannot be written")?;
-        let (id, domain) = (&self.config.application_id, self.sender().domain());
+        let id = &self.config.application_id;
+        let domain = self.sender().domain();
         let automatic = [
             // RFC 3834: asks for no automatic replies.
             ("Auto-Submitted", "auto-generated".to_owned()),
@@ -185,6 +191,14 @@ impl MailWriter {
             bytes: message.formatted(),
         })
     }
+}
+
+fn render_with(
+    templates: &Environment<'_>,
+    name: &str,
+    view: &TemplateData,
+) -> Result<String, minijinja::Error> {
+    templates.get_template(name)?.render(Serde(view))
 }
 
 #[cfg(test)]

@@ -80,7 +80,8 @@ impl SmtpClient {
         let login = tokio::task::spawn_blocking(move || args.login()).await;
         let login = login.unwrap_or_else(|error| Err(error.into()));
         let login = login.map_err(|why| SmtpPhase::Connect.no_reply(format!("{why:#}")))?;
-        let (begun, within) = (Instant::now(), *self.connect_within.lock());
+        let begun = Instant::now();
+        let within = *self.connect_within.lock();
         let deadline = self.args.smtp_timeout;
         let Ok(opened) = timeout(within, self.open(login)).await else {
             *self.connect_within.lock() = (2 * within).min(deadline);
@@ -95,16 +96,24 @@ impl SmtpClient {
     }
 
     async fn open(&self, login: Option<Login>) -> Result<AsyncSmtpConnection, SendResult> {
-        let failed = |error| SmtpPhase::Connect.error(&error);
-        let (server, hello) = (&self.args.smtp_url, self.args.smtp_hello.clone());
-        let (address, hello) = ((&*server.host, server.port), hello.unwrap_or_default());
-        let tls = (self.tls.clone()).filter(|_| server.security == Security::Tls);
+        let server = &self.args.smtp_url;
+        let hello = self.args.smtp_hello.clone();
+        let address = (&*server.host, server.port);
+        let hello = hello.unwrap_or_default();
+        let tls = self
+            .tls
+            .clone()
+            .filter(|_| server.security == Security::Tls);
         let within = Some(self.args.smtp_timeout.min(TCP_TIMEOUT));
         let connecting = AsyncSmtpConnection::connect_tokio1(address, within, &hello, tls, None);
-        let mut connection = connecting.await.map_err(failed)?;
-        if let (Security::StartTls, Some(tls)) = (server.security, &self.tls) {
+        let mut connection = connecting
+            .await
+            .map_err(|error| SmtpPhase::Connect.error(&error))?;
+        if server.security == Security::StartTls
+            && let Some(tls) = &self.tls
+        {
             let started = connection.starttls(tls.clone(), &hello).await;
-            started.map_err(failed)?;
+            started.map_err(|error| SmtpPhase::Connect.error(&error))?;
         }
         if let Some(login) = login
             && let Err(refusal) = login::log_in(&mut connection, login).await
@@ -157,7 +166,8 @@ impl SmtpConnection {
 
     /// Sends the sender, the recipient and DATA. Returns when the server expects the content.
     async fn envelope(&mut self, from: &Address, to: &Address) -> Result<(), SendResult> {
-        let (inner, mut parameters) = (&mut self.inner, Vec::new());
+        let inner = &mut self.inner;
+        let mut parameters = Vec::new();
         // An operator can correct the sender's address, so the mail is sent again later.
         let mut addresses = [(from, Delivery::Retry), (to, Delivery::Refused)].into_iter();
         if let Some((address, delivery)) = addresses.find(|(a, _)| !a.to_string().is_ascii()) {

@@ -115,7 +115,8 @@ impl RefusalTracker {
                 .retain(|_, (_, last)| now - *last < REFUSED_FOR);
             let (first, last) = self.failing.entry(to.to_owned()).or_insert((now, now));
             *last = now;
-            let (is_refusal, lasted) = (answer.code >= 500, now - *first);
+            let is_refusal = answer.code >= 500;
+            let lasted = now - *first;
             let others_get_mail = self.accepted.is_some_and(|at| at + TOGETHER > *first);
             answer.is_general = !others_get_mail && (is_refusal || lasted >= DELAYED_FOR);
             let is_filtered = phase == SmtpPhase::Content

@@ -74,13 +74,18 @@ impl OutageDetector {
         let own = OutageScope::Application(id.to_owned());
         self.scopes.entry(own.clone()).or_default().journal_wait_ms = 0;
         let mut scopes = vec![own];
-        scopes.extend(is_first.then_some(OutageScope::Kafka));
+        if is_first {
+            scopes.push(OutageScope::Kafka);
+        }
         let mut adopted = checkpoint.outages.clone();
         adopted.retain_mut(|StoredOutage { outage, .. }| {
-            let is_unknown = |id| all_ids.iter().all(|known| known != id);
-            let is_removed = outage.scope.application_id().is_some_and(is_unknown);
+            let is_removed = outage
+                .scope
+                .application_id()
+                .is_some_and(|id| all_ids.iter().all(|known| known != id));
             if is_removed && outage.is_open() {
-                (outage.failure.cause, outage.ended_ms) = (OutageCause::Removed, Some(now_ms));
+                outage.failure.cause = OutageCause::Removed;
+                outage.ended_ms = Some(now_ms);
             }
             (scopes.contains(&outage.scope) || is_first && is_removed) && self.adopt(outage)
         });
@@ -123,7 +128,11 @@ impl OutageDetector {
     /// Returns `false` if this notifier already reports the same outage, or a later one.
     fn adopt(&mut self, outage: &Outage) -> bool {
         let history = self.scopes.entry(outage.scope.clone()).or_default();
-        if (history.latest.iter()).any(|own| own.is_reported_after(outage.began_ms)) {
+        if history
+            .latest
+            .iter()
+            .any(|own| own.is_reported_after(outage.began_ms))
+        {
             return false;
         }
         // A standby does not see the failures of the active notifier's reader.

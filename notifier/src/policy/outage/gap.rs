@@ -93,7 +93,8 @@ impl ScopeHistory {
             let failure = ProbeFailure::new(OutageCause::Unwatched, String::new());
             let must_ring = gap.has_lost_records && !has_rung;
             if must_ring {
-                (self.recovery, self.doublings) = (Some((since_ms, 0)), 0);
+                self.recovery = Some((since_ms, 0));
+                self.doublings = 0;
             }
             self.latest = Some(Outage {
                 ended_ms: (!must_ring).then_some(since_ms),

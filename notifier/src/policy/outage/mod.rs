@@ -112,9 +112,10 @@ pub(crate) struct ApplicationProbe {
 impl ProbeRound {
     /// Have all probes succeeded that alerting in `scope` depends on?
     fn confirms(&self, scope: &OutageScope) -> bool {
-        let is_own =
-            |probe: &&ApplicationProbe| scope.application_id().is_none_or(|id| id == probe.id);
-        let mut own = self.applications.iter().filter(is_own);
+        let mut own = self
+            .applications
+            .iter()
+            .filter(|probe| scope.application_id().is_none_or(|id| id == probe.id));
         self.kafka.is_ok() && own.all(|probe| probe.result.is_ok())
     }
 
@@ -295,7 +296,7 @@ impl OutageDetector {
 
     /// The active notifier of the first application reports them.
     fn observe_disks(&mut self, round: &ProbeRound, step_ms: i64, now_ms: i64) {
-        let (Some(result), Some(first)) = (round.disks(), round.applications.first()) else {
+        let Some((result, first)) = round.disks().zip(round.applications.first()) else {
             return;
         };
         let of_first = self.scopes.get(&OutageScope::Application(first.id.clone()));

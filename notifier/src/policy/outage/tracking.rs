@@ -48,7 +48,8 @@ impl Outage {
         item.started_ms = self.began_ms;
         item.changed_ms = self.ended_ms.unwrap_or(self.began_ms);
         // The advice in the routes is about their objects.
-        (item.runbook, item.contact) = (None, None);
+        item.runbook = None;
+        item.contact = None;
         // Kafka may have worked during a gap. Other recipients need its name to resolve the alert.
         let is_for_people = matches!(kind, RecipientKind::Person | RecipientKind::Chat);
         if is_for_people && self.is_plain_gap() && self.scope == OutageScope::Kafka {
@@ -60,7 +61,8 @@ impl Outage {
 impl NotificationPolicy {
     /// Takes an outage that is new or has changed.
     pub(crate) fn outage(&mut self, outage: &Outage, now_ms: i64) {
-        let (name, subject) = (outage.scope.name(), Subject::Outage(outage.clone().into()));
+        let name = outage.scope.name();
+        let subject = Subject::Outage(outage.clone().into());
         let (alert, begun, over) = names(&outage.scope);
         match self.objects.get_mut(name) {
             Some(open) if open.tracked.may_be_alarm() => open.tracked.subject = subject.clone(),
@@ -151,7 +153,8 @@ fn unfinished(object: &TrackedObject) -> Option<StoredOutage> {
         .iter()
         .filter(|(_, known)| known.verdict.is_some());
     let receipts = delivered.map(|(to, known)| {
-        let (thread_ms, has_end) = (known.thread.unwrap_or(known.sent_ms), !known.is_open);
+        let thread_ms = known.thread.unwrap_or(known.sent_ms);
+        let has_end = !known.is_open;
         (to.clone(), OutageReceipt { thread_ms, has_end })
     });
     let is_waiting = object
