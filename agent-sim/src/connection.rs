@@ -125,12 +125,6 @@ impl Args {
         topics::wait_for_access(&self.kafka.client("agent-sim"), &[write]).await?;
         let began = Instant::now();
         loop {
-            let passes = |error: &anyhow::Error| {
-                matches!(
-                    error.downcast_ref(),
-                    Some(registry::RegistryError::Unavailable(_))
-                )
-            };
             let may_wait = began.elapsed() < REGISTRATION_TIMEOUT;
             match self.schema(&registry, own, may_wait).await {
                 Ok(Some((schema, found))) => {
@@ -138,7 +132,7 @@ impl Args {
                     return Ok((schema, found.fields, checks));
                 }
                 Ok(None) => tokio::time::sleep(Duration::from_millis(500)).await,
-                Err(error) if passes(&error) => {
+                Err(error) if is_temporary(&error) => {
                     tracing::warn!(%error, "the schema of reports is not known yet, retrying");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
@@ -173,25 +167,18 @@ impl Args {
         registry: &Registry,
         own: Option<&str>,
     ) -> anyhow::Result<Found> {
-        let (topic, id) = (self.topic(), &self.application_id);
-        let shipped = |is_assumed| -> anyhow::Result<Found> {
-            Ok(Found {
-                fields: Schema::parse(SITE_ATTACK_REPORT, &[])?,
-                text: SITE_ATTACK_REPORT.to_owned(),
-                registered: None,
-                is_assumed,
-            })
-        };
+        let topic = self.topic();
+        let id = &self.application_id;
         if own.is_none() && id == SITE_ATTACK {
-            return shipped(false);
+            return shipped_schema(false);
         }
         let registered = registry::records_in(&self.registry, &topic).await?;
         let reports = reports(id, registered, own.is_some());
         let names = reports.join(", ");
         let Some(own) = own else {
             return match reports.as_slice() {
-                [] => shipped(true),
-                [name] if name == SITE_ATTACK_RECORD => shipped(false),
+                [] => shipped_schema(true),
+                [name] if name == SITE_ATTACK_RECORD => shipped_schema(false),
                 [name] => {
                     let (schema, text, referenced) = registry.latest(&topic, name).await?;
                     Ok(Found {
@@ -215,7 +202,7 @@ impl Args {
             );
             let (_, text, referenced) = registry.latest(&topic, name).await?;
             let errors = Schema::parse(&text, &referenced)?.unreadable(&fields);
-            // The latest version can come from an agent. Then the application may read another version.
+            // An agent may have registered the latest version of the schema, so the application may read an older one.
             let subject = format!("{topic}-{name}");
             ensure!(
                 errors.is_empty() || registry.find(&subject, own).await.is_some(),
@@ -232,13 +219,29 @@ impl Args {
     }
 }
 
+/// The schema of `site-attack`, which is built in.
+fn shipped_schema(is_assumed: bool) -> anyhow::Result<Found> {
+    Ok(Found {
+        fields: Schema::parse(SITE_ATTACK_REPORT, &[])?,
+        text: SITE_ATTACK_REPORT.to_owned(),
+        registered: None,
+        is_assumed,
+    })
+}
+
+fn is_temporary(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(registry::RegistryError::Unavailable(_))
+    )
+}
+
 /// Selects the records that an application reads as reports. `registered` has the names of all records that have a
 /// schema in its reports topic. `is_own` says that the user has given a schema.
 fn reports(application_id: &str, mut registered: Vec<String>, is_own: bool) -> Vec<String> {
-    let is_command = |name: &String| name.starts_with("sharedstate.command.");
     // A service that does not vote has no commands and registers no reports. An earlier agent-sim may have registered
     // the schema of site-attack for it.
-    let is_assumed = is_own && !registered.iter().any(is_command);
+    let is_assumed = is_own && !registered.iter().any(|name| is_command(name));
     // The topic also has the commands of operators. `key` and `value` come from agents that name subjects in another way.
     registered.retain(|name| !is_command(name) && !["key", "value"].contains(&name.as_str()));
     // The first release of agent-sim registered the schema of site-attack for each application.
@@ -246,6 +249,10 @@ fn reports(application_id: &str, mut registered: Vec<String>, is_own: bool) -> V
         registered.retain(|name| name != SITE_ATTACK_RECORD);
     }
     registered
+}
+
+fn is_command(name: &str) -> bool {
+    name.starts_with("sharedstate.command.")
 }
 
 #[cfg(test)]

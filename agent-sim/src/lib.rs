@@ -70,18 +70,15 @@ impl Command {
     #[must_use]
     pub fn parse(args: Vec<OsString>) -> Self {
         let name = args.get(1).and_then(|name| name.to_str());
-        let rest = |name: &str| {
-            let mut own = vec![OsString::from(format!("agent-sim {name}"))];
-            own.extend(args.iter().skip(2).cloned());
-            own
-        };
         // All subcommands can share a settings file, so each ignores the settings of the others.
         let all = Cli::command();
         match name {
-            Some("simulate") => Self::Simulate(Box::new(parse_part(rest("simulate"), &all))),
-            Some("replay") => Self::Replay(parse_part(rest("replay"), &all)),
-            Some("report") => Self::Report(parse_part(rest("report"), &all)),
-            Some("record") => Self::Record(parse_part(rest("record"), &all)),
+            Some("simulate") => {
+                Self::Simulate(Box::new(parse_part(arguments_of(&args, "simulate"), &all)))
+            }
+            Some("replay") => Self::Replay(parse_part(arguments_of(&args, "replay"), &all)),
+            Some("report") => Self::Report(parse_part(arguments_of(&args, "report"), &all)),
+            Some("record") => Self::Record(parse_part(arguments_of(&args, "record"), &all)),
             // clap prints the help, the version, or what is wrong with the subcommand.
             _ => Cli::parse_from(args).command,
         }
@@ -97,6 +94,13 @@ impl Command {
             Self::Record(config) => &config.telemetry,
         }
     }
+}
+
+/// The command line of the subcommand `name`, as if it were a program of its own.
+fn arguments_of(args: &[OsString], name: &str) -> Vec<OsString> {
+    let mut own = vec![OsString::from(format!("agent-sim {name}"))];
+    own.extend(args.iter().skip(2).cloned());
+    own
 }
 
 /// Runs `command` until it has finished, or until `shutdown` is cancelled.

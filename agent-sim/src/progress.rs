@@ -44,7 +44,8 @@ impl Progress {
         self.next = now + Duration::from_millis(200);
         self.bar.set_position(sent);
         if let Some(outcome) = outcome {
-            let (delivered, failed) = (outcome.delivered(), outcome.failed());
+            let delivered = outcome.delivered();
+            let failed = outcome.failed();
             self.bar
                 .set_message(format!("{delivered} delivered, {failed} failed"));
         }

@@ -42,17 +42,11 @@ impl Record {
             let names = schema.names();
             return Err(format!("unknown field `{name}`, expected one of {names}"));
         }
-        let value = |field: &Field| match fields.remove(&field.name) {
-            Some(value) => field
-                .accept(field.understand(value))
-                .map_err(|why| format!("{}: {why}", field.name)),
-            None => match &field.default {
-                Some(default) => Ok(default.clone()),
-                None if field.nullable => Ok(Value::Null),
-                None => Err(format!("missing field `{}`", field.name)),
-            },
-        };
-        let values = schema.fields.iter().map(value).collect::<Result<_, _>>()?;
+        let values = schema
+            .fields
+            .iter()
+            .map(|field| take_value(&mut fields, field))
+            .collect::<Result<_, _>>()?;
         let mut report = Self::new(Arc::clone(profile), values);
         check
             .validate(report.observed_at_ms())
@@ -113,6 +107,20 @@ impl Record {
     #[must_use]
     pub fn value(&self, place: usize) -> &Value {
         &self.values[place]
+    }
+}
+
+/// Takes the value of `field` out of a report, or returns its default.
+fn take_value(fields: &mut Map<String, Value>, field: &Field) -> Result<Value, String> {
+    match fields.remove(&field.name) {
+        Some(value) => field
+            .accept(field.understand(value))
+            .map_err(|why| format!("{}: {why}", field.name)),
+        None => match &field.default {
+            Some(default) => Ok(default.clone()),
+            None if field.nullable => Ok(Value::Null),
+            None => Err(format!("missing field `{}`", field.name)),
+        },
     }
 }
 

@@ -85,10 +85,8 @@ impl Partition {
 }
 
 fn record(config: &Config, shutdown: &Shutdown) -> anyhow::Result<()> {
-    let (topic, registry) = (
-        config.connection.topic(),
-        Registry::new(&config.connection.registry)?,
-    );
+    let topic = config.connection.topic();
+    let registry = Registry::new(&config.connection.registry)?;
     let settings = reader::offline_settings(&config.connection.kafka, "agent-sim");
     let offsets =
         TopicReader::connect(&settings, &topic)?.offsets(config.since.unwrap_or_default())?;
@@ -106,44 +104,51 @@ fn record(config: &Config, shutdown: &Shutdown) -> anyhow::Result<()> {
         partitions.push(partition);
     }
     let until_ms = config.until.unwrap_or_else(common::process::time::now_ms);
-    let write = |out: &mut dyn Write| {
-        let (mut written, mut left_out) = (0_u64, 0_u64);
-        // A record from the future must not hold back the rest of its partition.
-        let time = |partition: &&mut Partition| {
+    write_to(&config.file, |out| {
+        write_reports(&mut partitions, until_ms, &registry, shutdown, out)
+    })
+}
+
+/// Writes the reports of all partitions up to `until_ms`, the oldest first.
+fn write_reports(
+    partitions: &mut [Partition],
+    until_ms: i64,
+    registry: &Registry,
+    shutdown: &Shutdown,
+    out: &mut dyn Write,
+) -> anyhow::Result<()> {
+    let mut written = 0_u64;
+    let mut left_out = 0_u64;
+    // A record from the future must not hold back the rest of its partition.
+    while let Some(oldest) = partitions
+        .iter_mut()
+        .filter(|one| one.next.is_some())
+        .min_by_key(|partition| {
             partition
                 .next
                 .as_ref()?
                 .timestamp_ms
                 .filter(|at_ms| *at_ms <= until_ms)
-        };
-        while let Some(oldest) = partitions
-            .iter_mut()
-            .filter(|one| one.next.is_some())
-            .min_by_key(time)
-        {
-            ensure!(!shutdown.is_cancelled(), "stopped after {written} reports");
-            let record = oldest
-                .advance()?
-                .filter(|record| record.timestamp_ms <= Some(until_ms));
-            match record
-                .map(|record| report(&registry, &record))
-                .transpose()?
-            {
-                Some(Some(report)) => {
-                    writeln!(out, "{report}")?;
-                    written += 1;
-                }
-                Some(None) => left_out += 1,
-                None => {}
+        })
+    {
+        ensure!(!shutdown.is_cancelled(), "stopped after {written} reports");
+        let record = oldest
+            .advance()?
+            .filter(|record| record.timestamp_ms <= Some(until_ms));
+        match record.map(|record| report(registry, &record)).transpose()? {
+            Some(Some(report)) => {
+                writeln!(out, "{report}")?;
+                written += 1;
             }
+            Some(None) => left_out += 1,
+            None => {}
         }
-        out.flush()?;
-        output::complain(format!(
-            "{written} reports were recorded, and {left_out} other records left out"
-        ));
-        Ok(())
-    };
-    write_to(&config.file, write)
+    }
+    out.flush()?;
+    output::complain(format!(
+        "{written} reports were recorded, and {left_out} other records left out"
+    ));
+    Ok(())
 }
 
 fn write_to(
@@ -172,7 +177,9 @@ fn report(registry: &Registry, record: &TopicRecord) -> anyhow::Result<Option<Va
     let record = record.filter(|(schema, _)| !schema.name.starts_with("sharedstate.command."));
     Ok(record.and_then(|(schema, datum)| {
         // A field that JSON cannot hold, such as bytes, must not keep a report out of the recording.
-        let flat = |_| schema.flat_fields(datum).map(Value::from);
-        schema.read(datum).or_else(flat).ok()
+        schema
+            .read(datum)
+            .or_else(|_| schema.flat_fields(datum).map(Value::from))
+            .ok()
     }))
 }

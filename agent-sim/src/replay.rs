@@ -181,19 +181,10 @@ fn send_all(
     while let Some(line) = next(lines, shutdown) {
         number += 1;
         let line = line.with_context(|| format!("{}, line {number}", config.file.display()))?;
-        let is_mistake = |name: &str| {
-            if !config.strict
-                && unknown.len() < MAX_UNKNOWN_FIELDS
-                && unknown.insert(name.to_owned())
-            {
-                let file = config.file.display();
-                output::complain(format!(
-                    "{file}, line {number}: the schema has no field {name:?}; it is left out"
-                ));
-            }
+        let mut report = match ndjson::parse_bytes(&line, &delivery.profile, |name| {
+            warn_once(config, number, name, &mut unknown);
             config.strict
-        };
-        let mut report = match ndjson::parse_bytes(&line, &delivery.profile, is_mistake) {
+        }) {
             Ok(Some(report)) => report,
             Ok(None) => continue,
             Err(why) if config.strict => {
@@ -227,6 +218,16 @@ fn send_all(
     }
     progress.finish();
     Ok(())
+}
+
+/// Warns of the unknown field `name` in line `number`, unless it is in `unknown` already or `--strict` refuses it.
+fn warn_once(config: &Config, number: u64, name: &str, unknown: &mut HashSet<String>) {
+    if !config.strict && unknown.len() < MAX_UNKNOWN_FIELDS && unknown.insert(name.to_owned()) {
+        let file = config.file.display();
+        output::complain(format!(
+            "{file}, line {number}: the schema has no field {name:?}; it is left out"
+        ));
+    }
 }
 
 /// Gives the reports of an agent about an object different times. Without sequence numbers, the state service takes a

@@ -210,7 +210,8 @@ async fn send(config: &Config) -> anyhow::Result<()> {
     }
     match writer.write(record).await {
         Ok(placed) => {
-            let (partition, offset) = (placed.partition, placed.offset);
+            let partition = placed.partition;
+            let offset = placed.offset;
             output::say(format!(
                 "topic {topic}, partition {partition}, offset {offset}"
             ));

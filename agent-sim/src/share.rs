@@ -27,16 +27,19 @@ impl Share {
 impl FromStr for Share {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is neither a number of agents (3) nor a part (0.25, 25%)");
         if let Ok(count) = text.parse() {
             return Ok(Self::Count(count));
         }
         let part = match text.strip_suffix('%') {
-            Some(percent) => percent.parse::<f64>().map_err(|_| wrong())? / 100.0,
-            None => text.parse().map_err(|_| wrong())?,
+            Some(percent) => percent.parse::<f64>().map_err(|_| not_a_share(text))? / 100.0,
+            None => text.parse().map_err(|_| not_a_share(text))?,
         };
         probability(part).map(Self::Part)
     }
+}
+
+fn not_a_share(text: &str) -> String {
+    format!("{text:?} is neither a number of agents (3) nor a part (0.25, 25%)")
 }
 
 /// Checks that `p` is between 0 and 1.

@@ -134,12 +134,12 @@ impl Replay {
         };
         match self.speed {
             Speed::Max => {
-                let before = || self.given.range(..=observed).next_back();
-                let after = || self.given.first_key_value();
                 let given = if observed >= latest {
                     now_ms
                 } else {
-                    match (before(), after()) {
+                    let before = self.given.range(..=observed).next_back();
+                    let after = self.given.first_key_value();
+                    match (before, after) {
                         (Some((_, given)), _) => given.saturating_add(1).min(now_ms),
                         (None, Some((_, given))) => given.saturating_sub(1),
                         (None, None) => now_ms,

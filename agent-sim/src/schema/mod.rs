@@ -109,8 +109,10 @@ impl Schema {
 fn find_unreadable(path: &str, reader: &[Field], writer: &[Field], found: &mut Vec<String>) {
     for field in reader {
         let name = format!("{path}{}", field.name);
-        let is_same = |w: &&Field| w.name == field.name || field.aliases.contains(&w.name);
-        match writer.iter().find(is_same) {
+        match writer
+            .iter()
+            .find(|w| w.name == field.name || field.aliases.contains(&w.name))
+        {
             None if field.default.is_some() => {}
             None => found.push(format!(
                 "{name}: is missing, but the application needs {field}"
@@ -132,8 +134,9 @@ fn find_types<'s>(schema: &'s Value, types: &mut Types<'s>) {
     match schema {
         Value::Array(variants) => variants.iter().for_each(|one| find_types(one, types)),
         Value::Object(attributes) => {
-            let text = |name: &str| attributes.get(name).and_then(Value::as_str);
-            if let (Some("record" | "enum" | "fixed"), Some(name)) = (text("type"), text("name")) {
+            if let Some("record" | "enum" | "fixed") = schema["type"].as_str()
+                && let Some(name) = schema["name"].as_str()
+            {
                 types.insert(without_namespace(name), schema);
             }
             attributes.values().for_each(|one| find_types(one, types));
@@ -149,10 +152,6 @@ fn without_namespace(name: &str) -> &str {
 /// The fields within a type. `outer` has the names of the records around it. If a record contains itself, the inner
 /// record gets no fields, because the nesting would never end.
 fn inner(schema: &Value, types: &Types<'_>, outer: &[&str]) -> Vec<Field> {
-    let one = |name: &str, schema: &Value| {
-        let field = json!({ "name": name, "type": schema });
-        vec![Field::of(&field, types, outer)]
-    };
     match schema {
         Value::Array(variants) => {
             let mut variants = variants.iter().filter(|variant| *variant != "null");
@@ -162,8 +161,8 @@ fn inner(schema: &Value, types: &Types<'_>, outer: &[&str]) -> Vec<Field> {
             }
         }
         Value::Object(_) => match schema["type"].as_str() {
-            Some("array") => one("items", &schema["items"]),
-            Some("map") => one("values", &schema["values"]),
+            Some("array") => only_field("items", &schema["items"], types, outer),
+            Some("map") => only_field("values", &schema["values"], types, outer),
             Some("record") => {
                 let name = schema["name"].as_str().map_or("", without_namespace);
                 if outer.contains(&name) {
@@ -186,18 +185,24 @@ fn inner(schema: &Value, types: &Types<'_>, outer: &[&str]) -> Vec<Field> {
     }
 }
 
+/// The items of an array, or the values of a map, as the only field of a record.
+fn only_field(name: &str, schema: &Value, types: &Types<'_>, outer: &[&str]) -> Vec<Field> {
+    let field = json!({ "name": name, "type": schema });
+    vec![Field::of(&field, types, outer)]
+}
+
 impl Field {
     fn of(field: &Value, types: &Types<'_>, outer: &[&str]) -> Self {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let kind = &field["type"];
         let variants = kind.as_array().map_or(slice::from_ref(kind), Vec::as_slice);
-        let is_null = |variant| Kind::of(variant, types) == Kind::Null;
         let aliases = field["aliases"].as_array();
         let mut this = Self {
-            name: text(&field["name"]),
-            aliases: aliases.into_iter().flatten().map(text).collect(),
+            name: text_of(&field["name"]),
+            aliases: aliases.into_iter().flatten().map(text_of).collect(),
             kind: Kind::of(kind, types),
-            nullable: variants.iter().any(is_null),
+            nullable: variants
+                .iter()
+                .any(|variant| Kind::of(variant, types) == Kind::Null),
             default: None,
             inner: inner(kind, types, outer),
         };
@@ -237,6 +242,10 @@ impl Field {
     }
 }
 
+fn text_of(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
 /// The values that the field accepts, such as `a number or null`.
 impl Field {
     /// Undoes what exports do to a value: numbers as text or with `.0`, symbols in another letter case, and an empty text
@@ -244,34 +253,43 @@ impl Field {
     #[must_use]
     pub fn understand(&self, value: Value) -> Value {
         let text = value.as_str().map(str::trim);
-        let number = || value.as_f64().or_else(|| text?.parse().ok());
         let understood = match &self.kind {
             Kind::Text | Kind::Other(_) => None,
             _ if text == Some("") && self.nullable => Some(Value::Null),
-            Kind::Int | Kind::Long if !value.is_i64() => {
-                // Only whole numbers below 2^53 are exact as floats.
-                let is_exact = |n: &f64| n.fract() == 0.0 && n.abs() < 9e15;
-                let of_float = || format!("{:.0}", number().filter(is_exact)?).parse().ok();
-                text.and_then(|text| text.parse::<i64>().ok())
-                    .or_else(of_float)
-                    .map(Value::from)
+            Kind::Int | Kind::Long if !value.is_i64() => text
+                .and_then(|text| text.parse::<i64>().ok())
+                .or_else(|| {
+                    format!("{:.0}", number_in(&value).filter(|n| is_exact_integer(*n))?)
+                        .parse()
+                        .ok()
+                })
+                .map(Value::from),
+            Kind::Float | Kind::Double => {
+                number_in(&value).filter(|n| n.is_finite()).map(Value::from)
             }
-            Kind::Float | Kind::Double => number().filter(|n| n.is_finite()).map(Value::from),
             Kind::Boolean => text
                 .and_then(|text| text.to_lowercase().parse::<bool>().ok())
                 .map(Value::from),
-            Kind::Enum { symbols, .. } if !symbols.iter().any(|symbol| value == *symbol) => {
-                let is_meant =
-                    |symbol: &&String| text.is_some_and(|text| symbol.eq_ignore_ascii_case(text));
-                symbols
-                    .iter()
-                    .find(is_meant)
-                    .map(|symbol| symbol.as_str().into())
-            }
+            Kind::Enum { symbols, .. } if !symbols.iter().any(|symbol| value == *symbol) => symbols
+                .iter()
+                .find(|symbol| text.is_some_and(|text| symbol.eq_ignore_ascii_case(text)))
+                .map(|symbol| symbol.as_str().into()),
             _ => None,
         };
         understood.unwrap_or(value)
     }
+}
+
+/// Only whole numbers below 2^53 are exact as floats.
+fn is_exact_integer(number: f64) -> bool {
+    number.fract() == 0.0 && number.abs() < 9e15
+}
+
+/// A number, also one that is written as a string.
+fn number_in(value: &Value) -> Option<f64> {
+    value
+        .as_f64()
+        .or_else(|| value.as_str()?.trim().parse().ok())
 }
 
 impl fmt::Display for Field {
@@ -335,8 +353,6 @@ impl Kind {
 
     /// Can a field of this type be read if it was written as a `writer`?
     fn reads(&self, writer: &Self) -> bool {
-        let is_open =
-            |kind: &Self| matches!(kind, Self::Other(name) if name == "union" || name == "bytes");
         match (self, writer) {
             (Self::Long, Self::Int)
             | (Self::Float, Self::Int | Self::Long)
@@ -350,8 +366,13 @@ impl Kind {
                     symbols: written, ..
                 },
             ) => *has_default || written.iter().all(|symbol| symbols.contains(symbol)),
-            (reader, writer) => reader == writer || is_open(reader) || is_open(writer),
+            (reader, writer) => reader == writer || reader.is_open() || writer.is_open(),
         }
+    }
+
+    /// Is this a type whose values are not checked here?
+    fn is_open(&self) -> bool {
+        matches!(self, Self::Other(name) if name == "union" || name == "bytes")
     }
 }
 

@@ -52,7 +52,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     };
     let profile = &delivery.profile;
     if config.files.profile.is_none() && profile.schema.name != SITE_ATTACK_RECORD {
-        let (schema, settings) = (&profile.schema.name, profile.settings.line());
+        let schema = &profile.schema.name;
+        let settings = profile.settings.line();
         tracing::info!(
             schema,
             settings,

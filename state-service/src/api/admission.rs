@@ -78,7 +78,8 @@ fn page_bytes(request: &Request) -> usize {
     if request.method() != Method::GET || !is_list && !path.starts_with("/v1/incidents") {
         0
     } else if is_list && request.headers().contains_key(HOP) {
-        // In the queue of the clients' pages, two instances could each wait for the other one.
+        // A forwarded request must not queue behind the clients' requests for pages. Otherwise, two instances could
+        // each wait for the other one.
         SMALL_BYTES
     } else {
         PAGE_BYTES

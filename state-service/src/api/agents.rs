@@ -72,7 +72,8 @@ pub(super) async fn mute<S: Scenario>(
     request: WriteRequest,
     JsonBody(body): JsonBody<NoteBody>,
 ) -> ApiResult<WrittenToAll> {
-    let (given, issued_at_ms) = (CommandArguments::from(body), now_ms());
+    let given = CommandArguments::from(body);
+    let issued_at_ms = now_ms();
     let command = MuteAgent {
         key: String::new(),
         agent_id: agent_id.clone(),
@@ -81,11 +82,12 @@ pub(super) async fn mute<S: Scenario>(
         expires_at_ms: expiry(given.expires_in, issued_at_ms)?,
         issued_at_ms,
     };
-    let with_key = |key| MuteAgent {
-        key,
-        ..command.clone()
-    };
-    let written = app.agents.execute(&agent_id, request.deadline, with_key);
+    let written = app
+        .agents
+        .execute(&agent_id, request.deadline, |key| MuteAgent {
+            key,
+            ..command.clone()
+        });
     let (applied, known) = tokio::join!(written, app.agents.list(false));
     let is_unknown = known.is_ok_and(|known| known.lacks(&agent_id));
     Ok(WrittenToAll {
@@ -101,16 +103,15 @@ pub(super) async fn unmute<S: Scenario>(
     request: WriteRequest,
 ) -> ApiResult<WrittenToAll> {
     let issued_at_ms = now_ms();
-    let with_key = |key| UnmuteAgent {
-        key,
-        agent_id: agent_id.clone(),
-        operator: request.operator(None),
-        issued_at_ms,
-    };
     Ok(WrittenToAll {
         applied: app
             .agents
-            .execute(&agent_id, request.deadline, with_key)
+            .execute(&agent_id, request.deadline, |key| UnmuteAgent {
+                key,
+                agent_id: agent_id.clone(),
+                operator: request.operator(None),
+                issued_at_ms,
+            })
             .await?,
         warning: None,
     })
@@ -124,7 +125,9 @@ pub(super) fn is_from_agent(method: &Method, uri: &Uri) -> bool {
 
 /// The sender of a request. Its extensions have a [`Caller`] unless the login was refused.
 pub(super) fn sender<A>(context: &ApiContext<A>, request: &axum::extract::Request) -> Sender {
-    let (access, uri, extensions) = (&context.access, request.uri(), request.extensions());
+    let access = &context.access;
+    let uri = request.uri();
+    let extensions = request.extensions();
     // The proxy appends to what its client has sent.
     let forwarded = context.address_header.as_ref().and_then(|name| {
         let list = request.headers().get_all(name).iter().next_back()?;
@@ -139,13 +142,14 @@ pub(super) fn sender<A>(context: &ApiContext<A>, request: &axum::extract::Reques
         });
     let mut query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let named = query.find_map(|(name, value)| (name == "agent").then(|| value.into_owned()));
-    let is_allowed = |agent: &String| {
-        caller.is_some()
-            && !agent.trim().is_empty()
-            && login.iter().all(|one| one.may_report_as(agent))
-    };
     Sender {
-        agent: (named.filter(is_allowed)).or_else(|| Some(login.as_ref()?.name.clone())),
+        agent: named
+            .filter(|agent| {
+                caller.is_some()
+                    && !agent.trim().is_empty()
+                    && login.iter().all(|one| one.may_report_as(agent))
+            })
+            .or_else(|| Some(login.as_ref()?.name.clone())),
         address: forwarded.or(extensions.get::<Peer>().map(|peer| peer.0)),
         login,
         ..Sender::default()
@@ -175,6 +179,8 @@ pub(super) fn note_refusal<A>(
             &path[..path.floor_char_boundary(100)],
             problem.detail()
         );
-        (context.senders).refused(sender, problem.status().as_u16(), &reason, now_ms());
+        context
+            .senders
+            .refused(sender, problem.status().as_u16(), &reason, now_ms());
     }
 }

@@ -69,7 +69,8 @@ pub(super) fn not_json(error: serde_json::Error) -> Problem {
     Problem::bad_request(format!("the body is not JSON: {error}"))
 }
 
-/// A page of another site may post a form or plain text without asking. For JSON, the browser asks first.
+/// This prevents cross-site request forgery: a page of another site may post a form or plain text, but for JSON, the
+/// browser sends a CORS preflight request first.
 fn refuse_forms(headers: &HeaderMap) -> Result<(), Problem> {
     let kind = value(headers, header::CONTENT_TYPE);
     let is_json = kind.split(';').next().unwrap_or_default().ends_with("json");
@@ -104,8 +105,6 @@ async fn read_text(headers: &HeaderMap, body: Body) -> Result<(String, bool), Pr
 /// Decodes UTF-8 or UTF-16. Only a body that is neither is read in the charset that `Content-Type` names, because many
 /// clients name ISO-8859-1 and send UTF-8. Without a charset, bad bytes are replaced; then the result has `true`.
 fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<(String, bool), Problem> {
-    /// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes are their own code points.
-    const WINDOWS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
     if text::is_utf16(&body) || str::from_utf8(&body).is_ok() {
         return text::decode(body)
             .map(|text| (text, false))
@@ -118,10 +117,9 @@ fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<(String, bool), Problem>
     match charset.map(|name| name.trim_matches('"')) {
         // Browsers read ISO-8859-1 as Windows-1252, too.
         Some("iso-8859-1" | "latin1" | "windows-1252" | "cp1252") => {
-            let special = |byte: u8| WINDOWS.chars().nth(usize::from(byte.checked_sub(0x80)?));
             let characters = body
                 .into_iter()
-                .map(|byte| special(byte).unwrap_or(char::from(byte)));
+                .map(|byte| windows_character(byte).unwrap_or(char::from(byte)));
             Ok((characters.collect(), false))
         }
         _ => Ok((
@@ -130,6 +128,13 @@ fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<(String, bool), Problem>
             true,
         )),
     }
+}
+
+/// The character of a byte in Windows-1252, if it differs from the code point with that number.
+fn windows_character(byte: u8) -> Option<char> {
+    /// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes are their own code points.
+    const WINDOWS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+    WINDOWS.chars().nth(usize::from(byte.checked_sub(0x80)?))
 }
 
 #[cfg(test)]

@@ -238,13 +238,20 @@ pub(super) async fn bulk<S: Scenario>(
         deadline: request.deadline,
     };
     let results = app.objects.execute_all(&body.objects, &command).await?;
-    let show = |(id, BulkResult { receipt, before })| {
-        let (status, name, text) = match receipt.map_err(Problem::from) {
-            Ok(receipt) => (receipt.status(), "position", receipt.position.to_string()),
-            Err(problem) => (problem.status(), "detail", problem.detail().to_owned()),
-        };
-        json!({"object_id": id, "status": status.as_u16(), "before": before, name: text})
-    };
-    let results: Vec<Value> = body.objects.iter().zip(results).map(show).collect();
+    let results: Vec<Value> = body
+        .objects
+        .iter()
+        .zip(results)
+        .map(|(id, result)| bulk_answer(id, result))
+        .collect();
     Ok(Json(json!({ "results": results })))
+}
+
+/// What has become of the command for one object.
+fn bulk_answer(id: &str, result: BulkResult) -> Value {
+    let (status, name, text) = match result.receipt.map_err(Problem::from) {
+        Ok(receipt) => (receipt.status(), "position", receipt.position.to_string()),
+        Err(problem) => (problem.status(), "detail", problem.detail().to_owned()),
+    };
+    json!({"object_id": id, "status": status.as_u16(), "before": result.before, name: text})
 }

@@ -26,13 +26,15 @@ pub(super) struct StateVersion {
 pub(super) fn listed(headers: &HeaderMap, name: HeaderName) -> Vec<String> {
     let values = headers.get_all(name).into_iter();
     let tags = values.flat_map(|tags| tags.to_str().unwrap_or_default().split(','));
-    let plain = |tag: &str| {
-        let tag = tag.trim().trim_start_matches("W/").trim_matches('"');
-        let mut encodings = ["-gzip", "-br", "-zstd"].into_iter();
-        let plain = encodings.find_map(|encoding| tag.strip_suffix(encoding));
-        plain.unwrap_or(tag).to_owned()
-    };
-    tags.map(plain).collect()
+    tags.map(plain_tag).collect()
+}
+
+/// A tag without its quotes, and without what a proxy adds when it compresses the answer.
+fn plain_tag(tag: &str) -> String {
+    let tag = tag.trim().trim_start_matches("W/").trim_matches('"');
+    let mut encodings = ["-gzip", "-br", "-zstd"].into_iter();
+    let plain = encodings.find_map(|encoding| tag.strip_suffix(encoding));
+    plain.unwrap_or(tag).to_owned()
 }
 
 /// Adds the tag to a successful answer in JSON. Answers 304 instead if the tag is one of `known`.
@@ -88,13 +90,15 @@ impl<S: Sync> FromRequestParts<S> for IfMatch {
 
 impl IfMatch {
     fn of(tags: &[String]) -> Result<Self, Problem> {
-        let version = |tag: &String| tag.split('-').next()?.parse().ok();
         let malformed = "If-Match: send the ETag of GET /v1/objects/{id}, or the state's version, such as \"4\"";
         Ok(Self(match tags {
             [] => None,
             [any] if any == "*" => Some(Precondition::Exists),
             tags => {
-                let versions: Option<_> = tags.iter().map(version).collect();
+                let versions: Option<_> = tags
+                    .iter()
+                    .map(|tag| tag.split('-').next()?.parse().ok())
+                    .collect();
                 Some(Precondition::Versions(
                     versions.ok_or_else(|| Problem::bad_request(malformed))?,
                 ))

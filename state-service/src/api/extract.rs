@@ -206,10 +206,13 @@ fn wait(text: Option<String>) -> ApiResult<Option<Duration>> {
 
 /// Parses a duration such as `5s` in the query parameter `name`.
 fn duration(name: &str, text: Option<String>) -> ApiResult<Option<Duration>> {
-    let parse = |text: String| {
-        common::process::time::parse_duration(&text).map_err(|e| {
-            Problem::bad_request(format!("{name}={text}: {e}; write it as 5s or 500ms"))
-        })
+    let Some(text) = text else {
+        return Ok(None);
     };
-    text.map(parse).transpose()
+    match common::process::time::parse_duration(&text) {
+        Ok(duration) => Ok(Some(duration)),
+        Err(e) => Err(Problem::bad_request(format!(
+            "{name}={text}: {e}; write it as 5s or 500ms"
+        ))),
+    }
 }

@@ -54,10 +54,6 @@ pub(super) async fn list<S: Scenario>(
     Params(options): Params<IncidentOptions>,
 ) -> ApiResult<Json<IncidentPage>> {
     let listed_ms = now_ms();
-    let time = |name, text: &str| {
-        common::process::time::moment(text, listed_ms)
-            .map_err(|why| Problem::bad_request(format!("{name}={text}: {why}")))
-    };
     let after = options.after.map(|id| match began_ms(&id) {
         Some(began_ms) => Ok((began_ms, id)),
         None => Err(Problem::bad_request(
@@ -65,8 +61,15 @@ pub(super) async fn list<S: Scenario>(
         )),
     });
     let mut query = IncidentQuery {
-        since_ms: time("since", options.since.as_deref().unwrap_or("24h"))?,
-        until_ms: options.until.map(|text| time("until", &text)).transpose()?,
+        since_ms: parse_time(
+            listed_ms,
+            "since",
+            options.since.as_deref().unwrap_or("24h"),
+        )?,
+        until_ms: options
+            .until
+            .map(|text| parse_time(listed_ms, "until", &text))
+            .transpose()?,
         after: after.transpose()?,
         verdicts: VerdictFilter::parse::<S>(options.verdict.as_deref())?,
         object_id: None,
@@ -90,6 +93,11 @@ pub(super) async fn list<S: Scenario>(
         query.object_id = Some(app.objects.stored_id(id, Duration::ZERO).await?);
     }
     Ok(Json(app.incidents.list(query, listed_ms).await?))
+}
+
+fn parse_time(listed_ms: i64, name: &str, text: &str) -> ApiResult<i64> {
+    common::process::time::moment(text, listed_ms)
+        .map_err(|why| Problem::bad_request(format!("{name}={text}: {why}")))
 }
 
 /// Query parameters of a request for one incident.

@@ -70,7 +70,8 @@ impl ListOptions {
 
     /// The query without the parameters `verdict` and `incident`, which only the list of states has.
     pub(super) fn into_query(self, scope: GatherScope) -> ApiResult<ListQuery> {
-        let (stale, partial) = (stale(self.stale)?, self.partial);
+        let stale = stale(self.stale)?;
+        let partial = self.partial;
         Ok(ListQuery {
             scope,
             ids: IdFilter::parse(self.pattern, self.search)?,
@@ -160,10 +161,8 @@ pub(super) async fn plain<S: Scenario>(
     headers: HeaderMap,
     Params(options): Params<PlainOptions>,
 ) -> ApiResult<Response> {
-    let (app, known) = (
-        context.app()?,
-        etag::listed(&headers, header::IF_NONE_MATCH),
-    );
+    let app = context.app()?;
+    let known = etag::listed(&headers, header::IF_NONE_MATCH);
     let list = app
         .objects
         .plain_list(&options.into_query::<S>()?, &known, &context.budget)
@@ -200,7 +199,8 @@ pub(super) async fn plain_part<S: Scenario>(
     if scope == GatherScope::Cluster {
         return Err(no_such_route());
     }
-    let (verdict, stale) = (Some(options.verdicts), Some(options.stale));
+    let verdict = Some(options.verdicts);
+    let stale = Some(options.stale);
     let query = PlainOptions {
         verdict,
         stale,
@@ -233,7 +233,8 @@ pub(super) async fn summary<S: Scenario>(
     scope: GatherScope,
     Params(options): Params<SummaryOptions>,
 ) -> ApiResult<Json<Summary>> {
-    let (stale, partial) = (stale(options.stale)?, options.partial);
+    let stale = stale(options.stale)?;
+    let partial = options.partial;
     Ok(Json(
         app.objects
             .summary(&scope, ReadTolerance { stale, partial })

@@ -153,8 +153,10 @@ async fn answer_or_hand_over<A: Send + Sync>(
             answered.await.into_response()
         }),
     };
-    let others = || context.cluster().is_ok_and(|cluster| !cluster.is_alone());
-    let answered = if is_passed_on && context.stopping.is_cancelled() && others() {
+    let hands_over_at_once = is_passed_on
+        && context.stopping.is_cancelled()
+        && context.cluster().is_ok_and(|cluster| !cluster.is_alone());
+    let answered = if hands_over_at_once {
         None
     } else {
         tokio::select! {

@@ -8,7 +8,8 @@ use axum::http::Uri;
 /// `verdict` parameters with commas. Slashes within the path stay: `/v1/objects//override` has lost its object, and must not
 /// name an object `override`.
 pub(super) fn normalized(target: &Uri) -> Option<Uri> {
-    let (path, query) = (target.path(), target.query().unwrap_or_default());
+    let path = target.path();
+    let query = target.query().unwrap_or_default();
     let has_odd_path = path.starts_with("//") || path.len() > 1 && path.ends_with('/');
     if !has_odd_path && !query.contains('&') && !query.ends_with('=') {
         return None;

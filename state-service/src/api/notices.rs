@@ -63,7 +63,8 @@ async fn ask<S: Scenario>(
         let why = "no notifier is known; set --notifier-url";
         return Err(Problem::new(StatusCode::NOT_FOUND, why));
     }
-    let (has_tls, client) = (context.access.has_tls(), &app.objects.cluster.client);
+    let has_tls = context.access.has_tls();
+    let client = &app.objects.cluster.client;
     let scheme = if has_tls { "https" } else { "http" };
     let mut others = Vec::new();
     for url in &app.notifier_urls {

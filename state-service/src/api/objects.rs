@@ -78,8 +78,10 @@ pub(super) async fn votes_needed<S: Scenario>(
     app: App<S>,
     read: ObjectRead,
 ) -> ApiResult<Response> {
-    let count = async |object| app.objects.count(&object, view::votes_needed::<S>);
-    at_owner(&app, read, count).await
+    at_owner(&app, read, async |object| {
+        app.objects.count(&object, view::votes_needed::<S>)
+    })
+    .await
 }
 
 /// GET /v1/objects/{id}/agents-needed: how many of the agents must agree to change the verdict.
@@ -87,8 +89,10 @@ pub(super) async fn agents_needed<S: Scenario>(
     app: App<S>,
     read: ObjectRead,
 ) -> ApiResult<Response> {
-    let count = async |object| app.objects.count(&object, view::agents_needed::<S>);
-    at_owner(&app, read, count).await
+    at_owner(&app, read, async |object| {
+        app.objects.count(&object, view::agents_needed::<S>)
+    })
+    .await
 }
 
 /// Answers with what `show` makes of an object. If another instance owns the object, that one gets the request.
@@ -119,7 +123,8 @@ pub(super) fn pass_on(id: String, found: ReadResult) -> ApiResult<Response> {
 impl IntoResponse for RemoteAnswer {
     fn into_response(self) -> Response {
         let mut response = Response::new(self.body.into());
-        (*response.status_mut(), *response.headers_mut()) = (self.status, self.headers);
+        *response.status_mut() = self.status;
+        *response.headers_mut() = self.headers;
         response
     }
 }

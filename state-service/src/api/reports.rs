@@ -23,6 +23,7 @@ use crate::{
         execute::WriteReceipt,
         fields::Fields,
         ingest::{BatchOrigin, Ingested, Item, MAX_REPORTS, OnItem, named_agent},
+        login::Login,
         mapping::{HookOptions, HookRequest, MappedBody, Mapping, ReportFields, Speakers},
     },
 };
@@ -50,6 +51,25 @@ struct Remark {
     detail: String,
 }
 
+impl Remark {
+    fn warning(index: usize, detail: String) -> Self {
+        Self {
+            index,
+            status: StatusCode::ACCEPTED.as_u16(),
+            detail,
+        }
+    }
+
+    fn refusal(index: usize, error: ObjectError) -> Self {
+        let problem = Problem::from(error);
+        Self {
+            index,
+            status: problem.status().as_u16(),
+            detail: problem.detail().to_owned(),
+        }
+    }
+}
+
 /// POST /v1/objects/{id}/reports: one report about the object in the path.
 pub(super) async fn one<S: Scenario>(
     app: App<S>,
@@ -63,7 +83,8 @@ pub(super) async fn one<S: Scenario>(
     let ingested = app
         .objects
         .ingest(id, fields, sender.login.as_ref(), request.deadline);
-    let ((receipt, agent), mut speakers) = (ingested.await?, Speakers::default());
+    let (receipt, agent) = ingested.await?;
+    let mut speakers = Speakers::default();
     speakers.add(&agent, None);
     app.agents.senders.heard(&sender, speakers, now_ms());
     Ok(receipt)
@@ -84,10 +105,11 @@ pub(super) async fn many<S: Scenario>(
     body: TextBody,
 ) -> ApiResult<Received> {
     let batch = origin(&sender, &body, false);
-    let parse = move |_: &ObjectService<S>, on_item: OnItem<'_>| {
-        items(&body.text, on_item).map(|()| MappedBody::default())
-    };
-    let ingested = app.objects.ingest_all(batch, parse);
+    let ingested =
+        app.objects
+            .ingest_all(batch, move |_: &ObjectService<S>, on_item: OnItem<'_>| {
+                items(&body.text, on_item).map(|()| MappedBody::default())
+            });
     Ok(answer(&app, &sender, ingested.await?))
 }
 
@@ -146,32 +168,11 @@ async fn receive_hook<S: Scenario>(
             CheckFields::MAX_EVENTS
         )));
     }
-    let (login, batch) = (sender.login.clone(), origin(sender, &body, true));
-    let parse = move |objects: &ObjectService<S>, on_item: OnItem<'_>| {
-        let mapping = objects.mappings.get(&tool)?;
-        if given.threshold.is_some() && !mapping.has_events() {
-            return Err(Problem::bad_request(format!(
-                "the mapping {tool:?} has no [events], so it takes no threshold"
-            )));
-        }
-        if let Some(refusal) = body.needs_splitting.filter(|_| !mapping.splits_arrays()) {
-            return Err(refusal.into());
-        }
-        let request = HookRequest {
-            given: &given,
-            login: login.as_ref(),
-            scenario: S::name(),
-            arrived_ms: now_ms(),
-            timing: objects.event_timing(),
-        };
-        let mut on_report = |report: Result<Option<ReportFields>, _>| {
-            on_item(report.map(|fields| fields.map(Fields::from)));
-        };
-        Ok(objects
-            .mappings
-            .reports(mapping, &body.text, &request, &mut on_report))
-    };
-    let ingested = app.objects.ingest_all(batch, parse);
+    let login = sender.login.clone();
+    let batch = origin(sender, &body, true);
+    let ingested = app.objects.ingest_all(batch, move |objects, on_item| {
+        map_hook(objects, &tool, &given, login.as_ref(), body, on_item)
+    });
     let mut received = answer(app, sender, ingested.await?);
     // syslog-ng drops a batch only after 422. After 413, it would send a single large event for ever.
     let too_large = received
@@ -180,6 +181,41 @@ async fn receive_hook<S: Scenario>(
         .filter(|refusal| refusal.status == 413);
     too_large.for_each(|refusal| refusal.status = 422);
     Ok(received)
+}
+
+/// Turns the body of a webhook into reports by the mapping of its `tool`, and passes each to `on_item`.
+fn map_hook<S: Scenario>(
+    objects: &ObjectService<S>,
+    tool: &str,
+    given: &HookOptions,
+    login: Option<&Login>,
+    body: TextBody,
+    on_item: OnItem<'_>,
+) -> ApiResult<MappedBody> {
+    let mapping = objects.mappings.get(tool)?;
+    if given.threshold.is_some() && !mapping.has_events() {
+        return Err(Problem::bad_request(format!(
+            "the mapping {tool:?} has no [events], so it takes no threshold"
+        )));
+    }
+    if let Some(refusal) = body.needs_splitting.filter(|_| !mapping.splits_arrays()) {
+        return Err(refusal.into());
+    }
+    let request = HookRequest {
+        given,
+        login,
+        scenario: S::name(),
+        arrived_ms: now_ms(),
+        timing: objects.event_timing(),
+    };
+    Ok(objects
+        .mappings
+        .reports(mapping, &body.text, &request, &mut |report: Result<
+            Option<ReportFields>,
+            _,
+        >| {
+            on_item(report.map(|fields| fields.map(Fields::from)));
+        }))
 }
 
 fn origin(sender: &Sender, body: &TextBody, is_hook: bool) -> BatchOrigin {
@@ -193,7 +229,8 @@ fn origin(sender: &Sender, body: &TextBody, is_hook: bool) -> BatchOrigin {
 
 /// The answer to a batch. A batch that is not refused is a sign of life, even if it has no vote.
 fn answer<S: Scenario>(app: &ScenarioApp<S>, sender: &Sender, mut ingested: Ingested) -> Received {
-    let (senders, now_ms) = (&app.agents.senders, now_ms());
+    let senders = &app.agents.senders;
+    let now_ms = now_ms();
     for (_, warning) in &ingested.warnings {
         senders.warned(sender, &warning.agent, &warning.to_string(), now_ms);
     }
@@ -249,16 +286,6 @@ fn item(json: &str) -> Item<'_> {
 
 impl From<Ingested> for Received {
     fn from(ingested: Ingested) -> Self {
-        let remark = |index, status: StatusCode, detail| Remark {
-            index,
-            status: status.as_u16(),
-            detail,
-        };
-        let warning = |index, detail| remark(index, StatusCode::ACCEPTED, detail);
-        let refusal = |(index, error): (usize, ObjectError)| {
-            let problem = Problem::from(error);
-            remark(index, problem.status(), problem.detail().to_owned())
-        };
         let warnings = ingested
             .warnings
             .into_iter()
@@ -266,12 +293,16 @@ impl From<Ingested> for Received {
         Self {
             accepted: ingested.accepted,
             skipped: ingested.skipped,
-            refused: ingested.refused.into_iter().map(refusal).collect(),
+            refused: ingested
+                .refused
+                .into_iter()
+                .map(|(index, error)| Remark::refusal(index, error))
+                .collect(),
             warnings: ingested
                 .doubts
                 .into_iter()
                 .chain(warnings)
-                .map(|(index, why)| warning(index, why))
+                .map(|(index, why)| Remark::warning(index, why))
                 .collect(),
         }
     }

@@ -42,16 +42,9 @@ pub(super) struct SilenceBody {
 impl SilenceBody {
     /// The start and the end, in ms since 1970.
     fn period(&self, now_ms: i64) -> ObjectResult<(i64, i64)> {
-        let time = |name: &str, text: &Option<String>| {
-            let parsed = text.as_ref().map(|text| text.parse::<jiff::Timestamp>());
-            let why =
-                format!("{name}: write a time with its zone, such as 2027-01-31T22:00:00+01:00");
-            let parsed = parsed.transpose().map_err(|_| ObjectError::Invalid(why))?;
-            ObjectResult::Ok(parsed.map(jiff::Timestamp::as_millisecond))
-        };
-        let start_ms = time("starts_at", &self.starts_at)?.unwrap_or(now_ms);
-        let end_ms =
-            time("ends_at", &self.ends_at)?.xor(expiry(self.expires_in.clone(), start_ms)?);
+        let start_ms = parse_time("starts_at", self.starts_at.as_deref())?.unwrap_or(now_ms);
+        let end_ms = parse_time("ends_at", self.ends_at.as_deref())?
+            .xor(expiry(self.expires_in.clone(), start_ms)?);
         match end_ms {
             None => Err("give either ends_at or expires_in"),
             Some(end_ms) if end_ms <= now_ms => Err("the end is in the past"),
@@ -63,6 +56,13 @@ impl SilenceBody {
         }
         .map_err(ObjectError::invalid)
     }
+}
+
+fn parse_time(name: &str, text: Option<&str>) -> ObjectResult<Option<i64>> {
+    let parsed = text.map(str::parse::<jiff::Timestamp>);
+    let why = format!("{name}: write a time with its zone, such as 2027-01-31T22:00:00+01:00");
+    let parsed = parsed.transpose().map_err(|_| ObjectError::Invalid(why))?;
+    Ok(parsed.map(jiff::Timestamp::as_millisecond))
 }
 
 /// PUT /v1/silences/{id}
@@ -152,7 +152,8 @@ pub(super) async fn list<S: Scenario>(
     scope: GatherScope,
     Params(options): Params<SilenceOptions>,
 ) -> ApiResult<Json<SilenceList>> {
-    let (tolerance, mut silences) = (options.tolerance()?, Vec::new());
+    let tolerance = options.tolerance()?;
+    let mut silences = Vec::new();
     if scope == GatherScope::Cluster {
         silences = app.objects.pattern_silences(&scope, tolerance).await?;
     }

@@ -91,30 +91,34 @@ impl Upload {
             Problem::new(StatusCode::REQUEST_TIMEOUT, why)
         })??;
         let is_quick = upload.data.len() <= FREE_BYTES && !upload.data.starts_with(&GZIP_MAGIC);
-        let finish = move || {
-            upload.unpack()?;
-            upload.parsed_bytes = parsed_bytes(&upload.data, report_bytes);
-            if upload.parsed_bytes > allowed && is_hook && !text::is_utf16(&upload.data) {
-                upload.needs_splitting = Some(TooLargeToParse {
-                    needed: upload.parsed_bytes,
-                    allowed,
-                });
-                upload.parsed_bytes = split_bytes(&upload.data, report_bytes);
-            }
-            if upload.parsed_bytes > allowed {
-                return Err(TooLargeToParse {
-                    needed: upload.parsed_bytes,
-                    allowed,
-                }
-                .into());
-            }
-            Ok(upload)
-        };
         if is_quick {
-            return finish();
+            return upload.finish(allowed, report_bytes, is_hook);
         }
-        let finished = tokio::task::spawn_blocking(finish).await;
+        let finished =
+            tokio::task::spawn_blocking(move || upload.finish(allowed, report_bytes, is_hook))
+                .await;
         finished.map_err(|error| Problem::internal(&error))?
+    }
+
+    /// Unpacks the body, and checks that parsing it takes at most `allowed` bytes of memory.
+    fn finish(mut self, allowed: usize, report_bytes: usize, is_hook: bool) -> ApiResult<Self> {
+        self.unpack()?;
+        self.parsed_bytes = parsed_bytes(&self.data, report_bytes);
+        if self.parsed_bytes > allowed && is_hook && !text::is_utf16(&self.data) {
+            self.needs_splitting = Some(TooLargeToParse {
+                needed: self.parsed_bytes,
+                allowed,
+            });
+            self.parsed_bytes = split_bytes(&self.data, report_bytes);
+        }
+        if self.parsed_bytes > allowed {
+            return Err(TooLargeToParse {
+                needed: self.parsed_bytes,
+                allowed,
+            }
+            .into());
+        }
+        Ok(self)
     }
 
     pub(super) fn into_body(self) -> Body {
@@ -126,8 +130,11 @@ impl Upload {
         let announced = announced.and_then(|bytes| usize::try_from(bytes).ok());
         let mut chunks = body.into_data_stream();
         while let Some(chunk) = chunks.next().await {
-            let unreadable = |e| Problem::bad_request(format!("the body cannot be read: {e}"));
-            if let Err(refused) = self.push(&chunk.map_err(unreadable)?, announced) {
+            if let Err(refused) = self.push(
+                &chunk
+                    .map_err(|e| Problem::bad_request(format!("the body cannot be read: {e}")))?,
+                announced,
+            ) {
                 self.data = Vec::new();
                 self.memory.resize(0);
                 // Many clients read no answer before they have sent the whole body.
@@ -166,10 +173,13 @@ impl Upload {
         }
         let packed = std::mem::take(&mut self.data);
         self.packed_bytes = packed.capacity();
-        let (mut decoder, mut chunk) = (MultiGzDecoder::new(&packed[..]), [0; 16 << 10]);
+        let mut decoder = MultiGzDecoder::new(&packed[..]);
+        let mut chunk = [0; 16 << 10];
         loop {
-            let damaged = |e| Problem::bad_request(format!("the body is damaged gzip: {e}"));
-            match decoder.read(&mut chunk).map_err(damaged)? {
+            match decoder
+                .read(&mut chunk)
+                .map_err(|e| Problem::bad_request(format!("the body is damaged gzip: {e}")))?
+            {
                 0 => return Ok(()),
                 length => self.push(&chunk[..length], None)?,
             }
@@ -182,12 +192,19 @@ impl Upload {
 fn parsed_bytes(json: &[u8], report_bytes: usize) -> usize {
     // Other encodings grow when they are decoded, and their quotes cannot be told from parts of other characters.
     let is_utf8 = !text::is_utf16(json) && str::from_utf8(json).is_ok();
-    let (mut objects, mut arrays, mut commas, mut colons) = (0, 0, 0, 0);
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut objects = 0;
+    let mut arrays = 0;
+    let mut commas = 0;
+    let mut colons = 0;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     for byte in json {
         match byte {
             // Each line may be parsed by itself, so an open quote must not hide the next line.
-            b'\n' => (is_in_string, is_escaped) = (false, false),
+            b'\n' => {
+                is_in_string = false;
+                is_escaped = false;
+            }
             _ if is_escaped => is_escaped = false,
             b'\\' => is_escaped = is_in_string,
             b'"' => is_in_string = is_utf8 && !is_in_string,
@@ -210,9 +227,11 @@ fn split_bytes(json: &[u8], report_bytes: usize) -> usize {
     /// Memory that stays in use for each value until the end of the request, and for each remark in the answer.
     const VALUE_BYTES: usize = 100;
     const REMARK_BYTES: usize = 400;
-    let (mut values, mut largest) = (0, 0);
+    let mut values = 0;
+    let mut largest = 0;
     for place in BatchValues::new(json, true) {
-        (values, largest) = (values + 1, largest.max(parsed_bytes(&json[place], 0)));
+        values += 1;
+        largest = largest.max(parsed_bytes(&json[place], 0));
     }
     // The text is decoded into a copy, in which a bad byte takes three.
     let bad_bytes: usize = json.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
@@ -281,10 +300,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_largest_batch_of_vector_fits_the_default_memory_unless_it_is_one_value() {
-        let (budget, event) = (
-            HttpBudget::of(576),
-            &b"{\"a\":{\"b\":[1,2,3]},\"agent\":\"caf\xe9\",\"src_ip\":\"192.0.2.1\"}"[..],
-        );
+        let budget = HttpBudget::of(576);
+        let event = &b"{\"a\":{\"b\":[1,2,3]},\"agent\":\"caf\xe9\",\"src_ip\":\"192.0.2.1\"}"[..];
         let events = vec![event; 10_000_000 / event.len()].join(&b',');
         for (start, end, fits) in [("[", "]", true), ("{\"alerts\":[", "]}", false)] {
             let (head, ()) = Request::post("/v1/hooks/ids")

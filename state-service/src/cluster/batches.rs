@@ -192,8 +192,10 @@ mod tests {
     /// One request hangs, for example because the connection is dead.
     #[tokio::test]
     async fn a_request_without_an_answer_does_not_hold_up_others() {
-        let (arrived, may_end) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
-        let (arrives, ends) = (Arc::clone(&arrived), Arc::clone(&may_end));
+        let arrived = Arc::new(Semaphore::new(0));
+        let may_end = Arc::new(Semaphore::new(0));
+        let arrives = Arc::clone(&arrived);
+        let ends = Arc::clone(&may_end);
         let answer = async move |Json(ids): Json<Vec<String>>| {
             if ids.iter().any(|id| id == "slow") {
                 arrives.add_permits(1);

@@ -187,8 +187,9 @@ fn read_current<T>(
     let part = tokio::task::block_in_place(|| read(&tasks));
     // Check this after the read: during it, the process may have been suspended while another instance took over, or
     // damage in a store may have been found.
-    let is_current = |task| cluster.query.is_current(task, stale);
-    let all_current = tasks.iter().all(is_current);
+    let all_current = tasks
+        .iter()
+        .all(|task| cluster.query.is_current(task, stale));
     all_current.then_some(part).transpose()
 }
 
@@ -203,13 +204,25 @@ async fn remote<T: DeserializeOwned>(
     deadline: Instant,
     theirs: &BTreeMap<String, BTreeSet<u32>>,
 ) -> Vec<(RemoteRequest, T)> {
-    let ask = async |(endpoint, partitions): (&String, &BTreeSet<u32>)| {
-        let answer = cluster.ask(endpoint, path, partitions, deadline).await;
-        let answer = answer.ok().filter(|answer| answer.status().is_success())?;
-        // The answer is cut off if the other instance ends while it sends the answer.
-        let part = answer.json().await.ok()?;
-        Some(((endpoint.clone(), partitions.clone()), part))
-    };
-    let answers = join_all(theirs.iter().map(ask)).await;
+    let answers = join_all(
+        theirs
+            .iter()
+            .map(|(endpoint, partitions)| ask_one(cluster, path, deadline, endpoint, partitions)),
+    )
+    .await;
     answers.into_iter().flatten().collect()
+}
+
+async fn ask_one<T: DeserializeOwned>(
+    cluster: &Cluster,
+    path: &str,
+    deadline: Instant,
+    endpoint: &str,
+    partitions: &BTreeSet<u32>,
+) -> Option<(RemoteRequest, T)> {
+    let answer = cluster.ask(endpoint, path, partitions, deadline).await;
+    let answer = answer.ok().filter(|answer| answer.status().is_success())?;
+    // The answer is cut off if the other instance ends while it sends the answer.
+    let part = answer.json().await.ok()?;
+    Some(((endpoint.to_owned(), partitions.clone()), part))
 }

@@ -17,15 +17,17 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How far each of `tasks` is behind in ms, by partition. A task that has just started is left out.
 pub(crate) fn behind_ms(query: &Query, tasks: &[LocalTask]) -> BTreeMap<u32, i64> {
     let now_ms = now_ms();
-    let of_task = |task: &LocalTask| {
-        let until_ms = query.complete_until_ms(task.partition)?;
-        Some((task.partition, now_ms.saturating_sub(until_ms).max(0)))
-    };
-    tasks.iter().filter_map(of_task).collect()
+    tasks
+        .iter()
+        .filter_map(|task: &LocalTask| {
+            let until_ms = query.complete_until_ms(task.partition)?;
+            Some((task.partition, now_ms.saturating_sub(until_ms).max(0)))
+        })
+        .collect()
 }
 
-/// Tells a partition that stands still from one that replays a backlog. Both are behind, but only the first has a state
-/// that clients could have read as the current one.
+/// Distinguishes a partition that stands still from one that replays a backlog. Both are behind, but only the first has
+/// a state that clients could have read as the current one.
 #[derive(Debug, Default)]
 pub(crate) struct LagTracker {
     /// The time of each partition when it was last seen to be current, in ms since 1970.
@@ -36,7 +38,8 @@ impl LagTracker {
     /// Samples the partitions and keeps the metric up to date, until `stopping`.
     pub(super) fn start(query: Query, stopping: &Shutdown) -> Arc<Self> {
         let tracker = Arc::new(Self::default());
-        let (own, stopping) = (Arc::clone(&tracker), stopping.clone());
+        let own = Arc::clone(&tracker);
+        let stopping = stopping.clone();
         tokio::spawn(async move { stopping.run_until_cancelled(own.watch(&query)).await });
         tracker
     }
@@ -65,12 +68,16 @@ impl LagTracker {
         tasks: &[LocalTask],
         stale: Duration,
     ) -> Result<(), ClusterError> {
-        let is_behind = |partition: &u32| {
-            let until_ms = query.complete_until_ms(*partition);
-            !until_ms.is_some_and(|until_ms| self.accepts(*partition, until_ms, stale, now_ms()))
-        };
-        let behind = tasks.iter().map(|task| task.partition).find(is_behind);
+        let behind = tasks
+            .iter()
+            .map(|task| task.partition)
+            .find(|partition| self.is_behind(query, *partition, stale));
         behind.map_or(Ok(()), |partition| Err(ClusterError::Behind(partition)))
+    }
+
+    fn is_behind(&self, query: &Query, partition: u32, stale: Duration) -> bool {
+        let until_ms = query.complete_until_ms(partition);
+        !until_ms.is_some_and(|until_ms| self.accepts(partition, until_ms, stale, now_ms()))
     }
 
     fn accepts(&self, partition: u32, until_ms: i64, stale: Duration, now_ms: i64) -> bool {

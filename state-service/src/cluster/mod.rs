@@ -155,9 +155,6 @@ impl Cluster {
     ) -> Result<Owner, ClusterError> {
         let query = &self.query;
         loop {
-            let is_soon = |left: Option<u64>| {
-                left.is_none_or(|left| Instant::now() + Duration::from_secs(left) < deadline)
-            };
             let why = match query.route_partition(partition) {
                 ReadRoute::Local(task) => return Ok(Owner::Local(task)),
                 // This instance is stopping, and there is no other one that could take over the partition.
@@ -167,7 +164,7 @@ impl Cluster {
                 ReadRoute::Remote { instance, endpoint } if !is_forwarded => {
                     match self.peers.why_unreachable(&instance) {
                         Some(why) => return Err(ClusterError::unavailable(why)),
-                        None if is_soon(query.seconds_left(partition)) => {
+                        None if is_ready_by(deadline, query.seconds_left(partition)) => {
                             return Ok(Owner::Remote(endpoint));
                         }
                         None => format!("instance {instance} is restoring the object"),
@@ -180,7 +177,7 @@ impl Cluster {
             };
             let seconds_left = query.seconds_left(partition);
             // Do not wait if another instance has forwarded the request, because that instance retries it.
-            if is_forwarded || !is_soon(seconds_left) || Instant::now() >= deadline {
+            if is_forwarded || !is_ready_by(deadline, seconds_left) || Instant::now() >= deadline {
                 return Err(ClusterError::Unavailable { why, seconds_left });
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -256,13 +253,19 @@ impl Cluster {
 
     /// Asks all other instances, also those without partitions. An instance that does not answer in time gives `None`.
     pub(crate) async fn ask_others<T: DeserializeOwned>(&self, path: &str) -> Vec<Option<T>> {
-        let ask = async |endpoint: String| {
-            let request = self.client.forward(Method::GET, endpoint + path).await?;
-            let answer = request.timeout(ASK_ALL_TIMEOUT).send().await?;
-            answer.error_for_status()?.json().await
-        };
-        let answers = join_all(self.others().into_iter().map(ask)).await;
+        let answers = join_all(
+            self.others()
+                .into_iter()
+                .map(|endpoint| self.ask_other(endpoint + path)),
+        )
+        .await;
         answers.into_iter().map(Result::ok).collect()
+    }
+
+    async fn ask_other<T: DeserializeOwned>(&self, url: String) -> reqwest::Result<T> {
+        let request = self.client.forward(Method::GET, url).await?;
+        let answer = request.timeout(ASK_ALL_TIMEOUT).send().await?;
+        answer.error_for_status()?.json().await
     }
 
     /// Is there no other instance that could answer clients?
@@ -320,6 +323,11 @@ impl Cluster {
     }
 }
 
+/// May a partition be ready before `deadline`? Without an estimate of the `seconds_left`, it may.
+fn is_ready_by(deadline: Instant, seconds_left: Option<u64>) -> bool {
+    seconds_left.is_none_or(|left| Instant::now() + Duration::from_secs(left) < deadline)
+}
+
 fn unreachable_at(endpoint: &str, error: &reqwest::Error) -> String {
     tracing::debug!(%error, endpoint, "an instance did not answer");
     let why = if error.is_timeout() {
@@ -336,13 +344,19 @@ fn unreachable_at(endpoint: &str, error: &reqwest::Error) -> String {
 /// Waits until the instance at `endpoint` loses one of the partitions. A request to a suspended instance is then given
 /// up as soon as another instance takes over, instead of at its timeout.
 async fn owner_changes(query: &Query, partitions: &BTreeSet<u32>, endpoint: &str) {
-    let is_there = |partition: &u32| matches!(query.route_partition(*partition), ReadRoute::Remote { endpoint: at, .. } if at == endpoint);
     let mut view = query.view();
-    while partitions.iter().all(is_there) {
+    while partitions
+        .iter()
+        .all(|partition| is_owned_by(query, *partition, endpoint))
+    {
         if view.changed().await.is_err() {
             return std::future::pending().await;
         }
     }
+}
+
+fn is_owned_by(query: &Query, partition: u32, endpoint: &str) -> bool {
+    matches!(query.route_partition(partition), ReadRoute::Remote { endpoint: at, .. } if at == endpoint)
 }
 
 /// The time until `deadline`, but enough for one quick answer.

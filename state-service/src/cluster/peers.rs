@@ -98,7 +98,8 @@ impl Peers {
 
     /// Does an instance have other rules, or has one not been asked yet?
     pub(crate) fn may_have_other_rules(&self, query: &Query) -> bool {
-        let (view, known) = (query.view(), self.has_other_rules.read());
+        let view = query.view();
+        let known = self.has_other_rules.read();
         let view = view.borrow();
         let mut others = view
             .instances
@@ -133,7 +134,9 @@ impl Peers {
             let (me, others) = others(query);
             checks.retain(|id, _| others.iter().any(|other| other.id == *id));
             self.wrong.write().retain(|id, _| checks.contains_key(id));
-            (self.has_other_rules.write()).retain(|id, _| checks.contains_key(id));
+            self.has_other_rules
+                .write()
+                .retain(|id, _| checks.contains_key(id));
             for other in others {
                 let check = checks.entry(other.id.clone()).or_default();
                 if check.endpoint != other.endpoint {
@@ -198,7 +201,8 @@ fn others(query: &Query) -> (String, Vec<InstanceView>) {
 /// # Errors
 /// The address does not answer, or another instance answers there.
 async fn ask(client: &PeerClient, other: &InstanceView) -> Result<Option<PeerAnswer>, String> {
-    let (id, endpoint) = (&other.id, &other.endpoint);
+    let id = &other.id;
+    let endpoint = &other.endpoint;
     let answer = async {
         let request = client.request(Method::GET, format!("{endpoint}/v1/cluster"));
         request.await?.timeout(CHECK_TIMEOUT).send().await

@@ -88,8 +88,8 @@ impl ObjectRead {
                 Owner::Local(task) => {
                     if self.applied(cluster, &task).await? {
                         let row = read_row(&task, &self.id);
-                        // Check this after reading the row: the process may have been suspended before, while another
-                        // instance took over, or the read may have found damage in the store.
+                        // Check the lease after the read: the process may have been suspended just before it, while
+                        // another instance took over. The read may also have found damage in the store.
                         if cluster.query.is_current(&task, self.stale) {
                             return Ok(ReadResult::Local(task, row?));
                         }
@@ -100,7 +100,8 @@ impl ObjectRead {
                 Owner::Remote(endpoint) => {
                     let partitions = BTreeSet::from([partition]);
                     // A batch is cheaper, but does not say why it failed. So use it only for the first attempt.
-                    if std::mem::take(&mut may_batch) {
+                    if may_batch {
+                        may_batch = false;
                         let state =
                             cluster.state_at(&endpoint, &self.id, &partitions, self.deadline);
                         if let Some(state) = state.await {

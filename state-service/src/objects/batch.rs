@@ -31,8 +31,10 @@ impl<'b> BatchValues<'b> {
     /// The length of the value with which `rest` begins; `None` if it is cut off.
     fn length(&self, rest: &[u8]) -> Option<usize> {
         let is_nested = matches!(rest[0], b'{' | b'[');
-        let (mut depth, mut is_in_string, mut is_escaped, mut previous) =
-            (0_usize, false, false, 0);
+        let mut depth = 0_usize;
+        let mut is_in_string = false;
+        let mut is_escaped = false;
+        let mut previous = 0;
         for (at, &byte) in rest.iter().enumerate() {
             match byte {
                 b'\n' if is_in_string || self.ends_with_line || !is_nested => return None,

@@ -49,16 +49,21 @@ impl<S: Scenario> ObjectService<S> {
         command: &BulkCommand,
     ) -> ObjectResult<Vec<BulkResult>> {
         let arguments = &command.arguments;
-        let invalid = |why| Err(ObjectError::Invalid(why));
         if ids.len() > MAX_PAGE_SIZE {
-            return invalid(format!("objects: at most {MAX_PAGE_SIZE} in one request"));
+            return Err(ObjectError::Invalid(format!(
+                "objects: at most {MAX_PAGE_SIZE} in one request"
+            )));
         }
         if arguments.verdict.is_some() != (command.action == Action::SetState) {
-            return invalid("SET_STATE needs a verdict, and no other action takes one".to_owned());
+            return Err(ObjectError::Invalid(
+                "SET_STATE needs a verdict, and no other action takes one".to_owned(),
+            ));
         }
         let texts = [&arguments.operator, &arguments.note].into_iter().flatten();
         if texts.map(String::len).sum::<usize>() > MAX_TEXT_BYTES {
-            return invalid(format!("operator and note: at most {MAX_TEXT_BYTES} bytes"));
+            return Err(ObjectError::Invalid(format!(
+                "operator and note: at most {MAX_TEXT_BYTES} bytes"
+            )));
         }
         let results = stream::iter(ids.to_vec()).map(|id| async move {
             let mut attempts = 0;
@@ -98,7 +103,8 @@ impl<S: Scenario> ObjectService<S> {
         if must_be_free && !before.is_null() {
             return Err(ObjectError::AlreadyAcknowledged);
         }
-        let (args, deadline) = (command.arguments.clone(), command.deadline);
+        let args = command.arguments.clone();
+        let deadline = command.deadline;
         // A condition makes the request wait, so it is set only if the client has asked to wait.
         let condition =
             (must_be_free && deadline.is_some()).then(|| Precondition::Versions(vec![version]));

@@ -86,11 +86,15 @@ pub(crate) fn expiry(expires_in: Option<String>, now_ms: i64) -> ObjectResult<Op
     let Some(text) = expires_in else {
         return Ok(None);
     };
-    let malformed = |why: &str| ObjectError::Malformed(format!("expires_in={text:?}: {why}"));
     let lasts = common::process::time::parse_duration(&text);
-    let lasts = lasts.map_err(|error| malformed(&format!("{error}; write it as 15m or 2h")))?;
+    let lasts = lasts
+        .map_err(|error| malformed_expiry(&text, &format!("{error}; write it as 15m or 2h")))?;
     let lasts = i64::try_from(lasts.as_millis()).ok();
     let lasts = lasts.filter(|ms| (1..=MAX_DURATION_MS).contains(ms));
-    let lasts = lasts.ok_or_else(|| malformed("at least 1ms, at most 100years"))?;
+    let lasts = lasts.ok_or_else(|| malformed_expiry(&text, "at least 1ms, at most 100years"))?;
     Ok(Some(now_ms.saturating_add(lasts)))
+}
+
+fn malformed_expiry(text: &str, why: &str) -> ObjectError {
+    ObjectError::Malformed(format!("expires_in={text:?}: {why}"))
 }

@@ -44,7 +44,8 @@ impl Precondition {
     pub(crate) fn version(&self, current: i64) -> ObjectResult<i64> {
         let version = match self {
             Self::Exists => Some(current).filter(|current| *current > 0),
-            // A watch can have a version some milliseconds before a read has it. So the owner decides about later versions.
+            // A client of `/v1/watch` can see a version some milliseconds before a read returns it. So a version above
+            // `current` is not refused here: the object's owner checks it.
             Self::Versions(versions) => versions.iter().copied().filter(|v| *v >= current).min(),
         };
         version
@@ -132,17 +133,10 @@ impl<S: Scenario> ObjectService<S> {
     ) -> ObjectResult<bool> {
         self.check_available::<C>()?;
         let partitions = self.cluster.query.view().borrow().partitions;
-        let write = |key: String| {
+        let writes = stream::iter(keys_of(partitions)).map(|key| {
             let value = self.writer.encode(&command(key.clone()));
-            async move {
-                let value = value?;
-                self.writer.check_size(&value)?;
-                self.writer
-                    .write(&self.cluster, &key, &value, deadline)
-                    .await
-            }
-        };
-        let writes = stream::iter(keys_of(partitions)).map(write);
+            self.write_command(key, value, deadline)
+        });
         // One failure must not cancel the other writes.
         let mut receipts = writes
             .buffer_unordered(CONCURRENCY)
@@ -150,6 +144,20 @@ impl<S: Scenario> ObjectService<S> {
             .await
             .into_iter();
         receipts.try_fold(true, |all, receipt| Ok(receipt?.is_applied && all))
+    }
+
+    /// Writes a command, unless its encoding has failed.
+    async fn write_command(
+        &self,
+        key: String,
+        value: ObjectResult<Vec<u8>>,
+        deadline: Option<Instant>,
+    ) -> ObjectResult<WriteReceipt> {
+        let value = value?;
+        self.writer.check_size(&value)?;
+        self.writer
+            .write(&self.cluster, &key, &value, deadline)
+            .await
     }
 }
 

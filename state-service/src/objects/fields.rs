@@ -60,16 +60,21 @@ impl<'j> Fields<'j> {
             without_point_zero(value);
         }
         let mut unknown = Vec::new();
-        let mut note = |path: serde_ignored::Path<'_>| unknown.push(path.to_string());
         let fields = MapDeserializer::new(self.0.iter().map(|(name, value)| (&**name, value)));
-        let report = serde_ignored::deserialize(fields, &mut note).or_else(|_| {
-            // This way is slow, but it names the wrong field, and it also reads types that wrap a struct.
-            let fields = Value::Object(self.into());
-            serde_path_to_error::deserialize(serde_ignored::Deserializer::new(fields, &mut note))
-        });
+        let report = serde_ignored::deserialize(fields, |path| unknown.push(path.to_string()))
+            .or_else(|_| {
+                // This way is slow, but it names the wrong field, and it also reads types that wrap a struct.
+                let fields = Value::Object(self.into());
+                serde_path_to_error::deserialize(serde_ignored::Deserializer::new(
+                    fields,
+                    &mut |path: serde_ignored::Path<'_>| unknown.push(path.to_string()),
+                ))
+            });
         let report = report.map_err(|error| error.to_string())?;
-        let is_given = |path: &str| is_given(path.split('.').next().unwrap_or(path));
-        match unknown.iter().find(|path| is_given(path)) {
+        match unknown
+            .iter()
+            .find(|path| is_given(path.split('.').next().unwrap_or(path)))
+        {
             Some(name) => Err(format!("unknown field `{name}`")),
             None => Ok(report),
         }
@@ -116,8 +121,10 @@ fn without_point_zero(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {
             let range = i64::MIN as f64..i64::MAX as f64;
-            let is_whole = |n: &f64| n.fract() == 0.0 && range.contains(n);
-            if let Some(whole) = number.as_f64().filter(is_whole) {
+            if let Some(whole) = number
+                .as_f64()
+                .filter(|n| n.fract() == 0.0 && range.contains(n))
+            {
                 #[allow(clippy::cast_possible_truncation, reason = "it is whole and in range")]
                 let whole = whole as i64;
                 *value = whole.into();
@@ -147,7 +154,8 @@ mod tests {
 
     #[test]
     fn whole_numbers_may_have_a_point_and_a_wrong_field_is_named() {
-        let (sequence, rate) = (1_769_860_800_000, 9.0);
+        let sequence = 1_769_860_800_000;
+        let rate = 9.0;
         assert_eq!(
             read(r#"{"sequence": 1.7698608e12, "rate": 9.0}"#),
             Ok(Report { sequence, rate })
@@ -160,7 +168,8 @@ mod tests {
     fn a_report_type_may_wrap_a_struct() {
         #[derive(Debug, PartialEq, Deserialize)]
         struct Wrapper(Report);
-        let (sequence, rate) = (1, 9.0);
+        let sequence = 1;
+        let rate = 9.0;
         assert_eq!(
             read(r#"{"sequence": 1, "rate": 9}"#),
             Ok(Wrapper(Report { sequence, rate }))

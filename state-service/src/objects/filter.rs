@@ -26,13 +26,13 @@ impl IdFilter {
     }
 
     pub(crate) fn has(&self, object_id: &str) -> bool {
-        let is_part = |text: &String| {
-            object_id.to_lowercase().contains(text)
-                || object_id.contains("xn--")
-                    && host_of(object_id).is_some_and(|host| host.contains(text))
-        };
-        self.search.as_ref().is_none_or(is_part)
-            && (self.pattern.as_ref()).is_none_or(|(_, group)| group.matches(object_id))
+        self.search
+            .as_ref()
+            .is_none_or(|text| contains_text(object_id, text))
+            && self
+                .pattern
+                .as_ref()
+                .is_none_or(|(_, group)| group.matches(object_id))
     }
 
     /// The parameters of the same filter, for a request to another instance.
@@ -40,4 +40,10 @@ impl IdFilter {
         let pattern = self.pattern.iter().map(|(text, _)| ("match", text));
         pattern.chain(self.search.iter().map(|text| ("search", text)))
     }
+}
+
+/// Is `text`, in lower case, a part of the id or of its host name in Unicode?
+fn contains_text(object_id: &str, text: &str) -> bool {
+    object_id.to_lowercase().contains(text)
+        || object_id.contains("xn--") && host_of(object_id).is_some_and(|host| host.contains(text))
 }

@@ -113,11 +113,13 @@ impl<S: Scenario> ObjectService<S> {
             index: 0,
         };
         let report = self.check_report(fields, &origin)?;
-        let mut receipt = (self.writer)
+        let mut receipt = self
+            .writer
             .write(&self.cluster, &id, &report.value, deadline)
             .await?;
         if !receipt.is_applied && self.cluster.peers.may_have_other_rules(&self.cluster.query) {
-            let (records, written) = ([(&*id, &*report.value)], vec![Ok(receipt.position)]);
+            let records = [(&*id, &*report.value)];
+            let written = vec![Ok(receipt.position)];
             rollout::confirm_all(&self.cluster, &records, written)
                 .await
                 .pop()
@@ -134,58 +136,20 @@ impl<S: Scenario> ObjectService<S> {
         batch: BatchOrigin,
         parse: impl FnOnce(&Self, OnItem<'_>) -> Result<MappedBody, E> + Send + 'static,
     ) -> Result<Ingested, E> {
-        let (objects, runtime, is_large) = (
-            Arc::clone(self),
-            Handle::current(),
-            batch.body_bytes > LARGE_BODY_BYTES,
-        );
-        let check_all = move || {
-            // Read the clock before `parse` does. Otherwise, a mapped validity could end before its report was observed.
-            let (login, arrived_ms) = (batch.login.as_ref(), now_ms());
-            let (mut ingested, mut checked, mut refused_agent) =
-                (Ingested::default(), Vec::new(), None);
-            let mut check = |item: Item<'_>| {
-                if batch.is_hook && checked.len() == CHUNK_ITEMS {
-                    runtime
-                        .block_on(objects.write_all(std::mem::take(&mut checked), &mut ingested));
-                }
-                let origin = ReportOrigin {
-                    object: None,
-                    login,
-                    is_strict: !batch.is_hook,
-                    has_bad_bytes: batch.has_bad_bytes,
-                    arrived_ms,
-                    index: ingested.count + checked.len(),
-                };
-                checked.push(item.map_err(ObjectError::Invalid).and_then(|fields| {
-                    let agent = fields.as_ref().and_then(named_agent);
-                    let report = fields.map(|fields| objects.check_report(fields, &origin));
-                    report.transpose().inspect_err(|_| {
-                        refused_agent.get_or_insert(agent);
-                    })
-                }));
-            };
-            let mut mapped = parse(&objects, &mut check)?;
-            if checked.len() > MAX_REPORTS {
-                let why = format!("at most {MAX_REPORTS} reports in one request");
-                return Err(E::from(ObjectError::TooLarge(why)));
-            }
-            ingested
-                .speakers
-                .0
-                .keys()
-                .for_each(|agent| mapped.speakers.add(agent, None));
-            (ingested.warnings, ingested.speakers) = (mapped.warnings, mapped.speakers);
-            ingested.refused_agent = refused_agent.flatten();
-            Ok((checked, ingested))
-        };
+        let objects = Arc::clone(self);
+        let runtime = Handle::current();
+        let is_large = batch.body_bytes > LARGE_BODY_BYTES;
         // Thousands of reports would delay the other requests of this thread.
         let checked = tokio::task::spawn_blocking(move || {
             if !is_large {
-                return check_all();
+                return objects.check_all(&batch, &runtime, parse);
             }
             // The allocator keeps freed memory for each thread that lives on. A thread that ends gives it back.
-            let checked = thread::scope(|scope| scope.spawn(check_all).join());
+            let checked = thread::scope(|scope| {
+                scope
+                    .spawn(|| objects.check_all(&batch, &runtime, parse))
+                    .join()
+            });
             checked.unwrap_or_else(|panic| resume_unwind(panic))
         });
         let (checked, mut ingested) = checked.await.map_err(ObjectError::internal)??;
@@ -195,6 +159,55 @@ impl<S: Scenario> ObjectService<S> {
             .iter()
             .for_each(|(_, warning)| log_warning(warning));
         Ok(ingested)
+    }
+
+    /// Parses a body and checks its reports. Returns those that are not written yet: a webhook can have any number of
+    /// reports, so they are written in chunks on the way. Blocks.
+    fn check_all<E: From<ObjectError>>(
+        &self,
+        batch: &BatchOrigin,
+        runtime: &Handle,
+        parse: impl FnOnce(&Self, OnItem<'_>) -> Result<MappedBody, E>,
+    ) -> Result<(Vec<CheckedItem>, Ingested), E> {
+        // Read the clock before `parse` does. Otherwise, a mapped validity could end before its report was observed.
+        let login = batch.login.as_ref();
+        let arrived_ms = now_ms();
+        let mut ingested = Ingested::default();
+        let mut checked = Vec::new();
+        let mut refused_agent = None;
+        let mut mapped = parse(self, &mut |item: Item<'_>| {
+            if batch.is_hook && checked.len() == CHUNK_ITEMS {
+                runtime.block_on(self.write_all(std::mem::take(&mut checked), &mut ingested));
+            }
+            let origin = ReportOrigin {
+                object: None,
+                login,
+                is_strict: !batch.is_hook,
+                has_bad_bytes: batch.has_bad_bytes,
+                arrived_ms,
+                index: ingested.count + checked.len(),
+            };
+            checked.push(item.map_err(ObjectError::Invalid).and_then(|fields| {
+                let agent = fields.as_ref().and_then(named_agent);
+                let report = fields.map(|fields| self.check_report(fields, &origin));
+                report.transpose().inspect_err(|_| {
+                    refused_agent.get_or_insert(agent);
+                })
+            }));
+        })?;
+        if checked.len() > MAX_REPORTS {
+            let why = format!("at most {MAX_REPORTS} reports in one request");
+            return Err(E::from(ObjectError::TooLarge(why)));
+        }
+        ingested
+            .speakers
+            .0
+            .keys()
+            .for_each(|agent| mapped.speakers.add(agent, None));
+        ingested.warnings = mapped.warnings;
+        ingested.speakers = mapped.speakers;
+        ingested.refused_agent = refused_agent.flatten();
+        Ok((checked, ingested))
     }
 
     /// Writes the good reports among the next items of a batch, and adds the outcome of each item to `ingested`.
@@ -213,13 +226,15 @@ impl<S: Scenario> ObjectService<S> {
         }
         let mut written = written.into_iter();
         for item in items {
-            let mut stored = |report| {
-                written
-                    .next()
-                    .unwrap_or(Err(ObjectError::NotConfirmed))
-                    .map(|_| report)
+            // Only the items with a report were written.
+            let stored = match item {
+                Ok(Some(report)) => {
+                    let result = written.next().unwrap_or(Err(ObjectError::NotConfirmed));
+                    result.map(|_| Some(report))
+                }
+                other => other,
             };
-            match item.and_then(|report| report.map(&mut stored).transpose()) {
+            match stored {
                 Ok(Some(report)) => {
                     ingested.accepted += 1;
                     ingested.speakers.add(&report.agent, None);

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{ObjectError, ObjectResult, ObjectService, filter::IdFilter, idn, scan::PageScan};
 use crate::cluster::{
-    Cluster,
+    Cluster, ClusterError,
     gather::{GatherScope, ReadTolerance, gather},
 };
 
@@ -46,7 +46,8 @@ impl ListQuery {
     /// exists, there is a next page.
     fn forwarded(&self, limit: usize) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
-        let (verdicts, stale) = (&self.verdicts.0, self.tolerance.stale);
+        let verdicts = &self.verdicts.0;
+        let stale = self.tolerance.stale;
         for (name, value) in [
             ("limit", Some((limit + 1).to_string())),
             (
@@ -101,14 +102,15 @@ impl VerdictFilter {
 
     /// An index that has all objects with these verdicts; `None` if all rows must be read.
     pub(crate) fn index<S: Scenario>(&self) -> Option<IsMarked> {
-        let wanted = || S::Verdict::all().iter().filter(|v| self.has(v.name()));
+        let mut wanted = S::Verdict::all().iter().filter(|v| self.has(v.name()));
+        let are_all_routine = wanted.clone().all(|v| v.is_routine());
         match (
-            wanted().any(|v| v.severity() == Severity::Normal),
+            wanted.any(|v| v.severity() == Severity::Normal),
             self.has(UNDETERMINED),
         ) {
             (false, false) => Some(view::may_be_in_trouble::<S>),
             (false, true) => Some(view::is_unusual::<S>),
-            (true, false) if wanted().all(|v| v.is_routine()) => Some(routine::is_routine::<S>),
+            (true, false) if are_all_routine => Some(routine::is_routine::<S>),
             (true, _) => None,
         }
     }
@@ -203,28 +205,35 @@ impl<S: Scenario> ObjectService<S> {
     /// A page of the objects in trouble, with the present rate of each.
     pub(crate) async fn alarms(&self, query: &ListQuery) -> ObjectResult<Page<Alarm>> {
         require_capability(&self.cluster, &query.scope, Capability::Incidents)?;
-        let (scenario, codecs, now_ms) = (&self.encoder.scenario, &self.encoder.codecs, now_ms());
-        let read =
-            |id: &str, row: &[u8]| view::alarm_with::<S, _>(scenario, codecs, id, row, now_ms);
+        let scenario = &self.encoder.scenario;
+        let codecs = &self.encoder.codecs;
+        let now_ms = now_ms();
         collect(
             &self.cluster,
             query,
             Some(view::may_be_in_trouble::<S>),
-            read,
+            |id: &str, row: &[u8]| view::alarm_with::<S, _>(scenario, codecs, id, row, now_ms),
         )
         .await
     }
 
     /// A page of the objects with a routine verdict, with the end of each.
     pub(crate) async fn routine(&self, query: &ListQuery) -> ObjectResult<Page<Routine>> {
-        let (scenario, codecs, now_ms) = (&self.encoder.scenario, &self.encoder.codecs, now_ms());
-        let read = |id: &str, row: &[u8]| match view::verdict::<S>(row) {
-            Some(verdict) if query.verdicts.has(verdict) => {
-                Routine::read::<S>(scenario, codecs, id, row, now_ms)
-            }
-            _ => Ok(None),
-        };
-        let mut page = collect(&self.cluster, query, Some(routine::is_routine::<S>), read).await?;
+        let scenario = &self.encoder.scenario;
+        let codecs = &self.encoder.codecs;
+        let now_ms = now_ms();
+        let mut page = collect(
+            &self.cluster,
+            query,
+            Some(routine::is_routine::<S>),
+            |id: &str, row: &[u8]| match view::verdict::<S>(row) {
+                Some(verdict) if query.verdicts.has(verdict) => {
+                    Routine::read::<S>(scenario, codecs, id, row, now_ms)
+                }
+                _ => Ok(None),
+            },
+        )
+        .await?;
         for one in &mut page.objects {
             if let Err(why) = scenario.check_object(&one.state.object_id) {
                 one.kind = Some(format!("not in the list: {why}"));
@@ -235,22 +244,31 @@ impl<S: Scenario> ObjectService<S> {
 
     async fn states(&self, query: &ListQuery) -> ObjectResult<Page> {
         let filter = &query.verdicts;
-        let read = |id: &str, row: &[u8]| {
-            // Most rows can be skipped without decoding their votes.
-            if !view::verdict::<S>(row).is_some_and(|verdict| filter.has(verdict))
-                || query.with_incident && !has_incident(row)
-            {
-                Ok(None)
-            } else {
-                self.state(id, row)
-            }
-        };
         let index: Option<IsMarked> = if query.with_incident {
             Some(view::may_be_in_trouble::<S>)
         } else {
             filter.index::<S>()
         };
-        collect(&self.cluster, query, index, read).await
+        collect(&self.cluster, query, index, |id, row| {
+            self.state_if_listed(query, id, row)
+        })
+        .await
+    }
+
+    fn state_if_listed(
+        &self,
+        query: &ListQuery,
+        id: &str,
+        row: &[u8],
+    ) -> Result<Option<ObjectState>, String> {
+        // Most rows can be skipped without decoding their votes.
+        if !view::verdict::<S>(row).is_some_and(|verdict| query.verdicts.has(verdict))
+            || query.with_incident && !has_incident(row)
+        {
+            Ok(None)
+        } else {
+            self.state(id, row)
+        }
     }
 }
 
@@ -272,10 +290,12 @@ fn merge<T: ListItem>(pages: Vec<Page<T>>, limit: usize) -> Page<T> {
     let partial = pages.iter().any(|page| page.partial);
     let reduced = pages.first().and_then(|page| page.limit);
     let objects = pages.into_iter().flat_map(|page| page.objects);
-    let is_in = |object: &T| end.as_deref().is_none_or(|end| object.object_id() <= end);
-    let mut page = first(objects.filter(is_in).collect(), limit);
+    let objects =
+        objects.filter(|object| end.as_deref().is_none_or(|end| object.object_id() <= end));
+    let mut page = first(objects.collect(), limit);
     page.next = page.next.or(end);
-    (page.partial, page.limit) = (partial, reduced);
+    page.partial = partial;
+    page.limit = reduced;
     page
 }
 
@@ -314,23 +334,35 @@ pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
             }
         },
     };
-    let read = |tasks: &[LocalTask]| {
-        let (objects, has_more) = scan.run(tasks.iter().map(|task| &*task.store))?;
-        let last = objects.last().filter(|_| has_more);
-        Ok(Page {
-            next: last.map(|last| last.object_id().to_owned()),
-            objects,
-            names: BTreeMap::new(),
-            limit: None,
-            partial: false,
-        })
-    };
     let path = format!("{}?{}", T::PATH, query.forwarded(limit));
-    let found = gather(cluster, &query.scope, &path, query.tolerance, read).await?;
+    let found = gather(
+        cluster,
+        &query.scope,
+        &path,
+        query.tolerance,
+        |tasks: &[LocalTask]| local_page(&scan, tasks),
+    )
+    .await?;
     let mut page = merge(found.parts, limit);
     page.partial = found.is_partial;
     page.limit = Some(limit).filter(|limit| *limit != asked);
     Ok(page)
+}
+
+/// The part of a page that the stores of this instance have.
+fn local_page<T: ListItem, R: Fn(&str, &[u8]) -> Result<Option<T>, String>>(
+    scan: &PageScan<'_, R>,
+    tasks: &[LocalTask],
+) -> Result<Page<T>, ClusterError> {
+    let (objects, has_more) = scan.run(tasks.iter().map(|task| &*task.store))?;
+    let last = objects.last().filter(|_| has_more);
+    Ok(Page {
+        next: last.map(|last| last.object_id().to_owned()),
+        objects,
+        names: BTreeMap::new(),
+        limit: None,
+        partial: false,
+    })
 }
 
 /// Sorts the objects by id, and makes a page of the first `limit` of them.

@@ -10,10 +10,17 @@ pub(crate) struct Login {
 
 impl Login {
     pub(crate) fn may_report_as(&self, agent: &str) -> bool {
-        let allows = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => agent.starts_with(prefix),
-            None => agent == pattern,
-        };
-        agent == self.name || self.agents.iter().any(allows)
+        agent == self.name
+            || self
+                .agents
+                .iter()
+                .any(|pattern| matches_agent(pattern, agent))
+    }
+}
+
+fn matches_agent(pattern: &str, agent: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => agent.starts_with(prefix),
+        None => agent == pattern,
     }
 }

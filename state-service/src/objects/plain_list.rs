@@ -1,5 +1,5 @@
-//! The list for firewalls: the ids of all objects with a verdict, one on each line. It is whole, or there is none.
-//! There is none during a replay either, because firewalls would enforce the past.
+//! The list for firewalls: the ids of all objects with a verdict, one on each line. The API never answers with a
+//! partial list. It also refuses the request during a replay, because firewalls would enforce outdated bans.
 //!
 //! The stores keep a digest of the ids with each verdict, so the tag of a list is known without reading a row. An instance
 //! builds one list at a time, and keeps the last one of each form. No digest covers the ends of the verdicts, so a list with ends
@@ -128,13 +128,11 @@ impl<S: Scenario> ObjectService<S> {
         }
         let mut lists = self.last_lists.lock().await;
         let last = &mut lists[query.form as usize];
-        // A list that was begun while this request waited is as new as one of its own.
-        let fits = |list: &BuiltList| {
-            let is_recent = query.form != ListForm::Ends || list.began.elapsed() < ENDS_MAX_AGE;
-            list.verdicts == query.verdicts
-                && (list.tag_of_ids == tag && is_recent || list.is_current && list.began >= arrived)
-        };
-        let list = match last.take().filter(fits) {
+
+        let list = match last
+            .take()
+            .filter(|list| can_reuse(list, query, &tag, arrived))
+        {
             Some(list) => last.insert(list),
             None => {
                 let bytes = usize::try_from(digest.count).unwrap_or_default() * OBJECT_BYTES;
@@ -192,7 +190,8 @@ impl<S: Scenario> ObjectService<S> {
         query: &PlainQuery,
         with_ids: bool,
     ) -> ObjectResult<Vec<ListPart>> {
-        let (verdicts, stale) = (&query.verdicts, query.stale);
+        let verdicts = &query.verdicts;
+        let stale = query.stale;
         let path =
             form_urlencoded::Serializer::for_suffix(format!("{PART_PATH}?"), PART_PATH.len() + 1)
                 .append_pair("verdict", &verdicts.0.join(","))
@@ -200,25 +199,38 @@ impl<S: Scenario> ObjectService<S> {
                 .append_pair("ids", &with_ids.to_string())
                 .append_pair("ends", &(query.form == ListForm::Ends).to_string())
                 .finish();
-        let read = |tasks: &[LocalTask]| {
-            let check_lag = || self.cluster.lag.check(&self.cluster.query, tasks, stale);
-            check_lag()?;
-            let part = if with_ids {
-                read_ids(&*self.encoder.scenario, tasks, query)
-            } else {
-                read_digest::<S>(tasks, verdicts)
-            };
-            // A replay can have begun during the read.
-            check_lag()?;
-            part.map_err(ClusterError::internal)
-        };
         let tolerance = ReadTolerance {
             stale,
             partial: false,
         };
-        Ok(gather(&self.cluster, scope, &path, tolerance, read)
-            .await?
-            .parts)
+        Ok(gather(
+            &self.cluster,
+            scope,
+            &path,
+            tolerance,
+            |tasks: &[LocalTask]| self.local_part(tasks, query, with_ids, stale),
+        )
+        .await?
+        .parts)
+    }
+
+    /// The part of a list that the stores of this instance have.
+    fn local_part(
+        &self,
+        tasks: &[LocalTask],
+        query: &PlainQuery,
+        with_ids: bool,
+        stale: Duration,
+    ) -> Result<ListPart, ClusterError> {
+        self.cluster.lag.check(&self.cluster.query, tasks, stale)?;
+        let part = if with_ids {
+            read_ids(&*self.encoder.scenario, tasks, query)
+        } else {
+            read_digest::<S>(tasks, &query.verdicts)
+        };
+        // A replay can have begun during the read.
+        self.cluster.lag.check(&self.cluster.query, tasks, stale)?;
+        part.map_err(ClusterError::internal)
     }
 
     /// The rules are part of the tag, because they say which objects are left out.
@@ -231,6 +243,14 @@ impl<S: Scenario> ObjectService<S> {
             digest.hashes ^ xxh3_64(rules.as_bytes())
         )
     }
+}
+
+/// Does a list that was built earlier answer this request? One that was begun after the request `arrived` is as new as a
+/// list of its own.
+fn can_reuse(list: &BuiltList, query: &PlainQuery, tag: &str, arrived: Instant) -> bool {
+    let is_recent = query.form != ListForm::Ends || list.began.elapsed() < ENDS_MAX_AGE;
+    list.verdicts == query.verdicts
+        && (list.tag_of_ids == tag && is_recent || list.is_current && list.began >= arrived)
 }
 
 type StoreResult<T> = Result<T, engine::runtime::store::StoreError>;
@@ -254,28 +274,22 @@ fn read_ids<S: Scenario>(
     tasks: &[LocalTask],
     query: &PlainQuery,
 ) -> StoreResult<ListPart> {
-    let (mut part, verdicts) = (ListPart::default(), &query.verdicts);
-    let add = |part: &mut ListPart, id: &[u8], verdict: &str| {
-        if verdicts.has(verdict) && part.ids.len() <= MAX_BYTES {
-            part.digest.add(id);
-            // An id with a line break would be two entries.
-            if let Some(id) = str::from_utf8(id)
-                .ok()
-                .filter(|id| !id.contains(is_line_break))
-            {
-                part.ids.extend([id, "\n"]);
-            }
-        }
-    };
-    let are_findings =
-        (verdicts.0.iter()).all(|name| S::Verdict::named(name).is_some_and(view::is_finding));
+    let mut part = ListPart::default();
+    let verdicts = &query.verdicts;
+    let are_findings = verdicts
+        .0
+        .iter()
+        .all(|name| S::Verdict::named(name).is_some_and(view::is_finding));
     for task in tasks {
         let first = part.ids.len();
-        let mut visit = |id: &[u8], verdict: &str| add(&mut part, id, verdict);
-        if !(are_findings && view::scan_findings::<S>(&task.store, &mut visit)?) {
+        if !(are_findings
+            && view::scan_findings::<S>(&task.store, |id, verdict| {
+                add_id(&mut part, verdicts, id, verdict);
+            })?)
+        {
             task.store.scan(&[OBJECT], |key, row| {
                 if let Some(verdict) = view::verdict::<S>(row) {
-                    visit(&key[1..], verdict);
+                    add_id(&mut part, verdicts, &key[1..], verdict);
                 }
                 true
             })?;
@@ -295,6 +309,19 @@ fn read_ids<S: Scenario>(
     Ok(part)
 }
 
+fn add_id(part: &mut ListPart, verdicts: &VerdictFilter, id: &[u8], verdict: &str) {
+    if verdicts.has(verdict) && part.ids.len() <= MAX_BYTES {
+        part.digest.add(id);
+        // An id with a line break would be two entries.
+        if let Some(id) = str::from_utf8(id)
+            .ok()
+            .filter(|id| !id.contains(is_line_break))
+        {
+            part.ids.extend([id, "\n"]);
+        }
+    }
+}
+
 /// Could a reader take this character for the end of a line?
 fn is_line_break(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}' | '\u{2029}')
@@ -302,20 +329,16 @@ fn is_line_break(c: char) -> bool {
 
 /// Sorts the ids of all parts into one text. Objects that were stored under earlier rules get today's spelling, or are left
 /// out if today's rules refuse them.
-fn merge<'p, S: Scenario>(
-    scenario: &S,
-    parts: &'p [ListPart],
-    form: ListForm,
-) -> ObjectResult<String> {
+fn merge<S: Scenario>(scenario: &S, parts: &[ListPart], form: ListForm) -> ObjectResult<String> {
     let bytes = parts.iter().map(|part| part.ids.len()).sum();
     if bytes > MAX_BYTES {
         return Err(too_long());
     }
     // An instance of an earlier release sends no ends.
-    let ends = |part: &'p ListPart| part.ends_ms.iter().copied().chain(std::iter::repeat(None));
-    let entries = parts
-        .iter()
-        .flat_map(|part| part.ids.lines().zip(ends(part)));
+    let entries = parts.iter().flat_map(|part| {
+        let ends = part.ends_ms.iter().copied().chain(std::iter::repeat(None));
+        part.ids.lines().zip(ends)
+    });
     let mut entries: Vec<_> = entries
         .filter(|(id, _)| scenario.check_object(id).is_ok())
         .map(|(id, end_ms)| (S::canonical(id), Reverse(end_ms.unwrap_or(i64::MAX))))

@@ -107,9 +107,9 @@ pub(super) struct ReportOrigin<'r> {
 }
 
 impl ReportOrigin<'_> {
-    /// The sequence number of a report that has none, so that the later of two reports with the same time wins. It counts
-    /// microseconds. A report takes longer than one, so the numbers of a request are below those of the client's next request.
-    /// By this number, the processor recognises a report that the API has dated.
+    /// The sequence number of a report that has none, so that the later of two reports with the same time wins. It
+    /// counts microseconds. Handling a report takes more than a microsecond, so all numbers of one request are below
+    /// those of the client's next request. By this number, the processor recognises a report that the API has dated.
     fn sequence(&self) -> i64 {
         self.arrived_ms * 1_000 + self.index.cast_signed() as i64
     }
@@ -147,21 +147,19 @@ impl<S: Scenario> ObjectService<S> {
                 ObjectError::Invalid(format!("{SHIPPER_TIME}: {text:?} is not a time"))
             })?;
             added.push(SHIPPER_TIME);
-            added.extend(
-                fields
-                    .add_missing("observed_at_ms", at_ms)
-                    .then_some("observed_at_ms"),
-            );
+            if fields.add_missing("observed_at_ms", at_ms) {
+                added.push("observed_at_ms");
+            }
         }
         added.extend(complete(&mut fields, origin));
-        let is_given = |name: &str| origin.is_strict && !added.contains(&name);
         let mut report = self.encoder.encode(
             fields,
-            is_given,
+            |name: &str| origin.is_strict && !added.contains(&name),
             [&self.checks_schema_id, &self.window_schema_id].map(|id| id.get().copied()),
         )?;
-        let (object, agent, observed_at_ms) =
-            (&report.object, &report.agent, report.observed_at_ms);
+        let object = &report.object;
+        let agent = &report.agent;
+        let observed_at_ms = report.observed_at_ms;
         if agent.trim().is_empty() {
             return Err(ObjectError::invalid("agent_id must not be empty"));
         }
@@ -248,13 +246,19 @@ fn complete(fields: &mut Fields<'_>, origin: &ReportOrigin<'_>) -> Vec<&'static 
     let agent = origin.login.map(|login| login.name.as_str());
     let mut added = Vec::new();
     for (name, text) in [("object_id", origin.object), ("agent_id", agent)] {
-        added.extend(text.and_then(|text| fields.add_missing(name, text).then_some(name)));
+        if let Some(text) = text
+            && fields.add_missing(name, text)
+        {
+            added.push(name);
+        }
     }
     for (name, number) in [
         ("observed_at_ms", origin.arrived_ms),
         ("sequence", origin.sequence()),
     ] {
-        added.extend(fields.add_missing(name, number).then_some(name));
+        if fields.add_missing(name, number) {
+            added.push(name);
+        }
     }
     added
 }

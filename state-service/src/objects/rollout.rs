@@ -21,8 +21,10 @@ pub(super) async fn confirm_all(
     written: Vec<ObjectResult<RecordPosition>>,
 ) -> Vec<ObjectResult<RecordPosition>> {
     let deadline = Instant::now() + OWNER_TIMEOUT;
-    let each =
-        (records.iter().zip(written)).map(|((id, _), one)| confirm(cluster, id, one, deadline));
+    let each = records
+        .iter()
+        .zip(written)
+        .map(|((id, _), one)| confirm(cluster, id, one, deadline));
     stream::iter(Vec::from_iter(each))
         .buffered(CONCURRENCY)
         .collect()

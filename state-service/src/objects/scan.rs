@@ -40,13 +40,15 @@ impl<T, R: Fn(&str, &[u8]) -> Result<Option<T>, String>> PageScan<'_, R> {
     ) -> Result<(Vec<T>, bool), ClusterError> {
         // Appending a zero makes the first key after that of `after`.
         let from = [row_key(OBJECT, self.after.as_bytes()), vec![0]].concat();
-        let cursor = |store| Cursor {
-            store,
-            from: Some(from.clone()),
-            batch: VecDeque::new(),
-        };
-        let mut cursors: Vec<Cursor<'_, T>> = stores.map(cursor).collect();
-        let (mut objects, mut bytes) = (Vec::new(), 0);
+        let mut cursors: Vec<Cursor<'_, T>> = stores
+            .map(|store| Cursor {
+                store,
+                from: Some(from.clone()),
+                batch: VecDeque::new(),
+            })
+            .collect();
+        let mut objects = Vec::new();
+        let mut bytes = 0;
         // The next key of each store that has more objects, the lowest first.
         let mut heads = BinaryHeap::new();
         let mut moved = 0..cursors.len();
@@ -87,8 +89,9 @@ impl<T, R: Fn(&str, &[u8]) -> Result<Option<T>, String>> PageScan<'_, R> {
         let Some(from) = cursor.from.take() else {
             return Ok(());
         };
-        let (mut bytes, mut bad) = (0, None);
-        let visit = |key: &[u8], row: &[u8]| {
+        let mut bytes = 0;
+        let mut bad = None;
+        let scanned = scan_rows(cursor.store, self.index, &from, |key, row| {
             let id = String::from_utf8_lossy(key.get(1..).unwrap_or_default());
             match (self.read)(&id, row) {
                 Ok(Some(object)) => {
@@ -102,13 +105,22 @@ impl<T, R: Fn(&str, &[u8]) -> Result<Option<T>, String>> PageScan<'_, R> {
                 Err(what) => bad = Some(what),
             }
             cursor.from.is_none() && bad.is_none()
-        };
-        let scanned = match self.index {
-            Some(is_marked) => cursor.store.scan_marked(is_marked, &from, visit),
-            None => cursor.store.scan(&from, visit),
-        };
+        });
         scanned.map_err(ClusterError::internal)?;
         bad.map_or(Ok(()), |what| Err(ClusterError::Internal(what)))
+    }
+}
+
+/// Visits the rows from the key `from` on, until `visit` returns `false`. With an `index`, visits only the rows in it.
+fn scan_rows(
+    store: &Store,
+    index: Option<IsMarked>,
+    from: &[u8],
+    visit: impl FnMut(&[u8], &[u8]) -> bool,
+) -> Result<(), engine::runtime::store::StoreError> {
+    match index {
+        Some(is_marked) => store.scan_marked(is_marked, from, visit),
+        None => store.scan(from, visit),
     }
 }
 
@@ -144,7 +156,9 @@ mod tests {
 
     /// Reads all pages, and checks that they have each object once. Returns the number of pages and of decoded rows.
     fn read_all(stores: &[Store], max_bytes: usize, index: Option<IsMarked>) -> (usize, usize) {
-        let (decoded, mut all, mut pages) = (Cell::new(0), Vec::<String>::new(), 0);
+        let decoded = Cell::new(0);
+        let mut all = Vec::<String>::new();
+        let mut pages = 0;
         loop {
             let scan = PageScan {
                 after: all.last().map_or("", String::as_str),

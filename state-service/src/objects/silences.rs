@@ -97,12 +97,12 @@ impl<S: Scenario> ObjectService<S> {
         present
             .apply(&command)
             .map_err(|why| ObjectError::Invalid(why.to_string()))?;
-        let with_key = |key| SetPatternSilence {
-            key,
-            ..command.clone()
-        };
         Ok((
-            self.execute_on_all_partitions(deadline, with_key).await?,
+            self.execute_on_all_partitions(deadline, |key| SetPatternSilence {
+                key,
+                ..command.clone()
+            })
+            .await?,
             warning,
         ))
     }
@@ -115,42 +115,30 @@ impl<S: Scenario> ObjectService<S> {
     ) -> ObjectResult<Vec<ListedSilence>> {
         require_capability(&self.cluster, scope, Capability::PatternSilences)?;
         let now_ms = now_ms();
-        let of_task = |task: &LocalTask| {
-            let all = silences_in(&task.store).map_err(ClusterError::internal)?;
-            let current = all.iter().filter(|one| one.expires_at_ms > now_ms).cloned();
-            Ok(current
-                .map(|silence| ListedSilence {
-                    silence,
-                    incomplete: false,
-                })
-                .collect())
-        };
-        let read = |tasks: &[LocalTask]| {
-            tasks
-                .iter()
-                .map(of_task)
-                .collect::<Result<_, _>>()
-                .map(merged)
-        };
         let path = format!("{SILENCES_PATH}?stale={}ms", tolerance.stale.as_millis());
         Ok(merged(
-            gather(&self.cluster, scope, &path, tolerance, read)
-                .await?
-                .parts,
+            gather(
+                &self.cluster,
+                scope,
+                &path,
+                tolerance,
+                |tasks: &[LocalTask]| {
+                    tasks
+                        .iter()
+                        .map(|task| silences_of(task, now_ms))
+                        .collect::<Result<_, _>>()
+                        .map(merged)
+                },
+            )
+            .await?
+            .parts,
         ))
     }
 
     /// A page of the objects with a silence of their own, including those without a state.
     pub(crate) async fn silenced(&self, query: &ListQuery) -> ObjectResult<Page<SilencedObject>> {
         require_capability(&self.cluster, &query.scope, Capability::PatternSilences)?;
-        let read = |id: &str, row: &[u8]| {
-            let silence = StoredObject::decode(row)?.silence;
-            Ok(silence.map(|silence| SilencedObject {
-                object_id: id.to_owned(),
-                silence,
-            }))
-        };
-        collect(&self.cluster, query, Some(has_silence), read).await
+        collect(&self.cluster, query, Some(has_silence), read_silenced).await
     }
 
     /// A page of the objects with an override.
@@ -159,32 +147,65 @@ impl<S: Scenario> ObjectService<S> {
         query: &ListQuery,
     ) -> ObjectResult<Page<OverriddenObject>> {
         require_capability(&self.cluster, &query.scope, Capability::PatternSilences)?;
-        let read = |id: &str, row: &[u8]| {
-            let set = view::state::<S>(id, row)?.and_then(|state| state.override_);
-            Ok(set.map(|override_| OverriddenObject {
-                object_id: id.to_owned(),
-                override_,
-            }))
-        };
-        collect(&self.cluster, query, Some(is_overridden), read).await
+        collect(
+            &self.cluster,
+            query,
+            Some(is_overridden),
+            read_overridden::<S>,
+        )
+        .await
     }
+}
+
+fn read_overridden<S: Scenario>(id: &str, row: &[u8]) -> Result<Option<OverriddenObject>, String> {
+    let set = view::state::<S>(id, row)?.and_then(|state| state.override_);
+    Ok(set.map(|override_| OverriddenObject {
+        object_id: id.to_owned(),
+        override_,
+    }))
+}
+
+fn read_silenced(id: &str, row: &[u8]) -> Result<Option<SilencedObject>, String> {
+    let silence = StoredObject::decode(row)?.silence;
+    Ok(silence.map(|silence| SilencedObject {
+        object_id: id.to_owned(),
+        silence,
+    }))
+}
+
+/// The silences for patterns in one partition that have not ended.
+fn silences_of(task: &LocalTask, now_ms: i64) -> Result<Vec<ListedSilence>, ClusterError> {
+    let all = silences_in(&task.store).map_err(ClusterError::internal)?;
+    let current = all.iter().filter(|one| one.expires_at_ms > now_ms).cloned();
+    Ok(current
+        .map(|silence| ListedSilence {
+            silence,
+            incomplete: false,
+        })
+        .collect())
 }
 
 /// Makes one list from those of partitions or instances. The newest form of each silence counts.
 fn merged(lists: Vec<Vec<ListedSilence>>) -> Vec<ListedSilence> {
-    let (count, mut by_id) = (lists.len(), BTreeMap::<_, Vec<_>>::new());
+    let count = lists.len();
+    let mut by_id = BTreeMap::<_, Vec<_>>::new();
     for one in lists.into_iter().flatten() {
         by_id.entry(one.silence.id.clone()).or_default().push(one);
     }
-    let newest = |forms: Vec<ListedSilence>| {
-        let mut newest = forms
-            .iter()
-            .max_by_key(|one| one.silence.set_at_ms)?
-            .clone();
-        newest.incomplete |= forms.iter().filter(|one| **one == newest).count() < count;
-        Some(newest)
-    };
-    by_id.into_values().filter_map(newest).collect()
+    by_id
+        .into_values()
+        .filter_map(|forms| newest_form(&forms, count))
+        .collect()
+}
+
+/// The newest form of one silence. It is incomplete unless all `count` lists have this form.
+fn newest_form(forms: &[ListedSilence], count: usize) -> Option<ListedSilence> {
+    let mut newest = forms
+        .iter()
+        .max_by_key(|one| one.silence.set_at_ms)?
+        .clone();
+    newest.incomplete |= forms.iter().filter(|one| **one == newest).count() < count;
+    Some(newest)
 }
 
 #[cfg(test)]

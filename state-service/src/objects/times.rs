@@ -22,34 +22,45 @@ pub(super) fn parse(text: &str, now_ms: i64) -> Option<i64> {
     if let Ok(number) = text.parse::<f64>() {
         return of_number(number);
     }
-    let in_utc = |time: DateTime| TimeZone::UTC.to_timestamp(time).ok();
-    let by_format = |format: &str| {
-        let (time, length) = strtime::BrokenDownTime::parse_prefix(format, text).ok()?;
-        // Go writes the name of the zone after its offset.
-        let is_whole =
-            length == text.len() || time.offset().is_some() && text.as_bytes()[length] == b' ';
-        time.offset()
-            .unwrap_or(Offset::UTC)
-            .to_timestamp(time.to_datetime().ok().filter(|_| is_whole)?)
-            .ok()
-    };
-    let without_year = || {
-        let year = Offset::UTC
-            .to_datetime(Timestamp::from_millisecond(now_ms).ok()?)
-            .year();
-        let in_year = |year| {
-            in_utc(DateTime::strptime("%Y %b %d %H:%M:%S%.f", format!("{year} {text}")).ok()?)
-        };
-        (year - 1..=year + 1)
-            .filter_map(in_year)
-            .min_by_key(|time| time.as_millisecond().abs_diff(now_ms))
-    };
-    let time = (text.parse().ok())
-        .or_else(|| FORMATS.into_iter().find_map(by_format))
+    let time = text
+        .parse()
+        .ok()
+        .or_else(|| {
+            FORMATS
+                .into_iter()
+                .find_map(|format| parse_format(text, format))
+        })
         .or_else(|| in_utc(text.strip_suffix(" UTC").unwrap_or(text).parse().ok()?))
         .or_else(|| rfc2822::DateTimeParser::new().parse_timestamp(text).ok())
-        .or_else(without_year);
+        .or_else(|| parse_without_year(text, now_ms));
     time.map(Timestamp::as_millisecond)
+}
+
+/// Reads a time such as syslog's `Jan 31 22:00:00`, in the year that puts it closest to `now_ms`.
+fn parse_without_year(text: &str, now_ms: i64) -> Option<Timestamp> {
+    let year = Offset::UTC
+        .to_datetime(Timestamp::from_millisecond(now_ms).ok()?)
+        .year();
+    (year - 1..=year + 1)
+        .filter_map(|year| {
+            in_utc(DateTime::strptime("%Y %b %d %H:%M:%S%.f", format!("{year} {text}")).ok()?)
+        })
+        .min_by_key(|time| time.as_millisecond().abs_diff(now_ms))
+}
+
+fn parse_format(text: &str, format: &str) -> Option<Timestamp> {
+    let (time, length) = strtime::BrokenDownTime::parse_prefix(format, text).ok()?;
+    // Go writes the name of the zone after its offset.
+    let is_whole =
+        length == text.len() || time.offset().is_some() && text.as_bytes()[length] == b' ';
+    time.offset()
+        .unwrap_or(Offset::UTC)
+        .to_timestamp(time.to_datetime().ok().filter(|_| is_whole)?)
+        .ok()
+}
+
+fn in_utc(time: DateTime) -> Option<Timestamp> {
+    TimeZone::UTC.to_timestamp(time).ok()
 }
 
 /// Reads seconds, ms, µs or ns since 1970. 10¹¹ is the year 5138 in one unit, and 1973 in the next.

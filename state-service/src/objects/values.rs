@@ -53,8 +53,10 @@ pub(crate) struct ValueService<S: Service> {
 
 impl<S: Service> ValueService<S> {
     pub(crate) async fn list(&self, query: &ListQuery) -> ObjectResult<Page<ValueView>> {
-        let read = |id: &str, row: &[u8]| show::<S>(id, row).map(Some);
-        collect(&self.cluster, query, None, read).await
+        collect(&self.cluster, query, None, |id: &str, row: &[u8]| {
+            show::<S>(id, row).map(Some)
+        })
+        .await
     }
 
     /// Sets a value, or with `None` deletes it. With a `deadline`, waits until then for the owner to apply that.
@@ -86,7 +88,7 @@ impl<S: Service> ValueService<S> {
             .encode(&command)
             .map_err(ObjectError::internal)?;
         self.writer.check_size(&record)?;
-        (self.writer)
+        self.writer
             .write(&self.cluster, &command.object_id, &record, deadline)
             .await
     }

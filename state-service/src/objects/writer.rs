@@ -85,20 +85,21 @@ impl ReportsWriter {
 
     /// Writes an encoded command or report about an object.
     pub(super) async fn send(&self, object_id: &str, value: &[u8]) -> ObjectResult<RecordPosition> {
-        let write = async || {
-            self.writer()
-                .await?
-                .write(self.record(object_id, value))
-                .await
-        };
-        let mut delivery = write().await;
+        let mut delivery = self.send_once(object_id, value).await;
         if needs_new_producer(&delivery) {
-            delivery = write().await;
+            delivery = self.send_once(object_id, value).await;
         }
         self.note_fates(std::slice::from_ref(&delivery));
         position(delivery.inspect_err(|error| {
             tracing::warn!(%error, object_id, "a record was not written");
         }))
+    }
+
+    async fn send_once(&self, object_id: &str, value: &[u8]) -> Result<Delivery, KafkaError> {
+        self.writer()
+            .await?
+            .write(self.record(object_id, value))
+            .await
     }
 
     /// Writes encoded reports in this order, each with the id of its object. Returns the result for each one.
@@ -108,10 +109,12 @@ impl ReportsWriter {
     ) -> Vec<ObjectResult<RecordPosition>> {
         let mut deliveries = self.write_all(records).await;
         if deliveries.iter().any(needs_new_producer) {
-            let (records, failed): (Vec<_>, Vec<_>) =
-                (records.iter().copied().zip(&mut deliveries))
-                    .filter(|(_, delivery)| needs_new_producer(delivery))
-                    .unzip();
+            let (records, failed): (Vec<_>, Vec<_>) = records
+                .iter()
+                .copied()
+                .zip(&mut deliveries)
+                .filter(|(_, delivery)| needs_new_producer(delivery))
+                .unzip();
             let repeated = self.write_all(&records).await;
             for (delivery, new) in failed.into_iter().zip(repeated) {
                 *delivery = new;
@@ -143,16 +146,17 @@ impl ReportsWriter {
     }
 
     async fn writer(&self) -> Result<&kafka::RecordWriter, KafkaError> {
-        let writer = async || {
-            let writer = kafka::RecordWriter::new(&self.config)?;
-            // Without a connection, librdkafka would ask for a producer id only after half a second.
-            let connected = tokio::task::spawn_blocking(move || {
-                kafka::await_connection(writer.client());
-                writer
-            });
-            connected.await.map_err(|_| KafkaError::Canceled)
-        };
-        self.writer.get_or_try_init(writer).await
+        self.writer.get_or_try_init(|| self.connect()).await
+    }
+
+    async fn connect(&self) -> Result<kafka::RecordWriter, KafkaError> {
+        let writer = kafka::RecordWriter::new(&self.config)?;
+        // Without a connection, librdkafka would ask for a producer id only after half a second.
+        let connected = tokio::task::spawn_blocking(move || {
+            kafka::await_connection(writer.client());
+            writer
+        });
+        connected.await.map_err(|_| KafkaError::Canceled)
     }
 
     fn record<'r>(&'r self, object_id: &'r str, value: &'r [u8]) -> FutureRecord<'r, str, [u8]> {

@@ -121,7 +121,8 @@ impl Mappings {
 
 impl BodyReader<'_> {
     fn read_value(&mut self, value: &Value, id: u64) {
-        let (mapping, whole) = (self.mapping, BodyItem::new(value, self.request));
+        let mapping = self.mapping;
+        let whole = BodyItem::new(value, self.request);
         let mut agent = None;
         match mapping
             .items
@@ -154,7 +155,9 @@ impl BodyReader<'_> {
             self.refuse(format!("the item has more than {MAX_ITEM_VALUES} values"));
             return None;
         }
-        let (all, mapping, request) = (self.all, self.mapping, self.request);
+        let all = self.all;
+        let mapping = self.mapping;
+        let request = self.request;
         let outer = BodyItem::new(json, request);
         let inner = mapping
             .require

@@ -20,25 +20,7 @@ impl Client {
     /// Reads an address, with or without a port. In a list such as `X-Forwarded-For`, takes the last address before the proxies,
     /// because the client can invent those before it.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let one = |text: &str| {
-            let address = |text: &str| {
-                text.trim_matches(['[', ']'])
-                    .split('%')
-                    .next()?
-                    .parse::<IpAddr>()
-                    .ok()
-            };
-            let with_port = || {
-                text.rsplit_once(':')
-                    .filter(|(_, port)| port.parse::<u16>().is_ok())
-            };
-            Some(Self(
-                address(text)
-                    .or_else(|| address(with_port()?.0))?
-                    .to_canonical(),
-            ))
-        };
-        let clients = text.rsplit(',').map_while(|text| one(text.trim()));
+        let clients = text.rsplit(',').map_while(|text| parse_client(text.trim()));
         clients.reduce(|later, earlier| if later.is_proxy() { earlier } else { later })
     }
 
@@ -61,6 +43,25 @@ impl Client {
         });
         NETWORKS.iter().any(|network| network.contains(&self.0))
     }
+}
+
+/// Reads an address with or without a port.
+fn parse_client(text: &str) -> Option<Client> {
+    let address = parse_address(text).or_else(|| {
+        let (host, port) = text.rsplit_once(':')?;
+        port.parse::<u16>().ok()?;
+        parse_address(host)
+    })?;
+    Some(Client(address.to_canonical()))
+}
+
+/// Reads an address that may have brackets and a zone, as in `[fe80::1%eth0]`.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    text.trim_matches(['[', ']'])
+        .split('%')
+        .next()?
+        .parse::<IpAddr>()
+        .ok()
 }
 
 #[test]

@@ -110,12 +110,19 @@ impl EventRule {
             details.is_proxy = client.is_some_and(Client::is_proxy);
         }
         // An event counts without these.
-        let text = |places: &Selectors| places.text(item).ok().flatten();
-        let short = |text: &str| {
-            text[..text.floor_char_boundary(MAX_TEXT_BYTES)].replace(char::is_control, " ")
-        };
-        details.path = text(&self.path).map(|target| short(path_of(&target)));
-        details.rule = text(&self.rule).as_deref().map(short);
+        details.path = self
+            .path
+            .text(item)
+            .ok()
+            .flatten()
+            .map(|target| one_short_line(path_of(&target)));
+        details.rule = self
+            .rule
+            .text(item)
+            .ok()
+            .flatten()
+            .as_deref()
+            .map(one_short_line);
         Ok(Event {
             needed: given.threshold.unwrap_or(self.threshold),
             within_ms: self.within_ms(),
@@ -123,6 +130,10 @@ impl EventRule {
             details,
         })
     }
+}
+
+fn one_short_line(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_TEXT_BYTES)].replace(char::is_control, " ")
 }
 
 /// The path in the target of a request. Its query and its parameters can have secrets.

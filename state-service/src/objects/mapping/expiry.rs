@@ -79,8 +79,10 @@ fn status(message: AlertMessage, previous: Option<(AlertMessage, AlertStatus)>) 
 /// `step_ms` is the time since the last repeat, or 0.
 fn firing(message: AlertMessage, step_ms: i64) -> AlertStatus {
     // An alert that ends sooner after its beginning does not come from a Prometheus with default settings.
-    let is_usual = |began_ms| message.ends_ms - began_ms >= DEFAULT_VALIDITY_MS;
-    let usual_ms = if message.began_ms.is_none_or(is_usual) {
+    let usual_ms = if message
+        .began_ms
+        .is_none_or(|began_ms| message.ends_ms - began_ms >= DEFAULT_VALIDITY_MS)
+    {
         DEFAULT_VALIDITY_MS
     } else {
         0
@@ -124,14 +126,16 @@ pub(super) struct AlertMemory {
 impl AlertMemory {
     /// Remembers a message about the alert with this hash. Returns its status, and the result of [`skew_ms`].
     pub(super) fn read(&mut self, alert: u64, message: AlertMessage) -> (AlertStatus, Option<i64>) {
-        let age_ms = |since_ms| message.arrived_ms - since_ms;
-        if age_ms(self.newer_since_ms) > GENERATION_MS || self.newer.len() >= GENERATION_SIZE {
+        if message.arrived_ms - self.newer_since_ms > GENERATION_MS
+            || self.newer.len() >= GENERATION_SIZE
+        {
             self.older = std::mem::take(&mut self.newer);
             self.newer_since_ms = message.arrived_ms;
         }
         let previous = self.newer.get(&alert).or_else(|| self.older.get(&alert));
         let previous = previous.copied();
-        let previous = previous.filter(|(known, _)| age_ms(known.arrived_ms) <= GENERATION_MS);
+        let previous =
+            previous.filter(|(known, _)| message.arrived_ms - known.arrived_ms <= GENERATION_MS);
         let status = status(message, previous);
         // Keep the first arrival of an end, so that frequent repeats do not all look like duplicates.
         let same = previous.filter(|(known, _)| known.ends_ms == message.ends_ms);
@@ -208,7 +212,8 @@ mod tests {
     #[test]
     fn a_firing_alert_never_ends_between_its_repeats() {
         for (skew_s, every_s) in (-900..900).flat_map(|skew| [(skew, 60), (skew, 120)]) {
-            let (mut memory, mut valid_until_ms) = (AlertMemory::default(), None);
+            let mut memory = AlertMemory::default();
+            let mut valid_until_ms = None;
             for repeat in 0..10 {
                 let arrived_ms = START_MS + repeat * every_s * 1_000;
                 assert!(valid_until_ms.is_none_or(|ms| ms > arrived_ms), "{skew_s}");

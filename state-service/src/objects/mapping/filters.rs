@@ -9,23 +9,24 @@ fn field(value: &Value, name: &str) -> Value {
 /// The value with this name, in any case: of an object, or of a list of objects with `name` or `key`, and `value`. Of several
 /// values, the first counts.
 pub(super) fn lookup(all: &Value, name: &str) -> Value {
-    let is_wanted = |key: &Value| {
-        key.as_str()
-            .is_some_and(|key| key.eq_ignore_ascii_case(name))
-    };
     let found = all
         .try_iter()
         .into_iter()
         .flatten()
         .find_map(|entry| match all.kind() {
-            ValueKind::Map => is_wanted(&entry).then(|| all.get_item(&entry).ok())?,
-            _ => (is_wanted(&field(&entry, "name")) || is_wanted(&field(&entry, "key")))
+            ValueKind::Map => is_named(name, &entry).then(|| all.get_item(&entry).ok())?,
+            _ => (is_named(name, &field(&entry, "name")) || is_named(name, &field(&entry, "key")))
                 .then(|| field(&entry, "value")),
         });
     match found.unwrap_or_default() {
         list if list.kind() == ValueKind::Seq => list.get_item_by_index(0).unwrap_or_default(),
         value => value,
     }
+}
+
+fn is_named(name: &str, key: &Value) -> bool {
+    key.as_str()
+        .is_some_and(|key| key.eq_ignore_ascii_case(name))
 }
 
 /// A rule that has matched, according to ModSecurity or Coraza.
@@ -37,29 +38,10 @@ struct MatchedRule {
 
 impl MatchedRule {
     fn of(message: &Value) -> Option<Self> {
-        let of_fields = |(part, id): (&str, &str)| {
-            let part = field(message, part);
-            Some(Self {
-                id: field(&part, id).to_string().parse().ok()?,
-                text: field(message, "message").to_string(),
-                is_critical: field(&part, "severity").to_string() == "2",
-            })
-        };
-        let of_tags = || {
-            let inner = field(message, "error_message");
-            let line = message.as_str().or(inner.as_str())?;
-            let tag = |start: &str| Some(line.split_once(start)?.1.split_once("\"]")?.0);
-            Some(Self {
-                id: tag("[id \"")?.parse().ok()?,
-                text: tag("[msg \"").unwrap_or_default().to_owned(),
-                is_critical: tag("[severity \"")
-                    .is_some_and(|word| word.eq_ignore_ascii_case("critical")),
-            })
-        };
         [("details", "ruleId"), ("data", "id")]
             .into_iter()
-            .find_map(of_fields)
-            .or_else(of_tags)
+            .find_map(|(part, id)| rule_in_fields(message, part, id))
+            .or_else(|| rule_in_tags(message))
     }
 
     fn shows_attack(&self) -> bool {
@@ -73,6 +55,31 @@ impl MatchedRule {
             _ => true,
         }
     }
+}
+
+fn rule_in_tags(message: &Value) -> Option<MatchedRule> {
+    let inner = field(message, "error_message");
+    let line = message.as_str().or(inner.as_str())?;
+    Some(MatchedRule {
+        id: tag_value(line, "[id \"")?.parse().ok()?,
+        text: tag_value(line, "[msg \"").unwrap_or_default().to_owned(),
+        is_critical: tag_value(line, "[severity \"")
+            .is_some_and(|word| word.eq_ignore_ascii_case("critical")),
+    })
+}
+
+fn rule_in_fields(message: &Value, part: &str, id: &str) -> Option<MatchedRule> {
+    let part = field(message, part);
+    Some(MatchedRule {
+        id: field(&part, id).to_string().parse().ok()?,
+        text: field(message, "message").to_string(),
+        is_critical: field(&part, "severity").to_string() == "2",
+    })
+}
+
+/// The text of a tag such as `[id "942100"]`, which begins with `start`.
+fn tag_value<'l>(line: &'l str, start: &str) -> Option<&'l str> {
+    Some(line.split_once(start)?.1.split_once("\"]")?.0)
 }
 
 /// Names the rule that shows an attack, if the request `is_blocked` or has reached the threshold of the Core Rule Set.

@@ -152,11 +152,6 @@ impl Mappings {
     /// One sentence for each file with a mistake.
     pub(crate) fn read<V: Verdict>(files: &[PathBuf], schema: &str) -> Result<Self, Vec<String>> {
         let schema: Value = serde_json::from_str(schema).unwrap_or_default();
-        let typed = |field: &Value| {
-            let mut kinds = field["type"].as_array().into_iter().flatten();
-            let kind = kinds.find(|kind| *kind != "null").unwrap_or(&field["type"]);
-            (as_text(&field["name"]), as_text(kind))
-        };
         let mut all = Self {
             by_name: BTreeMap::new(),
             verdicts: V::all()
@@ -167,7 +162,7 @@ impl Mappings {
                 .as_array()
                 .into_iter()
                 .flatten()
-                .map(typed)
+                .map(name_and_type)
                 .collect(),
             alerts: Mutex::default(),
             servers: Mutex::default(),
@@ -285,6 +280,13 @@ impl Mappings {
         let alert = self.hasher.hash_one((identity, message.began_ms));
         self.alerts.lock().read(alert, message)
     }
+}
+
+/// The name of a field of an Avro schema, and its type without `null`.
+fn name_and_type(field: &Value) -> (String, String) {
+    let mut kinds = field["type"].as_array().into_iter().flatten();
+    let kind = kinds.find(|kind| *kind != "null").unwrap_or(&field["type"]);
+    (as_text(&field["name"]), as_text(kind))
 }
 
 /// Reads the value of `--sites`.

@@ -15,6 +15,9 @@ use crate::objects::ingest::CHUNK_ITEMS;
 /// What an item means: `None` if it is skipped, or what is wrong with it.
 pub(crate) type Mapped<T> = Result<Option<T>, String>;
 
+/// Orders the votes for one slot: by their rank, then by their end. Of equal votes, the first in the body wins.
+type Seriousness = (Rank, Option<i64>, Reverse<usize>);
+
 impl Mappings {
     /// Passes what each item of a body means to `on_report`, in their order.
     pub(crate) fn reports(
@@ -49,7 +52,7 @@ struct Reducer<'r> {
     /// The items that have not been passed on yet.
     chunk: Vec<Mapped<Vote>>,
     /// For the hash of each slot: the rank and the validity of its most serious vote so far, and the number of its item.
-    most_serious: HashMap<u64, (Rank, Option<i64>, Reverse<usize>)>,
+    most_serious: HashMap<u64, Seriousness>,
 }
 
 impl Reducer<'_> {
@@ -79,30 +82,31 @@ impl Reducer<'_> {
     /// for the longest time, and then the first. A vote in an earlier chunk is replaced by the later report.
     fn keep_the_most_serious(&mut self) {
         let first = self.count - self.chunk.len();
-        let slot_and_rank = |vote: &Mapped<Vote>, number| {
-            let vote = vote.as_ref().ok()?.as_ref()?;
-            Some((
-                self.all.hasher.hash_one(&vote.slot),
-                (vote.rank, vote.valid_until_ms, Reverse(number)),
-            ))
-        };
         for (slot, rank) in self
             .chunk
             .iter()
             .zip(first..)
-            .filter_map(|(vote, number)| slot_and_rank(vote, number))
+            .filter_map(|(vote, number)| slot_and_rank(self.all, vote, number))
         {
             let known = self.most_serious.entry(slot).or_insert(rank);
             *known = rank.max(*known);
         }
         for (vote, number) in self.chunk.iter_mut().zip(first..) {
-            if slot_and_rank(vote, number)
+            if slot_and_rank(self.all, vote, number)
                 .is_some_and(|(slot, rank)| self.most_serious[&slot] != rank)
             {
                 *vote = Ok(None);
             }
         }
     }
+}
+
+fn slot_and_rank(all: &Mappings, vote: &Mapped<Vote>, number: usize) -> Option<(u64, Seriousness)> {
+    let vote = vote.as_ref().ok()?.as_ref()?;
+    Some((
+        all.hasher.hash_one(&vote.slot),
+        (vote.rank, vote.valid_until_ms, Reverse(number)),
+    ))
 }
 
 /// Of each slot and second, keeps as many events as the threshold. The events of a slot swap their places so that the oldest
@@ -141,22 +145,15 @@ fn newest_distinct(mut votes: Vec<(usize, Vote)>) -> Vec<(usize, Vote)> {
         event.details.id ^= *earlier << 32;
         *earlier += 1;
     }
-    let events = || votes.iter().filter_map(|(_, vote)| vote.event.as_ref());
-    let needed = events().map(|event| event.needed.into()).max().unwrap_or(0);
-    let summary = events()
-        .any(|event| event.has_window)
-        .then(|| EventSummary::of(events().map(|event| &event.details)));
-    // JavaScript reads only 53 bits of a number.
-    let identity = |vote: &Vote| {
-        let details = &vote.event.as_ref()?.details;
-        Some(
-            details
-                .key
-                .as_ref()
-                .map_or(details.id, |key| xxh3_64(key.as_bytes()))
-                >> 11,
-        )
-    };
+    let events = votes.iter().filter_map(|(_, vote)| vote.event.as_ref());
+    let needed = events
+        .clone()
+        .map(|event| event.needed.into())
+        .max()
+        .unwrap_or(0);
+    let has_window = events.clone().any(|event| event.has_window);
+    let summary = has_window.then(|| EventSummary::of(events.map(|event| &event.details)));
+
     votes.sort_by_cached_key(|(_, vote)| Reverse((vote.observed_ms, identity(vote))));
     let mut seen = HashSet::new();
     votes.retain(|(_, vote)| seen.len() < needed && seen.insert(identity(vote)));
@@ -171,4 +168,16 @@ fn newest_distinct(mut votes: Vec<(usize, Vote)>) -> Vec<(usize, Vote)> {
             .insert("event_summary".to_owned(), summary.encode().into());
     }
     votes
+}
+
+/// A hash of the event's key, or else its id. It has 53 bits, because JavaScript reads no more of a number.
+fn identity(vote: &Vote) -> Option<u64> {
+    let details = &vote.event.as_ref()?.details;
+    Some(
+        details
+            .key
+            .as_ref()
+            .map_or(details.id, |key| xxh3_64(key.as_bytes()))
+            >> 11,
+    )
 }

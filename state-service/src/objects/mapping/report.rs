@@ -12,6 +12,9 @@ use super::{
 };
 use crate::objects::login::Login;
 
+/// The longest name in DNS, with a port.
+const MAX_HOST_BYTES: usize = 260;
+
 /// Longer texts are cut off, in bytes. Tools put whole answers of servers into their messages.
 const MAX_TEXT_BYTES: usize = 1_000;
 /// Maximum length of a report's `check_id`, in bytes.
@@ -140,7 +143,9 @@ impl Mappings {
             return Err(NoVote::Harmless);
         };
         // Only alarms count from their arrival. A late ban would block a client after the ban has expired.
-        let windowed = (mapping.events.as_ref())
+        let windowed = mapping
+            .events
+            .as_ref()
             .filter(|_| rank.0 != Severity::Normal && request.timing != EventTiming::Plain);
         if let Some((rule, observed_ms)) = windowed.zip(observed_ms) {
             valid_until_ms = Some(rule.valid_until_ms(observed_ms, arrived_ms));
@@ -149,15 +154,13 @@ impl Mappings {
                 warn(&slot.agent, WarningCause::Delayed(delay_ms));
             }
         }
-        let is_trouble = |_: &i64| rank != NORMAL;
-        let (began_ms, valid_until_ms) = (
-            began_ms.filter(is_trouble),
-            valid_until_ms.filter(is_trouble),
-        );
+        let is_trouble = rank != NORMAL;
+        let began_ms = began_ms.filter(|_| is_trouble);
+        let valid_until_ms = valid_until_ms.filter(|_| is_trouble);
         // Of an alarm with a `time`, the service itself knows how late it is.
-        let is_late =
-            |ms: &i64| *ms < arrived_ms && (observed_ms.is_none() || mapping.events.is_some());
-        if let Some(until_ms) = valid_until_ms.filter(is_late) {
+        if let Some(until_ms) = valid_until_ms
+            .filter(|ms| *ms < arrived_ms && (observed_ms.is_none() || mapping.events.is_some()))
+        {
             warn(
                 &slot.agent,
                 WarningCause::Late(
@@ -234,8 +237,6 @@ impl Mappings {
     ) -> Result<String, NoVote> {
         /// The name of nginx's default server, which gets the scanners that try each address of the internet.
         const NO_SITE: &str = "_";
-        /// The longest name in DNS, with a port.
-        const MAX_HOST_BYTES: usize = 260;
         if let Some(object) = &given.object {
             // Requests to the default server do not count for the given object.
             return match mapping.object.text(item) {
@@ -245,9 +246,6 @@ impl Mappings {
                 _ => Ok(object.clone()),
             };
         }
-        let other = |site: &str| {
-            NoVote::OtherSite(site[..site.floor_char_boundary(MAX_HOST_BYTES)].to_owned())
-        };
         let site = match mapping.object.text(item)? {
             Some(object) if !mapping.has_events() => return Ok(object),
             Some(site) => site,
@@ -264,7 +262,7 @@ impl Mappings {
                 (host.len() <= MAX_HOST_BYTES)
                     .then(|| host_of(host.trim()))
                     .flatten()
-                    .ok_or_else(|| other(&host))?
+                    .ok_or_else(|| other_site(&host))?
             }
         };
         let is_ours = site != NO_SITE
@@ -272,8 +270,16 @@ impl Mappings {
                 .sites
                 .iter()
                 .all(|ours| site.len() <= MAX_TEXT_BYTES && ours.matches(&site));
-        if is_ours { Ok(site) } else { Err(other(&site)) }
+        if is_ours {
+            Ok(site)
+        } else {
+            Err(other_site(&site))
+        }
     }
+}
+
+fn other_site(site: &str) -> NoVote {
+    NoVote::OtherSite(site[..site.floor_char_boundary(MAX_HOST_BYTES)].to_owned())
 }
 
 impl Mapping {

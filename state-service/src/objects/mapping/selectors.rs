@@ -52,8 +52,11 @@ impl<'v> BodyItem<'v> {
     }
 
     fn variables(&self) -> minijinja::Value {
-        let copy = || context! { item => Serde(self.json), scenario => self.request.scenario };
-        self.variables.get_or_init(copy).clone()
+        self.variables
+            .get_or_init(
+                || context! { item => Serde(self.json), scenario => self.request.scenario },
+            )
+            .clone()
     }
 }
 
@@ -89,10 +92,15 @@ impl Selector {
         let Some(expression) = &self.expression else {
             return Ok(item.json.pointer(&self.written).map(Cow::Borrowed));
         };
-        let failed = |error: &dyn fmt::Display| format!("{self} has failed: {error}");
-        let value = expression.eval(item.variables()).map_err(|e| failed(&e))?;
+        let value = expression
+            .eval(item.variables())
+            .map_err(|e| self.failure(&e))?;
         let json = (!value.is_undefined()).then(|| serde_json::to_value(value).map(Cow::Owned));
-        json.transpose().map_err(|e| failed(&e))
+        json.transpose().map_err(|e| self.failure(&e))
+    }
+
+    fn failure(&self, error: &dyn fmt::Display) -> String {
+        format!("{self} has failed: {error}")
     }
 }
 
@@ -131,7 +139,9 @@ fn compile(source: &str) -> Result<Expression<'static, 'static>, String> {
 
 /// Removes the content of string literals.
 fn without_literals(source: &str) -> String {
-    let (mut code, mut quote, mut chars) = (String::new(), None, source.chars());
+    let mut code = String::new();
+    let mut quote = None;
+    let mut chars = source.chars();
     while let Some(c) = chars.next() {
         match (quote, c) {
             (None, '"' | '\'') => quote = Some(c),
@@ -181,23 +191,25 @@ impl Selectors {
     }
 
     pub(super) fn find<'v>(&self, item: &BodyItem<'v>) -> Result<Option<Cow<'v, Value>>, String> {
-        // Uptime Kuma sends `https://` as the URL of a monitor that has none.
-        let is_empty = |text: &str| ["", "http://", "https://"].contains(&text.trim());
         self.first(item, |value| {
-            !value.is_null() && !value.as_str().is_some_and(is_empty)
+            !value.is_null() && !value.as_str().is_some_and(is_blank)
         })
     }
 
     /// The first place that has no value, or null.
     pub(super) fn missing(&self, item: &BodyItem<'_>) -> Option<impl fmt::Display + use<'_>> {
-        (self.0.iter())
+        self.0
+            .iter()
             .find(|place| !matches!(place.value(item), Ok(Some(value)) if !value.is_null()))
     }
 
     /// Whether any place has a value that is true in a condition: not false, null, 0 or empty.
     pub(super) fn holds(&self, item: &BodyItem<'_>) -> Result<bool, String> {
-        let is_true = |value: &Value| minijinja::Value::from(Serde(value)).is_true();
-        Ok(self.first(item, is_true)?.is_some())
+        Ok(self
+            .first(item, |value: &Value| {
+                minijinja::Value::from(Serde(value)).is_true()
+            })?
+            .is_some())
     }
 
     pub(super) fn text(&self, item: &BodyItem<'_>) -> Result<Option<String>, String> {
@@ -206,11 +218,13 @@ impl Selectors {
 
     /// The time at these places, in ms since 1970.
     pub(super) fn time(&self, item: &BodyItem<'_>) -> Result<Option<i64>, String> {
-        let parse = |text: String| {
-            times::parse(&text, item.request.arrived_ms)
-                .ok_or_else(|| format!("{text:?} at {self} is not a time"))
+        let Some(text) = self.text(item)? else {
+            return Ok(None);
         };
-        self.text(item)?.map(parse).transpose()
+        match times::parse(&text, item.request.arrived_ms) {
+            Some(at_ms) => Ok(Some(at_ms)),
+            None => Err(format!("{text:?} at {self} is not a time")),
+        }
     }
 
     /// Like [`Self::time`], but without the year 1, which Go writes for a time that is not set.
@@ -229,6 +243,11 @@ impl Selectors {
         ms.map(Some)
             .ok_or_else(|| format!("{text:?} at {self} is not a duration"))
     }
+}
+
+/// Uptime Kuma sends `https://` as the URL of a monitor that has none.
+fn is_blank(text: &str) -> bool {
+    ["", "http://", "https://"].contains(&text.trim())
 }
 
 impl fmt::Display for Selectors {

@@ -49,10 +49,6 @@ impl Default for LogDoubts {
 
 impl LogDoubts {
     pub(super) fn note(&mut self, vote: &Result<Vote, NoVote>) -> Option<WarningCause> {
-        let is_pattern = |count: &mut Option<u8>, limit| {
-            *count = count.map(|count| count.saturating_add(1));
-            *count >= Some(limit)
-        };
         match vote {
             Ok(Vote {
                 event: Some(event), ..
@@ -60,17 +56,23 @@ impl LogDoubts {
                 self.of_other_sites = None;
                 self.from_proxies.take_if(|_| !event.details.is_proxy);
                 let key = event.details.key.as_ref()?;
-                is_pattern(&mut self.from_proxies, 10)
+                count_towards(&mut self.from_proxies, 10)
                     .then(|| WarningCause::OnlyProxies(key.clone()))
             }
             // Scanners ask for bare addresses all day.
             Err(NoVote::OtherSite(site)) if site.contains(|c: char| c.is_alphabetic()) => {
-                is_pattern(&mut self.of_other_sites, 50)
+                count_towards(&mut self.of_other_sites, 50)
                     .then(|| WarningCause::OnlyOtherSites(site.clone()))
             }
             _ => None,
         }
     }
+}
+
+/// Counts one more item, unless the counting has stopped. Returns `true` if the count has reached `limit`.
+fn count_towards(count: &mut Option<u8>, limit: u8) -> bool {
+    *count = count.map(|count| count.saturating_add(1));
+    *count >= Some(limit)
 }
 
 impl MonitorWarning {
