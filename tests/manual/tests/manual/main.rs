@@ -6,3 +6,4 @@ mod links;
 mod metrics;
 mod release;
 mod sources;
+mod tour;
