@@ -60,14 +60,15 @@ named+=(
 guarantees="($(printf 'test(=%s) | ' "${named[@]}")none())"
 # These need a browser or Prometheus, so `make test-operations` runs them.
 with_other_tools='test(/^(page|recipes)::/)'
-of_later_crates="$(printf 'package(%s) | ' "${later_crates[@]}")none()"
+# Only programs of earlier releases use the engine's module `compat`.
+of_later_crates="$(printf 'package(%s) | ' "${later_crates[@]}")package(engine) & test(/^compat::/)"
 # A broker's policy needs a JDK, which only `make test-all` installs.
 operations='(test(/^(snapshots|services|watchdog|installation)::/) - test(::a_limit_of_partitions))'
 of_servers='package(faults) & test(/^tests::/) | package(test-servers) & (kind(test) | test(/^registry::/))'
 # The crates in tests/releases have copies of the example scenarios, whose property tests repeat those of the originals.
 repeated='package(release-*) & test(/_decides_in_random_histories$/)'
 # The twin tests also run `verify` on random histories.
-repeated+=' | test(/verify::what_(checks_and_forgetting|a_majority|a_scenario_that_looks_at_the_time|mutes_and_withdrawals)_publish(es)?_is_right$/)'
+repeated+=' | test(/verifier::tests::what_(checks_and_forgetting|a_majority|a_scenario_that_looks_at_the_time|mutes_and_withdrawals)_publish(es)?_is_right$/)'
 
 # Some unit tests wait for a mock of Kafka. With more threads than cores, other tests run during these waits.
 unit_tests() { NEXTEST_TEST_THREADS=${RUST_TEST_THREADS:-$((${2:-3} * cores))} run_tests "($1) - binary(end_to_end)" "${workspace[@]}"; }
@@ -78,19 +79,19 @@ end_to_end_tests() { # arguments: a filter, and further flags
   RUNNER=$target/debug/test-servers run_tests "$@" "${workspace[@]}" --test=end_to_end
 }
 
-test_guarantees() { # argument: a filter that selects some of them; by default all
+test_guarantees() { # argument: a filter that selects some of them
   local known
   known=$(cargo test "${workspace[@]}" --test=end_to_end -- --list | sed -n 's/: test$//p')
   if printf '%s\n' "${named[@]}" | grep -vxF "$known"; then
     echo "docs/explanations/reliability.md or this script names the tests above, which do not exist" && return 1
   fi
-  end_to_end_tests "$guarantees & (${1:-all()})"
+  end_to_end_tests "$guarantees & ($1)"
 }
 
 test_guarantees_on_older_kafka() {
   # Servers that the environment names would have another version.
   unset KAFKA_BOOTSTRAP SCHEMA_REGISTRY_URL
-  TEST_SERVERS_KAFKA=3.7 test_guarantees
+  TEST_SERVERS_KAFKA=3.7 test_guarantees 'all()'
 }
 
 test_guarantees_with_compiled_libraries() {
@@ -103,7 +104,7 @@ test_guarantees_with_compiled_libraries() {
   echo "$flags" >>.cargo/config.toml
   cargo build "${workspace[@]}" --bin={state-service,notifier,agent-sim,test-servers} --test=end_to_end
   if ldd "$target/debug/state-service" | grep -E 'librocksdb|librdkafka'; then return 1; fi
-  test_guarantees
+  test_guarantees 'all()'
 }
 
 test_fleets() { FLEET_SEEDS=100 unit_tests 'test(agents::tests::faulty)'; }
@@ -151,7 +152,7 @@ if [ "$scope" != quick ]; then
   stage_with "git-clone shellcheck" "lints of shell" scripts/lint/run.sh --only shell
   stage_with "git-clone node npm" "lints of JavaScript" scripts/lint/run.sh --only javascript
   stage_with "git-clone python3" "lints of Python" scripts/lint/run.sh --only python
-  stage_with actionlint "lints of the workflow" actionlint .github/workflows/*.yml
+  stage_with actionlint "lints of the workflow" actionlint {.,scenarios/template/project}/.github/workflows/*.yml
   stage_with node "the modules of the page" limited node --test state-service/tests/page/*.test.js
   stage "the workspace without its code" try_skeleton
 fi

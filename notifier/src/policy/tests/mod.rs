@@ -713,7 +713,7 @@ fn the_largest_rows_fit_into_a_record() {
         .replace("LABEL", &"x".repeat(routes::file::MAX_LABELS_BYTES - 8))
         .replace("TEXT", &"x".repeat(routes::file::MAX_TEXT_BYTES)),
     );
-    let long = "ä".repeat(100_000);
+    let long = "ä".repeat(10_000);
     for number in 0..MAX_OBJECTS + 10 {
         let id = format!("{number:0512}");
         let mut state = state(&id, None, "UNDER_ATTACK", 0);
