@@ -21,7 +21,7 @@ use common::{
 
 use crate::{
     config::{Config, settings::NotifierSettings},
-    delivery::{Dispatcher, SendResult, dead_letters::MAIL_REFUSED},
+    delivery::{Dispatcher, SendResult, dead_letters::MAIL_REFUSED, smtp::reply::SmtpPhase},
     leader::journal::read_to_end,
     policy::{notice::Notice, recipient::Delivery},
     routing::{
@@ -158,41 +158,71 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
     if settings.config.routes.take_if(|_| has_to).is_some() {
         output::complain("the routes are not tested; to test them, leave out --to");
     }
-    let (dispatcher, routes) = (
-        Dispatcher::new(&settings.configs()[0])?,
-        routes_of(&settings)?,
-    );
-    let mut has_failed = false;
+    let dispatcher = Dispatcher::new(&settings.configs()[0])?;
+    let routes = routes_of(&settings)?;
+    let mut has_passed = test_mails(&settings.config, &dispatcher, &routes).await?;
     for to in routes.contacts() {
-        let notice = Notice::test(&to.address, &routes, now_ms());
-        let answer = dispatcher.send_test(to, &notice).await?;
-        output::say(format!("{to}: {answer}"));
-        if to.kind == RecipientKind::Pager {
-            output::complain(
-                "a pager gets only the end of an alert, so it does not ring; to hear it, override an object",
-            );
+        if matches!(to.receiver, Receiver::Http(_)) {
+            has_passed &= test_webhook(&dispatcher, to, &routes).await;
         }
-        has_failed |= match answer.delivery {
-            Delivery::Accepted => false,
-            Delivery::Unconfirmed if notice.template.is_some() => answer.is_general,
-            Delivery::Unconfirmed => {
-                output::complain(
-                    "Teams answers like this, and needs template = \"teams\" in a route",
-                );
-                true
-            }
-            _ => true,
-        };
     }
     if let Some(url) = settings.heartbeat_url()? {
         let answer = dispatcher.ping(&url).await;
-        has_failed |= answer.is_err();
+        has_passed &= answer.is_ok();
         output::say(match answer {
             Ok(()) => "heartbeat: accepted".to_owned(),
             Err(error) => format!("heartbeat: {error:#}; check --heartbeat-url"),
         });
     }
-    Ok(u8::from(has_failed).into())
+    Ok(u8::from(!has_passed).into())
+}
+
+/// Returns `true` if the mail server has accepted a mail for each person.
+async fn test_mails(config: &Config, dispatcher: &Dispatcher, routes: &Routes) -> Result<bool> {
+    let mut has_passed = true;
+    let mut is_server_usable = true;
+    for to in routes.contacts() {
+        let Receiver::Mail(mailbox) = &to.receiver else {
+            continue;
+        };
+        // The same failure would follow, and repeated wrong logins can lock the account.
+        if !is_server_usable {
+            output::say(format!("{to}: not tried"));
+            continue;
+        }
+        let notice = Notice::test(&to.address, routes, now_ms());
+        let outcome = dispatcher.send_test_mail(mailbox, &notice).await?;
+        output::say(format!("{to}: {}", outcome.answer));
+        if !outcome.answer.is_accepted() {
+            for line in outcome.diagnosis(&config.smtp).lines() {
+                output::say(line);
+            }
+            has_passed = false;
+            is_server_usable = outcome.step.phase() != SmtpPhase::Connect;
+        }
+    }
+    Ok(has_passed)
+}
+
+/// Returns `true` if the webhook or Alertmanager has accepted the test.
+async fn test_webhook(dispatcher: &Dispatcher, to: &ContactPoint, routes: &Routes) -> bool {
+    let notice = Notice::test(&to.address, routes, now_ms());
+    let answer = dispatcher.send(to, &notice).await.answer;
+    output::say(format!("{to}: {answer}"));
+    if to.kind == RecipientKind::Pager {
+        output::complain(
+            "a pager gets only the end of an alert, so it does not ring; to hear it, override an object",
+        );
+    }
+    match answer.delivery {
+        Delivery::Accepted => true,
+        Delivery::Unconfirmed if notice.template.is_some() => !answer.is_general,
+        Delivery::Unconfirmed => {
+            output::complain("Teams answers like this, and needs template = \"teams\" in a route");
+            false
+        }
+        _ => false,
+    }
 }
 
 /// Prints the recipients that are notified of a change, with their routes.

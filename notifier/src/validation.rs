@@ -61,8 +61,10 @@ impl Config {
         }
         let is_local = |mailbox: &Mailbox| mailbox.email.domain() == "localhost";
         let is_far = |to: &Receiver| matches!(to, Receiver::Mail(to) if !is_local(to));
-        if is_local(&self.from) && routes.contacts().any(|to| is_far(&to.receiver)) {
-            let from = &self.from.email;
+        warnings.extend(self.smtp.smtp_url.scheme_mismatch());
+        let sender = self.sender();
+        if is_local(&sender) && routes.contacts().any(|to| is_far(&to.receiver)) {
+            let from = &sender.email;
             warnings.push(format!(
                 "other machines may drop mails from {from}: set --from"
             ));

@@ -138,3 +138,32 @@ fn short_help_fits_one_screen() {
         "{help}"
     );
 }
+
+#[test]
+fn a_request_for_a_token_goes_through_the_proxy() {
+    let proxy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let notifier = Command::new(env!("CARGO_BIN_EXE_notifier"))
+        .env_clear()
+        .env(
+            "HTTPS_PROXY",
+            format!("http://{}", proxy.local_addr().unwrap()),
+        )
+        .env("SMTP_TOKEN_URL", "https://login.invalid/token")
+        .env("SMTP_CLIENT_ID", "app")
+        .env("SMTP_CLIENT_SECRET", "s3cret")
+        .args(["test", "--to=a@example.com", "--smtp-user=ann@example.com"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let (connection, _) = proxy.accept().unwrap();
+    let request = std::io::BufRead::lines(std::io::BufReader::new(connection)).next();
+    assert_eq!(
+        request.unwrap().unwrap(),
+        "CONNECT login.invalid:443 HTTP/1.1"
+    );
+    let said = String::from_utf8(notifier.wait_with_output().unwrap().stdout).unwrap();
+    assert!(
+        said.contains("failed: credentials") && said.contains("HTTPS_PROXY"),
+        "{said}"
+    );
+}

@@ -2,7 +2,7 @@ use common::process::config::{ConfigError, try_parse};
 use expect_test::expect_file;
 
 use super::*;
-use crate::delivery::smtp::tests::TestServer;
+use crate::delivery::smtp::tests::{Replies, TestServer};
 
 /// `UPDATE_EXPECT=1` accepts a change.
 #[test]
@@ -53,29 +53,38 @@ fn a_wrong_change_is_explained() {
 }
 
 #[tokio::test]
-async fn each_recipient_gets_a_test_mail() {
-    let server = TestServer::start(&[("RCPT TO:<b@", "550 5.1.1 no such user")]).await;
-    let args = [
-        "notifier",
-        "--to=a@example.com,b@example.com",
-        "--smtp-url",
-        &server.url,
+async fn each_recipient_gets_a_test_mail_unless_the_server_is_not_usable() {
+    let cases: [(Replies, u8, &str); 3] = [
+        (
+            &[],
+            0,
+            "EHLO MAIL RCPT DATA . QUIT EHLO MAIL RCPT DATA . QUIT",
+        ),
+        (
+            &[("RCPT TO:<a@", "550 5.1.1 no such user")],
+            1,
+            "EHLO MAIL RCPT QUIT EHLO MAIL RCPT DATA . QUIT",
+        ),
+        (
+            &[("MAIL", "530 5.7.0 Authentication required")],
+            1,
+            "EHLO MAIL QUIT",
+        ),
     ];
-    let config: Config = parse_from(args.map(Into::into).into());
-    let (dispatcher, routes) = (Dispatcher::new(&config).unwrap(), config.routes().unwrap());
-    let mut answers = Vec::new();
-    for to in routes.contacts() {
-        let answer = dispatcher
-            .send_test(to, &Notice::test(&to.address, &routes, 0))
-            .await
-            .unwrap();
-        answers.push(format!("{to}: {answer}"));
+    for (replies, code, commands) in cases {
+        let server = TestServer::start(replies).await;
+        let args = [
+            "notifier",
+            "--to=a@example.com,b@example.com",
+            "--smtp-url",
+            &server.url,
+        ];
+        assert_eq!(
+            test(args.map(Into::into).into()).await.unwrap(),
+            ExitCode::from(code)
+        );
+        assert_eq!(server.commands(), commands);
     }
-    let expected = [
-        "a@example.com: 250 2.0.0 fine",
-        "b@example.com: 550 5.1.1 no such user",
-    ];
-    assert_eq!(answers, expected);
 }
 
 #[test]

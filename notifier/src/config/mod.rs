@@ -20,11 +20,15 @@ use crate::{
     routing::{Receiver, mailbox},
 };
 
+pub(crate) mod oauth;
 pub(crate) mod server;
 pub(crate) mod settings;
 pub(crate) mod smtp;
 
 use smtp::SmtpArgs;
+
+/// The default of `--from`.
+const NO_SENDER: &str = "notifier@localhost";
 
 /// Tell people which objects are in trouble
 ///
@@ -103,12 +107,12 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub routes: Option<PathBuf>,
-    /// Sender of the mails
+    /// Sender of the mails. If --smtp-user is a mail address, that is the default
     #[arg(
         long,
         env = "NOTIFIER_FROM",
         value_name = "ADDRESS",
-        default_value = "notifier@localhost",
+        default_value = NO_SENDER,
         value_parser = mailbox,
         help_heading = "Mail"
     )]
@@ -219,6 +223,23 @@ pub(crate) fn millis(duration: Duration) -> i64 {
 }
 
 impl Config {
+    /// The sender of the mails. Without `--from`, that is the login if it is an address, because providers refuse others.
+    pub(crate) fn sender(&self) -> Mailbox {
+        let login = self
+            .smtp
+            .smtp_user
+            .as_deref()
+            .and_then(|user| mailbox(user).ok());
+        match login {
+            Some(login)
+                if self.from.to_string() == NO_SENDER && smtp::has_domain(login.email.domain()) =>
+            {
+                login
+            }
+            _ => self.from.clone(),
+        }
+    }
+
     /// The first time zone that this system has: `own`, that of the settings, or UTC.
     pub(crate) fn zone(&self, own: Option<&str>) -> TimeZone {
         let mut names = own.into_iter().chain([self.time_zone.as_str()]);

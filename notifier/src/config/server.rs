@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use url::Url;
+use url::{Host, Url};
 
 /// How a connection is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +31,29 @@ impl SmtpServer {
     pub(crate) fn is_local(&self) -> bool {
         let ip = self.host.parse::<std::net::IpAddr>();
         self.host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
+    }
+
+    /// Says so if the scheme is not the one that the port has by convention (RFC 8314). A server can differ from that, so it
+    /// is not an error.
+    pub(crate) fn scheme_mismatch(&self) -> Option<String> {
+        let port = self.port;
+        let usual = match (port, self.security) {
+            (465 | 2465, Security::None | Security::StartTls) => "smtps://",
+            (25 | 587 | 2587, Security::Tls) => "smtp+starttls://",
+            _ => return None,
+        };
+        Some(format!(
+            "--smtp-url: port {port} almost always needs {usual}; `notifier test` shows whether this scheme works"
+        ))
+    }
+}
+
+pub(crate) fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        None => false,
     }
 }
 

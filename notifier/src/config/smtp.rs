@@ -6,12 +6,21 @@ use common::{
     kafka::token::Source,
     process::config::secret::{self, Secret},
 };
-use lettre::transport::smtp::{
-    authentication::{Credentials, DEFAULT_MECHANISMS, Mechanism},
-    extension::ClientId,
+use lettre::{
+    Address,
+    transport::smtp::{
+        authentication::{Credentials, DEFAULT_MECHANISMS, Mechanism},
+        extension::ClientId,
+    },
 };
 
-use super::server::{Security, SmtpServer};
+use super::{
+    oauth::OAuthArgs,
+    server::{Security, SmtpServer},
+};
+
+/// The default of `--smtp-timeout`.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How to reach the mail server.
 #[derive(Debug, Clone, clap::Args)]
@@ -53,14 +62,14 @@ pub struct SmtpArgs {
         hide_env_values = true
     )]
     pub smtp_token_command: Option<Secret>,
-    /// PEM file with the certificate authorities to trust, besides the system's
+    /// PEM file with the certificate authorities to trust for the mail server and the token endpoint, besides the system's
     #[arg(long, env = "SMTP_CA_FILE", value_name = "FILE")]
     pub smtp_ca_file: Option<PathBuf>,
     /// Name in the mail server's certificate, if it is another one than in --smtp-url
     #[arg(long, env = "SMTP_TLS_NAME", value_name = "NAME")]
     pub smtp_tls_name: Option<String>,
-    /// Name of this machine in the greeting (EHLO), if the mail server wants another one than the
-    /// host name; or an IP address
+    /// Name or IP address of this machine in the greeting (EHLO). Default: the host name if it has a domain, and otherwise
+    /// the domain of the sender
     #[arg(long, env = "SMTP_HELLO", value_name = "NAME", value_parser = hello)]
     pub smtp_hello: Option<ClientId>,
     /// Timeout for the answer to each command; some servers delay their answers on purpose. After the
@@ -70,6 +79,8 @@ pub struct SmtpArgs {
     /// Maximum number of concurrent connections; Exchange Online allows 3
     #[arg(long, env = "SMTP_CONNECTIONS", value_name = "N", default_value_t = 3)]
     pub smtp_connections: usize,
+    #[command(flatten)]
+    pub(crate) oauth: OAuthArgs,
 }
 
 impl SmtpArgs {
@@ -79,33 +90,62 @@ impl SmtpArgs {
         command.chain(self.smtp_token_file.clone().map(Source::File))
     }
 
-    /// Reads the password or the token, which can have changed since the last login. Blocks.
+    /// Does the login have a token, instead of a password?
+    pub(crate) fn has_token(&self) -> bool {
+        self.tokens().next().is_some() || self.oauth.smtp_token_url.is_some()
+    }
+
+    /// Reads the password, or the token of a file or a command. They can have changed since the last login. Blocks.
     pub(crate) fn login(&self) -> anyhow::Result<Option<Login>> {
-        let (text, file) = (&self.smtp_password, &self.smtp_password_file);
-        let password = secret::read(text.as_ref(), file.as_deref())?;
-        let (mechanisms, secret): (&[_], _) = match self.tokens().next() {
-            Some(source) => (&[Mechanism::Xoauth2], Some(source.text()?)),
-            None => (DEFAULT_MECHANISMS, password.map(|p| p.expose().into())),
-        };
-        let user = self
-            .smtp_user
-            .as_deref()
-            .map(|user| user.trim_end().to_owned());
-        let both = user.zip(secret);
-        Ok(both.map(|both| (mechanisms, both.into())))
+        if let Some(source) = self.tokens().next() {
+            return Ok(self.token_login(&source.text()?));
+        }
+        let password = secret::read(
+            self.smtp_password.as_ref(),
+            self.smtp_password_file.as_deref(),
+        )?;
+        Ok(password.and_then(|password| self.login_with(DEFAULT_MECHANISMS, password.expose())))
+    }
+
+    /// The login with an access token; `None` without a user.
+    pub(crate) fn token_login(&self, token: &str) -> Option<Login> {
+        self.login_with(&[Mechanism::Xoauth2], token)
+    }
+
+    fn login_with(&self, mechanisms: &'static [Mechanism], secret: &str) -> Option<Login> {
+        let user = self.smtp_user.as_deref()?.trim_end();
+        Some((
+            mechanisms,
+            Credentials::new(user.to_owned(), secret.to_owned()),
+        ))
+    }
+
+    /// The name for EHLO.
+    pub(crate) fn hello(&self, sender: &Address) -> ClientId {
+        match &self.smtp_hello {
+            Some(name) => name.clone(),
+            None => default_hello(ClientId::default(), sender),
+        }
     }
 
     /// Mistakes that concern several of these settings.
     pub(crate) fn errors(&self) -> Vec<String> {
-        let (server, has_user) = (&self.smtp_url, self.smtp_user.is_some());
+        let server = &self.smtp_url;
+        let has_user = self.smtp_user.is_some();
         let has_password = self.smtp_password.is_some() || self.smtp_password_file.is_some();
-        let mut errors = Vec::new();
-        if usize::from(has_user) != usize::from(has_password) + self.tokens().count() {
-            let secrets = "--smtp-password-file, --smtp-token-file and --smtp-token-command";
-            errors.push(format!("a login needs --smtp-user, and one of {secrets}"));
+        let has_token_url = self.oauth.smtp_token_url.is_some();
+        let secrets =
+            usize::from(has_password) + usize::from(has_token_url) + self.tokens().count();
+        let mut errors = self.oauth.errors();
+        if usize::from(has_user) != secrets {
+            let flags = "--smtp-password-file, --smtp-token-url, --smtp-token-file and --smtp-token-command";
+            errors.push(format!(
+                "a login needs --smtp-user, and exactly one of {flags}"
+            ));
         }
         if has_user && server.security == Security::None && !server.is_local() {
-            let (host, advice) = (&server.host, "use smtps:// or smtp+starttls://");
+            let host = &server.host;
+            let advice = "use smtps:// or smtp+starttls://";
             let why = format!("the login would be sent to {host} without encryption");
             errors.push(format!("--smtp-user: {why}; {advice}"));
         }
@@ -121,6 +161,20 @@ impl SmtpArgs {
 
 pub(crate) type Login = (&'static [Mechanism], Credentials);
 
+/// Strict servers refuse a name without a domain, such as the host name of a container.
+fn default_hello(host_name: ClientId, sender: &Address) -> ClientId {
+    match host_name {
+        ClientId::Domain(name) if has_domain(&name) => ClientId::Domain(name),
+        _ if has_domain(sender.domain()) => ClientId::Domain(sender.domain().to_owned()),
+        other => other,
+    }
+}
+
+/// Is this a name such as `mail.example.com`, and not `mail` or `localhost.localdomain`?
+pub(super) fn has_domain(name: &str) -> bool {
+    name.contains('.') && !name.starts_with("localhost.")
+}
+
 pub(crate) fn hello(text: &str) -> Result<ClientId, String> {
     let is_legal = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     match text.parse() {
@@ -130,5 +184,21 @@ pub(crate) fn hello(text: &str) -> Result<ClientId, String> {
             Ok(ClientId::Domain(text.to_owned()))
         }
         Err(_) => Err("neither a host name nor an IP address".to_owned()),
+    }
+}
+
+#[test]
+fn a_host_name_without_a_domain_gives_way_to_the_domain_of_the_sender() {
+    for (host_name, sender, expected) in [
+        ("web.example.org", "a@example.com", "web.example.org"),
+        ("4f2a9c", "a@example.com", "example.com"),
+        ("localhost.localdomain", "a@example.com", "example.com"),
+        ("4f2a9c", "notifier@localhost", "4f2a9c"),
+    ] {
+        let host_name = ClientId::Domain(host_name.to_owned());
+        assert_eq!(
+            default_hello(host_name, &sender.parse().unwrap()).to_string(),
+            expected
+        );
     }
 }

@@ -11,11 +11,11 @@ use reqwest::{
 };
 use serde_json::Value;
 use tokio::sync::OnceCell;
-use url::{Host, Url};
+use url::Url;
 
 use super::{Attempt, SendResult, alerts, authorities, templates};
 use crate::{
-    config::Config,
+    config::{Config, server::is_loopback},
     policy::{notice::Notice, recipient::Delivery},
     routing::{HttpEndpoint, contact::ContactPoint},
 };
@@ -224,15 +224,6 @@ impl WebhookClient {
 
 fn header_text(reply: &Response, name: HeaderName) -> Option<&str> {
     reply.headers().get(name)?.to_str().ok()
-}
-
-fn is_loopback(url: &Url) -> bool {
-    match url.host() {
-        Some(Host::Domain(name)) => name == "localhost",
-        Some(Host::Ipv4(address)) => address.is_loopback(),
-        Some(Host::Ipv6(address)) => address.is_loopback(),
-        None => false,
-    }
 }
 
 /// Two requests, each with half of the alerts in `body`. `None` unless it has several.

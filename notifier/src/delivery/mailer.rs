@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::{
     Attempt, SendResult,
     mail::MailWriter,
-    smtp::{SmtpClient, SmtpConnection, reply::RefusalTracker},
+    smtp::{SmtpClient, SmtpConnection, diagnosis::SmtpOutcome, reply::RefusalTracker},
 };
 use crate::config::Config;
 use crate::policy::{notice::Notice, recipient::Delivery};
@@ -83,7 +83,7 @@ impl Mailer {
         Ok(Self {
             writer: MailWriter::new(config)?,
             server: Arc::new(MailServer {
-                smtp: SmtpClient::new(&config.smtp)?,
+                smtp: SmtpClient::new(config)?,
                 turns: Semaphore::new(config.smtp.smtp_connections),
                 waiting: Arc::default(),
                 idle: Mutex::default(),
@@ -133,6 +133,7 @@ impl Mailer {
         }
         self.server.logins.lock().begin(Instant::now())?;
         let connected = self.server.smtp.connect().await;
+        let connected = connected.map_err(|failure| self.with_remedy(failure));
         let failure = connected.as_ref().err();
         self.server.logins.lock().end(failure, Instant::now());
         connected
@@ -154,21 +155,47 @@ impl Mailer {
     }
 
     pub(super) async fn attempt(&self, to: &Mailbox, bytes: &[u8]) -> SendResult {
-        let mut connection = match self.connect().await {
+        let connection = match self.connect().await {
             Ok(connection) => connection,
             Err(answer) => return answer,
         };
-        let (phase, answer) = connection
+        let SmtpOutcome { step, answer } = self.send_on(connection, to, bytes).await;
+        let mut refusals = self.server.refusals.lock();
+        refusals.judge(to.email.as_ref(), step.phase(), answer, Instant::now())
+    }
+
+    /// Sends a mail for `notifier test`, on a connection of its own.
+    pub(super) async fn test(&self, to: &Mailbox, bytes: &[u8]) -> SmtpOutcome {
+        match self.server.smtp.connect_for_test().await {
+            Ok(connection) => self.send_on(connection, to, bytes).await,
+            Err(failure) => failure,
+        }
+    }
+
+    async fn send_on(
+        &self,
+        mut connection: SmtpConnection,
+        to: &Mailbox,
+        bytes: &[u8],
+    ) -> SmtpOutcome {
+        let outcome = connection
             .send(self.writer.sender(), &to.email, bytes)
             .await;
-        match answer.delivery {
+        match outcome.answer.delivery {
             Delivery::Accepted => self.pass_on(connection).await,
             // The server may still wait for content, and would take QUIT for a part of it.
             Delivery::Unknown => {}
             _ => connection.quit().await,
         }
-        let mut refusals = self.server.refusals.lock();
-        refusals.judge(to.email.as_ref(), phase, answer, Instant::now())
+        outcome
+    }
+
+    /// The answer for the log and `/readyz`, which also says what to do.
+    fn with_remedy(&self, failure: SmtpOutcome) -> SendResult {
+        let remedy = failure.remedy(self.server.smtp.args());
+        let mut answer = failure.answer;
+        answer.detail = format!("{}; {remedy}", answer.detail);
+        answer
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
+use lettre::message::Mailbox;
 
 mod alerts;
 pub(crate) mod archive;
@@ -25,6 +26,7 @@ use crate::{
     policy::{notice::Notice, recipient::Delivery},
     routing::{Receiver, contact::ContactPoint},
 };
+use smtp::diagnosis::SmtpOutcome;
 
 /// The result of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,15 +152,14 @@ impl Dispatcher {
         }
     }
 
-    /// Sends the test `notice`. A person gets a mail that only says that it is a test.
-    pub(crate) async fn send_test(&self, to: &ContactPoint, notice: &Notice) -> Result<SendResult> {
-        Ok(match &to.receiver {
-            Receiver::Mail(mailbox) => {
-                let mail = self.mails.writer.write_test(notice, mailbox)?;
-                self.mails.attempt(mailbox, &mail.bytes).await
-            }
-            Receiver::Http(_) => self.send(to, notice).await.answer,
-        })
+    /// Sends a mail that only says that it is a test.
+    pub(crate) async fn send_test_mail(
+        &self,
+        to: &Mailbox,
+        notice: &Notice,
+    ) -> Result<SmtpOutcome> {
+        let mail = self.mails.writer.write_test(notice, to)?;
+        Ok(self.mails.test(to, &mail.bytes).await)
     }
 }
 

@@ -101,9 +101,33 @@ fn suspicious_settings_are_accepted_with_a_warning() {
     let route = "name = 'a'\nrecipients = ['a@localhost']\ntime_zone = 'Lost/City'\nobjects = []";
     std::fs::write(file.path(), format!("[[routes]]\n{route}")).unwrap();
     let routes = format!("--routes={}", file.path().display());
-    let cases: [(&[&str], &[&str]); 5] = [
+    let cases: [(&[&str], &[&str]); 9] = [
         (&["--to=a@example.com"], &["from notifier@localhost"]),
         (&["--to=a@example.com", "--from=b@example.com"], &[]),
+        (
+            &[
+                "--to=a@example.com",
+                "--smtp-user=b@example.com",
+                "--smtp-password=c",
+            ],
+            &[],
+        ),
+        (
+            &[
+                "--to=a@example.com",
+                "--smtp-user=AKIA1",
+                "--smtp-password=c",
+            ],
+            &["set --from"],
+        ),
+        (
+            &["--to=a@localhost", "--smtp-url=smtp+starttls://a:465"],
+            &["needs smtps://"],
+        ),
+        (
+            &["--to=a@localhost", "--smtp-url=smtps://a:587"],
+            &["needs smtp+starttls://"],
+        ),
         (&["--to=root@localhost,webhook+https://a.example"], &[]),
         (
             &["--to=a@localhost", "--time-zone=Lost/Town"],

@@ -76,7 +76,10 @@ impl MailWriter {
             bail!("--templates {folder} has neither mail.txt nor mail.html");
         }
         Ok(Self {
-            config: config.clone(),
+            config: Config {
+                from: config.sender(),
+                ..config.clone()
+            },
             templates,
             built_in,
         })

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use common::process::config::secret;
 use lettre::Address;
 use lettre::transport::smtp::{
     Error,
@@ -19,16 +20,22 @@ use tokio::time::timeout;
 use super::{SendResult, authorities};
 use crate::{
     config::{
+        Config,
         server::Security,
-        smtp::{Login, SmtpArgs},
+        smtp::{DEFAULT_TIMEOUT, Login, SmtpArgs},
     },
     policy::recipient::Delivery,
 };
 
+mod connect;
+pub(crate) mod diagnosis;
 mod login;
+mod oauth;
 pub(crate) mod reply;
 
-use common::process::config::secret;
+use connect::{ConnectTimeouts, Connector};
+use diagnosis::{SmtpOutcome, SmtpStep};
+use oauth::TokenClient;
 use reply::SmtpPhase;
 
 /// Time for the server to accept the content of a mail (RFC 5321, 4.5.3.2.6). The server may already have the mail, so a
@@ -37,19 +44,26 @@ const CONTENT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Time for the reply to QUIT.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for a TCP connection to the server.
+/// Time for a TCP connection to one of the server's addresses.
 const TCP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time until the client is logged in. If a server hangs until then, another connection is tried, because it may lead to
-/// another server. Each login that takes longer doubles the time, up to `--smtp-timeout`, because some servers delay their
+/// Time for each step until the client is logged in. If a server hangs that long, another connection is tried, because it
+/// may lead to another server. Each timeout doubles the time, up to `--smtp-timeout`, because some servers delay their
 /// answers on purpose.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The short timeouts of the interactive command `notifier test`. `--smtp-timeout` replaces them.
+const TEST_TIMEOUTS: ConnectTimeouts = ConnectTimeouts {
+    address: Duration::from_secs(3),
+    step: Duration::from_secs(10),
+};
 
 /// A client of the mail server.
 pub(crate) struct SmtpClient {
     args: SmtpArgs,
-    tls: Option<TlsParameters>,
-    /// Current timeout for connecting and logging in. [`CONNECT_TIMEOUT`] explains how it changes.
-    connect_within: Mutex<Duration>,
+    connector: Connector,
+    /// `None` unless the notifier gets its own tokens.
+    tokens: Option<TokenClient>,
+    /// The current timeout of a step. [`STEP_TIMEOUT`] explains how it changes.
+    step_timeout: Mutex<Duration>,
 }
 
 /// A connection. It sends one mail after another, until one fails.
@@ -59,142 +73,178 @@ pub(crate) struct SmtpConnection {
 }
 
 impl SmtpClient {
-    /// A client for `args`. It does not connect yet.
-    pub(crate) fn new(args: &SmtpArgs) -> anyhow::Result<Self> {
-        let tls = (args.smtp_url.security != Security::None).then(|| tls(args));
+    /// A client with these settings. It does not connect yet.
+    pub(crate) fn new(config: &Config) -> anyhow::Result<Self> {
+        let args = &config.smtp;
         // A token can appear later, but a password that cannot be read is a mistake in the settings.
         secret::read(
             args.smtp_password.as_ref(),
             args.smtp_password_file.as_deref(),
         )?;
+        let tls = (args.smtp_url.security != Security::None).then(|| tls(args));
+        let tokens = match &args.oauth.smtp_token_url {
+            Some(url) => Some(TokenClient::new(url, &args.oauth, &trusted(args)?)?),
+            None => None,
+        };
         Ok(Self {
             args: args.clone(),
-            tls: tls.transpose()?,
-            connect_within: Mutex::new(args.smtp_timeout.min(CONNECT_TIMEOUT)),
+            connector: Connector {
+                server: args.smtp_url.clone(),
+                tls: tls.transpose()?,
+                hello: args.hello(&config.sender().email),
+            },
+            tokens,
+            step_timeout: Mutex::new(args.smtp_timeout.min(STEP_TIMEOUT)),
         })
     }
 
+    pub(crate) fn args(&self) -> &SmtpArgs {
+        &self.args
+    }
+
     /// Connects to the server. Encrypts and logs in if the settings say so.
-    pub(crate) async fn connect(&self) -> Result<SmtpConnection, SendResult> {
+    pub(crate) async fn connect(&self) -> Result<SmtpConnection, SmtpOutcome> {
+        let begun = Instant::now();
+        let timeouts = ConnectTimeouts {
+            address: TCP_TIMEOUT,
+            step: *self.step_timeout.lock(),
+        };
+        let connected = self.connect_within(timeouts).await;
+        let next_timeout = (2 * begun.elapsed()).max(STEP_TIMEOUT);
+        if connected.is_ok() || begun.elapsed() >= timeouts.step {
+            *self.step_timeout.lock() = next_timeout.min(self.args.smtp_timeout);
+        }
+        connected
+    }
+
+    /// Like [`Self::connect`], but gives up on a silent server within seconds.
+    pub(crate) async fn connect_for_test(&self) -> Result<SmtpConnection, SmtpOutcome> {
+        let mut timeouts = TEST_TIMEOUTS;
+        if self.args.smtp_timeout != DEFAULT_TIMEOUT {
+            timeouts.address = TCP_TIMEOUT;
+            timeouts.step = self.args.smtp_timeout;
+        }
+        self.connect_within(timeouts).await
+    }
+
+    async fn connect_within(
+        &self,
+        timeouts: ConnectTimeouts,
+    ) -> Result<SmtpConnection, SmtpOutcome> {
+        let Some(tokens) = &self.tokens else {
+            return self.open(self.read_login().await?, timeouts).await;
+        };
+        let mut is_retry = false;
+        loop {
+            let token = tokens.token(Instant::now()).await;
+            let token = token.map_err(|why| SmtpStep::Credentials.failed(format!("{why:#}")))?;
+            let failure = match self
+                .open(self.args.token_login(token.text.expose()), timeouts)
+                .await
+            {
+                Err(failure) if failure.step == SmtpStep::Login && failure.answer.code != 0 => {
+                    failure
+                }
+                other => return other,
+            };
+            // The token may have been revoked, or it may lack a permission that was granted later.
+            tokens.forget(&token.text).await;
+            if is_retry || !token.is_cached {
+                return Err(failure);
+            }
+            is_retry = true;
+        }
+    }
+
+    /// Reads the password, or the token of a file or a command.
+    async fn read_login(&self) -> Result<Option<Login>, SmtpOutcome> {
         let args = self.args.clone();
         let login = tokio::task::spawn_blocking(move || args.login()).await;
         let login = login.unwrap_or_else(|error| Err(error.into()));
-        let login = login.map_err(|why| SmtpPhase::Connect.no_reply(format!("{why:#}")))?;
-        let begun = Instant::now();
-        let within = *self.connect_within.lock();
-        let deadline = self.args.smtp_timeout;
-        let Ok(opened) = timeout(within, self.open(login)).await else {
-            *self.connect_within.lock() = (2 * within).min(deadline);
-            return Err(timed_out(SmtpPhase::Connect, within));
-        };
-        let inner = opened.map_err(|mut answer| {
-            answer.detail += hint(self.args.smtp_url.security, &answer.detail);
-            answer
-        })?;
-        *self.connect_within.lock() = (2 * begun.elapsed()).max(CONNECT_TIMEOUT).min(deadline);
-        Ok(SmtpConnection { inner, deadline })
+        login.map_err(|why| SmtpStep::Credentials.failed(format!("{why:#}")))
     }
 
-    async fn open(&self, login: Option<Login>) -> Result<AsyncSmtpConnection, SendResult> {
-        let server = &self.args.smtp_url;
-        let hello = self.args.smtp_hello.clone();
-        let address = (&*server.host, server.port);
-        let hello = hello.unwrap_or_default();
-        let tls = self
-            .tls
-            .clone()
-            .filter(|_| server.security == Security::Tls);
-        let within = Some(self.args.smtp_timeout.min(TCP_TIMEOUT));
-        let connecting = AsyncSmtpConnection::connect_tokio1(address, within, &hello, tls, None);
-        let mut connection = connecting
-            .await
-            .map_err(|error| SmtpPhase::Connect.error(&error))?;
-        if server.security == Security::StartTls
-            && let Some(tls) = &self.tls
-        {
-            let started = connection.starttls(tls.clone(), &hello).await;
-            started.map_err(|error| SmtpPhase::Connect.error(&error))?;
+    async fn open(
+        &self,
+        login: Option<Login>,
+        timeouts: ConnectTimeouts,
+    ) -> Result<SmtpConnection, SmtpOutcome> {
+        let mut inner = self.connector.open(timeouts).await?;
+        if let Some(login) = login {
+            let logging_in = login::log_in(&mut inner, login, &self.connector.hello);
+            let logged_in = timeout(timeouts.step, logging_in).await;
+            if let Err(refusal) = logged_in.map_err(|_| SmtpStep::Login.timed_out(timeouts.step))? {
+                drop(timeout(QUIT_TIMEOUT, inner.abort()).await);
+                return Err(refusal);
+            }
         }
-        if let Some(login) = login
-            && let Err(refusal) = login::log_in(&mut connection, login).await
-        {
-            drop(timeout(QUIT_TIMEOUT, connection.abort()).await);
-            return Err(refusal);
-        }
-        Ok(connection)
+        Ok(SmtpConnection {
+            inner,
+            deadline: self.args.smtp_timeout,
+        })
     }
 }
 
-/// What to try if the scheme of the URL does not fit to the server. `why` is the error that this causes.
-fn hint(security: Security, why: &str) -> &'static str {
-    match security {
-        Security::Tls if why.contains("wrong version number") => {
-            ": the server may need smtp+starttls://"
-        }
-        Security::StartTls if why.contains("STARTTLS is not supported") => {
-            ": the server may need smtps://, or smtp:// without encryption"
-        }
-        Security::None if why.contains("No compatible authentication") => {
-            ": the server may accept a login only with smtp+starttls:// or smtps://"
-        }
-        _ => "",
-    }
+fn trusted(args: &SmtpArgs) -> anyhow::Result<Vec<Vec<u8>>> {
+    authorities("--smtp-ca-file", args.smtp_ca_file.as_deref())
 }
 
 fn tls(args: &SmtpArgs) -> anyhow::Result<TlsParameters> {
     let name = args.smtp_tls_name.as_ref();
     let mut builder = TlsParameters::builder(name.unwrap_or(&args.smtp_url.host).clone());
-    for der in authorities("--smtp-ca-file", args.smtp_ca_file.as_deref())? {
+    for der in trusted(args)? {
         builder = builder.add_root_certificate(Certificate::from_der(der)?);
     }
     builder.build().context("TLS for the mail server")
 }
 
 impl SmtpConnection {
-    /// Sends a mail. Returns the answer with its phase. Unless the mail is accepted, the connection must be dropped.
-    pub(crate) async fn send(
-        &mut self,
-        from: &Address,
-        to: &Address,
-        bytes: &[u8],
-    ) -> (SmtpPhase, SendResult) {
+    /// Sends a mail. Returns the last step with its answer. Unless the mail is accepted, the connection must be dropped.
+    pub(crate) async fn send(&mut self, from: &Address, to: &Address, bytes: &[u8]) -> SmtpOutcome {
         match self.envelope(from, to).await {
-            Ok(()) => (SmtpPhase::Content, self.content(bytes).await),
-            Err(answer) => (SmtpPhase::Recipient, answer),
+            Ok(()) => self.content(bytes).await,
+            Err(failure) => failure,
         }
     }
 
     /// Sends the sender, the recipient and DATA. Returns when the server expects the content.
-    async fn envelope(&mut self, from: &Address, to: &Address) -> Result<(), SendResult> {
-        let inner = &mut self.inner;
-        let mut parameters = Vec::new();
-        // An operator can correct the sender's address, so the mail is sent again later.
-        let mut addresses = [(from, Delivery::Retry), (to, Delivery::Refused)].into_iter();
-        if let Some((address, delivery)) = addresses.find(|(a, _)| !a.to_string().is_ascii()) {
-            if !inner
-                .server_info()
-                .supports_feature(Extension::SmtpUtfEight)
-            {
-                let why = format!("{address} is not ASCII and the server does not offer SMTPUTF8");
-                return Err(SendResult::failed(delivery, why));
-            }
-            parameters.push(MailParameter::SmtpUtfEight);
-        }
-        let from = MailCommand::new(Some(from.clone()), parameters);
-        within(self.deadline, SmtpPhase::Connect, inner.command(from)).await?;
+    async fn envelope(&mut self, from: &Address, to: &Address) -> Result<(), SmtpOutcome> {
+        let from = MailCommand::new(Some(from.clone()), self.parameters(from, to)?);
+        within(self.deadline, SmtpStep::Sender, self.inner.command(from)).await?;
         let to = Rcpt::new(to.clone(), Vec::new());
-        within(self.deadline, SmtpPhase::Recipient, inner.command(to)).await?;
-        within(self.deadline, SmtpPhase::Recipient, inner.command(Data)).await?;
+        within(self.deadline, SmtpStep::Recipient, self.inner.command(to)).await?;
+        within(self.deadline, SmtpStep::Recipient, self.inner.command(Data)).await?;
         Ok(())
     }
 
-    async fn content(&mut self, bytes: &[u8]) -> SendResult {
-        let deadline = self.deadline.max(CONTENT_TIMEOUT);
-        match within(deadline, SmtpPhase::Content, self.inner.message(bytes)).await {
-            Ok(reply) => {
-                SmtpPhase::Content.reply(reply.code().into(), reply.first_line().unwrap_or(""))
+    /// An address that is not ASCII needs the extension SMTPUTF8.
+    fn parameters(&self, from: &Address, to: &Address) -> Result<Vec<MailParameter>, SmtpOutcome> {
+        let server = self.inner.server_info();
+        // An operator can correct the sender's address, so the mail is sent again later.
+        for (address, step, delivery) in [
+            (from, SmtpStep::Sender, Delivery::Retry),
+            (to, SmtpStep::Recipient, Delivery::Refused),
+        ] {
+            if address.to_string().is_ascii() {
+                continue;
             }
-            Err(answer) => answer,
+            if server.supports_feature(Extension::SmtpUtfEight) {
+                return Ok(vec![MailParameter::SmtpUtfEight]);
+            }
+            let why = format!("{address} is not ASCII and the server does not offer SMTPUTF8");
+            return Err(step.with(SendResult::failed(delivery, why)));
+        }
+        Ok(Vec::new())
+    }
+
+    async fn content(&mut self, bytes: &[u8]) -> SmtpOutcome {
+        let deadline = self.deadline.max(CONTENT_TIMEOUT);
+        match within(deadline, SmtpStep::Content, self.inner.message(bytes)).await {
+            Ok(reply) => {
+                let text = reply.first_line().unwrap_or("");
+                SmtpStep::Content.with(SmtpPhase::Content.reply(reply.code().into(), text))
+            }
+            Err(failure) => failure,
         }
     }
 
@@ -207,16 +257,12 @@ impl SmtpConnection {
 /// The server's reply, if it is positive and comes within `deadline`.
 async fn within<T>(
     deadline: Duration,
-    phase: SmtpPhase,
+    step: SmtpStep,
     reply: impl Future<Output = Result<T, Error>>,
-) -> Result<T, SendResult> {
+) -> Result<T, SmtpOutcome> {
     let reply = timeout(deadline, reply).await;
-    let reply = reply.map_err(|_| timed_out(phase, deadline))?;
-    reply.map_err(|error| phase.error(&error))
-}
-
-fn timed_out(phase: SmtpPhase, deadline: Duration) -> SendResult {
-    phase.no_reply(format!("no answer within {deadline:?}"))
+    let reply = reply.map_err(|_| step.timed_out(deadline))?;
+    reply.map_err(|error| step.error(&error))
 }
 
 #[cfg(test)]

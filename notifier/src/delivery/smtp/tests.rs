@@ -13,6 +13,9 @@ use crate::{
     delivery::mail::tests::{notice, state, writer},
 };
 
+/// The beginning of a command, and the reply to it.
+pub(crate) type Replies = &'static [(&'static str, &'static str)];
+
 /// A mail server on a free port. `replies` has the replies that differ from the default, by the beginning of the
 /// command. The command `.` is the end of the content.
 pub(crate) struct TestServer {
@@ -32,7 +35,7 @@ struct Got {
 const PERMITS: usize = 100;
 
 impl TestServer {
-    pub(crate) async fn start(replies: &'static [(&'static str, &'static str)]) -> Self {
+    pub(crate) async fn start(replies: Replies) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("smtp://{}", listener.local_addr().unwrap());
         let got = Arc::new(Got {
@@ -81,24 +84,28 @@ impl TestServer {
         assert!(waited.is_ok(), "{:?}", self.subjects());
     }
 
-    fn client(&self, flags: &[&str]) -> SmtpClient {
-        let args = ["notifier", "--to", "a@example.com", "--smtp-url", &self.url];
-        let args = args.iter().chain(flags).map(Into::into).collect();
-        let config: crate::Config = common::process::config::try_parse(args).unwrap();
-        SmtpClient::new(&config.smtp).unwrap()
+    pub(super) fn client(&self, flags: &[&str]) -> SmtpClient {
+        let flags = [&["--smtp-url", &self.url], flags].concat();
+        SmtpClient::new(&config_of(&flags)).unwrap()
     }
 
     async fn send(&self, to: &str, flags: &[&str]) -> SendResult {
-        match self.client(flags).connect().await {
-            Ok(mut connection) => {
-                connection
-                    .send(&address(), &to.parse().unwrap(), &mail(to).bytes)
-                    .await
-                    .1
-            }
-            Err(answer) => answer,
-        }
+        let mut connection = match self.client(flags).connect().await {
+            Ok(connection) => connection,
+            Err(failure) => return failure.answer,
+        };
+        connection
+            .send(&address(), &to.parse().unwrap(), &mail(to).bytes)
+            .await
+            .answer
     }
+}
+
+/// The settings of a notifier with one recipient, and these flags.
+pub(super) fn config_of(flags: &[impl AsRef<str>]) -> Config {
+    let flags = flags.iter().map(AsRef::as_ref);
+    let args = ["notifier", "--to=a@example.com"].into_iter().chain(flags);
+    common::process::config::try_parse(args.map(Into::into).collect()).unwrap()
 }
 
 async fn serve(stream: TcpStream, replies: &[(&str, &str)], got: &Got) -> std::io::Result<()> {
@@ -175,7 +182,7 @@ async fn a_short_timeout_does_not_cut_the_wait_after_the_content() {
     let mut connection = server.client(&[]).connect().await.unwrap();
     connection.envelope(&address(), &address()).await.unwrap();
     connection.deadline = Duration::ZERO;
-    let answer = connection.content(&mail.bytes).await;
+    let answer = connection.content(&mail.bytes).await.answer;
     assert_eq!(answer.delivery, Delivery::Accepted, "{answer}");
 }
 
@@ -194,18 +201,30 @@ async fn the_greeting_has_the_name_of_the_setting() {
 }
 
 #[tokio::test]
-async fn a_scheme_that_does_not_fit_is_explained() {
-    let login = ["--smtp-user=ann", "--smtp-password=s3cret"];
-    for (scheme, flags, hint) in [
-        ("smtps", &[][..], "may need smtp+starttls://"),
-        ("smtp+starttls", &[][..], "may need smtps://"),
-        ("smtp", &login[..], "only with smtp+starttls://"),
+async fn a_login_that_is_an_address_is_the_default_sender() {
+    let server = TestServer::start(&[
+        ("EHLO", "250-test\r\n250 AUTH PLAIN"),
+        ("AUTH", "235 welcome"),
+        ("MAIL FROM:<ann@example.com>", "250 fine"),
+        ("MAIL", "550 another sender"),
+    ])
+    .await;
+    for (flag, expected) in [
+        ("--log=info", "250 2.0.0 fine"),
+        ("--from=b@example.com", "550 another sender"),
     ] {
-        let mut server = TestServer::start(&[]).await;
-        server.url = server.url.replacen("smtp", scheme, 1);
-        let answer = server.send("a@example.com", flags).await;
-        assert!(answer.detail.contains(hint), "{scheme}: {answer}");
-        assert_eq!(answer.delivery, Delivery::Retry);
+        let config = config_of(&[
+            "--smtp-url",
+            &server.url,
+            "--smtp-user=ann@example.com",
+            "--smtp-password=a",
+            flag,
+        ]);
+        let mailer = crate::delivery::mailer::Mailer::new(&config).unwrap();
+        let answer = mailer
+            .attempt(&"a@example.com".parse().unwrap(), b"text")
+            .await;
+        assert_eq!(answer.detail, expected);
     }
 }
 
@@ -218,7 +237,7 @@ async fn an_address_that_is_not_ascii_needs_a_server_that_takes_it() {
         (&other, &plain, Delivery::Retry),
     ] {
         let mut connection = server.client(&[]).connect().await.unwrap();
-        let (_, answer) = connection.send(from, to, b"").await;
+        let answer = connection.send(from, to, b"").await.answer;
         assert_eq!(answer.delivery, delivery, "{answer}");
         assert!(answer.detail.contains("SMTPUTF8"), "{answer}");
     }
@@ -259,7 +278,9 @@ async fn a_token_is_read_at_each_login() {
             std::fs::write(file.path(), token).unwrap();
             match (client.connect().await, expected) {
                 (Ok(_), None) => {}
-                (Err(why), Some(expected)) => assert!(why.detail.contains(expected), "{why}"),
+                (Err(why), Some(expected)) => {
+                    assert!(why.answer.detail.contains(expected), "{why:?}");
+                }
                 (other, _) => panic!("{source} {token}: {:?}", other.err()),
             }
         }
@@ -279,8 +300,7 @@ fn a_login_has_a_user_and_one_secret() {
         (&[user, token, "--smtp-url=smtp://mail.example.com"], false),
     ] {
         let args = ["notifier", "--to=a@example.com"].iter().chain(flags);
-        let parsed =
-            common::process::config::try_parse::<crate::Config>(args.map(Into::into).collect());
+        let parsed = common::process::config::try_parse::<Config>(args.map(Into::into).collect());
         assert_eq!(parsed.is_ok(), is_right, "{flags:?}");
     }
 }

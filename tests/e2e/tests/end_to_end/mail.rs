@@ -348,6 +348,51 @@ async fn mails_go_out_by_implicit_tls() -> Result<()> {
     mails_over("smtps", Tls::Implicit, "smtps").await
 }
 
+/// The notifier's own tests have the mistakes that need no certificate.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_test_explains_mistakes_in_tls() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let ca = folder.path().join("ca.pem");
+    let trust = format!("--smtp-ca-file={}", ca.display());
+    let other_name = [&trust, "--smtp-tls-name=other.example"];
+    let cases: [(Tls, &str, &[&str], &str, &str); 5] = [
+        (Tls::Required, "smtp+starttls", &[], "TLS", "--smtp-ca-file"),
+        (Tls::Implicit, "smtps", &[], "TLS", "--smtp-ca-file"),
+        (
+            Tls::Implicit,
+            "smtps",
+            &other_name,
+            "TLS",
+            "--smtp-tls-name",
+        ),
+        (Tls::Implicit, "smtp+starttls", &[], "greeting", "smtps://"),
+        (Tls::Required, "smtp", &[], "sender", "smtp+starttls://"),
+    ];
+    for (tls, scheme, flags, step, remedy) in cases {
+        let catcher = MailCatcher::start(MailOptions {
+            tls,
+            ..MailOptions::default()
+        })
+        .await?;
+        std::fs::write(&ca, catcher.ca_pem().unwrap_or_default())?;
+        let output = tokio::process::Command::new(binary("notifier")?)
+            .args(["test", "--to=a@example.com", "--from=b@example.com"])
+            .arg(format!("--smtp-url={scheme}://{}", catcher.address()))
+            .args(flags)
+            .output()
+            .await?;
+        let said = String::from_utf8(output.stdout)?;
+        let (_, advice) = said
+            .split_once(&format!("failed: {step}\n"))
+            .unwrap_or_default();
+        ensure!(
+            output.status.code() == Some(1) && advice.contains(remedy),
+            "{scheme} {flags:?}: {said}"
+        );
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_notifier_starts_although_kafka_goes_away_while_it_makes_its_topic() -> Result<()> {
     run_test("mail-start", async |app| {

@@ -1,0 +1,237 @@
+//! Explains a failed mail to the operator: how far the attempt came, and which setting to change.
+//!
+//! The texts of replies only choose the advice. Whether a mail is sent again depends on their codes alone (`reply.rs`).
+
+use std::time::Duration;
+
+use itertools::Itertools as _;
+use lettre::transport::smtp::Error;
+
+use super::reply::SmtpPhase;
+use crate::{
+    config::{server::Security, smtp::SmtpArgs},
+    delivery::SendResult,
+};
+
+/// A step of an attempt to send a mail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SmtpStep {
+    /// Reading the password, or getting a token.
+    Credentials,
+    /// The DNS lookup.
+    Name,
+    Connection,
+    Tls,
+    /// The server's greeting, and its reply to EHLO.
+    Greeting,
+    Login,
+    Sender,
+    Recipient,
+    Content,
+}
+
+/// The last step of an attempt, and its result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SmtpOutcome {
+    pub step: SmtpStep,
+    pub answer: SendResult,
+}
+
+impl SmtpStep {
+    pub(crate) fn phase(self) -> SmtpPhase {
+        match self {
+            Self::Recipient => SmtpPhase::Recipient,
+            Self::Content => SmtpPhase::Content,
+            _ => SmtpPhase::Connect,
+        }
+    }
+
+    pub(super) fn with(self, answer: SendResult) -> SmtpOutcome {
+        SmtpOutcome { step: self, answer }
+    }
+
+    pub(super) fn error(self, error: &Error) -> SmtpOutcome {
+        self.with(self.phase().error(error))
+    }
+
+    pub(super) fn failed(self, why: String) -> SmtpOutcome {
+        self.with(self.phase().no_reply(why))
+    }
+
+    pub(super) fn timed_out(self, after: Duration) -> SmtpOutcome {
+        self.failed(format!("no answer within {after:?}"))
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Credentials => "credentials",
+            Self::Name => "name",
+            Self::Connection => "connection",
+            Self::Tls => "TLS",
+            Self::Greeting => "greeting",
+            Self::Login => "login",
+            Self::Sender => "sender",
+            Self::Recipient => "recipient",
+            Self::Content => "content",
+        }
+    }
+
+    /// The steps of an attempt with these settings, in their order.
+    fn all(args: &SmtpArgs) -> Vec<Self> {
+        let mut steps = vec![Self::Credentials, Self::Name, Self::Connection];
+        match args.smtp_url.security {
+            Security::None => steps.push(Self::Greeting),
+            Security::StartTls => steps.extend([Self::Greeting, Self::Tls]),
+            Security::Tls => steps.extend([Self::Tls, Self::Greeting]),
+        }
+        steps.extend([Self::Login, Self::Sender, Self::Recipient, Self::Content]);
+        if args.smtp_user.is_none() {
+            steps.retain(|step| ![Self::Credentials, Self::Login].contains(step));
+        }
+        steps
+    }
+}
+
+/// The beginnings of the errors for a server that offers no mechanism that fits.
+pub(super) const OFFERS_NO_LOGIN: &str = "the server offers no login";
+pub(super) const OFFERS_ONLY: &str = "the server offers only logins with";
+
+const USE_OAUTH: &str = "use OAuth 2 instead of the password: set --smtp-token-url, --smtp-client-id and --smtp-client-secret";
+const USE_STARTTLS: &str = "the server wants encryption: begin --smtp-url with smtp+starttls://";
+const SET_HELLO: &str = "set --smtp-hello to a name with a domain, best this machine's public name";
+
+/// Remedies for errors of the token endpoint. The first entry applies of which the error contains a text, in any case.
+#[rustfmt::skip]
+const FOR_TOKENS: [(&[&str], &str); 9] = [
+    (&["AADSTS7000222"], "the client secret has expired: create a new one, and put it into --smtp-client-secret or its file"),
+    (&["AADSTS7000215"], "put the secret's Value into --smtp-client-secret, not its Secret ID"),
+    (&["AADSTS700016"], "put the Application (client) ID into --smtp-client-id, and check the tenant in --smtp-token-url"),
+    (&["AADSTS90002:", "AADSTS900023"], "put your Directory (tenant) ID into --smtp-token-url"),
+    (&["invalid_scope"], "correct or remove --smtp-token-scope"),
+    (&["invalid_grant"], "the refresh token has expired or was revoked: get a new one for --smtp-refresh-token or its file"),
+    (&["unsupported_grant_type"], "check whether this provider needs --smtp-refresh-token: Google does, and Microsoft 365 does not"),
+    (&["invalid_client", "unauthorized_client"], "check --smtp-client-id, and whether --smtp-client-secret is right and has not expired"),
+    (&["certificate"], "put the certificate authority of the token endpoint, or of your proxy, into --smtp-ca-file"),
+];
+
+/// The same for TLS.
+#[rustfmt::skip]
+const FOR_TLS: [(&[&str], &str); 5] = [
+    (&["wrong version number", "packet length too long"], "this port does not begin with TLS: begin --smtp-url with smtp+starttls://"),
+    (&["STARTTLS is not supported", "TLS not available"], "this port offers no STARTTLS: try port 587 or smtps:// in --smtp-url, or smtp:// if the server has no encryption"),
+    (&["hostname mismatch", "IP address mismatch"], "use the name of the server's certificate in --smtp-url, or in --smtp-tls-name"),
+    (&["certificate has expired", "not yet valid"], "renew the server's certificate, or correct this machine's clock"),
+    (&["certificate"], "put the certificate of the server's authority into --smtp-ca-file"),
+];
+
+/// The same for replies of the mail server. They do not depend on the step, because Postfix refuses a greeting or a sender
+/// only when it gets the recipient.
+#[rustfmt::skip]
+const FOR_REPLIES: [(&[&str], &str); 13] = [
+    (&["SmtpClientAuthentication is disabled"], "let an administrator enable Authenticated SMTP for the mailbox in --smtp-user"),
+    (&["basic authentication", "security defaults"], USE_OAUTH),
+    (&["Application-specific password"], "put an app password into --smtp-password, not the account's password"),
+    (&["STARTTLS", "Encryption required"], USE_STARTTLS),
+    (&["HELO", "EHLO"], SET_HELLO),
+    (&["SendAsDenied", "send as this sender", "not owned by user"], "this login may not send from that address: set --from to the login's own address"),
+    (&["is not verified"], "verify the address of --from with the provider; in the sandbox of Amazon SES, also each recipient"),
+    (&["Sender address rejected"], "set --from to an address of your own domain"),
+    (&["5.7.64", "TenantAttribution"], "no connector of Microsoft 365 accepts this machine: add its public IP address to one, and use your domain in --from"),
+    (&["Mail relay denied", "Invalid credentials for relay"], "add this machine's public IP address to Google's SMTP relay service, and use your domain in --from"),
+    (&["Relay access denied", "Relaying denied", "Unable to relay", "relay not permitted"], "the server relays only for known clients: log in with --smtp-user, or let its administrator allow this machine"),
+    (&["not authenticated", "Authentication required"], "the server wants a login: set --smtp-user, and a password or OAuth 2"),
+    (&["quota exceeded", "limit exceeded", "rate exceeded"], "the provider's sending limit is reached: wait, or let the provider raise it"),
+];
+
+impl SmtpOutcome {
+    /// The lines that `notifier test` prints below a failure.
+    pub(crate) fn diagnosis(&self, args: &SmtpArgs) -> String {
+        let steps = SmtpStep::all(args).into_iter();
+        let mut passed = steps
+            .take_while(|step| *step != self.step)
+            .map(SmtpStep::name)
+            .join(", ");
+        if passed.is_empty() {
+            passed.push_str("nothing");
+        }
+        let failed = self.step.name();
+        let remedy = self.remedy(args);
+        format!("  passed: {passed}\n  failed: {failed}\n  remedy: {remedy}")
+    }
+
+    /// What the operator can do about this failure.
+    pub(crate) fn remedy(&self, args: &SmtpArgs) -> &'static str {
+        let table: &[_] = match self.step {
+            SmtpStep::Credentials => &FOR_TOKENS,
+            SmtpStep::Tls => &FOR_TLS,
+            _ if self.answer.code != 0 => &FOR_REPLIES,
+            _ => &[],
+        };
+        let detail = self.answer.detail.to_lowercase();
+        for (texts, remedy) in table {
+            if texts
+                .iter()
+                .any(|text| detail.contains(&text.to_lowercase()))
+            {
+                return remedy;
+            }
+        }
+        self.remedy_of_step(args)
+    }
+
+    fn remedy_of_step(&self, args: &SmtpArgs) -> &'static str {
+        let has_reply = self.answer.code != 0;
+        match self.step {
+            SmtpStep::Credentials if args.oauth.smtp_token_url.is_some() => {
+                "check --smtp-token-url and the secrets, and whether this machine needs HTTPS_PROXY"
+            }
+            SmtpStep::Credentials => {
+                "check the file or the command that gives the password or the token"
+            }
+            SmtpStep::Name => "check the host name in --smtp-url",
+            SmtpStep::Connection => {
+                "check the host and the port in --smtp-url, and the firewall; many networks block port 25"
+            }
+            SmtpStep::Tls => {
+                "check the scheme and the port in --smtp-url; the server must offer TLS 1.2 or later"
+            }
+            SmtpStep::Greeting if has_reply => {
+                "the server refuses this machine: check --smtp-hello, or ask the server's administrator"
+            }
+            SmtpStep::Greeting if args.smtp_url.security == Security::Tls => {
+                "check the port in --smtp-url; for a server that greets late on purpose, set --smtp-timeout"
+            }
+            SmtpStep::Greeting => {
+                "if this port begins with TLS, begin --smtp-url with smtps://. Otherwise check the port; for a server that greets late on purpose, set --smtp-timeout"
+            }
+            SmtpStep::Login => self.remedy_of_login(args),
+            SmtpStep::Sender => "set --from to an address that this login may send from",
+            SmtpStep::Recipient if has_reply => "check this address in --to or --routes",
+            SmtpStep::Recipient | SmtpStep::Content => {
+                "try again; if the failure stays, show this answer to the server's administrator"
+            }
+        }
+    }
+
+    fn remedy_of_login(&self, args: &SmtpArgs) -> &'static str {
+        let detail = &self.answer.detail;
+        if detail.starts_with(OFFERS_NO_LOGIN) && args.smtp_url.security == Security::None {
+            "begin --smtp-url with smtp+starttls://, because most servers offer a login only after encryption; for a relay, remove --smtp-user and its secret"
+        } else if detail.starts_with(OFFERS_NO_LOGIN) {
+            "for a relay, remove --smtp-user and its secret; otherwise use the provider's submission server in --smtp-url, usually on port 587"
+        } else if detail.starts_with(OFFERS_ONLY) && args.has_token() {
+            "this server takes no tokens: use --smtp-password instead, or correct --smtp-url"
+        } else if detail.starts_with(OFFERS_ONLY) && detail.contains("XOAUTH2") {
+            USE_OAUTH
+        } else if detail.starts_with(OFFERS_ONLY) {
+            "the notifier knows PLAIN, LOGIN and XOAUTH2: let the administrator enable one with TLS, or use a relay without --smtp-user"
+        } else if args.has_token() {
+            "the token does not allow sending as --smtp-user: check that address, and the application's permissions for the mailbox"
+        } else {
+            "check --smtp-user and --smtp-password; many providers issue a separate password for SMTP"
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
