@@ -76,19 +76,21 @@
 //!
 //! | To | see |
 //! |---|---|
-//! | validate reports, weight votes, or explain a verdict | [`scenario::Scenario`] |
+//! | decide by who has voted, validate reports, or explain a verdict | [`scenario`] |
 //! | decide by majority, or by k of n | [`scenario::majority`] |
 //! | vote with numbers instead of verdicts | [`scenario::general`] |
 //! | test expiry, commands, restarts and random histories | [`testing`] |
 //! | write a service that does not vote | [`service`] |
 //! | read published states, or send commands | [`schema`] |
 //!
-//! [`voting`] and [`runtime`] are the implementation. They are public for programs that host a scenario.
+//! [`runtime`] is the implementation. Authors of scenarios do not need it.
 
 mod compat;
+#[doc(hidden)]
 pub mod metrics;
 pub mod runtime;
 pub mod testing;
+#[doc(hidden)]
 pub mod voting;
 
 #[doc(inline)]

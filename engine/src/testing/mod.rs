@@ -92,12 +92,14 @@ use crate::{
 mod histories;
 mod log;
 mod processor;
+mod rules;
 #[doc(hidden)]
 pub mod twin;
 
 pub use histories::{Facts, Random, compare};
 pub use processor::ProcessorDriver;
 use processor::{STATE, as_json};
+pub use rules::rules;
 
 const REPORT: u32 = 1;
 const INCIDENT_EVENT: u32 = 11;

@@ -84,17 +84,13 @@ impl<const PANICS: bool> Scenario for Fading<PANICS> {
 trait SiteScenario: Scenario<Report = SiteAttackReport, Rules: Default> + Sized {
     fn twins() -> Twins<Self> {
         let sites = ["a.example", "b.example", "c.example"];
-        Twins::new(
-            Self::new(Self::Rules::default()),
-            sites,
-            |random, seen| {
-                let verdict = if seen.is_trouble { UnderAttack } else { Clear };
-                SiteAttackReport {
-                    requests_per_second: Some(random.pick(&[10.0, 500.0, 9_000.0])),
-                    ..report(seen.object_id, seen.agent_id, verdict, seen.at_ms)
-                }
-            },
-        )
+        Twins::new(Self::new(Self::Rules::default()), sites, |random, seen| {
+            let verdict = if seen.is_trouble { UnderAttack } else { Clear };
+            SiteAttackReport {
+                requests_per_second: Some(random.pick(&[10.0, 500.0, 9_000.0])),
+                ..report(seen.object_id, seen.agent_id, verdict, seen.at_ms)
+            }
+        })
     }
 
     fn site() -> Site<Self> {

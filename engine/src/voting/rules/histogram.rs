@@ -1,4 +1,14 @@
 //! A ready-made tally for votes that are numbers.
+//!
+//! ```
+//! use engine::scenario::{Tally, histogram::Histogram};
+//!
+//! let mut tally = Histogram::default();
+//! for (value, weight) in [(0, 1), (7, 1), (9, 1)] {
+//!     tally.add(value, weight);
+//! }
+//! assert_eq!(tally.median(), 7);
+//! ```
 
 use std::collections::BTreeMap;
 

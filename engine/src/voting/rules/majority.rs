@@ -1,4 +1,20 @@
 //! Ready-made votes with quorum, freshness and weights: a majority ([`Rules`]), and k of n ([`KOfN`]).
+//!
+//! ```
+//! use engine::scenario::{Decision, Tally, majority};
+//! engine::verdicts! { enum Site { Up = "UP" Normal, Down = "DOWN" Critical } }
+//!
+//! let mut tally = majority::Count::default();
+//! for verdict in [Site::Up, Site::Up, Site::Up, Site::Down, Site::Down] {
+//!     tally.add(verdict, 1);
+//! }
+//! let mut rules = majority::KOfN::default();
+//! assert_eq!(rules.decide(&tally), Decision::Verdict(Site::Up));
+//!
+//! // The flag --votes-for DOWN=2.
+//! rules.votes_for.push(("DOWN".to_owned(), 2));
+//! assert_eq!(rules.decide(&tally), Decision::Verdict(Site::Down));
+//! ```
 
 use std::{marker::PhantomData, time::Duration};
 

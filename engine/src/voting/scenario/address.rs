@@ -1,4 +1,11 @@
 //! Object ids that are IP addresses or networks.
+//!
+//! ```
+//! use engine::scenario::address::canonical;
+//!
+//! assert_eq!(canonical("2001:DB8:0::1"), "2001:db8::1");
+//! assert_eq!(canonical("shop.example.com"), "shop.example.com");
+//! ```
 
 use std::{borrow::Cow, net::IpAddr};
 

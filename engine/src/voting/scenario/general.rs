@@ -4,6 +4,53 @@
 //! may report something else, such as a severity from 0 to 10, and the scenario decides a verdict from that. Every
 //! [`Scenario`](super::Scenario) is also a general one.
 //!
+//! For example, probes report the percentage of lost packets, and the median decides:
+//!
+//! ```
+//! use engine::scenario::general::{Case, Decision, Histogram, Opinion, Scenario, majority};
+//! # use engine::{serde::{Deserialize, Serialize}, testing::{TestDriver, rules}};
+//! # #[derive(Clone, Serialize, Deserialize)]
+//! # #[serde(crate = "engine::serde")]
+//! # struct Report { link: String, probe: String, at_ms: i64, lost: i32 }
+//! # engine::verdicts! { enum Link { Up = "UP" Normal, Down = "DOWN" Critical } }
+//!
+//! struct Loss(majority::Rules);
+//!
+//! impl Scenario for Loss {
+//!     type Vote = u8;
+//!     type Verdict = Link;
+//!     type Tally = Histogram;
+//! #   const NAME: &'static str = "loss";
+//! #   const REPORT_SCHEMA: &'static str = r#"{"type": "record", "name": "Loss", "fields": [{"name": "link", "type": "string"},
+//! #       {"name": "probe", "type": "string"}, {"name": "at_ms", "type": "long"}, {"name": "lost", "type": "int"}]}"#;
+//! #   type Report = Report;
+//! #   type Read<'r> = Report;
+//! #   type Rules = majority::Rules;
+//! #   fn new(rules: majority::Rules) -> Self { Self(rules) }
+//! #   fn freshness_ms(&self) -> i64 { self.0.freshness_ms() }
+//!     // …
+//!
+//!     fn opinion<'r>(&self, report: &'r Report) -> Result<Opinion<'r, u8>, String> {
+//!         let lost = u8::try_from(report.lost).map_err(|_| "lost must be a percentage")?;
+//!         Ok(self.0.vote(&report.link, &report.probe, lost, report.at_ms))
+//!     }
+//!
+//!     fn decide(&self, case: &Case<'_, Self>) -> Decision<Link> {
+//!         match case.tally.median() {
+//!             _ if case.tally.votes() < self.0.quorum => Decision::NoQuorum,
+//!             50.. => Decision::Verdict(Link::Down),
+//!             _ => Decision::Verdict(Link::Up),
+//!         }
+//!     }
+//! }
+//! # let at_ms = 1_700_000_000_000;
+//! # let mut driver = TestDriver::new(Loss::new(rules::<Loss>(&[])), at_ms);
+//! # for (probe, lost) in [("a", 0), ("b", 70), ("c", 90)] {
+//! #     driver.report("uplink", &Report { link: "uplink".into(), probe: probe.into(), at_ms, lost });
+//! # }
+//! # assert_eq!(driver.state("uplink").unwrap().verdict, "DOWN");
+//! ```
+//!
 //! [`general::Scenario`]: Scenario
 
 use std::borrow::Cow;
@@ -215,6 +262,20 @@ pub struct FreshVote<V> {
     pub observed_at_ms: i64,
 }
 
+/// A fresh vote with its agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamedVote<'c, V> {
+    /// The agent.
+    pub agent_id: &'c str,
+    /// What the agent has voted for.
+    pub value: V,
+    /// The weight of the vote.
+    pub weight: u32,
+    /// When the agent made the observation, in ms since 1970.
+    pub observed_at_ms: i64,
+}
+
 impl<'c, S: Scenario> Case<'c, S> {
     /// Was this the verdict until now?
     #[must_use]
@@ -226,19 +287,33 @@ impl<'c, S: Scenario> Case<'c, S> {
     /// All fresh votes, sorted by agent id. The time to read them grows with the number of agents. The tally does not
     /// have this cost.
     pub fn votes(&self) -> impl Iterator<Item = FreshVote<S::Vote>> + use<'c, S> {
+        self.fresh_votes().filter_map(|vote| {
+            Some(FreshVote {
+                value: S::Vote::from_index(vote.verdict)?,
+                weight: vote.weight,
+                observed_at_ms: vote.observed_at_ms,
+            })
+        })
+    }
+
+    /// Like [`Self::votes`], with the agent of each vote. The votes of muted agents are left out here, too.
+    pub fn votes_by_agent(&self) -> impl Iterator<Item = NamedVote<'c, S::Vote>> + use<'c, S> {
+        self.fresh_votes().filter_map(|vote| {
+            Some(NamedVote {
+                agent_id: str::from_utf8(vote.agent).ok()?,
+                value: S::Vote::from_index(vote.verdict)?,
+                weight: vote.weight,
+                observed_at_ms: vote.observed_at_ms,
+            })
+        })
+    }
+
+    fn fresh_votes(&self) -> impl Iterator<Item = StoredVote<'c>> + use<'c, S> {
         let checks = self.checks;
         let now_ms = self.now_ms;
         let freshness_ms = self.freshness_ms;
-        self.votes
-            .iter()
-            .filter(move |vote| is_fresh(vote, checks, now_ms, freshness_ms))
-            .filter_map(|vote| {
-                Some(FreshVote {
-                    value: S::Vote::from_index(vote.verdict)?,
-                    weight: vote.weight,
-                    observed_at_ms: vote.observed_at_ms,
-                })
-            })
+        let all = self.votes.iter();
+        all.filter(move |vote| is_fresh(vote, checks, now_ms, freshness_ms))
     }
 }
 
@@ -338,5 +413,13 @@ impl<S: super::Scenario> Scenario for S {
 
     fn decides_every_ms(&self) -> Option<i64> {
         super::Scenario::decides_every_ms(self)
+    }
+
+    fn is_normal_without_votes(&self) -> bool {
+        super::Scenario::is_normal_without_votes(self)
+    }
+
+    fn forget_after_ms(&self) -> Option<i64> {
+        super::Scenario::forget_after_ms(self)
     }
 }

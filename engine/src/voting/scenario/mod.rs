@@ -1,8 +1,107 @@
 //! Scenarios: one trusted state per object, decided by the latest report of each agent.
 //!
-//! A [`Scenario`] defines what a report means and how the votes decide. This module stores the reports, keeps the tally
+//! A [`Scenario`] defines what a report means and how the votes decide. The engine stores the reports, keeps the tally
 //! up to date, expires the votes of silent agents, applies the commands of operators, and publishes the state whenever
-//! it changes.
+//! it changes. The [crate's first page](crate) has a plain majority vote.
+//!
+//! | Your question needs | Implement |
+//! |---|---|
+//! | the number of votes for each verdict | [`Scenario::decide`], with [`majority`] |
+//! | who has voted, the previous verdict, or the time | [`Scenario::decide_case`] |
+//! | agents that report only trouble | [`Scenario::is_normal_without_votes`] |
+//! | objects that come and go | [`Scenario::forget_after_ms`] |
+//! | votes that are numbers | [`general::Scenario`] |
+//!
+//! # Example
+//!
+//! Sensors report only trouble. A host is compromised if a sensor on the host and one in the network agree:
+//!
+//! ```
+//! use engine::{
+//!     scenario::{Case, Decision, Opinion, Scenario, majority},
+//!     serde::{Deserialize, Serialize},
+//!     testing::{TestDriver, rules},
+//! };
+//!
+//! #[derive(Clone, Serialize, Deserialize)]
+//! #[serde(crate = "engine::serde")]
+//! struct Finding {
+//!     host: String,
+//!     sensor: String,
+//!     at_ms: i64,
+//! }
+//!
+//! engine::verdicts! {
+//!     /// The state of a host.
+//!     enum Host { Clean = "CLEAN" Normal, Compromised = "COMPROMISED" Critical }
+//! }
+//!
+//! struct Intrusion(majority::Rules);
+//!
+//! impl Scenario for Intrusion {
+//!     const NAME: &'static str = "intrusion";
+//!     const REPORT_SCHEMA: &'static str = r#"{"type": "record", "name": "Finding", "fields": [
+//!         {"name": "host", "type": "string"}, {"name": "sensor", "type": "string"}, {"name": "at_ms", "type": "long"}]}"#;
+//!     type Report = Finding;
+//!     type Read<'r> = Finding;
+//!     type Verdict = Host;
+//!     type Tally = majority::Count<Host>;
+//!     type Rules = majority::Rules;
+//!
+//!     fn new(rules: majority::Rules) -> Self {
+//!         Self(rules)
+//!     }
+//!
+//!     fn opinion<'r>(&self, finding: &'r Finding) -> Opinion<'r, Host> {
+//!         self.0.vote(&finding.host, &finding.sensor, Host::Compromised, finding.at_ms)
+//!     }
+//!
+//!     fn freshness_ms(&self) -> i64 {
+//!         self.0.freshness_ms()
+//!     }
+//!
+//!     fn decide(&self, tally: &Self::Tally) -> Decision<Host> {
+//!         self.0.decide(tally)
+//!     }
+//!
+//!     fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Host> {
+//!         let has_voted = |kind| case.votes_by_agent().any(|vote| vote.agent_id.starts_with(kind));
+//!         if has_voted("edr-") && has_voted("ids-") {
+//!             self.decide(case.tally)
+//!         } else if case.tally.votes() > 0 {
+//!             Decision::Verdict(Host::Clean)
+//!         } else {
+//!             Decision::NoQuorum
+//!         }
+//!     }
+//!
+//!     fn is_normal_without_votes(&self) -> bool {
+//!         true
+//!     }
+//!
+//!     fn forget_after_ms(&self) -> Option<i64> {
+//!         Some(3_600_000)
+//!     }
+//! }
+//!
+//! let at_ms = 1_700_000_000_000;
+//! let mut driver = TestDriver::new(Intrusion::new(rules::<Intrusion>(&[])), at_ms);
+//! for (host, sensor, verdict) in [
+//!     ("web-1", "edr-1", "CLEAN"),
+//!     ("web-1", "edr-2", "CLEAN"),
+//!     ("web-2", "edr-1", "CLEAN"),
+//!     ("web-2", "ids-1", "COMPROMISED"),
+//! ] {
+//!     driver.report(host, &Finding { host: host.into(), sensor: sensor.into(), at_ms });
+//!     assert_eq!(driver.state(host).unwrap().verdict, verdict);
+//! }
+//!
+//! // Without votes, a host stays clean, and it is forgotten an hour later.
+//! driver.advance_to(at_ms + 60_000);
+//! assert_eq!(driver.state("web-1").unwrap().verdict, "CLEAN");
+//! driver.advance_to(at_ms + 2 * 3_600_000);
+//! assert!(driver.state("web-1").is_none());
+//! ```
 
 use std::borrow::Cow;
 
@@ -14,6 +113,7 @@ pub mod general;
 mod verdicts;
 pub(crate) mod vocabulary;
 
+#[doc(inline)]
 pub use super::{
     rules::{histogram, majority},
     votes::{Decision, Measurement, Opinion, Tally},
@@ -21,8 +121,10 @@ pub use super::{
 use crate::compat::in_general::default_meaning;
 #[doc(hidden)]
 pub use crate::compat::in_scenario::*;
+#[doc(inline)]
 pub use common::schema::{Severity, Verdict};
-use general::Case;
+#[doc(inline)]
+pub use general::Case;
 
 /// Implement this trait to create a shared-state service.
 pub trait Scenario: Send + Sync + 'static {
@@ -101,7 +203,7 @@ pub trait Scenario: Send + Sync + 'static {
     /// Decides the state from the fresh votes.
     fn decide(&self, tally: &Self::Tally) -> Decision<Self::Verdict>;
 
-    /// Decides the state with more knowledge than the tally, such as the previous verdict. By default, calls
+    /// Decides the state with more knowledge than the tally, such as [who has voted](Case::votes_by_agent) or the previous verdict. By default, calls
     /// [`Self::decide`], which the engine does not call directly.
     fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Self::Verdict>
     where
@@ -130,6 +232,19 @@ pub trait Scenario: Send + Sync + 'static {
     /// [`Self::decide_case`] depends on [`Case::now_ms`]. An object without fresh votes is decided again only during an
     /// alarm. By default, only reports, expiries and operators cause a decision.
     fn decides_every_ms(&self) -> Option<i64> {
+        None
+    }
+
+    /// Is an object normal if it has no fresh votes and the decision is [`Decision::NoQuorum`]? Return `true` if agents
+    /// report only trouble, or only changes. An open alarm whose votes expire still stays open, until an agent or an operator
+    /// ends it. To let silence end an alarm instead, return the normal verdict for an object without votes.
+    fn is_normal_without_votes(&self) -> bool {
+        false
+    }
+
+    /// An object is removed when it has had no fresh vote, override, silence or incident for this time, in ms. The flag
+    /// `--forget-after` replaces this. By default, objects are kept.
+    fn forget_after_ms(&self) -> Option<i64> {
         None
     }
 }

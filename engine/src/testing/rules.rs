@@ -1,0 +1,25 @@
+//! Builds a scenario's rules for a test in the same way as the service does.
+
+use clap::{Args as _, Command, FromArgMatches as _};
+
+use crate::voting::scenario::general::Scenario;
+
+/// The rules that the service would have with these flags, such as `--quorum=3`. All other flags have their defaults, which an
+/// implementation of `Default` can miss. Environment variables are ignored.
+///
+/// # Panics
+/// Panics if the service would refuse the flags.
+#[must_use]
+#[track_caller]
+pub fn rules<S: Scenario>(flags: &[&str]) -> S::Rules {
+    let command = S::Rules::augment_args(Command::new("rules").no_binary_name(true));
+    let command = command.mut_args(|arg| arg.env(None::<&'static str>));
+    let matches = command.try_get_matches_from(flags);
+    let rules = match matches.and_then(|matches| S::Rules::from_arg_matches(&matches)) {
+        Ok(rules) => rules,
+        Err(error) => panic!("{error}"),
+    };
+    let mistakes = S::check(&rules);
+    assert!(mistakes.is_empty(), "{}", mistakes.join("; "));
+    rules
+}
