@@ -93,6 +93,10 @@ async fn prepare<S: Scenario>(
         .read_mappings()
         .and_then(|all| all.with_sites(&settings.sites));
     let mappings = mappings.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
+    // Only `validate` refuses these, because a service that has run with such a mapping must still start.
+    for mistake in mappings.unreadable::<S::Report>() {
+        tracing::warn!("{mistake}");
+    }
     let keys = read_keys(config, host, tasks)?;
     let identity = host.claim()?;
     let names = &host.names;

@@ -23,9 +23,11 @@ pub(crate) fn of_service(settings: &Common, name: &str) -> Result<String> {
 
 pub(crate) async fn of_scenario<S: Scenario>(settings: &ProgramSettings<S>) -> Result<String> {
     let config = &settings.config;
-    config
+    let mappings = config
         .read_mappings()
         .map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
+    let unreadable = mappings.unreadable::<S::Report>();
+    anyhow::ensure!(unreadable.is_empty(), "{}", unreadable.join("; "));
     let keys = KeyFiles {
         access: Access::read(&config.access)?,
         path: config.signing_keys.clone(),

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     hash::{BuildHasher as _, RandomState},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use common::{
@@ -21,6 +21,7 @@ mod clients;
 mod events;
 mod expiry;
 mod filters;
+mod fit;
 mod reduction;
 mod report;
 mod selectors;
@@ -131,6 +132,8 @@ pub(crate) struct HookOptions {
 #[derive(Debug)]
 pub(crate) struct Mappings {
     by_name: BTreeMap<String, Mapping>,
+    /// The names of those that come from a user's files.
+    own: Vec<String>,
     verdicts: Vec<(&'static str, Rank)>,
     /// The Avro type of each field of a report, such as `double`, without null.
     types: HashMap<String, String>,
@@ -154,6 +157,7 @@ impl Mappings {
         let schema: Value = serde_json::from_str(schema).unwrap_or_default();
         let mut all = Self {
             by_name: BTreeMap::new(),
+            own: files.iter().map(|path| name_of(path)).collect(),
             verdicts: V::all()
                 .iter()
                 .map(|v| (v.name(), (v.severity(), v.is_routine())))
@@ -176,8 +180,7 @@ impl Mappings {
             let text = common::process::text::read(path).map_err(|error| error.to_string());
             let mapping = text.and_then(|text| all.parse(&text));
             let mapping = mapping.map_err(|why| format!("mapping: {}: {why}", path.display()))?;
-            let name = path.file_stem().unwrap_or_default().to_string_lossy();
-            Ok((name.into_owned(), mapping))
+            Ok((name_of(path), mapping))
         });
         let read: Vec<Result<_, String>> = shipped.into_iter().chain(own).collect();
         let errors: Vec<String> = read
@@ -280,6 +283,12 @@ impl Mappings {
         let alert = self.hasher.hash_one((identity, message.began_ms));
         self.alerts.lock().read(alert, message)
     }
+}
+
+/// A mapping has the name of its file.
+fn name_of(path: &Path) -> String {
+    let name = path.file_stem().unwrap_or_default();
+    name.to_string_lossy().into_owned()
 }
 
 /// The name of a field of an Avro schema, and its type without `null`.
