@@ -3,9 +3,10 @@
 # and a file for docker compose. Everything works unchanged.
 #
 #   scripts/new-scenario.sh cache-poisoning              creates scenarios/cache-poisoning
-#   scripts/new-scenario.sh cache-poisoning ../other     creates ../other/cache-poisoning, outside of this workspace
+#   scripts/new-scenario.sh cache-poisoning ../other     creates ../other/cache-poisoning, a project of its own
 #
-# If the folder is new or has a workspace, the crate becomes a member of a workspace there, beside other scenarios.
+# Such a project also gets the files in scenarios/template/project, and depends on this commit by git. If the folder has a
+# workspace, or this is not a clone, the result is only a crate that finds the engine by its path.
 set -euo pipefail
 here=$(cd "$(dirname "$0")/.." && pwd)
 
@@ -33,16 +34,69 @@ type=$(awk -F - '{ for (i = 1; i <= NF; i++) printf "%s", toupper(substr($i, 1, 
 
 # The folder that has Cargo.lock, if the crate is outside of this workspace.
 root=$folder
-if [ -n "${2:-}" ] && { [ -z "$(ls "$2" 2>/dev/null)" ] || grep -qs '^members = \[' "$2/Cargo.toml"; }; then root=$2; fi
+if [ -n "${2:-}" ] && grep -qs '^members = \[' "$2/Cargo.toml"; then root=$2; fi
+is_project=
+if [ -n "${2:-}" ] && [ "$root" = "$folder" ] && [ -e "$here/.git" ]; then is_project=1; fi
+
+# Where cargo finds this commit: at the origin if that has it, or else in this clone. Cargo.toml must not get a password.
+repository_url() {
+  local url=
+  if [ -n "$(git -C "$here" branch --remotes --contains HEAD --list 'origin/*')" ]; then url=$(git -C "$here" remote get-url origin); fi
+  case $url in
+    http*://*) sed -E 's|://[^/]*@|://|' <<<"$url" ;;
+    *://*) echo "$url" ;;
+    *@*:*) echo "ssh://${url/://}" ;;
+    *) echo "file://${here// /%20}" ;;
+  esac
+}
 
 mkdir -p "$folder"
 cp -R "$here/scenarios/template/." "$folder"
+if [ -n "${2:-}" ]; then rm "$folder/compose.yaml"; fi
+if [ -n "$is_project" ]; then cp -R "$folder/project/." "$folder" && mv "$folder/gitignore" "$folder/.gitignore"; fi
+rm -r "$folder/project"
 # This way of using -i works with every sed.
 find "$folder" -type f -exec sed -i.old "s/my-scenario/$name/g; s/my_scenario/${name//-/_}/g; s/MyScenario/$type/g; s/scenarios\/template/scenarios\/$name/g" {} +
 sed -i.old "s/^description = .*/description = \"The scenario $name\"/" "$folder/Cargo.toml"
 find "$folder" -name '*.old' -delete
 
-if [ -n "${2:-}" ]; then
+if [ -n "$is_project" ]; then
+  url=$(repository_url) revision=$(git -C "$here" rev-parse HEAD)
+  cat >"$folder/Cargo.toml" <<END
+[package]
+name = "$name"
+version = "0.1.0"
+edition = "2024"
+
+# To upgrade shared-state, change both revisions. Then run ./setup.sh and cargo test.
+[dependencies]
+engine = { git = "$url", rev = "$revision" }
+state-service = { git = "$url", rev = "$revision", default-features = false }
+
+[workspace]
+
+[profile.dev]
+debug = "line-tables-only"
+
+[profile.release]
+lto = "thin"
+codegen-units = 4
+
+# For \`docker compose up\`: not optimised, so that it builds quickly.
+[profile.first-look]
+inherits = "release"
+opt-level = 0
+lto = "off"
+END
+  # With the same Cargo.lock, it gets the dependencies that are tested here.
+  cp "$here/Cargo.lock" "$here/rust-toolchain.toml" "$folder"
+  git clone --quiet --no-checkout "$here" "$folder/.shared-state"
+  "$folder/setup.sh"
+  if [[ $url = file://* ]]; then
+    echo "new-scenario: Cargo.toml names this clone, because no remote origin has its commit. Other machines need a URL there." >&2
+  fi
+  run="cd $folder && cargo test && cargo run -- --help"
+elif [ -n "${2:-}" ]; then
   # Outside of the workspace, the crate has its own settings, and finds the engine by its path. With the same Cargo.lock, it
   # gets the dependencies that are tested here.
   from=$(cd "$folder" && pwd -P) to=$(cd "$here" && pwd -P) up=
@@ -71,7 +125,6 @@ END
     if [ -f "$here/$file" ] && [ ! -e "$root/$file" ]; then cp "$here/$file" "$root/$file"; fi
   done
   [ -e "$root/.gitignore" ] || printf '/.cargo\n/target\nshared-state-data\n*.log\n' >"$root/.gitignore"
-  rm "$folder/compose.yaml"
   run="cd $folder && cargo test && cargo run -- --help"
 else
   run="cargo test -p $name && cargo run -p $name -- --help"

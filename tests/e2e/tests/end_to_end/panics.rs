@@ -9,7 +9,7 @@ use engine::{
     runtime::worker::now_ms,
     scenario::{Decision, Opinion, Scenario, majority},
 };
-use my_scenario::{MyScenario, Report, State};
+use my_scenario::{MyScenario, Report, Rules, State};
 
 /// Like the scenario of the template, but panics when it must decide that an object is broken, and at the first object
 /// whose votes have expired.
@@ -27,7 +27,9 @@ impl Scenario for Fragile {
     type Rules = majority::Rules;
 
     fn new(rules: majority::Rules) -> Self {
-        Self(MyScenario::new(rules.into()))
+        Self(MyScenario::new(Rules {
+            votes: rules.into(),
+        }))
     }
 
     fn opinion<'r>(&self, report: &'r Report) -> Opinion<'r, State> {
@@ -55,7 +57,12 @@ async fn report(topics: &Topics, object: &str, agent: &str, is_broken: bool) -> 
         object_id: object.to_owned(),
         agent_id: agent.to_owned(),
         observed_at_ms: now_ms(),
-        is_broken,
+        verdict: if is_broken {
+            State::Broken
+        } else {
+            State::Fine
+        },
+        reason: None,
     };
     let topic = &topics.names().reports;
     let encoder = topics
