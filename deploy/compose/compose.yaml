@@ -42,6 +42,8 @@ services:
       NOTIFIER_URL: http://notifier:8090
       ADDRESS_HEADER: X-Forwarded-For
       SMTP_PASSWORD: ""
+      SMTP_CLIENT_SECRET: ""
+      SMTP_REFRESH_TOKEN: ""
     # Each instance claims a folder of its own in the volume `state`.
     volumes: ["state:/var/lib/shared-state", "generated:/etc/shared-state:ro", "./config:/config:ro,z"]
     depends_on: [kafka, registry]
@@ -71,6 +73,18 @@ services:
     build: { <<: *build, target: setup }
     entrypoint: [installer]
     volumes: ["generated:/etc/shared-state", "./config:/config:ro,z"]
+
+  # Only up.sh runs this, to let a user's own program check its settings.
+  own-program:
+    <<: *program
+    profiles: [own-program]
+    build:
+      context: ${OWN_CONTEXT:-../images}
+      dockerfile: ${OWN_DOCKERFILE:-own-program.Dockerfile}
+      target: state-service
+      args: { PROFILE: "${BUILD_PROFILE:-release}", IMAGE: "${OWN_IMAGE:-scratch}" }
+    network_mode: none
+    volumes: ["./config:/config:ro,z"]
 
   kafka:
     <<: *service

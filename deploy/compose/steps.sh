@@ -40,6 +40,12 @@ step_recreate() {
 
 step_reload() { docker compose exec -T "$1" nginx -s reload; }
 
+step_check_backup() {
+  docker compose run --rm -T --no-deps "$1" \
+    sh -c "cat >/tmp/backup.jsonl && exec state-service import /tmp/backup.jsonl --check" <"${backup:?}" ||
+    die "the backup cannot be restored; nothing was stopped"
+}
+
 step_restore() {
   docker compose stop "$1" || return 1
   # The container's user may not be allowed to read the backup, so it gets a copy.

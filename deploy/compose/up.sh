@@ -25,6 +25,8 @@ done
 cd "$(dirname "$0")"
 # shellcheck source=deploy/compose/steps.sh
 . ./steps.sh
+# shellcheck source=deploy/compose/own-programs.sh
+. ./own-programs.sh
 
 version_of() { docker "$1" version 2>/dev/null | grep -oE '[0-9]+\.[0-9]+\.[0-9]+' | sed -n 1p; }
 is_at_least() { [ "$(printf '%s\n' "$1" "$2" | sort -V | sed -n 1p)" = "$2" ]; }
@@ -70,8 +72,10 @@ require_free_ports
 
 say "checking .env; the first time, this takes a few minutes"
 docker build --quiet --load --target installer --tag shared-state/installer ../.. >/dev/null
-names=$(docker run --rm --interactive --network none --volume "$PWD/config:/config:ro,z" shared-state/installer installer check <.env) ||
+checked=$(docker run --rm --interactive --network none --volume "$PWD/config:/config:ro,z" shared-state/installer installer check <.env) ||
   die "nothing was started or changed"
+names=$(sed -n 1p <<<"$checked") own_programs=$(sed 1d <<<"$checked")
+each_own_program require_sources
 for name in $names; do if [[ $name == *__* ]]; then unset "$name"; fi; done
 
 override=compose.override.yaml heading='# Written by up.sh from .env. Do not edit.' has_own_override=''
@@ -91,20 +95,22 @@ while IFS= read -r folder; do
 done < <(list_containers --format '{{.Label "com.docker.compose.project.working_dir"}}')
 
 say "building the programs; the first time, this is slow"
-docker compose --profile setup build
+# The scenarios follow below, because compose.override.yaml still has those of the last run.
+docker compose --profile setup build setup kafka registry api notifier
 
 export COMPOSE_IGNORE_ORPHANS=true
+descriptions=$(each_own_program validate_own_program) || exit 2
 configured=$(docker compose run --rm -T -e "SETUP_FOLDER=$(pwd -P)" -e "SETUP_IS_OWNER=$is_own" -e "SETUP_RESTORES=$backup" \
-  -e "SETUP_HAS_OVERRIDE=$has_own_override" -e "SETUP_SKIPS_TEST=$skips_test" \
+  -e "SETUP_HAS_OVERRIDE=$has_own_override" -e "SETUP_SKIPS_TEST=$skips_test" -e "SETUP_OWN_PROGRAMS=$descriptions" \
   setup configure /etc/shared-state "$names" <"${backup:-/dev/null}") || die "nothing was started or changed"
 plan=$(sed -n 1p <<<"$configured") services=$(sed 1d <<<"$configured")
 if [ -n "$services" ]; then
   printf '%s\n' "$heading" "$services" >$override
-  # A new scenario needs the image under its own name.
-  docker compose build --quiet
 elif [ -e $override ] && [ -z "$has_own_override" ]; then
   clear_override
 fi
+# Each scenario needs the image under its own name.
+docker compose build --quiet
 if [ -n "$take_over" ]; then docker compose down --remove-orphans; fi
 
 # .applied has a line for each container, with a fingerprint of the settings that it was started with.

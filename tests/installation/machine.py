@@ -98,6 +98,18 @@ class Machine:
         lines = [line for line in file.read_text().splitlines() if line.split("=")[0] not in settings]
         file.write_text("\n".join(lines + [f"{name}='{value}'" for name, value in settings.items()]) + "\n")
 
+    def write_config(self, name, text):
+        file = self.folder / "config" / name
+        file.write_text(text)
+        file.chmod(0o644)
+
+    def add_service(self, name, service):
+        file = self.folder / "mine.yaml"
+        mine = json.loads(file.read_text())
+        mine["services"][name] = service
+        file.write_text(json.dumps(mine))
+        self.compose("up", "--detach", name)
+
     def pull(self):
         """Replaces the release by the working tree, and keeps the user's files."""
         kept = self.folder.rename(self.home / "kept")

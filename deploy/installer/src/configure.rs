@@ -10,6 +10,7 @@
 //! | `SETUP_RESTORES` | if the standard input is a backup |
 //! | `SETUP_HAS_OVERRIDE` | if the user has written a `compose.override.yaml` |
 //! | `SETUP_SKIPS_TEST` | for `--no-test-mail` |
+//! | `SETUP_OWN_PROGRAMS` | a line for each own program: the prefix of its variables, and its output of `validate --json` |
 
 use std::{
     env,
@@ -25,7 +26,8 @@ use tempfile::{NamedTempFile, TempDir};
 
 use crate::{
     env_file::Variables,
-    installation::{self, Description, Files, Installation, environment_of, text},
+    installation::{self, Description, Files, Installation, Plan, environment_of, prefix_of, text},
+    own_program::OwnProgram,
 };
 
 /// The files that are written, each after those that it names.
@@ -72,11 +74,7 @@ pub(crate) fn run(generated: &Path, names: &str, config: &Files) -> Result<Strin
     };
     draft.write("owner", &(folder + "\n"))?;
     draft.write_logins(&previous)?;
-    let installation = Installation::new(variables.clone(), |entry| {
-        draft
-            .validate(draft.service(entry))
-            .with_context(|| format!("check the settings of {entry}"))
-    })?;
+    let installation = Installation::new(variables.clone(), |entry| draft.describe(entry))?;
     draft.write("notifier.toml", &installation.notifier_settings())?;
     draft.write("upstreams.conf", &installation.upstreams())?;
     let notifier = draft
@@ -85,7 +83,7 @@ pub(crate) fn run(generated: &Path, names: &str, config: &Files) -> Result<Strin
     let mut plan = installation.plan(&notifier, config, &previous)?;
     let services = installation.compose_override(is_set("SETUP_HAS_OVERRIDE"))?;
     if is_set("SETUP_RESTORES") {
-        plan.restores = Some(draft.check_backup(&installation)?);
+        draft.plan_restore(&installation, &mut plan)?;
     }
     if !is_set("SETUP_SKIPS_TEST") {
         draft.send_test(&previous)?;
@@ -140,6 +138,20 @@ impl Draft<'_> {
         command
     }
 
+    /// Lets the program of a scenario check its settings. `up.sh` has done that for an own program.
+    fn describe(&self, entry: &str) -> Result<Description> {
+        if OwnProgram::of(entry).is_none() {
+            let description = self.validate(self.service(entry));
+            return description.with_context(|| format!("check the settings of {entry}"));
+        }
+        let lines = variable("SETUP_OWN_PROGRAMS");
+        let beginning = prefix_of(entry) + " ";
+        let json = lines.lines().find_map(|line| line.strip_prefix(&beginning));
+        serde_json::from_str(json.unwrap_or_default()).with_context(|| {
+            format!("{entry} does not answer `state-service validate --json` like a scenario")
+        })
+    }
+
     fn validate(&self, mut program: Command) -> Result<Description> {
         let output = program.args(["validate", "--json"]).output()?;
         let access = self.folder.path().join("access.toml");
@@ -149,8 +161,8 @@ impl Draft<'_> {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    /// Returns the service that the backup is for.
-    fn check_backup(&self, installation: &Installation) -> Result<String> {
+    /// Finds the service that the backup is for, and lets the shipped program check the file.
+    fn plan_restore(&self, installation: &Installation, plan: &mut Plan) -> Result<()> {
         let path = self.folder.path().join("backup.jsonl");
         io::copy(&mut io::stdin(), &mut File::create(&path)?)?;
         let mut beginning = Vec::new();
@@ -164,6 +176,11 @@ impl Draft<'_> {
                 .read_to_end(&mut beginning)?;
         }
         let scenario = installation.scenario_of_backup(&beginning)?;
+        plan.restores = Some(scenario.service.clone());
+        plan.checks_backup = OwnProgram::of(&scenario.entry).is_some();
+        if plan.checks_backup {
+            return Ok(());
+        }
         let checked = self
             .service(&scenario.entry)
             .arg("import")
@@ -172,7 +189,7 @@ impl Draft<'_> {
             .stdout(io::stderr())
             .status()?;
         ensure!(checked.success(), "the backup cannot be restored");
-        Ok(scenario.service.clone())
+        Ok(())
     }
 
     fn send_test(&self, previous: &Files) -> Result<()> {
@@ -188,7 +205,7 @@ impl Draft<'_> {
                 .stdout(io::stderr())
                 .status()?
                 .success(),
-            "the test was not accepted: correct the settings (docs/operate/install.md has the usual causes), or start without \
+            "the test was not accepted: correct the settings as it says (a flag such as --smtp-url is SMTP_URL in .env), or start without \
              a test by ./up.sh --no-test-mail"
         );
         Ok(self.write("tested", &fingerprint)?)

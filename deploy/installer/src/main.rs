@@ -3,7 +3,7 @@
 //!
 //! | command | reads | prints |
 //! |---|---|---|
-//! | `check` | `.env` | the names of its variables. This needs no other program, so it comes before the long build |
+//! | `check` | `.env` | the names of its variables, and below them a line for each own program. This needs no other program, so it comes before the long build |
 //! | `configure FOLDER NAMES` | these variables, and a backup | the plan on one line, and then `compose.override.yaml` |
 //! | `steps APPLIED` | the plan, and what Docker knows | one step on each line |
 //!
@@ -23,6 +23,7 @@ mod docker;
 mod env_file;
 mod fingerprint;
 mod installation;
+mod own_program;
 mod steps;
 mod values;
 

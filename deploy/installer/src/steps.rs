@@ -37,6 +37,8 @@ enum Action<'p> {
     Recreate { fingerprint: &'p str },
     /// Let the proxy read its routes again.
     Reload,
+    /// Let the program check the backup, while its containers go on running.
+    CheckBackup,
     /// Stop all containers, and import the backup.
     Restore,
     /// Wait until all containers are ready.
@@ -52,6 +54,7 @@ impl fmt::Display for Step<'_> {
             Action::Add { total, fingerprint } => write!(f, "add {service} {fingerprint} {total}"),
             Action::Recreate { fingerprint } => write!(f, "recreate {service} {fingerprint}"),
             Action::Reload => write!(f, "reload {service}"),
+            Action::CheckBackup => write!(f, "check_backup {service}"),
             Action::Restore => write!(f, "restore {service}"),
             Action::Check => write!(f, "check {service}"),
         }
@@ -69,6 +72,9 @@ pub(crate) fn plan<'p>(
         containers,
         steps: Vec::new(),
     };
+    if let Some(service) = plan.restores.as_ref().filter(|_| plan.checks_backup) {
+        planner.push(service, Action::CheckBackup);
+    }
     planner.keep_single("kafka");
     planner.keep_single("registry");
     if let Some(service) = &plan.restores {
@@ -229,12 +235,14 @@ mod tests {
                 "+ S:1 S:2 S-gone:3",
             ),
             ("a restore", 1, "+ S:1"),
+            ("a restore for an own program", 1, "+ S:1"),
             ("another first scenario", 1, "+ S:old"),
         ] {
             let wanted = Plan {
                 scenarios: vec![FIRST_SERVICE.to_owned()],
                 replaces_first: case.contains("first"),
                 restores: case.contains("restore").then(|| FIRST_SERVICE.to_owned()),
+                checks_backup: case.contains("own program"),
                 ..Plan::default()
             };
             let containers = containers.replace('+', "kafka:k registry:r api:a notifier:n");

@@ -7,10 +7,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::env_file::{Variables, regex};
+use crate::{
+    env_file::{Variables, regex},
+    own_program::OwnProgram,
+};
 
 mod scenario;
-pub(crate) use scenario::{FIRST_SERVICE, Scenario, environment_of};
+pub(crate) use scenario::{FIRST_SERVICE, Scenario, environment_of, prefix_of};
 
 /// The variables that are not those of a program.
 const OWN_VARIABLES: [&str; 7] = [
@@ -81,6 +84,8 @@ pub(crate) struct Plan {
     pub(crate) replaces_first: bool,
     /// The service that gets the backup.
     pub(crate) restores: Option<String>,
+    /// Must that service check the backup first? The installer can only let the shipped program do so.
+    pub(crate) checks_backup: bool,
 }
 
 /// The volumes outlast the containers, so they note their folder. Those of release 0.4 are recognised by an agent's token.
@@ -161,7 +166,7 @@ impl Installation {
         {
             bail!(
                 "{name} must say which scenario it is for, such as {}{name}",
-                scenario::prefix_of(entries[0])
+                prefix_of(entries[0])
             );
         }
         let mut scenarios: Vec<Scenario> = Vec::new();
@@ -172,6 +177,16 @@ impl Installation {
                 !scenarios.iter().any(is_same),
                 "SCENARIO has two scenarios with the name {}",
                 new.id()
+            );
+            let prefix = prefix_of(entry);
+            ensure!(
+                OwnProgram::of(entry).is_none()
+                    || variables
+                        .list("SCENARIO")
+                        .filter(|other| prefix_of(other) == prefix)
+                        .count()
+                        == 1,
+                "two entries of SCENARIO end with the same name, so both would get the variables {prefix}…"
             );
             scenarios.push(new);
         }
@@ -190,18 +205,11 @@ impl Installation {
             .scenarios
             .iter()
             .map(|one| format!("{}=http://{}", one.id(), one.address()));
-        let mut file = format!(
+        format!(
             "applications = {}\napi-url = \"{}\"\n",
             Value::from_iter(applications),
             self.variables.get("PUBLIC_URL")
-        );
-        // The host name of a container has no domain, and strict mail servers refuse such a greeting.
-        if let Some(domain) =
-            regex("@([A-Za-z0-9.-]+)>?$").captures(self.variables.get("NOTIFIER_FROM"))
-        {
-            file += &format!("smtp-hello = \"{}\"\n", &domain[1]);
-        }
-        file
+        )
     }
 
     /// The entries of a map in `nginx.conf`.
@@ -216,6 +224,7 @@ impl Installation {
     pub(crate) fn compose_override(&self, is_name_taken: bool) -> Result<String> {
         let (first, variables) = (&self.scenarios[0].entry, &self.variables);
         if variables.get("SCENARIO") == first
+            && OwnProgram::of(first).is_none()
             && scenario::own_variables(first, variables).next().is_none()
         {
             return Ok(String::new());
@@ -286,6 +295,7 @@ impl Installation {
             notifier_settings: self.notifier_settings(),
             replaces_first: self.replaces_first(previous)?,
             restores: None,
+            checks_backup: false,
         })
     }
 

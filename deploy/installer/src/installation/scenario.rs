@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::Description;
-use crate::env_file::Variables;
+use crate::{env_file::Variables, own_program::OwnProgram};
 
 /// The service of the first scenario. The names of the others begin with it.
 pub(crate) const FIRST_SERVICE: &str = "state-service";
@@ -16,9 +16,12 @@ pub(crate) struct Scenario {
     port: u32,
 }
 
-/// The variables of the scenario `site-down` or `site-down.toml` begin with `SITE_DOWN__`.
-pub(super) fn prefix_of(entry: &str) -> String {
-    let name = entry.rsplit('/').next().unwrap_or(entry);
+/// The variables of the scenario `site-down`, `site-down.toml` or `image:site-down:1.0` begin with `SITE_DOWN__`.
+pub(crate) fn prefix_of(entry: &str) -> String {
+    let name = match OwnProgram::of(entry) {
+        Some(program) => program.name(),
+        None => entry.rsplit('/').next().unwrap_or(entry),
+    };
     let bytes = name.strip_suffix(".toml").unwrap_or(name).bytes();
     let letter = |byte: u8| {
         if byte.is_ascii_alphanumeric() {
@@ -95,6 +98,10 @@ impl Scenario {
             "INSTALLED_SCENARIOS": all_ids.join(","),
             "NOTIFIER_URL": format!("http://notifier:8090/applications/{}", self.id()),
         }});
+        if let Some(program) = OwnProgram::of(&self.entry) {
+            service["build"] = program.compose_build();
+            service["environment"]["SCENARIO"] = "".into();
+        }
         for (short, long) in own_variables(&self.entry, variables) {
             service["environment"][short] = format!("${{{long}}}").into();
         }

@@ -2,7 +2,8 @@ use super::*;
 use crate::env_file::EnvFile;
 
 const ENV: &str = "
-    SCENARIO=site-down, address-ban, rules/My.site.toml
+    SCENARIO=site-down, address-ban, rules/My.site.toml, folder:../../../bots, image:example.com/intrusion:1.0
+    INTRUSION__QUORUM=1
     MY_SITE__QUORUM=3
     PUBLIC_URL=https://vote.example.com
     NOTIFIER_FROM=Alerts <alerts@example.com>
@@ -22,8 +23,9 @@ fn installation(more: &str) -> Result<Installation> {
         .unwrap()
         .variables;
     Installation::new(variables, |entry| {
+        let name = OwnProgram::of(entry).map_or(entry, OwnProgram::name);
         Ok(program(
-            entry.trim_start_matches("rules/").trim_end_matches(".toml"),
+            name.trim_start_matches("rules/").trim_end_matches(".toml"),
             "QUORUM",
         ))
     })

@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr};
 
-use crate::env_file::{EnvFile, regex};
+use crate::{
+    env_file::{EnvFile, regex},
+    installation::prefix_of,
+    own_program::OwnProgram,
+};
 
 const SHIPPED: [&str; 5] = [
     "site-down",
@@ -11,10 +15,12 @@ const SHIPPED: [&str; 5] = [
     "site-slow",
     "address-ban",
 ];
-const FILE_NAMES: [&str; 5] = [
+const FILE_NAMES: [&str; 7] = [
     "NOTIFIER_ROUTES",
     "SMTP_CA_FILE",
+    "SMTP_CLIENT_SECRET_FILE",
     "SMTP_PASSWORD_FILE",
+    "SMTP_REFRESH_TOKEN_FILE",
     "SMTP_TOKEN_FILE",
     "NOTIFIER_WEBHOOK_CA_FILE",
 ];
@@ -27,10 +33,11 @@ const LOGIN: &str = "[A-Za-z0-9][A-Za-z0-9._@-]*";
 /// Tries to read a file in `config`.
 type Open = dyn Fn(&str) -> Result<(), ErrorKind>;
 
-/// Returns the names of the variables with spaces between them, or all errors.
+/// Returns the names of the variables with spaces between them, and a further line for each own program. Otherwise, returns all errors.
 pub(crate) fn check(content: &[u8], open: &Open) -> Result<String, Vec<String>> {
     let mut file = EnvFile::parse(content).map_err(|error| vec![error])?;
     file.check_files(open);
+    file.check_own_programs();
     file.check_containers();
     file.check_mail();
     file.check_logins();
@@ -38,7 +45,12 @@ pub(crate) fn check(content: &[u8], open: &Open) -> Result<String, Vec<String>> 
     if !file.errors.is_empty() {
         return Err(file.errors);
     }
-    Ok(Vec::from_iter(file.variables.0.into_keys()).join(" "))
+    let names = Vec::from_iter(file.variables.0.keys().map(String::as_str));
+    let mut lines = vec![names.join(" ")];
+    for entry in file.variables.list("SCENARIO") {
+        lines.extend(OwnProgram::of(entry).map(|program| program.line(&prefix_of(entry))));
+    }
+    Ok(lines.join("\n"))
 }
 
 fn matching(pattern: &str) -> impl Fn(&str) -> bool + use<> {
@@ -73,16 +85,25 @@ impl EnvFile {
         let rules = self
             .variables
             .list("SCENARIO")
-            .filter(|entry| !SHIPPED.contains(entry));
+            .filter(|entry| !SHIPPED.contains(entry) && OwnProgram::of(entry).is_none());
         let files = rules
             .map(|entry| ("SCENARIO", entry))
             .chain(FILE_NAMES.map(|name| (name, self.variables.get(name))));
         for (name, file) in files.filter(|(_, file)| !file.is_empty()) {
             self.errors.extend(open(file).err().map(|error| match (error, name) {
                 (ErrorKind::PermissionDenied, _) => format!("the containers cannot read config/{file}: allow it with chmod a+r"),
-                (_, "SCENARIO") => format!("an entry of SCENARIO is neither {shipped}, nor the name of a file in the folder config; separate entries by commas"),
+                (_, "SCENARIO") => format!("an entry of SCENARIO is neither {shipped}, nor the name of a file in the folder config; separate entries by commas. For a program of your own, write folder:PATH or image:NAME"),
                 _ => format!("{name} is not the name of a file in the folder config"),
             }));
+        }
+    }
+
+    fn check_own_programs(&mut self) {
+        let is_name = matching("^[A-Za-z][A-Za-z0-9._-]*$");
+        let mut programs = self.variables.list("SCENARIO").filter_map(OwnProgram::of);
+        if programs.any(|program| !is_name(program.name())) {
+            let advice = "end each folder: and image: with a name that begins with a letter, such as folder:../../../intrusion";
+            self.errors.push(format!("SCENARIO is wrong: {advice}"));
         }
     }
 
@@ -135,7 +156,9 @@ impl EnvFile {
         );
         let is_loopback = matching(r"://(localhost|127\.[0-9.]+|\[::1\])(:|/|$)");
         self.allow_valid("SMTP_URL", |url| !is_loopback(url), "it names the container itself; for a mail server on this machine, write host.docker.internal");
-        if !has_routes && !has_recipients || variables.has("SMTP_URL") {
+        let sends_mail = !has_routes && !has_recipients || variables.has("SMTP_URL");
+        // A login that is an address is the default sender.
+        if sends_mail && !variables.get("SMTP_USER").contains('@') {
             self.require(
                 "NOTIFIER_FROM",
                 "write the sender, such as alerts@example.com",
@@ -148,9 +171,14 @@ impl EnvFile {
             "SMTP_PASSWORD_FILE",
             "SMTP_TOKEN_FILE",
             "SMTP_TOKEN_COMMAND",
+            "SMTP_TOKEN_URL",
+            "SMTP_CLIENT_ID",
         ];
         if variables.has("SMTP_USER") && !other_logins.iter().any(|name| variables.has(name)) {
-            self.require("SMTP_PASSWORD", "SMTP_USER needs a password");
+            self.require(
+                "SMTP_PASSWORD",
+                "SMTP_USER needs a password, or SMTP_TOKEN_URL",
+            );
         }
     }
 
