@@ -287,7 +287,7 @@ impl NotificationPolicy {
             self.recipients.entry(to.address.clone()).or_default().kind = to.kind;
         }
         for (to, recipient) in &mut self.recipients {
-            if routes.contact(to).is_none() && recipient.sending.take().is_some() {
+            if routes.contact(to).is_none() && recipient.sending.is_some() {
                 *recipient = Recipient::default();
                 self.changed_recipients.insert(to.clone());
             }

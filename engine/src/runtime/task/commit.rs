@@ -61,7 +61,7 @@ impl<P: Processor> Task<P> {
     /// committed.
     pub fn close_epoch(&mut self) -> Option<Arc<TaskEpoch>> {
         self.mark_outputs();
-        let (rows, class_changes) = self.changed_rows();
+        let (rows, class_changes) = self.take_epoch_rows();
         self.outputs.trim();
         if rows.is_empty() && self.outputs.is_empty() && self.epochs.next_offset.is_none() {
             // There is nothing to commit. Changed timers stay in memory and belong to the next epoch. The buffers for
@@ -89,7 +89,7 @@ impl<P: Processor> Task<P> {
     /// Encodes all that the epoch has changed as rows for the changelog and the store. Also returns the objects whose class
     /// has changed. Rows must be sorted by key, which gives the order: objects, named stores, the processor's row, the
     /// clock, the source offsets, and the digest.
-    fn changed_rows(&mut self) -> (Rows, Vec<ClassChange>) {
+    fn take_epoch_rows(&mut self) -> (Rows, Vec<ClassChange>) {
         let mut rows = std::mem::take(&mut self.epochs.spare_rows);
         let class_changes = self.objects.close_epoch(&mut self.digests.rows, &mut rows);
         self.stores.close_epoch(&mut self.digests.rows, &mut rows);

@@ -451,25 +451,29 @@ impl<P: Processor> Worker<P> {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
         let why = format!("the code has panicked: {}", text.unwrap_or("no message"));
-        let mut tasks = self.tasks.iter_mut();
-        let is_explained = tasks.any(|(partition, running)| {
-            if let Some(offset) = running.task.note_panic(&why) {
+        if !self.note_cause_of_panic(&why) {
+            return Err(why.into());
+        }
+        self.discard_epoch()
+    }
+
+    /// Lets the task that has panicked remember its record or timer. Returns `false` if no task was processing one.
+    fn note_cause_of_panic(&mut self, why: &str) -> bool {
+        for (partition, running) in &mut self.tasks {
+            if let Some(offset) = running.task.note_panic(why) {
                 tracing::error!(partition, offset, "a report becomes a dead letter: {why}");
-            } else if let Some(key) = running.task.note_timer_panic() {
+                return true;
+            }
+            if let Some(key) = running.task.note_timer_panic() {
                 tracing::error!(
                     partition,
                     key,
                     "a timer has failed, and is skipped if it fails twice: {why}"
                 );
-            } else {
-                return false;
+                return true;
             }
-            true
-        });
-        if !is_explained {
-            return Err(why.into());
         }
-        self.discard_epoch()
+        false
     }
 
     /// Waits for the commit under way, and reads the source again from there.

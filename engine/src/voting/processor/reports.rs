@@ -110,9 +110,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         self.admit(report, context)?;
-        let is_copy = context.is_copy() && context.all_have(Capability::GracePeriods);
+        // A forwarded vote is marked in its row, which an earlier release could not read.
+        let is_forwarded = context.is_copy() && context.all_have(Capability::GracePeriods);
         let (mut update, objects) = ObjectUpdate::begin(self, report.record.key, context);
-        update.is_copy = is_copy;
+        update.is_copy = is_forwarded;
         let entry = objects.entry(report.record.key)?;
         let placement = match entry.get() {
             Some(object) => self.place(report, object, &update)?,

@@ -1,6 +1,6 @@
 //! Completes the change of an object, whether a report, a command or a timer has caused it.
 //!
-//! [`ObjectUpdate::finish`] lists the steps. Each step is in the file of its feature, such as `expiry.rs`, `mutes.rs` or
+//! [`ObjectUpdate::finish`] lists the steps. The step of a feature is in that feature's file, such as `expiry.rs`, `mutes.rs` or
 //! `incidents.rs`, and returns its [`Findings`].
 
 use common::schema::{Capability, Cause};
@@ -94,6 +94,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         }
         found.add(self.count_events(object));
         found.add(self.apply_mutes(object, cause));
+        // The report or a mute may have removed the last vote that a grace period waits for.
         found.add(self.end_grace(object));
         let has_changed = has_state && self.decide(object, cause, found);
         found.add(self.follow_incident(object, cause, found, has_changed || is_due));

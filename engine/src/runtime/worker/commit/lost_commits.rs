@@ -23,7 +23,10 @@ use rdkafka::{
     error::KafkaError, producer::Producer as _,
 };
 
-use super::{CALL_TIMEOUT, Committer, ErrorAction, output_offsets::OutputOffsets, rounds::goes_on};
+use super::{
+    CALL_TIMEOUT, COMMIT_CALL, Committer, ErrorAction, output_offsets::OutputOffsets,
+    rounds::goes_on,
+};
 use crate::runtime::{
     kafka::{
         offsets::{self, kafka_partition},
@@ -287,13 +290,13 @@ impl Committer {
         outputs: impl Iterator<Item = KeyValue<'o>>,
     ) -> Result<i64, (ErrorAction, String)> {
         self.producer.forget_deliveries();
-        self.call("begin", false, |producer, _| producer.begin_transaction())?;
+        self.call_with_retries("begin", |producer, _| producer.begin_transaction())?;
         let states = self.topics.states;
         self.producer
             .produce(states, Some(partition), outputs, || goes_on(&self.settings))
             .map_err(|e| (ErrorAction::Close, e.to_string()))?;
         self.deliver()?;
-        self.call("commit", true, |producer, _| {
+        self.call_with_retries(COMMIT_CALL, |producer, _| {
             producer.commit_transaction(CALL_TIMEOUT)
         })?;
         let position = self.producer.position(states, partition);

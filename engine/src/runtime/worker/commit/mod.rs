@@ -53,6 +53,8 @@ use errors::{RefusedEpochs, describe};
 pub use lost_commits::{LastOutputs, MissingRecord, missing};
 use rounds::Rounds;
 
+/// The name of the call that commits. After some of its errors, the transaction may have succeeded.
+const COMMIT_CALL: &str = "commit";
 /// Timeout of one call to a broker; the call is then repeated.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// While the committer waits for brokers, it checks at this interval whether to stop.
@@ -317,10 +319,9 @@ impl Committer {
             }
             Err((ErrorAction::Abort, reason)) => self.abort(epoch, reason),
             Err((ErrorAction::Refused, reason)) => {
-                match (
-                    self.refusals.refused(tasks, &reason),
-                    self.abort(epoch, reason),
-                ) {
+                let final_reason = self.refusals.refused(tasks, &reason);
+                let outcome = self.abort(epoch, reason);
+                match (final_reason, outcome) {
                     (Some(reason), CommitOutcome::Aborted(_)) => CommitOutcome::Failed(reason),
                     (_, aborted) => aborted,
                 }
@@ -376,14 +377,14 @@ impl Committer {
     /// Writes an epoch to Kafka in one transaction: changelog rows, outputs and source offsets, all or nothing.
     fn transaction(&mut self, epoch: &Epoch) -> Result<(), (ErrorAction, String)> {
         self.producer.forget_deliveries();
-        self.call("begin", false, |producer, _| producer.begin_transaction())?;
+        self.call_with_retries("begin", |producer, _| producer.begin_transaction())?;
         let offsets = self.group_offsets(epoch)?;
         self.send_all(epoch, &offsets)?;
         self.keep_outputs(epoch)
             .map_err(|reason| (ErrorAction::Close, reason))?;
         // Until the rows are in the stores, readers that must not miss this commit wait.
         self.settings.signal.begin();
-        self.call("commit", true, |producer, _| {
+        self.call_with_retries(COMMIT_CALL, |producer, _| {
             producer.commit_transaction(CALL_TIMEOUT)
         })
     }
@@ -429,7 +430,7 @@ impl Committer {
             !is_distant || rounds.send(&mut self.producer, self.topics, &self.settings)?;
         if offsets.count() > 0 {
             let started = Instant::now();
-            self.call("send offsets", false, |producer, group| {
+            self.call_with_retries("send offsets", |producer, group| {
                 producer.send_offsets_to_transaction(offsets, group, CALL_TIMEOUT)
             })?;
             self.round_trip = self.round_trip.min(started.elapsed());
@@ -482,10 +483,9 @@ impl Committer {
     }
 
     /// Repeats a call until it succeeds or fails with an error that cannot be retried.
-    fn call(
+    fn call_with_retries(
         &mut self,
         name: &str,
-        during_commit: bool,
         call: impl Fn(&kafka::Producer, &ConsumerGroupMetadata) -> Result<(), KafkaError>,
     ) -> Result<(), (ErrorAction, String)> {
         loop {
@@ -493,7 +493,7 @@ impl Committer {
             let Err(error) = call(self.producer.client(), &self.settings.group) else {
                 return Ok(());
             };
-            match classify(&error, during_commit) {
+            match classify(&error, name == COMMIT_CALL) {
                 ErrorAction::Retry if !self.stopping() => {
                     tracing::warn!(%error, "{name}: no answer yet, retrying");
                     self.producer.serve(Duration::from_millis(20));
