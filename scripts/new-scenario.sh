@@ -93,7 +93,7 @@ END
   git clone --quiet --no-checkout "$here" "$folder/.shared-state"
   "$folder/setup.sh"
   if [[ $url = file://* ]]; then
-    echo "new-scenario: Cargo.toml names this clone, because no remote origin has its commit. Other machines need a URL there." >&2
+    echo "new-scenario: Cargo.toml names this clone, because no origin on another machine has its commit. To share the project, see Your own repository in the guide." >&2
   fi
   run="cd $folder && cargo test && cargo run -- --help"
 elif [ -n "${2:-}" ]; then

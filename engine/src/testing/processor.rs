@@ -411,7 +411,9 @@ impl<P: Processor> ProcessorDriver<P> {
     pub fn encode<T: Serialize>(&self, schema_id: u32, value: &T) -> Vec<u8> {
         let schema = self.schemas.0.known(schema_id);
         let encoder = Encoder::new(schema.expect("a driver's schema"));
-        encoder.encode(value).expect("it encodes")
+        encoder
+            .encode(value)
+            .expect("the Rust type fits its Avro schema")
     }
 
     /// Registers another schema, as an agent with another version would. The driver uses the ids below 100 itself. A

@@ -117,7 +117,7 @@ const FOR_TOKENS: [(&[&str], &str); 9] = [
 /// The same for TLS.
 #[rustfmt::skip]
 const FOR_TLS: [(&[&str], &str); 5] = [
-    (&["wrong version number", "packet length too long"], "this port does not begin with TLS: begin --smtp-url with smtp+starttls://"),
+    (&["wrong version number", "packet length too long"], "this port does not begin with TLS: begin --smtp-url with smtp+starttls://, or with smtp:// if the server has no encryption"),
     (&["STARTTLS is not supported", "TLS not available"], "this port offers no STARTTLS: try port 587 or smtps:// in --smtp-url, or smtp:// if the server has no encryption"),
     (&["hostname mismatch", "IP address mismatch"], "use the name of the server's certificate in --smtp-url, or in --smtp-tls-name"),
     (&["certificate has expired", "not yet valid"], "renew the server's certificate, or correct this machine's clock"),

@@ -39,8 +39,8 @@ impl Mappings {
         let error = sample.read::<R>(|_| false).err()?;
         if let Some(field) = error.strip_prefix("missing field ") {
             return Some(format!(
-                "the scenario's reports need the field {field}, which this mapping does not write: add it to [fields], or let \
-                 the scenario read the field `verdict` instead"
+                "the scenario's reports need the field {field}, which this mapping does not write: add it to [fields], or make it \
+                 optional in the scenario"
             ));
         }
         let is_about_verdict = error.starts_with("verdict: ") && !mapping.writes("verdict");
