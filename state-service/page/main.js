@@ -40,6 +40,8 @@ const UNDO_MS = 20_000;
 const LANES = 112;
 /** With more rows in the list than this, the other objects are not shown below it. */
 const FEW_ROWS = 10;
+/** The same for the number of all objects. Of so many, the first few say nothing, and they would delay the alarms. */
+const FEW_OBJECTS = 1_000;
 const OPERATOR_MS = 10_000;
 /** How long a text for screen readers stays. */
 const NEWS_MS = 10_000;
@@ -257,7 +259,9 @@ function drawOverview() {
   const isCalm = ![...rows, ...list.shown].some((row) => row.condition);
   timeline.element.hidden = !hasHistory || (isCalm && !verdict && (Boolean(find) || !list.shown.length));
   fill(element("elsewhere"), verdict || find ? [] : [otherAlarms(installation.others)]);
-  const isShown = !verdict && (find || (hasHistory && (isCalm || rows.length <= FEW_ROWS) && watch.wasLive && Object.values(counts).some(Boolean)));
+  const objects = Object.values(page.summary.objects).reduce((sum, some) => sum + some, 0);
+  const hasRoom = rows.length <= FEW_ROWS && objects <= FEW_OBJECTS;
+  const isShown = !verdict && (find || (hasHistory && (isCalm || hasRoom) && watch.wasLive && Object.values(counts).some(Boolean)));
   if (isShown) overview.render(list.all.map((row) => row.id), hasHistory);
   else overview.hide();
 }
