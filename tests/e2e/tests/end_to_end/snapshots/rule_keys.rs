@@ -29,6 +29,12 @@ const OF_VOTES: &[Change<'_>] = &[
         Ok("UNDETERMINED DOWN DOWN"),
     ),
     ("severity", "'critical'", "'warning'", Ok("DOWN DOWN DOWN")),
+    (
+        "question",
+        "name = 'votes'",
+        "name = 'votes'\nquestion = 'Is it down?'",
+        Ok("DOWN DOWN DOWN"),
+    ),
     // A verdict with `votes` needs no quorum.
     (
         "quorum",
