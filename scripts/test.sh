@@ -42,7 +42,7 @@ if [ "$scope" = quick ]; then
   workspace+=("${later_crates[@]/#/--exclude=}")
   # The program of each example contains a whole service. No test of `make test` starts one, so it only checks their code
   # (tests/e2e/tests/end_to_end/example_programs.rs).
-  targets=(--lib --bin={state-service,notifier,agent-sim,demo,installer,test-servers} --tests --bench=end_to_end)
+  targets=(--lib --bin={state-service,notifier,agent-sim,demo,installer,test-servers} --tests --test=end_to_end)
 fi
 export E2E_SKIP_BUILD=1
 
