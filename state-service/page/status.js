@@ -12,6 +12,8 @@ const PROBLEMS = new Map([
   ["too_few_agents", "Too few agents report"],
   ["login_refused", "A login is refused"],
   ["low_disk_space", "A disk is almost full"],
+  ["agent_silent", "An agent has fallen silent"],
+  ["stale_votes", "Alarms rest on a silent agent"],
 ]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;
@@ -67,8 +69,8 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
   const unknown = Object.keys(counts).reduce((sum, verdict) => sum + (severities[verdict] ? 0 : counts[verdict]), 0);
   const isUnwatched = unknown * 2 > all;
-  // The reasons "behind", "late" and "nobody" say the same in more detail. Only an outage for lost reports replaces "late".
-  const isLosing = problems.some((one) => one.reason === "reports_lost" && one.blocks_alarms);
+  // The reasons "behind", "late" and "nobody" say the same in more detail. "late" is left out if lost reports block alarms.
+  const isLosing = problems.some((one) => one.reason === "reports_lost") && problems.some((one) => one.blocks_alarms);
   const isSaid = { partition_behind: behindMs, reports_lost: late.length && !isLosing, too_few_agents: isUnwatched || isUnused({ counts, routine }) };
   for (const reason of new Set(problems.map((one) => one.reason))) {
     if (isSaid[reason]) continue;

@@ -20,10 +20,14 @@ pub struct AlertingStatus {
 pub struct AlertingProblem {
     /// The kind of problem.
     pub reason: ProblemReason,
-    /// Is it an outage if it lasts? Other problems show on the page.
+    /// Is it an outage if it lasts? Other problems are warnings or hints.
     pub blocks_alarms: bool,
     /// A sentence for people. It can quote text from agents.
     pub detail: String,
+    /// The agent that the problem is about, if that is known.
+    pub agent_id: Option<String>,
+    /// When it last happened, in ms since 1970; null for a problem that lasts.
+    pub at_ms: Option<i64>,
 }
 
 /// The kinds of [`AlertingProblem`].
@@ -37,25 +41,32 @@ pub enum ProblemReason {
     PartitionBehind,
     /// Reports arrive and do not count.
     ReportsLost,
-    /// Fewer agents are heard than an alarm needs.
+    /// Fewer agents count than an alarm needs.
     TooFewAgents,
     /// Requests are refused for their login, and they may come from an agent.
     LoginRefused,
     /// The disk of an instance is almost full.
     LowDiskSpace,
+    /// An agent that has reported at a steady pace has stopped.
+    AgentSilent = 7,
+    /// Alarms rest on the votes of an agent that has fallen silent.
+    StaleVotes,
     /// A reason of a later release.
+    // Programs can have cast this variant to its number.
     #[serde(other)]
-    Other,
+    Other = 6,
 }
 
 impl AlertingProblem {
-    /// A problem with these fields.
+    /// A problem that lasts, and is not about one agent.
     #[must_use]
     pub fn new(reason: ProblemReason, blocks_alarms: bool, detail: String) -> Self {
         Self {
             reason,
             blocks_alarms,
             detail,
+            agent_id: None,
+            at_ms: None,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps the silences of the expected agents in the instances topic, so that they survive a restart of all instances.
+//! Keeps the silences of the expected agents and the roster in the instances topic, so that they survive a restart of all
+//! instances.
 //!
 //! All instances know nearly the same, so they overwrite one row. That row also has the fields of an instance that has left,
 //! which makes the membership of every release ignore it.
@@ -20,12 +21,13 @@ use engine::{
 use rdkafka::{ClientConfig, producer::FutureRecord};
 use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::oneshot,
+    sync::{OnceCell, oneshot},
     time::{Instant, sleep},
 };
 
 use super::{
     AgentService,
+    roster::Roster,
     silence::{AgentSilences, StoredSilences},
 };
 
@@ -33,59 +35,81 @@ use super::{
 const KEY: &str = "(expected agents)";
 /// Time between two writes, unless one is [urgent](is_urgent).
 const WRITE_INTERVAL: Duration = Duration::from_secs(10);
+/// The same if no agent is expected, and only the times in the roster have changed.
+const ROSTER_WRITE_INTERVAL: Duration = Duration::from_hours(1);
 /// Time between two checks whether a write is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Checkpoint {
+    expected_agents: StoredSilences,
+    #[serde(default)]
+    roster: Roster,
+}
 
 #[derive(Serialize, Deserialize)]
 struct CheckpointRow {
     #[serde(flatten)]
     instance: InstanceRow,
-    expected_agents: StoredSilences,
+    #[serde(flatten)]
+    checkpoint: Checkpoint,
 }
 
-/// Restores the silences, and then stores them regularly. Never returns, unless no agents are expected.
+/// Restores the checkpoint, and then stores it whenever that is due. Never returns.
 pub(crate) async fn run<S: Scenario>(
     service: Arc<AgentService<S>>,
     kafka: KafkaArgs,
     application_id: String,
 ) {
     let expected = &service.rules.max_silence_ms;
-    if expected.is_empty() {
-        return;
-    }
     let topic = TopicNames::of(&application_id).instances;
-    let mut consumer = offline_settings(&kafka, "expected-agents");
-    // The service has the permission only for this group.
-    consumer.set("group.id", application_id);
-    let (mut stored, writer) = loop {
-        let found = read(consumer.clone(), topic.clone()).await;
-        match found.and_then(|found| {
-            Ok((
-                found,
-                RecordWriter::new(&kafka.producer("expected-agents"))?,
-            ))
-        }) {
-            Ok(opened) => break opened,
-            Err(error) => tracing::warn!(
-                "cannot read when the expected agents were heard, retrying: {error:#}"
-            ),
-        }
-        sleep(WRITE_INTERVAL).await;
-    };
-    *service.silences.lock() = AgentSilences::resume(expected.keys(), &stored, now_ms());
-    let (mut due, mut has_failed) = (Instant::now(), false);
+    let mut stored = read_patiently(&kafka, &application_id, &topic).await;
+    *service.silences.lock() =
+        AgentSilences::resume(expected.keys(), &stored.expected_agents, now_ms());
+    service.roster.lock().merge(&stored.roster);
+
+    // Many applications never have anything to store.
+    let writer = OnceCell::new();
+    let mut written_at: Option<Instant> = None;
+    let mut has_failed = false;
     loop {
         sleep(CHECK_INTERVAL).await;
-        let latest = service.silences.lock().to_stored(now_ms());
-        if Instant::now() < due && !is_urgent(expected, &stored, &latest) {
+        let latest = Checkpoint {
+            expected_agents: service.silences.lock().to_stored(now_ms()),
+            roster: service.roster.lock().to_stored(),
+        };
+        let age = written_at.map_or(WRITE_INTERVAL, |at| at.elapsed());
+        if !is_due(expected, &stored, &latest, age) {
             continue;
         }
-        let written = write(&writer, &topic, latest.clone()).await;
-        if let (Err(error), false) = (&written, has_failed) {
-            tracing::warn!("cannot store when the expected agents were heard, retrying: {error:#}");
+        written_at = Some(Instant::now());
+        let written = write(&writer, &kafka, &topic, latest.clone()).await;
+        if let Err(error) = &written
+            && !has_failed
+        {
+            tracing::warn!("cannot store when the agents were heard, retrying: {error:#}");
         }
-        (stored, due, has_failed) = (latest, Instant::now() + WRITE_INTERVAL, written.is_err());
+        has_failed = written.is_err();
+        if !has_failed {
+            stored = latest;
+        }
+    }
+}
+
+/// Must `latest` be written? The last attempt to write was `age` ago.
+fn is_due(
+    limits_ms: &BTreeMap<String, i64>,
+    stored: &Checkpoint,
+    latest: &Checkpoint,
+    age: Duration,
+) -> bool {
+    if is_urgent(limits_ms, &stored.expected_agents, &latest.expected_agents) {
+        true
+    } else if !limits_ms.is_empty() || latest.roster.differs_from(&stored.roster) {
+        age >= WRITE_INTERVAL
+    } else {
+        age >= ROSTER_WRITE_INTERVAL && latest.roster != stored.roster
     }
 }
 
@@ -101,8 +125,23 @@ fn is_urgent(
     })
 }
 
+async fn read_patiently(kafka: &KafkaArgs, application_id: &str, topic: &str) -> Checkpoint {
+    let mut consumer = offline_settings(kafka, "expected-agents");
+    // The service has the permission only for this group.
+    consumer.set("group.id", application_id);
+    loop {
+        match read(consumer.clone(), topic.to_owned()).await {
+            Ok(stored) => return stored,
+            Err(error) => {
+                tracing::warn!("cannot read when the agents were heard, retrying: {error:#}");
+            }
+        }
+        sleep(WRITE_INTERVAL).await;
+    }
+}
+
 /// Reads the topic to its end. The reading thread ends when the future is dropped.
-async fn read(consumer: ClientConfig, topic: String) -> anyhow::Result<StoredSilences> {
+async fn read(consumer: ClientConfig, topic: String) -> anyhow::Result<Checkpoint> {
     let (sender, receiver) = oneshot::channel();
     // A blocking task of tokio would delay the end of the process while Kafka does not answer.
     std::thread::Builder::new()
@@ -123,26 +162,29 @@ async fn read(consumer: ClientConfig, topic: String) -> anyhow::Result<StoredSil
             drop(sender.send(found));
         })?;
     let Some(json) = receiver.await?? else {
-        return Ok(StoredSilences::new());
+        return Ok(Checkpoint::default());
     };
     let row = serde_json::from_slice::<CheckpointRow>(&json).inspect_err(
         |error| tracing::warn!(%error, "ignored an invalid row about the expected agents"),
     );
-    Ok(row.map(|row| row.expected_agents).unwrap_or_default())
+    Ok(row.map(|row| row.checkpoint).unwrap_or_default())
 }
 
 async fn write(
-    writer: &RecordWriter,
+    writer: &OnceCell<RecordWriter>,
+    kafka: &KafkaArgs,
     topic: &str,
-    expected_agents: StoredSilences,
+    checkpoint: Checkpoint,
 ) -> anyhow::Result<()> {
+    let connect = async || RecordWriter::new(&kafka.producer("expected-agents"));
+    let writer = writer.get_or_try_init(connect).await?;
     let instance = InstanceRow {
         status: InstanceStatus::Left,
         ..InstanceRow::first("", Vec::new())
     };
     let json = serde_json::to_vec(&CheckpointRow {
         instance,
-        expected_agents,
+        checkpoint,
     })?;
     writer
         .write(FutureRecord::to(topic).partition(0).key(KEY).payload(&json))

@@ -1,7 +1,10 @@
 //! Adds up what the instances know about agents, and decides which agents are silent or disagree. This code is pure, and
 //! all times are in ms since 1970.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use common::{
     http::alerting::{AlertingStatus, ProblemReason},
@@ -13,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     alerting::{AlertingFacts, Application},
+    roster::Roster,
     silence::AgentSilences,
 };
 use crate::cluster::lag::MAX_LAG_MS;
@@ -50,6 +54,9 @@ pub(crate) struct AgentList {
     truncated: bool,
     /// Is the answer of an instance or a partition missing?
     partial: bool,
+    /// What the instance remembers for its next answer.
+    #[serde(skip)]
+    pub(super) roster: Roster,
 }
 
 /// What is known about one agent. The numbers count objects.
@@ -280,6 +287,18 @@ impl InstanceAgents {
         self
     }
 
+    fn has_roster(&self) -> bool {
+        self.alerting
+            .as_ref()
+            .is_some_and(AlertingFacts::has_roster)
+    }
+
+    /// The time since the last interruption for which all reports are processed.
+    fn listening(&self) -> Range<i64> {
+        let resumed_ms = self.started_ms.max(self.interrupted_ms);
+        resumed_ms..self.complete_until_ms.unwrap_or(resumed_ms)
+    }
+
     /// `None` if the agent may have spoken while no instance could hear it, or if its reports may be waiting in Kafka.
     fn is_silent(
         &self,
@@ -340,7 +359,7 @@ impl AgentList {
         now_ms: i64,
     ) -> Self {
         let lacks_instance = parts.iter().any(Option::is_none);
-        let knows_all_agents = parts.iter().flatten().all(|part| part.alerting.is_some());
+        let knows_all_agents = parts.iter().flatten().all(InstanceAgents::has_roster);
         let nothing = InstanceAgents::new(now_ms, 0, now_ms);
         let mut all = parts
             .into_iter()
@@ -381,16 +400,23 @@ impl AgentList {
         }
         // A missing partition could be further behind than the others.
         let behind_ms = behind_ms.filter(|_| !partial || !is_current);
-        let alerting = all.alerting.unwrap_or_default().status(Application {
+        let application = Application {
             agents: &agents,
             unknown_senders: &all.unknown_senders,
             behind_ms: behind_ms.filter(|_| !partial),
+            listening: if knows_all_agents && !partial {
+                all.listening()
+            } else {
+                0..0
+            },
             agents_needed: if knows_all_agents {
                 rules.agents_needed
             } else {
                 0
             },
-        });
+            now_ms,
+        };
+        let (alerting, roster) = all.alerting.take().unwrap_or_default().status(&application);
         Self {
             alerting,
             agents,
@@ -399,20 +425,24 @@ impl AgentList {
             behind_ms,
             truncated: all.is_truncated,
             partial,
+            roster,
         }
     }
 
-    /// Agents that were last heard before a restart are known only from their votes. Until these are counted, it is too
-    /// early to say that there are too few. Removes that problem then, and returns `true`.
-    pub(super) fn defer_until_counted(&mut self) -> bool {
-        let problems = &mut self.alerting.problems;
-        let is_uncounted = self.counted_at_ms.is_none();
-        problems
-            .extract_if(.., |one| {
-                is_uncounted && one.reason == ProblemReason::TooFewAgents
-            })
-            .count()
-            > 0
+    /// Does [`Self::alerting`] depend on a new count of the votes? After a restart, only their votes show which agents there
+    /// are. And the votes of a silent agent may keep alarms open.
+    pub(super) fn needs_count(&self) -> bool {
+        let mut problems = self.alerting.problems.iter();
+        let lacks_agents = problems.any(|one| one.reason == ProblemReason::TooFewAgents);
+        lacks_agents && self.counted_at_ms.is_none() || self.roster.has_silent()
+    }
+
+    /// Until the votes are counted, it is too early for the hint that there are too few agents.
+    pub(super) fn defer_until_counted(&mut self) {
+        if self.counted_at_ms.is_none() {
+            let problems = &mut self.alerting.problems;
+            problems.retain(|one| one.reason != ProblemReason::TooFewAgents || one.blocks_alarms);
+        }
     }
 
     /// Is it certain that the application knows no agent with this id?

@@ -1,7 +1,8 @@
 //! The agents of an application: what is known about each, which ones need attention, and their mutes.
 //!
 //! Each instance knows the votes on its partitions ([`counting`]), and the requests that it has received ([`senders`]).
-//! [`list`] adds up what the instances know. The [`silence`] of expected agents survives restarts in a [`checkpoint`].
+//! [`list`] adds up what the instances know. The [`silence`] of expected agents and the [`roster`] of regular ones survive
+//! restarts in a [`checkpoint`].
 //! [`alerting`] concludes whether an alarm can get through.
 
 use std::{
@@ -18,6 +19,7 @@ use common::{
     schema::{Capability, Command},
 };
 use engine::{
+    runtime::instance::query::LocalTask,
     scenario::general::Scenario,
     voting::{
         agents::{activity::AgentActivity, mutes_in},
@@ -37,10 +39,13 @@ pub(crate) mod counting;
 pub(crate) mod keys;
 pub(crate) mod list;
 pub(crate) mod monitor;
+mod roster;
 pub(crate) mod senders;
 mod silence;
 
+use alerting::AlertingFacts;
 use list::{AgentList, AgentRules, InstanceAgents};
+use roster::Roster;
 use silence::AgentSilences;
 
 /// Path at which an instance answers with its [`InstanceAgents`].
@@ -59,6 +64,8 @@ pub(crate) struct AgentService<S: Scenario> {
     interrupted_ms: AtomicI64,
     /// Empty until the checkpoint is read.
     silences: Mutex<AgentSilences>,
+    /// As of the last list that this instance has put together.
+    roster: Mutex<Roster>,
 }
 
 impl<S: Scenario> AgentService<S> {
@@ -89,6 +96,7 @@ impl<S: Scenario> AgentService<S> {
             started_ms: now_ms(),
             interrupted_ms: AtomicI64::new(0),
             silences: Mutex::default(),
+            roster: Mutex::default(),
         }
     }
 
@@ -96,29 +104,41 @@ impl<S: Scenario> AgentService<S> {
     pub(crate) async fn list(&self, only_expected: bool) -> ObjectResult<AgentList> {
         self.check_upgraded()?;
         let mut list = self.gather(only_expected).await?;
-        if list.defer_until_counted() && only_expected {
+        if only_expected && list.needs_count() {
             // The whole list starts a count on each instance.
             self.gather(false).await?;
             list = self.gather(true).await?;
-            list.defer_until_counted();
         }
+        list.defer_until_counted();
         Ok(list)
     }
 
     async fn gather(&self, only_expected: bool) -> ObjectResult<AgentList> {
         let cluster = &self.objects.cluster;
         let path = format!("{INTERNAL_PATH}?expected={only_expected}");
+        let known_before = self.roster.lock().clone();
         let (own, mut parts) =
             tokio::join!(self.of_instance(only_expected), cluster.ask_others(&path));
         parts.push(Some(own?));
         let partitions = cluster.query.view().borrow().partitions;
-        Ok(AgentList::of(
+        let list = AgentList::of(
             parts,
             partitions,
             &self.rules,
             &self.silences.lock(),
             now_ms(),
-        ))
+        );
+        self.keep_roster(list.roster.clone(), &known_before);
+        Ok(list)
+    }
+
+    /// Replaces the roster by `judged`, but keeps what the checkpoint or another request has added since `known_before`.
+    fn keep_roster(&self, mut judged: Roster, known_before: &Roster) {
+        let mut roster = self.roster.lock();
+        if *roster != *known_before {
+            judged.merge(&roster);
+        }
+        *roster = judged.to_kept();
     }
 
     /// What this instance knows.
@@ -133,30 +153,16 @@ impl<S: Scenario> AgentService<S> {
             self.interrupted_ms.load(Ordering::Relaxed),
             now_ms,
         );
-        let (mut facts, tasks) = (alerting::AlertingFacts::default(), query.local_tasks());
-        let view = query.view().borrow().clone();
-        if let Some(why) = view.not_ready.filter(|_| !tasks.is_empty()) {
-            facts.add_not_ready(&view.instance, &why);
-        }
-        if let Ok(disk) = rustix::fs::statvfs(&self.state_dir) {
-            let [free, used] = [disk.f_bavail, disk.f_blocks.saturating_sub(disk.f_bfree)]
-                .map(|blocks| blocks.saturating_mul(disk.f_frsize));
-            facts.add_disk(&view.instance, free, used);
-        }
-        for (agent_id, fates) in self.activity.fates().iter(now_ms) {
-            facts.add_agent(agent_id, fates, now_ms);
-            facts.add_counted(
-                fates
-                    .counted_ms
-                    .filter(|at_ms| *at_ms <= now_ms + MAX_LAG_MS),
-            );
-        }
+        let tasks = query.local_tasks();
+        let mut facts = self.alerting_facts(&tasks, now_ms);
         for task in tasks {
-            facts.add_partition(task.partition, &task.fates(), now_ms);
             let mutes = mutes_in(&task.store).map_err(ClusterError::internal)?;
             if query.is_current(&task, Duration::ZERO) {
                 let census = self.counter.latest(task.partition);
                 known.add_partition(task.partition, census.as_deref(), mutes.active(now_ms));
+                if let Some(census) = &census {
+                    facts.add_votes_in_alarms(census.votes_in_alarms());
+                }
                 known.add_progress(query.complete_until_ms(task.partition));
             }
         }
@@ -166,13 +172,43 @@ impl<S: Scenario> AgentService<S> {
             let agent = known.agent(&agent_id);
             agent.last_heard_ms = agent.last_heard_ms.max(silence.last_heard_ms);
         }
-        self.senders.add_losses(&mut facts, now_ms);
-        facts.add_writes(&self.objects.writer.fates.lock(), now_ms);
         known.set_alerting(facts);
         if only_expected {
             known.keep_only(expected);
         }
         Ok(known)
+    }
+
+    /// What this instance has noticed of its own health, and of the reports on its `tasks`.
+    fn alerting_facts(&self, tasks: &[LocalTask], now_ms: i64) -> AlertingFacts {
+        let mut facts = AlertingFacts::new(self.roster.lock().clone());
+        let view = self.objects.cluster.query.view().borrow().clone();
+        if let Some(why) = view.not_ready.filter(|_| !tasks.is_empty()) {
+            facts.add_not_ready(&view.instance, &why);
+        }
+        if let Ok(disk) = rustix::fs::statvfs(&self.state_dir) {
+            let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+            let used_blocks = disk.f_blocks.saturating_sub(disk.f_bfree);
+            facts.add_disk(
+                &view.instance,
+                free,
+                used_blocks.saturating_mul(disk.f_frsize),
+            );
+        }
+        let paces = self.activity.regular_agents(now_ms);
+        for (agent_id, fates) in self.activity.fates().iter(now_ms) {
+            facts.add_reports(agent_id, fates, paces.get(agent_id).copied(), now_ms);
+        }
+        for task in tasks {
+            facts.add_partition(task.partition, task.fates().anonymous(), now_ms);
+        }
+        self.senders.add_losses(&mut facts, now_ms);
+        // The notifier reports by itself that Kafka was down.
+        let writes = self.objects.writer.fates.lock();
+        if writes.last_lost_ms() > Some(self.interrupted_ms.load(Ordering::Relaxed) + MAX_LAG_MS) {
+            facts.add_writes(&writes, now_ms);
+        }
+        facts
     }
 
     /// Executes a command about an agent, as [`ObjectService::execute_on_all_partitions`] does.

@@ -136,7 +136,6 @@ impl SenderLog {
         mut speakers: Speakers,
         now_ms: i64,
     ) -> Vec<String> {
-        let is_heartbeat = speakers.0.is_empty();
         if let Some(agent) = &sender.agent {
             speakers.add(agent, None);
         }
@@ -147,12 +146,7 @@ impl SenderLog {
             let Some(known) = agents.entry(agent, now_ms) else {
                 continue;
             };
-            if is_heartbeat {
-                // An empty batch does not show that the agent's reports count again.
-                known.fates.counted_ms = Some(now_ms);
-            } else {
-                known.fates.counted(now_ms);
-            }
+            known.fates.counted(now_ms);
             address
                 .iter()
                 .for_each(|one| known.addresses.add(one, now_ms));
@@ -225,7 +219,7 @@ impl SenderLog {
 
     pub(super) fn add_losses(&self, facts: &mut AlertingFacts, now_ms: i64) {
         for (agent_id, known) in self.agents.lock().0.iter(now_ms) {
-            facts.add_agent(agent_id, &known.fates, now_ms);
+            facts.add_requests(agent_id, &known.fates);
         }
     }
 
@@ -243,37 +237,5 @@ impl SenderLog {
             agent.last_warning.clone_from(&known.warning);
             agent.last_refusal = agent.last_refusal.take().max(known.refusal.clone());
         }
-    }
-}
-
-#[test]
-fn only_a_report_ends_a_run_of_refusals() {
-    let rate = engine::runtime::task::fates::LossRate::in_minutes(3, 3);
-    let sender = Sender {
-        agent: Some("edge".into()),
-        ..Sender::default()
-    };
-    for has_report in [false, true] {
-        let log = SenderLog::default();
-        for now_ms in [1_000, 2_000, 3_000] {
-            log.refused(&sender, 422, "not understood", now_ms);
-        }
-        let mut speakers = Speakers::default();
-        if has_report {
-            speakers.add("edge", None);
-        }
-        log.heard(&sender, speakers, 4_000);
-        let fates = log
-            .agents
-            .lock()
-            .0
-            .entry("edge", 4_000)
-            .unwrap()
-            .fates
-            .clone();
-        assert_eq!(
-            (fates.counted_ms, fates.loses_all(rate, 4_000)),
-            (Some(4_000), !has_report)
-        );
     }
 }

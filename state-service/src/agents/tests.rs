@@ -116,6 +116,45 @@ fn faulty_agents_are_named_within_two_freshness_and_honest_ones_never() {
 }
 
 #[test]
+fn only_repeats_of_a_normal_vote_make_an_agent_regular() {
+    use SiteAttackVerdict::{Clear, UnderAttack};
+    // The year 2200, because reports from the past count as a replay.
+    const START_MS: i64 = 7_258_118_400_000;
+    let activity = Arc::new(AgentActivity::new([].into()));
+    let noted = Arc::clone(&activity);
+    let mut driver = TestDriver::new(
+        SiteAttackBy::new(KOfN::from(majority::Rules::default())),
+        START_MS,
+    );
+    driver.restart_with(move |processor| processor.with_activity(Arc::clone(&noted)));
+    for (round, now_ms) in (START_MS..).step_by(10_000).take(20).enumerate() {
+        driver.advance_to(now_ms);
+        for (agent, site, verdict) in [
+            ("steady", 0, Clear),
+            ("firewall", 0, UnderAttack),
+            ("flapping", 0, [Clear, UnderAttack][round % 2]),
+            ("crawler", round, Clear),
+        ] {
+            let report = SiteAttackReport {
+                object_id: format!("site-{site}.example"),
+                agent_id: agent.to_owned(),
+                verdict,
+                observed_at_ms: now_ms,
+                sequence: 1,
+                attack_kind: None,
+                requests_per_second: None,
+                detail: None,
+            };
+            driver.report(&report.object_id, &report);
+        }
+    }
+    assert_eq!(
+        activity.regular_agents(START_MS),
+        [("steady".to_owned(), 10_000)].into()
+    );
+}
+
+#[test]
 fn silence_is_claimed_only_if_the_instances_could_have_heard_the_agent() {
     // How many minutes ago the agent was heard, the instances started, and processing was interrupted. The limit is 5.
     let cases = [

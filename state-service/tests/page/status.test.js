@@ -66,6 +66,8 @@ test("each problem of alerting is one reason", () => {
     ["partition_behind", true, { behindMs: 300_000 }, "5 min behind"],
     ["reports_lost", false, { late }, "Reports come too late"],
     ["reports_lost", true, { late }, "Reports are being lost"],
+    ["agent_silent", false, {}, "An agent has fallen silent"],
+    ["stale_votes", false, {}, "Alarms rest on a silent agent"],
     ["too_few_agents", false, {}, "Too few agents report"],
     ["too_few_agents", false, { counts: {} }, "Nobody reports"],
   ]) {

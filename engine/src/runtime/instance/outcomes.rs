@@ -35,6 +35,8 @@ pub struct PartitionFates {
     pub invalid: Fates,
     /// Records that need not be from an agent.
     pub foreign: Fates,
+    /// See [`Self::anonymous`].
+    anonymous: Fates,
 }
 
 impl PartitionFates {
@@ -61,11 +63,27 @@ impl PartitionFates {
                 R::UnknownVerdict | R::NothingToAcknowledge | R::VersionChanged => continue,
             };
             fates.lost(&why.detail, now_ms);
+            let names_agent = matches!(
+                why.reason,
+                R::KeyMismatch | R::FromTheFuture | R::ObjectTooLarge
+            );
+            if !names_agent {
+                self.anonymous.lost(&why.detail, now_ms);
+            }
         }
         if records > rejected.len() as u64 {
             self.invalid.counted(now_ms);
             self.foreign.counted(now_ms);
         }
+    }
+
+    /// The lost records whose agent may be unknown, such as those that cannot be decoded.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn anonymous(&self) -> &Fates {
+        &self.anonymous
     }
 }
 

@@ -12,7 +12,7 @@ const MIN_PAUSE_MS: i64 = 15_000;
 /// Maximum length of a reason, in bytes.
 const MAX_REASON_BYTES: usize = 300;
 
-/// This many losses within this time are a pattern.
+/// This many losses within this time are a pattern. Only programs of earlier releases use this.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct LossRate {
@@ -61,6 +61,15 @@ impl Fates {
             self.in_a_row += 1;
             reason[..reason.floor_char_boundary(MAX_REASON_BYTES)].clone_into(&mut self.reason);
         }
+    }
+
+    /// When a report was last lost.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_lost_ms(&self) -> Option<i64> {
+        self.lost_ms.front().copied()
     }
 
     /// Were reports lost at this rate until `now_ms`? Other reports may have counted.

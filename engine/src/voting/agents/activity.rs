@@ -1,13 +1,14 @@
-//! When each agent was last heard, and why its last record was rejected. This is only in memory.
+//! When each agent was last heard, at which pace it reports, and why its last record was rejected. This is only in memory.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering},
 };
 
 use common::process::recent::RecentNames;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::pace::Pace;
 use crate::runtime::{
     store::hash_index::hash,
     task::{fates::Fates, processor::Rejected},
@@ -17,6 +18,8 @@ use crate::runtime::{
 const SLOTS: usize = 1 << 14;
 /// Only the first report of an agent in each interval of this length is noted, in ms.
 const INTERVAL_MS: u64 = 256;
+/// A report that the partition's clock dates further back than this is being replayed; in ms.
+const MAX_DELAY_MS: i64 = 2 * 60_000;
 /// Maximum length of the reason for a rejection, in bytes.
 const MAX_REASON_BYTES: usize = 300;
 
@@ -37,6 +40,7 @@ pub struct AgentActivity {
     agents: Mutex<RecentNames<Activity>>,
     /// By the wall clock, which all partitions share.
     fates: Mutex<RecentNames<Fates>>,
+    paces: Mutex<RecentNames<Pace>>,
 }
 
 impl AgentActivity {
@@ -50,17 +54,38 @@ impl AgentActivity {
             noted: Box::new([const { AtomicU64::new(0) }; SLOTS]),
             agents: Mutex::new(agents),
             fates: Mutex::new(fates),
+            paces: Mutex::default(),
         }
     }
 
+    /// Notes a report. If it renews a normal vote, `renewal_ms` returns the time since that vote.
     #[inline(always)]
-    pub(crate) fn heard(&self, agent_id: &str, observed_at_ms: i64, is_fresh: bool, now_ms: i64) {
+    pub(crate) fn heard(
+        &self,
+        agent_id: &str,
+        observed_at_ms: i64,
+        is_fresh: bool,
+        now_ms: i64,
+        renewal_ms: impl FnOnce() -> Option<i64>,
+    ) {
         let hash = hash(agent_id.as_bytes());
         let slot = &self.noted[hash.bucket(SLOTS) % SLOTS];
         let tag = hash.spread() ^ (now_ms.cast_unsigned() / INTERVAL_MS);
         if slot.load(Ordering::Relaxed) != tag {
             slot.store(tag, Ordering::Relaxed);
             self.note(agent_id, observed_at_ms, is_fresh, now_ms);
+            if is_fresh && let Some(interval_ms) = renewal_ms() {
+                self.note_renewal(agent_id, interval_ms, now_ms);
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn note_renewal(&self, agent_id: &str, interval_ms: i64, now_ms: i64) {
+        if !is_replayed(now_ms)
+            && let Some(pace) = self.paces.lock().entry(agent_id, now_ms)
+        {
+            pace.renewed(interval_ms, now_ms);
         }
     }
 
@@ -83,7 +108,7 @@ impl AgentActivity {
 
     #[cold]
     pub(crate) fn rejected(&self, agent_id: &str, rejected: &Rejected, now_ms: i64) {
-        self.lost(agent_id, &rejected.detail);
+        self.lost(agent_id, &rejected.detail, now_ms);
         let detail = &rejected.detail[..rejected.detail.floor_char_boundary(MAX_REASON_BYTES)];
         if let Some(agent) = self.agents().entry(agent_id, now_ms) {
             agent.rejected = Some((now_ms, detail.to_owned()));
@@ -92,7 +117,10 @@ impl AgentActivity {
 
     /// Notes a report that does not count.
     #[cold]
-    pub(crate) fn lost(&self, agent_id: &str, reason: &str) {
+    pub(crate) fn lost(&self, agent_id: &str, reason: &str, now_ms: i64) {
+        if is_replayed(now_ms) {
+            return;
+        }
         // The next report must be noted, because it may count.
         self.noted[hash(agent_id.as_bytes()).bucket(SLOTS) % SLOTS].store(0, Ordering::Relaxed);
         let wall_ms = common::now_ms();
@@ -107,8 +135,43 @@ impl AgentActivity {
         self.fates.lock()
     }
 
+    /// The agents that repeat their normal votes at a steady pace, each with the time between two repeats in ms.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    pub fn regular_agents(&self, now_ms: i64) -> BTreeMap<String, i64> {
+        self.paces
+            .lock()
+            .iter(now_ms)
+            .filter_map(|(agent_id, pace)| Some((agent_id.to_owned(), pace.interval_ms?)))
+            .collect()
+    }
+
     /// The activity of each agent. Processors wait while the caller holds the guard.
     pub fn agents(&self) -> MutexGuard<'_, RecentNames<Activity>> {
         self.agents.lock()
+    }
+}
+
+/// After a reset or an import, old reports are processed again. They say nothing about the present pace or losses of an agent.
+fn is_replayed(now_ms: i64) -> bool {
+    common::now_ms().saturating_sub(now_ms) > MAX_DELAY_MS
+}
+
+#[test]
+fn only_present_reports_are_losses_or_make_an_agent_regular() {
+    // The year 2001, and a time that no clock has passed.
+    for (start_ms, is_present) in [(1_000_000_000_000, false), (i64::MAX / 2, true)] {
+        let activity = AgentActivity::new(BTreeSet::new());
+        activity.lost("lost", "bad", start_ms);
+        for now_ms in (start_ms..).step_by(10_000).take(8) {
+            activity.heard("steady", now_ms, true, now_ms, || Some(10_000));
+        }
+        let has_loss = activity
+            .fates()
+            .iter(0)
+            .any(|(agent_id, _)| agent_id == "lost");
+        let is_regular = activity.regular_agents(start_ms).contains_key("steady");
+        assert_eq!([has_loss, is_regular], [is_present; 2]);
     }
 }

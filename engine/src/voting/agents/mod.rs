@@ -9,6 +9,7 @@ use crate::runtime::store::{Store, keys::PROCESSOR};
 pub mod activity;
 pub(crate) mod changes;
 pub mod mutes;
+mod pace;
 pub mod signatures;
 
 /// First byte of a [`PartitionRow`].

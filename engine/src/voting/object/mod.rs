@@ -229,6 +229,19 @@ impl<S: Scenario> Object<S> {
         }
     }
 
+    /// If `opinion` is a normal vote that replaces a fresh normal vote at `position`: the time between the two, in ms.
+    #[cold]
+    pub(crate) fn renewal_ms(
+        &self,
+        position: VotePosition,
+        opinion: &Opinion<'_, S::Vote>,
+    ) -> Option<i64> {
+        let old = self.votes.head(position.vote.ok()?);
+        let was_normal = old.counted && !self.is_trouble(old.verdict);
+        let is_normal = !self.trouble.threshold.is_reached_by(opinion.verdict);
+        (was_normal && is_normal).then(|| opinion.observed_at_ms.saturating_sub(old.observed_at_ms))
+    }
+
     /// The position of an agent's vote, if that is dated after `latest_ms`. Such a vote was accepted while a clock was
     /// ahead, and must not outdate the reports that come after it.
     #[cold]

@@ -48,6 +48,8 @@ pub struct Census {
     /// The key of the next row; `None` if all are counted.
     next: Option<Vec<u8>>,
     max_agents: usize,
+    /// See [`Self::votes_in_alarms`].
+    in_alarms: BTreeMap<String, u64>,
 }
 
 impl Census {
@@ -62,7 +64,17 @@ impl Census {
             is_truncated: false,
             at_ms,
             next: Some(vec![OBJECT]),
+            in_alarms: BTreeMap::new(),
         }
+    }
+
+    /// For each agent that has any: the number of its fresh votes for trouble on objects whose votes raise an alarm.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn votes_in_alarms(&self) -> &BTreeMap<String, u64> {
+        &self.in_alarms
     }
 
     /// Counts up to `rows` further rows. Returns `true` if all are counted.
@@ -111,7 +123,8 @@ impl Census {
             let Some(counts) = self.counts_of(agent_id, vote.counted || is_muted) else {
                 continue;
             };
-            let is_alone = has_one_alarm && vote.counted && object.is_trouble(vote.verdict);
+            let is_trouble = vote.counted && object.is_trouble(vote.verdict);
+            let is_alone = has_one_alarm && is_trouble;
             let is_alone_for_long =
                 is_alone && alone_since_ms(object, position).is_some_and(|ms| ms <= long_ago_ms);
             counts.fresh += u64::from(vote.counted);
@@ -120,6 +133,9 @@ impl Census {
             counts.alone_for_long += u64::from(is_alone_for_long);
             counts.only_voter += u64::from(is_only_voter && vote.counted);
             counts.newest_ms = counts.newest_ms.max(vote.observed_at_ms);
+            if is_trouble && object.is_alarm_by_votes() {
+                *self.in_alarms.entry(agent_id.to_owned()).or_default() += 1;
+            }
         }
     }
 

@@ -225,6 +225,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let opinion = report.opinion;
         let now_ms = update.now_ms;
         let freshness_ms = self.scenario.freshness_ms();
+        let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
+        let is_fresh = expires_at_ms > now_ms;
+        self.note_heard(opinion, is_fresh, now_ms, || {
+            object.renewal_ms(slot.position, opinion)
+        });
         object.apply(
             slot.position,
             opinion,
@@ -232,12 +237,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
             now_ms,
             report.record.value,
         );
-        let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
-        let is_fresh = expires_at_ms > now_ms;
         if object.grace.is_some() {
             object.note_awaited(opinion, "");
         }
-        self.note_heard(opinion, is_fresh, now_ms);
         let is_excluded = update.hold_if_muted(object, opinion.agent_id);
         if !is_fresh {
             self.count_late(update, opinion);
@@ -257,9 +259,21 @@ impl<S: Scenario> ScenarioProcessor<S> {
 
     /// Notes for the list of agents that this one has reported.
     #[inline(always)]
-    pub(super) fn note_heard(&self, opinion: &Opinion<'_, S::Vote>, is_fresh: bool, now_ms: i64) {
+    pub(super) fn note_heard(
+        &self,
+        opinion: &Opinion<'_, S::Vote>,
+        is_fresh: bool,
+        now_ms: i64,
+        renewal_ms: impl FnOnce() -> Option<i64>,
+    ) {
         if let Some(activity) = &self.activity {
-            activity.heard(opinion.agent_id, opinion.observed_at_ms, is_fresh, now_ms);
+            activity.heard(
+                opinion.agent_id,
+                opinion.observed_at_ms,
+                is_fresh,
+                now_ms,
+                renewal_ms,
+            );
         }
     }
 
@@ -301,7 +315,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         // After an outage of Kafka, very many reports are late. So note at most one in each ms.
         if self.late_added_ms.replace(now_ms) != now_ms {
             if let Some(activity) = &self.activity {
-                activity.lost(opinion.agent_id, why);
+                activity.lost(opinion.agent_id, why, now_ms);
             }
             self.late.add(LateReport {
                 agent_id: opinion.agent_id.to_owned(),

@@ -1,0 +1,316 @@
+//! Answers "can an alarm get through?". This code is pure, and times are in ms since 1970.
+//!
+//! Alarms are blocked if a partition is not processed, or if [fewer agents count](voters) than an alarm needs. Why an agent
+//! does not count is only for the text. All other problems, such as [lost reports](losses), block nothing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use common::http::alerting::{AlertingProblem, AlertingStatus, ProblemReason};
+use engine::runtime::task::fates::Fates;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    list::{Agent, Fault},
+    roster::{Roster, RosterEntry},
+};
+use crate::cluster::lag::MAX_LAG_MS;
+
+mod losses;
+mod voters;
+
+use losses::Loss;
+use voters::Voters;
+
+/// A disk is almost full if less than a tenth of it is free, and less than this many bytes.
+const ENOUGH_DISK: u64 = 5 << 30;
+/// Maximum number of problems with one reason.
+const MAX_PROBLEMS: usize = 10;
+
+/// What the instances have noticed.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct AlertingFacts {
+    /// Release 0.6 names an agent beside the problem.
+    problems: Vec<(Option<String>, AlertingProblem)>,
+    last_counted_ms: Option<i64>,
+    /// For each agent: when it was last heard, and its addresses.
+    heard: BTreeMap<String, (i64, BTreeSet<String>)>,
+    /// `None` from release 0.6.
+    roster: Option<Roster>,
+    /// The last loss of each agent.
+    #[serde(default)]
+    losses: BTreeMap<String, Loss>,
+    /// For each agent: the number of alarms that it votes for.
+    #[serde(default)]
+    votes_in_alarms: BTreeMap<String, u64>,
+}
+
+/// What is known about the whole application.
+#[derive(Clone)]
+pub(super) struct Application<'a> {
+    /// At least the agents that are expected or muted.
+    pub(super) agents: &'a [Agent],
+    pub(super) unknown_senders: &'a [Fault],
+    /// `None` unless all partitions are being processed.
+    pub(super) behind_ms: Option<i64>,
+    /// The time until now in which the service could have heard each report. It is empty if there is none.
+    pub(super) listening: Range<i64>,
+    /// The number of agents that an alarm needs; 0 if it is not known.
+    pub(super) agents_needed: usize,
+    pub(super) now_ms: i64,
+}
+
+impl Application<'_> {
+    fn agent(&self, agent_id: &str) -> Option<&Agent> {
+        self.agents.iter().find(|agent| agent.agent_id == agent_id)
+    }
+
+    /// A mute is how an operator gives up on an agent.
+    fn is_muted(&self, agent_id: &str) -> bool {
+        self.agent(agent_id).is_some_and(Agent::is_muted)
+    }
+}
+
+impl AlertingFacts {
+    /// Begins with what this instance remembers of its last answer.
+    pub(super) fn new(roster: Roster) -> Self {
+        Self {
+            roster: Some(roster),
+            ..Self::default()
+        }
+    }
+
+    /// Does the instance say when the reports of each agent have counted? Those of earlier releases do not.
+    pub(super) fn has_roster(&self) -> bool {
+        self.roster.is_some()
+    }
+
+    /// Takes why an instance that has partitions is not ready.
+    pub(super) fn add_not_ready(&mut self, instance: &str, why: &str) {
+        let detail = format!("instance {instance} is not ready: {why}");
+        self.add(AlertingProblem::new(
+            ProblemReason::PartitionStopped,
+            true,
+            detail,
+        ));
+    }
+
+    /// Takes the bytes that are free and used on the disk of an instance.
+    pub(super) fn add_disk(&mut self, instance: &str, free: u64, used: u64) {
+        if free < ENOUGH_DISK.min(used / 9) {
+            let detail = format!(
+                "the disk of instance {instance} has only {} MiB free",
+                free >> 20
+            );
+            self.add(AlertingProblem::new(
+                ProblemReason::LowDiskSpace,
+                false,
+                detail,
+            ));
+        }
+    }
+
+    /// Takes what has become of the records on a partition whose agent is not known.
+    pub(super) fn add_partition(&mut self, partition: u32, fates: &Fates, now_ms: i64) {
+        if let Some(loss) = Loss::of(fates).filter(|loss| loss.is_recent(now_ms)) {
+            self.add(loss.problem(&format!(
+                "reports on partition {partition} become dead letters"
+            )));
+        }
+    }
+
+    /// Takes what has become of an instance's writes to the reports topic.
+    pub(super) fn add_writes(&mut self, fates: &Fates, now_ms: i64) {
+        if let Some(loss) = Loss::of(fates).filter(|loss| loss.is_recent(now_ms)) {
+            self.add(loss.problem("Kafka has not accepted reports that came by HTTP"));
+        }
+    }
+
+    /// Takes what has become of an agent's requests.
+    pub(super) fn add_requests(&mut self, agent_id: &str, fates: &Fates) {
+        if let Some(loss) = Loss::of(fates) {
+            self.add_loss(agent_id.to_owned(), loss);
+        }
+    }
+
+    /// Takes what has become of an agent's reports, and its pace if it is regular.
+    pub(super) fn add_reports(
+        &mut self,
+        agent_id: &str,
+        fates: &Fates,
+        pace_ms: Option<i64>,
+        now_ms: i64,
+    ) {
+        self.add_requests(agent_id, fates);
+        let Some(counted_ms) = fates.counted_ms.filter(|ms| *ms <= now_ms + MAX_LAG_MS) else {
+            return;
+        };
+        self.last_counted_ms = self.last_counted_ms.max(Some(counted_ms));
+        let entry = RosterEntry {
+            counted_ms: Some(counted_ms),
+            pace_ms,
+            silent_at_ms: None,
+        };
+        self.roster.get_or_insert_default().add(agent_id, entry);
+    }
+
+    /// Takes the number of alarms that each agent votes for on some partitions.
+    pub(super) fn add_votes_in_alarms(&mut self, votes: &BTreeMap<String, u64>) {
+        for (agent_id, count) in votes {
+            *self.votes_in_alarms.entry(agent_id.clone()).or_default() += count;
+        }
+    }
+
+    pub(super) fn add_heard(&mut self, agent: &Agent) {
+        if let Some(at_ms) = agent.last_heard_ms {
+            self.heard
+                .insert(agent.agent_id.clone(), (at_ms, agent.addresses.clone()));
+        }
+    }
+
+    fn add(&mut self, problem: AlertingProblem) {
+        self.problems.push((None, problem));
+    }
+
+    fn add_loss(&mut self, agent_id: String, loss: Loss) {
+        if self
+            .losses
+            .get(&agent_id)
+            .is_none_or(|own| own.at_ms < loss.at_ms)
+        {
+            self.losses.insert(agent_id, loss);
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.problems.extend(other.problems);
+        self.last_counted_ms = self.last_counted_ms.max(other.last_counted_ms);
+        for (agent_id, (at_ms, addresses)) in other.heard {
+            let own = self.heard.entry(agent_id).or_default();
+            own.0 = own.0.max(at_ms);
+            own.1.extend(addresses);
+        }
+        if let Some(roster) = &other.roster {
+            self.roster.get_or_insert_default().merge(roster);
+        }
+        for (agent_id, loss) in other.losses {
+            self.add_loss(agent_id, loss);
+        }
+        self.add_votes_in_alarms(&other.votes_in_alarms);
+    }
+
+    /// Judges the facts of all instances. Also returns the roster, with which the next answer must begin.
+    pub(super) fn status(mut self, application: &Application<'_>) -> (AlertingStatus, Roster) {
+        let mut roster = self.roster.take().unwrap_or_default();
+        let mut voters = Voters::find(&mut roster, self.heard.keys(), application);
+        if !voters.block_alarms() {
+            voters.forget_old(&mut roster, application);
+        }
+
+        let mut problems = Vec::from_iter(lag(application.behind_ms));
+        problems.extend(
+            self.problems
+                .iter()
+                .map(|(_, problem)| without_outage_for_losses(problem)),
+        );
+        problems.extend(voters.too_few().filter(|_| application.behind_ms.is_some()));
+        problems.extend(self.of_silent_agents(&voters, &roster, application));
+        problems.extend(self.of_other_agents(&voters, application));
+        problems.extend(losses::refused_login(&self.heard, application));
+
+        let mut status = AlertingStatus::default();
+        status.problems = worst_first(problems);
+        status.last_counted_ms = self.last_counted_ms;
+        (status, roster)
+    }
+
+    fn of_silent_agents(
+        &self,
+        voters: &Voters,
+        roster: &Roster,
+        application: &Application<'_>,
+    ) -> Vec<AlertingProblem> {
+        let mut problems = Vec::new();
+        for agent_id in &voters.silent {
+            let entry = roster.get(agent_id).unwrap_or_default();
+            let loss = self.losses.get(agent_id);
+            let is_listed_as_silent = application
+                .agent(agent_id)
+                .is_some_and(|agent| agent.silent != Some(false));
+            if let Some(loss) = loss.filter(|loss| Some(loss.at_ms) > entry.counted_ms) {
+                problems.push(loss.of_silent_agent(agent_id));
+            } else if !is_listed_as_silent && !voters.block_alarms() {
+                problems.push(voters::silence(agent_id, entry));
+            }
+            if let Some(alarms) = self.votes_in_alarms.get(agent_id) {
+                problems.push(voters::stale_votes(agent_id, *alarms));
+            }
+        }
+        problems
+    }
+
+    /// The recent losses of agents that are neither silent nor muted.
+    fn of_other_agents(
+        &self,
+        voters: &Voters,
+        application: &Application<'_>,
+    ) -> Vec<AlertingProblem> {
+        let mut problems = Vec::new();
+        for (agent_id, loss) in &self.losses {
+            let is_covered = voters.silent.contains(agent_id) || application.is_muted(agent_id);
+            if loss.is_recent(application.now_ms) && !is_covered {
+                let mut problem =
+                    loss.problem(&format!("some reports of agent {agent_id} do not count"));
+                // Anybody can invent names, and each name would be a warning of its own.
+                problem.agent_id = voters.counting.get(agent_id).cloned();
+                problems.push(problem);
+            }
+        }
+        problems
+    }
+}
+
+/// An instance of release 0.6 says that repeated losses block alarms.
+fn without_outage_for_losses(problem: &AlertingProblem) -> AlertingProblem {
+    let mut problem = problem.clone();
+    problem.blocks_alarms &= problem.reason != ProblemReason::ReportsLost;
+    problem
+}
+
+/// Sorts the problems, and removes repeats and those beyond [`MAX_PROBLEMS`].
+fn worst_first(mut problems: Vec<AlertingProblem>) -> Vec<AlertingProblem> {
+    problems.sort_by_cached_key(|one| {
+        (
+            !one.blocks_alarms,
+            one.reason,
+            one.agent_id.is_none(),
+            one.detail.clone(),
+        )
+    });
+    problems.dedup_by(|one, other| one.detail == other.detail);
+    let reasons = problems.chunk_by(|one, other| one.reason == other.reason);
+    reasons
+        .flat_map(|all| all.iter().take(MAX_PROBLEMS).cloned())
+        .collect()
+}
+
+fn lag(behind_ms: Option<i64>) -> Option<AlertingProblem> {
+    let (reason, what) = match behind_ms {
+        Some(..=MAX_LAG_MS) => return None,
+        Some(ms) => (
+            ProblemReason::PartitionBehind,
+            format!("is {} s behind", ms / 1_000),
+        ),
+        None => (
+            ProblemReason::PartitionStopped,
+            "is not being processed".to_owned(),
+        ),
+    };
+    let detail = format!("a partition {what}; see /readyz of the state service's instances");
+    Some(AlertingProblem::new(reason, true, detail))
+}
+
+#[cfg(test)]
+mod tests;
