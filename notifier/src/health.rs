@@ -38,6 +38,8 @@ use crate::{
     },
 };
 
+mod channels;
+
 /// The active notifier counts as stuck if it has not been up to date with the states topic for this time.
 const MAX_READ_PAUSE: Duration = Duration::from_secs(5);
 
@@ -74,6 +76,8 @@ pub(crate) struct LeaderLoad {
     /// For each notification that is due and not delivered yet: the time of the change, in ms since 1970.
     pub waiting: Vec<i64>,
     pub unrouted: Option<UnroutedAlarms>,
+    /// The ids of the open alarms that no recipient has accepted.
+    pub undelivered: Vec<String>,
 }
 
 /// The present alarms that no route reports to any recipient.
@@ -125,6 +129,10 @@ pub(crate) struct Health {
     parts: Arc<Mutex<BTreeMap<Component, (String, Instant)>>>,
     /// The same for each webhook and Alertmanager that has not accepted its last message.
     webhooks: Arc<Mutex<BTreeMap<Address, (String, Instant)>>>,
+    /// The same for each recipient that has refused its last message for good, with the time in ms since 1970.
+    refusals: Arc<Mutex<BTreeMap<Address, (String, i64)>>>,
+    /// See [`LeaderLoad::undelivered`].
+    undelivered: Arc<Mutex<Vec<String>>>,
     /// Have Kafka and the mail server both worked at some time since the start?
     was_ready: Arc<AtomicBool>,
     /// Has the group chosen this notifier? It may not have opened the journal yet.
@@ -181,6 +189,9 @@ impl Health {
         self.webhooks.lock().retain(|to, (_, at)| {
             is_active && at.elapsed() <= pause && routes.contact(to).is_some()
         });
+        self.refusals
+            .lock()
+            .retain(|to, _| routes.contact(to).is_some());
     }
 
     /// Records that `part` does not work. `/readyz` then shows `why`.
@@ -214,6 +225,7 @@ impl Health {
         let load = load.unwrap_or_default();
         (notices.is_active, notices.waiting) = (is_active, load.waiting.len());
         notices.unrouted = load.unrouted;
+        *self.undelivered.lock() = load.undelivered;
         notices.is_retrying &= notices.waiting > 0;
         notices.waiting_since_ms = load.waiting.into_iter().min();
         let age_ms = (notices.waiting_since_ms).map_or(0, |at| (now_ms() - at).max(0));
@@ -227,6 +239,11 @@ impl Health {
     /// Records that the leader loop has processed all states.
     pub(crate) fn set_up_to_date(&self, now: Instant) {
         *self.up_to_date.lock() = Some(now);
+    }
+
+    /// Has this notifier opened the journal?
+    pub(crate) fn is_active(&self) -> bool {
+        self.notices.lock().is_active
     }
 
     /// Is this notifier a member of the group, but not the active one?
@@ -257,13 +274,6 @@ impl Health {
         problem(Component::KAFKA)
             .or(stuck)
             .or(problem(Component::STATES))
-    }
-
-    /// Do the mail server and the webhooks accept messages, as far as known?
-    pub(crate) fn can_deliver(&self) -> bool {
-        self.is_working(Component::SMTP)
-            && self.webhooks.lock().is_empty()
-            && !self.notices.lock().is_retrying
     }
 
     /// Counts an attempt after which a notice is sent again.

@@ -19,7 +19,7 @@
 //! | `config` | The flags. |
 //! | `delivery` | Turns a notice into a mail or an HTTP request, sends it, and classifies the reply. |
 //! | `leader` | Leader election, the loop of the active notifier, and its journal. |
-//! | `watchdog` | Reports outages of Kafka and the state services, and calls the heartbeat URL. |
+//! | `watchdog` | Reports outages and warnings, and calls the heartbeat URL. |
 //! | `application` | Starts and stops the loops, the HTTP server, and the reloading of the routes. |
 
 use std::process::ExitCode;

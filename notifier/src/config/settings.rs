@@ -39,8 +39,8 @@ pub(crate) struct NotifierSettings {
         help_heading = "Several applications"
     )]
     pub applications: Vec<ApplicationAddress>,
-    /// Send a message when Kafka or a state service is unavailable, or a partition is stuck, for this time; 0s for
-    /// no such messages
+    /// Send a message when alarms cannot get through for this time; 0s for no messages about outages, and no
+    /// warnings about lost reports
     #[arg(long, env = "NOTIFIER_OUTAGE_AFTER", value_name = "DURATION", default_value = "1m", value_parser = parse_duration, help_heading = "Watchdog")]
     pub outage_after: Duration,
     /// URL that gets a GET request while alarms can be detected and delivered, for a dead man's switch

@@ -48,8 +48,8 @@ pub(super) fn encode(config: &Config, to: &HttpEndpoint, notice: &Notice) -> Val
     let is_firing = notice.others_open > 0 || notice.covers.iter().any(|cover| cover.is_open);
     if is_hook {
         let name = notice.items.first().map(|item| &item.state.scenario);
-        // Outages are a group of their own, so that their end does not resolve the group of the incidents.
-        let (group_key, group_labels) = if notice.is_about_outages() {
+        // The watchdog's alerts are a group of their own, so that their end does not resolve the group of the incidents.
+        let (group_key, group_labels) = if notice.is_of_watchdog() {
             (
                 format!("{{}}:{{watchdog={id:?}}}"),
                 json!({"alertname": name}),
@@ -132,6 +132,19 @@ fn describe(
                     _ => format!("alerting is interrupted: {object_id}"),
                 }),
             ),
+            ("description", Some(about.join(" "))),
+            ("agents", None),
+        ]);
+    }
+    if let Some(warning) = item.subject.warning() {
+        labels.insert(
+            "application".to_owned(),
+            warning.cause.application_id.clone(),
+        );
+        labels.insert("warning".to_owned(), warning.id());
+        let about = sentences(item, &ZonedClock(config.zone(None)));
+        annotations.extend([
+            ("summary", about.first().cloned()),
             ("description", Some(about.join(" "))),
             ("agents", None),
         ]);

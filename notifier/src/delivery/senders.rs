@@ -164,6 +164,7 @@ impl SendContext {
                 }
                 histogram!(metrics::MAIL_SECONDS, self.health.labels()).record(duration);
                 counter!(metrics::MAILS_SENT, self.health.labels()).increment(1);
+                self.health.set_refusal(to, None);
             }
             Delivery::Refused => return self.give_up(to, attempt).await,
             Delivery::Rejected if notice.needs_dead_letter => {
@@ -191,6 +192,7 @@ impl SendContext {
         };
         tracing::error!(recipient = %to, title, "{what}, writing it to the dead letters: {answer}");
         self.health.refused();
+        self.health.set_refusal(to, Some(&answer.detail));
         let letters = &self.dead_letters;
         let detail = format!("{to}: {answer}: {title}");
         let writing = letters.write_message(&to.address, &attempt.message, &detail, self.timeouts);

@@ -19,11 +19,14 @@ use crate::{
 };
 
 mod outage;
+mod warning;
 
 /// Maximum number of characters of a text from outside.
 const MAX_TEXT_CHARS: usize = 200;
 /// Like [`MAX_TEXT_CHARS`], for the reason of a verdict. It can also name events and muted agents.
 const MAX_WHY_CHARS: usize = 1_000;
+/// Like [`MAX_TEXT_CHARS`], for the error of an outage or a warning.
+const MAX_DETAIL_CHARS: usize = 400;
 /// Evidence that was published longer ago than this, in ms, is shown with the time of its state. The attack can have grown
 /// since then, because higher rates alone are not published.
 const FRESH_MS: i64 = 60_000;
@@ -79,7 +82,7 @@ struct Group {
     /// Does the recipient know these incidents? Always `false` in a reminder, where it is true for all groups.
     is_known: bool,
     colour: &'static str,
-    /// What the group counts: `object`, `agent` for expected agents, or `component` for outages.
+    /// What the group counts: `object`, `agent` for expected agents, `component` for outages, or `warning`.
     noun: &'static str,
     count: usize,
     /// The sum of the rates, the kinds, the beginning, and who took the incidents. Empty for a single object.
@@ -138,7 +141,7 @@ struct ObjectData {
     reason: String,
     /// The part of `reason` that the scenario has given, such as the number of votes and the attackers.
     why: Option<String>,
-    /// Only for an expected agent or an outage: sentences about it. The first says what is wrong, or why that has ended.
+    /// Only for an expected agent, an outage or a warning: sentences about it. The first says what is wrong, or why that has ended.
     about_agent: Vec<String>,
     #[serde(rename = "override")]
     override_: Option<OperatorAction>,
@@ -236,6 +239,7 @@ fn groups(
                     RouteTarget::Object(_) => "object",
                     RouteTarget::Agent(_) => "agent",
                     RouteTarget::Outage(_) => "component",
+                    RouteTarget::Warning(_) => "warning",
                 },
                 colour: colour(
                     &cover.verdict,
@@ -435,9 +439,11 @@ impl ObjectData {
 /// The page about `item`; `None` without `--api-url`.
 pub(super) fn link(config: &Config, item: &NoticeItem) -> Option<String> {
     let base = config.api_url.as_ref()?;
-    Some(match item.subject {
-        Subject::Outage(_) => base.clone(),
-        Subject::Agent(_) => format!("{}/#/agents", base.trim_end_matches('/')),
+    let agents = format!("{}/#/agents", base.trim_end_matches('/'));
+    Some(match &item.subject {
+        Subject::Warning(warning) if warning.cause.kind.is_about_agent() => agents,
+        Subject::Agent(_) => agents,
+        Subject::Outage(_) | Subject::Warning(_) => base.clone(),
         Subject::Object => page_of(base, &item.state.object_id),
     })
 }
@@ -452,6 +458,9 @@ fn key(config: &Config, item: &NoticeItem) -> String {
     }
     if item.subject.outage().is_some() {
         key = Uuid::new_v5(&key, b"outage");
+    }
+    if let Some(warning) = item.subject.warning() {
+        key = Uuid::new_v5(&key, warning.id().as_bytes());
     }
     key.to_string()
 }
@@ -494,11 +503,12 @@ fn reason(item: &NoticeItem) -> &'static str {
     }
 }
 
-/// Sentences about the expected agent or the outage that `item` stands for; none for an object.
+/// Sentences about the expected agent, the outage or the warning that `item` stands for; none for an object.
 pub(super) fn sentences(item: &NoticeItem, clock: &ZonedClock) -> Vec<String> {
     let agent = match &item.subject {
         Subject::Object => return Vec::new(),
         Subject::Outage(outage) => return outage::sentences(outage, clock),
+        Subject::Warning(warning) => return warning::sentences(warning, clock),
         Subject::Agent(agent) => &**agent,
     };
     let AgentStatus { alone, mute, .. } = agent;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::routing::routes::tests::contact;
+use crate::routing::routes::tests::{contact, parse};
 
 fn only(health: &Health) -> State<Vec<(String, Health)>> {
     State(vec![("a".to_owned(), health.clone())])
@@ -130,16 +130,37 @@ fn an_active_notifier_that_stops_reading_has_a_problem() {
 }
 
 #[test]
-fn delivery_fails_from_a_retry_until_nothing_waits() {
-    let health = Health::default();
-    health.retried("retry");
-    for (waiting, can_deliver) in [(vec![1], false), (vec![], true), (vec![1], true)] {
-        health.set_load(Some(LeaderLoad {
-            waiting,
-            ..LeaderLoad::default()
-        }));
-        assert_eq!(health.can_deliver(), can_deliver);
+fn a_dead_channel_blocks_alarms_only_if_it_is_the_last_one() {
+    let mail = "[[routes]]\nname = 'mail'\nrecipients = ['ops@example.com']\n";
+    let chat = "[[routes]]\nname = 'chat'\nrecipients = ['webhook+http://chat']\n";
+    for (routes, is_blocked) in [
+        (mail.to_owned(), true),
+        (format!("{mail}{chat}"), false),
+        (format!("{mail}{chat}objects = []\noutages = true"), true),
+    ] {
+        let routes = || Routes::new(parse(&routes).unwrap());
+        let health = Health::default();
+        health.set_failed(Component::SMTP, &"535 expired");
+        assert_eq!(health.delivery_problem(routes), None, "a standby");
+        health.set_load(Some(LeaderLoad::default()));
+        let expected =
+            is_blocked.then_some("no recipient of alarms can be reached; smtp: 535 expired");
+        assert_eq!(health.delivery_problem(routes).as_deref(), expected);
+        assert_eq!(health.failing_channels().len(), 1);
     }
-    health.set_failed(Component::SMTP, &"connection refused");
-    assert!(!health.can_deliver());
+}
+
+#[test]
+fn an_undelivered_alarm_is_named_with_the_refusal() {
+    let health = Health::default();
+    health.set_refusal(&contact("ops@example.com", ""), Some("550 no such user"));
+    assert_eq!(health.delivery_problem(Routes::default), None);
+    health.set_load(Some(LeaderLoad {
+        undelivered: vec!["shop".to_owned()],
+        ..LeaderLoad::default()
+    }));
+    assert_eq!(
+        health.delivery_problem(Routes::default).unwrap(),
+        "no recipient has accepted the alarm of shop; ops@example.com has refused a message: 550 no such user"
+    );
 }

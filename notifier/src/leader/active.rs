@@ -27,7 +27,12 @@ use super::{
 use crate::{
     delivery::senders::Senders,
     health::{Component, LeaderLoad, UnroutedAlarms},
-    policy::{JournalRow, NotificationPolicy, agents::AgentList, notice::Notice},
+    policy::{
+        JournalRow, NotificationPolicy,
+        agents::AgentList,
+        notice::Notice,
+        warning::{Warning, WarningKind},
+    },
     routing::{contact::ContactPoint, routes::RoutesWatch},
 };
 
@@ -95,6 +100,9 @@ impl<'a> ActiveNotifier<'a> {
         let policy = restore_policy(parts, &mut routes, takeover.stored.rows, senders);
         let partitions = feed.states.partitions().len();
         report_takeover(parts, &policy, partitions);
+        if has_stood_by(&takeover.journal, memory) {
+            warn_of_missing_recipients(parts, policy.missing_recipients());
+        }
         Ok(Self {
             parts,
             election,
@@ -155,12 +163,6 @@ impl<'a> ActiveNotifier<'a> {
                 self.parts.shared.health.set_up_to_date(Instant::now());
             }
             self.comparison.advance(&mut self.policy);
-        }
-        if let Some(since_ms) = self.policy.take_regression() {
-            let why = "the state service has gone back to an earlier state";
-            self.parts.report_loss(since_ms, why);
-        }
-        if is_up_to_date {
             self.read_agents();
         }
         self.read_outcomes();
@@ -332,11 +334,36 @@ fn report_takeover(parts: &LeaderContext, policy: &NotificationPolicy, partition
     parts.shared.health.set_ok(Component::KAFKA);
 }
 
+/// Did this process run beside the journal's last writer? Its routes may then be older. After a restart, they are the newer ones.
+fn has_stood_by(journal: &Journal, memory: &LeaderMemory) -> bool {
+    let is_other_writer = journal
+        .writer()
+        .is_some_and(|writer| writer.started_ms != memory.started_ms);
+    is_other_writer
+        && journal
+            .last_read
+            .is_some_and(|(_, written_ms)| memory.started_ms < written_ms)
+}
+
+fn warn_of_missing_recipients(parts: &LeaderContext, names: &[String]) {
+    if !names.is_empty() {
+        let application_id = &parts.config.application_id;
+        let kind = WarningKind::RecipientsMissing;
+        parts.checkpoints.warn(Warning::of_event(
+            application_id,
+            kind,
+            names.join(", "),
+            now_ms(),
+        ));
+    }
+}
+
 fn report_load(parts: &LeaderContext, policy: &NotificationPolicy, partitions: usize) {
     parts.shared.health.set_load(Some(LeaderLoad {
         partitions,
         incidents: policy.objects(),
         waiting: policy.backlog(now_ms()).collect(),
         unrouted: UnroutedAlarms::of(policy.unrouted()),
+        undelivered: policy.undelivered(now_ms()).cloned().collect(),
     }));
 }

@@ -1,10 +1,14 @@
-//! Passes checkpoints between the watchdog and the leader loops, which read and write the journals.
+//! Passes checkpoints between the watchdog and the leader loops, which read and write the journals. The loops also report
+//! here what they find when they open a journal.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-use crate::policy::outage::checkpoint::OutageCheckpoint;
+use crate::policy::{
+    outage::{checkpoint::OutageCheckpoint, gap::Gap},
+    warning::Warning,
+};
 
 /// Clones share their state.
 #[derive(Clone, Default)]
@@ -15,24 +19,30 @@ struct Checkpoints {
     /// By application: what was read from its journal, until the watchdog has restored it.
     loaded: BTreeMap<String, OutageCheckpoint>,
     latest: Option<OutageCheckpoint>,
-    /// By application: since when Kafka may have lost records, until the watchdog has taken note.
-    losses: BTreeMap<String, i64>,
+    /// By application, until the watchdog has taken note.
+    gaps: BTreeMap<String, Gap>,
+    warnings: Vec<Warning>,
 }
 
 impl SharedCheckpoints {
-    /// Lets the watchdog tell the operators that records from about `since_ms` on may be lost.
-    pub(crate) fn report_loss(&self, application_id: &str, since_ms: i64, why: &str) {
-        tracing::warn!(why, "Kafka may have lost records");
+    /// Lets the watchdog tell the operators of a gap.
+    pub(crate) fn report_gap(&self, application_id: &str, gap: Gap) {
         let mut shared = self.0.lock();
-        let known_ms = shared
-            .losses
-            .entry(application_id.to_owned())
-            .or_insert(since_ms);
-        *known_ms = since_ms.min(*known_ms);
+        let known = shared.gaps.entry(application_id.to_owned()).or_insert(gap);
+        *known = known.merge(gap);
     }
 
-    pub(crate) fn take_losses(&self) -> BTreeMap<String, i64> {
-        std::mem::take(&mut self.0.lock().losses)
+    pub(crate) fn take_gaps(&self) -> BTreeMap<String, Gap> {
+        std::mem::take(&mut self.0.lock().gaps)
+    }
+
+    /// Lets the watchdog send a warning.
+    pub(crate) fn warn(&self, warning: Warning) {
+        self.0.lock().warnings.push(warning);
+    }
+
+    pub(crate) fn take_warnings(&self) -> Vec<Warning> {
+        std::mem::take(&mut self.0.lock().warnings)
     }
 
     /// Takes the checkpoint of a journal that was just opened.

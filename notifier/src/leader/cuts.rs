@@ -17,7 +17,7 @@ use super::{
     election::LeaderElection,
     journal::{Journal, JournalContent, JournalWriter},
 };
-use crate::config::Config;
+use crate::{config::Config, policy::outage::gap::Gap};
 
 /// How long a committed record may take to become readable.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -112,8 +112,8 @@ impl JournalIntegrity {
     }
 }
 
-/// For a journal that is [in doubt](JournalIntegrity::InDoubt): reports a loss if its broker has restarted since the last
-/// writer crashed. Call this after the first own write. It works on a thread, so that no notice waits.
+/// For a journal that is [in doubt](JournalIntegrity::InDoubt): reports a gap if its broker has restarted since the last
+/// writer's last transaction. A planned reboot looks the same as a power cut, so this is no loss. Call this after the first own write. It works on a thread, so that no notice waits.
 pub(super) fn check_broker(parts: &LeaderContext, journal: &Journal, started_ms: i64) {
     let Some((offset, written_ms)) = journal.last_read else {
         return;
@@ -134,7 +134,8 @@ pub(super) fn check_broker(parts: &LeaderContext, journal: &Journal, started_ms:
             }
             Err(error) => format!("the journal cannot be checked after a crash: {error:#}"),
         };
-        checkpoints.report_loss(&config.application_id, written_ms, &why);
+        tracing::info!(why, "reporting a gap");
+        checkpoints.report_gap(&config.application_id, Gap::unclean(written_ms));
     });
 }
 

@@ -44,6 +44,7 @@ use crate::{
     config::Config,
     delivery::senders::{SendContext, Senders},
     health::{Component, Health},
+    policy::outage::gap::Gap,
     routing::routes::RoutesWatch,
 };
 
@@ -72,9 +73,11 @@ impl LeaderContext {
         LeaderElection::join(&self.config, &self.topic, &self.shared.health)
     }
 
+    /// Call this only for a loss that was found: records from about `since_ms` on are gone.
     fn report_loss(&self, since_ms: i64, why: &str) {
+        tracing::warn!(why, "Kafka has lost records");
         self.checkpoints
-            .report_loss(&self.config.application_id, since_ms, why);
+            .report_gap(&self.config.application_id, Gap::lost_records(since_ms));
     }
 }
 

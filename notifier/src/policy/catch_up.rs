@@ -3,10 +3,16 @@
 //! The service then publishes past states, and each may be outdated by the next one a moment later. So an object with a
 //! late state is on hold: its states are tracked as usual, but no recipient is notified. When the catch-up ends, all
 //! objects are released together, which makes one notice.
+//!
+//! If the reports topic has the timestamps of its producers, or if reports are forwarded, the service dates each state by
+//! its replay instead. Only the times in the votes then show that an alarm has lasted longer than a moment.
 
+use std::ops::Range;
+
+use common::schema::{Cause, State};
 use serde::{Deserialize, Serialize};
 
-use super::NotificationPolicy;
+use super::{NotificationPolicy, Timing, TrackedObject, incident::TrackedIncident};
 use crate::routing::Level;
 
 /// A state is late, and the service is behind, from this lag on. A takeover is shorter.
@@ -41,6 +47,58 @@ impl CatchUpHold {
     fn is_expired(self, has_ended: bool, now_ms: i64) -> bool {
         let held_ms = now_ms.saturating_sub(self.since_ms);
         held_ms >= MAX_HOLD_MS || !has_ended && held_ms >= self.lag_ms
+    }
+}
+
+/// When the report was made that has caused `state`, by its agent's clock.
+fn reported_ms(state: &State) -> Option<i64> {
+    let newest_ms = state.votes.iter().map(|vote| vote.observed_at_ms).max()?;
+    (state.cause == Cause::Vote).then_some(newest_ms.min(state.since_ms))
+}
+
+impl TrackedObject {
+    /// Call this before the next `state` is taken. If it ends an alarm that was too short for a notice only because it was
+    /// replayed, the notice is owed. Returns the real period of such an alarm.
+    pub(super) fn find_fast_replay(
+        &mut self,
+        state: &State,
+        timing: &Timing,
+        now_ms: i64,
+    ) -> Option<Range<i64>> {
+        let tracked = &self.tracked;
+        if Level::of(state) == Level::Alarm {
+            return None;
+        }
+        let began_ms = reported_ms(&tracked.state)?;
+        let ended_ms = reported_ms(state).unwrap_or(state.since_ms);
+        if tracked.level() != Level::Alarm {
+            // The agents were tied between the alarm and its end.
+            let is_fast_replay = tracked.is_replayed
+                && tracked.lost_alarm().is_some()
+                && state.since_ms - ended_ms >= MIN_LAG_MS;
+            return is_fast_replay.then_some(tracked.started_ms..ended_ms);
+        }
+        // A clock that is behind shifts both times alike, and so makes no difference.
+        let hidden_ms = (ended_ms - began_ms) - (state.since_ms - tracked.state.since_ms);
+        if hidden_ms < MIN_LAG_MS {
+            return None;
+        }
+        let started_ms = began_ms.min(tracked.started_ms);
+        // An escalation is not owed, because nobody has had the time to acknowledge the alarm.
+        let is_owed =
+            self.owe_what_is_due(state.since_ms.min(now_ms) + hidden_ms.min(timing.group_wait_ms));
+        is_owed.then_some(started_ms..ended_ms)
+    }
+}
+
+impl TrackedIncident {
+    /// Dates the incident by the `period` of [`TrackedObject::find_fast_replay`].
+    pub(super) fn take_real_times(&mut self, period: Option<Range<i64>>) {
+        if let Some(period) = period {
+            self.is_replayed = true;
+            self.started_ms = period.start;
+            self.changed_ms = period.end.max(period.start);
+        }
     }
 }
 

@@ -7,14 +7,16 @@
 //! | [`agents`] | Which expected agent is silent or disagrees? |
 //! | [`catch_up`] | Which objects are on hold, because the state service replays a backlog? |
 //! | [`reconcile`] | Where does the journal differ from the present alarms, and which state is right? |
-//! | [`subject`] | Is an incident about an object, an agent or an outage? |
+//! | [`subject`] | Is an incident about an object, an agent, an outage or a warning? |
 //! | [`incident`] | What is the latest state of an object, and its incident? |
 //! | [`pending`] | What was a recipient last sent about the object, and which update does it still need? |
 //! | [`pager`] | Which event does a pager need about the object? |
 //! | [`recipient`] | When does the recipient get its next notice? |
 //! | [`notice`] | What does the notice say? |
 //! | [`related`] | Which incidents of other applications does it name? |
+//! | [`reach`] | Which alarm has reached no recipient? |
 //! | [`outage`] | When can alarms not get through, and who is told so? |
+//! | [`warning`] | When may something have been lost, although alarms get through? |
 //!
 //! The journal stores the incidents and, like Alertmanager's notification log, what each recipient was last sent. The
 //! pending updates are not stored, but computed from these two.
@@ -35,10 +37,12 @@ pub(crate) mod notice;
 pub(crate) mod outage;
 mod pager;
 pub(crate) mod pending;
+mod reach;
 pub(crate) mod recipient;
 pub(crate) mod reconcile;
 pub(crate) mod related;
 pub(crate) mod subject;
+pub(crate) mod warning;
 
 use incident::{TrackedIncident, normal_state, worst};
 use notice::{AlertIdentity, MAX_REJECTIONS, Notice};
@@ -109,13 +113,11 @@ impl TrackedObject {
     fn update(&mut self, state: State, routes: &Routes, timing: &Timing, now_ms: i64) {
         // If a notice was due before this state, it must still be sent, even if this state ends the alarm. Compare with
         // the state's time and not with the clock, because after an outage of the notifier many states arrive at once.
-        for (_, known) in &mut self.told {
-            known.is_owed |= known
-                .pending
-                .is_some_and(|m| m.is_transition() && m.is_due(state.since_ms.min(now_ms)));
-        }
+        self.owe_what_is_due(state.since_ms.min(now_ms));
         if !self.tracked.is_replaced_by(&state, timing, now_ms) {
-            return self.tracked.update(state, timing, now_ms);
+            let replay = self.find_fast_replay(&state, timing, now_ms);
+            self.tracked.update(state, timing, now_ms);
+            return self.tracked.take_real_times(replay);
         }
         // A new incident begins. Keep only the recipients that still need the resolution of the old one, and remember
         // that incident for their next notice.
@@ -142,6 +144,21 @@ impl TrackedObject {
                 evidence: worst(earlier.and_then(|e| e.evidence), old.evidence.as_ref()),
             });
         }
+    }
+
+    /// Marks the changes that are due at `at_ms` as owed. Returns `true` if that is new for some recipient.
+    fn owe_what_is_due(&mut self, at_ms: i64) -> bool {
+        let mut has_new_debt = false;
+        for (_, known) in &mut self.told {
+            if known
+                .pending
+                .is_some_and(|m| m.is_transition() && m.is_due(at_ms))
+            {
+                has_new_debt |= !known.awaits_resolution();
+                known.is_owed = true;
+            }
+        }
+        has_new_debt
     }
 
     /// Computes the pending update of each recipient. Must follow each change of the object or of the routes.
@@ -171,6 +188,13 @@ impl TrackedObject {
                 !known.is_open && (is_acknowledged || tracked.state.silence.is_some());
             let is_told = known.is_open && known.verdict.as_ref() == Some(&tracked.state.verdict);
             known.is_owed &= !is_prevented && !is_told;
+            // People are not told that a warning has ended.
+            if tracked.subject.warning().is_some()
+                && tracked.level() == Level::Normal
+                && kind.is_for_people()
+            {
+                known = NotificationLogEntry::default();
+            }
             if tracked.level() == Level::Alarm && !known.is_open {
                 known.verdict = None;
                 known.end_sent_ms = None;
@@ -252,6 +276,7 @@ pub(crate) struct NotificationPolicy {
     /// Has the state service ever said how far it is behind?
     service_reports_lag: bool,
     reconciliation: Reconciliation,
+    missing_recipients: Vec<String>,
 }
 
 impl NotificationPolicy {
@@ -277,18 +302,19 @@ impl NotificationPolicy {
                 }
             }
         }
-        all.set_routes(routes);
+        all.missing_recipients = all.set_routes(routes);
         all
     }
 
     /// Takes new routes. New recipients are told of the open incidents, and removed ones get no more notices.
-    pub(crate) fn set_routes(&mut self, routes: Routes) {
+    /// Returns the names of the removed ones.
+    pub(crate) fn set_routes(&mut self, routes: Routes) -> Vec<String> {
         for to in routes.contacts() {
             self.recipients.entry(to.address.clone()).or_default().kind = to.kind;
         }
         for (to, recipient) in &mut self.recipients {
             if routes.contact(to).is_none() && recipient.sending.is_some() {
-                *recipient = Recipient::default();
+                recipient.reset();
                 self.changed_recipients.insert(to.clone());
             }
         }
@@ -297,6 +323,7 @@ impl NotificationPolicy {
             self.changed_objects.insert(object_id.clone());
         }
         self.routes = routes;
+        self.note_recipients()
     }
 
     /// Takes the next state of an object.
@@ -499,6 +526,7 @@ impl NotificationPolicy {
             known.retry_ms = 0;
             let is_tried_again = cover.is_open || is_pager || rejections + 1 < MAX_REJECTIONS;
             let is_certain = delivery != Delivery::Unknown;
+            let has_alarm = known.is_open && known.verdict.is_some() && !known.is_refused;
             match notice.items.get(at) {
                 _ if delivery == Delivery::Rejected && is_tried_again => {
                     let pause_ms = self.timing.backoff_ms(rejections);
@@ -511,6 +539,7 @@ impl NotificationPolicy {
                 }
                 item => known.learn((cover, item), notice.at_ms, is_past, is_certain),
             }
+            known.is_refused = delivery == Delivery::Refused && known.is_open && !has_alarm;
             object.compare(&self.routes, self.timing);
             self.changed_objects.insert(cover.object_id.clone());
         }
@@ -612,16 +641,6 @@ impl NotificationPolicy {
         let all = self.objects.iter();
         all.filter(|(_, object)| object.tracked.subject.is_object() && object.is_unrouted())
             .map(|(id, _)| id)
-    }
-
-    /// Does a change wait for a retry?
-    pub(crate) fn is_retrying(&self) -> bool {
-        let mut told = self.objects.values().flat_map(|object| &object.told);
-        told.any(|(to, known)| {
-            known.pending.is_some_and(|m| {
-                m.is_change() && (m.was_rejected || self.recipients[to].has_failed())
-            })
-        })
     }
 
     /// For each recipient and change that it should know at `now_ms`, the time of the change in ms since 1970.

@@ -248,8 +248,10 @@ impl RecipientCase<'_> {
             started_ms: Some(tracked.started_ms),
             story: incident.map(|incident| incident.id).zip(words),
         };
-        if let Subject::Outage(outage) = &tracked.subject {
-            outage.describe(&mut item, self.kind);
+        match &tracked.subject {
+            Subject::Outage(outage) => outage.describe(&mut item, self.kind),
+            Subject::Warning(warning) => warning.describe(&mut item),
+            Subject::Object | Subject::Agent(_) => {}
         }
         (cover, item)
     }
@@ -275,7 +277,7 @@ impl RecipientCase<'_> {
         };
         match self.known.alert.clone() {
             // This alert has no time in its identity, so that all notifiers trigger and resolve the same one.
-            _ if self.tracked.subject.outage().is_some() => (new, None),
+            _ if self.tracked.subject.is_of_watchdog() => (new, None),
             _ if self.kind == RecipientKind::Pager => (self.pager_alert(reason, new), None),
             Some(old) if old.is_milder_than(&new) => (new, Some(old)),
             old => (old.unwrap_or(new), None),
@@ -308,16 +310,18 @@ impl Notice {
             let is_wanted = reason.is_some() || known.is_open && gets_all && !is_silenced;
             if is_wanted && tracked.hold.is_none() && !tracked.is_unconfirmed {
                 let rate = tracked.evidence.as_ref().and_then(|e| e.peak_rate);
-                // Open incidents of objects come before warnings about agents.
-                let is_urgent =
-                    tracked.subject.agent().is_none() && tracked.level() != Level::Normal;
+                // Open incidents of objects come before warnings.
+                let is_urgent = !tracked.subject.is_warning() && tracked.level() != Level::Normal;
                 let order = (
                     reason.is_none(),
                     (kind == RecipientKind::Pager).then_some((reason, known.rejections)),
                     Reverse((is_urgent, tracked.level(), rate, tracked.changed_ms)),
                 );
                 chosen.push(((order, &tracked.state.object_id), tracked, known, reason));
-            } else if known.is_open && !(is_silenced && tracked.level() == Level::Normal) {
+            } else if known.is_open
+                && !(is_silenced && tracked.level() == Level::Normal)
+                && tracked.subject.warning().is_none()
+            {
                 notice.others_open += 1;
             }
         }
@@ -377,11 +381,11 @@ impl Notice {
         }
     }
 
-    /// A notice has either outages or other subjects.
-    pub(crate) fn is_about_outages(&self) -> bool {
+    /// A notice has either outages and warnings of the watchdog, or other subjects.
+    pub(crate) fn is_of_watchdog(&self) -> bool {
         self.items
             .first()
-            .is_some_and(|item| item.subject.outage().is_some())
+            .is_some_and(|item| item.subject.is_of_watchdog())
     }
 
     /// Adds the fields that are not stored.

@@ -30,6 +30,9 @@ pub(crate) struct NotificationLogEntry {
     pub verdict: Option<String>,
     /// Was the recipient notified of the incident, or possibly so, and not yet of its resolution?
     pub is_open: bool,
+    /// Has the recipient refused each notice about the open incident for good?
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_refused: bool,
     /// Has a notice become due without being delivered? It must then be sent even if the alarm ends first.
     pub is_owed: bool,
     /// When the first notice was written. Later mails are replies to that one.
@@ -354,8 +357,8 @@ impl<'a> RecipientCase<'a> {
         let is_wanted = known.verdict.as_ref() == Some(&tracked.state.verdict)
             || self.routes.iter().any(|route| self.follows(route));
         let since_ms = known.sent_ms.max(tracked.unattended_ms);
-        // A warning about an agent cannot be acknowledged, so its reminders could not be stopped.
-        let needs_operator = !tracked.is_attended() && tracked.subject.agent().is_none();
+        // A warning cannot be acknowledged, so its reminders could not be stopped.
+        let needs_operator = !tracked.is_attended() && !tracked.subject.is_warning();
         (known.is_open && is_wanted && repeat_ms > 0 && needs_operator).then_some((
             NotifyReason::Reminder,
             Ok(since_ms.saturating_add(repeat_ms)),

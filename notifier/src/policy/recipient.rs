@@ -65,6 +65,9 @@ pub(crate) struct Recipient {
     last_bad: usize,
     /// The notice that is being sent.
     pub sending: Option<Notice>,
+    /// Its name in logs, while the routes have the recipient. The next notifier sees by this if its own routes lack one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// From the routes.
     #[serde(skip)]
     pub kind: RecipientKind,
@@ -97,6 +100,14 @@ impl Recipient {
         self.attempts = Attempts::default();
         self.attempts.unknown = u32::from(self.sending.is_some());
         self
+    }
+
+    /// Forgets all notices, also the one that is being sent.
+    pub(super) fn reset(&mut self) {
+        *self = Self {
+            name: self.name.take(),
+            ..Self::default()
+        };
     }
 
     /// The times for which notices wait.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use common::schema::State;
+use common::schema::{Basis, State};
 
 use super::{
     NotificationPolicy,
@@ -75,8 +75,6 @@ pub(super) struct Reconciliation {
     end_deadline_ms: Option<i64>,
     /// What replaces `end_deadline_ms` if no comparison is possible.
     blind_deadline_ms: i64,
-    /// The time of the earliest state that the service has lost.
-    regression_ms: Option<i64>,
 }
 
 impl Reconciliation {
@@ -90,6 +88,12 @@ impl Reconciliation {
 /// deletion or a loss, and clocks are set back.
 fn is_before(state: &State, (version, since_ms): (i64, i64)) -> bool {
     state.version < version && state.since_ms < since_ms
+}
+
+/// Does an import take back the override in `known`? It publishes the `earlier` state with its own verdict as the previous
+/// one, and keeps all alarms that votes have raised.
+fn is_undone_override(known: &State, earlier: &State) -> bool {
+    known.basis == Basis::Override && earlier.previous_verdict.as_ref() == Some(&earlier.verdict)
 }
 
 /// The state that ends an alarm which the service has lost. It has the alarm's version, so earlier states stay earlier.
@@ -130,19 +134,15 @@ impl NotificationPolicy {
         else {
             return Some(state);
         };
-        let news = match Level::of(&state) {
-            Level::Alarm => state,
-            _ if later.may_be_alarm() => lost_state(&later.state, now_ms),
-            _ => return None,
-        };
-        let lost_ms = later.state.since_ms;
-        own.regression_ms = Some(own.regression_ms.map_or(lost_ms, |ms| ms.min(lost_ms)));
-        Some(news)
-    }
-
-    /// The time of the earliest state that the service was found to have lost since the last call.
-    pub(crate) fn take_regression(&mut self) -> Option<i64> {
-        self.reconciliation.regression_ms.take()
+        match Level::of(&state) {
+            Level::Alarm => Some(state),
+            _ if is_undone_override(&later.state, &state) => Some(State {
+                verdict_since_ms: Some(now_ms),
+                ..state
+            }),
+            _ if later.may_be_alarm() => Some(lost_state(&later.state, now_ms)),
+            _ => None,
+        }
     }
 
     /// Holds back the notices about all known objects until they are compared. Call this once the topic was read after a

@@ -2,11 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{agents::AgentStatus, outage::Outage};
+use super::{
+    agents::AgentStatus,
+    outage::{Outage, OutageScope},
+    warning::Warning,
+};
 use crate::routing::RouteTarget;
 
-/// The subject of an incident. It is stored as the optional field `agent`, which earlier releases can read. Outages are
-/// stored in the watchdog's checkpoint instead.
+/// The subject of an incident. It is stored as the optional field `agent`, which earlier releases can read. Outages and
+/// warnings are stored in the watchdog's checkpoint instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Option<Box<AgentStatus>>", into = "Option<Box<AgentStatus>>")]
 pub(crate) enum Subject {
@@ -16,6 +20,7 @@ pub(crate) enum Subject {
     /// An expected agent, with its status when its verdict last changed.
     Agent(Box<AgentStatus>),
     Outage(Box<Outage>),
+    Warning(Box<Warning>),
 }
 
 impl Subject {
@@ -37,12 +42,31 @@ impl Subject {
         }
     }
 
+    pub(crate) fn warning(&self) -> Option<&Warning> {
+        match self {
+            Self::Warning(warning) => Some(warning),
+            _ => None,
+        }
+    }
+
+    /// Does the watchdog send the messages?
+    pub(crate) fn is_of_watchdog(&self) -> bool {
+        matches!(self, Self::Outage(_) | Self::Warning(_))
+    }
+
+    /// Is this a warning about an agent or of the watchdog? These have no reminders, and come last in a message.
+    pub(crate) fn is_warning(&self) -> bool {
+        matches!(self, Self::Agent(_) | Self::Warning(_))
+    }
+
     /// What selects the routes of this subject, which is tracked under `id`.
     pub(crate) fn target<'a>(&'a self, id: &'a str) -> RouteTarget<'a> {
         match self {
             Self::Object => RouteTarget::Object(id),
             Self::Agent(agent) => RouteTarget::Agent(&agent.agent_id),
+            Self::Outage(outage) if outage.scope == OutageScope::Disk => RouteTarget::Warning(None),
             Self::Outage(outage) => RouteTarget::Outage(outage.scope.application_id()),
+            Self::Warning(warning) => RouteTarget::Warning(Some(&warning.cause.application_id)),
         }
     }
 }
@@ -57,7 +81,7 @@ impl From<Subject> for Option<Box<AgentStatus>> {
     fn from(subject: Subject) -> Self {
         match subject {
             Subject::Agent(agent) => Some(agent),
-            Subject::Object | Subject::Outage(_) => None,
+            Subject::Object | Subject::Outage(_) | Subject::Warning(_) => None,
         }
     }
 }

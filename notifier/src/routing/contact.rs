@@ -20,6 +20,13 @@ pub(crate) enum RecipientKind {
     Alertmanager,
 }
 
+impl RecipientKind {
+    /// Do people read the messages, and not a program that keeps alerts?
+    pub(crate) fn is_for_people(self) -> bool {
+        matches!(self, Self::Person | Self::Chat)
+    }
+}
+
 /// A service that has a built-in template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Service {

@@ -23,6 +23,9 @@ pub(crate) const STATE_LOST: &str = "STATE_LOST";
 /// In the journal, in alerts and on the command line, an expected agent has this prefix before its id.
 pub(crate) const AGENT_PREFIX: &str = "expected-agent:";
 
+/// Stands for the mail server where a channel is named by the address of its recipient.
+pub(crate) const MAIL_SERVER: &str = "smtp";
+
 /// What routes are selected for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RouteTarget<'a> {
@@ -30,6 +33,8 @@ pub(crate) enum RouteTarget<'a> {
     Agent(&'a str),
     /// An outage of this application, or of all applications.
     Outage(Option<&'a str>),
+    /// A warning of the watchdog about this application, or about all applications.
+    Warning(Option<&'a str>),
 }
 
 impl<'a> RouteTarget<'a> {

@@ -1,4 +1,4 @@
-//! Sends the messages about outages. They follow the same policy as those about objects, but need no Kafka: they have no
+//! Sends the messages about outages and warnings. They follow the same policy as those about objects, but need no Kafka: they have no
 //! rows in the journal, no archive and no dead letters.
 
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use crate::{
         notice::Notice,
         outage::{Outage, OutageDetector, ProbeRound, checkpoint::OutageCheckpoint},
         recipient::Delivery,
+        warning::{Warning, WarningDetector},
     },
     routing::{contact::ContactPoint, routes::RoutesWatch},
 };
@@ -47,7 +48,7 @@ impl OutageMessages {
     }
 
     /// Collects the outcomes of earlier attempts, and starts those that are due.
-    pub(super) fn send(&mut self, outages: &[Outage], round: &ProbeRound) {
+    pub(super) fn send(&mut self, outages: &[Outage], warnings: &[Warning], round: &ProbeRound) {
         if self.routes.has_changed().unwrap_or(false) {
             let routes = self.routes.borrow_and_update();
             self.policy
@@ -60,6 +61,7 @@ impl OutageMessages {
         for outage in outages.iter().filter(|o| o.is_ours && !known.contains(o)) {
             self.policy.outage(outage, now_ms());
         }
+        self.policy.warnings(warnings, now_ms());
         self.policy.probed(round, now_ms());
         for (to, notice) in self.policy.due(now_ms(), |_, _| ()) {
             self.attempts
@@ -78,6 +80,21 @@ impl OutageMessages {
         for stored in detector.restore(checkpoint, id, &self.application_ids, now_ms()) {
             self.policy.restore_outage(&stored, now_ms());
             self.known.push(stored.outage);
+        }
+    }
+
+    /// Continues the warnings about an application in its `checkpoint`.
+    pub(super) fn restore_warnings(
+        &mut self,
+        id: &str,
+        checkpoint: &OutageCheckpoint,
+        detector: &mut WarningDetector,
+    ) {
+        for stored in &checkpoint.open_warnings {
+            if stored.warning.cause.application_id == id {
+                detector.raise(stored.warning.clone());
+                self.policy.restore_warning(stored, now_ms());
+            }
         }
     }
 }

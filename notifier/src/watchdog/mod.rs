@@ -1,9 +1,10 @@
-//! Tells the operators when alarms cannot get through, and calls the heartbeat URL while they can.
+//! Tells the operators when alarms cannot get through, and calls the heartbeat URL while they can. It also sends warnings,
+//! which neither ring nor stop the heartbeat.
 //!
 //! The watchdog runs beside the leader loops from the start of the process, and needs neither Kafka nor the schema
-//! registry. Its rules are in [`crate::policy::outage`].
+//! registry. Its rules are in [`crate::policy::outage`] and [`crate::policy::warning`].
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use ::metrics::gauge;
 use anyhow::Result;
@@ -28,8 +29,9 @@ use crate::{
     health::{Component, Health},
     leader::checkpoints::SharedCheckpoints,
     metrics,
-    policy::outage::{
-        Outage, OutageDetector, OutageScope, ProbeRound, checkpoint::OutageCheckpoint, gap::Gap,
+    policy::{
+        outage::{Outage, OutageDetector, OutageScope, ProbeRound, checkpoint::OutageCheckpoint},
+        warning::{Warning, WarningDetector},
     },
     routing::routes::RoutesWatch,
 };
@@ -44,6 +46,7 @@ pub(crate) struct Watchdog {
     applications: Vec<ApplicationProber>,
     pause: Duration,
     detector: OutageDetector,
+    warnings: WarningDetector,
     pub(crate) checkpoints: SharedCheckpoints,
     checkpoint_interval_ms: i64,
     /// `None` with `--outage-after 0s`.
@@ -73,7 +76,7 @@ impl Watchdog {
             .iter()
             .map(|(config, _)| config.application_id.clone());
         let prober = |(config, health): &(Config, Health)| {
-            ApplicationProber::new(config, health, access, after / 2)
+            ApplicationProber::new(config, health, access, &routes, after / 2)
         };
         let heartbeat =
             |url| Heartbeat::new(url, settings.heartbeat_interval, Arc::clone(&dispatcher));
@@ -82,6 +85,7 @@ impl Watchdog {
             applications: applications.iter().map(prober).collect(),
             pause,
             detector: OutageDetector::new(millis(after)),
+            warnings: WarningDetector::new(millis(after)),
             checkpoints: SharedCheckpoints::default(),
             checkpoint_interval_ms: millis(after / 6),
             heartbeat: settings.heartbeat_url()?.map(heartbeat),
@@ -93,8 +97,8 @@ impl Watchdog {
     pub(crate) async fn run(mut self) -> Infallible {
         let mut known: Vec<Outage> = Vec::new();
         loop {
-            let mut round = self.probe().await;
-            let outages = self.process(&mut round);
+            let round = self.probe().await;
+            let outages = self.process(&round);
             let is_new = |new: &&Outage| {
                 !known
                     .iter()
@@ -104,11 +108,6 @@ impl Watchdog {
             self.publish(&round, &outages);
             if let Some(heartbeat) = &mut self.heartbeat
                 && round.allows_heartbeat()
-                && self
-                    .applications
-                    .iter()
-                    .all(|prober| prober.health.can_deliver())
-                && !self.messages.iter().any(|own| own.policy.is_retrying())
             {
                 heartbeat.beat();
             }
@@ -133,34 +132,75 @@ impl Watchdog {
         }
     }
 
-    /// Updates the outages, their messages and the checkpoint. Returns the outages.
-    fn process(&mut self, round: &mut ProbeRound) -> Vec<Outage> {
-        for (id, since_ms) in self.checkpoints.take_losses() {
-            self.detector
-                .add_gap(OutageScope::Application(id), Gap::lost_records(since_ms));
+    /// Updates the outages, the warnings, their messages and the checkpoint. Returns the outages.
+    fn process(&mut self, round: &ProbeRound) -> Vec<Outage> {
+        for (id, gap) in self.checkpoints.take_gaps() {
+            self.detector.add_gap(OutageScope::Application(id), gap);
         }
-        self.checkpoints.exchange(|loaded, latest| {
-            let Some(messages) = &mut self.messages else {
-                return self.detector.observe(round, now_ms());
-            };
-            for (id, checkpoint) in &loaded {
-                messages.restore(id, checkpoint, &mut self.detector);
-            }
+        let events = self.checkpoints.take_warnings();
+        self.checkpoints.clone().exchange(|loaded, latest| {
+            self.restore(&loaded);
             let outages = self.detector.observe(round, now_ms());
-            messages.send(&outages, round);
-            let new = OutageCheckpoint::new(
-                now_ms(),
-                messages.policy.unfinished_outages(),
-                self.detector.gaps(),
-            );
-            if latest.as_ref().is_none_or(|old| {
-                let is_due = (new.at_ms - old.at_ms).abs() >= self.checkpoint_interval_ms;
-                !new.repeats(old) || is_due && round.kafka.is_ok()
-            }) {
-                *latest = Some(new);
+            let warnings = self.find_warnings(round, events);
+            if let Some(messages) = &mut self.messages {
+                messages.send(&outages, &warnings, round);
             }
+            self.renew_checkpoint(latest, round);
             outages
         })
+    }
+
+    /// Continues from the checkpoints of the journals that were just opened, by application.
+    fn restore(&mut self, loaded: &BTreeMap<String, OutageCheckpoint>) {
+        let Some(messages) = &mut self.messages else {
+            return;
+        };
+        for (id, checkpoint) in loaded {
+            messages.restore(id, checkpoint, &mut self.detector);
+            messages.restore_warnings(id, checkpoint, &mut self.warnings);
+        }
+    }
+
+    /// Takes the findings of `round`, and the `events` of the leader loops. Returns the open warnings.
+    fn find_warnings(&mut self, round: &ProbeRound, events: Vec<Warning>) -> Vec<Warning> {
+        let known = self.warnings.warnings();
+        for warning in events.into_iter().chain(self.detector.take_warnings()) {
+            self.warnings.raise(warning);
+        }
+        for probe in &round.applications {
+            self.warnings
+                .observe(&self.detector.warning_probe(round, probe), now_ms());
+        }
+        let open = self.warnings.warnings();
+        for warning in &open {
+            if known.iter().all(|old| old.cause != warning.cause) {
+                tracing::warn!(
+                    cause = warning.id(),
+                    why = warning.detail,
+                    "warning the operators"
+                );
+            }
+        }
+        open
+    }
+
+    /// Replaces `latest` if anything but its time has changed, or if it is old.
+    fn renew_checkpoint(&self, latest: &mut Option<OutageCheckpoint>, round: &ProbeRound) {
+        let Some(OutageMessages { policy, .. }) = &self.messages else {
+            return;
+        };
+        let new = OutageCheckpoint::new(
+            now_ms(),
+            policy.unfinished_outages(),
+            self.detector.gaps(),
+            policy.open_warnings(),
+        );
+        if latest.as_ref().is_none_or(|old| {
+            let is_due = (new.at_ms - old.at_ms).abs() >= self.checkpoint_interval_ms;
+            !new.repeats(old) || is_due && round.kafka.is_ok()
+        }) {
+            *latest = Some(new);
+        }
     }
 
     /// Shows the open outages in the metrics, and on `/readyz` as long as the probes fail.

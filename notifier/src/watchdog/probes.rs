@@ -1,4 +1,4 @@
-//! Probes each step on the way of an alarm: Kafka, the state service, and the notifier's reader of states.
+//! Probes each step on the way of an alarm: Kafka, the state service, the notifier's reader of states, and its channels.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,11 @@ use crate::{
     config::{Config, millis},
     health::Health,
     leader::service::ServiceClient,
-    policy::outage::{ApplicationProbe, OutageCause, ProbeFailure},
+    policy::{
+        outage::{ApplicationProbe, OutageCause, ProbeFailure},
+        warning::{Finding, WarningKind},
+    },
+    routing::routes::RoutesWatch,
 };
 
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,6 +83,7 @@ pub(super) struct ApplicationProber {
     config: Config,
     access: Access,
     pub(super) health: Health,
+    routes: RoutesWatch,
     max_lag_ms: i64,
     /// With the time of its creation.
     client: Option<(ServiceClient, Instant)>,
@@ -90,12 +95,14 @@ impl ApplicationProber {
         config: &Config,
         health: &Health,
         access: &Access,
+        routes: &RoutesWatch,
         max_lag: Duration,
     ) -> Self {
         Self {
             config: config.clone(),
             access: access.clone(),
             health: health.clone(),
+            routes: routes.clone(),
             max_lag_ms: millis(max_lag.max(NORMAL_LAG)),
             client: None,
         }
@@ -121,17 +128,33 @@ impl ApplicationProber {
                 )
             }
         };
-        let of_reader = self
-            .health
-            .read_problem(Instant::now())
-            .map(|detail| ProbeFailure::new(OutageCause::StatesUnreadable, detail));
+        let failure = of_service.or_else(|| self.own_failure());
+        let problems = alerting.iter().flat_map(|status| &status.problems);
+        let mut findings = Vec::from_iter(problems.filter_map(finding));
+        findings.extend(self.health.failing_channels());
         ApplicationProbe {
             id: self.config.application_id.clone(),
-            result: of_service.or(of_reader).map_or(Ok(()), Err),
+            result: failure.map_or(Ok(()), Err),
             disk: alerting.as_ref().map(disk_space),
             is_standby: self.health.is_standby(),
-            last_counted_ms: alerting.map(|status| status.last_counted_ms.unwrap_or(0)),
+            is_active: self.health.is_active(),
+            findings,
         }
+    }
+
+    /// Why this notifier does not get the alarms, or cannot deliver them.
+    fn own_failure(&self) -> Option<ProbeFailure> {
+        if let Some(detail) = self.health.read_problem(Instant::now()) {
+            return Some(ProbeFailure::new(OutageCause::StatesUnreadable, detail));
+        }
+        let routes = || {
+            self.routes
+                .borrow()
+                .of_applications(&[&self.config.application_id])
+        };
+        self.health
+            .delivery_problem(routes)
+            .map(ProbeFailure::undelivered)
     }
 
     /// Returns the answer of `GET /v1/agents`, or null if there is none to be had. Fails if the service is unavailable.
@@ -167,11 +190,32 @@ fn disk_space(status: &AlertingStatus) -> Result<(), ProbeFailure> {
         .iter()
         .find(|one| one.reason == ProblemReason::LowDiskSpace);
     low.map_or(Ok(()), |low| {
-        Err(ProbeFailure {
-            cause: OutageCause::ServiceUnavailable,
-            detail: low.detail.clone(),
-            problem: Some(low.reason),
-        })
+        Err(failure_of(low, OutageCause::ServiceUnavailable))
+    })
+}
+
+fn failure_of(problem: &AlertingProblem, cause: OutageCause) -> ProbeFailure {
+    ProbeFailure {
+        problem: Some(problem.reason),
+        ..ProbeFailure::new(cause, problem.detail.clone())
+    }
+}
+
+/// `None` unless the problem is worth a warning.
+fn finding(problem: &AlertingProblem) -> Option<Finding> {
+    let kind = match problem.reason {
+        _ if problem.blocks_alarms => return None,
+        ProblemReason::ReportsLost => WarningKind::ReportsLost,
+        ProblemReason::LoginRefused => WarningKind::LoginRefused,
+        ProblemReason::AgentSilent => WarningKind::AgentSilent,
+        ProblemReason::StaleVotes => WarningKind::StaleVotes,
+        _ => return None,
+    };
+    Some(Finding {
+        kind,
+        about: problem.agent_id.clone().unwrap_or_default(),
+        detail: problem.detail.clone(),
+        at_ms: problem.at_ms,
     })
 }
 
@@ -182,22 +226,16 @@ fn blocking_problem(
     max_lag_ms: i64,
 ) -> Option<ProbeFailure> {
     let stuck = stuck_partition(list, max_lag_ms);
-    let blocking = problems.iter().filter(|problem| problem.blocks_alarms);
-    let failures = blocking.filter_map(|problem| {
+    let mut blocking = problems.iter().filter(|problem| problem.blocks_alarms);
+    let worst = blocking.find_map(|problem| {
         let cause = match problem.reason {
             // The notifier tolerates a longer lag than the service does.
             ProblemReason::PartitionBehind => stuck.as_ref()?.cause,
             ProblemReason::PartitionStopped => OutageCause::PartitionStuck { for_ms: 0 },
             _ => OutageCause::ServiceUnavailable,
         };
-        Some(ProbeFailure {
-            cause,
-            detail: problem.detail.clone(),
-            problem: Some(problem.reason),
-        })
+        Some(failure_of(problem, cause))
     });
-    // Lost reports come first, because the end of their outage needs a proof.
-    let worst = failures.min_by_key(|failure| failure.problem != Some(ProblemReason::ReportsLost));
     worst.or(stuck)
 }
 

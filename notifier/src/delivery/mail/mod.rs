@@ -147,7 +147,7 @@ impl MailWriter {
 
     fn message_id(&self, notice: &Notice, to: &Mailbox, at_ms: i64) -> String {
         // A notice about outages and one about objects can have the same time.
-        let kind = if notice.is_about_outages() {
+        let kind = if notice.is_of_watchdog() {
             "outage."
         } else {
             ""

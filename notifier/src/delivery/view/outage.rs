@@ -2,11 +2,8 @@
 
 use common::http::alerting::ProblemReason;
 
-use super::{ZonedClock, cut_line, lasted};
+use super::{MAX_DETAIL_CHARS, ZonedClock, cut_line, lasted};
 use crate::policy::outage::{Outage, OutageCause, OutageScope};
-
-/// Maximum number of characters of an error.
-const MAX_DETAIL_CHARS: usize = 400;
 
 /// Sentences that say what is or was wrong, and what follows from it.
 pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
@@ -47,17 +44,11 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
             }
             Some(_) => format!("The state service of {name} {cannot} raise alarms"),
         },
-        OutageCause::Unwatched if outage.is_open() => {
-            return vec![
-                format!("Kafka may have lost records of {name} at about {began}, as after a power cut."),
-                "Check your monitors: alarms may be missing, or may end here although the trouble goes on.".to_owned(),
-            ];
-        }
-        OutageCause::Unwatched if outage.has_lost_records => {
-            format!("Alerting for {name} was unreliable")
-        }
         OutageCause::PartitionStuck { .. } => {
             format!("A partition of {name} {is} stuck or far behind")
+        }
+        OutageCause::StatesUnreadable if outage.failure.is_undelivered => {
+            format!("The notifier {cannot} deliver the alarms of {name}")
         }
         OutageCause::StatesUnreadable => format!("The notifier {cannot} read the states of {name}"),
         OutageCause::Unwatched => "The notifier was stopped or could not write to Kafka".to_owned(),
@@ -73,19 +64,17 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
             ),
         ];
     };
-    let (ended, lasted) = (clock.show(ended_ms), lasted(ended_ms - outage.began_ms));
-    let mut sentences = vec![
+    let ended = clock.show(ended_ms);
+    let lasted = lasted(ended_ms - outage.began_ms);
+    let advice = if outage.failure.is_undelivered {
+        "Check the incidents of this period on the page, because a refused message is not sent again."
+    } else {
+        "Reports from this period may be missing, so check your monitors for alarms that you did not get."
+    };
+    vec![
         format!("{what} from {began} to {ended} ({lasted})."),
-        "Reports from this period may be missing, so check your monitors for alarms that you did not get.".to_owned(),
-    ];
-    if outage.has_lost_records {
-        sentences.push(
-            "Kafka may have lost records, also from shortly before this period. Messages may be repeated."
-                .to_owned(),
-        );
-        sentences.push("Resolve by hand any alert from this period that stays open in a pager after its incident.".to_owned());
-    }
-    sentences
+        advice.to_owned(),
+    ]
 }
 
 #[cfg(test)]

@@ -182,6 +182,7 @@ fn the_alerts_of_the_earlier_release_are_resolved_and_not_repeated() {
     const ROUTES: &str = "[[routes]]
         name = 'all'
         template = 'pagerduty'
+        agents = true
         recipients = ['ops@example.com', 'webhook+http://127.0.0.1:34623/v2/enqueue#receiver=0123456789abcdef0123456789abcdef']";
     let args = ["notifier", "--application-id=sites", "--to=ops@example.com"];
     let config: Config = common::process::config::try_parse(args.map(Into::into).into()).unwrap();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Outage, OutageCause, OutageDetector, OutageScope, gap::Gap};
-use crate::routing::Address;
+use crate::{policy::warning::StoredWarning, routing::Address};
 
 /// The state of the watchdog, as the journal stores it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,8 +18,10 @@ pub(crate) struct OutageCheckpoint {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<(OutageScope, Gap)>,
     /// Like `outages`, for [`OutageScope::Disk`]. Earlier releases would refuse it there.
+    #[serde(default, rename = "warnings", skip_serializing_if = "Vec::is_empty")]
+    pub low_disks: Vec<StoredOutage>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<StoredOutage>,
+    pub open_warnings: Vec<StoredWarning>,
 }
 
 impl OutageCheckpoint {
@@ -27,21 +29,26 @@ impl OutageCheckpoint {
         at_ms: i64,
         unfinished: Vec<StoredOutage>,
         gaps: Vec<(OutageScope, Gap)>,
+        open_warnings: Vec<StoredWarning>,
     ) -> Self {
-        let (warnings, outages) = unfinished
+        let (low_disks, outages) = unfinished
             .into_iter()
             .partition(|one| one.outage.scope == OutageScope::Disk);
         Self {
             at_ms,
             outages,
             gaps,
-            warnings,
+            low_disks,
+            open_warnings,
         }
     }
 
     /// Does only the time differ?
     pub(crate) fn repeats(&self, old: &Self) -> bool {
-        self.outages == old.outages && self.gaps == old.gaps && self.warnings == old.warnings
+        self.outages == old.outages
+            && self.gaps == old.gaps
+            && self.low_disks == old.low_disks
+            && self.open_warnings == old.open_warnings
     }
 }
 
@@ -91,7 +98,7 @@ impl OutageDetector {
         });
         adopted.extend(
             checkpoint
-                .warnings
+                .low_disks
                 .iter()
                 .filter(|one| is_first && self.adopt(&one.outage))
                 .cloned(),
@@ -115,13 +122,13 @@ impl OutageDetector {
         adopted
     }
 
-    /// Does an outage already cover `gap`?
+    /// Does an outage already cover `gap`? A warning about it is not repeated either, because its cause is the same.
     fn has_reported(&self, scope: &OutageScope, gap: Gap) -> bool {
         let latest = self.scopes.get(scope).and_then(|own| own.latest.as_ref());
         latest.is_some_and(|own| {
             own.is_reported_after(gap.began_ms)
                 && own.began_ms <= gap.began_ms
-                && (own.has_lost_records || !gap.has_lost_records)
+                && gap.warning_kind().is_none()
         })
     }
 

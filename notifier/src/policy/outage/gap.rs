@@ -1,8 +1,10 @@
 //! Gaps: outages that are noticed only afterwards, such as a reboot, a paused machine, or records that Kafka has lost.
+//! They are over by then, so they ring no pager.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Outage, OutageCause, OutageDetector, OutageScope, ProbeFailure, ScopeHistory};
+use crate::policy::warning::{Warning, WarningCause, WarningKind};
 
 /// A shorter pause of the process is never reported, even with a short `--outage-after`.
 const MIN_PAUSE_MS: i64 = 5_000;
@@ -11,8 +13,11 @@ const MIN_PAUSE_MS: i64 = 5_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Gap {
     pub began_ms: i64,
-    /// Has Kafka lost records, or may it have?
+    /// Was it found that Kafka has lost records?
     pub has_lost_records: bool,
+    /// Have the notifier and Kafka stopped together, so that a loss could have left no trace?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unclean: bool,
 }
 
 impl Gap {
@@ -20,21 +25,46 @@ impl Gap {
         Self {
             began_ms,
             has_lost_records: false,
+            is_unclean: false,
+        }
+    }
+
+    pub(crate) fn unclean(began_ms: i64) -> Self {
+        Self {
+            is_unclean: true,
+            ..Self::unwatched(began_ms)
         }
     }
 
     pub(crate) fn lost_records(began_ms: i64) -> Self {
         Self {
-            began_ms,
             has_lost_records: true,
+            ..Self::unwatched(began_ms)
+        }
+    }
+
+    /// The gap that covers both.
+    pub(crate) fn merge(self, other: Self) -> Self {
+        Self {
+            began_ms: self.began_ms.min(other.began_ms),
+            has_lost_records: self.has_lost_records || other.has_lost_records,
+            is_unclean: self.is_unclean || other.is_unclean,
+        }
+    }
+
+    /// `None` if it is only known that no notifier was at work.
+    pub(super) fn warning_kind(self) -> Option<WarningKind> {
+        if self.has_lost_records {
+            Some(WarningKind::RecordsLost)
+        } else {
+            self.is_unclean.then_some(WarningKind::UncleanStop)
         }
     }
 }
 
 impl Outage {
-    /// Is it only known that no notifier was at work?
-    pub(super) fn is_plain_gap(&self) -> bool {
-        self.failure.cause == OutageCause::Unwatched && !self.has_lost_records
+    pub(super) fn is_gap(&self) -> bool {
+        self.failure.cause == OutageCause::Unwatched
     }
 }
 
@@ -54,11 +84,8 @@ impl OutageDetector {
     /// Notes a gap. Its message also resolves an alert that was triggered during the gap.
     pub(crate) fn add_gap(&mut self, scope: OutageScope, gap: Gap) {
         let history = self.scopes.entry(scope).or_default();
-        let before = history.gap;
-        let own = history.gap.get_or_insert(gap);
-        own.began_ms = own.began_ms.min(gap.began_ms);
-        own.has_lost_records |= gap.has_lost_records;
-        if history.gap != before {
+        let merged = history.gap.map_or(gap, |own| own.merge(gap));
+        if history.gap.replace(merged) != Some(merged) {
             history.recovery = None;
         }
     }
@@ -73,34 +100,45 @@ impl OutageDetector {
 }
 
 impl ScopeHistory {
-    /// Turns the gap into an outage, once the probes have succeeded for `wait_ms`.
-    ///
-    /// The end of an outage rings no pager. So an outage with lost records is open at first, unless another one `has_rung`.
-    pub(super) fn report_gap(
+    /// Since when the probes succeed, if they have for `wait_ms`.
+    fn recovered_ms(&self, wait_ms: i64) -> Option<i64> {
+        let (since_ms, uptime_ms) = self.recovery?;
+        (uptime_ms >= wait_ms).then_some(since_ms)
+    }
+
+    /// The warning about a gap in which Kafka has or may have lost records, once the probes have succeeded for `wait_ms`.
+    /// It does not wait for the end of an outage, which can be late.
+    pub(super) fn report_loss(
         &mut self,
-        scope: OutageScope,
+        application_id: &str,
         wait_ms: i64,
-        is_standby: bool,
-        has_rung: bool,
-    ) {
-        if let Some((since_ms, uptime_ms)) = self.recovery
-            && uptime_ms >= wait_ms
+        now_ms: i64,
+    ) -> Option<Warning> {
+        let ended_ms = self.recovered_ms(wait_ms)?;
+        let gap = self.gap?;
+        let cause = WarningCause {
+            application_id: application_id.to_owned(),
+            kind: gap.warning_kind()?,
+            about: gap.began_ms.to_string(),
+        };
+        self.gap = Some(Gap::unwatched(gap.began_ms));
+        let period = gap.began_ms.min(ended_ms)..ended_ms;
+        Some(Warning::of_periods(cause, vec![period], now_ms))
+    }
+
+    /// Turns the gap into an outage that has ended, once the probes have succeeded for `wait_ms`.
+    pub(super) fn report_gap(&mut self, scope: OutageScope, wait_ms: i64, is_standby: bool) {
+        if let Some(ended_ms) = self.recovered_ms(wait_ms)
             && self.open().is_none()
             && let Some(gap) = self.gap.take()
             // The active notifier has either worked during the gap, or reports it.
-            && (!is_standby || gap.has_lost_records)
+            && !is_standby
         {
             let failure = ProbeFailure::new(OutageCause::Unwatched, String::new());
-            let must_ring = gap.has_lost_records && !has_rung;
-            if must_ring {
-                self.recovery = Some((since_ms, 0));
-                self.doublings = 0;
-            }
             self.latest = Some(Outage {
-                ended_ms: (!must_ring).then_some(since_ms),
+                ended_ms: Some(ended_ms),
                 is_ours: true,
-                has_lost_records: gap.has_lost_records,
-                ..Outage::begin(scope, failure, gap.began_ms.min(since_ms))
+                ..Outage::begin(scope, failure, gap.began_ms.min(ended_ms))
             });
         }
     }

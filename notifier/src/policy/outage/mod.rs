@@ -13,6 +13,8 @@ mod tracking;
 
 use gap::Gap;
 
+use super::warning::{Finding, Warning, WarningProbe};
+
 /// A longer time between two probes counts as this, because the clock has jumped or the process was suspended.
 const MAX_STEP_MS: i64 = 20_000;
 /// After a takeover, the journal says which outages were already reported. Messages wait at most this long for it, in ms.
@@ -78,6 +80,9 @@ pub(crate) struct ProbeFailure {
     /// The reason that the state service has given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<ProblemReason>,
+    /// Does the notifier have the alarms, while no recipient accepts them?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undelivered: bool,
 }
 
 impl ProbeFailure {
@@ -86,7 +91,36 @@ impl ProbeFailure {
             cause,
             detail,
             problem: None,
+            is_undelivered: false,
         }
+    }
+
+    pub(crate) fn undelivered(detail: String) -> Self {
+        Self {
+            is_undelivered: true,
+            ..Self::new(OutageCause::StatesUnreadable, detail)
+        }
+    }
+
+    /// How much of the way of an alarm is broken. An outage that gets worse is a new message.
+    fn rank(&self) -> u8 {
+        match self.cause {
+            OutageCause::Unwatched | OutageCause::Removed => 0,
+            OutageCause::StatesUnreadable if self.is_undelivered => 1,
+            OutageCause::ServiceUnavailable if self.problem.is_some() => 2,
+            OutageCause::PartitionStuck { .. } => 3,
+            OutageCause::StatesUnreadable => 4,
+            OutageCause::ServiceUnavailable | OutageCause::KafkaUnreachable => 5,
+        }
+    }
+
+    /// Does Kafka or the service not answer at all?
+    fn is_stop(&self) -> bool {
+        let causes = [
+            OutageCause::KafkaUnreachable,
+            OutageCause::ServiceUnavailable,
+        ];
+        causes.contains(&self.cause) && self.problem.is_none()
     }
 }
 
@@ -105,8 +139,10 @@ pub(crate) struct ApplicationProbe {
     pub disk: Option<Result<(), ProbeFailure>>,
     /// Is another notifier known to be the active one?
     pub is_standby: bool,
-    /// When a report last counted, or 0 if none has. `None` if the service does not say.
-    pub last_counted_ms: Option<i64>,
+    /// Is this notifier the active one, and has it read the journal?
+    pub is_active: bool,
+    /// The problems that do not block alarms.
+    pub findings: Vec<Finding>,
 }
 
 impl ProbeRound {
@@ -137,18 +173,12 @@ impl ProbeRound {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outage {
     pub scope: OutageScope,
-    /// The failure with which the outage was declared.
+    /// The latest failure that has lasted long enough for an outage.
     pub failure: ProbeFailure,
     pub began_ms: i64,
     pub ended_ms: Option<i64>,
     /// Does this notifier send the messages? Once true, it stays so: the notifier that opens an alert also resolves it.
     pub is_ours: bool,
-    /// If reports were lost: the outage lasts until a report has counted after this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_counted_ms: Option<i64>,
-    /// See [`Gap::has_lost_records`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_lost_records: bool,
 }
 
 impl Outage {
@@ -159,32 +189,11 @@ impl Outage {
             began_ms,
             ended_ms: None,
             is_ours: false,
-            last_counted_ms: None,
-            has_lost_records: false,
         }
     }
 
     pub(crate) fn is_open(&self) -> bool {
         self.ended_ms.is_none()
-    }
-
-    fn note_lost_reports(&mut self, probe: &ApplicationProbe, now_ms: i64) {
-        if let Err(failure) = &probe.result
-            && failure.problem == Some(ProblemReason::ReportsLost)
-        {
-            // A time in the future would keep the outage open after a wrong clock is corrected.
-            let counted_ms = probe.last_counted_ms.map(|ms| ms.min(now_ms));
-            self.last_counted_ms = self.last_counted_ms.or(counted_ms);
-        }
-    }
-
-    /// A restarted service has forgotten its losses. So after lost reports, `probe` fails until one has counted.
-    fn demand_proof(&self, probe: &mut ApplicationProbe) {
-        let counted = probe.last_counted_ms.zip(self.last_counted_ms);
-        if probe.result.is_ok() && counted.is_some_and(|(ms, before_ms)| ms <= before_ms) {
-            let detail = "reports were lost, and none has counted since".to_owned();
-            probe.result = Err(ProbeFailure::new(OutageCause::ServiceUnavailable, detail));
-        }
     }
 }
 
@@ -198,6 +207,8 @@ pub(crate) struct OutageDetector {
     /// When the process was last seen running.
     awake_ms: Option<i64>,
     scopes: BTreeMap<OutageScope, ScopeHistory>,
+    /// See [`Self::take_warnings`].
+    warnings: Vec<Warning>,
 }
 
 #[derive(Debug, Default)]
@@ -210,6 +221,8 @@ struct ScopeHistory {
     /// When the probes began to succeed, and for how long they have.
     recovery: Option<(i64, i64)>,
     doublings: u32,
+    /// For how long the probes have failed for another cause than that of the open outage.
+    other_cause_ms: i64,
     /// What is left of [`MAX_JOURNAL_WAIT_MS`].
     journal_wait_ms: i64,
     /// Reported when the probes succeed again. If an outage is open by then, the message about its end includes the gap.
@@ -226,11 +239,12 @@ impl OutageDetector {
             probed_ms: None,
             awake_ms: None,
             scopes: BTreeMap::new(),
+            warnings: Vec::new(),
         }
     }
 
-    /// Takes the next round, and fails those of its probes that lack a proof. Returns [`Self::outages`].
-    pub(crate) fn observe(&mut self, round: &mut ProbeRound, now_ms: i64) -> Vec<Outage> {
+    /// Takes the next round. Returns [`Self::outages`].
+    pub(crate) fn observe(&mut self, round: &ProbeRound, now_ms: i64) -> Vec<Outage> {
         self.started_ms.get_or_insert(now_ms);
         let before_ms = self.probed_ms.replace(now_ms).unwrap_or(now_ms);
         let step_ms = (now_ms - before_ms).clamp(0, MAX_STEP_MS);
@@ -240,7 +254,7 @@ impl OutageDetector {
         // The wait lets gaps that are found one after another share a message, also with the end of Kafka's outage.
         let gap_wait_ms = after_ms / if has_rung { 2 } else { 6 };
         let mut recovering = None;
-        for probe in &mut round.applications {
+        for probe in &round.applications {
             let scope = OutageScope::Application(probe.id.clone());
             let history = self.scopes.entry(scope.clone()).or_default();
             // While Kafka is down, every application fails too, so only Kafka is reported.
@@ -248,12 +262,11 @@ impl OutageDetector {
                 history.recovery = None;
                 continue;
             }
-            if let Some(outage) = history.open() {
-                outage.demand_proof(probe);
-            }
             history.take(&scope, &probe.result, step_ms, after_ms, now_ms);
+            self.warnings
+                .extend(history.report_loss(&probe.id, gap_wait_ms, now_ms));
             history.end_if_stable(after_ms);
-            history.report_gap(scope, gap_wait_ms, probe.is_standby, has_rung);
+            history.report_gap(scope, gap_wait_ms, probe.is_standby);
             history.journal_wait_ms = if probe.is_standby {
                 MAX_JOURNAL_WAIT_MS
             } else {
@@ -262,7 +275,6 @@ impl OutageDetector {
             let may_report = history.journal_wait_ms == 0;
             if let Some(outage) = history.open() {
                 outage.is_ours |= may_report;
-                outage.note_lost_reports(probe, now_ms);
             }
             if history.is_failing || history.open().is_some() || history.gap.is_some() {
                 recovering = Some(probe.id.clone());
@@ -277,7 +289,7 @@ impl OutageDetector {
                 .first()
                 .is_some_and(|probe| probe.is_standby);
             kafka.end_if_stable(after_ms);
-            kafka.report_gap(OutageScope::Kafka, gap_wait_ms, is_standby, has_rung);
+            kafka.report_gap(OutageScope::Kafka, gap_wait_ms, is_standby);
         }
         if let Some(outage) = kafka.open() {
             // The leader election needs Kafka, so standby notifiers report its outage too.
@@ -306,6 +318,35 @@ impl OutageDetector {
         history.end_if_stable(self.after_ms);
         if let Some(outage) = history.open() {
             outage.is_ours |= may_report;
+        }
+    }
+
+    /// The warnings about gaps with lost records that have ended since the last call.
+    pub(crate) fn take_warnings(&mut self) -> Vec<Warning> {
+        std::mem::take(&mut self.warnings)
+    }
+
+    /// What `round` means for the warnings about the application of `probe`. Call this after [`Self::observe`].
+    pub(crate) fn warning_probe<'p>(
+        &self,
+        round: &ProbeRound,
+        probe: &'p ApplicationProbe,
+    ) -> WarningProbe<'p> {
+        let scopes = [
+            OutageScope::Kafka,
+            OutageScope::Application(probe.id.clone()),
+        ];
+        let outages = scopes
+            .iter()
+            .filter_map(|scope| self.scopes.get(scope)?.latest.as_ref());
+        let periods = outages.map(|outage| outage.began_ms..outage.ended_ms.unwrap_or(i64::MAX));
+        let failure = round.kafka.as_ref().and(probe.result.as_ref()).err();
+        WarningProbe {
+            application_id: &probe.id,
+            is_active: probe.is_active,
+            is_stopped: failure.is_some_and(ProbeFailure::is_stop),
+            outage: periods.max_by_key(|period| period.end),
+            findings: &probe.findings,
         }
     }
 
@@ -339,8 +380,26 @@ impl ScopeHistory {
             return self.succeed(step_ms.unwrap_or(0), now_ms);
         };
         self.fail(failure.cause, step_ms, now_ms);
-        if self.downtime_ms >= after_ms && self.open().is_none() {
+        if self.open().is_some() {
+            self.follow_cause(failure, step_ms.unwrap_or(0), after_ms);
+        } else if self.downtime_ms >= after_ms {
             self.declare(scope.clone(), failure.clone());
+        }
+    }
+
+    /// Gives the open outage another cause, once that has lasted as long as a new outage would need.
+    fn follow_cause(&mut self, failure: &ProbeFailure, step_ms: i64, after_ms: i64) {
+        let Some(outage) = &mut self.latest else {
+            return;
+        };
+        if outage.failure.rank() == failure.rank() {
+            self.other_cause_ms = 0;
+            return;
+        }
+        self.other_cause_ms += step_ms;
+        if self.other_cause_ms > after_ms {
+            outage.failure = failure.clone();
+            self.other_cause_ms = 0;
         }
     }
 
@@ -369,6 +428,7 @@ impl ScopeHistory {
 
     fn succeed(&mut self, step_ms: i64, now_ms: i64) {
         self.downtime_ms = (self.downtime_ms - step_ms).max(0);
+        self.other_cause_ms = 0;
         self.recovery = Some(match self.recovery {
             Some((since_ms, uptime_ms)) => (since_ms, uptime_ms + step_ms),
             None => (now_ms, 0),
@@ -382,7 +442,6 @@ impl ScopeHistory {
         {
             if let Some(gap) = self.gap.take() {
                 outage.began_ms = outage.began_ms.min(gap.began_ms);
-                outage.has_lost_records |= gap.has_lost_records;
             }
             outage.ended_ms = Some(since_ms);
             self.downtime_ms = 0;

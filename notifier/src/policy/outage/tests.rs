@@ -42,7 +42,7 @@ pub(crate) fn outbox(route: &str) -> NotificationPolicy {
 }
 
 /// The attempts in these seconds, each as `second: +open -ended`. The server gives `answers` first.
-fn sent(
+pub(crate) fn sent(
     policy: &mut NotificationPolicy,
     seconds: std::ops::Range<i64>,
     answers: &mut std::slice::Iter<'_, Delivery>,
@@ -62,23 +62,22 @@ fn sent(
             ));
             let answer = *answers.next().unwrap_or(&Delivery::Accepted);
             policy.answered(&to.address, notice.at_ms, answer, now_ms);
-            assert_eq!(policy.is_retrying(), !answer.is_final());
         }
     }
     log
 }
 
-fn accepted(policy: &mut NotificationPolicy, seconds: std::ops::Range<i64>) -> String {
+pub(crate) fn accepted(policy: &mut NotificationPolicy, seconds: std::ops::Range<i64>) -> String {
     sent(policy, seconds, &mut [].iter()).join(", ")
 }
 
 /// `.`: all works. `a`: the application `a` fails. `2`: `a` and `b` fail. `k`: Kafka and both applications fail.
-/// `_`, `A` and `K` are the same on a standby. `l`: `a` loses reports. `r`: it has restarted, and none has counted.
-/// `o`: it works, and its last counted report is that of `l`. `d`: the disk is almost full; `D` on a standby.
+/// `_`, `A` and `K` are the same on a standby. `f`: too few agents report to `a`.
+/// `d`: the disk is almost full; `D` on a standby.
 fn round(letter: char) -> ProbeRound {
     let result = |letters: &str, cause| match letters.find(letter) {
         Some(_) => Err(ProbeFailure {
-            problem: (letter == 'l').then_some(ProblemReason::ReportsLost),
+            problem: (letter == 'f').then_some(ProblemReason::TooFewAgents),
             ..failure(cause)
         }),
         None => Ok(()),
@@ -88,20 +87,18 @@ fn round(letter: char) -> ProbeRound {
         result: result(letters, OutageCause::ServiceUnavailable),
         disk: (!letters.contains(letter)).then(|| result("dD", OutageCause::ServiceUnavailable)),
         is_standby: "_AKD".contains(letter),
-        last_counted_ms: Some(match letter {
-            'r' => 0,
-            'l' | 'o' => 1,
-            _ => 2,
-        }),
+        is_active: !"_AKD".contains(letter),
+        findings: Vec::new(),
     };
     ProbeRound {
         kafka: result("kK", OutageCause::KafkaUnreachable),
-        applications: [("a", "aA2kKl"), ("b", "2kK")].map(application).into(),
+        applications: [("a", "aA2kKf"), ("b", "2kK")].map(application).into(),
     }
 }
 
 /// The changes of outages that this notifier reports, with a round every 10 s. Each is `second: name began-ended`.
-/// At `z`, the process is paused. At `!`, it finds that records of `a` are lost, and the outage then has that sign.
+/// At `z`, the process is paused. At `!`, it finds that records of `a` are lost. The warning about that has the same
+/// sign, and an outage for too few agents has the sign `?`.
 fn reported(rounds: &str) -> Vec<String> {
     let (mut detector, mut known, mut log) = (OutageDetector::new(60_000), Vec::new(), Vec::new());
     for (letter, second) in rounds.chars().zip((0..).step_by(10)) {
@@ -111,11 +108,18 @@ fn reported(rounds: &str) -> Vec<String> {
             _ => {}
         }
         detector.awake(second * 1_000);
-        let outages = detector.observe(&mut round(letter), second * 1_000);
+        let outages = detector.observe(&round(letter), second * 1_000);
+        for warning in detector.take_warnings() {
+            log.push(format!("{second}: {}!", warning.periods[0].end / 1_000));
+        }
         for outage in outages.iter().filter(|o| o.is_ours) {
             let (name, began) = (outage.scope.name(), outage.began_ms / 1_000);
             let ended = outage.ended_ms.iter().map(|ms| ms / 1_000).join("");
-            let sign = if outage.has_lost_records { "!" } else { "" };
+            let sign = if outage.failure.problem.is_some() {
+                "?"
+            } else {
+                ""
+            };
             let shown = format!("{name} {began}-{ended}{sign}");
             if !known.contains(&shown) {
                 log.push(format!("{second}: {shown}"));
@@ -166,23 +170,22 @@ fn failures_become_outages() {
         ("a pause", ".zzzzzz...", "80: Kafka 0-70"),
         ("a paused standby", "_zzzzzz___...", ""),
         ("no service after a pause", ".zzzzzzaaaaaaa", "130: a 70-"),
-        ("lost records", ".!!...", "20: a 0-!, 50: a 0-10!"),
+        ("lost records", ".!!...", "20: 10!, 20: a 0-10"),
         (
             "lost records after Kafka has rung",
             "kkkkkkk!...",
-            "60: Kafka 0-, 100: Kafka 0-70, 100: a 0-70!",
+            "60: Kafka 0-, 100: 70!, 100: Kafka 0-70, 100: a 0-70",
         ),
         (
             "lost records in an outage",
             ".aaaaaaa!...",
-            "70: a 10-, 110: a 0-80!",
+            "70: a 10-, 90: 80!, 110: a 0-80",
         ),
-        ("a few lost reports", "llrrrrrrrr", ""),
-        ("no report has counted", "lllllllooooorrrrr", "60: a 0-"),
+        ("a restart in an outage", "fffffffaaaaaaffff", "60: a 0-?"),
         (
-            "one has counted",
-            "lllllllrrrrr....",
-            "60: a 0-, 150: a 0-120",
+            "a worse cause",
+            "fffffffaaaaaaaa....",
+            "60: a 0-?, 130: a 0-, 180: a 0-150",
         ),
         (
             "a standby without Kafka",
@@ -211,7 +214,8 @@ fn restored(id: &str, checkpoint_s: i64, stored: Option<Outage>, rounds: &str) -
         receipts: BTreeMap::new(),
     };
     let checkpoint = OutageCheckpoint {
-        warnings: Vec::new(),
+        low_disks: Vec::new(),
+        open_warnings: Vec::new(),
         at_ms: checkpoint_s * 1_000,
         gaps: Vec::new(),
         outages: stored.map(store).into_iter().collect(),
@@ -221,7 +225,7 @@ fn restored(id: &str, checkpoint_s: i64, stored: Option<Outage>, rounds: &str) -
         if letter == '|' {
             detector.restore(&checkpoint, id, &["a".into(), "b".into()], now_ms);
         } else {
-            detector.observe(&mut round(letter), now_ms);
+            detector.observe(&round(letter), now_ms);
             now_ms += 10_000;
         }
     }
@@ -316,17 +320,22 @@ fn a_successor_reports_the_stored_gaps() {
     let (scope, mut detector) = (outage("a", None).scope, OutageDetector::new(60_000));
     let gaps = vec![(scope, Gap::lost_records(0))];
     let checkpoint = OutageCheckpoint {
-        warnings: Vec::new(),
+        low_disks: Vec::new(),
+        open_warnings: Vec::new(),
         at_ms: 0,
         outages: Vec::new(),
         gaps,
     };
-    for (now_ms, waiting) in [(10_000, 1), (20_000, 0), (30_000, 0)] {
+    for (now_ms, waiting) in [(10_000, 1), (20_000, 0)] {
         detector.restore(&checkpoint, "a", &["a".into()], now_ms);
-        detector.observe(&mut round('.'), now_ms);
+        detector.observe(&round('.'), now_ms);
         assert_eq!(detector.gaps().len(), waiting);
     }
-    assert!(detector.outages()[0].has_lost_records);
+    let causes = detector
+        .take_warnings()
+        .into_iter()
+        .map(|warning| warning.cause);
+    assert_eq!(causes.dedup().count(), 1);
 }
 
 #[test]
@@ -351,7 +360,7 @@ fn an_end_is_given_up_after_a_day() {
     policy.outage(&outage("a", Some(0)), 0);
     sent(&mut policy, 0..10, &mut [Delivery::Retry].iter());
     policy.probed(&round('.'), 86_400_000);
-    assert!(!policy.is_retrying() && policy.objects() == 0);
+    assert_eq!(policy.objects(), 0);
 }
 
 #[test]
@@ -366,7 +375,7 @@ fn hours_of_flapping_are_a_few_messages() {
 fn a_jump_of_the_clock_is_no_outage() {
     let mut detector = OutageDetector::new(60_000);
     for now_ms in [0, 3_600_000, 1_000] {
-        assert_eq!(detector.observe(&mut round('k'), now_ms), []);
+        assert_eq!(detector.observe(&round('k'), now_ms), []);
     }
 }
 
@@ -460,7 +469,8 @@ fn a_warning_about_a_disk_survives_a_restart_and_is_hidden_from_earlier_releases
         0,
     );
     assert_eq!(accepted(&mut first, 0..10), "4: +disk space");
-    let checkpoint = OutageCheckpoint::new(10_000, first.unfinished_outages(), Vec::new());
+    let checkpoint =
+        OutageCheckpoint::new(10_000, first.unfinished_outages(), Vec::new(), Vec::new());
     assert_eq!(checkpoint.outages, []);
 
     let mut adopted =
@@ -470,4 +480,36 @@ fn a_warning_about_a_disk_survives_a_restart_and_is_hidden_from_earlier_releases
     adopted[0].outage.ended_ms = Some(20_000);
     next.outage(&adopted[0].outage, 20_000);
     assert!(accepted(&mut next, 20..30).ends_with(": -disk space"));
+}
+
+#[test]
+fn only_a_worse_cause_is_a_new_message() {
+    let dead = outage("a", None);
+    let mut few = dead.clone();
+    few.failure.problem = Some(ProblemReason::TooFewAgents);
+    let pager = "recipients = ['webhook+http://a.example']\ntemplate = 'pagerduty'";
+    for route in [MAIL, pager] {
+        let mut policy = outbox(route);
+        for (outage, second, count) in [(&few, 0, 1), (&dead, 100, 1), (&few, 200, 0)] {
+            policy.outage(outage, second * 1_000);
+            let log = accepted(&mut policy, second..second + 100);
+            assert_eq!(log.matches("+a").count(), count, "{log}");
+        }
+    }
+}
+
+#[test]
+fn a_disk_rings_no_pager_and_the_alert_of_an_earlier_release_is_resolved() {
+    let pager = "recipients = ['webhook+http://a.example']\ntemplate = 'pagerduty'";
+    let mut earlier = outbox(pager);
+    earlier.outage(&outage("a", None), 0);
+    accepted(&mut earlier, 0..10);
+    let mut stored = earlier.unfinished_outages().remove(0);
+    stored.outage.scope = OutageScope::Disk;
+
+    let mut policy = outbox(pager);
+    policy.outage(&stored.outage, 0);
+    assert_eq!(accepted(&mut policy, 0..10), "");
+    policy.restore_outage(&stored, 10_000);
+    assert_eq!(accepted(&mut policy, 10..4_000), "10: -disk space");
 }

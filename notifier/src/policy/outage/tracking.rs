@@ -9,8 +9,11 @@ use super::{
 };
 use crate::{
     policy::{
-        NotificationPolicy, Timing, TrackedObject, incident::normal_state, notice::NoticeItem,
-        pending::NotificationLogEntry, subject::Subject,
+        NotificationPolicy, Timing, TrackedObject,
+        incident::normal_state,
+        notice::{AlertIdentity, NoticeItem},
+        pending::NotificationLogEntry,
+        subject::Subject,
     },
     routing::contact::RecipientKind,
 };
@@ -51,8 +54,7 @@ impl Outage {
         item.runbook = None;
         item.contact = None;
         // Kafka may have worked during a gap. Other recipients need its name to resolve the alert.
-        let is_for_people = matches!(kind, RecipientKind::Person | RecipientKind::Chat);
-        if is_for_people && self.is_plain_gap() && self.scope == OutageScope::Kafka {
+        if kind.is_for_people() && self.is_gap() && self.scope == OutageScope::Kafka {
             "notifier".clone_into(&mut item.state.object_id);
         }
     }
@@ -65,7 +67,19 @@ impl NotificationPolicy {
         let subject = Subject::Outage(outage.clone().into());
         let (alert, begun, over) = names(&outage.scope);
         match self.objects.get_mut(name) {
-            Some(open) if open.tracked.may_be_alarm() => open.tracked.subject = subject.clone(),
+            Some(open) if open.tracked.may_be_alarm() => {
+                let told = open
+                    .tracked
+                    .subject
+                    .outage()
+                    .map(|told| told.failure.rank());
+                open.tracked.subject = subject.clone();
+                if Some(outage.failure.rank()) > told {
+                    // Recipients get the outage again, as they would an alarm whose acknowledgement has ended.
+                    open.tracked.unattended_ms = now_ms;
+                    open.compare(&self.routes, self.timing);
+                }
+            }
             ended => {
                 // A recipient that still waits for the end of the previous outage gets the end of this one.
                 let mut told = ended
@@ -86,7 +100,7 @@ impl NotificationPolicy {
         }
         self.track(subject, normal_state(name, alert, over, now_ms), now_ms);
         // One message covers the gap of all applications, but a pager can have an open alert for each.
-        let is_covered = outage.is_plain_gap() && outage.scope != OutageScope::Kafka;
+        let is_covered = outage.is_gap() && outage.scope != OutageScope::Kafka;
         if let Some(object) = self.objects.get_mut(name) {
             for (to, known) in &mut object.told {
                 // Another notifier may have sent the beginning.
@@ -104,16 +118,19 @@ impl NotificationPolicy {
         let Some(object) = self.objects.get_mut(stored.outage.scope.name()) else {
             return;
         };
-        for (to, known) in &mut object.told {
-            if let Some(receipt) = stored.receipts.get(to) {
-                *known = NotificationLogEntry {
-                    verdict: Some(if receipt.has_end { over } else { begun }.to_owned()),
-                    is_open: !receipt.has_end,
-                    thread: Some(receipt.thread_ms),
-                    sent_ms: now_ms,
-                    ..NotificationLogEntry::default()
-                };
-            }
+        // A pager whose routes no longer have the outage gets the end of its alert, so its receipt is taken too.
+        for (to, receipt) in &stored.receipts {
+            let is_pager = self.routes.kind(to) == RecipientKind::Pager;
+            let known = NotificationLogEntry {
+                verdict: Some(if receipt.has_end { over } else { begun }.to_owned()),
+                is_open: !receipt.has_end,
+                thread: Some(receipt.thread_ms),
+                sent_ms: now_ms,
+                alert: is_pager.then(|| AlertIdentity::of(begun)),
+                ..NotificationLogEntry::default()
+            };
+            object.told.retain(|(other, _)| other != to);
+            object.told.push((to.clone(), known));
         }
         object.compare(&self.routes, self.timing);
     }

@@ -210,6 +210,42 @@ fn an_alarm_that_has_just_ended_does_not_fire_with_an_open_one() {
     assert_eq!(world.told(RecipientKind::Person, false), ["shop"]);
 }
 
+#[test]
+fn an_attack_that_is_replayed_in_a_moment_is_told_with_its_real_times() {
+    // The verdicts, each with the second at which the agents have reported it. All are dated and published at second 600.
+    for (history, expected) in [
+        (&[(ATTACK, 570), ("CLEAR", 590)][..], Some((570, 590))),
+        (
+            &[(ATTACK, 570), ("UNDETERMINED", 589), ("CLEAR", 590)],
+            Some((570, 590)),
+        ),
+        // This one is shorter than `group_wait_ms`, however far the agents' clocks are behind.
+        (&[(ATTACK, 570), ("CLEAR", 577)], None),
+    ] {
+        let mut world = World::new(ALL_KINDS);
+        world.verdict("shop", "CLEAR");
+        world.until(600);
+        for (verdict, second) in history {
+            let before = world.states["shop"].verdict.clone();
+            let mut next = state("shop", Some(&before), verdict, second * SECOND);
+            next.since_ms = world.now_ms;
+            world.publish(next);
+        }
+        world.until(2_000);
+        let mails = world.notices(RecipientKind::Person).map(|mail| {
+            assert!(mail.is_late);
+            (
+                mail.items[0].started_ms / SECOND,
+                mail.items[0].changed_ms / SECOND,
+            )
+        });
+        assert_eq!(mails.collect_vec(), Vec::from_iter(expected), "{history:?}");
+        for kind in ALERTING {
+            assert!(world.told(kind, true).is_empty(), "{:?}", world.log);
+        }
+    }
+}
+
 proptest! {
     /// Each step changes the verdict of an object. Objects have their own clocks, as on different partitions.
     #[test]

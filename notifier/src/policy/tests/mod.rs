@@ -14,6 +14,7 @@ mod histories;
 mod incidents;
 mod outages;
 mod pagers;
+mod reach;
 mod receivers;
 mod reconcile;
 

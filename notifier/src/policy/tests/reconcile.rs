@@ -110,45 +110,47 @@ impl Chain {
 
 #[test]
 fn recipients_get_the_correction_and_never_the_past() {
-    for (steps, told, is_regression) in [
-        ("CLEAR 9 down 50", "DOWN", false),
-        ("DOWN 90 clear 180", "DOWN CLEAR", false),
-        ("CLEAR down 50 republish 180", "DOWN", false),
-        ("clear down 50 backlog 180", "DOWN", false),
-        ("DOWN 90 behind clear 900", "DOWN", false),
-        ("DOWN 90 CLEAR down reboot 180", "DOWN", false),
-        (
-            "DOWN 90 CLEAR down behind reboot 300 current 180",
-            "DOWN",
-            false,
-        ),
-        (
-            "DOWN 90 CLEAR down blind reboot 30 republish 180",
-            "DOWN",
-            false,
-        ),
-        ("DOWN 90 CLEAR reboot 1", "DOWN CLEAR", false),
-        ("DOWN 90 CLEAR blind reboot 50", "DOWN CLEAR", false),
-        ("DOWN 90 CLEAR behind reboot 600", "DOWN CLEAR", false),
-        ("DOWN clear reboot 180", "", false),
-        ("DOWN reboot 1", "DOWN", false),
-        ("DOWN blind reboot 1", "DOWN", false),
-        ("DOWN behind reboot 15", "DOWN", false),
-        ("DOWN 90 undo 180", "DOWN STATE_LOST", false),
-        ("CLEAR DOWN 90 undo 180", "DOWN STATE_LOST", true),
-        (
-            "CLEAR DOWN 90 undo 40 republish 180",
-            "DOWN STATE_LOST",
-            true,
-        ),
-        ("CLEAR DOWN 90 undo republish 20 DOWN 180", "DOWN", true),
-        ("CLEAR DOWN 90 undo clear 180", "DOWN CLEAR", false),
+    for (steps, told) in [
+        ("CLEAR 9 down 50", "DOWN"),
+        ("DOWN 90 clear 180", "DOWN CLEAR"),
+        ("CLEAR down 50 republish 180", "DOWN"),
+        ("clear down 50 backlog 180", "DOWN"),
+        ("DOWN 90 behind clear 900", "DOWN"),
+        ("DOWN 90 CLEAR down reboot 180", "DOWN"),
+        ("DOWN 90 CLEAR down behind reboot 300 current 180", "DOWN"),
+        ("DOWN 90 CLEAR down blind reboot 30 republish 180", "DOWN"),
+        ("DOWN 90 CLEAR reboot 1", "DOWN CLEAR"),
+        ("DOWN 90 CLEAR blind reboot 50", "DOWN CLEAR"),
+        ("DOWN 90 CLEAR behind reboot 600", "DOWN CLEAR"),
+        ("DOWN clear reboot 180", ""),
+        ("DOWN reboot 1", "DOWN"),
+        ("DOWN blind reboot 1", "DOWN"),
+        ("DOWN behind reboot 15", "DOWN"),
+        ("DOWN 90 undo 180", "DOWN STATE_LOST"),
+        ("CLEAR DOWN 90 undo 180", "DOWN STATE_LOST"),
+        ("CLEAR DOWN 90 undo 40 republish 180", "DOWN STATE_LOST"),
+        ("CLEAR DOWN 90 undo republish 20 DOWN 180", "DOWN"),
+        ("CLEAR DOWN 90 undo clear 180", "DOWN CLEAR"),
     ] {
         let mut chain = Chain::new();
         chain.play(steps);
-        let found = chain.world.policy.take_regression().is_some();
-        assert_eq!((&*chain.told(), found), (told, is_regression), "{steps}");
+        assert_eq!(chain.told(), told, "{steps}");
     }
+}
+
+#[test]
+fn an_override_that_an_import_takes_back_is_not_lost() {
+    let mut chain = Chain::new();
+    chain.play("CLEAR");
+    let set = chain.decide("DOWN");
+    chain.world.publish(State {
+        basis: Basis::Override,
+        ..set
+    });
+    chain.play("90 undo");
+    chain.history[0].previous_verdict = Some("CLEAR".to_owned());
+    chain.play("republish 180");
+    assert_eq!(chain.told(), "DOWN CLEAR");
 }
 
 #[test]

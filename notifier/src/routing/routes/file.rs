@@ -26,7 +26,7 @@ pub(crate) struct RouteSettings {
     /// Name of the route, as `notifier routes` shows it.
     pub name: String,
     recipients: Vec<String>,
-    objects: Option<Vec<String>>,
+    pub(super) objects: Option<Vec<String>>,
     transitions: Option<Vec<String>>,
     after: Option<String>,
     severity: Option<String>,

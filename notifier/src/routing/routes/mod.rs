@@ -54,6 +54,21 @@ impl Route {
         self.settings.outages.unwrap_or(self.reports_agents())
     }
 
+    /// The route without its conditions on objects and verdicts.
+    fn unconditional(&self) -> Self {
+        Self {
+            transitions: None,
+            objects: None,
+            ..self.clone()
+        }
+    }
+
+    fn without_pagers(mut self, contacts: &BTreeMap<Address, Arc<ContactPoint>>) -> Self {
+        self.recipients
+            .retain(|(to, _)| contacts[to].kind != RecipientKind::Pager);
+        self
+    }
+
     fn has_application(&self, id: &str) -> bool {
         (self.settings.applications.as_ref()).is_none_or(|ids| ids.iter().any(|own| own == id))
     }
@@ -75,6 +90,8 @@ pub(crate) struct Routes {
     of_agents: Arc<[Route]>,
     /// The same for outages, which are not delayed either.
     of_outages: Arc<[Route]>,
+    /// Like `of_outages`, without the pagers.
+    of_warnings: Arc<[Route]>,
     contacts: Arc<BTreeMap<Address, Arc<ContactPoint>>>,
 }
 
@@ -85,23 +102,31 @@ impl Routes {
     /// Creates the collection of all routes.
     pub(crate) fn new(mut routes: Vec<Route>) -> Self {
         separate_receivers(&mut routes);
-        let of_agents = routes.iter().filter(|route| route.reports_agents());
-        let of_agents = of_agents.map(|route| Route {
-            transitions: None,
-            objects: None,
-            ..route.clone()
-        });
-        let of_outages = routes.iter().filter(|route| route.reports_outages());
-        let of_outages = of_outages.map(|route| Route {
-            transitions: None,
-            objects: None,
-            after_ms: 0,
-            ..route.clone()
-        });
+        let contacts = contacts(&routes);
+        let mut of_agents = Vec::new();
+        let mut of_outages = Vec::new();
+        for route in &routes {
+            // A warning rings no pager, unless its route asks for that.
+            if route.settings.agents == Some(true) {
+                of_agents.push(route.unconditional());
+            } else if route.reports_agents() {
+                of_agents.push(route.unconditional().without_pagers(&contacts));
+            }
+            if route.reports_outages() {
+                of_outages.push(Route {
+                    after_ms: 0,
+                    ..route.unconditional()
+                });
+            }
+        }
+        let of_warnings = of_outages
+            .iter()
+            .map(|route| route.clone().without_pagers(&contacts));
         Self {
-            of_agents: of_agents.collect(),
-            of_outages: of_outages.collect(),
-            contacts: Arc::new(contacts(&routes)),
+            of_agents: of_agents.into(),
+            of_warnings: of_warnings.collect(),
+            of_outages: of_outages.into(),
+            contacts: Arc::new(contacts),
             all: routes.into(),
         }
     }
@@ -116,6 +141,7 @@ impl Routes {
             contacts: Arc::new(contacts.collect()),
             of_agents: self.of_agents.iter().filter(applies).cloned().collect(),
             of_outages: self.of_outages.iter().filter(applies).cloned().collect(),
+            of_warnings: self.of_warnings.iter().filter(applies).cloned().collect(),
             all,
         }
     }
@@ -152,12 +178,24 @@ impl Routes {
             RouteTarget::Object(_) => &self.all,
             RouteTarget::Agent(_) => &self.of_agents,
             RouteTarget::Outage(_) => &self.of_outages,
+            RouteTarget::Warning(_) => &self.of_warnings,
         };
         routes.iter().filter(move |route| match target {
             RouteTarget::Object(id) => route.objects.iter().all(|objects| objects.matches(id)),
-            RouteTarget::Outage(Some(id)) => route.has_application(id),
-            RouteTarget::Agent(_) | RouteTarget::Outage(None) => true,
+            RouteTarget::Outage(Some(id)) | RouteTarget::Warning(Some(id)) => {
+                route.has_application(id)
+            }
+            RouteTarget::Agent(_) | RouteTarget::Outage(None) | RouteTarget::Warning(None) => true,
         })
+    }
+
+    /// The recipients that can get an alarm of some object.
+    pub(crate) fn recipients_of_alarms(&self) -> impl Iterator<Item = &ContactPoint> {
+        self.all
+            .iter()
+            .filter(|route| !route.settings.objects.as_ref().is_some_and(Vec::is_empty))
+            .flat_map(|route| &route.recipients)
+            .map(|(to, _)| &*self.contacts[to])
     }
 
     /// All routes of a recipient.

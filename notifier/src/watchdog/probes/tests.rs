@@ -2,7 +2,7 @@ use axum::{Json, Router, http::StatusCode, routing::get};
 use serde_json::json;
 
 use super::*;
-use crate::delivery::mail::tests::config;
+use crate::{delivery::mail::tests::config, routing::routes::Routes};
 
 #[tokio::test]
 async fn the_answers_of_a_service_say_whether_alarms_get_through() {
@@ -71,6 +71,7 @@ async fn the_answers_of_a_service_say_whether_alarms_get_through() {
                 &config,
                 &Health::default(),
                 &Access::open(),
+                &tokio::sync::watch::channel(Routes::default()).1,
                 Duration::from_secs(30),
             );
             let found = prober

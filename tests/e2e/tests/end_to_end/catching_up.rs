@@ -163,3 +163,41 @@ async fn attacks_that_have_waited_in_kafka_are_one_mail() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_attack_that_has_waited_in_a_topic_without_append_times_is_mailed() -> Result<()> {
+    run_test("create-time", async |app| {
+        let mut service = app.state_service("a", &[("partitions", "1"), ("freshness", "1h")])?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        let setting = [("message.timestamp.type", "CreateTime")];
+        topics.configure(&app.names().reports, &setting).await?;
+        let catcher = MailCatcher::start(MailOptions::default()).await?;
+        let smtp = format!("smtp://{}", catcher.address());
+        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
+        let _notifier = app.notifier("notifier", &smtp, routes, &[("group-wait", "3s")])?;
+        // This mail shows that the notifier has started.
+        for agent in ["x", "y"] {
+            topics
+                .report(&report("wiki.example", agent, UnderAttack, 1))
+                .await?;
+        }
+        catcher.wait_for_count(1, TIMEOUT).await?;
+
+        service.terminate().await?;
+        for (verdict, age_ms) in [(UnderAttack, 150_000), (Clear, 20_000)] {
+            for agent in ["x", "y"] {
+                let mut waiting = report("shop.example", agent, verdict, 1);
+                waiting.observed_at_ms -= age_ms;
+                topics.report(&waiting).await?;
+            }
+        }
+        service.restart().await?;
+        let mails = catcher.wait_for_count(2, TIMEOUT).await?;
+        let subject = mails[1].subject();
+        ensure!(subject == "CLEAR shop.example after 2 min", "{subject}");
+        ensure!(mails[1].text().starts_with("Reported late"));
+        Ok(())
+    })
+    .await
+}

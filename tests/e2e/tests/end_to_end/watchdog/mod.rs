@@ -1,4 +1,4 @@
-//! Tests the notifier's messages about outages, and its heartbeat.
+//! Tests the notifier's messages about outages, its warnings, and its heartbeat.
 
 use std::fs;
 
@@ -19,6 +19,8 @@ use tokio::{
     sync::watch,
     time::timeout,
 };
+
+mod levels;
 
 use crate::{brokers::own_kafka, notifiers::publish_attack, report};
 
@@ -66,6 +68,16 @@ impl Operators {
     }
 
     fn notifier(&self, app: &Application, name: &str, flags: &[(&str, &str)]) -> Result<Service> {
+        self.notifier_with(ROUTES, app, name, flags)
+    }
+
+    fn notifier_with(
+        &self,
+        routes: &str,
+        app: &Application,
+        name: &str,
+        flags: &[(&str, &str)],
+    ) -> Result<Service> {
         let mut own = vec![
             ("outage-after", "15s"),
             ("heartbeat-url", &self.heartbeat_url),
@@ -74,7 +86,7 @@ impl Operators {
         ];
         own.retain(|(name, _)| flags.iter().all(|(other, _)| other != name));
         let smtp = format!("smtp://{}", self.catcher.address());
-        app.notifier(name, &smtp, ROUTES, &[own.as_slice(), flags].concat())
+        app.notifier(name, &smtp, routes, &[own.as_slice(), flags].concat())
     }
 
     async fn next_heartbeat(&mut self) -> Result<()> {
@@ -318,17 +330,14 @@ async fn records_that_kafka_has_lost_are_reported_and_hide_no_later_alarm() -> R
         publish_attack(app, "new.example").await?;
         notifier.restart().await?;
         ops.next_mail("UNDER ATTACK new", "").await?;
-        ops.next_mail("ALERTING INTERRUPTED", "may have lost")
-            .await?;
-        ops.next_mail("ALERTING RESTORED", "Resolve by hand")
-            .await?;
+        ops.next_mail("ALERTING GAP", "has lost records").await?;
         let topics = app.topics()?;
         let checkpoint = async || {
             let last = topics.read(&journal).await?.pop().and_then(|row| row.value);
             Ok(String::from_utf8(last.unwrap_or_default())?)
         };
         until("the receipt", TIMEOUT, checkpoint, |row| {
-            !row.contains("has_lost_records")
+            row.contains(r#""told":["ops@"#)
         })
         .await?;
 
@@ -340,13 +349,13 @@ async fn records_that_kafka_has_lost_are_reported_and_hide_no_later_alarm() -> R
         cut().await?;
         notifier.restart().await?;
         ops.next_mail("UNDER ATTACK twice", "").await?;
-        ops.next_mail("ALERTING INTERRUPTED", "may have lost").await
+        ops.next_mail("ALERTING GAP", "have both restarted").await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reports_by_http_survive_a_cut_log_and_refused_ones_block_alarms() -> Result<()> {
+async fn reports_by_http_survive_a_cut_log_and_refused_ones_are_shown() -> Result<()> {
     let (kafka, app) = own_kafka("failed-producer", 1, &[]).await?;
     run_test_with(app, async |app| {
         let service = app.state_service("a", &[("partitions", "1")])?;
@@ -380,9 +389,9 @@ async fn reports_by_http_survive_a_cut_log_and_refused_ones_block_alarms() -> Re
             let mut list = api.request(Method::GET, "/v1/agents", None).await?.body;
             Ok(list["alerting"]["problems"].take())
         };
-        until("a problem that blocks alarms", TIMEOUT, problems, |all| {
+        until("a problem", TIMEOUT, problems, |all| {
             all.as_array().into_iter().flatten().any(|one| {
-                one["blocks_alarms"] == true
+                one["reason"] == "reports_lost"
                     && one["detail"].to_string().contains("Kafka has not accepted")
             })
         })
@@ -435,7 +444,8 @@ async fn lost_topics_are_an_outage_until_they_are_back() -> Result<()> {
         ops.next_mail("ALERTING INTERRUPTED", "cannot read the states")
             .await?;
         topics.create(&states, 1).await?;
-        ops.next_mail("ALERTING RESTORED", "may have lost").await?;
+        ops.next_mail("ALERTING GAP", "has lost records").await?;
+        ops.next_mail("ALERTING RESTORED", "").await?;
         ensure!(notifier.log().lines_with("stands by").is_empty());
         publish_attack(app, "after.example").await?;
         ops.next_mail("UNDER ATTACK after", "").await
@@ -457,7 +467,7 @@ async fn a_notifier_reports_a_lost_journal_that_it_has_never_written() -> Result
         active.kill().await?;
         topics.delete(&format!("{}.notifier", app.id())).await?;
         standby.resume()?;
-        ops.next_mail("ALERTING INTERRUPTED", "may have lost").await
+        ops.next_mail("ALERTING GAP", "has lost records").await
     })
     .await
 }

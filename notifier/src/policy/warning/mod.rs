@@ -1,0 +1,289 @@
+//! Decides when operators get a warning: one message that does not ring. Something was or may have been lost, or a spare is
+//! gone, but alarms get through.
+//!
+//! A warning stays open until its cause has been absent for a while. That keeps a cause that comes and goes from sending
+//! further messages. Times are in ms since 1970.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use serde::{Deserialize, Serialize};
+
+use crate::routing::Address;
+
+mod stops;
+mod tracking;
+
+use stops::Stops;
+
+/// A warning ends when its cause has been absent for this multiple of `--outage-after`.
+const QUIET_FACTOR: i64 = 60;
+/// Maximum number of open warnings of one kind for an application.
+const MAX_OPEN: usize = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WarningKind {
+    ReportsLost,
+    LoginRefused,
+    AgentSilent,
+    /// Alarms rest on the votes of a silent agent.
+    StaleVotes,
+    /// The mail server, a mailbox or a webhook does not accept messages.
+    ChannelDown,
+    /// The routes of this notifier lack recipients that the previous one had.
+    RecipientsMissing,
+    /// Stops that were too short for an outage have added up.
+    Stops,
+    /// The notifier and the broker of its journal have stopped together. It is not known whether the power has failed.
+    UncleanStop,
+    /// Records that Kafka had are gone.
+    RecordsLost,
+    /// A kind of a later release.
+    #[serde(other)]
+    Other,
+}
+
+/// What tells warnings apart. Each cause has at most one open warning.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct WarningCause {
+    pub application_id: String,
+    pub kind: WarningKind,
+    /// The agent, the channel or the time of the event; empty if the kind says all.
+    pub about: String,
+}
+
+/// A problem that a probe has seen, or an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub kind: WarningKind,
+    /// See [`WarningCause::about`].
+    pub about: String,
+    /// A sentence for people. It can come from outside.
+    pub detail: String,
+    /// When it last happened; `None` if it lasts.
+    pub at_ms: Option<i64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Warning {
+    pub cause: WarningCause,
+    pub detail: String,
+    pub began_ms: i64,
+    /// About when the cause was last seen.
+    pub seen_ms: i64,
+    /// The periods from which reports may be missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub periods: Vec<Range<i64>>,
+}
+
+/// An open warning in the watchdog's checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredWarning {
+    pub warning: Warning,
+    /// The recipients that have it.
+    pub told: Vec<Address>,
+}
+
+/// What one round of probes says about an application.
+#[derive(Debug, Clone)]
+pub(crate) struct WarningProbe<'a> {
+    pub application_id: &'a str,
+    /// Only the active notifier warns.
+    pub is_active: bool,
+    /// Does Kafka or the service not answer, so that reports are refused?
+    pub is_stopped: bool,
+    /// The latest outage that concerns the application. Its own messages say that reports may be missing.
+    pub outage: Option<Range<i64>>,
+    pub findings: &'a [Finding],
+}
+
+/// Turns findings into warnings.
+#[derive(Debug)]
+pub(crate) struct WarningDetector {
+    /// The value of `--outage-after`.
+    after_ms: i64,
+    /// The causes without a warning that were in each round since this time.
+    suspected: BTreeMap<WarningCause, i64>,
+    open: BTreeMap<WarningCause, Warning>,
+    /// By application.
+    stops: BTreeMap<String, Stops>,
+}
+
+impl WarningKind {
+    /// Does [`WarningCause::about`] name an agent, if it is not empty?
+    pub(crate) fn is_about_agent(self) -> bool {
+        matches!(
+            self,
+            Self::ReportsLost | Self::AgentSilent | Self::StaleVotes
+        )
+    }
+
+    /// How long a finding must last. A channel gets as much time as any other part.
+    fn wait_ms(self, after_ms: i64) -> i64 {
+        match self {
+            Self::ChannelDown => after_ms,
+            _ => after_ms / 6,
+        }
+    }
+}
+
+impl Finding {
+    fn cause(&self, application_id: &str) -> WarningCause {
+        WarningCause {
+            application_id: application_id.to_owned(),
+            kind: self.kind,
+            about: self.about.clone(),
+        }
+    }
+}
+
+impl WarningDetector {
+    pub(crate) fn new(after_ms: i64) -> Self {
+        Self {
+            after_ms,
+            suspected: BTreeMap::new(),
+            open: BTreeMap::new(),
+            stops: BTreeMap::new(),
+        }
+    }
+
+    fn quiet_ms(&self) -> i64 {
+        self.after_ms.saturating_mul(QUIET_FACTOR)
+    }
+
+    /// Takes the next round for one application.
+    pub(crate) fn observe(&mut self, probe: &WarningProbe<'_>, now_ms: i64) {
+        self.add_up_stops(probe, now_ms);
+        let mut suspected = BTreeMap::new();
+        for finding in probe.findings {
+            if probe.is_active && self.is_news(finding, probe, now_ms) {
+                let cause = finding.cause(probe.application_id);
+                let since_ms = self
+                    .suspected
+                    .get(&cause)
+                    .map_or(now_ms, |ms| now_ms.min(*ms));
+                self.confirm(&cause, finding, since_ms, now_ms);
+                suspected.insert(cause, since_ms);
+            }
+        }
+        self.suspected
+            .retain(|cause, _| cause.application_id != probe.application_id);
+        self.suspected.extend(suspected);
+        let quiet_ms = self.quiet_ms();
+        self.open
+            .retain(|_, warning| (now_ms - warning.seen_ms).abs() < quiet_ms);
+    }
+
+    /// Is `finding` neither too old for a warning, nor a loss that the messages about an outage cover?
+    fn is_news(&self, finding: &Finding, probe: &WarningProbe<'_>, now_ms: i64) -> bool {
+        let Some(at_ms) = finding.at_ms else {
+            return true;
+        };
+        // Reports that have waited in the agents arrive a moment after the outage, and are too late.
+        let is_covered = probe.outage.as_ref().is_some_and(|outage| {
+            (outage.start..outage.end.saturating_add(self.after_ms / 2)).contains(&at_ms)
+        });
+        now_ms - at_ms < self.quiet_ms()
+            && !(finding.kind == WarningKind::ReportsLost && is_covered)
+    }
+
+    /// Keeps the warning of `cause` open, or opens it if the finding has lasted long enough.
+    fn confirm(&mut self, cause: &WarningCause, finding: &Finding, since_ms: i64, now_ms: i64) {
+        let seen_ms = finding.at_ms.unwrap_or(now_ms).min(now_ms);
+        if let Some(open) = self.open.get_mut(cause) {
+            // Each change of a warning is a write to the journal.
+            if seen_ms - open.seen_ms >= self.after_ms {
+                open.seen_ms = seen_ms;
+            }
+        } else if now_ms - since_ms >= finding.kind.wait_ms(self.after_ms) {
+            self.raise(Warning {
+                cause: cause.clone(),
+                detail: finding.detail.clone(),
+                began_ms: since_ms.min(seen_ms),
+                seen_ms,
+                periods: Vec::new(),
+            });
+        }
+    }
+
+    /// While a warning about stops is open, further ones wait for the next.
+    fn add_up_stops(&mut self, probe: &WarningProbe<'_>, now_ms: i64) {
+        let cause = WarningCause {
+            application_id: probe.application_id.to_owned(),
+            kind: WarningKind::Stops,
+            about: String::new(),
+        };
+        let oldest_ms = now_ms - self.quiet_ms();
+        let stops = self.stops.entry(cause.application_id.clone()).or_default();
+        stops.observe(probe.is_stopped, probe.outage.as_ref(), now_ms);
+        if self.open.contains_key(&cause) || probe.is_stopped {
+            return;
+        }
+        let Some(periods) = stops.take_if_longer(self.after_ms / 2) else {
+            return stops.forget_before(oldest_ms);
+        };
+        if probe.is_active {
+            self.raise(Warning::of_periods(cause, periods, now_ms));
+        }
+    }
+
+    /// Opens a warning without a wait, unless its cause has one, or there are too many of its kind.
+    pub(crate) fn raise(&mut self, warning: Warning) {
+        let cause = &warning.cause;
+        let similar = self.open.keys().filter(|other| {
+            other.kind == cause.kind && other.application_id == cause.application_id
+        });
+        if similar.count() < MAX_OPEN {
+            self.open.entry(cause.clone()).or_insert(warning);
+        }
+    }
+
+    /// The open warnings.
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
+        self.open.values().cloned().collect()
+    }
+}
+
+impl Warning {
+    /// A warning about something that has happened once, at `now_ms`.
+    pub(crate) fn of_event(
+        application_id: &str,
+        kind: WarningKind,
+        detail: String,
+        now_ms: i64,
+    ) -> Self {
+        Self {
+            cause: WarningCause {
+                application_id: application_id.to_owned(),
+                kind,
+                about: now_ms.to_string(),
+            },
+            detail,
+            began_ms: now_ms,
+            seen_ms: now_ms,
+            periods: Vec::new(),
+        }
+    }
+
+    /// A warning that reports from these `periods` may be missing.
+    pub(super) fn of_periods(cause: WarningCause, periods: Vec<Range<i64>>, now_ms: i64) -> Self {
+        Self {
+            cause,
+            detail: String::new(),
+            began_ms: periods.first().map_or(now_ms, |first| first.start),
+            seen_ms: now_ms,
+            periods,
+        }
+    }
+
+    /// The agent or the application, for the subject of a message.
+    pub(crate) fn name(&self) -> &str {
+        match &self.cause {
+            cause if cause.kind.is_about_agent() && !cause.about.is_empty() => &cause.about,
+            cause => &cause.application_id,
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

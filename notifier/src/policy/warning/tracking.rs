@@ -1,0 +1,163 @@
+//! Tracks warnings as incidents, so that they are grouped and retried like any other subject.
+//!
+//! People get one message. A webhook or an Alertmanager gets an alert, which is resolved when the warning ends.
+
+use common::schema::{Severity, State};
+use itertools::Itertools as _;
+
+use super::{StoredWarning, Warning, WarningKind};
+use crate::{
+    policy::{
+        NotificationPolicy, TrackedObject, incident::normal_state, notice::NoticeItem,
+        pending::NotificationLogEntry, subject::Subject,
+    },
+    routing::{Address, MAIL_SERVER, contact::RecipientKind},
+};
+
+const ALERT_NAME: &str = "alerting-warning";
+const ENDED: &str = "WARNING_ENDED";
+/// A message about a warning is retried for this time, in ms.
+const MAX_AGE_MS: i64 = 24 * 60 * 60_000;
+
+impl Warning {
+    /// Identifies the warning among the subjects of the watchdog, and in alerts.
+    pub(crate) fn id(&self) -> String {
+        let cause = &self.cause;
+        let kind = serde_json::json!(cause.kind);
+        let kind = kind.as_str().unwrap_or_default();
+        format!("{}/{kind}/{}", cause.application_id, cause.about)
+    }
+
+    /// The beginning of the subject.
+    fn verdict(&self) -> &'static str {
+        use WarningKind as Kind;
+        match self.cause.kind {
+            Kind::ReportsLost => "AGENT_REPORTS_LOST",
+            Kind::LoginRefused => "AGENT_LOGIN_REFUSED",
+            Kind::AgentSilent => "AGENT_SILENT",
+            Kind::StaleVotes => "AGENT_VOTES_STALE",
+            Kind::ChannelDown | Kind::RecipientsMissing | Kind::Other => "ALERTING_DEGRADED",
+            Kind::Stops | Kind::UncleanStop | Kind::RecordsLost => "ALERTING_GAP",
+        }
+    }
+
+    fn state(&self) -> State {
+        State {
+            severity: Some(Severity::Warning),
+            ..normal_state(&self.id(), ALERT_NAME, self.verdict(), self.began_ms)
+        }
+    }
+
+    /// Is this the warning that `to` cannot be reached? It would arrive only when it is no longer true.
+    fn is_about_channel_of(&self, to: &str, kind: RecipientKind) -> bool {
+        let about = self.cause.about.as_str();
+        let is_own = about == to || about == MAIL_SERVER && kind == RecipientKind::Person;
+        self.cause.kind == WarningKind::ChannelDown && is_own
+    }
+
+    /// Removes from `item` what the routes say about their objects. A route's severity could make the alert ring.
+    pub(in crate::policy) fn describe(&self, item: &mut NoticeItem) {
+        self.name().clone_into(&mut item.state.object_id);
+        item.runbook = None;
+        item.contact = None;
+        if let Some(alert) = &mut item.alert {
+            alert
+                .labels
+                .insert("severity".to_owned(), "warning".to_owned());
+        }
+    }
+}
+
+impl TrackedObject {
+    fn is_open_warning(&self) -> bool {
+        self.tracked.subject.warning().is_some() && self.tracked.may_be_alarm()
+    }
+
+    fn awaits_delivery(&self) -> bool {
+        let mut updates = self.told.iter().filter_map(|(_, known)| known.pending);
+        updates.any(|pending| pending.is_change())
+    }
+}
+
+impl NotificationPolicy {
+    /// Takes all open warnings. Any other one ends once its message is delivered.
+    pub(crate) fn warnings(&mut self, open: &[Warning], now_ms: i64) {
+        for warning in open {
+            self.warn(warning, &[], now_ms);
+        }
+        let open_ids = open.iter().map(Warning::id).collect_vec();
+        let mut ended = Vec::new();
+        self.objects.retain(|id, object| {
+            if object.tracked.subject.warning().is_none() || open_ids.contains(id) {
+                return true;
+            }
+            let is_outdated = now_ms - object.tracked.changed_ms >= MAX_AGE_MS;
+            if object.is_open_warning() && (is_outdated || !object.awaits_delivery()) {
+                ended.push((id.clone(), object.tracked.subject.clone()));
+            }
+            object.is_open_warning() || !is_outdated
+        });
+        for (id, subject) in ended {
+            self.track(
+                subject,
+                normal_state(&id, ALERT_NAME, ENDED, now_ms),
+                now_ms,
+            );
+        }
+    }
+
+    /// Takes a warning of another notifier, with what that one has delivered.
+    pub(crate) fn restore_warning(&mut self, stored: &StoredWarning, now_ms: i64) {
+        self.warn(&stored.warning, &stored.told, now_ms);
+    }
+
+    /// Starts to track `warning` unless it is open. The recipients in `told` do not get it again.
+    fn warn(&mut self, warning: &Warning, told: &[Address], now_ms: i64) {
+        let subject = Subject::Warning(warning.clone().into());
+        if let Some(open) = self
+            .objects
+            .get_mut(&warning.id())
+            .filter(|open| open.is_open_warning())
+        {
+            open.tracked.subject = subject;
+            return;
+        }
+        let known = NotificationLogEntry {
+            verdict: Some(warning.verdict().to_owned()),
+            is_open: true,
+            sent_ms: now_ms,
+            ..NotificationLogEntry::default()
+        };
+        let skipped = self
+            .routes
+            .contacts()
+            .filter(|to| {
+                told.contains(&to.address) || warning.is_about_channel_of(&to.address, to.kind)
+            })
+            .map(|to| (to.address.clone(), known.clone()))
+            .collect();
+        self.insert(subject, warning.state(), skipped, now_ms);
+    }
+
+    /// The open warnings, for the checkpoint.
+    pub(crate) fn open_warnings(&self) -> Vec<StoredWarning> {
+        let open = self
+            .objects
+            .values()
+            .filter(|object| object.is_open_warning());
+        open.filter_map(|object| stored(object))
+            .sorted_by_key(|one| one.warning.cause.clone())
+            .collect()
+    }
+}
+
+fn stored(object: &TrackedObject) -> Option<StoredWarning> {
+    let told = object
+        .told
+        .iter()
+        .filter(|(_, known)| known.verdict.is_some());
+    Some(StoredWarning {
+        warning: object.tracked.subject.warning()?.clone(),
+        told: told.map(|(to, _)| to.clone()).collect(),
+    })
+}
