@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use anyhow::{Result, ensure};
 use common::{
     avro::Encoder,
-    kafka::{KafkaArgs, RecordWriter},
+    kafka::{KafkaArgs, RecordWriter, partitioner::partition_of},
     schema::{SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackVerdict},
 };
 use e2e::Application;
@@ -17,13 +17,28 @@ use tokio::{
     time::sleep,
 };
 
-use super::installation::{Installation, token};
+use super::installation::{Installation, PARTITIONS, token};
 use crate::now_ms;
 
 /// Time between two reports of an agent that repeats itself, in ms.
 const REPEAT_MS: i64 = 4_000;
 /// No route covers this site.
 pub(super) const UNROUTED: &str = "forgotten.test";
+/// Only a mailbox gets the alarms of this site.
+pub(super) const SOLO: &str = "solo.test";
+/// An agent that no alarm needs. It writes to Kafka, and repeats itself.
+pub(super) const SPARE: &str = "spare";
+
+/// What is wrong with an agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Defect {
+    WrongToken,
+    /// It writes JSON to Kafka, instead of Avro.
+    Json,
+    ClockAhead,
+    /// It has another partitioner than the service.
+    WrongPartition,
+}
 
 /// Two agents of one kind, and their sites.
 #[derive(Debug, Clone, Copy)]
@@ -79,12 +94,11 @@ struct Agent {
     name: String,
     pair: AgentPair,
     opinions: Mutex<BTreeMap<String, Opinion>>,
+    defect: Mutex<Option<Defect>>,
 }
 
 pub(super) struct Fleet {
     agents: Vec<Agent>,
-    /// The agent that has a wrong token.
-    pub(super) locked_out: Mutex<Option<String>>,
     client: reqwest::Client,
     url: String,
     topic: String,
@@ -99,18 +113,20 @@ impl Fleet {
         installation: &Installation,
         tasks: &mut JoinSet<()>,
     ) -> Result<Arc<Self>> {
-        let mut agents = Vec::new();
+        let mut agents = vec![Agent::new(
+            SPARE.to_owned(),
+            PAIRS[2],
+            vec!["spare.test".to_owned()],
+        )];
         for pair in PAIRS {
-            for name in pair.agents() {
-                let unrouted = (pair.uses_http && pair.repeats).then(|| UNROUTED.to_owned());
-                let sites = pair.routed_sites().into_iter().chain(unrouted);
-                let opinions = Mutex::new(sites.map(|site| (site, Opinion::default())).collect());
-                agents.push(Agent {
-                    name,
-                    pair,
-                    opinions,
-                });
+            let mut sites = pair.routed_sites().to_vec();
+            if pair.uses_http && pair.repeats {
+                sites.extend([UNROUTED, SOLO].map(str::to_owned));
             }
+            agents.extend(
+                pair.agents()
+                    .map(|name| Agent::new(name, pair, sites.clone())),
+            );
         }
         let app = &installation.app;
         let kafka = KafkaArgs {
@@ -125,7 +141,6 @@ impl Fleet {
         let topic = app.names().reports;
         let fleet = Arc::new(Self {
             agents,
-            locked_out: Mutex::default(),
             client: installation.client.clone(),
             url: installation.url.clone(),
             encoder: Mutex::new(register_schema(app).await?),
@@ -144,6 +159,21 @@ impl Fleet {
     pub(super) async fn restart(&self, app: &Application) -> Result<()> {
         *self.encoder.lock() = register_schema(app).await?;
         Ok(())
+    }
+
+    pub(super) fn set_defect(&self, name: &str, defect: Option<Defect>) {
+        for agent in self.agents.iter().filter(|agent| agent.name == name) {
+            *agent.defect.lock() = defect;
+        }
+    }
+
+    /// Writes a report of trouble from an agent outside the fleet.
+    pub(super) async fn report_once(&self, agent_id: &str, site: &str) -> Result<()> {
+        let value = self
+            .encoder
+            .lock()
+            .encode(&report(site, agent_id, true, now_ms()))?;
+        self.produce(site, None, &value).await
     }
 
     /// Makes the site's agents report now: this verdict, or with `None` their last one.
@@ -194,8 +224,9 @@ impl Fleet {
     }
 
     async fn send(&self, agent: &Agent, reports: &[SiteAttackReport]) -> Result<()> {
+        let defect = *agent.defect.lock();
         if agent.pair.uses_http {
-            let is_locked_out = self.locked_out.lock().as_ref() == Some(&agent.name);
+            let is_locked_out = defect == Some(Defect::WrongToken);
             let body = reports
                 .iter()
                 .map(|one| json!({"object_id": one.object_id, "verdict": one.verdict}));
@@ -207,8 +238,13 @@ impl Fleet {
                 .await;
         }
         for report in reports {
-            let value = self.encoder.lock().encode(report)?;
-            self.produce(&report.object_id, &value).await?;
+            let value = match defect {
+                Some(Defect::Json) => serde_json::to_vec(report)?,
+                _ => self.encoder.lock().encode(report)?,
+            };
+            let other = (partition_of(report.object_id.as_bytes(), PARTITIONS) + 1) % PARTITIONS;
+            let partition = (defect == Some(Defect::WrongPartition)).then_some(other.try_into()?);
+            self.produce(&report.object_id, partition, &value).await?;
         }
         Ok(())
     }
@@ -222,12 +258,17 @@ impl Fleet {
         Ok(())
     }
 
-    /// Writes a record to the reports topic.
-    pub(super) async fn produce(&self, site: &str, value: &[u8]) -> Result<()> {
+    /// Writes a record to the reports topic; without a `partition`, to that of the site.
+    pub(super) async fn produce(
+        &self,
+        site: &str,
+        partition: Option<i32>,
+        value: &[u8],
+    ) -> Result<()> {
         let writer = self.writer.lock().clone();
-        let written = writer
-            .write(FutureRecord::to(&self.topic).key(site).payload(value))
-            .await;
+        let mut record = FutureRecord::to(&self.topic).key(site).payload(value);
+        record.partition = partition;
+        let written = writer.write(record).await;
         if written.is_err() {
             // A producer may not recover from a cluster that has lost its topics. Closing one blocks.
             *self.writer.lock() = RecordWriter::new(&self.producer)?;
@@ -244,27 +285,44 @@ async fn register_schema(app: &Application) -> Result<Encoder<SiteAttackReport>>
     Ok(app.topics()?.registry().encoder(&topic, &schema).await)
 }
 
+fn report(site: &str, agent_id: &str, has_alarm: bool, at_ms: i64) -> SiteAttackReport {
+    SiteAttackReport {
+        object_id: site.to_owned(),
+        agent_id: agent_id.to_owned(),
+        verdict: if has_alarm {
+            SiteAttackVerdict::UnderAttack
+        } else {
+            SiteAttackVerdict::Clear
+        },
+        observed_at_ms: at_ms,
+        sequence: at_ms,
+        attack_kind: None,
+        requests_per_second: None,
+        detail: None,
+    }
+}
+
 impl Agent {
+    fn new(name: String, pair: AgentPair, sites: Vec<String>) -> Self {
+        let opinions = sites.into_iter().map(|site| (site, Opinion::default()));
+        Self {
+            name,
+            pair,
+            opinions: Mutex::new(opinions.collect()),
+            defect: Mutex::default(),
+        }
+    }
+
     fn due_reports(&self) -> Vec<SiteAttackReport> {
-        let (opinions, now_ms) = (self.opinions.lock(), now_ms());
+        let now_ms = now_ms();
+        let is_ahead = *self.defect.lock() == Some(Defect::ClockAhead);
+        let clock_ms = if is_ahead { now_ms + 30_000 } else { now_ms };
         let is_old = |ms| self.pair.repeats && now_ms / REPEAT_MS > ms / REPEAT_MS;
-        let due = opinions
+        self.opinions
+            .lock()
             .iter()
-            .filter(|(_, one)| one.accepted_ms.is_none_or(is_old));
-        let reports = due.map(|(site, opinion)| SiteAttackReport {
-            object_id: site.clone(),
-            agent_id: self.name.clone(),
-            verdict: if opinion.has_alarm {
-                SiteAttackVerdict::UnderAttack
-            } else {
-                SiteAttackVerdict::Clear
-            },
-            observed_at_ms: now_ms,
-            sequence: now_ms,
-            attack_kind: None,
-            requests_per_second: None,
-            detail: None,
-        });
-        reports.collect()
+            .filter(|(_, one)| one.accepted_ms.is_none_or(is_old))
+            .map(|(site, opinion)| report(site, &self.name, opinion.has_alarm, clock_ms))
+            .collect()
     }
 }

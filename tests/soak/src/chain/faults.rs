@@ -11,9 +11,9 @@ use common::kafka::partitioner::partition_of;
 use serde_json::json;
 
 use super::{
-    agents::{PAIRS, UNROUTED},
+    agents::{Defect, UNROUTED},
     broker_files::{self, SegmentSizes},
-    checker::Observation,
+    checker::{Cause, FaultRules, Harm, Observation},
     installation::{INSTANCES, NOTIFIER, PARTITIONS},
     run::ChainRun,
 };
@@ -47,45 +47,133 @@ pub enum ChainFault {
     Kill,
     /// All programs are killed, and the notifier is back first
     Reboot,
-    /// No fault, so no warning is allowed: garbage, wrong logins and a rolling restart
+    /// Garbage, wrong logins, typos and a rolling restart
     Noise,
+    /// One of two agents writes JSON instead of Avro
+    JsonAgent,
+    /// The clock of an agent that no alarm needs is 30 s ahead
+    AgentClock,
+    /// The only recipient of a site refuses its alarm
+    MailboxClosed,
+    /// The mail server is down, while chat and pager work
+    MailDown,
+    /// A standby notifier with older routes takes over
+    OlderRoutes,
+    /// The instances crash four times, each time for a moment
+    CrashLoop,
+    /// Attacks begin and end during a short stop, and their reports are forwarded
+    Backlog,
+    /// Broker and programs are stopped in order, and started again
+    PlannedReboot,
+    /// A firewall reports each second, and then falls silent
+    Burst,
+    /// A wrong clock or a closed mailbox, and a power cut, a kill, a pause or a reboot meanwhile
+    TwoAtOnce,
+}
+
+impl ChainFault {
+    fn rules(self) -> FaultRules {
+        let (harm, told_by): (Harm, &[Cause]) = match self {
+            Self::PowerCut | Self::BrokerCut | Self::TopicsLost => (Harm::LostRecords, &[]),
+            Self::RegistryEmpty
+            | Self::RegistryReused
+            | Self::ClockBehind
+            | Self::ClockAhead
+            | Self::BrokerClock
+            | Self::Pause
+            | Self::Kill
+            | Self::Reboot
+            | Self::MailboxClosed
+            | Self::Backlog => (Harm::Outage, &[]),
+            Self::CrashLoop => (Harm::Outage, &[Cause::Stops]),
+            Self::PlannedReboot => (Harm::PlannedStop, &[]),
+            Self::WrongToken => (Harm::None, &[Cause::LoginRefused]),
+            Self::JsonAgent | Self::AgentClock => (Harm::None, &[Cause::ReportsLost]),
+            Self::MailDown => (Harm::None, &[Cause::ChannelDown]),
+            Self::OlderRoutes => (Harm::None, &[Cause::RecipientsMissing]),
+            Self::NoRoute | Self::Noise | Self::Burst | Self::TwoAtOnce => (Harm::None, &[]),
+        };
+        let hides_alarms = matches!(self, Self::WrongToken | Self::JsonAgent | Self::MailDown);
+        FaultRules {
+            harm,
+            told_by,
+            hides_alarms,
+        }
+    }
 }
 
 impl ChainRun {
     pub(super) async fn inject(&mut self, fault: ChainFault) -> Result<()> {
-        let is_outage = !matches!(fault, ChainFault::Noise | ChainFault::NoRoute);
-        if is_outage {
-            let page_suffices = fault == ChainFault::WrongToken;
-            self.timeline.add(Observation::FaultBegan { page_suffices });
-        }
-        let coin = self.random.percent(50);
-        let either = usize::from(coin);
-        match fault {
-            ChainFault::PowerCut | ChainFault::BrokerCut => self.cut_power(fault, coin).await?,
-            ChainFault::RegistryEmpty => self.lose_schemas(0).await?,
-            ChainFault::RegistryReused => self.lose_schemas(if coin { 3 } else { 30 }).await?,
-            ChainFault::ClockBehind => self.shift_clock(Some(either), -15).await?,
-            ChainFault::ClockAhead => self.shift_clock(Some(either), 1_800).await?,
-            ChainFault::BrokerClock => self.shift_clock(None, if coin { 60 } else { -15 }).await?,
-            ChainFault::TopicsLost => self.lose_topics().await?,
-            ChainFault::WrongToken => self.lock_out(either).await?,
-            ChainFault::Pause => self.pause().await?,
-            ChainFault::NoRoute => {
-                self.say(UNROUTED, true);
-                self.wait_for_agreement().await?;
-                self.say(UNROUTED, false);
-            }
-            ChainFault::Kill => self.kill_one().await?,
-            ChainFault::Reboot => self.reboot().await?,
-            ChainFault::Noise => self.make_noise().await?,
-        }
-        if is_outage {
-            self.timeline.add(Observation::FaultEnded);
-        }
+        self.begin(fault).await?;
+        self.end(fault);
         Ok(())
     }
 
-    async fn kill_instances(&mut self) -> Result<()> {
+    async fn begin(&mut self, fault: ChainFault) -> Result<()> {
+        self.timeline.add(Observation::FaultBegan(fault.rules()));
+        let coin = self.random.percent(50);
+        let either = usize::from(coin);
+        match fault {
+            ChainFault::PowerCut | ChainFault::BrokerCut => self.cut_power(fault, coin).await,
+            ChainFault::RegistryEmpty => self.lose_schemas(0).await,
+            ChainFault::RegistryReused => self.lose_schemas(if coin { 3 } else { 30 }).await,
+            ChainFault::ClockBehind => self.shift_clock(Some(either), -15).await,
+            ChainFault::ClockAhead => self.shift_clock(Some(either), 1_800).await,
+            ChainFault::BrokerClock => self.shift_clock(None, if coin { 60 } else { -15 }).await,
+            ChainFault::TopicsLost => self.lose_topics().await,
+            ChainFault::WrongToken => self.break_agent(either, Defect::WrongToken).await,
+            ChainFault::Pause => self.pause().await,
+            ChainFault::NoRoute => self.attack_without_route().await,
+            ChainFault::Kill => self.kill_one().await,
+            ChainFault::Reboot => self.reboot().await,
+            ChainFault::Noise => self.make_noise().await,
+            ChainFault::JsonAgent => self.break_agent(2 + either, Defect::Json).await,
+            ChainFault::AgentClock => self.shift_spare_clock().await,
+            ChainFault::MailboxClosed => self.close_mailbox().await,
+            ChainFault::MailDown => self.lose_mail_server().await,
+            ChainFault::OlderRoutes => self.take_over_with_older_routes().await,
+            ChainFault::CrashLoop => self.crash_slowly().await,
+            ChainFault::Backlog => self.attack_during_stop().await,
+            ChainFault::PlannedReboot => self.reboot_in_order().await,
+            ChainFault::Burst => self.burst().await,
+            ChainFault::TwoAtOnce => Box::pin(self.inject_two(coin)).await,
+        }
+    }
+
+    fn end(&mut self, fault: ChainFault) {
+        if matches!(fault, ChainFault::AgentClock | ChainFault::MailboxClosed) {
+            self.mend_ends();
+        }
+        self.timeline.add(Observation::FaultEnded);
+    }
+
+    async fn inject_two(&mut self, has_wrong_clock: bool) -> Result<()> {
+        use ChainFault::{AgentClock, Kill, MailboxClosed, Pause, PowerCut, Reboot};
+        let first = if has_wrong_clock {
+            AgentClock
+        } else {
+            MailboxClosed
+        };
+        let second = *self
+            .random
+            .pick(&[PowerCut, Kill, Pause, Reboot])
+            .unwrap_or(&Kill);
+        self.timeline
+            .note(&format!("{first:?}, and then {second:?}"));
+        self.begin(first).await?;
+        self.inject(second).await?;
+        self.end(first);
+        Ok(())
+    }
+
+    async fn attack_without_route(&mut self) -> Result<()> {
+        self.say(UNROUTED, true);
+        self.wait_for_agreement().await?;
+        self.say(UNROUTED, false);
+        Ok(())
+    }
+
+    pub(super) async fn kill_instances(&mut self) -> Result<()> {
         for index in INSTANCES {
             self.installation.programs[index].kill().await?;
         }
@@ -93,7 +181,7 @@ impl ChainRun {
         Ok(())
     }
 
-    async fn start_instances(&mut self) -> Result<()> {
+    pub(super) async fn start_instances(&mut self) -> Result<()> {
         self.timeline.add(Observation::ServiceRuns(true));
         for index in INSTANCES {
             self.restart(index).await?;
@@ -217,17 +305,6 @@ impl ChainRun {
         self.settle().await
     }
 
-    async fn lock_out(&mut self, pair: usize) -> Result<()> {
-        let ([site, ..], [agent, _]) = (PAIRS[pair].routed_sites(), PAIRS[pair].agents());
-        self.say(&site, false);
-        self.wait_for_agreement().await?;
-        *self.fleet.locked_out.lock() = Some(agent);
-        self.say(&site, true);
-        self.hold().await?;
-        *self.fleet.locked_out.lock() = None;
-        Ok(())
-    }
-
     async fn pause(&mut self) -> Result<()> {
         self.installation.kafka.pause_broker(0).await?;
         self.installation
@@ -265,26 +342,5 @@ impl ChainRun {
         self.restart(NOTIFIER).await?;
         self.wait(self.outage_after * 3 / 2).await?;
         self.start_instances().await
-    }
-
-    /// Takes longer than the time limit, so that the previous fault excuses no warning at its end.
-    async fn make_noise(&mut self) -> Result<()> {
-        let garbage: [&[u8]; 3] = [b"{\"not\": \"avro\"}", b"\0\0\x0f\0\0unknown id", b"\0\0"];
-        for (index, value) in garbage.into_iter().enumerate() {
-            // Several bad reports in a row are an outage. So agents that report only changes rarely send one.
-            let sender = PAIRS[usize::from(index == 1 && self.random.percent(15))];
-            let ([site, ..], [agent, _]) = (PAIRS[index].routed_sites(), sender.agents());
-            drop(self.fleet.produce(&site, value).await);
-            for (login, verdict) in [("stranger", "UNDER_ATTACK"), (&agent, "NONSENSE")] {
-                drop(
-                    self.fleet
-                        .post(login, json!([{"object_id": site, "verdict": verdict}]))
-                        .await,
-                );
-            }
-            self.wait(self.outage_after * 4 / 3).await?;
-            self.roll(index).await?;
-        }
-        Ok(())
     }
 }

@@ -157,9 +157,27 @@ impl Installation {
     }
 
     pub(super) async fn start_notifier(&mut self, receivers: &Receivers) -> Result<()> {
+        let routes = receivers.routes() + &receivers.pager_route();
+        let notifier = self.notifier("notifier", &self.address(NOTIFIER), &routes, receivers)?;
+        self.programs.push(notifier);
+        self.first_ready(NOTIFIER).await
+    }
+
+    /// Starts a second notifier, whose routes lack the pager.
+    pub(super) fn start_standby(&self, receivers: &Receivers) -> Result<Service> {
+        self.notifier("standby", "127.0.0.1:0", &receivers.routes(), receivers)
+    }
+
+    fn notifier(
+        &self,
+        name: &str,
+        address: &str,
+        routes: &str,
+        receivers: &Receivers,
+    ) -> Result<Service> {
         let flags = [
             ("access-file", "access.toml"),
-            ("listen", &self.address(NOTIFIER)),
+            ("listen", address),
             ("service-url", &self.url),
             ("outage-after", &millis(self.outage_after)),
             ("heartbeat-url", &format!("{}/heartbeat", receivers.url)),
@@ -169,19 +187,14 @@ impl Installation {
             ("group-interval", "1s"),
             ("keep-firing-for", ""),
         ];
-        let (program, smtp) = (
-            self.binaries.join("notifier"),
-            format!("smtp://{}", receivers.mailbox.address()),
-        );
-        let notifier = self.app.start_notifier(
+        let program = self.binaries.join("notifier");
+        self.app.start_notifier(
             &program.to_string_lossy(),
-            "notifier",
-            &smtp,
-            &receivers.routes(),
+            name,
+            &receivers.smtp_url,
+            routes,
             &flags,
-        );
-        self.programs.push(notifier?);
-        self.first_ready(NOTIFIER).await
+        )
     }
 
     async fn first_ready(&self, index: usize) -> Result<()> {

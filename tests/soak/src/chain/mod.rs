@@ -1,6 +1,6 @@
 //! The soak of the whole chain, from the agents to the people on call.
 //!
-//! `agents` report to an `installation`, which `faults` break. What `receivers` and the `page` see goes through the
+//! `agents` report to an `installation`, which `faults` and `operations` break. What `receivers` and the `page` see goes through the
 //! `timeline` to the `checker`, which has the only rule.
 
 mod agents;
@@ -9,8 +9,10 @@ mod broker_files;
 mod checker;
 mod faults;
 mod installation;
+mod operations;
 mod page;
 mod pager;
+mod quiet;
 mod receivers;
 mod registry;
 mod run;
@@ -23,11 +25,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::ValueEnum as _;
 
 pub use self::faults::ChainFault;
-use self::run::ChainRun;
+use self::{
+    agents::{Defect, SPARE},
+    run::ChainRun,
+};
 use crate::{Options, random::Random};
 
 /// The options of `soak --chain`.
@@ -38,7 +43,7 @@ pub struct ChainOptions {
     /// --seed and --keep apply
     #[arg(long, env = "SOAK_CHAIN", value_name = "FAULTS", num_args = 0.., value_delimiter = ',', conflicts_with_all = ["faults", "beside", "plan", "json"])]
     pub chain: Option<Vec<ChainFault>>,
-    /// Only noise, and no attack: each message is a finding
+    /// No attack, only noise, reboots, bursts and an agent with a wrong clock: each page or repeated warning is a finding
     #[arg(long, env = "SOAK_QUIET", requires = "chain")]
     pub quiet: bool,
     /// Time until all must agree, or a person is told; the notifier gets a third of it as --outage-after
@@ -62,9 +67,13 @@ pub(crate) async fn run(options: &Options, seed: u64) -> Result<ExitCode> {
         .iter()
         .map(|breach| format!("{breach:?}"))
         .collect();
-    let messages = run.receivers.messages.load(Relaxed);
-    if options.chain.quiet && messages > 0 {
-        findings.push("messages in a quiet run".to_owned());
+    let subjects = run.receivers.subjects.lock().clone();
+    let pages = run.receivers.pages.load(Relaxed);
+    if options.chain.quiet {
+        for subject in &subjects {
+            println!("mail: {subject}");
+        }
+        findings.extend(quiet::findings(&subjects, pages, run.planned_reboots));
     }
     if options.keep || ended.is_err() || !findings.is_empty() {
         run.installation.app.keep();
@@ -72,7 +81,11 @@ pub(crate) async fn run(options: &Options, seed: u64) -> Result<ExitCode> {
         std::fs::copy(log, run.installation.app.folder().join("broker.log"))?;
     }
     if findings.is_empty() {
-        println!("{} rounds, {messages} messages, 0 findings", ended?);
+        println!(
+            "{} rounds, {} mails, {pages} pages, 0 findings",
+            ended?,
+            subjects.len()
+        );
         return Ok(ExitCode::SUCCESS);
     }
     for finding in findings {
@@ -86,7 +99,11 @@ pub(crate) async fn run(options: &Options, seed: u64) -> Result<ExitCode> {
 async fn rounds(run: &mut ChainRun, options: &Options, seed: u64) -> Result<usize> {
     let is_quiet = options.chain.quiet;
     let faults = match options.chain.chain.as_deref() {
-        _ if is_quiet => &[ChainFault::Noise],
+        _ if is_quiet => &[
+            ChainFault::Noise,
+            ChainFault::PlannedReboot,
+            ChainFault::Burst,
+        ],
         None | Some([]) => ChainFault::value_variants(),
         Some(chosen) => chosen,
     };
@@ -109,13 +126,12 @@ async fn rounds(run: &mut ChainRun, options: &Options, seed: u64) -> Result<usiz
         if is_quiet {
             run.inject(fault).await?;
             run.settle().await?;
-            ensure!(
-                run.receivers.messages.load(Relaxed) == 0,
-                "a message has come"
-            );
+            // By now, the agent is regular. Its clock stays wrong.
+            run.fleet.set_defect(SPARE, Some(Defect::ClockAhead));
         } else {
             run.round(fault).await?;
         }
     }
+    run.wait_for_last_end().await?;
     Ok(count)
 }

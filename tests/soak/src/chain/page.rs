@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use common::http::alerting::{AlertingStatus, ProblemReason};
+use common::http::alerting::AlertingStatus;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{
-    agents::{AgentPair, PAIRS, UNROUTED},
-    checker::{Channel, Observation, Warning},
+    agents::{AgentPair, PAIRS, SOLO, UNROUTED},
+    checker::{Channel, Observation, OutageSign},
     installation::{READER, token},
     timeline::Timeline,
 };
@@ -21,7 +21,7 @@ pub(super) async fn watch(client: reqwest::Client, url: String, timeline: Arc<Ti
         let (objects, agents, notices) =
             tokio::join!(get("objects"), get("agents"), get("notices"));
         let routed = PAIRS.into_iter().flat_map(AgentPair::routed_sites);
-        for site in routed.chain([UNROUTED.to_owned()]) {
+        for site in routed.chain([UNROUTED, SOLO].map(str::to_owned)) {
             let mut states = objects["objects"].as_array().into_iter().flatten();
             let state = states.find(|state| state["object_id"] == site);
             let shown = match state.and_then(|state| state["verdict"].as_str()) {
@@ -41,13 +41,8 @@ pub(super) async fn watch(client: reqwest::Client, url: String, timeline: Arc<Ti
             .unwrap_or_default()
             .problems;
         let reasons: Vec<_> = problems.iter().map(|one| one.reason).collect();
-        let hints = [ProblemReason::LoginRefused, ProblemReason::TooFewAgents];
-        timeline.add(Observation::Warned(
-            Warning::PageHint,
-            hints.iter().any(|one| reasons.contains(one)),
-        ));
-        timeline.add(Observation::Warned(
-            Warning::PageBlocked,
+        timeline.add(Observation::Signalled(
+            OutageSign::PageBlocked,
             problems.iter().any(|one| one.blocks_alarms),
         ));
         if reasons != noted {

@@ -1,7 +1,8 @@
-//! The mailbox, the pager and the dead man's switch. They turn what the notifier sends into observations.
+//! The mailbox, the chat, the pager and the dead man's switch. They turn what the notifier sends into observations.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     ops::RangeInclusive,
     sync::{
         Arc,
@@ -20,11 +21,16 @@ use axum::{
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use test_servers::{MailCatcher, MailOptions, mail::Message};
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinSet,
+};
 
 use super::{
-    agents::{AgentPair, PAIRS},
-    checker::{Channel, Observation, Warning},
+    agents::{AgentPair, PAIRS, SOLO},
+    checker::{Cause, Channel, Observation, OutageSign},
     pager::{Pager, PagerError, ROUTING_KEY},
     timeline::Timeline,
 };
@@ -33,15 +39,51 @@ use crate::now_ms;
 pub(super) struct Receivers {
     timeline: Arc<Timeline>,
     pub(super) mailbox: MailCatcher,
-    /// The pager is at `/pager`, and the dead man's switch at `/heartbeat`.
+    /// Leads to `mailbox`, while `is_mail_up` is true.
+    pub(super) smtp_url: String,
+    pub(super) is_mail_up: watch::Sender<bool>,
+    /// The pager is at `/pager`, the chat at `/chat`, and the dead man's switch at `/heartbeat`.
     pub(super) url: String,
     pager: Mutex<Pager>,
     /// The keys of the alerts that the notifier's journal may have lost, and whether a mail has said so.
     orphans: Mutex<BTreeMap<String, bool>>,
-    /// The number of mails and of the pager's events.
-    pub(super) messages: AtomicUsize,
-    /// The number of mails about outages.
-    pub(super) outage_mails: AtomicUsize,
+    /// The number of alerts that the pager has opened or repeated.
+    pub(super) pages: AtomicUsize,
+    /// The subject of each mail.
+    pub(super) subjects: Mutex<Vec<String>>,
+}
+
+/// Words by which the text of a message is known as a warning.
+const WARNINGS: [(&str, Cause); 9] = [
+    ("were lost, so an alarm", Cause::ReportsLost),
+    ("may be locked out", Cause::LoginRefused),
+    ("none of its reports counts now", Cause::AgentSilent),
+    ("rest on an agent", Cause::StaleVotes),
+    ("do not reach their recipients", Cause::ChannelDown),
+    ("with other routes", Cause::RecipientsMissing),
+    ("did not answer from", Cause::Stops),
+    ("have both restarted", Cause::UncleanStop),
+    ("has lost records", Cause::RecordsLost),
+];
+
+/// Passes connections to `server`, and closes them all while `is_up` is false.
+async fn forward(listener: TcpListener, server: SocketAddr, is_up: watch::Receiver<bool>) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let mut is_up = is_up.clone();
+        tokio::spawn(async move {
+            let mut server = TcpStream::connect(server).await?;
+            tokio::select! {
+                biased;
+                _ = is_up.wait_for(|is_up| !is_up) => {}
+                _ = copy_bidirectional(&mut client, &mut server) => {}
+            }
+            anyhow::Ok(())
+        });
+    }
+}
+
+fn route(name: &str, to: &str, rest: &str) -> String {
+    format!("[[routes]]\nname = '{name}'\nrecipients = ['{to}']\n{rest}\n")
 }
 
 fn sites() -> impl Iterator<Item = String> {
@@ -59,18 +101,27 @@ impl Receivers {
             folder: Some(app.folder().join("mail")),
             ..MailOptions::default()
         };
+        let mailbox = MailCatcher::start(options).await?;
+        let smtp = TcpListener::bind("127.0.0.1:0").await?;
+        let smtp_url = format!("smtp://{}", smtp.local_addr()?);
+        let (is_mail_up, is_up) = watch::channel(true);
+        tasks.spawn(forward(smtp, mailbox.address(), is_up));
         let receivers = Arc::new(Self {
             timeline,
-            mailbox: MailCatcher::start(options).await?,
+            mailbox,
+            smtp_url,
+            is_mail_up,
             url: format!("http://{}", listener.local_addr()?),
             pager: Mutex::default(),
             orphans: Mutex::default(),
-            messages: 0.into(),
-            outage_mails: 0.into(),
+            pages: 0.into(),
+            subjects: Mutex::default(),
         });
         let beat = async |State(all): State<Arc<Self>>| all.timeline.add(Observation::Heartbeat);
         let page = async |State(all): State<Arc<Self>>, Json(event): Json<Value>| all.page(&event);
+        let chat = async |State(all): State<Arc<Self>>, text: String| all.read_chat(&text);
         let router = Router::new()
+            .route("/chat", post(chat))
             .route("/heartbeat", get(beat))
             .route("/pager", post(page));
         let server = axum::serve(listener, router.with_state(Arc::clone(&receivers)));
@@ -79,36 +130,48 @@ impl Receivers {
         Ok(receivers)
     }
 
-    /// The routes of the notifier. Each site has a recipient of its own, so that the subject of a mail says all.
+    /// The routes of the notifier, without the pager. Each site has a recipient of its own, so that the subject of a mail
+    /// says all.
     pub(super) fn routes(&self) -> String {
-        let route = |name: &str, to: &str, rest: &str| {
-            format!("[[routes]]\nname = '{name}'\nrecipients = ['{to}']\n{rest}\n")
-        };
-        let pager = format!("webhook+{}/pager#receiver={ROUTING_KEY}", self.url);
-        let of_site = |site: String| {
-            route(
+        let mut routes = route(
+            "operators",
+            "ops@example.com",
+            "objects = []\nagents = true",
+        );
+        let chat = format!("webhook+{}/chat", self.url);
+        routes += &route(
+            "chat",
+            &chat,
+            "template = 'mattermost'\nobjects = []\noutages = true",
+        );
+        for site in sites().chain([SOLO.to_owned()]) {
+            routes += &route(
                 &site,
                 &format!("desk@{site}"),
                 &format!("objects = ['{site}']"),
-            )
-        };
-        let others = [
-            route(
-                "pager",
-                &pager,
-                "template = 'pagerduty'\nobjects = ['*.example']\nagents = true",
-            ),
-            route(
-                "operators",
-                "ops@example.com",
-                "objects = []\nagents = true",
-            ),
-        ];
-        sites().map(of_site).chain(others).collect()
+            );
+        }
+        routes
+    }
+
+    pub(super) fn pager_route(&self) -> String {
+        let pager = format!("webhook+{}/pager#receiver={ROUTING_KEY}", self.url);
+        route(
+            "pager",
+            &pager,
+            "template = 'pagerduty'\nobjects = ['*.example']\noutages = true",
+        )
+    }
+
+    /// Only the chat can be told that the mail server is down. All else is read from the mails.
+    fn read_chat(&self, text: &str) -> &'static str {
+        if text.contains("Cause: smtp") {
+            self.timeline.add(Observation::Warned(Cause::ChannelDown));
+        }
+        "ok"
     }
 
     fn page(&self, event: &Value) -> Result<(StatusCode, Json<Value>), StatusCode> {
-        self.messages.fetch_add(1, Relaxed);
         let (action, key, summary) = (
             &event["event_action"],
             &event["dedup_key"],
@@ -116,6 +179,8 @@ impl Receivers {
         );
         self.timeline
             .note(&format!("pager: {action} {key} {summary}"));
+        self.pages
+            .fetch_add(usize::from(action == "trigger"), Relaxed);
         let mut pager = self.pager.lock();
         let accepted = pager.accept(event, now_ms());
         self.show_alerts(&pager);
@@ -141,8 +206,8 @@ impl Receivers {
             self.timeline
                 .add(Observation::Shown(Channel::Pager, site, Some(is_open)));
         }
-        self.timeline.add(Observation::Warned(
-            Warning::OutageAlert,
+        self.timeline.add(Observation::Signalled(
+            OutageSign::OutageAlert,
             !sources.is_empty(),
         ));
     }
@@ -193,11 +258,12 @@ impl Receivers {
         components: [&'c str; 3],
         interrupted: &mut BTreeSet<&'c str>,
     ) {
-        self.messages.fetch_add(1, Relaxed);
         let subject = mail.subject();
+        self.subjects.lock().push(subject.clone());
         self.timeline
             .note(&format!("mail {}: {subject}", mail.number));
         if let Some(site) = mail.to.iter().find_map(|to| to.strip_prefix("desk@")) {
+            self.timeline.add(Observation::Mailed(site.to_owned()));
             let says = |verdict| subject.contains(&format!("{verdict} {site}"));
             let has_ended = says("CLEAR") || says("STATE LOST");
             let shown = (says("UNDER ATTACK") || has_ended).then_some(!has_ended);
@@ -205,10 +271,13 @@ impl Receivers {
                 .timeline
                 .add(Observation::Shown(Channel::Mail, site.to_owned(), shown));
         }
-        self.outage_mails.fetch_add(1, Relaxed);
-        let text = mail.text();
-        self.timeline
-            .note(&text.split_whitespace().collect::<Vec<_>>().join(" "));
+        let text = mail.text().split_whitespace().collect::<Vec<_>>().join(" ");
+        self.timeline.note(&text);
+        for (words, cause) in WARNINGS {
+            if text.contains(words) {
+                self.timeline.add(Observation::Warned(cause));
+            }
+        }
         if text.contains("Resolve by hand") {
             self.orphans
                 .lock()
@@ -219,17 +288,20 @@ impl Receivers {
             let named = components.into_iter().filter(|name| part.contains(name));
             if part.contains("ALERTING RESTORED") {
                 named.for_each(|name| _ = interrupted.remove(name));
-            } else {
+            } else if part.contains("ALERTING INTERRUPTED") {
                 interrupted.extend(named);
             }
         }
-        self.timeline.add(Observation::Warned(
-            Warning::OutageMail,
+        self.timeline.add(Observation::Signalled(
+            OutageSign::OutageMail,
             !interrupted.is_empty(),
         ));
         if subject.contains("ALERTING RESTORED") {
+            self.timeline.add(Observation::Restored);
+        }
+        if text.contains("may be missing, so check") {
             self.timeline
-                .add(Observation::Restored(period(&text).unwrap_or(0..=0)));
+                .add(Observation::Gap(period(&text).unwrap_or(0..=0)));
         }
     }
 }

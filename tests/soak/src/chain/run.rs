@@ -1,7 +1,7 @@
 //! A running chain: lets time pass, changes what the agents say, and does what a supervisor and an operator would.
 
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -10,7 +10,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 use super::{
     ChainFault, ChainOptions,
-    agents::{AgentPair, Fleet, PAIRS, UNROUTED},
+    agents::{AgentPair, Fleet, PAIRS, SOLO, UNROUTED},
     checker::{ChainChecker, Channel, Observation},
     installation::{Installation, NOTIFIER},
     page,
@@ -33,6 +33,7 @@ pub(super) struct ChainRun {
     pub(super) outage_after: Duration,
     /// How often an instance has ended by itself.
     pub(super) instance_exits: usize,
+    pub(super) planned_reboots: usize,
     started: [Instant; 3],
 }
 
@@ -43,6 +44,7 @@ impl ChainRun {
         let mut installation = Installation::start(binaries, outage_after, &mut tasks).await?;
         let mut checker = ChainChecker::new(options.within.as_millis().try_into()?);
         checker.add_site(UNROUTED, &[Channel::Page, Channel::NoRouteHint]);
+        checker.add_site(SOLO, &[Channel::Page, Channel::Mail]);
         for site in PAIRS.into_iter().flat_map(AgentPair::routed_sites) {
             checker.add_site(&site, &[Channel::Mail, Channel::Pager, Channel::Page]);
         }
@@ -65,16 +67,13 @@ impl ChainRun {
             random: Random::of(seed, "chain"),
             outage_after,
             instance_exits: 0,
+            planned_reboots: 0,
             started: [Instant::now(); 3],
         })
     }
 
     /// Injects a fault, changes sites after its end, and waits until all is calm again.
     pub(super) async fn round(&mut self, fault: ChainFault) -> Result<()> {
-        // The notifier takes ever longer to end outages that follow each other. A restart resets that.
-        if self.receivers.outage_mails.swap(0, Relaxed) > 0 {
-            self.roll(NOTIFIER).await?;
-        }
         self.inject(fault).await?;
         self.change_sites(30);
         self.settle().await
@@ -115,6 +114,10 @@ impl ChainRun {
     pub(super) async fn roll(&mut self, index: usize) -> Result<()> {
         self.installation.programs[index].terminate().await?;
         self.restart(index).await?;
+        self.wait_until_ready(index).await
+    }
+
+    pub(super) async fn wait_until_ready(&mut self, index: usize) -> Result<()> {
         let deadline = Instant::now() + 3 * self.outage_after;
         while !self.installation.is_ready(index).await {
             ensure!(
@@ -179,9 +182,15 @@ impl ChainRun {
 
     /// Waits until all has been calm for longer than the end of an incident takes, so that a false one would have come.
     pub(super) async fn settle(&mut self) -> Result<()> {
-        self.wait_until(self.outage_after * 2 / 3, |checker| {
-            checker.is_calm(now_ms())
-        })
-        .await
+        self.wait_until(self.outage_after * 2 / 3, ChainChecker::is_calm)
+            .await?;
+        self.timeline.add(Observation::Settled);
+        Ok(())
+    }
+
+    /// An outage that follows others ends late, so later rounds do not wait for that. The end of the run does.
+    pub(super) async fn wait_for_last_end(&mut self) -> Result<()> {
+        self.wait_until(STEP, |checker| !checker.has_open_outage())
+            .await
     }
 }

@@ -11,7 +11,7 @@ use crate::now_ms;
 pub(super) struct Timeline {
     checker: Mutex<ChainChecker>,
     file: File,
-    /// The last observation of each channel and site, and of each warning.
+    /// The last observation of each channel and site, and of each sign of an outage.
     latest: Mutex<BTreeMap<String, Observation>>,
 }
 
@@ -31,7 +31,7 @@ impl Timeline {
     pub(super) fn add(&self, observation: Observation) {
         let subject = match &observation {
             Observation::Shown(channel, site, _) => Some(format!("{channel:?} {site}")),
-            Observation::Warned(warning, _) => Some(format!("{warning:?}")),
+            Observation::Signalled(sign, _) => Some(format!("{sign:?}")),
             _ => None,
         };
         let before = subject.and_then(|key| self.latest.lock().insert(key, observation.clone()));

@@ -1,10 +1,17 @@
-//! The only rule of the chain: within a time limit, mail, pager and page agree with what the agents said, or a person is told
-//! that they may not. The checker has no clock and does no I/O. Times are in ms since 1970.
+//! The rule of the chain, in both directions. Within a time limit, mail, pager and page agree with what the agents said, or a
+//! person is told that they may not. And nobody is woken or warned without a cause.
+//!
+//! The checker has no clock and does no I/O. Times are in ms since 1970.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
 };
+
+mod faults;
+
+use faults::FaultLog;
+pub(super) use faults::{Cause, FaultRules, Harm};
 
 /// Linux writes a file back about 30 s after its change. So a power cut loses reports from this long before the outage.
 const WRITE_BACK_MS: i64 = 30_000;
@@ -21,16 +28,14 @@ pub(super) enum Channel {
     NoRouteHint,
 }
 
-/// How a person is told that alarms may not get through.
+/// What shows that alarms cannot get through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Warning {
+pub(super) enum OutageSign {
     OutageMail,
     OutageAlert,
     NoHeartbeat,
-    /// The page has a problem that blocks alarms.
+    /// The page has a problem that blocks alarms. That tells nobody.
     PageBlocked,
-    /// The page says that an agent may be locked out. Any caller can cause this, so it is never a false warning.
-    PageHint,
 }
 
 /// What agents, people and the soak itself do and see.
@@ -40,20 +45,27 @@ pub(super) enum Observation {
     Said(String, bool),
     /// From now on, the channel shows whether the site has an alarm; `None` if it shows neither.
     Shown(Channel, String, Option<bool>),
-    /// A warning begins or ends.
-    Warned(Warning, bool),
+    /// A sign of an outage begins or ends.
+    Signalled(OutageSign, bool),
+    /// A person gets a warning.
+    Warned(Cause),
     Heartbeat,
-    /// A mail says that alerting is restored, and that reports from this period may be missing.
-    Restored(RangeInclusive<i64>),
+    /// A mail says that alerting is restored.
+    Restored,
+    /// A mail says that reports from this period may be missing.
+    Gap(RangeInclusive<i64>),
+    /// The site had an attack while the service was stopped, so it must get a mail.
+    Missed(String),
+    /// The site's recipient gets a mail.
+    Mailed(String),
     /// Kafka has lost the site's only report, which it had accepted at this time.
     Lost(String, i64),
     /// The operator has made the site's agents repeat a lost report.
     Repeated(String),
-    /// A fault begins. For an agent with a wrong token, a hint on the page is warning enough.
-    FaultBegan {
-        page_suffices: bool,
-    },
+    FaultBegan(FaultRules),
     FaultEnded,
+    /// All has been calm for a while.
+    Settled,
     /// Does any instance run from now on?
     ServiceRuns(bool),
     /// The pager has refused an event, for this reason.
@@ -69,7 +81,14 @@ pub(super) enum Breach {
     FalseAllClear(Channel, String),
     HeartbeatWithoutService,
     RestoredWithoutService,
-    FalseWarning(Warning),
+    FalseOutage(OutageSign),
+    FalseWarning(Cause),
+    /// A mail names a period that begins after the last fault.
+    FalseGap,
+    /// No person has learned of a fault that needs a warning.
+    Untold,
+    /// The site's attack has waited in Kafka, and was never mailed.
+    Unmailed(String),
     InvalidPagerEvent(String),
 }
 
@@ -81,6 +100,8 @@ struct SiteTruth {
     lost_ms: Option<i64>,
     /// Has a mail named the time of that report, without a repetition so far?
     needs_repeat: bool,
+    /// When it must have got a mail about an attack that is over.
+    mail_due_ms: Option<i64>,
 }
 
 #[derive(Debug, Default)]
@@ -96,13 +117,12 @@ struct ChannelView {
 pub(super) struct ChainChecker {
     limit_ms: i64,
     sites: BTreeMap<String, SiteTruth>,
-    /// The present warnings, with their beginnings.
-    warnings: BTreeMap<Warning, i64>,
+    /// The present signs, with their beginnings.
+    signs: BTreeMap<OutageSign, i64>,
     started_ms: Option<i64>,
     heartbeat_ms: Option<i64>,
-    /// Until when the last fault may have effects; `i64::MAX` while it lasts.
-    disturbed_until_ms: Option<i64>,
-    page_suffices: bool,
+    faults: FaultLog,
+    now_ms: i64,
     without_service_since_ms: Option<i64>,
     pub(super) breaches: BTreeSet<Breach>,
 }
@@ -112,6 +132,7 @@ impl ChainChecker {
     pub(super) fn new(limit_ms: i64) -> Self {
         Self {
             limit_ms,
+            faults: FaultLog::new(limit_ms),
             ..Self::default()
         }
     }
@@ -139,57 +160,69 @@ impl ChainChecker {
         self.limit_ms / 9
     }
 
+    /// Has no instance run for longer than a message is on its way?
+    fn is_dead(&self, now_ms: i64) -> bool {
+        self.without_service_since_ms
+            .is_some_and(|since_ms| now_ms - since_ms > self.in_flight_ms())
+    }
+
+    fn breach_if(&mut self, is_breached: bool, breach: Breach) {
+        if is_breached {
+            self.breaches.insert(breach);
+        }
+    }
+
     pub(super) fn observe(&mut self, observation: Observation, now_ms: i64) {
-        let is_dead = (self.without_service_since_ms)
-            .is_some_and(|since_ms| now_ms - since_ms > self.in_flight_ms());
         match observation {
-            Observation::Said(site, has_alarm) => {
-                let site = self.site(&site);
-                (site.has_alarm, site.lost_ms, site.needs_repeat) = (has_alarm, None, false);
-            }
+            Observation::Said(site, has_alarm) => self.site(&site).say(has_alarm),
             Observation::Shown(channel, site, shown) => {
                 self.site(&site).show(channel, shown, now_ms);
             }
-            Observation::Warned(warning, true) => {
-                _ = self.warnings.entry(warning).or_insert(now_ms);
+            Observation::Signalled(sign, true) => _ = self.signs.entry(sign).or_insert(now_ms),
+            Observation::Signalled(sign, false) => _ = self.signs.remove(&sign),
+            Observation::Warned(cause) => {
+                let is_explained = self.faults.warned(cause, now_ms);
+                self.breach_if(!is_explained, Breach::FalseWarning(cause));
             }
-            Observation::Warned(warning, false) => _ = self.warnings.remove(&warning),
             Observation::Heartbeat => {
                 self.heartbeat_ms = Some(now_ms);
-                self.warnings.remove(&Warning::NoHeartbeat);
-                self.breaches
-                    .extend(is_dead.then_some(Breach::HeartbeatWithoutService));
+                self.signs.remove(&OutageSign::NoHeartbeat);
+                self.breach_if(self.is_dead(now_ms), Breach::HeartbeatWithoutService);
             }
-            Observation::Restored(period) => self.restored(&period, is_dead, now_ms),
+            Observation::Restored => {
+                // The mail counts as an all-clear only if no other outage is open.
+                let is_all_clear = !self.signs.contains_key(&OutageSign::OutageMail);
+                self.breach_if(
+                    is_all_clear && self.is_dead(now_ms),
+                    Breach::RestoredWithoutService,
+                );
+            }
+            Observation::Gap(period) => self.gap(&period, now_ms),
+            Observation::Missed(site) => {
+                self.site(&site).mail_due_ms = Some(now_ms + self.limit_ms);
+            }
+            Observation::Mailed(site) => self.site(&site).mail_due_ms = None,
             Observation::Lost(site, at_ms) => self.site(&site).lost_ms = Some(at_ms),
-            Observation::Repeated(site) => {
-                let site = self.site(&site);
-                site.needs_repeat = false;
-                site.views.values_mut().for_each(|view| view.due_ms = None);
-            }
-            Observation::FaultBegan { page_suffices } => {
-                (self.disturbed_until_ms, self.page_suffices) = (Some(i64::MAX), page_suffices);
-            }
-            Observation::FaultEnded => self.disturbed_until_ms = Some(now_ms + self.limit_ms),
+            Observation::Repeated(site) => self.site(&site).repeat(),
+            Observation::FaultBegan(rules) => self.faults.begin(rules),
+            Observation::FaultEnded => self.faults.end(now_ms),
+            Observation::Settled => self.faults.settle(now_ms),
             Observation::ServiceRuns(runs) => {
                 self.without_service_since_ms = (!runs).then_some(now_ms);
             }
             Observation::PagerRefused(why) => {
-                _ = self.breaches.insert(Breach::InvalidPagerEvent(why));
+                self.breaches.insert(Breach::InvalidPagerEvent(why));
             }
         }
         self.advance(now_ms);
     }
 
-    fn restored(&mut self, period: &RangeInclusive<i64>, is_dead: bool, now_ms: i64) {
-        // A mail about the end of an outage counts as an all-clear only if no other outage is open.
-        if !self.warnings.contains_key(&Warning::OutageMail) && is_dead {
-            self.breaches.insert(Breach::RestoredWithoutService);
-        }
-        if Some(*period.start().min(&now_ms)) > self.disturbed_until_ms {
-            self.breaches
-                .insert(Breach::FalseWarning(Warning::OutageMail));
-        }
+    fn gap(&mut self, period: &RangeInclusive<i64>, now_ms: i64) {
+        let began_ms = Some(*period.start().min(&now_ms));
+        self.breach_if(
+            began_ms > self.faults.effects_until_ms(Harm::PlannedStop),
+            Breach::FalseGap,
+        );
         let named = period.start() - WRITE_BACK_MS..=*period.end();
         for site in self.sites.values_mut() {
             site.needs_repeat |= site.lost_ms.is_some_and(|ms| named.contains(&ms));
@@ -198,36 +231,66 @@ impl ChainChecker {
 
     /// Lets time pass. Must be called about once a second.
     pub(super) fn advance(&mut self, now_ms: i64) {
-        let (after_ms, in_flight_ms) = (self.outage_after_ms(), self.in_flight_ms());
+        self.now_ms = now_ms;
         let first_due_ms = *self.started_ms.get_or_insert(now_ms) + self.limit_ms;
-        if now_ms > self.heartbeat_ms.map_or(first_due_ms, |ms| ms + after_ms) {
-            self.warnings.entry(Warning::NoHeartbeat).or_insert(now_ms);
+        if now_ms
+            > self
+                .heartbeat_ms
+                .map_or(first_due_ms, |ms| ms + self.outage_after_ms())
+        {
+            self.signs.entry(OutageSign::NoHeartbeat).or_insert(now_ms);
         }
-        let is_open = self.warnings.contains_key(&Warning::OutageMail);
-        let factor = if is_open { FLAPPING_FACTOR } else { 3 };
-        for (&warning, &since_ms) in &self.warnings {
-            let is_justified =
-                |until_ms| since_ms <= until_ms && now_ms - factor * after_ms <= until_ms;
+        for (sign, since_ms) in self.signs.clone() {
+            self.breach_if(
+                !self.is_justified(sign, since_ms),
+                Breach::FalseOutage(sign),
+            );
+        }
+        self.faults.note_told(self.is_outage_told());
+        self.breach_if(
+            self.faults.message_due_ms().is_some_and(|ms| now_ms > ms),
+            Breach::Untold,
+        );
+        self.check_sites(now_ms);
+    }
+
+    /// Has a fault caused the sign that began at `since_ms`, and may the sign still last?
+    fn is_justified(&self, sign: OutageSign, since_ms: i64) -> bool {
+        let after_ms = self.outage_after_ms();
+        let (harm, factor) = match sign {
             // The page may show a takeover while it lasts.
-            let is_brief = warning == Warning::PageBlocked && now_ms - since_ms <= after_ms;
-            if warning != Warning::PageHint
-                && !is_brief
-                && !self.disturbed_until_ms.is_some_and(is_justified)
-            {
-                self.breaches.insert(Breach::FalseWarning(warning));
-            }
-        }
+            OutageSign::PageBlocked if self.now_ms - since_ms <= after_ms => return true,
+            OutageSign::PageBlocked | OutageSign::NoHeartbeat => (Harm::PlannedStop, 3),
+            OutageSign::OutageMail | OutageSign::OutageAlert => (Harm::Outage, FLAPPING_FACTOR),
+        };
+        // Each failed probe begins the wait for the end again, and a rolling restart can cause one.
+        let is_overdue =
+            Some(self.now_ms - factor * after_ms) > self.faults.effects_until_ms(Harm::None);
+        Some(since_ms) <= self.faults.interrupts_until_ms(harm) && !is_overdue
+    }
+
+    fn check_sites(&mut self, now_ms: i64) {
         let is_told = self.is_told();
+        let has_open_outage = self.has_open_outage();
+        let limit_ms = self.limit_ms;
+        let in_flight_ms = self.in_flight_ms();
+        // Corrections may still be on their way when the excuse ends.
+        let excused_ms = now_ms + self.outage_after_ms();
         for (name, site) in &mut self.sites {
+            if site.mail_due_ms.is_some_and(|due_ms| now_ms > due_ms) {
+                self.breaches.insert(Breach::Unmailed(name.clone()));
+            }
+            // The message about the end of an outage will name the time of a lost report.
+            let is_excused = is_told || has_open_outage && site.lost_ms.is_some();
             for (&channel, view) in &mut site.views {
                 if view.shown == Some(site.has_alarm) {
-                    (view.due_ms, view.cleared_ms) = (None, None);
+                    view.due_ms = None;
+                    view.cleared_ms = None;
                     continue;
                 }
-                let due_ms = view.due_ms.get_or_insert(now_ms + self.limit_ms);
-                if is_told {
-                    // Corrections may still be on their way when the warning ends.
-                    *due_ms = (*due_ms).max(now_ms + after_ms);
+                let due_ms = view.due_ms.get_or_insert(now_ms + limit_ms);
+                if is_excused {
+                    *due_ms = (*due_ms).max(excused_ms);
                 }
                 if now_ms > *due_ms {
                     self.breaches
@@ -247,14 +310,20 @@ impl ChainChecker {
         }
     }
 
-    /// Does a person know that alarms may not get through?
+    pub(super) fn has_open_outage(&self) -> bool {
+        let signs = [OutageSign::OutageMail, OutageSign::OutageAlert];
+        signs.iter().any(|sign| self.signs.contains_key(sign))
+    }
+
+    /// An outage that only waits for its end, because it may be flapping, excuses nothing.
+    fn is_outage_told(&self) -> bool {
+        let is_current = self.faults.interrupts_until_ms(Harm::Outage) >= Some(self.now_ms);
+        self.has_open_outage() && is_current || self.signs.contains_key(&OutageSign::NoHeartbeat)
+    }
+
+    /// Does a person know that alarms may be missing?
     pub(super) fn is_told(&self) -> bool {
-        self.warnings.keys().any(|warning| match warning {
-            Warning::OutageMail | Warning::OutageAlert | Warning::NoHeartbeat => true,
-            Warning::PageBlocked | Warning::PageHint => {
-                self.page_suffices && self.disturbed_until_ms == Some(i64::MAX)
-            }
-        })
+        self.is_outage_told() || self.faults.is_warned()
     }
 
     /// The sites about which all channels agree with the agents, and whether each has an alarm.
@@ -275,11 +344,14 @@ impl ChainChecker {
         self.agreeing().len() == self.sites.len()
     }
 
-    /// Does everything agree, without a warning, and with a recent heartbeat?
-    pub(super) fn is_calm(&self, now_ms: i64) -> bool {
+    /// Does everything agree, with a recent heartbeat, and without a missing message or a current outage?
+    pub(super) fn is_calm(&self) -> bool {
         self.all_agree()
-            && self.warnings.keys().all(|one| *one == Warning::PageHint)
-            && self.heartbeat_ms >= Some(now_ms - self.in_flight_ms())
+            && self.heartbeat_ms >= Some(self.now_ms - self.in_flight_ms())
+            && self.sites.values().all(|site| site.mail_due_ms.is_none())
+            && self.faults.message_due_ms().is_none()
+            && !self.signs.contains_key(&OutageSign::PageBlocked)
+            && !self.is_outage_told()
     }
 
     /// The sites whose monitors an operator would check, after a mail about a period with missing reports.
@@ -290,6 +362,19 @@ impl ChainChecker {
 }
 
 impl SiteTruth {
+    fn say(&mut self, has_alarm: bool) {
+        self.has_alarm = has_alarm;
+        self.lost_ms = None;
+        self.needs_repeat = false;
+    }
+
+    fn repeat(&mut self) {
+        self.needs_repeat = false;
+        for view in self.views.values_mut() {
+            view.due_ms = None;
+        }
+    }
+
     fn show(&mut self, channel: Channel, shown: Option<bool>, now_ms: i64) {
         let Some(view) = self.views.get_mut(&channel) else {
             return;

@@ -1,6 +1,14 @@
 //! Histories of one site, with a limit of three minutes.
 
-use super::{Breach::*, Channel::*, Observation::*, Warning::*, *};
+use super::{Breach::*, Channel::*, Observation::*, OutageSign::*, *};
+
+fn fault(harm: Harm, told_by: &'static [Cause]) -> Observation {
+    FaultBegan(FaultRules {
+        harm,
+        told_by,
+        hides_alarms: !told_by.is_empty(),
+    })
+}
 
 /// Runs words such as `5:attack`, each with its time in seconds. Heartbeats come each second, except from `mute` to `beat`.
 fn breaches(history: &str) -> Vec<Breach> {
@@ -23,16 +31,26 @@ fn breaches(history: &str) -> Vec<Breach> {
             "mail" | "mail-clear" => vec![shown(Mail, word == "mail")],
             "trigger" | "resolve" => vec![shown(Pager, word == "trigger")],
             "no-page" => vec![Shown(Page, site(), None)],
-            "fault" | "token" => vec![FaultBegan {
-                page_suffices: word == "token",
-            }],
+            "fault" => vec![fault(Harm::Outage, &[])],
+            "token" => vec![fault(Harm::None, &[Cause::LoginRefused])],
+            "noise" => vec![fault(Harm::None, &[])],
+            "reboot" => vec![fault(Harm::PlannedStop, &[])],
+            "cut" => vec![fault(Harm::LostRecords, &[])],
+            "settled" => vec![Settled],
+            "missed" => vec![Missed(site())],
+            "late-mail" => vec![Mailed(site())],
+            "login" => vec![Warned(Cause::LoginRefused)],
+            "records" => vec![Warned(Cause::RecordsLost)],
             "mended" => vec![FaultEnded],
             "dead" => vec![ServiceRuns(false)],
             "lost" => vec![Lost(site(), now_ms)],
-            "hint" => vec![Warned(PageHint, true)],
-            "blocked" => vec![Warned(PageBlocked, true)],
-            "outage" => vec![Warned(OutageMail, true)],
-            "restored" => vec![Warned(OutageMail, false), Restored(100_000..=now_ms)],
+            "blocked" => vec![Signalled(PageBlocked, true)],
+            "outage" => vec![Signalled(OutageMail, true)],
+            "restored" => vec![
+                Signalled(OutageMail, false),
+                Restored,
+                Gap(100_000..=now_ms),
+            ],
             "mute" | "beat" | "end" => vec![],
             other => panic!("unknown word {other}"),
         };
@@ -49,8 +67,12 @@ fn right_or_told_is_no_breach() {
         "0:attack 180:mail 900:end",
         "0:fault 0:attack 170:outage 900:mended 950:restored 960:mail 2000:end",
         "0:fault 0:attack 1:mute 900:end",
-        "0:token 0:attack 9:hint 900:end",
-        "0:hint 900:blocked 930:end",
+        "0:token 0:attack 9:login 900:end",
+        "900:blocked 930:end",
+        "0:noise 9:login 20:mended 900:end",
+        "0:reboot 1:mute 100:mended 110:beat 900:end",
+        "0:cut 9:mended 30:records 900:end",
+        "0:missed 170:late-mail 900:end",
         "0:attack 1:mail-clear 2:mail 9:resolve 11:trigger 900:end",
         "0:fault 90:attack 90:lost 91:mail 99:mail-clear 160:outage 400:restored 550:mail",
     ] {
@@ -67,8 +89,21 @@ fn each_breach_is_found() {
         ("0:mail 181:end", unmailed()),
         ("0:no-page 181:end", Disagrees(Page, "s".to_owned())),
         ("0:fault 0:attack 181:outage", unmailed()),
-        ("0:fault 0:attack 9:hint 9:blocked 181:end", unmailed()),
-        ("0:token 0:attack 9:hint 20:mended 181:end", unmailed()),
+        ("0:fault 0:attack 9:login 9:blocked 181:end", unmailed()),
+        ("0:token 0:attack 9:login 20:mended 181:end", unmailed()),
+        ("0:token 0:attack 181:end", unmailed()),
+        ("0:fault 1:outage 2:mended 200:attack 400:end", unmailed()),
+        ("0:token 9:mended 200:end", Untold),
+        ("0:missed 181:end", Unmailed("s".to_owned())),
+        ("9:login", FalseWarning(Cause::LoginRefused)),
+        ("0:reboot 9:records", FalseWarning(Cause::RecordsLost)),
+        ("0:reboot 90:outage", FalseOutage(OutageMail)),
+        ("0:noise 90:outage", FalseOutage(OutageMail)),
+        ("0:noise 1:mute 70:end", FalseOutage(NoHeartbeat)),
+        (
+            "0:fault 1:mended 30:settled 40:outage",
+            FalseOutage(OutageMail),
+        ),
         (
             "0:fault 0:attack 160:outage 400:restored 470:end",
             unmailed(),
@@ -85,16 +120,16 @@ fn each_breach_is_found() {
         ("0:attack 1:mail 9:resolve 40:end", false_clear(Pager)),
         ("0:fault 0:dead 30:end", HeartbeatWithoutService),
         ("0:fault 0:dead 1:mute 200:restored", RestoredWithoutService),
-        ("9:outage", FalseWarning(OutageMail)),
-        ("200:restored", FalseWarning(OutageMail)),
-        ("0:fault 1:mended 190:outage", FalseWarning(OutageMail)),
+        ("9:outage", FalseOutage(OutageMail)),
+        ("200:restored", FalseGap),
+        ("0:fault 1:mended 190:outage", FalseOutage(OutageMail)),
         (
             "0:fault 1:outage 2:mended 1200:end",
-            FalseWarning(OutageMail),
+            FalseOutage(OutageMail),
         ),
-        ("0:fault 1:mute 2:mended 400:end", FalseWarning(NoHeartbeat)),
-        ("1:mute 70:end", FalseWarning(NoHeartbeat)),
-        ("0:blocked 70:end", FalseWarning(PageBlocked)),
+        ("0:fault 1:mute 2:mended 400:end", FalseOutage(NoHeartbeat)),
+        ("1:mute 70:end", FalseOutage(NoHeartbeat)),
+        ("0:blocked 70:end", FalseOutage(PageBlocked)),
     ] {
         assert_eq!(breaches(history), [breach], "{history}");
     }
