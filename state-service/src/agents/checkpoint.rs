@@ -191,3 +191,12 @@ async fn write(
         .await?;
     Ok(())
 }
+
+#[test]
+fn the_row_of_release_0_6_is_read_and_only_gains_the_roster() {
+    let written = include_str!("../../golden/expected-agents-0.6.json");
+    let row: CheckpointRow = serde_json::from_str(written).unwrap();
+    let mut expected: serde_json::Value = serde_json::from_str(written).unwrap();
+    expected["roster"] = serde_json::json!({});
+    assert_eq!(serde_json::json!(row), expected);
+}
