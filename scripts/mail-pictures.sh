@@ -21,5 +21,5 @@ PY
 }
 
 mkdir -p docs/pictures
-picture under-attack mail-attack 560 1
+picture under-attack mail-attack 620 1
 picture large-storm mail-storm-dark 880 0
