@@ -256,9 +256,8 @@ fn edges_that_count_together_cannot_need_two_votes() {
     assert!(Sites::check(&rules)[0].contains("remove --votes-for"));
 }
 
-#[test]
-fn twins_agree_if_edges_count_together() {
-    let twins = Twins::new(
+fn twins_that_count_together() -> Twins<Sites> {
+    Twins::new(
         Sites::new(together()),
         ["a.example", "b.example", "c.example"],
         |_, seen| {
@@ -269,9 +268,21 @@ fn twins_agree_if_edges_count_together() {
             };
             super::time::report(seen.object_id, seen.agent_id, verdict, seen.at_ms)
         },
-    );
+    )
+}
+
+#[test]
+fn twins_agree_if_edges_count_together() {
+    let twins = twins_that_count_together();
     twins.assert_equal();
     twins
         .with_new_rules(Sites::new(majority::EdgeRules::default()))
         .assert_equal();
+}
+
+#[test]
+fn verify_finds_a_repeated_deletion_in_the_last_commit_before_new_rules() {
+    let new_rules = Sites::new(majority::EdgeRules::default());
+    let twins = twins_that_count_together().with_new_rules(new_rules);
+    twins.check(211).unwrap();
 }

@@ -182,6 +182,11 @@ fn verify_does_not_begin_where_compaction_has_removed_the_mutes() {
 }
 
 #[test]
+fn verify_finds_no_difference_if_compaction_has_left_the_last_of_two_equal_states() {
+    Fading::<false>::twins().check(1_977).unwrap();
+}
+
+#[test]
 fn twins_differ_by_the_wall_clock() {
     let error = Sites::twins().with_wall_clock().check(1).unwrap_err();
     assert!(error.to_string().contains("publish different"), "{error}");

@@ -2,6 +2,9 @@
 
 /// Returns the pairs of positions with the highest total weight, among those that are in order in both sequences. `weight` is 0
 /// for items that do not fit. Time and memory grow with the product of the lengths.
+///
+/// If several items on the right fit equally well, the later one is taken. The left sequence is read from Kafka, whose compaction
+/// removes the first records of a key.
 pub(super) fn align(
     left: usize,
     right: usize,
@@ -18,10 +21,11 @@ pub(super) fn align(
     }
     let (mut pairs, mut l, mut r) = (Vec::new(), 0, 0);
     while best[l][r] > 0 {
-        if weight(l, r) > 0 && best[l][r] == best[l + 1][r + 1] + weight(l, r) {
+        if best[l][r] == best[l][r + 1] {
+            r += 1;
+        } else if weight(l, r) > 0 && best[l][r] == best[l + 1][r + 1] + weight(l, r) {
             pairs.push((l, r));
-            (l, r) = (l + 1, r + 1);
-        } else if best[l][r] == best[l][r + 1] {
+            l += 1;
             r += 1;
         } else {
             l += 1;
@@ -36,7 +40,9 @@ mod tests {
     fn equal_items_are_paired_by_their_neighbours() {
         // On the left, a capital letter weighs twice as much. The result has the position on the right of each item.
         for (left, right, expected) in [
-            ("abxaya", "aabxaya", "023456"),
+            ("abxaya", "aabxaya", "123456"),
+            ("a", "axa", "2"),
+            ("axa", "axaxa", "234"),
             ("abxaya", "xaya", "--0123"),
             ("aA", "a", "-0"),
             ("ab", "ba", "1-"),

@@ -90,6 +90,8 @@ pub trait ReplayInput<S: Scenario>: Schemas {
 /// A commit of the service.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Commit {
+    /// The offset of its row in the changelog.
+    pub(super) offset: i64,
     /// The timestamp of its row, in ms since 1970.
     pub(super) written_ms: i64,
     pub(super) row: ClockRow,
@@ -157,6 +159,7 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
             ([OBJECT, ..] | [PROCESSOR], _) => drop(self.newer.insert(key, record.value)),
             ([CLOCK], Some(row)) => {
                 let commit = Commit {
+                    offset: record.offset,
                     written_ms: record.timestamp_ms.unwrap_or_default(),
                     row: ClockRow::decode(row).map_err(anyhow::Error::msg)?,
                 };

@@ -162,7 +162,14 @@ impl ReplayedPartition {
 
     /// Was a record, which has the time `at_ms` in its value, surely published by a commit that was replayed?
     fn covers(&self, written_ms: i64, at_ms: Option<i64>, skew_ms: i64) -> bool {
-        self.spans.iter().any(|ReplayedSpan { from, until, .. }| {
+        // After a change of the rules, a span begins at the commit where the previous one ends. A record near that commit
+        // belongs to one of the two, so only the outer ends need a margin.
+        let mut chains = self
+            .spans
+            .chunk_by(|one, next| one.until.offset == next.from.offset);
+        chains.any(|chain| {
+            let from = &chain[0].from;
+            let until = &chain[chain.len() - 1].until;
             let times = from.row.clock.now_ms + 1..until.row.settled_ms.min(until.row.record_ms);
             let margin_ms = if at_ms.is_some_and(|at_ms| times.contains(&at_ms)) {
                 0
