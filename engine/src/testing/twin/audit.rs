@@ -1,6 +1,6 @@
 //! Runs the replay and the comparison of `verify` on the topics of a twin.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::RangeInclusive, sync::Arc};
 
 use anyhow::ensure;
 use common::{
@@ -11,15 +11,18 @@ use common::{
 use itertools::Itertools as _;
 
 use super::{
-    Twins,
+    NEW_RULES, Twins,
     run::{CHANGELOG, INCIDENTS, STATES},
 };
 use crate::{
-    runtime::{store::keys::CLOCK, task::Schemas},
+    runtime::{
+        store::keys::CLOCK,
+        task::{Schemas, clock_row::ClockRow},
+    },
     testing::Random,
     voting::{
         audit::{
-            changelog::{ChangelogReplay, ReplayInput, ReplayedPartition},
+            changelog::{ChangelogReplay, NotChecked, ReplayInput, ReplayedPartition},
             comparison::{ComparisonScope, Finding, Publication, PublishedRecords},
         },
         processor::ScenarioProcessor,
@@ -62,6 +65,14 @@ impl<S: Scenario> ReplayInput<S> for TwinReports<'_, S> {
     }
 }
 
+fn is_commit(record: &TopicRecord) -> bool {
+    record.topic == CHANGELOG && record.key.as_deref() == Some(&[CLOCK])
+}
+
+fn is_difference(found: &Finding) -> bool {
+    matches!(found, Finding::Difference(..))
+}
+
 impl<S: Scenario> Twins<S> {
     pub(super) fn audit(
         &self,
@@ -69,10 +80,7 @@ impl<S: Scenario> Twins<S> {
         records: &[TopicRecord],
         random: &mut Random,
     ) -> anyhow::Result<()> {
-        let commits = records
-            .iter()
-            .positions(|one| one.topic == CHANGELOG && one.key.as_deref() == Some(&[CLOCK]));
-        let commits = Vec::from_iter(commits);
+        let commits = Vec::from_iter(records.iter().positions(is_commit));
         // Half of the audits run beside the service, after retention and compaction.
         let is_whole = random.below(2) == 0;
         let (first, end) = match is_whole {
@@ -118,26 +126,66 @@ impl<S: Scenario> Twins<S> {
             found.extend(self.findings::<IncidentEvent>(&replayed, INCIDENTS, published, 0)?);
             anyhow::Ok(found)
         };
-        let is_difference = |found: &Finding| matches!(found, Finding::Difference(..));
         let found = findings(&published)?;
-        let wrong = found
-            .iter()
-            .find(|one| is_difference(one) || is_whole && **one != Finding::Right);
+        let wrong = found.iter().find(|one| is_difference(one));
         ensure!(wrong.is_none(), "verify finds {wrong:?}");
-        if is_whole {
-            ensure!(found.len() == published.len(), "verify leaves records out");
-            let at = usize::try_from(random.below(published.len() as u64))?;
-            match (random.below(3), &mut published[at].value) {
-                (0, Some(value)) => value.truncate(value.len() / 2),
-                (1, _) => published.insert(at, published[at].clone()),
-                _ => drop(published.remove(at)),
-            }
-            ensure!(
-                findings(&published)?.iter().any(is_difference),
-                "verify misses a mistake in record {at}"
-            );
+        if !is_whole {
+            return Ok(());
         }
+
+        let adaptation = self.adaptation(records)?;
+        let is_checkable = |record: &TopicRecord| {
+            let written_ms = record.timestamp_ms.unwrap_or_default();
+            adaptation
+                .as_ref()
+                .is_none_or(|times| !times.contains(&written_ms))
+        };
+        let checkable = Vec::from_iter(published.iter().positions(is_checkable));
+        ensure!(found.len() == published.len(), "verify leaves records out");
+        let unchecked = Vec::from_iter(found.iter().filter(|one| **one != Finding::Right));
+        let excused = Finding::NotChecked(NotChecked::RulesChanged);
+        ensure!(
+            unchecked.len() <= published.len() - checkable.len()
+                && unchecked.iter().all(|one| **one == excused),
+            "verify finds {unchecked:?}"
+        );
+
+        let at = random.pick(&checkable);
+        match (random.below(3), &mut published[at].value) {
+            (0, Some(value)) => value.truncate(value.len() / 2),
+            (1, _) => published.insert(at, published[at].clone()),
+            _ => drop(published.remove(at)),
+        }
+        ensure!(
+            findings(&published)?.iter().any(is_difference),
+            "verify misses a mistake in record {at}"
+        );
         Ok(())
+    }
+
+    /// The timestamps of the commits that `verify` cannot check, even with all records.
+    ///
+    /// With a shorter freshness, idle objects are forgotten earlier. The sweep moves their timers at a time that is not in the
+    /// log, so the service notes a discontinuity. The result goes from the last commit with the old rules to that note.
+    fn adaptation(&self, records: &[TopicRecord]) -> anyhow::Result<Option<RangeInclusive<i64>>> {
+        let freshness_ms = |rules_id| self.processor(rules_id).scenario.freshness_ms();
+        if freshness_ms(NEW_RULES) >= freshness_ms(0) {
+            return Ok(None);
+        }
+        let mut from_ms = 0;
+        let mut until_ms = None;
+        let mut discontinuities = None;
+        for record in records.iter().filter(|record| is_commit(record)) {
+            let row = record.value.as_deref().unwrap_or_default();
+            let row = ClockRow::decode(row).map_err(anyhow::Error::msg)?;
+            if row.rules_id != NEW_RULES {
+                from_ms = record.timestamp_ms.unwrap_or_default();
+            } else if row.discontinuities != discontinuities {
+                until_ms = record.timestamp_ms;
+            }
+            discontinuities = row.discontinuities;
+        }
+        Ok(until_ms.map(|until_ms| from_ms..=until_ms))
     }
 
     fn findings<T: Publication>(

@@ -253,10 +253,9 @@ fn flags_are_checked_and_a_process_has_one_shape() {
     assert!(FromFile::check(&other.into())[0].contains("must have the same"));
 }
 
-#[test]
-fn twins_agree() {
+fn twins() -> Twins<FromFile> {
     let scenario = FromFile::new(File::open("site-down").unwrap().into());
-    let twins = Twins::new(
+    Twins::new(
         scenario,
         ["a.example", "b.example", "c.example"],
         |random, seen| {
@@ -266,10 +265,24 @@ fn twins_agree() {
             });
             serde_json::from_value(report).unwrap()
         },
-    );
-    twins.assert_equal();
+    )
+}
+
+fn twins_with_a_shorter_freshness() -> Twins<FromFile> {
     let mut rules = Rules::from(File::open("site-down").unwrap());
-    (rules.freshness, rules.quorum) = (Some(Duration::from_hours(9)), Some(2));
+    rules.freshness = Some(Duration::from_hours(9));
+    rules.quorum = Some(2);
     rules.votes_for.push(("DOWN".to_owned(), 1));
-    twins.with_new_rules(FromFile::new(rules)).assert_equal();
+    twins().with_new_rules(FromFile::new(rules))
+}
+
+#[test]
+fn twins_agree() {
+    twins().assert_equal();
+    twins_with_a_shorter_freshness().assert_equal();
+}
+
+#[test]
+fn verify_goes_on_after_idle_sites_were_adapted_to_a_shorter_freshness() {
+    twins_with_a_shorter_freshness().check(246).unwrap();
 }
