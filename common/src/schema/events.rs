@@ -20,8 +20,12 @@ const NOTABLE_DELAY_MS: i64 = 60_000;
 struct DistinctCount(Vec<u32>);
 
 impl DistinctCount {
+    fn hash(value: &[u8]) -> u32 {
+        (xxh3_64(value) >> 32) as u32
+    }
+
     fn add(&mut self, value: &[u8]) {
-        self.insert((xxh3_64(value) >> 32) as u32);
+        self.insert(Self::hash(value));
     }
 
     /// Returns `true` if the hash is new and was kept.
@@ -131,18 +135,60 @@ impl EventSummary {
     pub fn of<'e>(events: impl IntoIterator<Item = &'e EventDetails>) -> Self {
         let (mut all, mut seen) = (Self::default(), HashSet::new());
         for event in events {
-            all.events.add(&event.id.to_le_bytes());
-            all.has_client |= !event.is_proxy;
+            all.count(event);
             if event.key.as_ref().is_none_or(|key| seen.insert(key)) {
-                event
-                    .key
-                    .iter()
-                    .for_each(|key| all.keys.add(key.as_bytes()));
-                event.path.iter().for_each(|path| all.paths.add(path, 1));
-                event.rule.iter().for_each(|rule| all.rules.add(rule, 1));
+                all.add_texts(event);
             }
         }
         all
+    }
+
+    /// Like [`Self::of`], but the path and the rule of each event count, so that a flood from one client shows.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    pub fn of_requests<'e>(events: impl IntoIterator<Item = &'e EventDetails>) -> Self {
+        let mut all = Self::default();
+        for event in events {
+            all.count(event);
+            all.add_texts(event);
+        }
+        all
+    }
+
+    fn count(&mut self, event: &EventDetails) {
+        self.events.add(&event.id.to_le_bytes());
+        self.has_client |= !event.is_proxy;
+    }
+
+    fn add_texts(&mut self, event: &EventDetails) {
+        if let Some(key) = &event.key {
+            self.keys.add(key.as_bytes());
+        }
+        if let Some(path) = &event.path {
+            self.paths.add(path, 1);
+        }
+        if let Some(rule) = &event.rule {
+            self.rules.add(rule, 1);
+        }
+    }
+
+    /// The hash by which the event with this id is counted. The estimate needs only the events with the smallest hashes.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hash_of(id: u64) -> u32 {
+        DistinctCount::hash(&id.to_le_bytes())
+    }
+
+    /// Has any event had a key?
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_keys(&self) -> bool {
+        !self.keys.0.is_empty()
     }
 
     /// The value of a report's `event_summary`.
@@ -177,10 +223,19 @@ impl EventSummary {
     /// Describes events that were observed in `time`, in ms since 1970, and have arrived after up to `delay_ms`.
     #[must_use]
     pub fn describe(&self, time: RangeInclusive<i64>, delay_ms: i64) -> String {
+        self.describe_as("attacker", time, delay_ms)
+    }
+
+    /// Like [`Self::describe`], with another word for an attacker.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_as(&self, sender: &str, time: RangeInclusive<i64>, delay_ms: i64) -> String {
         let attackers = self.keys.estimate();
         let mut text = amount(self.events.estimate().max(attackers), "request");
         if attackers > 0 {
-            text = format!("{} sent {text}", amount(attackers, "attacker"));
+            text = format!("{} sent {text}", amount(attackers, sender));
         }
         let [from, to] = [time.start(), time.end()]
             .map(|ms| jiff::Timestamp::from_millisecond(*ms).unwrap_or_default());
@@ -195,7 +250,7 @@ impl EventSummary {
             text += &format!(", reported {delay} late");
         }
         if !self.has_client {
-            text += "; all attackers have the addresses of proxies";
+            text += &format!("; all {sender}s have the addresses of proxies");
         }
         text.extend(self.paths.describe("paths"));
         text.extend(self.rules.describe("rules"));

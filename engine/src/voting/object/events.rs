@@ -10,7 +10,7 @@ use super::Object;
 use crate::voting::{
     agents::mutes::Mutes,
     scenario::general::{Scenario, VoteValue as _},
-    votes::checks::{Burst, Check, ChecksExpired, Period, describe},
+    votes::checks::{Burst, Check, Checks, ChecksExpired, Events, Period, describe},
 };
 
 /// An alarm begins with the first few events, so its state is published again after this time, in ms. That is less than a
@@ -38,6 +38,20 @@ pub(crate) struct EventsFollowed {
     pub(crate) is_update: bool,
     /// When the function must be called again.
     pub(crate) next_ms: Option<i64>,
+}
+
+/// The checks of all agents that have this id and window.
+struct EventGroup {
+    check_id: String,
+    window_ms: Option<i64>,
+    /// Set while their events together reach the threshold.
+    burst: Option<Burst>,
+}
+
+/// Events without a key count requests, whoever has sent them. If their summary knows senders, those include ordinary visitors.
+fn counts_all_clients(check: &Check, total: &Period) -> bool {
+    let mut events = check.events.iter().flat_map(|events| &events.newest);
+    total.has_senders() && events.all(|event| event.key.is_none())
 }
 
 impl<S: Scenario> Object<S> {
@@ -140,53 +154,67 @@ impl<S: Scenario> Object<S> {
         now_ms: i64,
     ) -> EventsFollowed {
         let mut checks = self.checks.take().unwrap_or_default();
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for (agent_id, check) in checks.iter() {
-            if let Some(events) = &check.events
-                && check.weight > 0
-                && !self.is_excluded(agent_id, mutes, now_ms)
-            {
-                let group = (&check.id, events.window_ms());
-                groups.entry(group).or_default().push((agent_id, events));
-            }
-        }
-        let mut members = Vec::new();
-        for ((id, window_ms), group) in groups {
-            let needed = group
-                .iter()
-                .fold(u8::MAX, |lowest, (_, events)| lowest.min(events.needed));
-            let events = group.iter().flat_map(|(_, events)| &events.newest);
-            let burst = Burst::find(events, needed, window_ms).filter(|burst| {
-                burst.end_ms > now_ms && !self.is_burst_told(burst, window_ms, now_ms)
-            });
-            members.extend(
-                group
-                    .iter()
-                    .map(|(agent_id, _)| ((*agent_id).to_owned(), id.clone(), burst)),
-            );
-        }
         let mut followed = EventsFollowed::default();
-        for (agent_id, id, burst) in members {
-            let mut agent = checks.take(&agent_id).unwrap_or_default();
-            let check = agent.get_mut(&id).expect("the check was just listed");
-            let was_trouble = check.is_trouble;
-            check.follow_burst(burst, votes, now_ms);
-            followed.next_ms = followed
-                .next_ms
-                .into_iter()
-                .chain([check.expiry_ms(freshness_ms)])
-                .min();
-            if check.is_trouble != was_trouble {
-                followed.has_trouble_ended |= was_trouble;
-                if let Some(incident) = self.incident.as_mut().filter(|_| !was_trouble) {
-                    incident.agree(&agent_id);
+        for group in self.groups_of_events(&checks, mutes, now_ms) {
+            checks.change_each(|agent_id, agent| {
+                let member = agent.get_mut(&group.check_id).filter(|check| {
+                    self.combined_events(agent_id, check, mutes, now_ms)
+                        .is_some_and(|events| events.window_ms() == group.window_ms)
+                });
+                let Some(check) = member else {
+                    return 0;
+                };
+                let was_trouble = check.is_trouble;
+                let grown = check.follow_burst(group.burst, votes, now_ms);
+                let expiry_ms = check.expiry_ms(freshness_ms);
+                followed.next_ms = followed.next_ms.into_iter().chain([expiry_ms]).min();
+                if check.is_trouble != was_trouble {
+                    followed.has_trouble_ended |= was_trouble;
+                    if let Some(incident) = self.incident.as_mut().filter(|_| !was_trouble) {
+                        incident.agree(agent_id);
+                    }
+                    self.vote_by_checks(agent_id, agent, &ChecksExpired::default());
                 }
-                self.vote_by_checks(&agent_id, &agent, &ChecksExpired::default());
-            }
-            checks.put(&agent_id, agent);
+                grown
+            });
         }
         self.checks = Some(checks);
         followed
+    }
+
+    /// The events of a check, if they count together with those of other agents.
+    fn combined_events<'c>(
+        &self,
+        agent_id: &str,
+        check: &'c Check,
+        mutes: &Mutes,
+        now_ms: i64,
+    ) -> Option<&'c Events> {
+        let events = check.events.as_deref()?;
+        (check.weight > 0 && !self.is_excluded(agent_id, mutes, now_ms)).then_some(events)
+    }
+
+    fn groups_of_events(&self, checks: &Checks, mutes: &Mutes, now_ms: i64) -> Vec<EventGroup> {
+        let mut members = BTreeMap::<_, Vec<_>>::new();
+        for (agent_id, check) in checks.iter() {
+            if let Some(events) = self.combined_events(agent_id, check, mutes, now_ms) {
+                let group = (&check.id, events.window_ms());
+                members.entry(group).or_default().push(events);
+            }
+        }
+        let groups = members.into_iter().map(|((id, window_ms), members)| {
+            let needed = members
+                .iter()
+                .fold(u8::MAX, |lowest, events| lowest.min(events.needed));
+            let lists = members.iter().map(|events| &events.newest[..]);
+            EventGroup {
+                check_id: id.clone(),
+                window_ms,
+                burst: Burst::find_open(lists, needed, window_ms, now_ms)
+                    .filter(|burst| !self.is_burst_told(burst, window_ms, now_ms)),
+            }
+        });
+        groups.collect()
     }
 
     fn unmuted_checks(&self) -> impl Iterator<Item = &Check> {
@@ -208,12 +236,18 @@ impl<S: Scenario> Object<S> {
             .map_or(i64::MAX, |incident| incident.began_ms);
         let totals = self.unmuted_checks().filter_map(|check| {
             let window = check.window()?;
-            (check.is_trouble || window.burst?.end_ms > began_ms).then(|| window.total.clone())?
+            let is_part = check.is_trouble || window.burst?.end_ms > began_ms;
+            is_part.then_some((check, window.total.as_ref()?))
         });
-        let Some(total) = totals.reduce(Period::merged) else {
+        let totals = totals.collect_vec();
+        let periods = totals.iter().map(|(_, total)| Period::clone(total));
+        let Some(total) = periods.reduce(Period::merged) else {
             return describe(events);
         };
-        let mut text = total.describe();
+        let has_visitors = totals
+            .iter()
+            .any(|(check, total)| counts_all_clients(check, total));
+        let mut text = total.describe(if has_visitors { "client" } else { "attacker" });
         let mut separator = "; latest attackers: ";
         let limit = text.len() + KEYS_BYTES;
         let newest = events.sorted_by_key(|event| event.observed_at_ms).rev();

@@ -274,7 +274,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             recurrence: check.recurrence,
             report: report.map_or(Ok(Vec::new()), |report| self.schemas.value(report))?,
             events: check.events.clone().map(|mut events| {
-                events.window = check.window.clone().map(Box::new);
+                events.set_window(check.window.clone());
                 events
             }),
         })

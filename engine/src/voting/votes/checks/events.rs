@@ -4,12 +4,12 @@
 //! 10, 20, 30 and 40, that is until 20. So a check keeps only the n events that end last, and its trouble has an
 //! announced end like that of any other check. It needs no counter and no timer of its own.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
-use super::{Burst, Check, Validity, Window};
+use super::{Burst, Check, Validity, Window, window::newest_first};
 
 /// Maximum length of [`Event::kind`], in bytes.
 const MAX_KIND_BYTES: usize = 100;
@@ -87,6 +87,14 @@ impl Events {
         }
     }
 
+    /// Gives imported events their window. The file may have been edited, and the search for a burst relies on their order.
+    pub(crate) fn set_window(&mut self, window: Option<Window>) {
+        if window.is_some() {
+            self.newest.sort_by(newest_first);
+        }
+        self.window = window.map(Box::new);
+    }
+
     /// When the last event ends, in ms since 1970.
     pub(crate) fn last_end_ms(&self) -> i64 {
         let ends = self.newest.iter().map(|event| event.valid_until_ms);
@@ -132,10 +140,13 @@ impl Events {
     fn add_earlier(mut self, earlier: &Self, now_ms: i64) -> Option<Self> {
         let new = self.newest.pop()?;
         if let Some(window) = &mut self.window {
-            if let Some(known) = &earlier.window {
-                window.add_earlier(known, new.observed_at_ms, now_ms);
+            let mut sorted = Cow::Borrowed(&earlier.newest[..]);
+            match &earlier.window {
+                Some(known) => window.add_earlier(known, new.observed_at_ms, now_ms),
+                // Events without a window have another order.
+                None => sorted.to_mut().sort_by(newest_first),
             }
-            self.newest = window.keep(&earlier.newest, &new, self.needed, now_ms);
+            self.newest = window.keep(&sorted, &new, self.needed, now_ms);
             return (self != *earlier).then_some(self);
         }
         // Events with a window can be valid although they are old.
@@ -170,8 +181,8 @@ impl Check {
         if let Some(earlier) = earlier {
             events = events.add_earlier(earlier, now_ms)?;
         }
-        let burst = Burst::find(events.newest.iter(), events.needed, events.window_ms())
-            .filter(|burst| burst.end_ms > now_ms);
+        let lists = std::iter::once(&events.newest[..]);
+        let burst = Burst::find_open(lists, events.needed, events.window_ms(), now_ms);
         if let Some((window, burst)) = events.window.as_mut().zip(burst) {
             window.join(burst);
         }
@@ -197,21 +208,23 @@ impl Check {
     }
 
     /// Gives the vote `alarm` if this check has had an event around the time of `burst`, which the events of all agents make
-    /// together. Otherwise, ends its trouble.
+    /// together. Otherwise, ends its trouble. Returns by how many bytes the check has grown.
     pub(crate) fn follow_burst(
         &mut self,
         burst: Option<Burst>,
         [normal, alarm]: [u8; 2],
         now_ms: i64,
-    ) {
+    ) -> isize {
         let Some(events) = &mut self.events else {
-            return;
+            return 0;
         };
+        let mut grown = 0;
         if let Some(burst) = burst.filter(|burst| takes_part(events, burst)) {
-            events
-                .window
-                .iter_mut()
-                .for_each(|window| window.join(burst));
+            if let Some(window) = &mut events.window {
+                let before = window.bytes();
+                window.join(burst);
+                grown = window.bytes().cast_signed() - before.cast_signed();
+            }
             self.vote = alarm;
             self.is_trouble = true;
             self.validity = Validity::EndsAt(burst.end_ms);
@@ -220,6 +233,7 @@ impl Check {
             self.is_trouble = false;
             self.validity = Validity::EndedAt(now_ms);
         }
+        grown
     }
 }
 

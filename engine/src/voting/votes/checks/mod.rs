@@ -118,6 +118,13 @@ impl Checks {
         agents.flat_map(|(id, agent)| agent.checks.iter().map(|check| (id.as_str(), check)))
     }
 
+    /// Lets `change` change the checks of each agent in place. It returns by how many bytes they have grown.
+    pub(crate) fn change_each(&mut self, mut change: impl FnMut(&str, &mut AgentChecks) -> isize) {
+        for (id, agent) in &mut self.agents {
+            self.bytes = self.bytes.saturating_add_signed(change(id, agent));
+        }
+    }
+
     /// Removes the checks of an agent, so that they can be changed and then [put back](Self::put).
     pub(crate) fn take(&mut self, agent_id: &str) -> Option<AgentChecks> {
         let agent = self.agents.remove(agent_id)?;

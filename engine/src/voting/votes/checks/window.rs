@@ -2,9 +2,13 @@
 //!
 //! Trouble that is reported late lasts as long as it would have lasted in time: its end is postponed by the delay of its events.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::{Ordering, Reverse},
+    sync::Arc,
+};
 
 use common::schema::events::EventSummary;
+use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +17,8 @@ use super::Event;
 /// Summaries that belong to no trouble are kept for this many periods, of which [`PERIODS_IN_WINDOW`] make a window.
 const MAX_PERIODS: usize = 12;
 const PERIODS_IN_WINDOW: i64 = 4;
+/// What a period counts towards the size of its object, without the heap of its summary. Refusals depend on this number.
+const PERIOD_BYTES: usize = 3 * size_of::<i64>() + size_of::<EventSummary>();
 
 /// The latest events that reach a threshold. Stored rows contain this type, so a change needs a new section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,28 +31,56 @@ pub(crate) struct Burst {
 }
 
 impl Burst {
-    /// Finds the latest `needed` distinct events within `window_ms`. Without a window, finds those that are valid the longest.
-    pub(crate) fn find<'e>(
-        events: impl Iterator<Item = &'e Event>,
+    /// Finds the latest `needed` distinct events within `window_ms`, if their trouble lasts beyond `now_ms`. Without a window, finds
+    /// those that are valid the longest. `lists` has the events of each check.
+    pub(crate) fn find_open<'e>(
+        lists: impl Iterator<Item = &'e [Event]> + Clone,
         needed: u8,
         window_ms: Option<i64>,
+        now_ms: i64,
     ) -> Option<Self> {
-        let mut events = events.collect_vec();
-        let Some(window_ms) = window_ms else {
-            events.sort_by_key(|event| Reverse(event.rank()));
-            let mut distinct = events.iter().unique_by(|event| event.identity());
-            let deciding = distinct.nth(usize::from(needed).checked_sub(1)?)?;
-            return Some(Self {
-                first_ms: deciding.observed_at_ms,
-                last_ms: events[0].observed_at_ms,
-                end_ms: deciding.valid_until_ms,
-            });
+        if lists.clone().map(<[Event]>::len).sum::<usize>() < needed.into() {
+            return None;
+        }
+        let burst = match window_ms {
+            None => Self::longest_valid(lists.flatten(), needed),
+            Some(window_ms) => {
+                // Each list is sorted, so they are merged only as far as the search goes.
+                let longest_ms = lists.clone().flatten().map(Event::lifetime_ms).max()?;
+                let sorted = lists
+                    .kmerge_by(|a, b| newest_first(a, b).is_lt())
+                    .take_while(|event| event.observed_at_ms.saturating_add(longest_ms) > now_ms);
+                Self::latest(sorted, needed, window_ms)
+            }
         };
-        events.sort_by(|a, b| newest_first(a).cmp(&newest_first(b)));
+        burst.filter(|burst| burst.end_ms > now_ms)
+    }
+
+    fn longest_valid<'e>(events: impl Iterator<Item = &'e Event>, needed: u8) -> Option<Self> {
+        let mut events = events.collect_vec();
+        events.sort_by_key(|event| Reverse(event.rank()));
+        let mut distinct = events.iter().unique_by(|event| event.identity());
+        let deciding = distinct.nth(usize::from(needed).checked_sub(1)?)?;
+        Some(Self {
+            first_ms: deciding.observed_at_ms,
+            last_ms: events[0].observed_at_ms,
+            end_ms: deciding.valid_until_ms,
+        })
+    }
+
+    /// The latest `needed` distinct events within `window_ms`. `sorted` has the order of [`newest_first`].
+    fn latest<'e>(
+        sorted: impl Iterator<Item = &'e Event>,
+        needed: u8,
+        window_ms: i64,
+    ) -> Option<Self> {
+        let needed = usize::from(needed);
+        let mut events: Vec<&Event> = Vec::with_capacity(2 * needed);
         // For each identity in the window, the index of its oldest event.
-        let mut oldest = BTreeMap::new();
+        let mut oldest = HashMap::with_capacity(needed);
         let mut start = 0;
-        for (index, event) in events.iter().enumerate() {
+        for (index, event) in sorted.enumerate() {
+            events.push(event);
             oldest.insert(event.identity(), index);
             while start < index
                 && events[start]
@@ -59,14 +93,12 @@ impl Burst {
                 }
                 start += 1;
             }
-            if oldest.len() >= needed.into() {
-                let distinct = events[start..=index]
+            if oldest.len() >= needed {
+                let (newer, inside) = events.split_at(start);
+                let distinct = inside
                     .iter()
-                    .unique_by(|event| event.identity());
-
-                let lifetime_ms = distinct
-                    .map(|event| lifetime_of(event, &events[..start]))
-                    .max()?;
+                    .filter(|event| oldest.remove(&event.identity()).is_some());
+                let lifetime_ms = distinct.map(|event| lifetime_of(event, newer)).max()?;
                 return Some(Self {
                     first_ms: event.observed_at_ms,
                     last_ms: events[start].observed_at_ms,
@@ -92,11 +124,44 @@ fn lifetime_of(event: &Event, newer_events: &[&Event]) -> i64 {
 }
 
 /// An event comes before its repeats, which are valid for longer because they have arrived later.
-fn newest_first(event: &Event) -> impl Ord {
-    (
-        Reverse((event.observed_at_ms, event.identity())),
-        event.valid_until_ms,
-    )
+pub(super) fn newest_first(a: &Event, b: &Event) -> Ordering {
+    b.observed_at_ms
+        .cmp(&a.observed_at_ms)
+        .then_with(|| b.identity().cmp(&a.identity()))
+        .then_with(|| a.valid_until_ms.cmp(&b.valid_until_ms))
+}
+
+/// A summary with its size. Each report copies its check, and leaves nearly all summaries as they are, so the copies share them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SharedSummary {
+    summary: Arc<EventSummary>,
+    bytes: usize,
+}
+
+impl SharedSummary {
+    fn new(summary: EventSummary) -> Self {
+        Self {
+            bytes: summary.bytes(),
+            summary: Arc::new(summary),
+        }
+    }
+
+    fn merge(&mut self, other: &Self) {
+        Arc::make_mut(&mut self.summary).merge(&other.summary);
+        self.bytes = self.summary.bytes();
+    }
+}
+
+impl Serialize for SharedSummary {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        EventSummary::serialize(&self.summary, to)
+    }
+}
+
+impl<'de> Deserialize<'de> for SharedSummary {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        EventSummary::deserialize(from).map(Self::new)
+    }
 }
 
 /// The summary of the events of some time. Stored rows contain this type, so a change needs a new section.
@@ -106,7 +171,7 @@ pub(crate) struct Period {
     last_ms: i64,
     /// How late the first event has arrived.
     delay_ms: i64,
-    summary: EventSummary,
+    summary: SharedSummary,
 }
 
 impl Period {
@@ -120,9 +185,23 @@ impl Period {
         self
     }
 
-    pub(crate) fn describe(&self) -> String {
+    /// Can these events be in one window with those of `burst`?
+    fn is_near(&self, burst: Burst, window_ms: i64) -> bool {
+        self.last_ms > burst.last_ms.saturating_sub(window_ms)
+            && self.first_ms < burst.first_ms.saturating_add(window_ms)
+    }
+
+    /// Does the summary know who has sent its events?
+    pub(crate) fn has_senders(&self) -> bool {
+        self.summary.summary.has_keys()
+    }
+
+    /// `sender` is the word for those who have sent the events, such as `attacker`.
+    pub(crate) fn describe(&self, sender: &str) -> String {
+        let time = self.first_ms..=self.last_ms;
         self.summary
-            .describe(self.first_ms..=self.last_ms, self.delay_ms)
+            .summary
+            .describe_as(sender, time, self.delay_ms)
     }
 }
 
@@ -154,7 +233,7 @@ impl Window {
                 first_ms: at_ms,
                 last_ms: at_ms,
                 delay_ms: now_ms.saturating_sub(at_ms),
-                summary,
+                summary: SharedSummary::new(summary),
             })),
         }
     }
@@ -181,7 +260,7 @@ impl Window {
     /// Removes the periods that are least likely to be needed, and returns the events to keep. It keeps three sets of
     /// `needed` events: the newest of all, the newest up to the new event, and the newest up to the open burst, or else
     /// up to the densest part of a backlog. So newer events of scanners cannot displace those of an attack that is
-    /// reported late. For events that come in time, these sets are the same.
+    /// reported late. For events that come in time, these sets are the same. `earlier` has the order of [`newest_first`].
     pub(super) fn keep(
         &mut self,
         earlier: &[Event],
@@ -189,8 +268,9 @@ impl Window {
         needed: u8,
         now_ms: i64,
     ) -> Vec<Event> {
-        let mut all = earlier.iter().chain([new]).collect_vec();
-        all.sort_by(|a, b| newest_first(a).cmp(&newest_first(b)));
+        let (newer, older) =
+            earlier.split_at(earlier.partition_point(|known| newest_first(known, new).is_le()));
+        let all = newer.iter().chain([new]).chain(older).collect_vec();
         let open = self.burst.filter(|burst| burst.end_ms > now_ms);
         let new_ms = open
             .map_or(i64::MIN, |burst| burst.last_ms)
@@ -207,13 +287,7 @@ impl Window {
         self.recent.truncate(MAX_PERIODS);
         self.recent.sort_by_key(|period| period.first_ms);
 
-        let kept = [i64::MAX, new_ms, burst_ms]
-            .into_iter()
-            .dedup()
-            .map(|until_ms| newest_until(&all, until_ms, needed))
-            .kmerge()
-            .dedup();
-        kept.map(|index| all[index].clone()).collect()
+        newest_until(&all, [i64::MAX, new_ms, burst_ms], needed)
     }
 
     /// The window with the most events among those that are valid only because they came late. The backlog of another agent may
@@ -223,20 +297,19 @@ impl Window {
             let window_end_ms = event.observed_at_ms.saturating_add(self.length_ms);
             (window_end_ms..event.valid_until_ms).contains(&now_ms)
         });
-        let window_ms = Some(self.length_ms);
+        late.clone().next()?;
+        let with = |count: u8| Burst::latest(late.clone(), count, self.length_ms);
         let counts = (1..=needed).collect_vec();
-        let reached =
-            counts.partition_point(|count| Burst::find(late.clone(), *count, window_ms).is_some());
-        Burst::find(late, counts[reached.checked_sub(1)?], window_ms)
+        let reached = counts.partition_point(|count| with(*count).is_some());
+        with(counts[reached.checked_sub(1)?])
     }
 
     /// Notes that the check reports trouble because of `burst`.
     pub(super) fn join(&mut self, burst: Burst) {
-        let time = burst.last_ms.saturating_sub(self.length_ms)
-            ..burst.first_ms.saturating_add(self.length_ms);
-        let inside = self.recent.extract_if(.., |period| {
-            period.last_ms > time.start && period.first_ms < time.end
-        });
+        let length_ms = self.length_ms;
+        let inside = self
+            .recent
+            .extract_if(.., |period| period.is_near(burst, length_ms));
         self.total = self
             .total
             .take()
@@ -250,17 +323,26 @@ impl Window {
         let periods = self.total.iter().chain(&self.recent);
         size_of::<Self>()
             + periods
-                .map(|one| size_of::<Period>() + one.summary.bytes())
+                .map(|one| PERIOD_BYTES + one.summary.bytes)
                 .sum::<usize>()
     }
 }
 
-/// The positions of the `needed` newest distinct events up to `until_ms`. `all` begins with the newest event.
-fn newest_until(all: &[&Event], until_ms: i64, needed: u8) -> impl Iterator<Item = usize> {
-    let older = all
-        .iter()
-        .positions(move |event| event.observed_at_ms <= until_ms);
-    older
-        .unique_by(|index| all[*index].identity())
-        .take(needed.into())
+/// For each of these times, the `needed` newest distinct events up to it. `all` and the result begin with the newest event.
+fn newest_until(all: &[&Event], times_ms: [i64; 3], needed: u8) -> Vec<Event> {
+    let firsts =
+        times_ms.map(|until_ms| all.partition_point(|event| event.observed_at_ms > until_ms));
+    let mut is_kept = vec![false; all.len()];
+    let mut seen = HashSet::with_capacity(needed.into());
+    for first in firsts.into_iter().dedup() {
+        seen.clear();
+        let distinct = (first..all.len()).filter(|index| seen.insert(all[*index].identity()));
+        for index in distinct.take(needed.into()) {
+            is_kept[index] = true;
+        }
+    }
+    let kept = all.iter().zip(is_kept).filter(|(_, is_kept)| *is_kept);
+    let mut events = Vec::with_capacity(all.len());
+    events.extend(kept.map(|(event, _)| Event::clone(event)));
+    events
 }
