@@ -251,6 +251,15 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Vote"
     )]
     pub(crate) sites: Vec<String>,
+    /// Rules of a firewall whose matches are no attacks, such as a block by country; each by its name, or its first words
+    #[arg(
+        long = "ignore-rule",
+        env = "IGNORE_RULE",
+        value_name = "RULE",
+        value_delimiter = ',',
+        help_heading = "Vote"
+    )]
+    pub(crate) ignored_rules: Vec<String>,
     /// Application ids of all scenarios that one proxy serves at /scenarios/ID/, with commas between them; the page then covers
     /// all of them
     #[arg(

@@ -64,21 +64,35 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Map<String, Value>>, String> {
     }
 }
 
-/// Makes lines of JSON in UTF-8 from a recording in any form.
-fn as_lines(mut from: Input) -> io::Result<Input> {
-    match from.fill_buf()? {
-        [0x1f, 0x8b, ..] => from = Box::new(BufReader::new(MultiGzDecoder::new(from))),
-        [b'P', b'K', 3, 4, ..]
-        | [0x28, 0xb5, 0x2f, 0xfd, ..]
-        | [0xfd, b'7', b'z', ..]
-        | [b'B', b'Z', b'h', ..] => {
-            return Err(invalid(
-                "it is compressed, but not with gzip: unpack it first",
-            ));
+/// The text of a file in UTF-8, without gzip and without a byte-order mark.
+///
+/// Unstable: only for the crates of this workspace.
+///
+/// # Errors
+/// The file cannot be read, or has a form that is not supported.
+#[doc(hidden)]
+pub fn as_text(mut from: Input) -> io::Result<Input> {
+    // Amazon Data Firehose compresses the compressed records of CloudWatch again.
+    for _ in 0..2 {
+        match from.fill_buf()? {
+            [0x1f, 0x8b, ..] => from = Box::new(BufReader::new(MultiGzDecoder::new(from))),
+            [b'P', b'K', 3, 4, ..]
+            | [0x28, 0xb5, 0x2f, 0xfd, ..]
+            | [0xfd, b'7', b'z', ..]
+            | [b'B', b'Z', b'h', ..] => {
+                return Err(invalid(
+                    "it is compressed, but not with gzip: unpack it first",
+                ));
+            }
+            _ => break,
         }
-        _ => {}
     }
-    let mut from = in_utf8(from)?;
+    in_utf8(from)
+}
+
+/// Makes lines of JSON in UTF-8 from a recording in any form.
+fn as_lines(from: Input) -> io::Result<Input> {
+    let mut from = as_text(from)?;
     let start = from.fill_buf()?.trim_ascii_start();
     // A line of a log can begin with a bracket, too. It is only a bad line.
     if !start

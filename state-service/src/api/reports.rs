@@ -2,13 +2,13 @@
 
 use axum::{
     Extension, Json,
-    http::{StatusCode, header},
+    http::{HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use common::{avro::recording, http::Problem, process::time::now_ms, schema::CheckFields};
 use engine::scenario::general::Scenario;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
-use serde_json::{Value, value::RawValue};
+use serde_json::{Value, json, value::RawValue};
 
 use super::{
     body::{JsonBody, TextBody, not_json},
@@ -119,6 +119,7 @@ pub(super) async fn hook<S: Scenario>(
     sender: Sender,
     PathParam(tool): PathParam,
     Params(given): Params<HookOptions>,
+    headers: HeaderMap,
     body: TextBody,
 ) -> ApiResult<Response> {
     let is_log = app
@@ -133,7 +134,19 @@ pub(super) async fn hook<S: Scenario>(
     if is_log && answer.status() == StatusCode::UNPROCESSABLE_ENTITY {
         *answer.status_mut() = StatusCode::ACCEPTED;
     }
-    Ok(answer)
+    let firehose_id = headers.get("x-amz-firehose-request-id");
+    Ok(match firehose_id.and_then(|id| id.to_str().ok()) {
+        Some(id) if answer.status().is_success() => confirm_to_firehose(answer, id),
+        _ => answer,
+    })
+}
+
+/// Amazon Data Firehose repeats a request until it gets status 200, and a body with the request's id.
+fn confirm_to_firehose(mut answer: Response, request_id: &str) -> Response {
+    let body = json!({"requestId": request_id, "timestamp": now_ms()});
+    *answer.status_mut() = StatusCode::OK;
+    *answer.body_mut() = body.to_string().into();
+    answer
 }
 
 /// POST /api/v2/alerts: accepts what Prometheus sends to an Alertmanager.
@@ -193,7 +206,7 @@ fn map_hook<S: Scenario>(
     on_item: OnItem<'_>,
 ) -> ApiResult<MappedBody> {
     let mapping = objects.mappings.get(tool)?;
-    if given.threshold.is_some() && !mapping.has_events() {
+    if (given.threshold.is_some() || given.requests.is_some()) && !mapping.has_events() {
         return Err(Problem::bad_request(format!(
             "the mapping {tool:?} has no [events], so it takes no threshold"
         )));
@@ -210,12 +223,7 @@ fn map_hook<S: Scenario>(
     };
     Ok(objects
         .mappings
-        .reports(mapping, &body.text, &request, &mut |report: Result<
-            Option<ReportFields>,
-            _,
-        >| {
-            on_item(report.map(|fields| fields.map(Fields::from)));
-        }))
+        .reports(mapping, &body.text, &request, &mut |report| on_item(report)))
 }
 
 fn origin(sender: &Sender, body: &TextBody, is_hook: bool) -> BatchOrigin {

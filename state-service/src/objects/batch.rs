@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use serde::de::IgnoredAny;
+
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The places of the values in a body: one value, an array, a value on each line, or values in a row. Text that is not JSON
@@ -28,9 +30,22 @@ impl<'b> BatchValues<'b> {
         }
     }
 
+    /// Was the last value an element of an array?
+    pub(crate) fn is_in_array(&self) -> bool {
+        self.is_in_array
+    }
+
+    /// Was any value so far damaged or cut off?
+    pub(crate) fn has_met_damage(&self) -> bool {
+        self.ends_with_line
+    }
+
     /// The length of the value with which `rest` begins; `None` if it is cut off.
     fn length(&self, rest: &[u8]) -> Option<usize> {
         let is_nested = matches!(rest[0], b'{' | b'[');
+        if !is_nested && !self.is_in_array {
+            return None;
+        }
         let mut depth = 0_usize;
         let mut is_in_string = false;
         let mut is_escaped = false;
@@ -59,31 +74,64 @@ impl<'b> BatchValues<'b> {
     }
 }
 
-impl Iterator for BatchValues<'_> {
-    type Item = Range<usize>;
-
-    fn next(&mut self) -> Option<Range<usize>> {
+impl BatchValues<'_> {
+    /// Like `next`, for a caller that parses the values anyway. `parse` gets the position of an object, and returns its length if it
+    /// is sound. So only the end of other values needs a search.
+    pub(crate) fn next_by(
+        &mut self,
+        parse: impl FnOnce(usize) -> Option<usize>,
+    ) -> Option<Range<usize>> {
         let rest = loop {
             let rest = &self.body[self.at..];
             match *rest.first()? {
                 // A crash can leave zeros in a log.
                 b' ' | b'\t' | b'\r' | b'\n' | b',' | 0 => {}
-                b'[' if self.splits_arrays && !self.is_in_array => self.is_in_array = true,
+                b'[' if self.splits_arrays && !self.is_in_array => {
+                    if is_text_in_brackets(rest) {
+                        return Some(self.take(line_length(rest)));
+                    }
+                    self.is_in_array = true;
+                }
                 b']' if self.is_in_array => self.is_in_array = false,
                 _ if rest.starts_with(BYTE_ORDER_MARK) => self.at += BYTE_ORDER_MARK.len() - 1,
                 _ => break rest,
             }
             self.at += 1;
         };
-        let length = self.length(rest).unwrap_or_else(|| {
+        let is_object = rest[0] == b'{' && !self.ends_with_line;
+        let parsed = is_object.then(|| parse(self.at)).flatten();
+        let length = parsed.or_else(|| self.length(rest)).unwrap_or_else(|| {
             self.ends_with_line |= matches!(rest[0], b'{' | b'[');
-            rest.iter()
-                .position(|byte| *byte == b'\n')
-                .unwrap_or(rest.len())
+            line_length(rest)
         });
-        self.at += length;
-        Some(self.at - length..self.at)
+        Some(self.take(length))
     }
+
+    fn take(&mut self, length: usize) -> Range<usize> {
+        self.at += length;
+        self.at - length..self.at
+    }
+}
+
+impl Iterator for BatchValues<'_> {
+    type Item = Range<usize>;
+
+    fn next(&mut self) -> Option<Range<usize>> {
+        self.next_by(|_| None)
+    }
+}
+
+fn line_length(rest: &[u8]) -> usize {
+    memchr::memchr(b'\n', rest).unwrap_or(rest.len())
+}
+
+/// Does this bracket begin a line of a log, such as `[31/Jan/2026:12:00:00 +0000] …`, and not an array?
+fn is_text_in_brackets(rest: &[u8]) -> bool {
+    let mut elements = rest[1..].split(|byte| b",]\n".contains(byte));
+    rest.get(1).is_some_and(u8::is_ascii_alphanumeric)
+        && elements
+            .next()
+            .is_some_and(|first| serde_json::from_slice::<IgnoredAny>(first).is_err())
 }
 
 #[cfg(test)]
@@ -101,9 +149,11 @@ mod tests {
     #[test]
     fn a_body_is_split_as_shippers_write_it() {
         #[rustfmt::skip]
-        let cases: [(&str, &[&str]); 12] = [
+        let cases: [(&str, &[&str]); 14] = [
             ("", &[]),
             ("[ ]", &[]),
+            ("[31/Jan] a, b\n[pod/a] {}\n{}", &["[31/Jan] a, b", "[pod/a] {}", "{}"]),
+            ("[7,{}]\n[null]", &["7", "{}", "null"]),
             ("{\n\"a\": [\n{},\n{}]\n}", &["{\n\"a\": [\n{},\n{}]\n}"]),
             (r#"[{"a":"}\"]"}, 7, "x,", [1]]"#, &[r#"{"a":"}\"]"}"#, "7", r#""x,""#, "[1]"]),
             ("{}\r\n\r\n\u{feff}{ }\n\0\0{  }", &["{}", "{ }", "{  }"]),

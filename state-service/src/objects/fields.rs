@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 const FEW: usize = 32;
 
 /// The fields of a report, each name once. For a few fields, a list with borrowed names is much faster than a map.
-#[derive(Debug)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Fields<'j>(Vec<(Cow<'j, str>, Value)>);
 
 impl<'j> Fields<'j> {
@@ -23,18 +23,68 @@ impl<'j> Fields<'j> {
         parser.end().is_ok().then_some(fields)
     }
 
+    /// The names must differ.
+    pub(super) fn of_distinct(fields: impl Iterator<Item = (&'static str, Value)>) -> Self {
+        /// Enough for the report of an event.
+        const USUAL: usize = 14;
+        let mut all = Vec::with_capacity(USUAL);
+        all.extend(fields.map(|(name, value)| (name.into(), value)));
+        Self(all)
+    }
+
+    /// A JSON array of names with their values, or nothing if there are no fields.
+    pub(super) fn to_pairs(&self) -> String {
+        if self.0.is_empty() {
+            return String::new();
+        }
+        serde_json::to_string(&self.0).unwrap_or_default()
+    }
+
+    /// Reads the result of [`Self::to_pairs`].
+    pub(super) fn from_pairs(json: &str) -> Option<Self> {
+        if json.is_empty() {
+            return Some(Self::default());
+        }
+        serde_json::from_str(json).ok().map(Self)
+    }
+
+    pub(super) fn set(&mut self, name: impl Into<Cow<'j, str>>, value: impl Into<Value>) {
+        let name = name.into();
+        match self.0.iter_mut().find(|(given, _)| *given == name) {
+            Some((_, known)) => *known = value.into(),
+            None => self.0.push((name, value.into())),
+        }
+    }
+
+    pub(super) fn set_all(&mut self, others: Self) {
+        for (name, value) in others.0 {
+            self.set(name, value);
+        }
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<&Value> {
         let found = self.0.iter().find(|(given, _)| given == name);
         found.map(|(_, value)| value)
     }
 
     /// Adds a field unless it is there. Returns `true` if it was added.
-    pub(super) fn add_missing(&mut self, name: &'static str, value: impl Into<Value>) -> bool {
+    pub(crate) fn add_missing(&mut self, name: &'static str, value: impl Into<Value>) -> bool {
         let is_missing = self.get(name).is_none();
         if is_missing {
             self.0.push((name.into(), value.into()));
         }
         is_missing
+    }
+
+    /// Moves the fields with these names into a `T`, if there are any and none needs a conversion. That is much faster than
+    /// [`Self::take_any`].
+    pub(super) fn take_plain<T: DeserializeOwned>(&mut self, names: &[&str]) -> Option<T> {
+        let named = self.0.iter().filter(|(name, _)| names.contains(&&**name));
+        let mut named = named.map(|(name, value)| (&**name, value)).peekable();
+        named.peek()?;
+        let taken = T::deserialize(MapDeserializer::new(named)).ok()?;
+        self.0.retain(|(name, _)| !names.contains(&&**name));
+        Some(taken)
     }
 
     /// Lets `take` remove fields, if any field has one of these names.

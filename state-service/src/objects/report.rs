@@ -60,9 +60,7 @@ impl<S: Scenario> ReportEncoder<S> {
         is_given: impl Fn(&str) -> bool,
         schema_ids: [Option<u32>; 2],
     ) -> ObjectResult<EncodedReport> {
-        let check = fields.take_any(&CHECK_FIELDS, |all| self.codecs.checks().take(all));
-        let check = check.transpose().map_err(ObjectError::invalid)?;
-        let check = check.unwrap_or_default();
+        let check = self.take_check(&mut fields)?;
         let report: S::Report = fields
             .read(is_given)
             .map_err(|why| ObjectError::Invalid(format!("not a report of {}: {why}", S::name())))?;
@@ -88,6 +86,20 @@ impl<S: Scenario> ReportEncoder<S> {
             value,
             warning: None,
         })
+    }
+
+    fn take_check(&self, fields: &mut Fields<'_>) -> ObjectResult<CheckFields> {
+        let codec = self.codecs.checks();
+        if codec.shadowed().next().is_none()
+            && let Some(check) = fields.take_plain(&CHECK_FIELDS)
+        {
+            return Ok(check);
+        }
+        let check = fields.take_any(&CHECK_FIELDS, |all| codec.take(all));
+        Ok(check
+            .transpose()
+            .map_err(ObjectError::invalid)?
+            .unwrap_or_default())
     }
 }
 

@@ -22,9 +22,12 @@ pub(super) fn parse(text: &str, now_ms: i64) -> Option<i64> {
     if let Ok(number) = text.parse::<f64>() {
         return of_number(number);
     }
-    let time = text
-        .parse()
-        .ok()
+    // Trying another format first would double the cost of a line of an access log.
+    let is_of_access_log = text.as_bytes().get(2) == Some(&b'/');
+    let time = is_of_access_log
+        .then(|| parse_format(text, FORMATS[0]))
+        .flatten()
+        .or_else(|| text.parse().ok())
         .or_else(|| {
             FORMATS
                 .into_iter()
@@ -71,7 +74,10 @@ fn of_number(number: f64) -> Option<i64> {
         1e14..1e17 => number / 1e3,
         _ => number / 1e6,
     };
-    format!("{ms:.0}").parse().ok()
+    #[allow(clippy::cast_possible_truncation, reason = "it is whole and in range")]
+    (i64::MIN as f64..i64::MAX as f64)
+        .contains(&ms)
+        .then(|| ms.round_ties_even() as i64)
 }
 
 #[cfg(test)]

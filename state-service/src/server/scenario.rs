@@ -48,6 +48,7 @@ pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::
         installed_scenarios: Vec::new(),
         page_links: Vec::new(),
         sites: Vec::new(),
+        ignored_rules: Vec::new(),
         address_header: None,
     };
     run_with(settings, None, shutdown).await
@@ -91,7 +92,8 @@ async fn prepare<S: Scenario>(
     let config = &settings.config;
     let mappings = config
         .read_mappings()
-        .and_then(|all| all.with_sites(&settings.sites));
+        .and_then(|all| all.with_sites(&settings.sites))
+        .map(|all| all.with_ignored_rules(&settings.ignored_rules));
     let mappings = mappings.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
     // Only `validate` refuses these, because a service that has run with such a mapping must still start.
     for mistake in mappings.unreadable::<S::Report>() {

@@ -48,6 +48,8 @@ const MAX_CACHED_LOGINS: usize = 1_000;
 const NO_USER: &str = "$2b$10$N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
 /// A changed file that could not be used is tried again after this time.
 const TRY_AGAIN: Duration = Duration::from_secs(2);
+/// The header in which Amazon Data Firehose sends its token. It cannot send `Authorization`.
+const FIREHOSE_TOKEN: &str = "x-amz-firehose-access-key";
 /// The header by which browsers say which site has caused a request.
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -331,6 +333,10 @@ impl Access {
             });
         }
         let login = headers.get(header::AUTHORIZATION);
+        if let Some(token) = headers.get(FIREHOSE_TOKEN).filter(|_| login.is_none()) {
+            let token = token.to_str().map_err(|_| unknown)?;
+            return by_token(&file, token.trim()).ok_or(unknown);
+        }
         let login = login.and_then(|login| login.to_str().ok()?.split_once(' '));
         let (scheme, login) = login.ok_or(unknown)?;
         if scheme.eq_ignore_ascii_case("bearer") {

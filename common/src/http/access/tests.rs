@@ -79,7 +79,7 @@ async fn each_door_opens_for_the_right_callers() {
         u16,
         &'c str,
     );
-    let cases: [Case<'_>; 16] = [
+    let cases: [Case<'_>; 18] = [
         (&get, "/readyz", &[], "192.0.2.1", 200, "ready"),
         (&get, "/", &[], "192.0.2.1", 401, ""),
         (
@@ -142,6 +142,22 @@ async fn each_door_opens_for_the_right_callers() {
             &get,
             "/",
             &[("authorization", "Bearer other-token")],
+            "192.0.2.1",
+            401,
+            "",
+        ),
+        (
+            &get,
+            "/",
+            &[(FIREHOSE_TOKEN, "dashboard-token")],
+            "192.0.2.1",
+            200,
+            "dashboard",
+        ),
+        (
+            &get,
+            "/",
+            &[(FIREHOSE_TOKEN, "other-token")],
             "192.0.2.1",
             401,
             "",

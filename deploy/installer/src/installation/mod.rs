@@ -26,12 +26,13 @@ const OWN_VARIABLES: [&str; 7] = [
     "PUBLISH_AT",
 ];
 /// With several scenarios, these need the prefix of one.
-const OF_ONE_SCENARIO: [&str; 10] = [
+const OF_ONE_SCENARIO: [&str; 11] = [
     "APPLICATION_ID",
     "COUNT_TOGETHER",
     "EXPECT_AGENT",
     "FORGET_AFTER",
     "FRESHNESS",
+    "IGNORE_RULE",
     "MAPPING",
     "QUORUM",
     "SITES",

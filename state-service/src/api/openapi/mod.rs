@@ -63,6 +63,10 @@ const PARAMETERS: &[(&str, &str)] = &[
         "Leaves out objects for which no instance answers.",
     ),
     (
+        "requests",
+        "How many requests within a minute make a vote. Without it, requests are not counted.",
+    ),
+    (
         "search",
         "Only objects that have this text in their name, in any case.",
     ),

@@ -172,7 +172,7 @@ async fn the_webhooks_of_monitors_vote() {
     );
     app.call("POST /v1/hooks/nagios", body)
         .await
-        .assert_problem(404, "choose from alertmanager");
+        .assert_problem(404, "choose from access-log, alertmanager");
     let form = app
         .request(OWNER, "POST /v1/hooks/alertmanager")
         .body("a=1");
@@ -183,4 +183,26 @@ async fn the_webhooks_of_monitors_vote() {
             .to_string()
             .contains("not JSON")
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn firehose_gets_the_answer_that_it_needs_and_a_threshold_for_requests_is_checked() {
+    let app = TestApp::start(&[]).await;
+    let request = app
+        .request(OWNER, "POST /v1/hooks/aws-waf?agent=aws&requests=1000000")
+        .header("X-Amz-Firehose-Request-Id", "ed4a")
+        .json(&json!({"requestId": "ed4a", "records": [{"data": "e30="}]}));
+    let answer = send(request).await;
+    assert_eq!(
+        (answer.status, &answer.body["requestId"]),
+        (200, &json!("ed4a"))
+    );
+    assert!(answer.body["timestamp"].is_i64(), "{answer:?}");
+    for (hook, expected) in [
+        ("aws-waf?requests=0", "requests"),
+        ("grafana?requests=5", "takes no threshold"),
+    ] {
+        let answer = app.call(&format!("POST /v1/hooks/{hook}"), json!([])).await;
+        answer.assert_problem(400, expected);
+    }
 }

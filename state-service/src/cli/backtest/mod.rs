@@ -51,11 +51,12 @@ const OBJECTS_BYTES: usize = 32 << 20;
 /// come from the settings file and the environment. --today corrects them. Flags such as --quorum change them into the new
 /// ones. Nothing is written to Kafka.
 ///
-/// With the LOG files of a firewall, it needs no Kafka, and shows what becomes of their lines, and which incidents they raise.
+/// With the LOG files of a web server or a firewall, it needs no Kafka. It shows the peaks of each day, suggests thresholds, and lists
+/// the incidents that they raise.
 #[derive(Debug, Parser)]
 #[command(
     override_usage = format!("{} backtest [OPTIONS] [LOG]...", program()),
-    after_help = format!("Examples:\n  {0} backtest --since 7d --quorum 3\n  {0} backtest --count-together edge-1.json edge-2.json.gz", program())
+    after_help = format!("Examples:\n  {0} backtest --since 7d --quorum 3\n  {0} backtest --count-together /var/log/nginx/access.log*", program())
 )]
 #[group(skip)]
 struct BacktestConfig<S: Scenario> {

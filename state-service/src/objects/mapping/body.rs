@@ -1,21 +1,19 @@
 //! Applies a mapping to all items in the body of a request.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet, HashMap},
+};
 
-use serde_json::Value;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
     HookRequest, Mapping, Mappings, MonitorWarning, NoVote, Vote,
-    selectors::{BodyItem, as_list},
+    selectors::BodyItem,
+    unpacker::{Unpacked, unpack},
     warning::WarningCause,
 };
-use crate::objects::batch::BatchValues;
 
-/// Where log shippers put a line: Vector and Filebeat, Fluent Bit and Docker, journald and syslog-ng, and Elastic's modules.
-const SHIPPER_FIELDS: [&str; 4] = ["/message", "/log", "/MESSAGE", "/event/original"];
-/// Maximum number of JSON values in one item. Expressions work on a copy of their item.
-const MAX_ITEM_VALUES: usize = 50_000;
 /// Maximum number of warnings about one body.
 const MAX_WARNINGS: usize = 1_000;
 
@@ -51,38 +49,16 @@ struct BodyReader<'r> {
     on_vote: &'r mut dyn FnMut(Result<Vote, NoVote>),
     /// The number of items so far.
     count: usize,
+    /// A hash of the body, if requests are counted.
+    batch: Option<u64>,
+    /// The position of the last JSON value with a vote, and the agent of its first vote.
+    first_voter: Option<(usize, String)>,
     /// By [`MonitorWarning::topic`].
     warnings: HashMap<String, (usize, MonitorWarning)>,
     speakers: Speakers,
 }
 
 impl Mappings {
-    /// The first mapping for events that has the key `require`, and understands this line.
-    pub(crate) fn recognise(
-        &self,
-        line: &Value,
-        request: &HookRequest<'_>,
-    ) -> Option<(&str, &Mapping)> {
-        let inner = unwrapped(line);
-        let items = Vec::from_iter(
-            inner
-                .iter()
-                .chain([line])
-                .map(|json| BodyItem::new(json, request)),
-        );
-        let mut all = self
-            .by_name
-            .iter()
-            .map(|(name, mapping)| (name.as_str(), mapping));
-        all.find(|(_, mapping)| {
-            mapping.has_events()
-                && !mapping.require.is_empty()
-                && items
-                    .iter()
-                    .any(|item| mapping.require.missing(item).is_none())
-        })
-    }
-
     /// Passes what each item of a body means to `on_vote`, in their order.
     pub(crate) fn votes(
         &self,
@@ -97,19 +73,25 @@ impl Mappings {
             request,
             on_vote,
             count: 0,
+            batch: request.given.requests.map(|_| xxh3_64(body.as_bytes())),
+            first_voter: None,
             warnings: HashMap::new(),
             speakers: Speakers::default(),
         };
         if body.trim().is_empty() {
             reader.refuse("the body is empty".to_owned());
         }
-        for place in BatchValues::new(body.as_bytes(), mapping.splits_arrays()) {
-            let text = &body[place];
-            match serde_json::from_str(text) {
-                Ok(value) => reader.read_value(&value, xxh3_64(text.as_bytes())),
-                Err(error) => reader.refuse(format!("not JSON: {error}")),
-            }
-        }
+        unpack(
+            self,
+            Some(mapping),
+            body,
+            request,
+            &mut |position, unpacked| match unpacked {
+                Unpacked::Item { item, hash, .. } => reader.read_item(position, item, hash),
+                Unpacked::Refused(why) => reader.refuse(why),
+                Unpacked::Truncated(count) => reader.note_truncated(position, count),
+            },
+        );
         let mut warnings = Vec::from_iter(reader.warnings.into_values());
         warnings.sort_by_key(|(index, _)| *index);
         MappedBody {
@@ -120,89 +102,84 @@ impl Mappings {
 }
 
 impl BodyReader<'_> {
-    fn read_value(&mut self, value: &Value, id: u64) {
-        let mapping = self.mapping;
-        let whole = BodyItem::new(value, self.request);
-        let mut agent = None;
-        match mapping
-            .items
-            .as_ref()
-            .map(|places| (places, places.find(&whole)))
-        {
-            None => agent = self.read_item(value, id),
-            Some((_, Ok(Some(items)))) => {
-                for item in as_list(&items) {
-                    let id = mapping
-                        .has_events()
-                        .then(|| xxh3_64(item.to_string().as_bytes()));
-                    let voter = self.read_item(item, id.unwrap_or_default());
-                    agent = agent.or(voter);
-                }
-            }
-            Some((places, Ok(None))) => self.refuse(format!("the body has nothing at {places}")),
-            Some((_, Err(why))) => self.refuse(why),
-        }
-        let truncated = mapping.truncated.find(&whole).ok().flatten();
-        if let Some(count @ 1..) = truncated.and_then(|count| count.as_u64()) {
-            let agent = agent.or(mapping.agent_of(&Ok(None), self.request).ok());
-            self.warn(&agent.unwrap_or_default(), WarningCause::Truncated(count));
-        }
-    }
-
-    /// Returns the agent, if the item is a vote. `id` is equal for equal items.
-    fn read_item(&mut self, json: &Value, id: u64) -> Option<String> {
-        if count_values(json) > MAX_ITEM_VALUES {
-            self.refuse(format!("the item has more than {MAX_ITEM_VALUES} values"));
-            return None;
-        }
+    /// `hash` is equal for equal items.
+    fn read_item(&mut self, position: usize, item: &BodyItem<'_>, hash: u64) {
         let all = self.all;
         let mapping = self.mapping;
         let request = self.request;
-        let outer = BodyItem::new(json, request);
-        let inner = mapping
-            .require
-            .missing(&outer)
-            .and_then(|_| unwrapped(json));
-        let item = inner
-            .as_ref()
-            .map_or(outer, |inner| BodyItem::new(inner, request));
-        if let Some(place) = mapping.require.missing(&item) {
-            self.refuse(match all.recognise(json, request) {
-                Some((name, _)) => format!("not understood: this line needs the mapping {name}"),
-                None => format!("not understood: nothing at {place}"),
-            });
-            return None;
-        }
-        let sender = mapping.agent.text(&item);
+        let sender = mapping
+            .agent
+            .text(item)
+            .map(|name| name.map(Cow::into_owned));
         let agent = mapping.agent_of(&sender, request);
-        let mut vote = all.vote(mapping, &item, &agent, request, &mut |agent, cause| {
+        let mut vote = all.vote(mapping, item, &agent, request, &mut |agent, cause| {
             self.warn(agent, cause);
         });
-        if let Ok(Vote {
-            event: Some(event), ..
-        }) = &mut vote
-        {
-            event.details.id = id;
+        if let Ok(vote) = &mut vote {
+            self.identify(vote, hash);
+            if self
+                .first_voter
+                .as_ref()
+                .is_none_or(|(known, _)| *known != position)
+            {
+                self.first_voter = Some((position, vote.agent().to_owned()));
+            }
         }
-        let is_vote = vote.is_ok();
         if let Ok(agent) = &agent
             && !matches!(vote, Err(NoVote::Refused(_)))
         {
-            if mapping.has_events()
-                && let Some(log) = all.logs.lock().entry(agent, request.arrived_ms)
-                && let Some(cause) = log.note(&vote)
-            {
-                self.warn(agent, cause);
-            }
-            // Items without a vote count too, so that a heartbeat shows the mistake before the first outage.
-            if let Some(servers) = all.change_of_server(mapping, &item, agent, request) {
-                self.warn(agent, WarningCause::SharedName(servers));
-            }
+            self.note_doubts(agent, item, &vote);
             self.speakers
-                .add(agent, sender.ok().flatten().filter(|_| is_vote));
+                .add(agent, sender.ok().flatten().filter(|_| vote.is_ok()));
         }
         self.add(vote);
-        agent.ok().filter(|_| is_vote)
+    }
+
+    /// Gives an id to an event whose line has none.
+    fn identify(&self, vote: &mut Vote, hash: u64) {
+        let Some(event) = vote.event.as_mut().filter(|event| !event.has_unique_id) else {
+            return;
+        };
+        let Some(batch) = self.batch else {
+            event.details.id = hash;
+            return;
+        };
+        // A flood consists of equal lines, in many batches and at many edges. Only a whole batch that comes again is a repeat.
+        let seed = xxh3_64_with_seed(vote.slot.agent.as_bytes(), batch);
+        event.details.id = xxh3_64_with_seed(&(self.count as u64).to_le_bytes(), seed);
+        event.has_unique_id = true;
+    }
+
+    /// Warns of mistakes in the set-up of an agent.
+    fn note_doubts(&mut self, agent: &str, item: &BodyItem<'_>, vote: &Result<Vote, NoVote>) {
+        let all = self.all;
+        match vote {
+            // A refusal would be too much: an application's own 403 is unclear, and is no lost report.
+            Err(NoVote::Unclear(why)) => self.warn(agent, WarningCause::Unclear(why.clone())),
+            Ok(_) | Err(NoVote::OtherSite(_)) if self.mapping.has_events() => {
+                let mut logs = all.logs.lock();
+                let log = logs.entry(agent, self.request.arrived_ms);
+                if let Some(cause) = log.and_then(|log| log.note(vote)) {
+                    self.warn(agent, cause);
+                }
+            }
+            _ => {}
+        }
+        // Items without a vote count too, so that a heartbeat shows the mistake before the first outage.
+        if let Some(servers) = all.change_of_server(self.mapping, item, agent, self.request) {
+            self.warn(agent, WarningCause::SharedName(servers));
+        }
+    }
+
+    /// The sender has left `count` items out of the value at `position`.
+    fn note_truncated(&mut self, position: usize, count: u64) {
+        let voter = self
+            .first_voter
+            .take()
+            .filter(|(known, _)| *known == position);
+        let agent = voter.map(|(_, agent)| agent);
+        let agent = agent.or(self.mapping.agent_of(&Ok(None), self.request).ok());
+        self.warn(&agent.unwrap_or_default(), WarningCause::Truncated(count));
     }
 
     fn warn(&mut self, agent: &str, cause: WarningCause) {
@@ -224,26 +201,5 @@ impl BodyReader<'_> {
 
     fn refuse(&mut self, why: String) {
         self.add(Err(NoVote::Refused(why)));
-    }
-}
-
-/// The line that a log shipper has put into a field of its own, as text or parsed.
-fn unwrapped(item: &Value) -> Option<Value> {
-    SHIPPER_FIELDS
-        .iter()
-        .find_map(|place| match item.pointer(place)? {
-            // Each value but the first follows a comma or a bracket. So a small text cannot become a huge item.
-            Value::String(line) if line.matches([',', '[', '{']).count() < MAX_ITEM_VALUES => {
-                serde_json::from_str(line).ok()
-            }
-            parsed => parsed.is_object().then(|| parsed.clone()),
-        })
-}
-
-fn count_values(value: &Value) -> usize {
-    1 + match value {
-        Value::Array(items) => items.iter().map(count_values).sum(),
-        Value::Object(fields) => fields.values().map(count_values).sum(),
-        _ => 0,
     }
 }

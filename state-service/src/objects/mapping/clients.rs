@@ -24,12 +24,12 @@ impl Client {
         clients.reduce(|later, earlier| if later.is_proxy() { earlier } else { later })
     }
 
-    /// One IPv6 client usually has a whole /64, and must not pass for many attackers.
+    /// One home line usually has a whole /56 of IPv6, and must not pass for many attackers.
     pub(super) fn key(self) -> String {
         match self.0 {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => {
-                format!("{}/64", Ipv6Addr::from_bits(address.to_bits() >> 64 << 64))
+                format!("{}/56", Ipv6Addr::from_bits(address.to_bits() >> 72 << 72))
             }
         }
     }
@@ -80,10 +80,12 @@ fn a_client_has_one_key_however_it_is_spelt() {
         "2001:DB8::1",
         "[2001:db8::2]",
         "[2001:db8:0::3]:443",
+        "2001:db8:0:ff::1",
         "2001:db8::4%eth0",
         "2001:db8::5:51234",
     ] {
-        assert_eq!(key(text).unwrap(), "2001:db8::/64", "{text}");
+        assert_eq!(key(text).unwrap(), "2001:db8::/56", "{text}");
     }
+    assert_eq!(key("2001:db8:0:100::1").unwrap(), "2001:db8:0:100::/56");
     assert_eq!([key("ann"), key("192.0.2.1:ann")], [None, None]);
 }

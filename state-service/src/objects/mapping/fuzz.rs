@@ -33,6 +33,10 @@ fn body() -> Value {
             "is_interrupted": true, "messages": [{"details": {"ruleId": "1"}}],
         },
         "Action": "block", "Datetime": 1_769_860_799, "ClientIP": "192.0.2.1", "ClientRequestHost": "shop", "ClientRequestPath": "/",
+        "SecurityActions": ["log"], "SecuritySources": ["waf"], "action": "ALLOW", "timestamp": 1_769_860_799,
+        "httpRequest": {"clientIp": "10.0.0.1", "host": "shop", "headers": [{"name": "X-Forwarded-For", "value": "192.0.2.1"}]},
+        "ruleGroupList": [{"excludedRules": [{"ruleId": "SQL"}]}], "records": [{"data": "e30="}],
+        "message": "shop 192.0.2.1 - - [31/Jan/2026:11:59:59 +0000] \"GET / HTTP/1.1\" 403 0",
     });
     item["alerts"] = json!([item]);
     item["truncatedAlerts"] = json!(0);
@@ -79,7 +83,7 @@ fn values() -> impl Strategy<Value = Value> {
 
 fn apply(mapping: &Mapping, body: &Value) {
     let request = HookRequest {
-        given: &HookOptions::default(),
+        given: &serde_json::from_value(json!({"requests": 1})).unwrap(),
         login: Some(&crate::objects::login::Login {
             name: "agent".to_owned(),
             agents: vec!["a*".to_owned()],

@@ -18,29 +18,41 @@ use super::ObjectError;
 
 mod body;
 mod clients;
+mod document;
 mod events;
 mod expiry;
 mod filters;
 mod fit;
+mod line;
+mod logged;
+mod providers;
 mod reduction;
 mod report;
+mod requests;
 mod selectors;
+mod unpacker;
+mod unread_formats;
 mod warning;
+mod wrappers;
 
 pub(crate) use body::{MappedBody, Speakers};
 pub(crate) use events::EventTiming;
 use expiry::{AlertMemory, AlertMessage, AlertStatus};
-pub(crate) use reduction::reduce_events;
+pub(crate) use logged::{LogLine, LoggedEvent, LoggedVote};
+pub(crate) use reduction::keep_newest;
 pub(crate) use report::{HookRequest, NoVote, Vote};
+pub(crate) use requests::{FLOOD, REQUEST_WINDOW_MS, RequestThreshold};
 use selectors::{Selectors, as_text};
 pub(crate) use warning::MonitorWarning;
 
 /// The mappings that need no file.
 #[rustfmt::skip]
-const SHIPPED: [(&str, &str); 13] = [
+const SHIPPED: [(&str, &str); 16] = [
+    ("access-log", include_str!("../../../mappings/access-log.toml")),
     ("alertmanager", include_str!("../../../mappings/alertmanager.toml")),
     ("aws-waf", include_str!("../../../mappings/aws-waf.toml")),
     ("bans", include_str!("../../../mappings/bans.toml")),
+    ("caddy", include_str!("../../../mappings/caddy.toml")),
     ("cloudflare", include_str!("../../../mappings/cloudflare.toml")),
     ("coraza", include_str!("../../../mappings/coraza.toml")),
     ("crowdsec", include_str!("../../../mappings/crowdsec.toml")),
@@ -50,6 +62,7 @@ const SHIPPED: [(&str, &str); 13] = [
     ("modsecurity", include_str!("../../../mappings/modsecurity.toml")),
     ("modsecurity2", include_str!("../../../mappings/modsecurity2.toml")),
     ("prometheus", include_str!("../../../mappings/prometheus.toml")),
+    ("traefik", include_str!("../../../mappings/traefik.toml")),
     ("uptime-kuma", include_str!("../../../mappings/uptime-kuma.toml")),
 ];
 
@@ -65,6 +78,9 @@ pub(crate) type ReportFields = Map<String, Value>;
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Mapping {
+    #[serde(skip)]
+    name: String,
+    line: Option<line::LinePatterns>,
     items: Option<Selectors>,
     #[serde(default)]
     truncated: Selectors,
@@ -74,6 +90,8 @@ pub(crate) struct Mapping {
     skip_if: Selectors,
     #[serde(default)]
     skip_if_null: Selectors,
+    #[serde(default)]
+    unclear: Selectors,
     #[serde(default)]
     object: Selectors,
     #[serde(default)]
@@ -114,6 +132,11 @@ impl Mapping {
     pub(crate) fn has_events(&self) -> bool {
         self.events.is_some()
     }
+
+    /// Can its items be lines with a prefix, or other text than JSON?
+    fn reads_logs(&self) -> bool {
+        self.items.is_none() && (self.has_events() || self.line.is_some())
+    }
 }
 
 /// What a request says about all items of its body.
@@ -126,6 +149,11 @@ pub(crate) struct HookOptions {
     pub(crate) agent: Option<String>,
     /// The number of events that make a vote, instead of what the mapping says.
     pub(crate) threshold: Option<u8>,
+    /// The number of requests within a minute that make a vote. Without it, requests are not counted.
+    pub(crate) requests: Option<RequestThreshold>,
+    /// The object of items that name none. Only a backtest has one.
+    #[serde(skip)]
+    pub(crate) unnamed_object: Option<String>,
 }
 
 /// The mappings of a service, and what they need to know about its scenario.
@@ -137,6 +165,8 @@ pub(crate) struct Mappings {
     verdicts: Vec<(&'static str, Rank)>,
     /// The Avro type of each field of a report, such as `double`, without null.
     types: HashMap<String, String>,
+    /// The fields of a report that get the rule of an event.
+    rule_fields: Vec<&'static str>,
     /// The alerts of mappings with `expires`.
     alerts: Mutex<AlertMemory>,
     /// The server that each agent's last vote came from, for mappings with `server`.
@@ -145,6 +175,8 @@ pub(crate) struct Mappings {
     logs: Mutex<RecentNames<warning::LogDoubts>>,
     /// The value of `--sites`.
     sites: Option<ObjectPatterns>,
+    /// The values of `--ignore-rule`.
+    ignored_rules: Vec<String>,
     hasher: RandomState,
 }
 
@@ -155,6 +187,9 @@ impl Mappings {
     /// One sentence for each file with a mistake.
     pub(crate) fn read<V: Verdict>(files: &[PathBuf], schema: &str) -> Result<Self, Vec<String>> {
         let schema: Value = serde_json::from_str(schema).unwrap_or_default();
+        let fields = schema["fields"].as_array().into_iter().flatten();
+        let types = HashMap::from_iter(fields.map(name_and_type));
+        let is_text = |name: &&str| types.get(*name).is_some_and(|kind| kind == "string");
         let mut all = Self {
             by_name: BTreeMap::new(),
             own: files.iter().map(|path| name_of(path)).collect(),
@@ -162,16 +197,16 @@ impl Mappings {
                 .iter()
                 .map(|v| (v.name(), (v.severity(), v.is_routine())))
                 .collect(),
-            types: schema["fields"]
-                .as_array()
+            rule_fields: ["attack_kind", "reason"]
                 .into_iter()
-                .flatten()
-                .map(name_and_type)
+                .filter(is_text)
                 .collect(),
+            types,
             alerts: Mutex::default(),
             servers: Mutex::default(),
             logs: Mutex::default(),
             sites: None,
+            ignored_rules: Vec::new(),
             hasher: RandomState::new(),
         };
         let shipped = SHIPPED
@@ -189,6 +224,9 @@ impl Mappings {
             .cloned()
             .collect();
         all.by_name = read.into_iter().flatten().collect();
+        for (name, mapping) in &mut all.by_name {
+            mapping.name.clone_from(name);
+        }
         if errors.is_empty() {
             Ok(all)
         } else {
@@ -205,11 +243,24 @@ impl Mappings {
         Ok(self)
     }
 
+    /// Lets the events of these rules be no attacks.
+    pub(crate) fn with_ignored_rules(mut self, names: &[String]) -> Self {
+        let names = names.iter().map(|name| name.trim());
+        self.ignored_rules = names
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect();
+        self
+    }
+
     /// Reads a user's mapping, which must fit the scenario.
     fn parse(&self, text: &str) -> Result<Mapping, String> {
         let mapping: Mapping = common::process::config::parse_toml(text)?;
         if mapping.object.is_empty() && mapping.host.is_empty() {
             return Err("missing field `object`".to_owned());
+        }
+        if mapping.line.is_some() && mapping.items.is_some() {
+            return Err("line replaces items: remove one of them".to_owned());
         }
         if mapping.verdict.is_some() == mapping.verdicts.is_empty() {
             return Err("verdict and the table [verdicts] need each other".to_owned());

@@ -1,16 +1,22 @@
 //! Applies a mapping to one item of a request.
 
-use common::schema::{Severity, pattern::host_of};
+use std::borrow::Cow;
+
+use common::schema::{
+    Severity,
+    events::{EventDetails, EventSummary},
+    pattern::host_of,
+};
 use serde_json::Value;
 
 use super::{
-    HookOptions, Mapping, Mappings, NORMAL, Rank, ReportFields,
+    HookOptions, Mapping, Mappings, NORMAL, Rank,
     events::{Event, EventRule, EventTiming, USUAL_DELAY_MS},
     expiry::{AlertMessage, AlertStatus, END_MARGIN_MS},
     selectors::{BodyItem, as_text, fingerprint},
     warning::WarningCause,
 };
-use crate::objects::login::Login;
+use crate::objects::{fields::Fields, login::Login};
 
 /// The longest name in DNS, with a port.
 const MAX_HOST_BYTES: usize = 260;
@@ -31,27 +37,63 @@ pub(crate) struct HookRequest<'r> {
     pub(crate) timing: EventTiming,
 }
 
-/// The place of a vote: an agent has one for each object and check.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Slot {
-    object: String,
-    agent: String,
-    check: Option<String>,
+impl HookRequest<'_> {
+    /// Do requests count that are no attacks? A backtest always counts them, so that it can suggest a threshold.
+    fn counts_requests(&self) -> bool {
+        self.given.requests.is_some() || self.timing == EventTiming::Recorded
+    }
 }
 
+/// The place of a vote: an agent has one for each object and check.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Slot {
+    pub(super) object: String,
+    pub(super) agent: String,
+    pub(super) check: Option<String>,
+}
+
+/// What an item says. Most events of a log are never sent, so only [`Mappings::report_of`] makes the fields of a report.
 pub(crate) struct Vote {
     pub(super) slot: Slot,
+    pub(super) verdict: &'static str,
     pub(super) rank: Rank,
-    /// The item's `time`, or else its arrival, in ms since 1970.
+    /// The item's `time` if it `has_time`, or else its arrival, in ms since 1970.
     pub(crate) observed_ms: i64,
+    pub(super) has_time: bool,
+    pub(super) began_ms: Option<i64>,
     pub(super) valid_until_ms: Option<i64>,
     pub(crate) event: Option<Event>,
-    pub(crate) fields: ReportFields,
+    /// The report's other fields, such as those of the table `[fields]`.
+    pub(super) more_fields: Fields<'static>,
 }
 
 impl Vote {
     pub(crate) fn object(&self) -> &str {
         &self.slot.object
+    }
+
+    pub(crate) fn agent(&self) -> &str {
+        &self.slot.agent
+    }
+
+    pub(crate) fn check(&self) -> Option<&str> {
+        self.slot.check.as_deref()
+    }
+
+    /// The second in which it was observed, since 1970.
+    pub(crate) fn second(&self) -> i64 {
+        self.observed_ms.div_euclid(1_000)
+    }
+
+    pub(crate) fn details(&self) -> Option<&EventDetails> {
+        Some(&self.event.as_ref()?.details)
+    }
+
+    /// Lets the report carry a summary, if it has a window.
+    pub(super) fn set_summary(&mut self, summary: &EventSummary) {
+        if self.event.as_ref().is_some_and(|event| event.has_window) {
+            self.more_fields.set("event_summary", summary.encode());
+        }
     }
 }
 
@@ -60,6 +102,10 @@ impl Vote {
 pub(crate) enum NoVote {
     /// The mapping has understood it, and skips it.
     Harmless,
+    /// It shows no attack, but lacks the evidence that it is harmless. Has the value of the key `unclear`.
+    Unclear(String),
+    /// It has matched this rule, which is one of `--ignore-rule`.
+    Ignored(String),
     /// It is about this site, which is not ours.
     OtherSite(String),
     TooLate,
@@ -101,8 +147,12 @@ impl Mappings {
         request: &HookRequest<'_>,
         warn: &mut impl FnMut(&str, WarningCause),
     ) -> Result<Vote, NoVote> {
-        let has_null = mapping.skip_if_null.first(item, Value::is_null)?.is_some();
-        if has_null || mapping.skip_if.holds(item)? {
+        mapping.skip(item)?;
+        let is_attack = mapping
+            .events
+            .as_ref()
+            .map_or(Ok(true), |rule| rule.is_attack(item))?;
+        if !is_attack && !request.counts_requests() {
             return Err(NoVote::Harmless);
         }
         let arrived_ms = request.arrived_ms;
@@ -170,62 +220,110 @@ impl Mappings {
             );
             return Err(NoVote::TooLate);
         }
-        let rule = mapping.events.as_ref().filter(|_| rank != NORMAL);
-        let event = rule
-            .map(|rule| rule.read(item, request.given, windowed.is_some()))
-            .transpose()?;
-        let known = [
-            ("object_id", Value::from(&*slot.object)),
-            ("agent_id", slot.agent.as_str().into()),
-            ("verdict", verdict.into()),
-            ("observed_at_ms", observed_ms.into()),
-            ("check_id", slot.check.as_deref().into()),
-            ("began_at_ms", began_ms.into()),
-            ("valid_until_ms", valid_until_ms.into()),
-            (
-                "events_needed",
-                event.as_ref().map(|event| event.needed).into(),
-            ),
-            (
-                "event_key",
-                event
-                    .as_ref()
-                    .and_then(|event| event.details.key.as_deref())
-                    .into(),
-            ),
-            ("event_window_ms", windowed.map(EventRule::within_ms).into()),
-        ];
-        let known = known.into_iter().filter(|(_, value)| !value.is_null());
-        let mut fields: ReportFields = known.map(|(name, value)| (name.into(), value)).collect();
-        if let Some(rule) = event
-            .as_ref()
-            .and_then(|event| event.details.rule.as_deref())
-        {
-            let names = ["attack_kind", "reason"].into_iter();
-            let names =
-                names.filter(|name| self.types.get(*name).is_some_and(|kind| kind == "string"));
-            fields.extend(names.map(|name| (name.to_owned(), rule.into())));
+        let has_time = observed_ms.is_some();
+        let observed_ms = observed_ms.unwrap_or(arrived_ms);
+        let mut event = None;
+        if let Some(rule) = mapping.events.as_ref().filter(|_| is_trouble) {
+            let read = rule.read(
+                item,
+                request.given,
+                observed_ms,
+                is_attack,
+                windowed.is_some(),
+            )?;
+            event = Some(self.unless_ignored(read, rule, request)?);
         }
+        let more_fields = self.more_fields(mapping, item, &mut |cause| warn(&slot.agent, cause));
+        Ok(Vote {
+            slot,
+            verdict,
+            rank,
+            observed_ms,
+            has_time,
+            began_ms,
+            valid_until_ms,
+            event,
+            more_fields,
+        })
+    }
+
+    /// Treats the event of an ignored rule as if no rule had matched.
+    fn unless_ignored(
+        &self,
+        mut event: Event,
+        rule: &EventRule,
+        request: &HookRequest<'_>,
+    ) -> Result<Event, NoVote> {
+        let is_ignored = |matched: &mut String| {
+            self.ignored_rules
+                .iter()
+                .any(|name| is_rule_named(matched, name))
+        };
+        let Some(matched) = event.details.rule.take_if(is_ignored) else {
+            return Ok(event);
+        };
+        if !(rule.has_ordinary_requests() && request.counts_requests()) {
+            return Err(NoVote::Ignored(matched));
+        }
+        event.is_attack = false;
+        Ok(event)
+    }
+
+    /// The values of the tables `[optional_fields]` and `[fields]`.
+    fn more_fields(
+        &self,
+        mapping: &Mapping,
+        item: &BodyItem<'_>,
+        warn: &mut impl FnMut(WarningCause),
+    ) -> Fields<'static> {
+        let mut fields = Fields::default();
         for (name, places) in mapping.optional_fields.iter().chain(&mapping.fields) {
             let Some(kind) = self.types.get(name) else {
                 continue;
             };
-            match places.find(item) {
-                Ok(value) => {
-                    let value = value.and_then(|value| convert(&value, kind));
-                    fields.extend(value.map(|value| (name.clone(), value)));
-                }
-                Err(why) => warn(&slot.agent, WarningCause::Field(why)),
+            match places.find(item).map(|value| convert(value?, kind)) {
+                Ok(Some(value)) => fields.set(name.clone(), value),
+                Ok(None) => {}
+                Err(why) => warn(WarningCause::Field(why)),
             }
         }
-        Ok(Vote {
-            observed_ms: observed_ms.unwrap_or(arrived_ms),
-            slot,
-            rank,
-            valid_until_ms,
-            event,
-            fields,
-        })
+        fields
+    }
+
+    /// The fields of the report that casts this vote.
+    pub(crate) fn report_of(&self, vote: Vote) -> Fields<'static> {
+        let event = vote.event.as_ref();
+        let details = event.map(|event| &event.details);
+        let window_ms = event
+            .filter(|event| event.has_window)
+            .map(|event| event.within_ms);
+        let known = [
+            ("object_id", Value::from(vote.slot.object)),
+            ("agent_id", vote.slot.agent.into()),
+            ("verdict", vote.verdict.into()),
+            (
+                "observed_at_ms",
+                vote.has_time.then_some(vote.observed_ms).into(),
+            ),
+            ("check_id", vote.slot.check.into()),
+            ("began_at_ms", vote.began_ms.into()),
+            ("valid_until_ms", vote.valid_until_ms.into()),
+            ("events_needed", event.map(|event| event.needed).into()),
+            (
+                "event_key",
+                details.and_then(|details| details.key.as_deref()).into(),
+            ),
+            ("event_window_ms", window_ms.into()),
+        ];
+        let mut fields =
+            Fields::of_distinct(known.into_iter().filter(|(_, value)| !value.is_null()));
+        if let Some(rule) = details.and_then(|details| details.rule.as_deref()) {
+            for name in &self.rule_fields {
+                fields.set(*name, rule);
+            }
+        }
+        fields.set_all(vote.more_fields);
+        fields
     }
 
     /// The object of an item, if it is ours.
@@ -241,19 +339,21 @@ impl Mappings {
             // Requests to the default server do not count for the given object.
             return match mapping.object.text(item) {
                 Ok(Some(site)) if site == NO_SITE && mapping.has_events() => {
-                    Err(NoVote::OtherSite(site))
+                    Err(NoVote::OtherSite(site.into_owned()))
                 }
                 _ => Ok(object.clone()),
             };
         }
         let site = match mapping.object.text(item)? {
-            Some(object) if !mapping.has_events() => return Ok(object),
-            Some(site) => site,
+            Some(object) if !mapping.has_events() => return Ok(object.into_owned()),
+            Some(site) => site.into_owned(),
             None => {
-                let host = mapping
-                    .host
-                    .text(item)?
-                    .ok_or_else(|| mapping.no_object())?;
+                let Some(host) = mapping.host.text(item)? else {
+                    return Ok(given
+                        .unnamed_object
+                        .clone()
+                        .ok_or_else(|| mapping.no_object())?);
+                };
                 if self.sites.is_none() {
                     let why = "only the Host header names the site, and attackers choose it: list your sites in --sites";
                     return Err(why.to_owned().into());
@@ -282,7 +382,24 @@ fn other_site(site: &str) -> NoVote {
     NoVote::OtherSite(site[..site.floor_char_boundary(MAX_HOST_BYTES)].to_owned())
 }
 
+/// Is `name` the text of this rule, or its first words? The id of a rule of ModSecurity is its first word.
+fn is_rule_named(rule: &str, name: &str) -> bool {
+    let rest = rule.strip_prefix(name);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', ',']))
+}
+
 impl Mapping {
+    /// Fails if the mapping skips this item.
+    fn skip(&self, item: &BodyItem<'_>) -> Result<(), NoVote> {
+        if !self.skip_if_null.has_null(item)? && !self.skip_if.holds(item)? {
+            return Ok(());
+        }
+        Err(match self.unclear.text(item)? {
+            Some(why) => NoVote::Unclear(why[..why.floor_char_boundary(MAX_TEXT_BYTES)].to_owned()),
+            None => NoVote::Harmless,
+        })
+    }
+
     fn no_object(&self) -> String {
         if self.require.is_empty() && self.host.is_empty() {
             format!("no object at {}", self.object)
@@ -301,7 +418,7 @@ impl Mapping {
         };
         let value = places.text(item)?;
         let value = value.ok_or_else(|| format!("no verdict at {places}"))?;
-        let word = self.verdicts.get(&value).map(String::as_str);
+        let word = self.verdicts.get(&*value).map(String::as_str);
         word.ok_or_else(|| format!("the mapping has no verdict for {value:?}"))
     }
 
@@ -356,10 +473,11 @@ impl Mapping {
 
     /// The server that has made an item; of a URL, only the host and the port.
     fn server_of(&self, item: &BodyItem<'_>) -> Option<String> {
-        let text = without_logins(&self.server.text(item).ok()??);
+        let text = self.server.text(item).ok()??;
+        let text = without_logins(&text);
         let server = match text.split_once("://") {
             Some((_, rest)) => rest.split(['/', '?', '#']).next()?,
-            None => &text,
+            None => &*text,
         };
         Some(server[..server.floor_char_boundary(MAX_TEXT_BYTES)].to_owned())
     }
@@ -375,10 +493,10 @@ impl Mapping {
         if !self.expires.is_empty()
             && let Some((check, server)) = check.as_mut().zip(self.server_of(item))
         {
-            check.extend([" at ", &server]);
+            check.to_mut().extend([" at ", &server]);
         }
         Ok(Slot {
-            object: without_logins(object),
+            object: without_logins(object).into_owned(),
             agent: agent.clone()?,
             check: check.as_deref().map(check_id),
         })
@@ -389,14 +507,17 @@ impl Mapping {
 pub(super) fn check_id(name: &str) -> String {
     let name = without_logins(name);
     if name.len() <= MAX_CHECK_ID_BYTES {
-        return name;
+        return name.into_owned();
     }
     let end = fingerprint(&name);
     name[..name.floor_char_boundary(MAX_CHECK_ID_BYTES - end.len())].to_owned() + &end
 }
 
 /// Removes `user:password@` from each URL in a text.
-fn without_logins(text: &str) -> String {
+fn without_logins(text: &str) -> Cow<'_, str> {
+    if !text.contains('@') {
+        return text.into();
+    }
     let mut parts = text.split("://");
     let mut clean = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -406,25 +527,24 @@ fn without_logins(text: &str) -> String {
         let login = authority.and_then(|authority| authority.rfind('@'));
         clean.extend(["://", &part[login.map_or(0, |at| at + 1)..]]);
     }
-    clean
+    clean.into()
 }
 
 /// Converts a value for a field of this Avro type. A measurement that is not a number is left out, so that the
 /// vote still counts.
-fn convert(value: &Value, kind: &str) -> Option<Value> {
-    let text = as_text(value);
-    let number = text
-        .trim()
-        .parse::<f64>()
-        .ok()
-        .filter(|number| number.is_finite());
+fn convert(value: Value, kind: &str) -> Option<Value> {
+    let number = || {
+        let number = as_text(&value).trim().parse::<f64>().ok();
+        number.filter(|number| number.is_finite())
+    };
     match kind {
-        "double" | "float" => number.map(Value::from),
-        "int" | "long" => number.map(|number| number.round().into()),
+        "double" | "float" => number().map(Value::from),
+        "int" | "long" => number().map(|number| number.round().into()),
         "string" => {
+            let text = as_text(&value);
             let text = without_logins(&text);
             Some(text[..text.floor_char_boundary(MAX_TEXT_BYTES)].into())
         }
-        _ => Some(value.clone()),
+        _ => Some(value),
     }
 }

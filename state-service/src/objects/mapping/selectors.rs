@@ -1,13 +1,21 @@
 //! Finds a value in a tool's JSON, by a JSON pointer or by an expression of minijinja.
 
-use std::{borrow::Cow, cell::OnceCell, fmt, sync::LazyLock};
+use std::{
+    borrow::Cow,
+    cell::OnceCell,
+    fmt,
+    sync::{Arc, LazyLock},
+};
 
-use minijinja::{Environment, Expression, UndefinedBehavior, context, value::Serde};
+use minijinja::{
+    Environment, Expression, UndefinedBehavior,
+    value::{Object, Serde},
+};
 use serde::Deserialize;
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{HookRequest, filters};
+use super::{HookRequest, document::NodeRef, filters, providers};
 use crate::objects::times;
 
 /// The only names that an expression may use. Without `range` and other functions, an expression has no way to loop
@@ -25,7 +33,12 @@ static LANGUAGE: LazyLock<Environment<'static>> = LazyLock::new(|| {
         fingerprint(&json.to_string())
     });
     language.add_filter("lookup", filters::lookup);
+    language.add_filter("forwarded_for", filters::forwarded_for);
     language.add_filter("attack_rule", filters::attack_rule);
+    language.add_filter("names_rule", filters::names_rule);
+    language.add_filter("aws_rule", providers::aws_rule);
+    language.add_filter("cloudflare_rule", providers::cloudflare_rule);
+    language.add_filter("cloudflare_doubt", providers::cloudflare_doubt);
     language
 });
 
@@ -34,16 +47,16 @@ pub(super) fn fingerprint(text: &str) -> String {
     format!("{:016x}", xxh3_64(text.as_bytes()))
 }
 
-/// One result in the body of a webhook.
+/// One result in the body of a webhook, or one line of a log.
 pub(super) struct BodyItem<'v> {
-    pub(super) json: &'v Value,
+    pub(super) json: NodeRef<'v>,
     request: &'v HookRequest<'v>,
-    /// A copy for expressions, which is made when the first one runs.
+    /// Made when the first expression runs.
     variables: OnceCell<minijinja::Value>,
 }
 
 impl<'v> BodyItem<'v> {
-    pub(super) fn new(json: &'v Value, request: &'v HookRequest<'v>) -> Self {
+    pub(super) fn new(json: NodeRef<'v>, request: &'v HookRequest<'v>) -> Self {
         Self {
             json,
             request,
@@ -52,28 +65,124 @@ impl<'v> BodyItem<'v> {
     }
 
     fn variables(&self) -> minijinja::Value {
-        self.variables
-            .get_or_init(
-                || context! { item => Serde(self.json), scenario => self.request.scenario },
-            )
-            .clone()
+        let variables = self.variables.get_or_init(|| {
+            let values = [self.json.to_variable(), self.request.scenario.into()];
+            minijinja::Value::from_object(Variables(values))
+        });
+        variables.clone()
+    }
+}
+
+/// The values of [`VARIABLES`].
+#[derive(Debug)]
+struct Variables([minijinja::Value; 2]);
+
+impl Object for Variables {
+    fn get_value(self: &Arc<Self>, name: &minijinja::Value) -> Option<minijinja::Value> {
+        self.get_value_by_str(name.as_str()?)
+    }
+
+    fn get_value_by_str(self: &Arc<Self>, name: &str) -> Option<minijinja::Value> {
+        let index = VARIABLES.iter().position(|known| *known == name)?;
+        Some(self.0[index].clone())
+    }
+}
+
+/// A value that a selector has found.
+enum Found<'v> {
+    /// A text that needs no copy.
+    Text(&'v str),
+    /// Any other part of the item.
+    Part(NodeRef<'v>),
+    Computed(Value),
+}
+
+impl<'v> Found<'v> {
+    fn is_null(&self) -> bool {
+        match self {
+            Self::Text(_) => false,
+            Self::Part(part) => part.is_null(),
+            Self::Computed(value) => value.is_null(),
+        }
+    }
+
+    /// Null and blank texts count as missing.
+    fn is_set(&self) -> bool {
+        match self {
+            Self::Text(text) => !is_blank(text),
+            Self::Computed(Value::String(text)) => !is_blank(text),
+            other => !other.is_null(),
+        }
+    }
+
+    fn is_true(&self) -> bool {
+        match self {
+            Self::Text(text) => !text.is_empty(),
+            Self::Part(part) => part.to_variable().is_true(),
+            Self::Computed(Value::Bool(is_true)) => *is_true,
+            Self::Computed(value) => minijinja::Value::from(Serde(value)).is_true(),
+        }
+    }
+
+    fn into_json(self) -> Value {
+        match self {
+            Self::Text(text) => text.into(),
+            Self::Part(part) => part.to_json(),
+            Self::Computed(value) => value,
+        }
+    }
+
+    fn into_text(self) -> Cow<'v, str> {
+        match self {
+            Self::Text(text) => text.into(),
+            Self::Computed(Value::String(text)) => text.into(),
+            other => other.into_json().to_string().into(),
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Way {
+    /// The parts of a JSON pointer.
+    Pointer(Vec<String>),
+    Expression(Expression<'static, 'static>),
+    /// An expression without variables that gives this text.
+    Constant(String),
+}
+
+impl Way {
+    fn of_pointer(written: &str) -> Self {
+        let parts = written.split('/').skip(1);
+        Self::Pointer(
+            parts
+                .map(|part| part.replace("~1", "/").replace("~0", "~"))
+                .collect(),
+        )
+    }
+
+    fn of_expression(expression: Expression<'static, 'static>) -> Self {
+        let is_constant = expression.undeclared_variables(false).is_empty();
+        let value = is_constant.then(|| expression.eval(()).ok()).flatten();
+        match value.as_ref().and_then(minijinja::Value::as_str) {
+            Some(text) => Self::Constant(text.to_owned()),
+            None => Self::Expression(expression),
+        }
     }
 }
 
 #[derive(Debug)]
 struct Selector {
     written: String,
-    /// `None` if `written` is a JSON pointer.
-    expression: Option<Expression<'static, 'static>>,
+    way: Way,
 }
 
 impl Selector {
     fn parse(written: &Value) -> Result<Self, String> {
         let written = written.as_str().unwrap_or_default();
         let source = written.trim().strip_prefix("{{");
-        let expression = match source.and_then(|source| source.strip_suffix("}}")) {
-            Some(source) => Some(compile(source)?),
-            None if written.starts_with('/') => None,
+        let way = match source.and_then(|source| source.strip_suffix("}}")) {
+            Some(source) => Way::of_expression(compile(source)?),
+            None if written.starts_with('/') => Way::of_pointer(written),
             None => {
                 return Err(
                     "write a JSON pointer such as /labels/instance, an expression such as \
@@ -84,19 +193,26 @@ impl Selector {
         };
         Ok(Self {
             written: written.to_owned(),
-            expression,
+            way,
         })
     }
 
-    fn value<'v>(&self, item: &BodyItem<'v>) -> Result<Option<Cow<'v, Value>>, String> {
-        let Some(expression) = &self.expression else {
-            return Ok(item.json.pointer(&self.written).map(Cow::Borrowed));
-        };
-        let value = expression
-            .eval(item.variables())
-            .map_err(|e| self.failure(&e))?;
-        let json = (!value.is_undefined()).then(|| serde_json::to_value(value).map(Cow::Owned));
-        json.transpose().map_err(|e| self.failure(&e))
+    fn value<'v>(&'v self, item: &BodyItem<'v>) -> Result<Option<Found<'v>>, String> {
+        match &self.way {
+            Way::Constant(text) => Ok(Some(Found::Text(text))),
+            Way::Pointer(parts) => {
+                let part = item.json.pointer(parts);
+                Ok(part.map(|part| part.as_str().map_or(Found::Part(part), Found::Text)))
+            }
+            Way::Expression(expression) => {
+                let value = expression
+                    .eval(item.variables())
+                    .map_err(|e| self.failure(&e))?;
+                let json = (!value.is_undefined())
+                    .then(|| serde_json::to_value(value).map(Found::Computed));
+                json.transpose().map_err(|e| self.failure(&e))
+            }
+        }
     }
 
     fn failure(&self, error: &dyn fmt::Display) -> String {
@@ -177,23 +293,21 @@ impl Selectors {
     }
 
     /// The first value that `wanted` accepts.
-    pub(super) fn first<'v>(
-        &self,
+    fn first<'v>(
+        &'v self,
         item: &BodyItem<'v>,
-        wanted: impl Fn(&Value) -> bool,
-    ) -> Result<Option<Cow<'v, Value>>, String> {
+        wanted: impl Fn(&Found<'v>) -> bool,
+    ) -> Result<Option<Found<'v>>, String> {
         for place in &self.0 {
-            if let Some(value) = place.value(item)?.filter(|value| wanted(value)) {
+            if let Some(value) = place.value(item)?.filter(&wanted) {
                 return Ok(Some(value));
             }
         }
         Ok(None)
     }
 
-    pub(super) fn find<'v>(&self, item: &BodyItem<'v>) -> Result<Option<Cow<'v, Value>>, String> {
-        self.first(item, |value| {
-            !value.is_null() && !value.as_str().is_some_and(is_blank)
-        })
+    pub(super) fn find(&self, item: &BodyItem<'_>) -> Result<Option<Value>, String> {
+        Ok(self.first(item, Found::is_set)?.map(Found::into_json))
     }
 
     /// The first place that has no value, or null.
@@ -203,17 +317,17 @@ impl Selectors {
             .find(|place| !matches!(place.value(item), Ok(Some(value)) if !value.is_null()))
     }
 
-    /// Whether any place has a value that is true in a condition: not false, null, 0 or empty.
-    pub(super) fn holds(&self, item: &BodyItem<'_>) -> Result<bool, String> {
-        Ok(self
-            .first(item, |value: &Value| {
-                minijinja::Value::from(Serde(value)).is_true()
-            })?
-            .is_some())
+    pub(super) fn has_null(&self, item: &BodyItem<'_>) -> Result<bool, String> {
+        Ok(self.first(item, Found::is_null)?.is_some())
     }
 
-    pub(super) fn text(&self, item: &BodyItem<'_>) -> Result<Option<String>, String> {
-        Ok(self.find(item)?.as_deref().map(as_text))
+    /// Whether any place has a value that is true in a condition: not false, null, 0 or empty.
+    pub(super) fn holds(&self, item: &BodyItem<'_>) -> Result<bool, String> {
+        Ok(self.first(item, Found::is_true)?.is_some())
+    }
+
+    pub(super) fn text<'v>(&'v self, item: &BodyItem<'v>) -> Result<Option<Cow<'v, str>>, String> {
+        Ok(self.first(item, Found::is_set)?.map(Found::into_text))
     }
 
     /// The time at these places, in ms since 1970.

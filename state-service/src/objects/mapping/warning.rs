@@ -21,8 +21,10 @@ pub(super) enum WarningCause {
     Late(String, i64),
     /// An event counts, although it has arrived after this many ms.
     Delayed(i64),
-    /// All attackers so far have the addresses of proxies, such as this one.
-    OnlyProxies(String),
+    /// The latest attackers all have the addresses of proxies.
+    OnlyProxies,
+    /// A line lacks the evidence that it is harmless, for this reason.
+    Unclear(String),
     /// All attacks so far were on other sites, such as this one.
     OnlyOtherSites(String),
     /// The expression of a field has failed.
@@ -31,17 +33,19 @@ pub(super) enum WarningCause {
     SharedName([String; 2]),
 }
 
-/// What an agent's events have been like since the start. Each count ends for good with the first event that looks right.
+/// What an agent's events have been like since the start.
 #[derive(Debug)]
 pub(super) struct LogDoubts {
-    from_proxies: Option<u8>,
+    /// The number of attacks in a row that have come from proxies. A scanner that finds the server itself must not end the warning.
+    from_proxies: u8,
+    /// This count ends for good with the first event about one of our sites.
     of_other_sites: Option<u8>,
 }
 
 impl Default for LogDoubts {
     fn default() -> Self {
         Self {
-            from_proxies: Some(0),
+            from_proxies: 0,
             of_other_sites: Some(0),
         }
     }
@@ -54,10 +58,14 @@ impl LogDoubts {
                 event: Some(event), ..
             }) => {
                 self.of_other_sites = None;
-                self.from_proxies.take_if(|_| !event.details.is_proxy);
-                let key = event.details.key.as_ref()?;
-                count_towards(&mut self.from_proxies, 10)
-                    .then(|| WarningCause::OnlyProxies(key.clone()))
+                if !event.is_attack {
+                    return None;
+                }
+                self.from_proxies = match event.details.is_proxy {
+                    true => self.from_proxies.saturating_add(1),
+                    false => 0,
+                };
+                (self.from_proxies >= 10).then_some(WarningCause::OnlyProxies)
             }
             // Scanners ask for bare addresses all day.
             Err(NoVote::OtherSite(site)) if site.contains(|c: char| c.is_alphabetic()) => {
@@ -107,10 +115,11 @@ impl fmt::Display for MonitorWarning {
                 "events of {agent:?} arrive {} late: unless they have waited for the end of an outage, check the agent's clock and time zone",
                 humantime::format_duration(Duration::from_mins(ms.unsigned_abs() / 60_000))
             ),
-            WarningCause::OnlyProxies(address) => write!(
+            WarningCause::OnlyProxies => write!(
                 f,
-                "all attackers of {agent:?} look like proxies, such as {address}, so they cannot be counted: let the edge log the client's address"
+                "the attackers of {agent:?} look like proxies, so they cannot be counted: let the edge log the client's address"
             ),
+            WarningCause::Unclear(why) => write!(f, "a line of {agent:?} is not understood: {why}"),
             WarningCause::OnlyOtherSites(site) => write!(
                 f,
                 "all attacks that {agent:?} reports are on other sites, such as {site:?}: check --sites"

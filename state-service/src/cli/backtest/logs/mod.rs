@@ -1,38 +1,49 @@
-//! Replays the log files of firewalls, through the code with which hooks read them.
+//! Replays the logs of web servers and firewalls, through the code with which hooks read them.
+//!
+//! All lines are first read and sorted by time. So neither their order nor their files change the result, and the thresholds that
+//! their peaks suggest can be tried in the same run.
 
-use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf};
+use std::{num::NonZeroU32, ops::RangeInclusive, path::PathBuf};
 
 use anyhow::{Result, anyhow, ensure};
 use common::schema::CheckFields;
-use engine::{
-    runtime::kafka::fetch::SourceRecord, scenario::general::Scenario, voting::audit::replay::Replay,
-};
+use engine::scenario::general::Scenario;
 
-use super::{ReplayFactory, sources::BlockingLookup};
+use super::ReplayFactory;
 use crate::{
     incidents::rule_set::RuleSet,
-    objects::{
-        ingest::CHUNK_ITEMS,
-        mapping::{HookOptions, Mappings, Vote, reduce_events},
-        report::ReportEncoder,
-    },
+    objects::mapping::{HookOptions, Mappings, RequestThreshold},
 };
 
+mod advice;
+mod chunks;
+mod counters;
 mod files;
 mod findings;
-mod peaks;
+mod levels;
+mod lines;
+mod player;
+mod reading;
+mod sorted_file;
+mod text;
+mod traffic;
+mod votes;
 
-use files::LogReader;
-use findings::{Findings, Trial};
-use peaks::Peaks;
+use advice::Advice;
+use files::LogFiles;
+use findings::Findings;
+use levels::Levels;
+use player::{Player, Thresholds};
+use reading::LogReader;
 
-/// This many events are held back to be sorted by their time.
-const SORTED_EVENTS: usize = 20_000;
+/// The site of the lines that name none, as in the usual access log.
+const UNNAMED_SITE: &str = "your-site";
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct LogArgs {
-    /// A log with JSON on each line, also in gzip; - for standard input. Each file is an edge, together with its rotated files
+    /// An access log or the log of a firewall, also in gzip; - for standard input. Each file is an edge, together with its rotated
+    /// files, and so is each folder
     #[arg(value_name = "LOG", conflicts_with_all = ["recording", "today", "picture", "warm_up"])]
     files: Vec<PathBuf>,
     /// The file of a mapping, or the name of a shipped one; default: the one that understands the log
@@ -41,12 +52,28 @@ pub(super) struct LogArgs {
     /// As in the service: your sites, such as example.com,*.example.com; default: all
     #[arg(long, env = "SITES", value_name = "PATTERN", value_delimiter = ',')]
     sites: Vec<String>,
+    /// As in the service: rules whose matches are no attacks, such as a block by country; each by its name, or its first words
+    #[arg(
+        long = "ignore-rule",
+        env = "IGNORE_RULE",
+        value_name = "RULE",
+        value_delimiter = ','
+    )]
+    ignored_rules: Vec<String>,
     /// The site of all lines, for a log that names none
     #[arg(long, value_name = "SITE", requires = "files")]
     object: Option<String>,
-    /// The thresholds to compare, such as 5,10,25; default: that of the mapping
+    /// The thresholds for attackers to compare, such as 5,10,25; default: that of the mapping
     #[arg(long, value_name = "EVENTS", value_delimiter = ',', requires = "files", value_parser = clap::value_parser!(u8).range(1..=i64::from(CheckFields::MAX_EVENTS)))]
     threshold: Vec<u8>,
+    /// The thresholds for requests within a minute to compare, such as 1000,5000; default: only attackers raise an alarm
+    #[arg(
+        long,
+        value_name = "REQUESTS",
+        value_delimiter = ',',
+        requires = "files"
+    )]
+    requests: Vec<NonZeroU32>,
 }
 
 impl LogArgs {
@@ -64,11 +91,10 @@ impl LogArgs {
             &self.sites
         };
         let all = Mappings::read::<S::Verdict>(&files, S::report_schema())
-            .and_then(|all| all.with_sites(sites));
-        let (all, mut names) = (
-            all.map_err(|errors| anyhow!(errors.join("; ")))?,
-            Vec::new(),
-        );
+            .and_then(|all| all.with_sites(sites))
+            .map_err(|errors| anyhow!(errors.join("; ")))?
+            .with_ignored_rules(&self.ignored_rules);
+        let mut names = Vec::new();
         for path in &self.mapping {
             let name = path
                 .file_stem()
@@ -84,9 +110,28 @@ impl LogArgs {
         }
         Ok((all, names.pop().filter(|_| names.is_empty())))
     }
+
+    /// Each threshold for attackers with each for requests.
+    fn trials(&self) -> Vec<Thresholds> {
+        fn each_or_none<T: Copy>(given: &[T]) -> Vec<Option<T>> {
+            let each = given.iter().copied().map(Some);
+            each.chain(given.is_empty().then_some(None)).collect()
+        }
+        let mut trials = Vec::new();
+        for attackers in each_or_none(&self.threshold) {
+            for requests in each_or_none(&self.requests) {
+                let requests = requests.map(RequestThreshold);
+                trials.push(Thresholds {
+                    attackers,
+                    requests,
+                });
+            }
+        }
+        trials
+    }
 }
 
-/// Replays the events of this `time`, once for each threshold.
+/// Reads the lines of this `time`, and replays them with the given thresholds and with the suggested ones.
 pub(super) fn replay<S: Scenario>(
     factory: &ReplayFactory<'_, S>,
     args: &LogArgs,
@@ -94,185 +139,41 @@ pub(super) fn replay<S: Scenario>(
     rules: RuleSet,
 ) -> Result<Findings> {
     let (mappings, chosen) = args.mappings::<S>()?;
-    let options = |agent| HookOptions {
-        object: args.object.clone(),
-        agent: Some(agent),
-        // The events for the highest threshold include those for the others.
-        threshold: args.threshold.iter().copied().max(),
-    };
-    let mut reader = LogReader::open(
-        &args.files,
-        options,
-        &mappings,
-        chosen.as_deref(),
-        S::name(),
+    let files = LogFiles::find(&args.files)?;
+    let reader = LogReader {
+        mappings: &mappings,
+        chosen: chosen.map(|name| mappings.get(&name)).transpose()?,
+        options: HookOptions {
+            object: args.object.clone(),
+            unnamed_object: Some(UNNAMED_SITE.to_owned()),
+            ..HookOptions::default()
+        },
+        scenario: S::name(),
+        canonical: S::canonical,
         time,
-    )?;
-    let mut player = Player::new(factory, &args.threshold)?;
-    let (mut waiting, mut count) = (BTreeMap::new(), 0_u64);
-    while let Some(vote) = reader.next_event()? {
-        count += 1;
-        waiting.insert((vote.observed_ms, count), Box::new(vote));
-        if waiting.len() > SORTED_EVENTS
-            && let Some((_, vote)) = waiting.pop_first()
-        {
-            player.add(*vote)?;
-        }
+    };
+    let (votes, lines) = reader.read(&files)?;
+    let levels = Levels::measure(&votes)?;
+    let mut player = Player::new(factory, &mappings, &files, &votes, &levels)?;
+    let trials = args
+        .trials()
+        .into_iter()
+        .map(|thresholds| player.play(thresholds));
+    let trials = trials.collect::<Result<Vec<_>>>()?;
+    let mut advice = Advice::of(&levels, lines.mappings(), args.object.as_deref());
+    if let Some(advice) = &mut advice {
+        advice.trial = Some(player.play(advice.thresholds())?);
     }
-    waiting
-        .into_values()
-        .try_for_each(|vote| player.add(*vote))?;
-    let mut findings = reader.finish();
-    findings.rules = rules;
-    player.finish(&mut findings)?;
-    if args.sites.is_empty() && args.object.is_none() && count > 0 {
-        findings.notes.push(
-            "All sites have counted. Name yours with --sites, here and in the service.".to_owned(),
-        );
+    let counts_together = player.counts_together();
+    let losses = player.losses();
+
+    let mut findings = Findings::new(rules, lines, &files, levels, trials, advice);
+    findings.gaps.extend(losses);
+    if !counts_together {
+        findings.explain_missing_incident();
+    }
+    if args.sites.is_empty() && args.object.is_none() {
+        findings.ask_for_sites();
     }
     Ok(findings)
-}
-
-/// Takes events in the order of their times, and passes those of each second to the replays as one batch.
-struct Player<'f, S: Scenario> {
-    encoder: (ReportEncoder<S>, [Option<u32>; 2]),
-    schemas: BlockingLookup<'f>,
-    /// Each with its threshold; `None` for that of the mapping.
-    replays: Vec<(Option<u8>, Replay<S>)>,
-    batch: Vec<Vote>,
-    peaks: Peaks,
-    /// The times of the first event and of the latest, and when all have ended, in ms since 1970.
-    first_ms: Option<i64>,
-    clock_ms: i64,
-    end_ms: i64,
-    /// The highest threshold of a mapping.
-    needed: u8,
-    offset: i64,
-    misplaced: u64,
-    /// The number of events that the scenario has refused, and the last reason.
-    refused: (u64, String),
-}
-
-impl<'f, S: Scenario> Player<'f, S> {
-    fn new(factory: &'f ReplayFactory<'_, S>, thresholds: &[u8]) -> Result<Self> {
-        let thresholds = thresholds
-            .iter()
-            .copied()
-            .map(Some)
-            .chain(thresholds.is_empty().then_some(None));
-        Ok(Self {
-            encoder: factory.encoder(1)?,
-            schemas: BlockingLookup(&factory.application.registry),
-            replays: thresholds
-                .map(|one| Ok((one, factory.replay(1, 0, 1)?)))
-                .collect::<Result<_>>()?,
-            batch: Vec::new(),
-            peaks: Peaks::default(),
-            first_ms: None,
-            clock_ms: 0,
-            end_ms: 0,
-            needed: 0,
-            offset: 0,
-            misplaced: 0,
-            refused: (0, String::new()),
-        })
-    }
-
-    fn add(&mut self, vote: Vote) -> Result<()> {
-        let at_ms = vote.observed_ms;
-        if at_ms / 1_000 > self.clock_ms / 1_000 || self.batch.len() == CHUNK_ITEMS {
-            self.flush()?;
-        }
-        self.first_ms.get_or_insert(at_ms);
-        self.clock_ms = self.clock_ms.max(at_ms);
-        if let Some(event) = &vote.event {
-            if self.clock_ms - at_ms >= event.within_ms {
-                self.misplaced += 1;
-                return Ok(());
-            }
-            self.needed = self.needed.max(event.needed);
-            self.peaks.add(
-                &S::canonical(vote.object()),
-                event.details.key.as_deref(),
-                at_ms,
-                event.within_ms,
-            );
-        }
-        self.batch.push(vote);
-        Ok(())
-    }
-
-    fn flush(&mut self) -> Result<()> {
-        let mut votes = Vec::from_iter(self.batch.drain(..).map(|vote| Ok(Some(vote))));
-        reduce_events(&mut votes, self.clock_ms);
-        for vote in votes.into_iter().flatten().flatten() {
-            self.offset += 1;
-            let until_ms = vote
-                .fields
-                .get("valid_until_ms")
-                .and_then(serde_json::Value::as_i64);
-            self.end_ms = self.end_ms.max(until_ms.unwrap_or(self.clock_ms));
-            for (threshold, replay) in &mut self.replays {
-                let mut fields = vote.fields.clone();
-                fields["object_id"] = S::canonical(vote.object()).into();
-                fields.entry("sequence").or_insert(self.offset.into());
-                if let Some((needed, threshold)) = fields.get_mut("events_needed").zip(*threshold) {
-                    *needed = threshold.into();
-                }
-                let report = match self
-                    .encoder
-                    .0
-                    .encode(fields.into(), |_| false, self.encoder.1)
-                {
-                    Ok(report) => report,
-                    Err(why) => {
-                        self.refused = (self.refused.0 + 1, why.to_string());
-                        break;
-                    }
-                };
-                let record = SourceRecord {
-                    offset: self.offset,
-                    timestamp_ms: Some(vote.observed_ms),
-                    key: Some(report.object.as_bytes()),
-                    value: Some(&report.value),
-                };
-                replay.feed(&record, vote.observed_ms, &mut self.schemas)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn finish(mut self, findings: &mut Findings) -> Result<()> {
-        self.flush()?;
-        (findings.since_ms, findings.until_ms) = self
-            .first_ms
-            .map(|first_ms| (first_ms, self.clock_ms))
-            .unzip();
-        findings.peaks = self.peaks.into_sorted();
-        let mut rejected = 0;
-        for (threshold, replay) in self.replays {
-            let found = replay.finish(self.end_ms)?;
-            rejected = found.rejected.max(rejected);
-            findings.trials.push(Trial::new(
-                threshold.unwrap_or(self.needed),
-                found.incidents,
-            ));
-        }
-        let refused = format!("were refused by the rules: {}", self.refused.1);
-        let losses = [
-            (
-                self.misplaced,
-                "were too far out of order to count: pass joined logs as separate files, each with its oldest line first",
-            ),
-            (self.refused.0, &refused),
-            (rejected, "would have become dead letters"),
-        ];
-        for (count, what) in losses.into_iter().filter(|(count, _)| *count > 0) {
-            findings.gaps.push(format!("{count} events {what}"));
-        }
-        if self.encoder.0.scenario.vote_of_combined_events().is_none() {
-            findings.explain_missing_incident();
-        }
-        Ok(())
-    }
 }

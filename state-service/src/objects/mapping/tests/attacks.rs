@@ -33,27 +33,66 @@ impl Site {
 
     /// A batch arrives. Each event has its time, and the number of its attacker.
     fn ship(&mut self, arrives: i64, edge: usize, events: impl IntoIterator<Item = (i64, i64)>) {
-        self.driver.advance_to(NOW_MS + arrives * 1_000);
         let line = |(at, from)| json!({"site": "shop", "at": NOW_MS / 1_000 + at, "from": from, "uri": "/pay?card=1"});
         let body = Value::from_iter(events.into_iter().map(line)).to_string();
+        self.post(
+            arrives,
+            None,
+            &json!({"agent": format!("edge-{edge}")}),
+            &body,
+        );
+    }
+
+    /// A body arrives at the hook for `tool`, or for this test's mapping.
+    fn post(&mut self, arrives: i64, tool: Option<&str>, query: &Value, body: &str) {
+        self.driver.advance_to(NOW_MS + arrives * 1_000);
         let request = HookRequest {
-            given: &serde_json::from_value(json!({"agent": format!("edge-{edge}")})).unwrap(),
+            given: &serde_json::from_value(query.clone()).unwrap(),
             login: None,
             scenario: "site-attack",
             arrived_ms: self.driver.now_ms(),
             timing: EventTiming::Live,
         };
-        self.all
-            .reports(&self.mapping, &body, &request, &mut |report| {
-                if let Some(mut fields) = report.unwrap() {
-                    let check = self.codec.take(&mut fields).unwrap();
-                    self.driver.report_check(
-                        "shop",
-                        &serde_json::from_value(fields.into()).unwrap(),
-                        &check,
-                    );
+        let mapping = tool.map_or(&self.mapping, |tool| self.all.get(tool).unwrap());
+        self.all.reports(mapping, body, &request, &mut |report| {
+            if let Some(mut fields) = report.unwrap().map(ReportFields::from) {
+                let check = self.codec.take(&mut fields).unwrap();
+                let report = serde_json::from_value(fields.into()).unwrap();
+                self.driver.report_check("shop", &report, &check);
+            }
+        });
+    }
+
+    /// Five clients ask for one path, `per_minute` times. Their lines are dealt to `edges`, whose shippers cut batches anywhere, and
+    /// send some twice.
+    fn flood(
+        &mut self,
+        random: &mut Random,
+        edges: usize,
+        threshold: i64,
+        per_minute: i64,
+        seconds: i64,
+    ) {
+        let numbers = Vec::from_iter(0..edges);
+        for second in 0..seconds {
+            let mut batches = vec![vec![String::new()]; edges];
+            for _ in per_minute * second / 60..per_minute * (second + 1) / 60 {
+                let of_edge = &mut batches[random.pick(&numbers)];
+                if random.below(20) == 0 {
+                    of_edge.push(String::new());
                 }
-            });
+                let line = access_line(second, 1 + random.below(5), 200);
+                of_edge.last_mut().unwrap().push_str(&line);
+            }
+            for (edge, bodies) in batches.iter().enumerate() {
+                let query = json!({"agent": format!("edge-{edge}"), "object": "shop", "requests": threshold});
+                for body in bodies.iter().filter(|body| !body.is_empty()) {
+                    for _ in 0..random.pick(&[1, 1, 3]) {
+                        self.post(second, Some("access-log"), &query, body);
+                    }
+                }
+            }
+        }
     }
 
     fn published(&mut self) -> Vec<State> {
@@ -77,6 +116,12 @@ impl Site {
         states.dedup_by_key(|state| state.incident.as_ref().unwrap().began_ms);
         (times, states.len())
     }
+}
+
+fn access_line(second: i64, client: impl std::fmt::Display, status: u16) -> String {
+    let time = jiff::Timestamp::from_second(NOW_MS / 1_000 + second).unwrap();
+    let time = time.strftime("%d/%b/%Y:%H:%M:%S +0000");
+    format!("192.0.2.{client} - - [{time}] \"POST /login HTTP/1.1\" {status} 0\n")
 }
 
 fn crowd(at: i64, attackers: std::ops::Range<i64>) -> impl Iterator<Item = (i64, i64)> {
@@ -270,4 +315,115 @@ fn the_lowest_threshold_of_the_edges_counts() {
     site.mapping = site.all.parse(&MAPPING.replace("10", "25")).unwrap();
     site.ship(1, 2, crowd(1, 9..10));
     assert_eq!(site.alarms(), (vec![1, 120], 1));
+}
+
+#[test]
+fn half_as_many_requests_again_raise_the_alarm_and_half_as_many_do_not() {
+    for (seed, (threshold, edges)) in
+        (0..).zip([(40, 1), (100, 3), (130, 2), (600, 1), (1_500, 16)])
+    {
+        for (per_minute, incidents) in [(threshold * 3 / 2, 1), (threshold / 2, 0)] {
+            let mut site = Site::new("");
+            site.flood(&mut Random::new(seed), edges, threshold, per_minute, 75);
+            assert_eq!(
+                site.alarms().1,
+                incidents,
+                "{per_minute} of {threshold} at {edges} edges"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_threshold_of_a_million_is_as_exact_as_a_small_one() {
+    let threshold = RequestThreshold(1_000_000.try_into().unwrap());
+    let sampled = |ids: std::ops::Range<u64>| ids.filter(|id| threshold.samples(*id)).count();
+    let thirds = [0, 1, 2].map(|third| sampled(third * 500_000..(third + 1) * 500_000));
+    assert!(
+        thirds.iter().sum::<usize>() >= 100 && thirds.iter().all(|count| *count < 100),
+        "{thirds:?}"
+    );
+}
+
+#[test]
+fn a_flood_is_described_by_all_its_requests_although_most_batches_send_nothing() {
+    let mut site = Site::new("");
+    site.flood(&mut Random::new(1), 16, 2_000, 6_000, 50);
+    let states = site.published();
+    let why = states
+        .iter()
+        .rev()
+        .find_map(|state| state.why.clone())
+        .unwrap();
+    let requests = why.strip_prefix("5 clients sent about ").expect(&why);
+    let requests: i64 = requests.split(' ').next().unwrap().parse().unwrap();
+    assert!(
+        (3_750..=6_250).contains(&requests) && why.ends_with("paths: /login"),
+        "{why}"
+    );
+    let incident = states
+        .iter()
+        .find_map(|state| state.incident.as_ref())
+        .unwrap();
+    assert_eq!(incident.peak.as_ref().unwrap().kind.as_deref(), Some(FLOOD));
+}
+
+#[test]
+fn one_scanner_raises_an_alarm_only_with_a_threshold_for_requests() {
+    for (requests, incidents) in [(json!(null), 0), (json!(300), 1)] {
+        let mut site = Site::new("");
+        let query = json!({"agent": "edge", "object": "shop", "requests": requests});
+        for second in 0..10 {
+            site.post(
+                second,
+                Some("access-log"),
+                &query,
+                &access_line(second, 7, 403).repeat(60),
+            );
+        }
+        assert_eq!(site.alarms().1, incidents);
+    }
+}
+
+#[test]
+fn the_attackers_in_different_logs_add_up() {
+    let mut site = Site::new("");
+    let query = |agent: &str| json!({"agent": agent, "object": "shop"});
+    let of_aws = |client| json!({"timestamp": NOW_MS, "action": "BLOCK", "httpRequest": {"clientIp": format!("192.0.2.{client}")}});
+    site.post(
+        0,
+        Some("aws-waf"),
+        &query("aws"),
+        &Value::from_iter((0..5).map(of_aws)).to_string(),
+    );
+    site.post(
+        1,
+        Some("access-log"),
+        &query("edge"),
+        &String::from_iter((5..10).map(|client| access_line(1, client, 403))),
+    );
+    assert_eq!(site.alarms().1, 1);
+}
+
+#[test]
+fn the_reports_for_requests_do_not_move_the_index_of_a_refusal() {
+    let all = site_down();
+    let body = access_line(0, 1, 403) + &access_line(0, 2, 200) + "damaged\n";
+    let query = json!({"agent": "edge", "object": "shop", "requests": 5});
+    let found = lines(map(
+        &all,
+        all.get("access-log").unwrap(),
+        query,
+        &body,
+        NOW_MS,
+    ));
+    let parts = ["[attackers]", "[requests]", "not understood", "[requests]"];
+    assert!(
+        found.len() == 4
+            && found
+                .iter()
+                .zip(parts)
+                .all(|(line, part)| line.contains(part)),
+        "{found:?}"
+    );
 }

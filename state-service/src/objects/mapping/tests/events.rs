@@ -45,7 +45,7 @@ fn a_second_is_reduced_to_its_newest_attackers() {
     let found = kept(IDS, &json!({}), &body.to_string());
     assert_eq!(
         found[..2],
-        ["59 needs 2 192.0.2.2 #", "59 needs 2 2001:db8::/64 #"]
+        ["59 needs 2 192.0.2.2 #", "59 needs 2 2001:db8::/56 #"]
     );
     assert!(found.len() == 3 && found[2].starts_with(late), "{found:?}");
     assert_eq!(
@@ -130,10 +130,21 @@ fn mistakes_in_the_rule_are_named() {
         ("= 2", "= 101", "threshold must be from 1 to 100"),
         ("'1m'", "'0s'", "within must be more than 0"),
         ("'1m'", "'soon'", "line 5"),
+        ("distinct", "forwarded", "forwarded needs the key distinct"),
         ("time =", "agent =", "[events] needs the key time"),
         ("[events]", "began = '/at'\n[events]", "[events] replaces"),
     ] {
         let why = site_down().parse(&IDS.replace(right, wrong)).unwrap_err();
         assert!(why.starts_with(expected), "{why}");
     }
+}
+
+#[test]
+fn a_damaged_value_costs_no_later_list_of_events() {
+    let body = format!("{{\"all\":\n{}", json!({"all": [event("a", 0)]}));
+    let found = kept(&format!("items = '/all'\n{IDS}"), &json!({}), &body);
+    assert!(
+        found[0].starts_with("not JSON") && found[1] == "60 needs 2 a #",
+        "{found:?}"
+    );
 }

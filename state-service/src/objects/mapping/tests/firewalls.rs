@@ -2,12 +2,12 @@
 
 use super::*;
 
-fn ours() -> Mappings {
+pub(super) fn ours() -> Mappings {
     site_down().with_sites(&["*.example.com".into()]).unwrap()
 }
 
 /// What becomes of each line, and the warnings.
-fn read(all: &Mappings, tool: &str, query: &Value, body: &str) -> Vec<String> {
+pub(super) fn read(all: &Mappings, tool: &str, query: &Value, body: &str) -> Vec<String> {
     let request = HookRequest {
         given: &serde_json::from_value(with(json!({"agent": "edge"}), query)).unwrap(),
         login: None,
@@ -24,7 +24,7 @@ fn read(all: &Mappings, tool: &str, query: &Value, body: &str) -> Vec<String> {
                 format!(
                     "{site} {age} {} {} {}",
                     event.key.unwrap(),
-                    event.path.unwrap(),
+                    event.path.unwrap_or_default(),
                     event.rule.unwrap_or_default()
                 )
             }
@@ -41,7 +41,7 @@ fn read(all: &Mappings, tool: &str, query: &Value, body: &str) -> Vec<String> {
 }
 
 /// Each case has changes to `line`. It expects the rule of an attack after `=`, or else a part of the result.
-fn check(tool: &str, line: &Value, cases: &[(Value, &str)]) {
+pub(super) fn check(tool: &str, line: &Value, cases: &[(Value, &str)]) {
     let all = ours();
     for (changes, expected) in cases {
         let line = with(line.clone(), changes);
@@ -74,7 +74,7 @@ fn message(id: &str, severity: &str) -> Value {
     json!({"message": "SQL", "details": {"ruleId": id, "severity": severity}})
 }
 
-fn modsecurity_line() -> Value {
+pub(super) fn modsecurity_line() -> Value {
     json!({"transaction": {
         "client_ip": "192.0.2.7", "time_stamp": "Sat Jan 31 13:00:00 2026", "unique_id": "176986080042.123456",
         "request": {"method": "GET", "uri": "/find?token=secret", "headers": {"HOST": "Shop.Example.com.:8443"}},
@@ -95,7 +95,11 @@ fn modsecurity() {
         (json!({"messages": [message("1001", "0")]}), "=1001 SQL"),
         (json!({"messages": [message("1001", "0")], "is_interrupted": false}), "Harmless"),
         (json!({"messages": [message("1001", "0")], "response": {"http_code": 502}}), "Harmless"),
-        (json!({"messages": []}), "Harmless"),
+        (json!({"messages": []}), "is not understood: status 403, but no rule is logged"),
+        (json!({"messages": [{"message": "?"}], "is_interrupted": true}), "Unclear"),
+        (json!({"messages": [], "is_interrupted": false}), "Harmless"),
+        (json!({"messages": [], "response": {"http_code": 502}}), "Harmless"),
+        (json!({"messages": [], "producer": {"secrules_engine": "DetectionOnly"}}), "Harmless"),
         (json!({"messages": [], "is_interrupted": true}), "="),
         (json!({"messages": [message("920350", "4")]}), "Harmless"),
         (json!({"messages": [message("920170", "2"), message("949110", "2")]}), "Harmless"),
@@ -137,6 +141,7 @@ fn modsecurity2() {
         (json!({"audit_data": {"messages": [r#"Access denied [id "200002"] [severity "CRITICAL"]"#]}}), "Harmless"),
         (json!({"audit_data": {"action": null, "messages": [CRITICAL]}}), "Harmless"),
         (json!({"audit_data": {"action": null, "messages": null}}), "Harmless"),
+        (json!({"audit_data": {"messages": ["Access denied"]}}), "Unclear"),
         (json!({"audit_data": null}), "not understood"),
     ];
     check("modsecurity2", &line, &cases);
@@ -157,6 +162,7 @@ fn coraza() {
         (json!({"messages": [{"message": "SQL", "data": {"id": 942_100, "severity": 2}}]}), "=942100 SQL"),
         (json!({"transaction": {"is_interrupted": false, "producer": {"rule_engine": "DetectionOnly"}}}), "=942100 SQL (not blocked)"),
         (json!({"messages": null}), "="),
+        (json!({"messages": [{"message": "SQL"}]}), "Unclear"),
         (json!({"messages": null, "transaction": {"is_interrupted": false}}), "Harmless"),
         (json!({"messages": null, "transaction": {"is_interrupted": null}}), "not understood"),
     ];
@@ -172,9 +178,25 @@ fn aws_waf() {
     });
     let blocks = json!([{"terminatingRule": null}, {"terminatingRule": {"ruleId": "SQL", "action": "BLOCK"}}]);
     let counts = json!([{"nonTerminatingMatchingRules": [{"ruleId": "SQL", "action": "COUNT", "overriddenAction": "BLOCK"}]}]);
+    let second = json!([{"nonTerminatingMatchingRules": [{"ruleId": "label", "action": "COUNT"}, counts[0]["nonTerminatingMatchingRules"][0]]}]);
+    let excluded =
+        json!([{"excludedRules": [{"exclusionType": "EXCLUDED_AS_COUNT", "ruleId": "SQL"}]}]);
+    let own_count =
+        |details| json!([{"ruleId": "SQL", "action": "COUNT", "ruleMatchDetails": details}]);
+    let ddos =
+        json!([{"terminatingRule": {"ruleId": "ChallengeDDoSRequests", "action": "CHALLENGE"}}]);
     #[rustfmt::skip]
     let cases = [
         (json!({}), "=own"),
+        (json!({"terminatingRuleId": null}), "=unnamed rule"),
+        (json!({"action": "ALLOW", "ruleGroupList": second}), "=SQL (not blocked)"),
+        (json!({"action": "ALLOW", "ruleGroupList": excluded}), "=SQL (not blocked)"),
+        (json!({"action": "ALLOW", "nonTerminatingMatchingRules": own_count(json!([{"conditionType": "SQL_INJECTION"}]))}), "=SQL (not blocked)"),
+        (json!({"action": "ALLOW", "nonTerminatingMatchingRules": own_count(json!([]))}), "Harmless"),
+        (json!({"action": "CAPTCHA", "terminatingRuleType": "RATE_BASED"}), "=own (challenged)"),
+        (json!({"action": "CHALLENGE", "rateBasedRuleList": [{"rateBasedRuleName": "own"}]}), "=own (challenged)"),
+        (json!({"action": "CHALLENGE", "ruleGroupList": ddos}), "=ChallengeDDoSRequests (challenged)"),
+        (json!({"action": "TARPIT"}), "unknown action TARPIT"),
         (json!({"ruleGroupList": blocks}), "=SQL"),
         (json!({"action": "ALLOW", "ruleGroupList": blocks}), "=SQL (not blocked)"),
         (json!({"action": "ALLOW", "ruleGroupList": counts}), "=SQL (not blocked)"),
@@ -191,6 +213,7 @@ fn cloudflare() {
         "Action": "block", "Datetime": "2026-01-31T12:00:00Z", "ClientIP": "192.0.2.7", "ClientRequestHost": "shop.example.com",
         "ClientRequestPath": "/find", "Description": "SQL", "Source": "firewallManaged",
     });
+    let of_requests = |last: &str, actions: &[&str], sources: &[&str]| json!({"Action": null, "Source": null, "SecurityAction": last, "SecurityActions": actions, "SecuritySources": sources});
     #[rustfmt::skip]
     let cases = [
         (json!({}), "=SQL"),
@@ -199,11 +222,31 @@ fn cloudflare() {
         (json!({"Action": "log", "Source": "firewallcustom"}), "Harmless"),
         (json!({"Action": "managedchallenge"}), "Harmless"),
         (json!({"Source": "country"}), "Harmless"),
+        (json!({"Action": "managedchallenge", "Source": "l7ddos"}), "=SQL (challenged)"),
+        (json!({"Action": "jschallenge", "Source": "ratelimit"}), "=SQL (challenged)"),
+        (json!({"Action": "jschallengesolved", "Source": "ratelimit"}), "Harmless"),
+        (json!({"Action": "tarpit"}), "unknown action tarpit"),
+        (of_requests("block", &["block"], &["country"]), "Harmless"),
+        (of_requests("block", &["log", "block"], &["firewallCustom", "zoneLockdown"]), "Harmless"),
+        (of_requests("block", &["skip", "block"], &["country", "firewallManaged"]), "=SQL"),
+        (of_requests("log", &[], &["firewallManaged"]), "=SQL (not blocked)"),
+        (of_requests("", &["log"], &["firewallManaged"]), "=firewallmanaged (not blocked)"),
+        (of_requests("managedChallenge", &["managedChallenge"], &["l7ddos"]), "=SQL (challenged)"),
+        (of_requests("managedChallenge", &[], &[]), "action managedchallenge without its source"),
         (json!({"Action": null, "SecurityAction": ""}), "Harmless"),
         (json!({"Action": null, "content": "tests"}), "Harmless"),
         (json!({"Action": null}), "not understood"),
     ];
     check("cloudflare", &line, &cases);
+    let of_dashboard = json!({
+        "action": "block", "datetime": "2026-01-31T12:00:00Z", "clientIP": "192.0.2.7", "clientRequestHTTPHost": "shop.example.com",
+        "clientRequestPath": "/find", "ruleId": "a1", "source": "firewallManaged",
+    });
+    check(
+        "cloudflare",
+        &of_dashboard,
+        &[(json!({}), "=a1"), (json!({"source": "asn"}), "Harmless")],
+    );
 }
 
 #[test]
@@ -246,9 +289,56 @@ fn a_set_up_that_can_raise_no_alarm_is_named() {
     ] {
         let wrong = right.replace(old, new).repeat(50);
         assert!(last(&ours(), &wrong).contains(warning));
-        assert!(!last(&ours(), &(right.clone() + &wrong)).contains(warning));
+        // A scanner that finds the server itself does not mend the log of the others.
+        let stays = last(&ours(), &(right.clone() + &wrong)).contains(warning);
+        assert_eq!(stays, warning.contains("proxies"));
     }
     for mistake in ["a.example b.example", ".example.com", "[a"] {
         assert!(parse_sites(&[mistake.into()]).is_err(), "{mistake}");
+    }
+}
+
+#[test]
+fn behind_a_proxy_the_forwarded_address_counts_or_all_proxies_as_one() {
+    #[rustfmt::skip]
+    let cases = [
+        ("162.158.0.1", json!({"X-Forwarded-For": "203.0.113.9, 192.0.2.7"}), "192.0.2.7"),
+        ("10.0.0.1", json!({"x-forwarded-for": "192.0.2.7, 162.158.0.1", "CF-Connecting-IP": "203.0.113.9"}), "192.0.2.7"),
+        ("162.158.0.1", json!({"CF-Connecting-IP": "2001:db8:0:7::1"}), "2001:db8::/56"),
+        ("10.0.0.1", json!({"X-Real-IP": "192.0.2.7"}), "192.0.2.7"),
+        ("162.158.0.1", json!({}), "proxies"),
+        ("10.0.0.1", json!({"X-Forwarded-For": "10.0.0.2"}), "proxies"),
+        ("10.0.0.1", json!({"X-Forwarded-For": "unknown"}), "proxies"),
+        ("192.0.2.7", json!({"X-Forwarded-For": "203.0.113.9"}), "192.0.2.7"),
+    ];
+    for (peer, headers, expected) in cases {
+        let changes = json!({"transaction": {"client_ip": peer, "request": {"headers": headers}}});
+        let line = with(modsecurity_line(), &changes).to_string();
+        let found = read(&ours(), "modsecurity", &json!({}), &line).concat();
+        assert_eq!(found.split(' ').nth(2), Some(expected), "{changes}");
+    }
+}
+
+#[test]
+fn an_ignored_rule_is_no_attack() {
+    let audit = modsecurity_line().to_string();
+    let access =
+        r#"shop.example.com 192.0.2.7 - - [31/Jan/2026:12:00:00 +0000] "GET / HTTP/1.1" 403 0"#;
+    #[rustfmt::skip]
+    let cases = [
+        ("942100", "modsecurity", &*audit, r#"Ignored("942100 SQL")"#),
+        (" 942100 SQL", "modsecurity", &audit, r#"Ignored("942100 SQL")"#),
+        ("9421", "modsecurity", &audit, "shop.example.com 0 192.0.2.7 /find 942100 SQL"),
+        ("", "modsecurity", &audit, "shop.example.com 0 192.0.2.7 /find 942100 SQL"),
+        // It is still a request.
+        ("status 403", "access-log", access, "shop.example.com 0 192.0.2.7 / "),
+    ];
+    for (name, tool, line, expected) in cases {
+        let all = ours().with_ignored_rules(&[name.to_owned()]);
+        assert_eq!(
+            read(&all, tool, &json!({"requests": 500}), line),
+            [expected],
+            "{name}"
+        );
     }
 }

@@ -5,7 +5,9 @@ use serde_json::json;
 
 use super::*;
 
+mod access_logs;
 mod attacks;
+mod delivery;
 mod events;
 mod firewalls;
 
@@ -46,7 +48,7 @@ fn map(
     let mut reports = Vec::new();
     let warnings = all
         .reports(mapping, &body.to_string(), &request, &mut |report| {
-            reports.push(report);
+            reports.push(report.map(|fields| fields.map(ReportFields::from)));
         })
         .warnings;
     MappedBody { reports, warnings }

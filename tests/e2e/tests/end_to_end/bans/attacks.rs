@@ -1,4 +1,4 @@
-//! ModSecurity and syslog-ng on three edges, as `docs/guides/attacks.md` describes it.
+//! nginx, ModSecurity and syslog-ng on several edges, as `docs/guides/attacks.md` describes it.
 
 use std::time::{Duration, Instant};
 
@@ -282,6 +282,102 @@ async fn stock_logs_of_nginx_and_apache_raise_one_mail_and_a_backtest_finds_the_
         )
         .await?;
         ensure!(catcher.messages().len() == 1 && read("summary").await?["objects"] == 2);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_in_the_stock_access_log_of_nginx_raises_one_mail() -> Result<()> {
+    run_test("access", async |app| {
+        let settings = app.folder().join("settings.toml");
+        std::fs::write(&settings, "count-together = true")?;
+        let service = start(app, "a", "", &[("config", &settings.display().to_string())])?;
+        let catcher = MailCatcher::start(MailOptions::default()).await?;
+        let smtp = format!("smtp://{}", catcher.address());
+        let notifier = app.notifier("notifier", &smtp, ROUTES, &[("group-wait", "3s")])?;
+        try_join_all([&service, &notifier].map(Service::ready)).await?;
+        let url = service.url().await?;
+        let mut edges = Vec::new();
+        for name in &EDGES[..2] {
+            let mut edge = Edge::start(app, name, &[("vote", &url)]).await?;
+            edge.ship_access_log(app, 600).await?;
+            edges.push(edge);
+        }
+        let read = async |path: &str| {
+            let answer = ask(
+                Method::GET,
+                &format!("{url}/v1/objects/{SHOP}{path}"),
+                EDGES[0],
+                None,
+            );
+            anyhow::Ok(answer.await?.json::<Value>().await?)
+        };
+
+        for (number, edge) in
+            (0..100).flat_map(|number| edges.iter().map(move |edge| (number, edge)))
+        {
+            ensure!(
+                edge.visit(&format!("203.0.113.{number}"), SHOP, "/index.html")
+                    .await?
+                    == 200
+            );
+        }
+        let has_counted = |reports: &Value| {
+            EDGES[..2]
+                .iter()
+                .all(|edge| reports.to_string().contains(edge))
+        };
+        until(
+            "the visitors have counted",
+            TIMEOUT,
+            async || read("/reports").await,
+            has_counted,
+        )
+        .await?;
+        ensure!(read("").await?["verdict"] == "CLEAR");
+
+        // Three clients send equal requests. Neither edge sees enough of them by itself.
+        for number in 0..1_000 {
+            let client = format!("198.51.100.{}", number % 3);
+            ensure!(
+                edges[number % 2]
+                    .visit(&client, SHOP, "/search?q=secret")
+                    .await?
+                    == 404
+            );
+        }
+        let mail = catcher.wait_for_count(1, TIMEOUT).await?.remove(0);
+        let text = Vec::from_iter(mail.text().split_whitespace()).join(" ");
+        println!("{}\n{}", mail.subject(), mail.text());
+        ensure!(mail.subject().contains(SHOP) && mail.subject().contains("flood of requests"));
+        ensure!(
+            text.contains(" clients sent about ")
+                && text.contains("paths: /search")
+                && !text.contains("secret")
+        );
+
+        let logs = edges
+            .iter()
+            .map(|edge| edge.folder.join("var/log/nginx/access.log"));
+        let mut command = tokio::process::Command::new(e2e::binary("state-service")?);
+        let arguments = [
+            "backtest",
+            "--json",
+            "--count-together",
+            "--requests",
+            "600",
+        ];
+        let printed = output(command.args(arguments).args(logs)).await?;
+        let found = &serde_json::from_str::<Value>(&printed)?["trials"][0]["incidents"];
+        ensure!(
+            found[0]["traffic"]["paths"][0] == "/search" && found[1].is_null(),
+            "{printed}"
+        );
+        ensure!(
+            !printed.contains("not_understood") && catcher.messages().len() == 1,
+            "{printed}"
+        );
         Ok(())
     })
     .await

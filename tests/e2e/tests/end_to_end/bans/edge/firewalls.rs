@@ -5,9 +5,12 @@ use std::{fs, os::unix::fs::symlink};
 use anyhow::{Context as _, Result, ensure};
 use e2e::{Application, TIMEOUT, eventually, installed};
 
-use super::{BLOG, Edge, block};
+use super::{BLOG, Edge, SHOP, block};
 
 const WAF_GUIDE: &str = include_str!("../../../../../../docs/guides/attacks.md");
+/// What the shipper in the guide reads, and where it sends that.
+const ACCESS_LOG: &str = "/var/log/nginx/access.log";
+const ACCESS_HOOK: &str = "access-log?threshold=10&requests=900&object=shop.example.com";
 
 impl Edge {
     /// Turns on ModSecurity with the Core Rule Set, and starts syslog-ng. A stock firewall only detects, and its log has
@@ -106,13 +109,25 @@ impl Edge {
             Ok(())
         })
         .await?;
+        self.start_shipper(app, &[(ACCESS_LOG, log), (ACCESS_HOOK, hook)])
+            .await
+    }
+
+    /// Sends the access log to the guide's hook, with this threshold for requests.
+    pub(crate) async fn ship_access_log(&mut self, app: &Application, requests: u32) -> Result<()> {
+        let hook = format!("access-log?threshold=10&requests={requests}&object={SHOP}");
+        self.start_shipper(app, &[(ACCESS_HOOK, &hook)]).await
+    }
+
+    /// Starts syslog-ng with the guide's settings, after replacing these texts in them.
+    async fn start_shipper(&mut self, app: &Application, changes: &[(&str, &str)]) -> Result<()> {
         let root = self.folder.display().to_string();
-        let shipper = block(WAF_GUIDE, "/etc/syslog-ng/conf.d/waf.conf")?
-            .replace("/var/log/nginx/modsecurity.json", log);
-        let shipper = self
-            .local(&shipper)
-            .replace("hooks/modsecurity", &format!("hooks/{hook}"))
-            .replace("sleep 60", "sleep 1");
+        let mut shipper = block(WAF_GUIDE, "/etc/syslog-ng/conf.d/vote.conf")?.to_owned();
+        for (old, new) in changes {
+            ensure!(shipper.contains(old), "the guide's shipper has no {old}");
+            shipper = shipper.replace(old, new);
+        }
+        let shipper = self.local(&shipper).replace("sleep 60", "sleep 1");
         let shipper = shipper.replace("disk-buffer(", &format!("disk-buffer(dir({root:?}) "));
         let shipper = self.write(
             "/etc/syslog-ng/syslog-ng.conf",

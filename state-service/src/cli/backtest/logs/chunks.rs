@@ -1,0 +1,182 @@
+//! Cuts a log into chunks that can be read independently, and so on several cores. No cut goes through a JSON value.
+
+use std::io::{self, ErrorKind, Read};
+
+use crate::objects::batch::BatchValues;
+
+/// The usual size of a chunk, in bytes.
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
+/// Maximum size of a line or a JSON value, in bytes. A hook has this limit for its body.
+const MAX_VALUE_BYTES: usize = 16 << 20;
+
+pub(super) struct Chunk {
+    pub(super) text: Vec<u8>,
+    /// The number of its first line. A file begins with 1.
+    pub(super) line: u64,
+}
+
+pub(super) struct Chunks<R> {
+    from: R,
+    chunk_bytes: usize,
+    /// What has been read, and belongs to no chunk yet.
+    rest: Vec<u8>,
+    /// The number of the line in which `rest` begins.
+    pub(super) line: u64,
+    /// Did the last cut go through an array?
+    is_in_array: bool,
+    /// Set when reading has ended. An error is returned after the text before it.
+    end: Option<io::Result<()>>,
+}
+
+impl<R: Read> Chunks<R> {
+    pub(super) fn new(from: R, chunk_bytes: usize) -> Self {
+        Self {
+            from,
+            chunk_bytes,
+            rest: Vec::new(),
+            line: 1,
+            is_in_array: false,
+            end: None,
+        }
+    }
+
+    pub(super) fn next(&mut self) -> io::Result<Option<Chunk>> {
+        while self.end.is_none() {
+            self.read_more();
+            if self.end.is_none()
+                && let Some(length) = self.last_cut()
+            {
+                return Ok(Some(self.take(length)));
+            }
+            if self.rest.len() > MAX_VALUE_BYTES {
+                let why = format!(
+                    "a line or a JSON value has more than {} MiB: put each event on a line of its own",
+                    MAX_VALUE_BYTES >> 20
+                );
+                self.rest.clear();
+                self.end = Some(Err(io::Error::new(ErrorKind::InvalidData, why)));
+            }
+        }
+        if !self.rest.is_empty() {
+            self.is_in_array = false;
+            return Ok(Some(self.take(self.rest.len())));
+        }
+        self.end.replace(Ok(())).transpose().map(|_| None)
+    }
+
+    /// The amount doubles while no cut is found, so that the searches for one take linear time.
+    fn read_more(&mut self) {
+        let wanted = self.chunk_bytes.max(self.rest.len());
+        self.rest.reserve(wanted);
+        match (&mut self.from)
+            .take(wanted as u64)
+            .read_to_end(&mut self.rest)
+        {
+            Ok(length) if length == wanted => {}
+            ended => self.end = Some(ended.map(drop)),
+        }
+    }
+
+    /// The length of the longest beginning of `rest` that has only whole lines and values.
+    fn last_cut(&mut self) -> Option<usize> {
+        let text = &self.rest[..];
+        let mut line_ends = memchr::memrchr_iter(b'\n', text);
+        if let Some(end) = line_ends.find(|end| is_outside_of_json(text, *end)) {
+            self.is_in_array = false;
+            return Some(end + 1);
+        }
+        // The values are joined, or are the elements of an array.
+        let mut values = BatchValues::new(text, true);
+        let mut cut = None;
+        while let Some(place) = values.next().filter(|_| !values.has_met_damage()) {
+            if place.end < text.len() {
+                cut = Some((place.end, values.is_in_array()));
+            }
+        }
+        let (length, is_in_array) = cut?;
+        self.is_in_array = is_in_array;
+        Some(length)
+    }
+
+    fn take(&mut self, length: usize) -> Chunk {
+        let mut rest = Vec::with_capacity(2 * self.chunk_bytes);
+        if self.is_in_array {
+            rest.push(b'[');
+        }
+        rest.extend_from_slice(&self.rest[length..]);
+        let mut text = std::mem::replace(&mut self.rest, rest);
+        text.truncate(length);
+        let line = self.line;
+        self.line += count_lines(&text);
+        Chunk { text, line }
+    }
+}
+
+pub(super) fn count_lines(text: &[u8]) -> u64 {
+    memchr::memchr_iter(b'\n', text).count() as u64
+}
+
+/// Within JSON, a line break always has punctuation before it or after it.
+fn is_outside_of_json(text: &[u8], line_end: usize) -> bool {
+    let before = &text[..line_end];
+    // Of several line breaks in a row, only the first is looked at.
+    let Some(last) = before
+        .strip_suffix(b"\r")
+        .unwrap_or(before)
+        .last()
+        .filter(|last| **last != b'\n')
+    else {
+        return false;
+    };
+    let last = before.trim_ascii_end().last().unwrap_or(last);
+    let next = text[line_end..].trim_ascii_start().first();
+    !b"{[,:".contains(last) && next.is_some_and(|next| !b"}],:".contains(next))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*, sample::select};
+
+    use super::*;
+
+    /// Each value with the number of its line.
+    fn values(text: &[u8], first_line: u64) -> Vec<(u64, String)> {
+        let places = BatchValues::new(text, true);
+        let numbered = places.map(|place| {
+            let line = first_line + count_lines(&text[..place.start]);
+            (line, String::from_utf8_lossy(&text[place]).into_owned())
+        });
+        numbered.collect()
+    }
+
+    const PARTS: [&str; 7] = [
+        "{\"a\":\"}{\\\"\"}\n",
+        "{\"a\":{}}",
+        "{\r\n  \"a\": [\r\n    {},\r\n\r\n    {}\r\n  ]\r\n}\r\n",
+        "{\n\"a\":\n{\n}\n}\n\n",
+        "[\n {\"a\": 1},\n {\"b\":\n [2]}, {}\n]\n",
+        "192.0.2.1 - - [31/Jan/2026:12:00:00 +0000] \"GET /a,b HTTP/1.1\" 200 1\n",
+        "[31/Jan/2026] text that ends with,\n",
+    ];
+
+    proptest! {
+        #[test]
+        fn the_chunks_have_the_values_of_the_whole_text(parts in vec(select(&PARTS[..]), 0..12), chunk_bytes in 1..60_usize) {
+            let text = parts.concat();
+            let mut chunks = Chunks::new(text.as_bytes(), chunk_bytes);
+            let mut found = Vec::new();
+            while let Some(chunk) = chunks.next().unwrap() {
+                found.extend(values(&chunk.text, chunk.line));
+            }
+            prop_assert_eq!(found, values(text.as_bytes(), 1));
+        }
+    }
+
+    #[test]
+    fn an_endless_line_is_an_error() {
+        let mut chunks = Chunks::new((&b"a\nb"[..]).chain(io::repeat(b'b')), CHUNK_BYTES);
+        assert_eq!(chunks.next().unwrap().unwrap().text, b"a\n");
+        let error = chunks.next().err().unwrap();
+        assert!(error.to_string().contains("more than 16 MiB") && chunks.line == 2);
+    }
+}

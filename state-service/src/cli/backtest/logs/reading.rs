@@ -1,0 +1,198 @@
+//! Reads all files: this thread cuts them into chunks, and one thread for each core turns the lines of a chunk into votes.
+
+use std::{
+    borrow::Cow,
+    fs::File,
+    io::{self, BufReader, Read},
+    ops::RangeInclusive,
+    panic::resume_unwind,
+    path::Path,
+    sync::{
+        Arc,
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+    thread,
+};
+
+use anyhow::{Context as _, Result};
+use common::{avro::recording, process::time::now_ms};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use parking_lot::Mutex;
+
+use super::{
+    chunks::{CHUNK_BYTES, Chunk, Chunks, count_lines},
+    files::LogFiles,
+    lines::{LineCounts, Outcome, Place},
+    votes::{SortedVotes, VoteBatch, VoteSorter},
+};
+use crate::objects::mapping::{
+    EventTiming, HookOptions, HookRequest, LogLine, Mapping, Mappings, NoVote, Vote,
+};
+
+/// The beginning of the year 1990, and the length of a day, in ms.
+const MIN_TIME_MS: i64 = 631_152_000_000;
+const DAY_MS: i64 = 86_400_000;
+/// More threads than this would wait for the one that reads.
+const MAX_THREADS: usize = 16;
+
+/// A chunk with the index of its file.
+type Job = (usize, Chunk);
+
+pub(super) struct LogReader<'m> {
+    pub(super) mappings: &'m Mappings,
+    /// Without it, each line gets a mapping that understands it.
+    pub(super) chosen: Option<&'m Mapping>,
+    pub(super) options: HookOptions,
+    pub(super) scenario: &'m str,
+    pub(super) canonical: fn(&str) -> Cow<'_, str>,
+    /// Lines from other times are left out.
+    pub(super) time: RangeInclusive<i64>,
+}
+
+impl LogReader<'_> {
+    pub(super) fn read(&self, files: &LogFiles) -> Result<(SortedVotes, LineCounts)> {
+        let threads = thread::available_parallelism()
+            .map_or(1, usize::from)
+            .min(MAX_THREADS);
+        let sorter = Mutex::new(VoteSorter::new());
+        let (to_threads, jobs) = sync_channel(threads);
+        let lines = thread::scope(|scope| {
+            // When all threads have failed, the channel closes, and the reading stops.
+            let jobs = Arc::new(Mutex::new(jobs));
+            let workers = Vec::from_iter(std::iter::repeat_n(jobs, threads).map(|jobs| {
+                let sorter = &sorter;
+                scope.spawn(move || self.work(&jobs, files, sorter))
+            }));
+            let mut lines = LineCounts::default();
+            let cut = cut_files(files, to_threads);
+            for worker in workers {
+                lines.merge(worker.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+            }
+            lines.gaps = cut?;
+            anyhow::Ok(lines)
+        })?;
+        Ok((sorter.into_inner().finish()?, lines))
+    }
+
+    fn work(
+        &self,
+        jobs: &Mutex<Receiver<Job>>,
+        files: &LogFiles,
+        sorter: &Mutex<VoteSorter>,
+    ) -> Result<LineCounts> {
+        let mut lines = LineCounts::default();
+        let next_job = || jobs.lock().recv();
+        while let Ok((file, chunk)) = next_job() {
+            let votes = self.read_chunk(&chunk, file, files.files[file].edge, &mut lines);
+            sorter.lock().add(&votes)?;
+        }
+        Ok(lines)
+    }
+
+    fn read_chunk(
+        &self,
+        chunk: &Chunk,
+        file: usize,
+        edge: u32,
+        lines: &mut LineCounts,
+    ) -> VoteBatch {
+        let text = str::from_utf8(&chunk.text)
+            .map_or_else(|_| String::from_utf8_lossy(&chunk.text), Cow::from);
+        let request = HookRequest {
+            given: &self.options,
+            login: None,
+            scenario: self.scenario,
+            arrived_ms: now_ms(),
+            timing: EventTiming::Recorded,
+        };
+        let mut votes = VoteBatch::default();
+        let mut place = Place {
+            file,
+            line: chunk.line,
+        };
+        let mut position = 0;
+        let mut on_line = |line: LogLine<'_>| {
+            place.line += count_lines(&text.as_bytes()[position..line.position]);
+            position = line.position;
+            let (outcome, detail) = self.outcome(&line.vote, request.arrived_ms);
+            lines.count(outcome, place, detail);
+            if let (Outcome::Counted | Outcome::Request, Ok(vote)) = (outcome, &line.vote) {
+                votes.push(vote, &(self.canonical)(vote.object()), edge);
+            }
+            lines.note(line.mapping, line.warning);
+        };
+        self.mappings
+            .read_log(self.chosen, &text, &request, &mut on_line);
+        votes
+    }
+
+    /// What has become of a line, and its site or the reason.
+    fn outcome<'v>(&self, vote: &'v Result<Vote, NoVote>, now_ms: i64) -> (Outcome, &'v str) {
+        match vote {
+            Ok(vote) if !(MIN_TIME_MS..now_ms + DAY_MS).contains(&vote.observed_ms) => (
+                Outcome::NotUnderstood,
+                "the time is in the future, or before the year 1990",
+            ),
+            Ok(vote) if !self.time.contains(&vote.observed_ms) => (Outcome::OtherTime, ""),
+            Ok(vote) if vote.event.as_ref().is_some_and(|event| !event.is_attack) => {
+                (Outcome::Request, vote.object())
+            }
+            Ok(vote) => (Outcome::Counted, vote.object()),
+            Err(NoVote::TooLate) => (Outcome::OtherTime, ""),
+            Err(NoVote::Harmless) => (Outcome::Harmless, ""),
+            Err(NoVote::Ignored(rule)) => (Outcome::Ignored, rule),
+            Err(NoVote::OtherSite(site)) => (Outcome::OtherSite, site),
+            Err(NoVote::Unclear(why) | NoVote::Refused(why)) => (
+                Outcome::NotUnderstood,
+                why.trim_start_matches("not understood: "),
+            ),
+        }
+    }
+}
+
+/// Sends the chunks of all files, and then closes the channel. Returns a sentence for each file that cannot be read to its end.
+fn cut_files(files: &LogFiles, to_threads: SyncSender<Job>) -> Result<Vec<String>> {
+    let progress = progress_bar(files.bytes())?;
+    let mut gaps = Vec::new();
+    for (number, file) in files.files.iter().enumerate() {
+        let path = file.path.display();
+        let text = open(&file.path, &progress).with_context(|| path.to_string())?;
+        let mut chunks = Chunks::new(text, CHUNK_BYTES);
+        loop {
+            match chunks.next() {
+                Ok(Some(chunk)) => to_threads
+                    .send((number, chunk))
+                    .ok()
+                    .context("all threads have failed")?,
+                Ok(None) => break,
+                Err(error) => gaps.push(format!(
+                    "{path} cannot be read from line {} on: {error}",
+                    chunks.line
+                )),
+            }
+        }
+    }
+    drop(to_threads);
+    Ok(gaps)
+}
+
+fn open(path: &Path, progress: &ProgressBar) -> io::Result<impl Read + use<>> {
+    let from: Box<dyn Read + Send> = match path.to_str() {
+        Some("-") => Box::new(io::stdin()),
+        _ => Box::new(File::open(path)?),
+    };
+    recording::as_text(Box::new(BufReader::with_capacity(
+        64 << 10,
+        progress.wrap_read(from),
+    )))
+}
+
+fn progress_bar(bytes: u64) -> Result<ProgressBar> {
+    let template = if bytes > 0 {
+        "{wide_bar} {bytes} of {total_bytes}, {eta} left"
+    } else {
+        "{bytes}"
+    };
+    let bar = ProgressBar::new(bytes).with_style(ProgressStyle::with_template(template)?);
+    Ok(bar.with_finish(ProgressFinish::AndClear))
+}
