@@ -305,13 +305,9 @@ async fn a_flood_in_the_stock_access_log_of_nginx_raises_one_mail() -> Result<()
             edges.push(edge);
         }
         let read = async |path: &str| {
-            let answer = ask(
-                Method::GET,
-                &format!("{url}/v1/objects/{SHOP}{path}"),
-                EDGES[0],
-                None,
-            );
-            anyhow::Ok(answer.await?.json::<Value>().await?)
+            let address = format!("{url}/v1/objects/{SHOP}{path}");
+            let answer = ask(Method::GET, &address, EDGES[0], None).await?;
+            anyhow::Ok(answer.json::<Value>().await?)
         };
 
         for (number, edge) in
