@@ -24,6 +24,8 @@ pub(super) struct Chunks<R> {
     pub(super) line: u64,
     /// Did the last cut go through an array?
     is_in_array: bool,
+    /// Do lines end with a carriage return alone? The first bytes decide.
+    has_bare_returns: Option<bool>,
     /// Set when reading has ended. An error is returned after the text before it.
     end: Option<io::Result<()>>,
 }
@@ -36,6 +38,7 @@ impl<R: Read> Chunks<R> {
             rest: Vec::new(),
             line: 1,
             is_in_array: false,
+            has_bare_returns: None,
             end: None,
         }
     }
@@ -43,6 +46,7 @@ impl<R: Read> Chunks<R> {
     pub(super) fn next(&mut self) -> io::Result<Option<Chunk>> {
         while self.end.is_none() {
             self.read_more();
+            self.replace_bare_returns();
             if self.end.is_none()
                 && let Some(length) = self.last_cut()
             {
@@ -74,6 +78,19 @@ impl<R: Read> Chunks<R> {
         {
             Ok(length) if length == wanted => {}
             ended => self.end = Some(ended.map(drop)),
+        }
+    }
+
+    fn replace_bare_returns(&mut self) {
+        // The last byte can be the first half of a line break of Windows.
+        let text = &self.rest[..self.rest.len().saturating_sub(1)];
+        if self.has_bare_returns.is_none() && memchr::memchr2(b'\r', b'\n', text).is_some() {
+            self.has_bare_returns = Some(!self.rest.contains(&b'\n'));
+        }
+        if self.has_bare_returns == Some(true) {
+            for byte in self.rest.iter_mut().filter(|byte| **byte == b'\r') {
+                *byte = b'\n';
+            }
         }
     }
 
@@ -169,6 +186,24 @@ mod tests {
                 found.extend(values(&chunk.text, chunk.line));
             }
             prop_assert_eq!(found, values(text.as_bytes(), 1));
+        }
+    }
+
+    #[test]
+    fn each_kind_of_line_break_gives_the_same_lines() {
+        let sizes = |line_break| (1..12).map(move |chunk_bytes| (line_break, chunk_bytes));
+        for (line_break, chunk_bytes) in ["\n", "\r\n", "\r"].into_iter().flat_map(sizes) {
+            let text = ["one", "two", "three", ""].join(line_break);
+            let mut chunks = Chunks::new(text.as_bytes(), chunk_bytes);
+            let mut found = Vec::new();
+            while let Some(chunk) = chunks.next().unwrap() {
+                found.extend(values(&chunk.text, chunk.line));
+            }
+            let lines = found.iter().map(|(line, text)| (*line, text.trim()));
+            assert!(
+                lines.eq([(1, "one"), (2, "two"), (3, "three")]),
+                "{found:?}"
+            );
         }
     }
 
