@@ -84,7 +84,7 @@ impl TrackedObject {
             return None;
         }
         let started_ms = began_ms.min(tracked.started_ms);
-        // An escalation is not owed, because nobody has had the time to acknowledge the alarm.
+        // The cap leaves out routes with `after`: operators could not acknowledge an alarm while it waited in Kafka.
         let is_owed =
             self.owe_what_is_due(state.since_ms.min(now_ms) + hidden_ms.min(timing.group_wait_ms));
         is_owed.then_some(started_ms..ended_ms)

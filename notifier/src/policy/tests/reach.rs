@@ -1,4 +1,4 @@
-//! Tests which alarms count as having reached nobody, and which recipients as missing.
+//! Tests which alarms count as undelivered, and which recipients as missing after a takeover.
 
 use super::*;
 

@@ -72,7 +72,7 @@ impl ChainRun {
     pub(super) async fn take_over_with_older_routes(&mut self) -> Result<()> {
         let mut standby = self.installation.start_standby(&self.receivers)?;
         standby.ready().await?;
-        // The active notifier writes a checkpoint meanwhile.
+        // The standby warns only if the journal was written after its start, so wait for the next checkpoint.
         self.wait(self.outage_after / 3).await?;
         self.receivers.orphan_alerts(&BTreeSet::new());
         self.installation.programs[NOTIFIER].terminate().await?;

@@ -1,5 +1,5 @@
 //! The rule of the chain, in both directions. Within a time limit, mail, pager and page agree with what the agents said, or a
-//! person is told that they may not. And nobody is woken or warned without a cause.
+//! person is told that they may not. Each outage message and each warning needs a fault that explains it.
 //!
 //! The checker has no clock and does no I/O. Times are in ms since 1970.
 
@@ -34,7 +34,7 @@ pub(super) enum OutageSign {
     OutageMail,
     OutageAlert,
     NoHeartbeat,
-    /// The page has a problem that blocks alarms. That tells nobody.
+    /// The page has a problem that blocks alarms. Unlike the other signs, this one excuses no disagreement.
     PageBlocked,
 }
 
