@@ -35,6 +35,11 @@ impl HttpBudget {
         memory_mb / 4
     }
 
+    /// The `--memory-mb` that leaves `engine_mb` to the engine.
+    pub(crate) fn memory_mb_for(engine_mb: usize) -> usize {
+        (engine_mb * 4).div_ceil(3)
+    }
+
     pub(crate) fn of(memory_mb: usize) -> Self {
         let bytes = Self::share_mb(memory_mb) << 20;
         // The pools get one half, and connections the other.

@@ -4,7 +4,13 @@
 //! schema is the same, data are decoded directly into the Rust type, which is much faster: flat records by `flat`, all others by
 //! `nested`. `encode` goes the other way. All of them walk the `types` of a schema.
 
-use std::{marker::PhantomData, sync::Arc};
+use std::{
+    marker::PhantomData,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+};
 
 use parking_lot::Mutex;
 use serde::{
@@ -51,6 +57,8 @@ pub struct Schema {
     /// For each branch of a union: its schema, if it is a record.
     branches: Vec<Option<Self>>,
     form: Form,
+    /// The id that the registry has given the schema after it lost `id`; otherwise 0.
+    new_id: AtomicU32,
 }
 
 /// Number of a schema's canonical form. Schemas with the same number encode data in the same way. Comparing the texts
@@ -152,7 +160,25 @@ impl Schema {
             text,
             types,
             branches,
+            new_id: AtomicU32::new(0),
         })
+    }
+
+    /// The id for new records. It differs from [`Self::id`] once a registry has lost that id, and has given out another one.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn written_id(&self) -> u32 {
+        match self.new_id.load(Ordering::Relaxed) {
+            0 => self.id,
+            new_id => new_id,
+        }
+    }
+
+    fn set_written_id(&self, id: u32) {
+        self.new_id.store(id, Ordering::Relaxed);
     }
 
     /// If this schema is a union and the datum is one of its records, returns the schema of that record, and its datum.
@@ -420,7 +446,7 @@ impl<T: Serialize> Encoder<T> {
     /// # Errors
     /// [`AvroError::Encode`] if the value does not fit the schema.
     pub fn encode(&self, value: &T) -> Result<Vec<u8>, AvroError> {
-        let mut out = wire::header(self.schema.id);
+        let mut out = wire::header(self.schema.written_id());
         match encode::append(&mut out, &self.schema.types, value) {
             Ok(()) => Ok(out),
             Err(error) => Err(AvroError::Encode(error.to_string())),
@@ -435,7 +461,7 @@ impl<T: Serialize> Encoder<T> {
 
     /// Appends the Confluent header. The caller then writes the datum field by field with the functions of [`put`].
     pub fn put_header(&self, out: &mut Vec<u8>) {
-        wire::put_header(out, self.schema.id);
+        wire::put_header(out, self.schema.written_id());
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     collections::HashSet,
     path::PathBuf,
     process::ExitCode,
-    sync::Arc,
+    sync::{Arc, Once},
     time::{Duration, Instant},
 };
 
@@ -27,6 +27,8 @@ use common::{
 use engine::runtime::kafka::fetch::SourceRecord;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
+
+use crate::server::manifest::ManifestStore;
 
 /// Where the application is.
 #[derive(Debug, clap::Args)]
@@ -50,7 +52,8 @@ pub(crate) struct OfflineArgs {
 }
 
 impl OfflineArgs {
-    /// Like [`Self::run_urgently`], but a service on the same machine gets the processor first.
+    /// Like [`Self::run_urgently`], for a command that only reads the state. A service on the same machine gets the processor
+    /// first, and schema ids mean what they mean to the service.
     pub(crate) fn run(
         &self,
         names: (&str, &str),
@@ -58,7 +61,14 @@ impl OfflineArgs {
         run: impl FnOnce(&OfflineApp) -> anyhow::Result<ExitCode>,
     ) -> ExitCode {
         _ = rustix::process::nice(10);
-        self.run_urgently(names, failure, run)
+        self.run_with(names, failure, |mut application| {
+            application.stored_schemas = Some(StoredSchemas {
+                kafka: self.kafka.clone(),
+                runtime: Handle::current(),
+                loading: Once::new(),
+            });
+            run(&application)
+        })
     }
 
     /// Runs the command `command` of the scenario `name`. If it fails, prints why, and returns `failure`.
@@ -68,17 +78,27 @@ impl OfflineArgs {
         failure: ExitCode,
         run: impl FnOnce(&OfflineApp) -> anyhow::Result<ExitCode>,
     ) -> ExitCode {
+        self.run_with((command, name), failure, |application| run(&application))
+    }
+
+    fn run_with(
+        &self,
+        (command, name): (&str, &str),
+        failure: ExitCode,
+        run: impl FnOnce(OfflineApp) -> anyhow::Result<ExitCode>,
+    ) -> ExitCode {
         logging::init(&self.telemetry);
         let in_runtime = || {
             let runtime = tokio::runtime::Runtime::new()?;
             let _entered = runtime.enter();
             let id = self.application_id.as_deref().unwrap_or(name);
-            run(&OfflineApp {
+            run(OfflineApp {
                 id: id.to_owned(),
                 names: TopicNames::of(id),
                 registry: Registry::new(&self.registry)?,
                 consumer: reader::offline_settings(&self.kafka, command),
                 max_rate: self.max_rate,
+                stored_schemas: None,
             })
         };
         in_runtime().unwrap_or_else(|error| {
@@ -96,11 +116,48 @@ pub(crate) struct OfflineApp {
     /// The settings of a consumer.
     pub(crate) consumer: rdkafka::ClientConfig,
     max_rate: u32,
+    stored_schemas: Option<StoredSchemas>,
+}
+
+/// The service's copies of its schemas. They are loaded with the first topic, because some commands need no Kafka.
+struct StoredSchemas {
+    kafka: kafka::KafkaArgs,
+    runtime: Handle,
+    loading: Once,
+}
+
+impl StoredSchemas {
+    /// Without the plans topic, or the permission to read it, the registry decides.
+    async fn load(&self, application: &OfflineApp) -> anyhow::Result<()> {
+        let manifests = ManifestStore {
+            kafka: &self.kafka,
+            application_id: &application.id,
+        };
+        let plans_id = manifests.topic_id(&application.names.plans).await?;
+        if plans_id.is_some() {
+            for (id, pinned) in manifests.read_existing().await?.schemas {
+                application.registry.remember(id, &pinned.text)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl OfflineApp {
+    fn load_stored_schemas(&self) {
+        let Some(stored) = &self.stored_schemas else {
+            return;
+        };
+        stored.loading.call_once(|| {
+            if let Err(error) = stored.runtime.block_on(stored.load(self)) {
+                tracing::debug!(%error, "cannot read the stored schemas");
+            }
+        });
+    }
+
     pub(crate) fn open(&self, topic: &str) -> anyhow::Result<TopicReader> {
         let reader = TopicReader::connect(&self.consumer, topic)?;
+        self.load_stored_schemas();
         // A dead letter has the headers of another record.
         Ok(if topic == self.names.reports {
             reader.with_registry(&self.registry)

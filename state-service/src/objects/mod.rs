@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use common::avro::registry::Registry;
+use common::avro::{Schema, registry::Registry};
 use engine::{
     runtime::task::processor::{EARLIER_RELEASE, Reason},
     scenario::general::Scenario,
@@ -41,10 +41,10 @@ pub(crate) struct ObjectService<S: Scenario> {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) writer: writer::ReportsWriter,
     pub(crate) encoder: report::ReportEncoder<S>,
-    /// Id of the schema of reports with checks, once it is registered.
-    pub(crate) checks_schema_id: Arc<OnceLock<u32>>,
+    /// The schema of reports with checks, once it is registered.
+    pub(crate) checks_schema: Arc<OnceLock<Arc<Schema>>>,
     /// The same for events with a window.
-    pub(crate) window_schema_id: Arc<OnceLock<u32>>,
+    pub(crate) window_schema: Arc<OnceLock<Arc<Schema>>>,
     pub(crate) registry: Registry,
     pub(crate) late: Arc<LateReports>,
     pub(crate) mappings: mapping::Mappings,

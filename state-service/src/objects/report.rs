@@ -130,7 +130,7 @@ impl ReportOrigin<'_> {
 impl<S: Scenario> ObjectService<S> {
     /// How the events of hooks can count at present.
     pub(crate) fn event_timing(&self) -> EventTiming {
-        if self.window_schema_id.get().is_some()
+        if self.window_schema.get().is_some()
             && self.cluster.query.all_have(Capability::EventWindows)
         {
             EventTiming::Live
@@ -167,7 +167,8 @@ impl<S: Scenario> ObjectService<S> {
         let mut report = self.encoder.encode(
             fields,
             |name: &str| origin.is_strict && !added.contains(&name),
-            [&self.checks_schema_id, &self.window_schema_id].map(|id| id.get().copied()),
+            [&self.checks_schema, &self.window_schema]
+                .map(|slot| slot.get().map(|schema| schema.written_id())),
         )?;
         let object = &report.object;
         let agent = &report.agent;

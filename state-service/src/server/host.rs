@@ -238,6 +238,11 @@ impl<A: Send + Sync + 'static> Host<A> {
         memory_limit::check(settings.memory_mb);
         let engine_mb = settings.memory_mb - HttpBudget::share_mb(settings.memory_mb);
         let shares = MemoryShares::of(engine_mb, settings.workers);
+        let stores = match layout.tombstone_retention {
+            Some(time) => StoreResources::on_disk(shares.stores).with_deletions_kept_for(time),
+            None => StoreResources::on_disk(shares.stores),
+        };
+        self.advise_about_memory(stores.clone());
         let instance = instance::InstanceSettings {
             kafka: self.settings.kafka.clone(),
             application_id: self.application_id.clone(),
@@ -246,10 +251,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             rack: settings.rack.clone(),
             rules: settings.rules(),
             restart_grace: settings.restart_grace,
-            shared: match layout.tombstone_retention {
-                Some(time) => StoreResources::on_disk(shares.stores).with_deletions_kept_for(time),
-                None => StoreResources::on_disk(shares.stores),
-            },
+            shared: stores,
             workers: settings.workers,
             stuck_after: settings.stuck_after,
             commit_interval: settings.commit_interval,
@@ -279,6 +281,12 @@ impl<A: Send + Sync + 'static> Host<A> {
         let instance = tokio::task::spawn_blocking(start).await??;
         let cluster = Cluster::new(instance.query(), self.access.clone(), self.stopping.clone());
         Ok((instance, Arc::new(cluster)))
+    }
+
+    fn advise_about_memory(&self, stores: StoreResources) {
+        let memory_mb = self.settings.application.memory_mb;
+        let advice = async move { memory_limit::advise(&stores, memory_mb).await };
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(advice));
     }
 
     /// From now on, answers all requests.
@@ -313,7 +321,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         };
         tokio::select! {
             () = Box::pin(schema_pins::store(registry, stored.clone(), manifests, &cluster.query)) => Ok(()),
-            ambiguous = Box::pin(schema_pins::watch(registry, &cluster.query)) => {
+            ambiguous = Box::pin(schema_pins::watch(registry)) => {
                 self.stopping.cancel();
                 instance.stop().await.and(Err(ambiguous))
             }

@@ -1,8 +1,33 @@
-//! Warns if the process may use less memory than `--memory-mb` plans for. The kernel would end it without a log line.
+//! Warns if `--memory-mb` is more than the process may use, or less than its state needs.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
-/// Compares the setting with the limits of the process' control groups, which containers and systemd set.
+use engine::runtime::store::StoreResources;
+
+use crate::budget::HttpBudget;
+
+/// Time between two looks at the reads of the stores.
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+/// The advice is rounded up to a multiple of this, in MiB.
+const ADVICE_STEP_MB: usize = 64;
+
+/// Returns once it has said which `--memory-mb` would hold the state, because most lookups of the `stores` go to disk.
+pub(crate) async fn advise(stores: &StoreResources, memory_mb: usize) {
+    loop {
+        tokio::time::sleep(LOOK_INTERVAL).await;
+        let needed = stores.take_needed_mib().map(HttpBudget::memory_mb_for);
+        if let Some(needed_mb) = needed.filter(|needed_mb| *needed_mb > memory_mb) {
+            return tracing::warn!(
+                memory_mb,
+                "most objects are read from disk, which costs CPU time: --memory-mb {} would hold the state of this instance",
+                needed_mb.next_multiple_of(ADVICE_STEP_MB)
+            );
+        }
+    }
+}
+
+/// Compares the setting with the limits of the process' control groups, which containers and systemd set. The kernel would end
+/// the process without a log line.
 pub(crate) fn check(memory_mb: usize) {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limit_mb = limit_mb(Path::new("/sys/fs/cgroup"), &groups);

@@ -2,7 +2,7 @@
 //! instance starts, and while it runs.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher as _, RandomState},
     time::Duration,
 };
@@ -36,7 +36,7 @@ pub(super) async fn wait_until_usable(registry: &Registry, waiting: impl Fn(&str
         let drifts = registry.compare(registry.pinned_ids()).await;
         let usable = drifts.map_err(anyhow::Error::new);
         let Err(error) = usable.and_then(|drifts| refuse_ambiguous(&drifts)) else {
-            return;
+            return RegistryRepair::default().run(registry).await;
         };
         let why = error.to_string();
         waiting(&why);
@@ -62,10 +62,10 @@ fn refuse_ambiguous(drifts: &BTreeMap<u32, SchemaDrift>) -> Result<()> {
     Ok(())
 }
 
-/// Compares the pinned schemas with the registry, and refills a registry that has lost them. Returns when an id has become
-/// ambiguous: the instance must then stop reading records.
-pub(super) async fn watch(registry: &Registry, query: &Query) -> anyhow::Error {
-    let mut logged = BTreeMap::new();
+/// Compares the pinned schemas with the registry, and repairs what it has lost. Returns when an id has become ambiguous: the
+/// instance must then stop reading records.
+pub(super) async fn watch(registry: &Registry) -> anyhow::Error {
+    let mut repair = RegistryRepair::after_start(registry);
     loop {
         // Applications that have started together must not refill their common registry at the same moment.
         let random = RandomState::new().hash_one(0);
@@ -74,63 +74,87 @@ pub(super) async fn watch(registry: &Registry, query: &Query) -> anyhow::Error {
         ))
         .await;
         // A registry that is down changes no id.
-        let Ok(drifts) = sample(registry, random).await else {
+        if sample(registry, random).await.is_err() {
             continue;
-        };
-        if let Err(error) = refuse_ambiguous(&drifts) {
+        }
+        if let Err(error) = refuse_ambiguous(&registry.drifts()) {
             return error;
         }
-        if drifts.is_empty() {
-            continue;
+        repair.run(registry).await;
+    }
+}
+
+/// Compares the highest id that the registry had, which nearly every loss changes, and a random one. If one of them has changed,
+/// compares all.
+async fn sample(registry: &Registry, random: u64) -> Result<(), RegistryError> {
+    let ids = registry.pinned_ids();
+    let before = registry.drifts();
+    let any = usize::try_from(random % ids.len().max(1) as u64).unwrap_or(0);
+    let highest = ids.iter().rfind(|id| !before.contains_key(id));
+    let some = ids.get(any).into_iter().chain(highest);
+    registry.compare(some.copied().collect()).await?;
+    if registry.drifts() != before || registry.needs_refill() {
+        registry.compare(ids).await?;
+    }
+    Ok(())
+}
+
+/// Gets the old ids back from a registry that has lost them, or else new ones. It logs each loss and each error once.
+#[derive(Default)]
+struct RegistryRepair {
+    reported_ids: BTreeSet<u32>,
+    reported_error: Option<RegistryError>,
+}
+
+impl RegistryRepair {
+    /// The start has reported the losses so far.
+    fn after_start(registry: &Registry) -> Self {
+        Self {
+            reported_ids: registry.drifts().into_keys().collect(),
+            reported_error: None,
         }
-        let is_new = drifts != logged;
-        if is_new {
+    }
+
+    async fn run(&mut self, registry: &Registry) {
+        self.report_losses(registry);
+        let error = register_lost_schemas(registry).await.err();
+        if let Some(error) = &error
+            && self.reported_error.as_ref() != Some(error)
+        {
+            tracing::warn!(%error, "cannot register the lost schemas, retrying");
+        }
+        self.reported_error = error;
+        self.reported_ids = registry.drifts().into_keys().collect();
+    }
+
+    fn report_losses(&self, registry: &Registry) {
+        let lost = BTreeSet::from_iter(registry.drifts().into_keys());
+        if !lost.is_subset(&self.reported_ids) {
             tracing::warn!(
-                ids = ?drifts.keys(),
+                ids = ?lost,
                 "the registry has lost schemas; the service uses its stored copies, but other consumers may fail"
             );
         }
-        let highest = registry.pinned_ids().pop().and_then(|id| drifts.get(&id));
-        let needs_refill = highest == Some(&SchemaDrift::Missing) && is_leader(query);
-        logged = drifts;
-        if needs_refill {
-            match registry.refill().await {
-                Ok(()) => {
-                    tracing::info!("the lost schemas are registered again");
-                    logged.clear();
-                }
-                Err(error) if is_new => {
-                    tracing::warn!(%error, "cannot register the lost schemas, retrying");
-                }
-                Err(_) => {}
-            }
+    }
+}
+
+async fn register_lost_schemas(registry: &Registry) -> Result<(), RegistryError> {
+    if registry.needs_refill() {
+        let refilled = registry.refill().await;
+        if registry.needs_refill() {
+            return refilled;
         }
+        let still_lost = registry.compare(registry.pinned_ids()).await?;
+        if still_lost.is_empty() {
+            tracing::info!("the lost schemas are registered again");
+            return refilled;
+        }
+        tracing::info!(
+            ids = ?still_lost.keys(),
+            "the registry does not give out these ids again; new records get the ids that it chooses"
+        );
     }
-}
-
-/// Compares the highest id, which nearly every loss changes, and a random one. If one of them differs, compares all.
-async fn sample(
-    registry: &Registry,
-    random: u64,
-) -> Result<BTreeMap<u32, SchemaDrift>, RegistryError> {
-    let ids = registry.pinned_ids();
-    let any = usize::try_from(random % ids.len().max(1) as u64).unwrap_or(0);
-    let some = ids
-        .get(any)
-        .into_iter()
-        .chain(ids.last())
-        .copied()
-        .collect();
-    if registry.compare(some).await?.is_empty() {
-        return Ok(BTreeMap::new());
-    }
-    registry.compare(ids).await
-}
-
-fn is_leader(query: &Query) -> bool {
-    let view = query.view();
-    let view = view.borrow();
-    view.leader.as_ref() == Some(&view.instance)
+    registry.renew_ids().await
 }
 
 /// Adds each new schema to the manifest, which has the ids in `stored`. Never returns.

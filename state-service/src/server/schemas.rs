@@ -38,10 +38,10 @@ pub(crate) struct RegisteredSchemas<S: Scenario> {
     /// The registered form of each schema in [`schema::COMMAND_SCHEMAS`].
     pub(crate) commands: Vec<Arc<Schema>>,
     pub(crate) reports: Encoder<S::Report>,
-    /// Id of the schema of reports with checks, once it is registered.
-    pub(crate) checks_schema_id: Arc<OnceLock<u32>>,
+    /// The schema of reports with checks, once it is registered.
+    pub(crate) checks_schema: Arc<OnceLock<Arc<Schema>>>,
     /// The same for events with a window.
-    pub(crate) window_schema_id: Arc<OnceLock<u32>>,
+    pub(crate) window_schema: Arc<OnceLock<Arc<Schema>>>,
 }
 
 impl<S: Scenario> RegisteredSchemas<S> {
@@ -81,8 +81,8 @@ impl<S: Scenario> RegisteredSchemas<S> {
         let register =
             |schema, loss| register_checks(&registry, (schema, loss), names, RETRY_INTERVAL);
         let loss = "reports by HTTP with check_id, began_at_ms or valid_until_ms get status 503";
-        let checks_schema_id = register(checks.schema(), loss).await;
-        let window_schema_id = register(checks.window_schema(), "late events do not count").await;
+        let checks_schema = register(checks.schema(), loss).await;
+        let window_schema = register(checks.window_schema(), "late events do not count").await;
         add_default_subjects(&registry, names, schema::STATE);
         tracing::debug!("the schemas are registered");
         Ok(Self {
@@ -91,8 +91,8 @@ impl<S: Scenario> RegisteredSchemas<S> {
             dead_letters,
             commands,
             reports,
-            checks_schema_id,
-            window_schema_id,
+            checks_schema,
+            window_schema,
         })
     }
 }
@@ -121,11 +121,11 @@ async fn register_checks(
     (schema, loss): (&str, &str),
     names: &TopicNames,
     retry_interval: Duration,
-) -> Arc<OnceLock<u32>> {
+) -> Arc<OnceLock<Arc<Schema>>> {
     let (registry, schema) = (registry.clone(), schema.to_owned());
     let topic = CheckCodec::subject_topic(&names.reports);
     let error = match registry.register(&topic, &schema).await {
-        Ok(schema) => return Arc::new(schema.id.into()),
+        Ok(schema) => return Arc::new(schema.into()),
         Err(error) => error,
     };
     tracing::warn!(
@@ -133,21 +133,21 @@ async fn register_checks(
         schema,
         "{loss} until this schema is registered, retrying"
     );
-    let id = Arc::new(OnceLock::new());
-    let wanted = Arc::downgrade(&id);
+    let slot = Arc::new(OnceLock::new());
+    let wanted = Arc::downgrade(&slot);
     tokio::spawn(async move {
         let mut pause = retry_interval / 128;
-        while wanted.upgrade().is_some_and(|id| id.get().is_none()) {
+        while wanted.upgrade().is_some_and(|slot| slot.get().is_none()) {
             tokio::time::sleep(pause).await;
             pause = retry_interval.min(pause * 2);
             let registered = registry.register(&topic, &schema).await;
-            if let (Ok(schema), Some(id)) = (registered, wanted.upgrade()) {
+            if let (Ok(schema), Some(slot)) = (registered, wanted.upgrade()) {
                 tracing::info!("the schema of reports with checks is registered");
-                id.get_or_init(|| schema.id);
+                slot.get_or_init(|| schema);
             }
         }
     });
-    id
+    slot
 }
 
 #[cfg(test)]
@@ -184,23 +184,23 @@ mod tests {
         let registry = Registry::new(&config.registry).unwrap();
         let codec = CheckCodec::new(SiteAttack::report_schema()).unwrap();
 
-        let id = register_checks(
+        let slot = register_checks(
             &registry,
             (codec.schema(), "checks are refused"),
             &TopicNames::of("a"),
             Duration::from_millis(1),
         )
         .await;
-        assert_eq!(id.get(), None);
+        assert!(slot.get().is_none());
         IS_WRITABLE.store(true, Ordering::Relaxed);
         let registered = async {
-            while id.get().is_none() {
+            while slot.get().is_none() {
                 tokio::task::yield_now().await;
             }
         };
         tokio::time::timeout(Duration::from_secs(60), registered)
             .await
             .unwrap();
-        assert_eq!(id.get(), Some(&7));
+        assert_eq!(slot.get().unwrap().id, 7);
     }
 }

@@ -6,6 +6,7 @@
 //! - [`Agents`]: a running `agent-sim`.
 //! - [`Api`]: a client of the REST API.
 //! - [`Browser`]: Chromium, for tests of the page.
+//! - [`MockRegistry`]: a schema registry with Confluent's rules for ids and deletions.
 //! - [`Topics`]: reads and writes the application's topics.
 //! - [`eventually`] and [`until`]: wait for a condition, and report the last value if it is not met.
 //!
@@ -37,6 +38,7 @@ mod browser;
 mod flags;
 mod log;
 mod metrics;
+mod mock_registry;
 mod runner;
 mod service;
 pub mod topics;
@@ -47,6 +49,7 @@ pub use binaries::{binary, installed, require};
 pub use browser::Browser;
 pub use log::Log;
 pub use metrics::Metrics;
+pub use mock_registry::MockRegistry;
 pub use runner::{TIMEOUT, eventually, run_test, run_test_with, shared_servers, until};
 pub use service::{Agents, Service};
 pub use topics::{Topics, published};

@@ -6,6 +6,7 @@
 #[doc(hidden)]
 pub mod pins;
 mod plain;
+mod refill;
 
 use std::{
     collections::{HashMap, HashSet},

@@ -2,26 +2,21 @@
 //!
 //! Records and stored reports name their schema by id, and an empty registry gives the same ids out again. So an application
 //! *pins* each id to the schema that it first had, stores the pins, and compares them with the registry's answers
-//! (`docs/adr/0040-schema-ids-are-pinned.md`).
+//! (`docs/adr/0040-schema-ids-are-pinned.md`). Pins are only for reading: the registry decides the ids of new records.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{NOT_AVRO, Registry, RegistryError, has_error_code, status};
 use crate::avro::Schema;
 
 /// The namespace of the empty records that take the ids between two pinned ones.
-const PLACEHOLDERS: &str = "sharedstate.unused";
+pub(super) const PLACEHOLDERS: &str = "sharedstate.unused";
 /// A property that makes the restored copy of an input differ from each writer's schema. So no writer gets the copy's id,
 /// which is a wrong one if another program has registered a schema at the same moment.
-const RESTORED_ID: &str = "sharedstate_restored_id";
-/// A registry that would need more placeholders mostly belongs to others, and is not refilled.
-const MAX_PLACEHOLDERS: usize = 64;
-/// A registry is refilled only if no other program has registered a schema for this time.
-const QUIET_TIME: Duration = Duration::from_secs(2);
+pub(super) const RESTORED_ID: &str = "sharedstate_restored_id";
 /// Maximum number of concurrent requests of a comparison.
 const MAX_REQUESTS: usize = 8;
 
@@ -50,8 +45,20 @@ impl PinnedSchema {
 pub(super) struct PinState {
     /// The stored and the registered schemas. Those that were only looked up are in the client's cache.
     schemas: PinnedSchemas,
-    /// Does the registry lack the highest pinned id? A new schema could then get a pinned one.
-    reuses_ids: bool,
+    /// See [`Registry::drifts`].
+    drifts: BTreeMap<u32, SchemaDrift>,
+    /// See [`Registry::needs_refill`].
+    pub(super) needs_refill: bool,
+    written: Vec<WrittenSchema>,
+}
+
+/// A schema that this process has registered, and so may write records with.
+#[derive(Debug, Clone)]
+struct WrittenSchema {
+    subject: String,
+    text: String,
+    /// Its encoders share this.
+    schema: Arc<Schema>,
 }
 
 /// How the registry's answer for an id differs from the pinned schema.
@@ -78,7 +85,7 @@ impl Registry {
         });
         *self.pins.lock() = Some(PinState {
             schemas,
-            reuses_ids: false,
+            ..PinState::default()
         });
     }
 
@@ -116,18 +123,18 @@ impl Registry {
         &self,
         ids: Vec<u32>,
     ) -> Result<BTreeMap<u32, SchemaDrift>, RegistryError> {
-        let highest = self.pinned_ids().pop().filter(|id| ids.contains(id));
-        let answers = stream::iter(ids)
+        let answers = stream::iter(ids.clone())
             .map(|id| async move { Ok::<_, RegistryError>(Some(id).zip(self.drift(id).await?)) });
         let answers: Vec<_> = answers.buffer_unordered(MAX_REQUESTS).try_collect().await?;
         let drifts: BTreeMap<_, _> = answers.into_iter().flatten().collect();
-        if let Some(highest) = highest {
-            self.set_reuses_ids(drifts.get(&highest) == Some(&SchemaDrift::Missing));
+        let highest = self.pinned_ids().pop();
+        if let Some(pins) = self.pins.lock().as_mut() {
+            pins.add_comparison(&ids, &drifts, highest);
         }
         Ok(drifts)
     }
 
-    async fn drift(&self, id: u32) -> Result<Option<SchemaDrift>, RegistryError> {
+    pub(super) async fn drift(&self, id: u32) -> Result<Option<SchemaDrift>, RegistryError> {
         let (present, is_copy) = match self.fetch(id).await {
             Ok((text, referenced)) => (
                 Schema::parse_with(id, &text, &referenced).ok(),
@@ -161,75 +168,25 @@ impl Registry {
         }))
     }
 
-    async fn lacks(&self, id: u32) -> Result<bool, RegistryError> {
-        Ok(self.drift(id).await? == Some(SchemaDrift::Missing))
-    }
-
-    fn set_reuses_ids(&self, reuses_ids: bool) {
-        if let Some(pins) = self.pins.lock().as_mut() {
-            pins.reuses_ids = reuses_ids;
-        }
-    }
-
-    /// Registers the pinned schemas again whose ids the registry has yet to give out. A registry counts its ids up, so each
-    /// schema gets its old id if they are registered in order, with a placeholder for each id that is not pinned.
+    /// Unstable: only for the crates of this workspace.
     ///
     /// # Errors
-    /// The registry does not answer or refuses, another program registers schemas, or too many placeholders are needed.
-    pub async fn refill(&self) -> Result<(), RegistryError> {
-        let _only_one = self.refilling.lock().await;
-        let pinned = self.pinned();
-        let highest = pinned.keys().last().copied().unwrap_or(0);
-        let (mut last, mut placeholders) = (highest, 0);
-        while last > 0 && self.lacks(last).await? {
-            placeholders += usize::from(!pinned.contains_key(&last));
-            if placeholders > MAX_PLACEHOLDERS {
-                let why = "it has lost too many schemas of other applications; restore it with its old ids";
-                return Err(RegistryError::Refused(why.to_owned()));
-            }
-            last -= 1;
-        }
-        if last < highest {
-            tokio::time::sleep(QUIET_TIME).await;
-        }
-        while last < highest {
-            let id = last + 1;
-            if self.lacks(id).await? {
-                last = self.fill(id, pinned.get(&id)).await?;
-            }
-            if last != id && last < highest {
-                let why = "another program is registering schemas";
-                return Err(RegistryError::Unavailable(why.to_owned()));
-            }
-        }
-        self.set_reuses_ids(false);
-        // Writers that do not register schemas look for them under these subjects.
-        for PinnedSchema { subject, text } in pinned.values() {
-            if let Some(subject) = subject {
-                self.post(subject, text).await?;
-            }
-        }
-        Ok(())
+    /// The registry does not answer, or refuses this user.
+    #[doc(hidden)]
+    pub async fn check_answers(&self) -> Result<(), RegistryError> {
+        self.drift(1).await.map(drop)
     }
 
-    /// Makes the registry give out its next id, which should be `id`. Returns the id that it gave.
-    async fn fill(&self, id: u32, pinned: Option<&PinnedSchema>) -> Result<u32, RegistryError> {
-        if let Some(PinnedSchema { subject, text }) = pinned {
-            let other = format!("sharedstate.restored-{id}");
-            let is_input = self
-                .known(id)
-                .is_some_and(|own| inputs(&own).next().is_some());
-            let given = match restored_copy(id, text).filter(|_| is_input) {
-                Some(copy) => self.post(&other, &copy).await?,
-                None => self.post(subject.as_ref().unwrap_or(&other), text).await?,
-            };
-            // With a lower id, another program has registered this schema first.
-            if given >= id {
-                return Ok(given);
-            }
-        }
-        let text = format!(r#"{{"type":"record","name":"{PLACEHOLDERS}.Id{id}","fields":[]}}"#);
-        self.post(&format!("{PLACEHOLDERS}-{id}"), &text).await
+    /// The ids whose last comparison has shown a difference.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn drifts(&self) -> BTreeMap<u32, SchemaDrift> {
+        let pins = self.pins.lock();
+        pins.as_ref()
+            .map(|pins| pins.drifts.clone())
+            .unwrap_or_default()
     }
 
     /// Registers a schema, and never changes the meaning of a pinned id.
@@ -238,57 +195,139 @@ impl Registry {
         subject: String,
         text: &str,
     ) -> Result<Arc<Schema>, RegistryError> {
-        let (old_id, reuses_ids) = self.pins.lock().as_ref().map_or((None, false), |pins| {
-            let old = pins.schemas.iter().rfind(|(_, one)| one.text == text);
-            (old.map(|(id, _)| *id), pins.reuses_ids)
-        });
-        let old = old_id.and_then(|id| self.known(id));
-        match &old {
-            Some(old) if reuses_ids => return Ok(Arc::clone(old)),
-            None if reuses_ids => self.refill().await?,
-            _ => {}
-        }
-        let id = self.post(&subject, text).await?;
-        let schema = match self.known(id) {
-            None => self.remember(id, text)?,
-            Some(own)
-                if Schema::parse_with(id, text, &[]).is_ok_and(|new| new.form == own.form) =>
-            {
-                own
-            }
-            Some(own) => {
-                return old.ok_or(RegistryError::Refused(format!(
-                    "it gives {subject} the id {id}, which this application uses for {}; restore the registry with its old ids",
-                    own.name
-                )));
+        let schema = match self.pinned_with(text) {
+            Some(old) if self.needs_refill() => old,
+            old => {
+                self.refill_if_needed().await?;
+                self.register_beside(old, &subject, text).await?
             }
         };
         if let Some(pins) = self.pins.lock().as_mut() {
-            let pinned = PinnedSchema {
-                subject: Some(subject),
-                text: text.to_owned(),
-            };
-            if pins
-                .schemas
-                .get(&id)
-                .is_none_or(|one| one.subject.is_none())
-            {
-                pins.schemas.insert(id, pinned);
-            }
+            pins.add_written(subject, text, &schema);
         }
         Ok(schema)
     }
+
+    /// The pinned schema with this text and the highest id.
+    fn pinned_with(&self, text: &str) -> Option<Arc<Schema>> {
+        let pins = self.pins.lock();
+        let mut all = pins.as_ref()?.schemas.iter();
+        let (id, _) = all.rfind(|(_, one)| one.text == text)?;
+        self.known(*id)
+    }
+
+    /// Registers a schema. Returns `old` if the registry gives it an id that is pinned to another schema.
+    async fn register_beside(
+        &self,
+        old: Option<Arc<Schema>>,
+        subject: &str,
+        text: &str,
+    ) -> Result<Arc<Schema>, RegistryError> {
+        let id = self.post(subject, text).await?;
+        let Some(own) = self.known(id) else {
+            return self.remember(id, text);
+        };
+        if Schema::parse_with(id, text, &[]).is_ok_and(|new| new.form == own.form) {
+            if let Some(pins) = self.pins.lock().as_mut() {
+                pins.drifts.remove(&id);
+            }
+            return Ok(own);
+        }
+        old.ok_or(RegistryError::Refused(format!(
+            "it gives {subject} the id {id}, which this application uses for {}; restore the registry with its old ids",
+            own.name
+        )))
+    }
+
+    /// Registers each schema again whose id this process writes, and the registry has lost. Its encoders then write the new id.
+    /// Does nothing while a [refill](Self::refill) may bring the old ids back.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    ///
+    /// # Errors
+    /// The registry does not answer, or refuses a schema.
+    #[doc(hidden)]
+    pub async fn renew_ids(&self) -> Result<(), RegistryError> {
+        let lost = self.pins.lock().as_ref().map(PinState::lost_written);
+        for written in lost.unwrap_or_default() {
+            let renewed = self.register_pinned(written.subject, &written.text).await?;
+            written.schema.set_written_id(renewed.id);
+        }
+        Ok(())
+    }
+
+    /// The ids that the registry has lost, while this process writes records of the same name with ids that it knows.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn superseded_ids(&self) -> Vec<u32> {
+        let pins = self.pins.lock();
+        let Some(pins) = pins.as_ref() else {
+            return Vec::new();
+        };
+        let lost = pins.drifts.keys().filter_map(|id| self.known(*id));
+        lost.filter(|schema| pins.writes_with_known_ids(&schema.name))
+            .map(|schema| schema.id)
+            .collect()
+    }
 }
 
-/// The schema `text`, with [`RESTORED_ID`] in its first record.
-fn restored_copy(id: u32, text: &str) -> Option<String> {
-    let mut schema: Value = serde_json::from_str(text).ok()?;
-    let record = match &mut schema {
-        Value::Array(branches) => branches.iter_mut().find_map(Value::as_object_mut),
-        record => record.as_object_mut(),
-    };
-    record?.insert(RESTORED_ID.to_owned(), id.into());
-    Some(schema.to_string())
+impl PinState {
+    /// Takes the `drifts` that a comparison of these `ids` has found. `highest` is the highest pinned id.
+    fn add_comparison(
+        &mut self,
+        ids: &[u32],
+        drifts: &BTreeMap<u32, SchemaDrift>,
+        highest: Option<u32>,
+    ) {
+        let has_new_loss = drifts
+            .keys()
+            .any(|id| is_missing(drifts, *id) && !is_missing(&self.drifts, *id));
+        self.drifts.retain(|id, _| !ids.contains(id));
+        self.drifts.extend(drifts.clone());
+        let lacks_highest = highest.is_some_and(|id| is_missing(&self.drifts, id));
+        self.needs_refill = lacks_highest && (self.needs_refill || has_new_loss);
+    }
+
+    fn add_written(&mut self, subject: String, text: &str, schema: &Arc<Schema>) {
+        let id = schema.id;
+        if self.written.iter().all(|one| one.schema.id != id) {
+            self.written.push(WrittenSchema {
+                subject: subject.clone(),
+                text: text.to_owned(),
+                schema: Arc::clone(schema),
+            });
+        }
+        let pinned = self.schemas.get(&id);
+        if pinned.is_none_or(|one| one.subject.is_none()) {
+            let pinned = PinnedSchema::new(Some(subject), text.to_owned());
+            self.schemas.insert(id, pinned);
+        }
+    }
+
+    fn has_lost_id(&self, written: &WrittenSchema) -> bool {
+        self.drifts.contains_key(&written.schema.written_id())
+    }
+
+    /// The schemas that need another id.
+    fn lost_written(&self) -> Vec<WrittenSchema> {
+        if self.needs_refill {
+            return Vec::new();
+        }
+        let lost = self.written.iter().filter(|one| self.has_lost_id(one));
+        lost.cloned().collect()
+    }
+
+    /// Does this process write records with this name, and only with ids that the registry knows?
+    fn writes_with_known_ids(&self, name: &str) -> bool {
+        let mut all = self.written.iter().filter(|one| one.schema.name == name);
+        all.clone().next().is_some() && all.all(|one| !self.has_lost_id(one))
+    }
+}
+
+fn is_missing(drifts: &BTreeMap<u32, SchemaDrift>, id: u32) -> bool {
+    drifts.get(&id) == Some(&SchemaDrift::Missing)
 }
 
 fn namespace(schema: &Schema) -> &str {
@@ -297,7 +336,7 @@ fn namespace(schema: &Schema) -> &str {
 
 /// The names of the records in `schema` that can be reports or commands. The namespace `sharedstate` has the outputs,
 /// such as states, and the reports of rule files.
-fn inputs(schema: &Schema) -> impl Iterator<Item = &str> {
+pub(super) fn inputs(schema: &Schema) -> impl Iterator<Item = &str> {
     let whole = schema.branches.is_empty().then_some(schema);
     let records = schema.branches.iter().flatten().chain(whole);
     records

@@ -26,6 +26,10 @@ const ROW_OVERHEAD: usize = 6;
 /// be empty while the consumers wait for brokers.
 const MIN_QUEUE: usize = 1 << 20;
 
+/// The shares of [`MemoryShares::stores`] and [`MemoryShares::objects`] in the divided memory.
+const STORES_PERCENT: usize = 25;
+const OBJECTS_PERCENT: usize = 38;
+
 /// How the memory budget of an instance is divided among its parts, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryShares {
@@ -49,12 +53,18 @@ impl MemoryShares {
         let budget = ((mib.max(MIN_MIB) << 20) - FIXED) / TAKES_PERCENT * 100;
         let percent = budget / 100;
         Self {
-            stores: 25 * percent,
-            objects: 38 * percent,
+            stores: STORES_PERCENT * percent,
+            objects: OBJECTS_PERCENT * percent,
             epoch: 24 * percent / workers,
             queue: queue_bytes(6 * percent, MESSAGE_OVERHEAD) / workers,
             restore_queue: queue_bytes(6 * percent, ROW_OVERHEAD),
         }
+    }
+
+    /// The budget in MiB that holds `bytes` of rows. They get two thirds of the stores' share, and what the object caches leave.
+    pub(super) fn mib_for_rows(bytes: usize) -> usize {
+        let rows_percent = STORES_PERCENT * 2 / 3 + OBJECTS_PERCENT;
+        (FIXED + bytes / rows_percent * TAKES_PERCENT).div_ceil(1 << 20)
     }
 
     /// The instance's whole budget in bytes, including the fixed part that is not divided.
@@ -272,6 +282,15 @@ mod tests {
             }
         }
         assert_eq!(MemoryShares::of(0, 0), MemoryShares::of(MIN_MIB, 1));
+    }
+
+    #[test]
+    fn the_budget_for_rows_holds_them() {
+        for bytes in [50 << 20, 300 << 20, 4_000 << 20] {
+            let shares = MemoryShares::of(MemoryShares::mib_for_rows(bytes), 1);
+            let room = shares.stores / 3 * 2 + shares.objects;
+            assert!((bytes..bytes / 10 * 11).contains(&room), "{bytes}: {room}");
+        }
     }
 
     #[test]

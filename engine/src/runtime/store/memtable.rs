@@ -174,11 +174,13 @@ impl Memtables {
         }
     }
 
+    /// Returns the number of objects among the rows.
     pub(super) fn put<'r>(
         &mut self,
         rows: impl Iterator<Item = RowRef<'r>>,
         checkpoint: Checkpoint,
-    ) {
+    ) -> usize {
+        let earlier_changes = self.active.changes;
         let mut rows = rows.peekable();
         while rows.peek().is_some() {
             let some = SmallVec::<[_; LOOK_AHEAD]>::from_iter(rows.by_ref().take(LOOK_AHEAD));
@@ -204,6 +206,7 @@ impl Memtables {
         });
         self.idle_checks = 0;
         self.update_reservation();
+        self.active.changes - earlier_changes
     }
 
     /// The row under `key`: `None` if it is not in memory, `Some(None)` if it was deleted.

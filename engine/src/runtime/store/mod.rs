@@ -28,6 +28,7 @@ use crate::runtime::kafka::LOOK_AHEAD;
 
 mod counts;
 pub mod digest;
+mod disk_reads;
 mod error;
 mod flush_schedule;
 mod folder;
@@ -175,7 +176,12 @@ impl Store {
         match self.memtables().object(hash, key) {
             MemtableLookup::InMemory(row) => Ok(row.map(<[u8]>::to_vec)),
             MemtableLookup::Missing => Ok(None),
-            MemtableLookup::MaybeInRocksDb => self.db.get(key).map_err(|e| self.error(e)),
+            MemtableLookup::MaybeInRocksDb => {
+                let row = self.db.get(key).map_err(|e| self.error(e))?;
+                let bytes = row.iter().map(|row| key.len() + row.len());
+                self.shared.disk_reads.add_reads(bytes);
+                Ok(row)
+            }
         }
     }
 
@@ -223,6 +229,10 @@ impl Store {
             let rows = self
                 .db
                 .batched_multi_get_cf_opt(&family, keys, true, &options);
+            let found = some.iter().zip(&rows);
+            let bytes = found
+                .filter_map(|((_, key), row)| Some(key.len() + row.as_ref().ok()?.as_ref()?.len()));
+            self.shared.disk_reads.add_reads(bytes);
             for ((hash, key), row) in some.iter().zip(rows) {
                 if !visit(*hash, key, row.map_err(|e| self.error(e))?.as_deref()) {
                     return Ok(());
@@ -296,6 +306,16 @@ impl Store {
         }
         on_disk.status().map_err(|e| self.error(e))?;
         Ok(None)
+    }
+
+    /// A file without a name on the disk of the store, so that a kill leaves nothing behind.
+    pub(crate) fn temporary_file(&self) -> Result<std::fs::File, StoreError> {
+        let file = if self.is_on_disk() {
+            tempfile::tempfile_in(&self.path)
+        } else {
+            tempfile::tempfile()
+        };
+        file.map_err(|error| self.cannot("cannot create a temporary file", error))
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {

@@ -16,9 +16,10 @@ use rocksdb::{
 
 use super::{
     StoreError,
+    disk_reads::DiskReads,
     folder::{MAX_OFFLINE_MS, is_older, max_offline_ms},
 };
-use crate::runtime::store::memory::MemoryPool;
+use crate::runtime::store::memory::{MemoryPool, MemoryShares};
 
 /// Maximum size of one RocksDB memtable. [`StoreResources`] limits the sum of all.
 const MEMTABLE_BYTES: usize = 16 << 20;
@@ -50,6 +51,7 @@ pub struct StoreResources {
     pub(super) on_disk: bool,
     /// Number of stores that were found damaged while they were open.
     pub(super) damaged: Arc<AtomicUsize>,
+    pub(super) disk_reads: Arc<DiskReads>,
 }
 
 impl StoreResources {
@@ -105,6 +107,7 @@ impl StoreResources {
             max_offline_ms: MAX_OFFLINE_MS,
             on_disk,
             damaged: Arc::default(),
+            disk_reads: Arc::default(),
             environments: Arc::default(),
         }
     }
@@ -113,6 +116,16 @@ impl StoreResources {
     #[must_use]
     pub fn rows(&self) -> &MemoryPool {
         &self.rows
+    }
+
+    /// If most lookups since the last answer went to disk: the budget of an instance, in MiB, that would hold the state.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_needed_mib(&self) -> Option<usize> {
+        let bytes = self.disk_reads.take_needed_bytes()?;
+        Some(MemoryShares::mib_for_rows(usize::try_from(bytes).ok()?))
     }
 
     /// Opens the database of the store at `path`.

@@ -112,8 +112,9 @@ impl Store {
         count: impl FnOnce(&mut ClassCounts),
     ) {
         let mut memtables = self.memtables_mut();
-        memtables.put(rows, checkpoint);
+        let objects = memtables.put(rows, checkpoint);
         count(&mut self.counts.lock());
+        self.shared.disk_reads.add_changes(objects);
     }
 
     /// May the store exceed its memory by `bytes` for a moment?
@@ -124,11 +125,23 @@ impl Store {
     /// Writes the rows in memory to RocksDB if they exceed the store's share of the memory.
     pub(crate) fn flush_if_full(&self) -> Result<(), StoreError> {
         let is_full = self.memtables().is_full();
-        if is_full {
-            self.write_memtables()
-        } else {
-            Ok(())
+        if !is_full {
+            return Ok(());
         }
+        self.write_memtables()?;
+        let reads = &self.shared.disk_reads;
+        reads.set_full(self.partition, self.estimate_objects());
+        Ok(())
+    }
+
+    fn estimate_objects(&self) -> u64 {
+        if let Some(counts) = self.counts() {
+            return counts.values().sum();
+        }
+        let estimate = self
+            .db
+            .property_int_value(rocksdb::properties::ESTIMATE_NUM_KEYS);
+        estimate.ok().flatten().unwrap_or(0)
     }
 
     /// Writes all rows in memory to RocksDB.
@@ -331,6 +344,7 @@ impl Store {
 impl Drop for Store {
     /// Writes the last rows to RocksDB, so that the next process need not read them from the changelog.
     fn drop(&mut self) {
+        self.shared.disk_reads.remove(self.partition);
         if let Err(error) = self.write_memtables() {
             tracing::debug!(store = %self.path.display(), %error, "closed without its last rows");
         }

@@ -342,8 +342,8 @@ fn parts<'c>(
             .map(|text| register(text))
             .collect(),
         reports: Encoder::new(register(SiteAttack::report_schema())),
-        window_schema_id: Arc::new(register(codecs.checks().window_schema()).id.into()),
-        checks_schema_id: Arc::new(register(codecs.checks().schema()).id.into()),
+        window_schema: Arc::new(register(codecs.checks().window_schema()).into()),
+        checks_schema: Arc::new(register(codecs.checks().schema()).into()),
         codecs: Arc::new(codecs.with_registry(registry.clone())),
         registry,
     };

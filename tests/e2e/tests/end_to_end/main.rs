@@ -54,6 +54,7 @@ mod reads;
 mod receivers;
 mod recipes;
 mod registry;
+mod registry_ids;
 mod rest;
 mod restorer;
 mod rounds;

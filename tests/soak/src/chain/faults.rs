@@ -234,13 +234,14 @@ impl ChainRun {
 
     /// Another team then registers `foreign` schemas.
     async fn lose_schemas(&mut self, foreign: usize) -> Result<()> {
-        *self.installation.registry.schemas.lock() = None;
+        self.installation.registry.stop();
         self.change_sites(25);
         self.wait(self.outage_after / 3).await?;
         let fields = json!([{"name": "id", "type": "long"}]);
         let order = |n| json!({"type": "record", "name": format!("Order{n}"), "fields": fields});
-        let orders = (0..foreign).map(|number| order(number).to_string());
-        *self.installation.registry.schemas.lock() = Some(orders.collect());
+        self.installation
+            .registry
+            .replace(1, (0..foreign).map(order));
         for index in 0..=NOTIFIER {
             if index == 0 || self.random.percent(50) {
                 self.restart(index).await?;

@@ -13,7 +13,6 @@ use super::{
     agents::{AgentPair, PAIRS},
     balancer,
     receivers::Receivers,
-    registry::MemoryRegistry,
 };
 
 pub(super) const PARTITIONS: u32 = 2;
@@ -30,7 +29,8 @@ pub(super) fn token(login: &str) -> String {
 pub(super) struct Installation {
     pub(super) programs: Vec<Service>,
     pub(super) kafka: Kafka,
-    pub(super) registry: MemoryRegistry,
+    /// The start of a real one takes more CPU time than a round.
+    pub(super) registry: e2e::MockRegistry,
     /// The clocks of the instances.
     pub(super) clocks: [WallClock; 2],
     pub(super) broker_clock: WallClock,
@@ -70,13 +70,13 @@ impl Installation {
             ..KafkaOptions::default()
         };
         let kafka = Kafka::start_in(options, broker_clock.environment()).await?;
-        let registry = MemoryRegistry::start(tasks).await?;
+        let registry = e2e::MockRegistry::start(1).await?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         // With a connection for each request, both instances get reports.
         let client = e2e::api::client_builder().pool_max_idle_per_host(0);
         let mut installation = Self {
             programs: Vec::new(),
-            app: Application::at("chain", kafka.bootstrap(), &registry.url)?,
+            app: Application::at("chain", kafka.bootstrap(), registry.url())?,
             kafka,
             registry,
             clocks: [clock("a")?, clock("b")?],

@@ -14,7 +14,6 @@ mod page;
 mod pager;
 mod quiet;
 mod receivers;
-mod registry;
 mod run;
 mod timeline;
 

@@ -1,0 +1,82 @@
+//! Finds out whether the stores of a process have outgrown its memory, and how much they need.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+/// Fewer reads from disk are not judged yet.
+const MIN_READS: u64 = 20_000;
+/// What a row takes in memory besides its key and its value: a header, padding, and its entries in the indexes.
+const ROW_OVERHEAD_BYTES: u64 = 64;
+
+/// Counts the objects that were read from RocksDB, beside those that were changed.
+#[derive(Debug, Default)]
+pub(super) struct DiskReads(Mutex<ReadCounts>);
+
+#[derive(Debug, Default)]
+struct ReadCounts {
+    reads: u64,
+    read_bytes: u64,
+    changes: u64,
+    /// The number of objects in each store that has filled its memory, by partition.
+    full_stores: BTreeMap<u32, u64>,
+}
+
+impl DiskReads {
+    /// Takes the size of each row that was read.
+    pub(super) fn add_reads(&self, sizes: impl Iterator<Item = usize>) {
+        let mut counts = self.0.lock();
+        for bytes in sizes {
+            counts.reads += 1;
+            counts.read_bytes += bytes as u64;
+        }
+    }
+
+    pub(super) fn add_changes(&self, objects: usize) {
+        self.0.lock().changes += objects as u64;
+    }
+
+    pub(super) fn set_full(&self, partition: u32, objects: u64) {
+        self.0.lock().full_stores.insert(partition, objects);
+    }
+
+    pub(super) fn remove(&self, partition: u32) {
+        self.0.lock().full_stores.remove(&partition);
+    }
+
+    /// If most objects were read from disk before their change: the bytes that the rows of the full stores would take in memory.
+    /// After a judgement, the counts begin again.
+    pub(super) fn take_needed_bytes(&self) -> Option<u64> {
+        let mut counts = self.0.lock();
+        if counts.reads.max(counts.changes) < MIN_READS {
+            return None;
+        }
+        let reads = std::mem::take(&mut counts.reads);
+        let read_bytes = std::mem::take(&mut counts.read_bytes);
+        let changes = std::mem::take(&mut counts.changes);
+        let objects: u64 = counts.full_stores.values().sum();
+        let is_short = reads > changes / 2 && objects > 0;
+        is_short.then(|| objects * (read_bytes / reads + ROW_OVERHEAD_BYTES))
+    }
+}
+
+#[test]
+fn memory_is_short_if_it_is_full_and_most_objects_come_from_disk() {
+    for (reads, changes, objects, expected) in [
+        (30_000, 40_000, Some(1_000), Some(200_000)),
+        (30_000, 70_000, Some(1_000), None),
+        (0, 70_000, Some(1_000), None),
+        (100, 100, Some(1_000), None),
+        // After a start, each object is read once.
+        (30_000, 30_000, None, None),
+    ] {
+        let counts = DiskReads::default();
+        counts.add_reads(std::iter::repeat_n(136, reads));
+        counts.add_changes(changes);
+        if let Some(objects) = objects {
+            counts.set_full(0, objects);
+        }
+        assert_eq!(counts.take_needed_bytes(), expected, "{reads} {changes}");
+        assert_eq!(counts.take_needed_bytes(), None);
+    }
+}
