@@ -5,8 +5,8 @@ use crate::report::{Spread, Table};
 use crate::results::Results;
 use crate::systems::{BEFORE, OURS, STREAMS, STREAMS_IN_MEMORY};
 use crate::work::{
-    distance, drain, events, export, fleet, growth, idle, latency, requests, restore, sizes,
-    takeover,
+    comparison, distance, drain, events, export, fleet, growth, idle, latency, requests, restore,
+    sizes, takeover,
 };
 
 const CPU: &str = "cpu_s_per_million";
@@ -382,6 +382,15 @@ pub const TARGETS: &[Target] = &[
         "the same for the broker",
         Bound::AtMost(1.0),
         |r| share(r, "idle", idle::CASE, "broker_core_percent"),
+    ),
+    target(
+        "comparison-memory",
+        "comparison of 10,000,000 objects in one partition: peak memory, as a share of --memory-mb",
+        Bound::AtMost(1.0),
+        |r| {
+            let peak_mib = r.median("comparison", comparison::CASE, OURS, "peak_rss_mib")?;
+            Some(peak_mib / comparison::MEMORY_MB as f64)
+        },
     ),
     target(
         "export-growth",

@@ -59,6 +59,10 @@ impl SchemaLookup {
         }
     }
 
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
     /// Starts the lookup for a record that will be processed later.
     pub fn prepare(&mut self, value: &[u8]) {
         if let Ok((id, _)) = wire::split(value) {

@@ -3,6 +3,7 @@
 pub mod backtest;
 pub mod check;
 mod command;
+pub mod comparison;
 pub mod distance;
 pub mod drain;
 pub mod events;
@@ -68,6 +69,8 @@ pub enum Work {
     Silences,
     /// Fleets and backlogs of 100,000 to 4,000,000 objects; not part of a whole run
     Sizes,
+    /// A large partition is compared with the states topic, in little memory; not part of a whole run
+    Comparison,
 }
 
 impl Work {
@@ -110,6 +113,7 @@ impl Work {
             Self::Logs => "logs",
             Self::Silences => "silences",
             Self::Sizes => "sizes",
+            Self::Comparison => "comparison",
         }
     }
 
@@ -144,6 +148,7 @@ impl Work {
             Self::Logs => (0.0, logs::SECONDS),
             Self::Silences => (0.0, silences::SECONDS),
             Self::Sizes => (0.0, sizes::SECONDS),
+            Self::Comparison => comparison::SECONDS,
         };
         let before = match self {
             _ if !has_before => 0.0,
@@ -155,6 +160,7 @@ impl Work {
                 round
             }
             Self::Sizes => sizes::OUR_SECONDS,
+            Self::Comparison => once + round,
             Self::Notifier | Self::List | Self::Backtest | Self::Events | Self::Logs => 0.0,
         };
         once + (round + before) * rounds as f64
@@ -184,6 +190,7 @@ impl Work {
             Self::Logs => logs::run(run).await,
             Self::Silences => silences::run(run).await,
             Self::Sizes => sizes::run(run).await,
+            Self::Comparison => comparison::run(run).await,
         }
     }
 }

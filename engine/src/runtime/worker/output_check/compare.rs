@@ -3,13 +3,14 @@
 use std::{
     collections::{HashMap, HashSet},
     ops::Range,
-    sync::Weak,
+    sync::{Arc, Weak},
 };
 
 use anyhow::{Context as _, Result};
-use common::kafka::bookmark::Bookmark;
+use common::{avro::wire, kafka::bookmark::Bookmark};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::sorter::{Entry, EntrySorter};
 use crate::runtime::{
     store::{OBJECT, Store},
     task::published::{Difference, Fingerprints, NO_OUTPUT},
@@ -19,7 +20,14 @@ use crate::runtime::{
 const WINDOWS: [i64; 3] = [8, 1_000, 100_000];
 /// Limits of the differences that one comparison returns. The next one finds the others.
 const MAX_DIFFERENCES: usize = 20_000;
-const MAX_DIFFERENCE_BYTES: usize = 16 << 20;
+const MAX_DIFFERENCE_BYTES: usize = 8 << 20;
+/// See [`Comparison::sorted_at_once`]. They take 3 MiB.
+pub(super) const SORTED_AT_ONCE: usize = 1 << 17;
+/// The memory of a comparison at most, in bytes.
+pub(super) const COMPARISON_BYTES: usize = 12 << 20;
+/// The fingerprints of a tombstone, and of a state whose schema consumers cannot look up.
+const NO_STATE: u64 = 0;
+const UNREADABLE: u64 = u64::MAX;
 /// The store is released after this number of rows, because its partition may have to move.
 const ROWS_AT_ONCE: usize = 5_000;
 
@@ -42,6 +50,8 @@ pub(super) enum Finding {
     },
     /// The topic does not end as expected. Its last records have these hashes.
     OtherTail(HashSet<u64>),
+    /// The topic has states with schema ids that the registry has lost.
+    UnknownSchemas,
     Differs(Vec<Difference>),
 }
 
@@ -76,83 +86,215 @@ pub(super) fn tail(
     Ok(Finding::OtherTail(hashes.into_iter().collect()))
 }
 
-/// Compares the last record of each key with its row.
-pub(super) fn all(
-    log: &mut impl OutputLog,
-    store: &Weak<Store>,
-    fingerprints: Fingerprints,
-) -> Result<Finding> {
+/// Does the partition begin with states that have one of the `superseded` schema ids? Compaction removes them only after
+/// they were published again.
+pub(super) fn head(log: &mut impl OutputLog, superseded: &[u32]) -> Result<bool> {
     let offsets = log.offsets()?;
-    let mut last = NO_OUTPUT;
-    // By the hash of the key: the fingerprint and the offset.
-    let mut published = HashMap::new();
-    log.read(offsets.clone(), &mut |offset, key, value| {
-        last = Bookmark::hash(Some(key), value);
-        match value.map(fingerprints.of_output) {
-            None => _ = published.remove(&xxh3_64(key)),
-            Some(Some(own)) => _ = published.insert(xxh3_64(key), (own, offset)),
+    let mut has_any = false;
+    let mut has_states = false;
+    for window in WINDOWS.into_iter().chain([offsets.end]) {
+        let end = offsets.end.min(offsets.start + window);
+        log.read(offsets.start..end, &mut |_, _, value| {
+            has_states |= value.is_some();
+            has_any |= value.is_some_and(|value| has_schema_among(value, superseded));
+        })?;
+        if has_states || end == offsets.end {
+            break;
+        }
+    }
+    Ok(has_any)
+}
+
+fn has_schema_among(value: &[u8], ids: &[u32]) -> bool {
+    wire::split(value).is_ok_and(|(id, _)| ids.contains(&id))
+}
+
+/// Compares the last record of each key with its row.
+pub(super) struct Comparison<'c> {
+    pub(super) store: &'c Weak<Store>,
+    pub(super) fingerprints: Fingerprints,
+    /// A record with one of these schema ids differs, because consumers cannot read it.
+    pub(super) superseded: &'c [u32],
+    /// The number of keys that are sorted in memory.
+    pub(super) sorted_at_once: usize,
+}
+
+impl Comparison<'_> {
+    pub(super) fn run(&self, log: &mut impl OutputLog) -> Result<Finding> {
+        let offsets = log.offsets()?;
+        let file = upgrade(self.store)?.temporary_file()?;
+        let mut sorter = EntrySorter::new(self.sorted_at_once, file);
+        let last = self.add_records(log, offsets.clone(), &mut sorter)?;
+        self.add_rows(&mut sorter)?;
+        let mut suspects = Suspects::find(sorter)?;
+        if !suspects.by_hash.is_empty() {
+            self.find_keys(&mut suspects)?;
+            suspects.read_records(log, offsets.end)?;
+        }
+        if suspects.by_hash.is_empty() && !suspects.lacks_some {
+            let end = offsets.end;
+            return Ok(Finding::Agrees { end, last });
+        }
+        Ok(Finding::Differs(suspects.into_differences()))
+    }
+
+    /// Returns the hash of the last record.
+    fn add_records(
+        &self,
+        log: &mut impl OutputLog,
+        offsets: Range<i64>,
+        sorter: &mut EntrySorter,
+    ) -> Result<u64> {
+        let mut last = NO_OUTPUT;
+        log.read(offsets, &mut |offset, key, value| {
+            last = Bookmark::hash(Some(key), value);
             // Consumers skip a record that is not an output.
-            Some(None) => {}
-        }
-    })?;
-    // By the hash of the key: the offset of the published record, and the difference.
-    let mut suspects = HashMap::new();
-    let mut is_complete = true;
-    scan(store, |key, row| {
-        let hash = xxh3_64(key);
-        let stored = (fingerprints.of_row)(row);
-        let (own, offset) = published.remove(&hash).unzip();
-        if own != stored {
-            let found = Difference {
-                key: key.to_vec(),
-                stored,
-                published: None,
-            };
-            is_complete &= add_suspect(&mut suspects, hash, offset, found);
-        }
-    })?;
-    for (hash, (_, offset)) in published {
-        let found = Difference {
-            key: Vec::new(),
-            stored: None,
-            published: None,
-        };
-        is_complete &= add_suspect(&mut suspects, hash, Some(offset), found);
-    }
-    let first = suspects.values().filter_map(|(offset, _)| *offset).min();
-    let rest = first.unwrap_or(offsets.end)..log.offsets()?.end;
-    let mut bytes = 0;
-    log.read(
-        rest,
-        &mut |at, key, value| match suspects.get_mut(&xxh3_64(key)) {
-            // The task has published this key since the first pass.
-            Some(_) if at >= offsets.end => _ = suspects.remove(&xxh3_64(key)),
-            Some((offset, found)) if *offset == Some(at) && bytes < MAX_DIFFERENCE_BYTES => {
-                bytes += value.map_or(0, <[u8]>::len);
-                *offset = None;
-                found.key = key.to_vec();
-                found.published = value.map(<[u8]>::to_vec);
+            if let Some(fingerprint) = self.fingerprint(value) {
+                sorter.add(Entry {
+                    key_hash: xxh3_64(key),
+                    offset,
+                    fingerprint,
+                });
             }
-            _ => {}
-        },
-    )?;
-    if suspects.is_empty() && is_complete {
-        return Ok(Finding::Agrees {
-            end: offsets.end,
-            last,
-        });
+        })?;
+        Ok(last)
     }
-    let read = suspects
-        .into_values()
-        .filter(|(unread, _)| unread.is_none());
-    Ok(Finding::Differs(read.map(|(_, found)| found).collect()))
+
+    fn fingerprint(&self, value: Option<&[u8]>) -> Option<u64> {
+        let Some(value) = value else {
+            return Some(NO_STATE);
+        };
+        let own = (self.fingerprints.of_output)(value)?;
+        if has_schema_among(value, self.superseded) {
+            return Some(UNREADABLE);
+        }
+        Some(own)
+    }
+
+    fn add_rows(&self, sorter: &mut EntrySorter) -> Result<()> {
+        scan(self.store, |key, row| {
+            if let Some(fingerprint) = (self.fingerprints.of_row)(row) {
+                sorter.add(Entry {
+                    key_hash: xxh3_64(key),
+                    offset: Entry::ROW,
+                    fingerprint,
+                });
+            }
+        })
+    }
+
+    /// A suspect without a published state gets its key from the store.
+    fn find_keys(&self, suspects: &mut Suspects) -> Result<()> {
+        if suspects.by_hash.values().all(|one| one.unread.is_some()) {
+            return Ok(());
+        }
+        scan(self.store, |key, _| {
+            if let Some(suspect) = suspects.by_hash.get_mut(&xxh3_64(key)) {
+                suspect.difference.key = key.to_vec();
+            }
+        })
+    }
+}
+
+/// The keys that have differed. The task goes on meanwhile, so some of them only seem to.
+#[derive(Default)]
+struct Suspects {
+    by_hash: HashMap<u64, Suspect>,
+    /// Were there more than [`MAX_DIFFERENCES`]?
+    lacks_some: bool,
+}
+
+struct Suspect {
+    /// The offset of the published state, until that is in `difference`.
+    unread: Option<i64>,
+    difference: Difference,
+}
+
+/// The last record and the row of a key.
+#[derive(Default)]
+struct KeyEntries {
+    key_hash: u64,
+    record: Option<Entry>,
+    row: Option<Entry>,
+}
+
+impl Suspects {
+    fn find(sorter: EntrySorter) -> Result<Self> {
+        let mut suspects = Self::default();
+        let mut key = KeyEntries::default();
+        let sorted = sorter.visit(|entry| {
+            if entry.key_hash != key.key_hash {
+                suspects.add_if_different(&std::mem::take(&mut key));
+                key.key_hash = entry.key_hash;
+            }
+            match entry.offset {
+                Entry::ROW => key.row = Some(entry),
+                _ => key.record = Some(entry),
+            }
+        });
+        sorted.context("cannot use a temporary file in --state-dir")?;
+        suspects.add_if_different(&key);
+        Ok(suspects)
+    }
+
+    fn add_if_different(&mut self, key: &KeyEntries) {
+        let state = key.record.filter(|one| one.fingerprint != NO_STATE);
+        let stored = key.row.map(|one| one.fingerprint);
+        if state.map(|one| one.fingerprint) == stored {
+            return;
+        }
+        if self.by_hash.len() == MAX_DIFFERENCES {
+            self.lacks_some = true;
+            return;
+        }
+        let suspect = Suspect {
+            unread: state.map(|one| one.offset),
+            difference: Difference {
+                stored,
+                ..Difference::default()
+            },
+        };
+        self.by_hash.insert(key.key_hash, suspect);
+    }
+
+    /// Reads the published states, and drops the keys that the task has published from the offset `compared_end` on.
+    fn read_records(&mut self, log: &mut impl OutputLog, compared_end: i64) -> Result<()> {
+        let first = self.by_hash.values().filter_map(|one| one.unread).min();
+        let rest = first.unwrap_or(compared_end)..log.offsets()?.end;
+        let mut bytes = 0;
+        log.read(rest, &mut |offset, key, value| {
+            let hash = xxh3_64(key);
+            if offset >= compared_end {
+                self.by_hash.remove(&hash);
+            } else if let Some(suspect) = self.by_hash.get_mut(&hash)
+                && suspect.unread == Some(offset)
+                && bytes < MAX_DIFFERENCE_BYTES
+            {
+                bytes += value.map_or(0, <[u8]>::len);
+                suspect.unread = None;
+                suspect.difference.key = key.to_vec();
+                suspect.difference.published = value.map(<[u8]>::to_vec);
+            }
+        })
+    }
+
+    fn into_differences(self) -> Vec<Difference> {
+        let all = self.by_hash.into_values();
+        all.filter(|one| one.unread.is_none() && !one.difference.key.is_empty())
+            .map(|one| one.difference)
+            .collect()
+    }
+}
+
+fn upgrade(store: &Weak<Store>) -> Result<Arc<Store>> {
+    store.upgrade().context("the partition has moved")
 }
 
 /// Visits the key and the row of each object.
 fn scan(store: &Weak<Store>, mut visit: impl FnMut(&[u8], &[u8])) -> Result<()> {
     let mut next = Some(vec![OBJECT]);
     while let Some(from) = next.take() {
-        let store = store.upgrade().context("the partition has moved")?;
+        let store = upgrade(store)?;
         let mut rows = 0;
         store.scan(&from, |key, row| {
             rows += 1;
@@ -167,24 +309,8 @@ fn scan(store: &Weak<Store>, mut visit: impl FnMut(&[u8], &[u8])) -> Result<()> 
     Ok(())
 }
 
-/// Notes a difference under the hash of its key. Returns `false` if there are too many already.
-fn add_suspect(
-    suspects: &mut HashMap<u64, (Option<i64>, Difference)>,
-    hash: u64,
-    offset: Option<i64>,
-    found: Difference,
-) -> bool {
-    let has_room = suspects.len() < MAX_DIFFERENCES;
-    if has_room {
-        suspects.insert(hash, (offset, found));
-    }
-    has_room
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::runtime::store::StoreResources;
 
@@ -253,16 +379,23 @@ mod tests {
             ("a1 c1 b2", "c1"),
             ("a1 b1 c1 | b2 c", ""),
         ] {
-            let mut found =
-                match all(&mut log(records), &Arc::downgrade(&store), fingerprints).unwrap() {
+            for sorted_at_once in [2, SORTED_AT_ONCE] {
+                let comparison = Comparison {
+                    store: &Arc::downgrade(&store),
+                    fingerprints,
+                    superseded: &[],
+                    sorted_at_once,
+                };
+                let mut found = match comparison.run(&mut log(records)).unwrap() {
                     Finding::Differs(all) => Vec::from_iter(
                         all.into_iter()
                             .map(|one| [one.key, one.published.unwrap_or_default()].concat()),
                     ),
                     _ => Vec::new(),
                 };
-            found.sort();
-            assert_eq!(found.join(&b' '), expected.as_bytes(), "{records}");
+                found.sort();
+                assert_eq!(found.join(&b' '), expected.as_bytes(), "{records}");
+            }
         }
     }
 }

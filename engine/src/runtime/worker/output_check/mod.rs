@@ -1,8 +1,8 @@
 //! Keeps the output topic in agreement with the stores of a worker (`docs/adr/0039-results-are-compared.md`).
 //!
 //! When a task starts, its last committed output must be the last record of the topic. From then on, the topic must never
-//! get shorter. If either fails, all keys are [compared](compare::all) and repaired, until they agree. A thread does the
-//! reading.
+//! get shorter. If either fails, all keys are [compared](Comparison) and repaired, until they agree. So are they if the registry
+//! has lost the schema id of the topic's records. A thread does the reading.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::Result;
-use common::kafka::{self, topics::TopicNames};
+use common::{
+    avro::registry::Registry,
+    kafka::{self, topics::TopicNames},
+};
 use rdkafka::{ClientConfig, Offset};
 
 use super::{RunningTask, WorkerSettings, commit::LastOutputs, now_ms};
@@ -19,20 +22,21 @@ use crate::{
     metrics::OUTPUTS_REPAIRED,
     runtime::{
         kafka::offsets::{self, kafka_partition},
-        store::Store,
+        store::{Store, memory::MemoryPool},
         task::{
             clock::MAX_GAP_MS,
             processor::{Failure, Processor},
-            published::{Fingerprints, OutputMark},
+            published::{Difference, Fingerprints, OutputMark},
         },
         threads::spawn_thread,
     },
 };
 
 mod compare;
+mod sorter;
 mod topic;
 
-use compare::{Finding, OutputLog as _};
+use compare::{COMPARISON_BYTES, Comparison, Finding, OutputLog as _, SORTED_AT_ONCE};
 use topic::{HangingTransaction, OutputReader, REQUEST_TIMEOUT};
 
 /// Pause before a check, so that it does not compete with a takeover, and between two attempts.
@@ -53,6 +57,8 @@ enum Check {
     /// The marked record must be the last one before those of the task.
     Tail(OutputMark),
     All,
+    /// The partition agrees, but the registry has lost schema ids that its records may have.
+    Schemas,
     /// The partition agrees, and must still reach this offset.
     End(i64),
 }
@@ -64,6 +70,8 @@ pub(super) struct PartitionCheck {
     due: Instant,
     /// Since when the checks fail, and why.
     failure: Option<(Instant, String)>,
+    /// The lost schema ids that the checks have covered.
+    superseded: Vec<u32>,
 }
 
 struct Request {
@@ -82,6 +90,9 @@ struct Checker {
     names: Arc<TopicNames>,
     written: Arc<LastOutputs>,
     fingerprints: Fingerprints,
+    registry: Registry,
+    /// A comparison takes its memory from the object caches.
+    memory: MemoryPool,
 }
 
 /// Starts the checks of a worker, and acts on their findings.
@@ -105,6 +116,8 @@ impl OutputCheck {
             client: Arc::clone(&settings.client),
             names: Arc::clone(&settings.names),
             written: Arc::clone(&settings.last_outputs),
+            registry: settings.lookup.registry().clone(),
+            memory: settings.task.objects.clone(),
         };
         Some(Self {
             checker: Arc::new(checker),
@@ -131,6 +144,7 @@ impl OutputCheck {
             next: Check::Tail(mark),
             due,
             failure: None,
+            superseded: Vec::new(),
         });
     }
 
@@ -191,7 +205,7 @@ impl OutputCheck {
         let now = Instant::now();
         let offsets = &self.checker.written.offsets;
         let failure = check.failure.take();
-        let is_watch = matches!(check.next, Check::End(_));
+        let is_watch = matches!(check.next, Check::End(_) | Check::Schemas);
         check.due = now + PAUSE;
         running.held_until.take_if(|_| finding.is_ok());
         let may_have_gap =
@@ -209,8 +223,12 @@ impl OutputCheck {
                     running.task.trust_outputs(request.known, last);
                     offsets.reached(partition, end);
                 }
-                check.next = Check::End(offsets.of(partition).end);
-                check.due = now + WATCH_INTERVAL;
+                let superseded = self.checker.registry.superseded_ids();
+                check.watch(offsets.of(partition).end, superseded, now);
+            }
+            Ok(Finding::UnknownSchemas) => {
+                running.task.doubt_outputs();
+                check.next = Check::All;
             }
             Ok(Finding::OtherTail(published)) => {
                 tracing::info!(
@@ -223,14 +241,7 @@ impl OutputCheck {
                 check.next = Check::All;
             }
             Ok(Finding::Differs(differences)) => {
-                let objects = differences.len();
-                tracing::warn!(
-                    topic,
-                    partition,
-                    objects,
-                    "the topic differs from the store, so Kafka has lost records; correcting it"
-                );
-                metrics::counter!(OUTPUTS_REPAIRED).increment(objects as u64);
+                self.checker.report(partition, &differences);
                 running.task.repair(&differences)?;
                 return Ok(true);
             }
@@ -266,7 +277,7 @@ fn due_request<P: Processor>(running: &RunningTask<P>, by: Instant) -> Option<Re
         Check::All if time.replay.is_some() || !running.time.is_current(now_ms()) => {
             return None;
         }
-        Check::All | Check::End(_) => time.outputs.last,
+        Check::All | Check::Schemas | Check::End(_) => time.outputs.last,
     };
     let store = Arc::downgrade(running.task.store());
     Some(Request {
@@ -279,6 +290,17 @@ fn due_request<P: Processor>(running: &RunningTask<P>, by: Instant) -> Option<Re
 }
 
 impl PartitionCheck {
+    /// Chooses the next check of a partition that agrees up to the offset `end`.
+    fn watch(&mut self, end: i64, superseded: Vec<u32>, now: Instant) {
+        if superseded.iter().all(|id| self.superseded.contains(id)) {
+            self.next = Check::End(end);
+            self.due = now + WATCH_INTERVAL;
+        } else {
+            self.next = Check::Schemas;
+        }
+        self.superseded = superseded;
+    }
+
     /// Why the worker is not ready, if the checks have failed for long.
     pub(super) fn obstacle(&self) -> Option<String> {
         let (since, why) = self.failure.as_ref()?;
@@ -308,7 +330,7 @@ impl Checker {
         for request in due {
             let finding = match request.check {
                 Check::End(known) => self.watch(&request, known, ends.next()),
-                Check::Tail(_) | Check::All => self.read(&request, &mut reader),
+                Check::Tail(_) | Check::All | Check::Schemas => self.read(&request, &mut reader),
             };
             if findings.send((request, finding)).is_err() {
                 break;
@@ -338,15 +360,64 @@ impl Checker {
             .map_or_else(|| OutputReader::new(&self.consumer, &self.names.states), Ok)?;
         let log = reader.insert(connected);
         log.partition = request.partition;
-        let Check::Tail(mark) = request.check else {
-            return compare::all(log, &request.store, self.fingerprints);
-        };
+        match request.check {
+            Check::Tail(mark) => self.check_tail(log, mark),
+            Check::Schemas => self.check_schemas(log, request),
+            Check::All | Check::End(_) => self.compare_all(log, request),
+        }
+    }
+
+    fn check_tail(&self, log: &mut OutputReader, mark: OutputMark) -> Result<Finding> {
         let offsets = log.offsets()?;
-        let own = self.written.offsets.of(request.partition).first;
-        compare::tail(
-            log,
-            offsets.start..offsets.end.min(own.unwrap_or(i64::MAX)),
-            mark.last,
-        )
+        let own = self.written.offsets.of(log.partition).first;
+        let end = offsets.end.min(own.unwrap_or(i64::MAX));
+        compare::tail(log, offsets.start..end, mark.last)
+    }
+
+    fn check_schemas(&self, log: &mut OutputReader, request: &Request) -> Result<Finding> {
+        if compare::head(log, &self.registry.superseded_ids())? {
+            return Ok(Finding::UnknownSchemas);
+        }
+        let known = self.written.offsets.of(request.partition).end;
+        self.watch(request, known, Some(log.offsets()?.end))
+    }
+
+    fn compare_all(&self, log: &mut OutputReader, request: &Request) -> Result<Finding> {
+        let mut memory = self.memory.open();
+        memory.set(COMPARISON_BYTES);
+        let comparison = Comparison {
+            store: &request.store,
+            fingerprints: self.fingerprints,
+            superseded: &self.registry.superseded_ids(),
+            sorted_at_once: SORTED_AT_ONCE,
+        };
+        comparison.run(log)
+    }
+
+    /// Logs and counts what is about to be repaired.
+    fn report(&self, partition: u32, differences: &[Difference]) {
+        let topic = &self.names.states;
+        let lost = differences.iter().filter(|one| {
+            let published = one.published.as_deref();
+            published.and_then(self.fingerprints.of_output) != one.stored
+        });
+        let objects = lost.count();
+        if objects > 0 {
+            tracing::warn!(
+                topic,
+                partition,
+                objects,
+                "the topic differs from the store, so Kafka has lost records; correcting it"
+            );
+            metrics::counter!(OUTPUTS_REPAIRED).increment(objects as u64);
+        }
+        if objects < differences.len() {
+            tracing::info!(
+                topic,
+                partition,
+                objects = differences.len() - objects,
+                "publishing states again, with a schema id that the registry knows"
+            );
+        }
     }
 }
