@@ -51,6 +51,8 @@ pub enum ProblemReason {
     AgentSilent = 7,
     /// Alarms rest on the votes of an agent that has fallen silent.
     StaleVotes,
+    /// Reports of trouble were forwarded too late to count, as after a stop of the service.
+    TroubleMissed,
     /// A reason of a later release.
     // Programs can have cast this variant to its number.
     #[serde(other)]

@@ -1,4 +1,4 @@
-//! Asks the brokers which operations on topics and groups they allow this program, and why they refuse a new topic.
+//! Asks the brokers which operations on topics and groups they allow this program, and why they refuse a topic or its settings.
 //!
 //! A single request covers all topics (KIP-430). The module needs `unsafe`, because rdkafka has no safe function for
 //! this request, and drops the brokers' reason for refusing a topic.
@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ffi::{CStr, CString, c_char},
     ptr, slice,
     time::{Duration, Instant},
@@ -186,6 +186,52 @@ pub(crate) fn create_topic<C: ClientContext>(
             let words = text(rdsys::rd_kafka_topic_result_error_string(*topic));
             (code != RDKafkaErrorCode::NoError).then_some((code, words))
         }))
+    }
+}
+
+/// Asks whether a topic may get these settings in place of its own, and changes nothing. Returns `None`, or the words with
+/// which the brokers refuse. Blocks for up to `within`.
+///
+/// Unstable: only for the crates of this workspace.
+///
+/// # Errors
+/// The brokers do not answer in time.
+#[doc(hidden)]
+pub fn check_settings<C: ClientContext>(
+    client: &Client<C>,
+    topic: &str,
+    settings: &BTreeMap<String, String>,
+    within: Duration,
+) -> KafkaResult<Option<String>> {
+    let kind = rdsys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
+    // SAFETY: the client is alive, and librdkafka copies all texts. The resource is destroyed once, after its last use.
+    // The event has a result of this type, which lives as long as the event.
+    unsafe {
+        let mut resource = rdsys::rd_kafka_ConfigResource_new(kind, c_text(topic).as_ptr());
+        if resource.is_null() {
+            return Ok(Some("the name is invalid".to_owned()));
+        }
+        for (key, value) in settings {
+            rdsys::rd_kafka_ConfigResource_set_config(
+                resource,
+                c_text(key).as_ptr(),
+                c_text(value).as_ptr(),
+            );
+        }
+        let operation = AdminOp::RD_KAFKA_ADMIN_OP_ALTERCONFIGS;
+        let answer = ask(client, operation, within, |options, queue| {
+            // This cannot fail, because the option exists for this request.
+            rdsys::rd_kafka_AdminOptions_set_validate_only(options, 1, ptr::null_mut(), 0);
+            rdsys::rd_kafka_AlterConfigs(client.native_ptr(), &raw mut resource, 1, options, queue);
+            rdsys::rd_kafka_ConfigResource_destroy(resource);
+        })?;
+        let mut count = 0;
+        let result = rdsys::rd_kafka_event_AlterConfigs_result(answer.0);
+        let resources = rdsys::rd_kafka_AlterConfigs_result_resources(result, &raw mut count);
+        let refused = array(resources.cast_const(), count).iter().find(|one| {
+            rdsys::rd_kafka_ConfigResource_error(**one) != Code::RD_KAFKA_RESP_ERR_NO_ERROR
+        });
+        Ok(refused.map(|one| text(rdsys::rd_kafka_ConfigResource_error_string(*one))))
     }
 }
 

@@ -13,6 +13,8 @@ pub mod permissions;
 pub mod reader;
 mod reconnect;
 pub mod record;
+#[doc(hidden)]
+pub mod repair;
 mod repeats;
 pub mod signature;
 #[doc(hidden)]

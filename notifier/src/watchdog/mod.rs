@@ -107,7 +107,7 @@ impl Watchdog {
             outages.iter().filter(is_new).for_each(log);
             self.publish(&round, &outages);
             if let Some(heartbeat) = &mut self.heartbeat
-                && round.allows_heartbeat()
+                && self.detector.allows_heartbeat(&round, now_ms())
             {
                 heartbeat.beat();
             }
@@ -116,18 +116,34 @@ impl Watchdog {
         }
     }
 
-    /// Probes everything once. Meanwhile it keeps reading the clock, so that a slow probe is not taken for a paused process.
+    /// Probes everything once.
     async fn probe(&mut self) -> ProbeRound {
         let applications = join_all(self.applications.iter_mut().map(ApplicationProber::probe));
-        let mut probing = std::pin::pin!(join(self.kafka.probe(), applications));
-        loop {
-            let probed = timeout(Duration::from_secs(1), &mut probing).await;
-            self.detector.awake(now_ms());
-            if let Ok((kafka, applications)) = probed {
-                return ProbeRound {
-                    kafka,
-                    applications,
-                };
+        let probing = join(self.kafka.probe(), applications);
+        let (kafka, applications) = while_awake(&mut self.detector, probing).await;
+        let round = ProbeRound {
+            kafka,
+            applications,
+        };
+        if round.kafka.is_ok() {
+            self.find_repairs(&round).await;
+        }
+        round
+    }
+
+    /// Looks whether the applications that fail are being repaired.
+    async fn find_repairs(&mut self, round: &ProbeRound) {
+        let all = self.applications.iter().zip(&round.applications);
+        let failing =
+            Vec::from_iter(all.filter(|(_, probe)| self.detector.looks_for_repair(probe)));
+        let asking = join_all(failing.iter().map(|(prober, _)| prober.last_repair_ms()));
+        let answers = while_awake(&mut self.detector, asking).await;
+        for ((_, probe), announced_ms) in failing.iter().zip(answers) {
+            if announced_ms.is_some_and(|at_ms| self.detector.add_repair(&probe.id, at_ms)) {
+                tracing::info!(
+                    application = probe.id,
+                    "the service was stopped for a repair"
+                );
             }
         }
     }
@@ -220,6 +236,18 @@ impl Watchdog {
                 }
                 _ => prober.health.set_ok(Component::OUTAGE),
             }
+        }
+    }
+}
+
+/// Keeps reading the clock during `work`, so that a slow probe is not taken for a paused process.
+async fn while_awake<T>(detector: &mut OutageDetector, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        let done = timeout(Duration::from_secs(1), &mut work).await;
+        detector.awake(now_ms());
+        if let Ok(result) = done {
+            return result;
         }
     }
 }

@@ -8,7 +8,7 @@ use common::{
         access::Access,
         alerting::{AlertingProblem, AlertingStatus, ProblemReason},
     },
-    kafka,
+    kafka::{self, repair, topics::TopicNames},
 };
 use rdkafka::{ClientConfig, producer::Producer as _};
 use serde::Deserialize as _;
@@ -27,6 +27,7 @@ use crate::{
 };
 
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(5);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(2);
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Up to this lag, the state service itself calls its state current.
 const NORMAL_LAG: Duration = Duration::from_secs(10);
@@ -142,6 +143,19 @@ impl ApplicationProber {
         }
     }
 
+    /// When a command last said that it repairs the application. `None` also if this notifier may not read that.
+    pub(super) async fn last_repair_ms(&self) -> Option<i64> {
+        let config = &self.config;
+        let settings = config.kafka.consumer("notifier-repairs", &config.journal());
+        let plans = TopicNames::of(&config.application_id).plans;
+        let asking =
+            spawn_blocking(move || repair::last_announced_ms(&settings, &plans, REPAIR_TIMEOUT));
+        let answer = timeout(2 * REPAIR_TIMEOUT, asking).await.ok()?.ok()?;
+        answer
+            .inspect_err(|error| tracing::debug!(%error, "cannot look for a repair"))
+            .ok()?
+    }
+
     /// Why this notifier does not get the alarms, or cannot deliver them.
     fn own_failure(&self) -> Option<ProbeFailure> {
         if let Some(detail) = self.health.read_problem(Instant::now()) {
@@ -209,11 +223,17 @@ fn finding(problem: &AlertingProblem) -> Option<Finding> {
         ProblemReason::LoginRefused => WarningKind::LoginRefused,
         ProblemReason::AgentSilent => WarningKind::AgentSilent,
         ProblemReason::StaleVotes => WarningKind::StaleVotes,
+        ProblemReason::TroubleMissed => WarningKind::TroubleMissed,
         _ => return None,
+    };
+    let about = match kind {
+        // Each stop that hides trouble is a cause of its own.
+        WarningKind::TroubleMissed => problem.at_ms.map(|at_ms| at_ms.to_string()),
+        _ => problem.agent_id.clone(),
     };
     Some(Finding {
         kind,
-        about: problem.agent_id.clone().unwrap_or_default(),
+        about: about.unwrap_or_default(),
         detail: problem.detail.clone(),
         at_ms: problem.at_ms,
     })

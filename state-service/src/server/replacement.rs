@@ -1,6 +1,6 @@
 //! What the manifest says about an import, a reset or a repartition that has not finished.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, ops::Range, path::PathBuf};
 
 use common::schema::MutesInForce;
 use engine::{
@@ -28,6 +28,35 @@ pub(crate) struct UnfinishedReplacement {
     /// Identifies the run of the command that works on it, in ms since 1970.
     #[serde(default)]
     pub(crate) run_ms: i64,
+    /// `None` if a release before 0.7 has begun it.
+    pub(crate) old_topics: Option<OldTopics>,
+}
+
+/// What the topics had when a replacement began. Until that changes, Kafka has the whole old state.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct OldTopics {
+    /// The number of partitions of the old state.
+    pub(crate) partitions: u32,
+    pub(crate) changelog: Vec<Range<i64>>,
+    /// `None` for a scenario, whose states follow from its rows.
+    pub(crate) states: Option<Vec<Range<i64>>>,
+}
+
+impl OldTopics {
+    /// Do topics with these offsets have the same records? Partitions that were added since are empty.
+    pub(crate) fn are_in(&self, changelog: &[Range<i64>], states: &[Range<i64>]) -> bool {
+        let has_states = |old: &Vec<_>| has_same_records(old, states);
+        has_same_records(&self.changelog, changelog) && self.states.iter().all(has_states)
+    }
+}
+
+/// Compaction can move the first offset of a partition, but never empties it.
+fn has_same_records(old: &[Range<i64>], new: &[Range<i64>]) -> bool {
+    let used = |all: &[Range<i64>]| {
+        let used = all.iter().enumerate().filter(|(_, one)| one.end > 0);
+        Vec::from_iter(used.map(|(partition, one)| (partition, one.end, one.is_empty())))
+    };
+    used(old) == used(new)
 }
 
 /// The flags that decide what an import makes of its file.
@@ -95,4 +124,19 @@ pub(crate) enum TopicStep {
 pub(crate) struct OwnSettings {
     pub(crate) replicas: i32,
     pub(crate) values: BTreeMap<String, String>,
+}
+
+#[test]
+fn the_old_state_is_whole_until_a_record_is_written_or_deleted() {
+    let old = [0..5, 0..0];
+    for (new, is_whole) in [
+        (&[0..5, 0..0, 0..0][..], true),
+        (&[2..5, 0..0], true),
+        (&[0..6, 0..0], false),
+        (&[0..5, 0..0, 0..1], false),
+        (&[5..5, 0..0], false),
+        (&[], false),
+    ] {
+        assert_eq!(has_same_records(&old, new), is_whole, "{new:?}");
+    }
 }

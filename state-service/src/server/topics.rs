@@ -166,6 +166,23 @@ impl RequiredTopics<'_> {
             .await
     }
 
+    /// Like [`Self::for_replacement`], but returns the missing topics instead of creating them.
+    pub(crate) async fn check_existing(
+        &self,
+        topics: &TopicAdmin,
+    ) -> anyhow::Result<Vec<TopicSpec>> {
+        let source = spec(&self.names.reports, self.partitions, Vec::new());
+        let all = self.other_topics(self.partitions, false).into_iter();
+        let (existing, missing): (Vec<_>, Vec<_>) = all
+            .chain([source])
+            .partition(|spec| topics.partitions(&spec.name).is_some());
+        if !existing.is_empty() {
+            let found = topics.find_or_create(&existing, self.replication).await?;
+            self.check_policies(&existing, &found)?;
+        }
+        Ok(missing)
+    }
+
     /// `state` is the number of partitions of the state; `None` for a new application.
     async fn find_or_create(
         &self,
@@ -194,24 +211,11 @@ impl RequiredTopics<'_> {
         partitions: u32,
         exact: bool,
     ) -> anyhow::Result<TopicLayout> {
-        let names = self.names;
-        let of_state = |name, config| TopicSpec {
-            exact,
-            ..compacted(name, partitions, config)
-        };
-        let others = [
-            of_state(&names.changelog, vec![TOMBSTONE_RETENTION]),
-            of_state(&names.states, Vec::new()),
-            compacted(&names.instances, 1, vec![SMALL_SEGMENTS]),
-            compacted(&names.plans, 1, Vec::new()),
-            spec(&names.dead_letters, partitions, vec![LARGE_RECORDS]),
-        ];
+        let others = self.other_topics(partitions, exact);
         let found = topics.find_or_create(&others, self.replication);
         let (found, archive) = tokio::join!(found, self.archive(topics));
         let found = found?;
-        for (spec, found) in others.iter().zip(&found).filter(|(spec, _)| spec.compact) {
-            check_policy(names, &spec.name, found)?;
-        }
+        self.check_policies(&others, &found)?;
         let changelog = found.first().and_then(|found| found.settings.as_ref());
         let tombstone_retention = changelog.and_then(|settings| settings.delete_retention_ms);
         Ok(TopicLayout {
@@ -220,6 +224,28 @@ impl RequiredTopics<'_> {
             archive: archive?,
             schemas: PinnedSchemas::new(),
         })
+    }
+
+    fn other_topics(&self, partitions: u32, exact: bool) -> [TopicSpec; 5] {
+        let names = self.names;
+        let of_state = |name, config| TopicSpec {
+            exact,
+            ..compacted(name, partitions, config)
+        };
+        [
+            of_state(&names.changelog, vec![TOMBSTONE_RETENTION]),
+            of_state(&names.states, Vec::new()),
+            compacted(&names.instances, 1, vec![SMALL_SEGMENTS]),
+            compacted(&names.plans, 1, Vec::new()),
+            spec(&names.dead_letters, partitions, vec![LARGE_RECORDS]),
+        ]
+    }
+
+    fn check_policies(&self, specs: &[TopicSpec], found: &[ExistingTopic]) -> anyhow::Result<()> {
+        for (spec, found) in specs.iter().zip(found).filter(|(spec, _)| spec.compact) {
+            check_policy(self.names, &spec.name, found)?;
+        }
+        Ok(())
     }
 
     /// Creates the incidents topic if it is missing. The inner error names missing permissions. The service runs without

@@ -26,6 +26,10 @@ pub(super) fn sentences(warning: &Warning, clock: &ZonedClock) -> Vec<String> {
             format!("Alarms of {name} rest on an agent that has stopped reporting."),
             detail,
         ],
+        WarningKind::TroubleMissed => vec![
+            format!("Agents of {name} have reported trouble that has raised no alarm."),
+            detail,
+        ],
         WarningKind::ChannelDown => vec![
             format!("Some messages about {name} do not reach their recipients."),
             detail,
@@ -96,6 +100,7 @@ mod tests {
             (LoginRefused, ""),
             (AgentSilent, "edge-1"),
             (StaleVotes, "edge-1"),
+            (TroubleMissed, "0"),
             (ChannelDown, "smtp"),
             (RecipientsMissing, "0"),
             (Stops, ""),

@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) mod checkpoint;
 pub(crate) mod gap;
+mod repair;
 mod tracking;
 
 use gap::Gap;
+use repair::Repair;
 
 use super::warning::{Finding, Warning, WarningProbe};
 
@@ -227,6 +229,7 @@ struct ScopeHistory {
     journal_wait_ms: i64,
     /// Reported when the probes succeed again. If an outage is open by then, the message about its end includes the gap.
     gap: Option<Gap>,
+    repair: Repair,
     latest: Option<Outage>,
 }
 
@@ -382,6 +385,8 @@ impl ScopeHistory {
         self.fail(failure.cause, step_ms, now_ms);
         if self.open().is_some() {
             self.follow_cause(failure, step_ms.unwrap_or(0), after_ms);
+        } else if self.repair.explains(failure, after_ms, now_ms) {
+            self.downtime_ms = self.downtime_ms.min(after_ms);
         } else if self.downtime_ms >= after_ms {
             self.declare(scope.clone(), failure.clone());
         }
@@ -429,6 +434,9 @@ impl ScopeHistory {
     fn succeed(&mut self, step_ms: i64, now_ms: i64) {
         self.downtime_ms = (self.downtime_ms - step_ms).max(0);
         self.other_cause_ms = 0;
+        if self.downtime_ms == 0 {
+            self.repair.note_recovered(now_ms);
+        }
         self.recovery = Some(match self.recovery {
             Some((since_ms, uptime_ms)) => (since_ms, uptime_ms + step_ms),
             None => (now_ms, 0),

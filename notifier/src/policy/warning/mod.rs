@@ -28,6 +28,8 @@ pub(crate) enum WarningKind {
     AgentSilent,
     /// Alarms rest on the votes of a silent agent.
     StaleVotes,
+    /// Reports of trouble have waited too long to count.
+    TroubleMissed,
     /// The mail server, a mailbox or a webhook does not accept messages.
     ChannelDown,
     /// The routes of this notifier lack recipients that the previous one had.

@@ -36,6 +36,7 @@ impl Warning {
             Kind::LoginRefused => "AGENT_LOGIN_REFUSED",
             Kind::AgentSilent => "AGENT_SILENT",
             Kind::StaleVotes => "AGENT_VOTES_STALE",
+            Kind::TroubleMissed => "TROUBLE_MISSED",
             Kind::ChannelDown | Kind::RecipientsMissing | Kind::Other => "ALERTING_DEGRADED",
             Kind::Stops | Kind::UncleanStop | Kind::RecordsLost => "ALERTING_GAP",
         }

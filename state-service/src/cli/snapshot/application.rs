@@ -108,6 +108,27 @@ impl<'a> FoundApp<'a> {
         }
     }
 
+    /// Does Kafka have a whole state? During a replacement, that is the old one, until its first row is overwritten.
+    pub(super) fn has_whole_state(&self, manifest: &Manifest) -> Result<bool> {
+        let Some(unfinished) = &manifest.unfinished else {
+            return Ok(true);
+        };
+        let Some(old) = &unfinished.old_topics else {
+            return Ok(false);
+        };
+        let names = &self.offline.names;
+        let changelog = self.offsets(&names.changelog)?;
+        Ok(old.are_in(&changelog, &self.offsets(&names.states)?))
+    }
+
+    /// Fails unless Kafka [has a whole state](Self::has_whole_state).
+    pub(super) fn check_whole(&self, manifest: &Manifest) -> Result<()> {
+        if self.has_whole_state(manifest)? {
+            return Ok(());
+        }
+        manifest.check_complete()
+    }
+
     /// Sets the offsets of the application's group in the reports topic, from which Kafka's tools compute the lag.
     pub(super) fn commit_offsets(&self, offsets: &[i64]) -> Result<()> {
         let (group, mut list) = (&self.offline.id, TopicPartitionList::new());

@@ -148,7 +148,7 @@ impl<'a> Export<'a> {
         application: &'a FoundApp<'a>,
         memory: &MemoryArgs,
     ) -> Result<Self> {
-        application.manifest.check_complete()?;
+        application.check_whole(&application.manifest)?;
         application.partitions()?;
         let (vocabulary, exported_at_ms) = (stored_vocabulary::<K>(application)?, now_ms());
         let (offline, names) = (application.offline, &application.offline.names);
@@ -173,16 +173,25 @@ impl<'a> Export<'a> {
             partitions: changelog.partitions().try_into()?,
             vocabulary,
         };
-        Ok(Self {
+        let export = Self {
             application,
             changelog,
             states: states.transpose()?,
             journal,
             header,
-        })
+        };
+        let unfinished = application.manifest.unfinished.as_ref();
+        let old = unfinished.and_then(|stored| stored.old_topics.as_ref());
+        Ok(export.without_added_partitions(old.map(|old| old.partitions)))
     }
 
-    /// Leaves out the empty partitions that an operator has added to the `assigned` ones.
+    /// Makes this stand for an earlier export of the same state.
+    pub(super) fn dated(mut self, exported_at_ms: i64) -> Self {
+        self.header.exported_at_ms = exported_at_ms;
+        self
+    }
+
+    /// Leaves out the empty partitions that were added to the `assigned` ones.
     pub(super) fn without_added_partitions(mut self, assigned: Option<u32>) -> Self {
         let found = self.header.partitions;
         if let Some(assigned) = assigned.filter(|count| (1..found).contains(count))
@@ -257,7 +266,7 @@ impl<'a> Export<'a> {
         }
         // An import or a reset may have begun during the export.
         let manifest = block_on(self.application.manifests().read(&self.application.topics))?;
-        manifest.check_complete()?;
+        self.application.check_whole(&manifest)?;
         ensure!(
             manifest.replaced_ms == self.application.manifest.replaced_ms,
             "the state was replaced during the export: run it again"

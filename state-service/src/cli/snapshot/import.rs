@@ -16,6 +16,7 @@ use engine::voting::snapshot::{ImportTarget, Vocabulary};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    announcement::Announcement,
     application::{FoundApp, TargetArgs, block_on},
     backlog,
     check::CheckedFile,
@@ -115,6 +116,10 @@ fn run<K: StateKind>(config: &ImportConfig<K>, offline: &OfflineApp) -> Result<(
     }
     let application = FoundApp::look(offline, &config.application.kafka)?;
     let unfinished = application.manifest.unfinished.as_ref();
+    let is_ordered = config.replace || unfinished.is_some();
+    let _announcement = is_ordered
+        .then(|| Announcement::begin(&application))
+        .transpose()?;
     if let Some(same) =
         unfinished.filter(|stored| stored.exported_at_ms == file.header.exported_at_ms)
         && options == ImportOptions::default()
@@ -127,15 +132,18 @@ fn run<K: StateKind>(config: &ImportConfig<K>, offline: &OfflineApp) -> Result<(
         skips_reports: options.skips_reports,
     };
     let mut import = Import::check(file, &config.rules, options)?;
-    let executes = config.replace
-        || unfinished.is_some()
+    let executes = is_ordered
         || application.partitions().is_err()
         || !block_on(application.manifests().has_objects())?;
     let replacement =
         Replacement::survey::<K>(&application, (&config.target, &config.memory), executes)?;
     let plan = import.plan(&replacement, request)?;
     replacement.present(&plan)?;
+    let is_present_state = import.is_present_state(&replacement, &plan);
     if !executes {
+        if !is_present_state {
+            replacement.path_of_old_state(Some(&import.file.path))?;
+        }
         import.compare(&replacement, &plan)?;
     }
     ensure!(
@@ -143,7 +151,7 @@ fn run<K: StateKind>(config: &ImportConfig<K>, offline: &OfflineApp) -> Result<(
         "nothing was changed, because the application {} has objects: add --replace",
         offline.id
     );
-    let kept = match import.is_present_state(&replacement, &plan) {
+    let kept = match is_present_state {
         true => Some(import.file.path.clone()),
         false => replacement.keep_old_state::<K>(Some(&import.file.path))?,
     };
@@ -263,7 +271,11 @@ impl Import {
             has_votes,
             largest: self.checked.largest,
         };
-        plan(facts, request, Some(&file))
+        let plan = plan(facts, request, Some(&file))?;
+        if has_votes {
+            block_on(offline.registry.check_answers())?;
+        }
+        Ok(plan)
     }
 
     /// Is the file an export of the state that it replaces, as for a change of the rules?

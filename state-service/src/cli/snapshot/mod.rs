@@ -1,9 +1,11 @@
 //! The commands that read or replace the whole state: `export`, `import`, `repartition` and `reset`.
 
+mod announcement;
 mod application;
 mod backlog;
 mod changelog;
 mod check;
+mod copies;
 pub(super) mod export;
 mod file;
 pub(super) mod import;
@@ -15,6 +17,7 @@ mod numbers;
 mod plan;
 mod previous;
 mod progress;
+mod refusals;
 pub(super) mod repartition;
 mod replacement;
 pub(super) mod reset;

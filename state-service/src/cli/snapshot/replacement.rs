@@ -22,10 +22,12 @@ use engine::runtime::instance::{
 use super::{
     application::{FoundApp, TargetArgs, block_on, list_topics},
     changelog::ChangelogScan,
+    copies,
     export::{Export, MemoryArgs, Unexportable},
     journal,
     plan::ClusterFacts,
     previous,
+    refusals::PlanCheck,
     topics::TopicEditor,
 };
 use crate::{
@@ -33,7 +35,7 @@ use crate::{
     server::{
         last_copy,
         manifest::{Manifest, hex},
-        replacement::{ReplacementPlan, ResumePoint, TopicStep, UnfinishedReplacement},
+        replacement::{OldTopics, ReplacementPlan, ResumePoint, TopicStep, UnfinishedReplacement},
         topics::{RequiredTopics, TopicLayout},
     },
 };
@@ -194,21 +196,12 @@ impl<'a> Replacement<'a> {
                     .to_owned(),
             );
         }
-        let mut growing = Vec::new();
-        for step in &plan.steps {
-            match step {
-                TopicStep::Grow(topic) => growing.push(topic.as_str()),
-                TopicStep::RecreateChangelog(settings) => {
-                    self.editor
-                        .check_creation(&names.changelog, plan.partitions, settings)?;
-                }
-                _ => {}
-            }
-        }
-        if !growing.is_empty() {
-            self.editor.check_growth(&growing, plan.partitions)?;
-        }
-        Ok(())
+        let check = PlanCheck {
+            application: self.application,
+            editor: &self.editor,
+            required: self.required(plan),
+        };
+        check.run(plan)
     }
 
     fn describe(&self, step: &TopicStep, partitions: u32) -> String {
@@ -243,35 +236,55 @@ impl<'a> Replacement<'a> {
         Ok(RecordWriter::new(&config)?)
     }
 
-    /// The path of the application's file with this name in the state directory.
+    /// The path of the application's file with this name in the state directory. Fails if no file can be written there.
     pub(super) fn own_file(&self, name: &str) -> Result<PathBuf> {
         let folder = &self.target.state_dir;
         fs::create_dir_all(folder)
-            .context("cannot create --state-dir, which keeps the old state")?;
+            .and_then(|()| tempfile::tempfile_in(folder))
+            .context("cannot write to --state-dir, which keeps the old state")?;
         Ok(folder.join(format!("{}.{name}.jsonl", self.target.application_id)))
     }
 
-    pub(super) fn export<K: StateKind>(&self, path: &Path) -> Result<()> {
-        Export::prepare::<K>(self.application, self.memory)?
-            .without_added_partitions(self.facts.assigned)
-            .save(path)
+    pub(super) fn export<K: StateKind>(&self) -> Result<Export<'a>> {
+        let export = Export::prepare::<K>(self.application, self.memory)?;
+        Ok(export.without_added_partitions(self.facts.assigned))
     }
 
-    /// Exports the old state, without overwriting the imported file `source`. Returns the path, or `None` if the state is incomplete.
+    /// Where [`Self::keep_old_state`] puts the old state. That is never the imported file `source`.
+    pub(super) fn path_of_old_state(&self, source: Option<&Path>) -> Result<PathBuf> {
+        let path = self.own_file("replaced")?;
+        if source.is_some_and(|source| source.canonicalize().ok() == path.canonicalize().ok()) {
+            return self.own_file("undone");
+        }
+        Ok(path)
+    }
+
+    /// Exports the old state, unless an interrupted run has left its export. Returns the path, or `None` if the state is incomplete.
     pub(super) fn keep_old_state<K: StateKind>(
         &self,
         source: Option<&Path>,
     ) -> Result<Option<PathBuf>> {
-        if let Some(unfinished) = &self.facts.unfinished {
-            return Ok(unfinished.kept.clone());
-        } else if self.facts.changelog.is_none() {
+        let found = self.application;
+        let unfinished = self.facts.unfinished.as_ref();
+        let earlier = unfinished.and_then(|stored| stored.kept.as_ref());
+        if let Some(path) = earlier.filter(|path| path.is_file()) {
+            return Ok(Some(path.clone()));
+        }
+        if self.facts.changelog.is_none() || !found.has_whole_state(&found.manifest)? {
+            if let Some(path) = earlier {
+                output::say(format!(
+                    "the old state is not kept: {} is gone",
+                    path.display()
+                ));
+            }
             return Ok(None);
         }
-        let mut path = self.own_file("replaced")?;
-        if source.is_some_and(|source| source.canonicalize().ok() == path.canonicalize().ok()) {
-            path = self.own_file("undone")?;
-        }
-        match self.export::<K>(&path) {
+        let path = self.path_of_old_state(source)?;
+        let saved = self.export::<K>().and_then(|export| {
+            copies::set_aside(&path)?;
+            export.save(&path)
+        });
+        match saved {
             Ok(()) => Ok(Some(path)),
             Err(error) if error.is::<Unexportable>() => {
                 output::say(format!("the old state is not kept: {error:#}"));
@@ -279,6 +292,22 @@ impl<'a> Replacement<'a> {
             }
             Err(error) => Err(error.context("cannot keep the old state")),
         }
+    }
+
+    fn old_topics(&self) -> Result<Option<OldTopics>> {
+        if let Some(unfinished) = &self.facts.unfinished {
+            return Ok(unfinished.old_topics.clone());
+        }
+        let Some(partitions) = self.facts.assigned.or(self.facts.changelog) else {
+            return Ok(None);
+        };
+        let states =
+            (!self.has_incidents).then(|| self.application.offsets(&self.facts.names.states));
+        Ok(Some(OldTopics {
+            partitions,
+            changelog: self.changelog.clone(),
+            states: states.transpose()?,
+        }))
     }
 
     /// Carries out the plan. Until its end, the manifest stores `work`, which keeps instances from starting. `write` writes the new
@@ -290,8 +319,10 @@ impl<'a> Replacement<'a> {
         write: impl FnOnce(TopicLayout) -> Result<Manifest>,
     ) -> Result<()> {
         let found = self.application;
-        (work.plan, work.previous, work.run_ms) =
-            (Some(plan.clone()), self.facts.previous.clone(), now_ms());
+        work.plan = Some(plan.clone());
+        work.previous = self.facts.previous.clone();
+        work.run_ms = now_ms();
+        work.old_topics = self.old_topics()?;
         work.previous.partitions = plan.partitions;
         block_on(self.required(plan).ensure_plans(&found.topics))?;
         block_on(found.manifests().write(&self.locked(&work)))?;

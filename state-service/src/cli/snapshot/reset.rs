@@ -18,6 +18,7 @@ use engine::{
 };
 
 use super::{
+    announcement::Announcement,
     application::{FoundApp, TargetArgs},
     export::MemoryArgs,
     losses,
@@ -82,6 +83,10 @@ pub(crate) fn main<K: StateKind>(args: Vec<OsString>) -> ExitCode {
 }
 
 fn run<K: StateKind>(config: &ResetConfig, application: &FoundApp<'_>) -> Result<()> {
+    let _announcement = config
+        .execute
+        .then(|| Announcement::begin(application))
+        .transpose()?;
     let replacement = Replacement::survey::<K>(
         application,
         (&config.target, &config.memory),
@@ -91,15 +96,16 @@ fn run<K: StateKind>(config: &ResetConfig, application: &FoundApp<'_>) -> Result
     replacement.present(&plan)?;
     let first_ms = first_times(&replacement, &plan)?;
     let has_losses = show_replay::<K>(&replacement, &plan, &first_ms)?;
-    if !config.execute {
-        output::say("nothing was changed; --execute does it");
-        return Ok(());
-    }
     ensure_loss_is_accepted::<K>(
         config,
         application,
         has_losses && application.manifest.replay_from.is_some(),
     )?;
+    if !config.execute {
+        replacement.path_of_old_state(None)?;
+        output::say("nothing was changed; --execute does it");
+        return Ok(());
+    }
     let work = UnfinishedReplacement {
         command: "reset --execute".to_owned(),
         kept: replacement.keep_old_state::<K>(None)?,

@@ -5,8 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use common::kafka::{self, KafkaArgs, KafkaContext};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use common::kafka::{self, KafkaArgs, KafkaContext, access};
 use rdkafka::{
     Offset, TopicPartitionList,
     admin::{
@@ -31,6 +31,12 @@ fn options() -> AdminOptions {
     AdminOptions::new()
         .request_timeout(Some(2 * REQUEST_TIMEOUT))
         .operation_timeout(Some(REQUEST_TIMEOUT))
+}
+
+fn deletable(settings: &OwnSettings) -> BTreeMap<String, String> {
+    let mut values = settings.values.clone();
+    values.extend(DELETABLE.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    values
 }
 
 fn check(action: &str, results: Vec<TopicResult>) -> Result<()> {
@@ -165,19 +171,14 @@ impl TopicEditor {
         })
     }
 
-    /// Asks whether a topic like `topic` may be created. Brokers do not check a name that exists.
+    /// Asks whether a topic may be created. Brokers do not check a name that exists.
     pub(super) fn check_creation(
         &self,
         topic: &str,
         partitions: u32,
         settings: &OwnSettings,
     ) -> Result<()> {
-        self.create(
-            &format!("{topic}-check"),
-            partitions,
-            settings,
-            &options().validate_only(true),
-        )
+        self.create(topic, partitions, settings, &options().validate_only(true))
     }
 
     pub(super) fn recreate(
@@ -215,6 +216,15 @@ impl TopicEditor {
         check("create", block_on(self.0.create_topics([&new], options))?)
     }
 
+    /// Asks whether a topic may get the settings that [`Self::delete_records`] needs.
+    pub(super) fn check_deletable(&self, topic: &str, settings: &OwnSettings) -> Result<()> {
+        let wanted = deletable(settings);
+        match access::check_settings(self.0.inner(), topic, &wanted, REQUEST_TIMEOUT)? {
+            Some(why) => bail!("the brokers refuse cleanup.policy=compact,delete: {why}"),
+            None => Ok(()),
+        }
+    }
+
     /// Deletes the records of a compacted topic that are `before` these offsets, by partition.
     pub(super) fn delete_records(
         &self,
@@ -226,8 +236,6 @@ impl TopicEditor {
         for (partition, offset) in (0..).zip(before) {
             list.add_partition_offset(topic, partition, Offset::Offset(*offset))?;
         }
-        let mut deletable = settings.values.clone();
-        deletable.extend(DELETABLE.map(|(key, value)| (key.to_owned(), value.to_owned())));
         let delete = || {
             for partition in block_on(self.0.delete_records(&list, &options()))?.elements() {
                 partition.error()?;
@@ -235,7 +243,7 @@ impl TopicEditor {
             Ok(())
         };
         let deleted = self
-            .configure(topic, &deletable)
+            .configure(topic, &deletable(settings))
             .and_then(|()| once_known(delete));
         self.configure(topic, &settings.values)?;
         deleted.with_context(|| format!("cannot empty topic {topic}; grant AlterConfigs and Delete on it, or delete it yourself"))

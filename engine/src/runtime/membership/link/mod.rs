@@ -135,7 +135,7 @@ impl Link {
                         on_instance(message.key().unwrap_or_default(), message.payload(), on);
                     }
                 }
-                Ok(message) if message.key() == Some(MANIFEST_KEY.as_bytes()) => {}
+                Ok(message) if !is_plan(message.key()) => {}
                 Ok(message) => {
                     self.last_plan = message.offset();
                     on_plan(message.payload(), on);
@@ -240,8 +240,7 @@ impl Link {
             has_records |= matches!(fetched, Fetched::Record(..));
             match fetched {
                 Fetched::Record(_, record)
-                    if topic == MembershipTopic::Plans
-                        && record.key == Some(MANIFEST_KEY.as_bytes()) => {}
+                    if topic == MembershipTopic::Plans && !is_plan(record.key) => {}
                 Fetched::Record(_, record) if topic == MembershipTopic::Plans => {
                     self.last_plan = record.offset;
                     on_plan(record.value, on);
@@ -346,6 +345,12 @@ fn on_instance(id: &[u8], row: Option<&[u8]>, on: &mut impl FnMut(MembershipUpda
             tracing::warn!(%error, instance = id, "ignored an invalid row of the topic instances");
         }
     }
+}
+
+/// The plans topic also has the manifest, and the announcements of repairs.
+fn is_plan(key: Option<&[u8]>) -> bool {
+    let others = [MANIFEST_KEY, kafka::repair::KEY];
+    others.iter().all(|other| key != Some(other.as_bytes()))
 }
 
 fn on_plan(row: Option<&[u8]>, on: &mut impl FnMut(MembershipUpdate)) {

@@ -1,10 +1,32 @@
 import java.util.Map;
 import org.apache.kafka.common.errors.PolicyViolationException;
+import org.apache.kafka.server.policy.AlterConfigPolicy;
 
 /** Starts a broker that refuses some topics and settings, as managed clusters do. */
 public class Policy implements org.apache.kafka.server.policy.CreateTopicPolicy {
   public static void main(String[] ignored) {
-    kafka.Kafka.main(new String[] {"server.properties", "--override", "create.topic.policy.class.name=Policy"});
+    kafka.Kafka.main(new String[] {
+      "server.properties",
+      "--override", "create.topic.policy.class.name=Policy",
+      "--override", "alter.config.policy.class.name=Policy$Changes"
+    });
+  }
+
+  /** Refuses cleanup.policy=compact,delete: always for a "fixed" topic, and from the second time on for a "fickle" one. */
+  public static class Changes implements AlterConfigPolicy {
+    private int fickleRequests;
+
+    public void validate(AlterConfigPolicy.RequestMetadata request) {
+      String topic = request.resource().name();
+      if ("compact,delete".equals(request.configs().get("cleanup.policy"))
+          && (topic.startsWith("fixed") || topic.startsWith("fickle") && ++fickleRequests > 1)) {
+        throw new PolicyViolationException("ask the platform team");
+      }
+    }
+
+    public void configure(Map<String, ?> settings) {}
+
+    public void close() {}
   }
 
   public void validate(RequestMetadata request) {

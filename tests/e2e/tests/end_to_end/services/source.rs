@@ -269,7 +269,7 @@ async fn a_backup_is_restored_without_repeats_and_a_reset_applies_new_code() -> 
         round(&new.topics()?, &new.names().reports).await?;
         counted(&moved, 2).await?;
         published_once(&new, 2).await?;
-        run(&new, "reset", 0, "lose the effects of those records: 8").await
+        run(&new, "reset", 1, "lose the effects of those records: 8").await
     })
     .await
 }

@@ -8,12 +8,16 @@ use rdkafka::admin::{AdminOptions, ResourceSpecifier};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{Pager, command, fill, put, run, sites, states, vote};
-use crate::brokers::{admin, own_kafka, settings::kafka_with_policy};
+use crate::{
+    brokers::{admin, own_kafka, settings::kafka_with_policy},
+    misconfiguration::ends_saying,
+};
 
 const FLAGS: [(&str, &str); 3] = [("partitions", "2"), ("quorum", "1"), ("freshness", "1h")];
 const RESET: &str = "reset --execute";
 const IMPORT: &str = "import backup.jsonl --replace --quorum 1 --freshness 1h";
 const GROW: &str = "repartition --to 3 --execute --quorum 1 --freshness 1h";
+const TRY_GROWING: &str = "repartition --to 3 --quorum 1 --freshness 1h";
 const OWN_SETTINGS: [(&str, &str); 3] = [
     ("cleanup.policy", "compact"),
     ("max.message.bytes", "8388608"),
@@ -21,7 +25,7 @@ const OWN_SETTINGS: [(&str, &str); 3] = [
 ];
 
 /// Kills a command after the first step that is not among the `finished` ones. Returns `false` if it has ended without one.
-async fn kill_after_next_step(
+pub(super) async fn kill_after_next_step(
     app: &Application,
     line: &str,
     finished: &mut BTreeSet<String>,
@@ -134,11 +138,12 @@ async fn a_command_that_the_brokers_refuse_leaves_the_old_state() -> Result<()> 
         for (granted, lines, why) in [
             ("Read", &[RESET, IMPORT, GROW][..], "--operation Write"),
             (
-                "Write --operation AlterConfigs",
-                &[GROW],
-                "refuse to add partitions",
+                "Write --operation DescribeConfigs",
+                &[TRY_GROWING, GROW],
+                "the brokers refuse cleanup.policy",
             ),
-            ("Alter", &[GROW], "the state is unchanged: failed to check"),
+            ("AlterConfigs", &[TRY_GROWING, GROW], "--operation Delete"),
+            ("Delete", &[TRY_GROWING, GROW], "refuse to add partitions"),
         ] {
             crate::brokers::allow(
                 &kafka,
@@ -204,7 +209,8 @@ async fn an_interrupted_import_keeps_its_flags_and_can_be_undone() -> Result<()>
                 &mut BTreeSet::new(),
             )
             .await?;
-            run(app, "export -", 1, "--replace --skip-reports` has finished").await?;
+            service.restart().await?;
+            ends_saying(&mut service, "--replace --skip-reports` has finished").await?;
             run(app, second, 0, "done").await?;
             service.restart().await?;
             ensure!(states(app, &service).await? == expected, "{second}");
@@ -260,6 +266,37 @@ async fn old_states_pass_a_limit_on_timestamps_and_consumers_keep_their_offsets(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_limit_of_settings_stops_the_dry_run_and_has_a_way_out() -> Result<()> {
+    let (kafka, app) = kafka_with_policy("fixed").await?;
+    let fickle = Application::at("fickle", kafka.bootstrap(), app.registry_url())?;
+    run_test_with(app, async |app| {
+        let mut service = app.state_service("a", &FLAGS)?;
+        fill(&service, &sites(5)).await?;
+        let before = states(app, &service).await?;
+        let said = run(app, TRY_GROWING, 1, "ask the platform team").await?;
+        ensure!(said.contains("delete the topic yourself"), "{said}");
+        service.terminate().await?;
+        app.topics()?.delete(&app.names().states).await?;
+        run(app, GROW, 0, "5 objects on 3 partitions").await?;
+        service.restart().await?;
+        ensure!(states(app, &service).await? == before);
+        ensure!(app.topics()?.states().await?.len() == before.len());
+        Ok(())
+    })
+    .await?;
+    // These brokers refuse what they have just allowed.
+    run_test_with(fickle, async |app| {
+        let mut service = app.state_service("a", &FLAGS)?;
+        service.ready().await?;
+        service.terminate().await?;
+        run(app, GROW, 1, "the state is unchanged: failed to check").await?;
+        service.restart().await?;
+        service.ready().await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_limit_of_partitions_leaves_a_whole_state() -> Result<()> {
     let (_kafka, app) = kafka_with_policy("limited").await?;
     run_test_with(app, async |app| {
@@ -271,7 +308,8 @@ async fn a_limit_of_partitions_leaves_a_whole_state() -> Result<()> {
         for (line, lacks_topic, text) in [
             (RESET, false, "done"),
             (IMPORT, false, "done"),
-            (GROW, true, "the state is unchanged"),
+            (TRY_GROWING, true, "refuse to create topic"),
+            (GROW, true, "refuse to create topic"),
             (GROW, false, "done"),
         ] {
             service.terminate().await?;
@@ -338,7 +376,7 @@ async fn partitions_that_were_added_to_the_changelog_can_be_used() -> Result<()>
         })
         .await?;
         service.restart().await?;
-        crate::misconfiguration::ends_saying(&mut service, "repartition --to 3").await?;
+        ends_saying(&mut service, "repartition --to 3").await?;
         run(app, GROW, 0, "done").await?;
         service.restart().await?;
         ensure!(states(app, &service).await? == before);

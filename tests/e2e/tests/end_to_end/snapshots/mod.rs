@@ -11,6 +11,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 mod clusters;
+mod evictions;
 mod export;
 mod repartition;
 mod reset;

@@ -66,7 +66,6 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
             interrupt(app).await?;
             service.restart().await?;
             ends_saying(&mut service, "repartition --to 32 --execute` has finished").await?;
-            run(app, "export half.jsonl", 1, "is being replaced").await?;
             run(app, "reset --execute", 1, "has not finished").await?;
             run(app, GROW, 0, "40 objects on 32 partitions").await?;
             is_done.set(true);
@@ -117,6 +116,7 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
             "lose votes which still count: 40",
         )
         .await?;
+        run(app, "reset", 1, "add --accept-loss").await?;
         run(app, "reset --execute --accept-loss", 0, "done").await?;
         service.restart().await?;
         service.ready().await?;
@@ -147,13 +147,9 @@ async fn commands_must_be_processed_first_and_votes_may_expire_meanwhile() -> Re
             .produce(&reports, None, Some(b"set.example"), Some(&command))
             .await?;
         run(app, "export old.jsonl", 0, "0 objects").await?;
-        run(
-            app,
-            "repartition --to 3 --execute",
-            1,
-            "is not processed yet",
-        )
-        .await?;
+        for line in ["repartition --to 3", "repartition --to 3 --execute"] {
+            run(app, line, 1, "is not processed yet").await?;
+        }
 
         service.restart().await?;
         service.ready().await?;

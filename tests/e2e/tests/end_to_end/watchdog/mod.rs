@@ -21,6 +21,7 @@ use tokio::{
 };
 
 mod levels;
+mod repairs;
 
 use crate::{brokers::own_kafka, notifiers::publish_attack, report};
 
