@@ -14,6 +14,7 @@ const PROBLEMS = new Map([
   ["low_disk_space", "A disk is almost full"],
   ["agent_silent", "An agent has fallen silent"],
   ["stale_votes", "Alarms rest on a silent agent"],
+  ["trouble_missed", "Trouble was reported too late"],
 ]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;

@@ -202,6 +202,7 @@ impl<S: Scenario> AgentService<S> {
         for task in tasks {
             facts.add_partition(task.partition, task.fates().anonymous(), now_ms);
         }
+        facts.add_missed(self.activity.missed_trouble(now_ms));
         self.senders.add_losses(&mut facts, now_ms);
         // The notifier reports by itself that Kafka was down.
         let writes = self.objects.writer.fates.lock();

@@ -260,6 +260,27 @@ impl Topics {
         self.produce(topic, None, Some(key), Some(&value)).await
     }
 
+    /// Writes a report to this partition, with its time of observation as the timestamp of the record.
+    ///
+    /// # Errors
+    /// The brokers or the registry do not accept the report.
+    pub async fn report_in_the_past(
+        &self,
+        report: &SiteAttackReport,
+        partition: u32,
+    ) -> Result<()> {
+        let topic = &self.names.reports;
+        let encoder = self.registry.encoder(topic, schema::SITE_ATTACK_REPORT);
+        let value = encoder.await.encode(report)?;
+        let record = FutureRecord::to(topic)
+            .partition(partition.try_into()?)
+            .timestamp(report.observed_at_ms)
+            .key(&report.object_id)
+            .payload(&value);
+        self.writer.write(record).await?;
+        Ok(())
+    }
+
     /// Returns all committed records of a topic, sorted by partition and offset.
     ///
     /// # Errors

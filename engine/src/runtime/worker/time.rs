@@ -32,6 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time between two warnings about the clock of a partition's broker, in ms.
 const WARNING_INTERVAL_MS: i64 = 600_000;
 
+/// A producer's timestamp that is older than this is checked against the time in its report; in ms.
+const MAX_BACKLOG_MS: i64 = 7 * 24 * 3_600_000;
+
 /// For each partition, the time up to which its committed state includes all records and timers.
 pub(crate) type CompleteTimes = Arc<Mutex<BTreeMap<u32, i64>>>;
 
@@ -54,6 +57,13 @@ pub(super) struct PartitionTime {
     read_until_ms: Option<i64>,
     /// The time that goes to [`CompleteTimes`] when the closed epoch is committed.
     closed_until_ms: Option<i64>,
+    /// The last moment without a backlog, as far as the end of the partition and the producers' timestamps show it.
+    caught_up_ms: i64,
+}
+
+/// Can a producer's timestamp be the time at which a record of a backlog was written? Some producers set other times.
+fn is_plausible(timestamp_ms: i64, clock_ms: i64, wall_ms: i64) -> bool {
+    timestamp_ms >= clock_ms.max(wall_ms - MAX_BACKLOG_MS) - MAX_SKEW_MS
 }
 
 impl PartitionTime {
@@ -76,10 +86,7 @@ impl PartitionTime {
         wall_ms: i64,
     ) {
         let Some(broker_ms) = record.timestamp_ms.filter(|_| has_append_time) else {
-            Self::follow_wall_clock(task, wall_ms);
-            let written_ms = record.timestamp_ms.map(|at_ms| at_ms.min(wall_ms));
-            self.read_until_ms = self.read_until_ms.max(written_ms);
-            return;
+            return self.advance_without_append_time(task, record, schemas, wall_ms);
         };
         let now = Readings {
             broker_ms,
@@ -93,6 +100,28 @@ impl PartitionTime {
         } else {
             self.advance_in_doubt(task, record, now, schemas);
         }
+    }
+
+    /// The timestamp is the producer's. It is followed only in a backlog, whose reports would otherwise be too late to count.
+    #[inline(always)]
+    fn advance_without_append_time(
+        &mut self,
+        task: &mut Task<impl Processor>,
+        record: &SourceRecord<'_>,
+        schemas: &mut impl Schemas,
+        wall_ms: i64,
+    ) {
+        let written_ms = record.timestamp_ms.map(|at_ms| at_ms.min(wall_ms));
+        self.read_until_ms = self.read_until_ms.max(written_ms);
+        self.caught_up_ms = self.caught_up_ms.max(written_ms.unwrap_or(0));
+        let clock_ms = task.time().clock.now_ms;
+        if self.caught_up_ms >= wall_ms - MAX_GAP_MS || clock_ms > wall_ms {
+            return Self::follow_wall_clock(task, wall_ms);
+        }
+        let at_ms = written_ms
+            .filter(|at_ms| is_plausible(*at_ms, clock_ms, wall_ms))
+            .or_else(|| Some(task.producer_time(record, schemas)?.at_ms.min(wall_ms)));
+        task.advance_by_wall_clock(at_ms.unwrap_or(wall_ms));
     }
 
     #[cold]
@@ -167,6 +196,7 @@ impl PartitionTime {
     pub(super) fn abandon(&mut self) {
         self.read_until_ms = None;
         self.closed_until_ms = None;
+        self.caught_up_ms = 0;
         self.judge.rewind();
     }
 
@@ -201,6 +231,9 @@ impl PartitionTime {
             is_announced: has_ticks && clock.expects_tick(),
             doubts_brokers: task.wall.has_future_records,
         };
+        if is_at_end {
+            self.caught_up_ms = wall_ms;
+        }
         self.read_until_ms = Some(match self.read_until_ms {
             // A connection that hangs looks like a quiet partition, but delivers no ticks.
             _ if is_at_end && need.is_announced => wall_ms.min(need.clock_ms + MAX_GAP_MS),

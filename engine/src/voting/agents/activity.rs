@@ -8,7 +8,7 @@ use std::{
 use common::process::recent::RecentNames;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::pace::Pace;
+use super::{missed::MissedTrouble, pace::Pace};
 use crate::runtime::{
     store::hash_index::hash,
     task::{fates::Fates, processor::Rejected},
@@ -41,6 +41,7 @@ pub struct AgentActivity {
     /// By the wall clock, which all partitions share.
     fates: Mutex<RecentNames<Fates>>,
     paces: Mutex<RecentNames<Pace>>,
+    missed: Mutex<MissedTrouble>,
 }
 
 impl AgentActivity {
@@ -55,6 +56,7 @@ impl AgentActivity {
             agents: Mutex::new(agents),
             fates: Mutex::new(fates),
             paces: Mutex::default(),
+            missed: Mutex::default(),
         }
     }
 
@@ -127,6 +129,21 @@ impl AgentActivity {
         if let Some(fates) = self.fates().entry(agent_id, wall_ms) {
             fates.lost(reason, wall_ms);
         }
+    }
+
+    /// Notes a report of trouble that was forwarded too late to count.
+    #[cold]
+    pub(crate) fn missed(&self, object_id: &str, now_ms: i64) {
+        if !is_replayed(now_ms) {
+            self.missed.lock().add(object_id, common::now_ms());
+        }
+    }
+
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    pub fn missed_trouble(&self, now_ms: i64) -> Option<MissedTrouble> {
+        let missed = self.missed.lock();
+        missed.is_recent(now_ms).then(|| missed.clone())
     }
 
     /// What has become of the reports of each agent. Processors wait while the caller holds the guard.

@@ -8,6 +8,8 @@ use crate::runtime::store::{Store, keys::PROCESSOR};
 
 pub mod activity;
 pub(crate) mod changes;
+#[doc(hidden)]
+pub mod missed;
 pub mod mutes;
 mod pace;
 pub mod signatures;

@@ -324,6 +324,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 at_ms: now_ms,
             });
         }
+        if let Some(activity) = &self.activity
+            && is_copy
+            && self.threshold.is_reached_by(opinion.verdict)
+        {
+            activity.missed(opinion.object_id, now_ms);
+        }
         self.warn_of_late(opinion, is_copy, now_ms);
     }
 
@@ -340,8 +346,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 is_trouble,
                 was_forwarded = is_copy,
                 age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,
-                "a report is older than --freshness and does not count: the agent's clock is behind, the report \
-                 has reached Kafka late, or it has waited in a topic without LogAppendTime"
+                "a report is older than --freshness and does not count: the agent's clock is behind, or the report \
+                 has reached its partition late"
             );
         }
     }

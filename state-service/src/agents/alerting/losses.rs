@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::http::alerting::{AlertingProblem, ProblemReason};
-use engine::runtime::task::fates::Fates;
+use engine::{runtime::task::fates::Fates, voting::agents::missed::MissedTrouble};
 use serde::{Deserialize, Serialize};
 
 use super::Application;
@@ -46,6 +46,21 @@ impl Loss {
         problem.at_ms = None;
         problem
     }
+}
+
+/// The objects come last, because messages cut a long text.
+pub(super) fn missed_trouble(missed: &MissedTrouble) -> AlertingProblem {
+    let mut objects = Vec::from_iter(missed.objects.iter().map(String::as_str));
+    if missed.has_more_objects {
+        objects.push("and others");
+    }
+    let detail = format!(
+        "the reports were on the wrong partition (set partitioner=murmur2_random), and were forwarded too late to count. Check {}",
+        objects.join(", ")
+    );
+    let mut problem = AlertingProblem::new(ProblemReason::TroubleMissed, false, detail);
+    problem.at_ms = Some(missed.first_ms);
+    problem
 }
 
 /// For each agent: when it was last heard, and its addresses.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use common::http::alerting::{AlertingProblem, AlertingStatus, ProblemReason};
-use engine::runtime::task::fates::Fates;
+use engine::{runtime::task::fates::Fates, voting::agents::missed::MissedTrouble};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -45,6 +45,7 @@ pub(super) struct AlertingFacts {
     /// For each agent: the number of alarms that it votes for.
     #[serde(default)]
     votes_in_alarms: BTreeMap<String, u64>,
+    missed: Option<MissedTrouble>,
 }
 
 /// What is known about the whole application.
@@ -163,6 +164,14 @@ impl AlertingFacts {
         }
     }
 
+    pub(super) fn add_missed(&mut self, missed: Option<MissedTrouble>) {
+        match (&mut self.missed, missed) {
+            (Some(own), Some(other)) => own.merge(&other),
+            (None, other) => self.missed = other,
+            (Some(_), None) => {}
+        }
+    }
+
     pub(super) fn add_heard(&mut self, agent: &Agent) {
         if let Some(at_ms) = agent.last_heard_ms {
             self.heard
@@ -199,6 +208,7 @@ impl AlertingFacts {
             self.add_loss(agent_id, loss);
         }
         self.add_votes_in_alarms(&other.votes_in_alarms);
+        self.add_missed(other.missed);
     }
 
     /// Judges the facts of all instances. Also returns the roster, with which the next answer must begin.
@@ -219,6 +229,7 @@ impl AlertingFacts {
         problems.extend(self.of_silent_agents(&voters, &roster, application));
         problems.extend(self.of_other_agents(&voters, application));
         problems.extend(losses::refused_login(&self.heard, application));
+        problems.extend(self.missed.as_ref().map(losses::missed_trouble));
 
         let mut status = AlertingStatus::default();
         status.problems = worst_first(problems);

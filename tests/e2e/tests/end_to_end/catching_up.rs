@@ -1,8 +1,11 @@
 //! Tests what the API and the notifier say when reports wait, and what is known of expected agents after an outage.
 
 use anyhow::{Result, ensure};
-use common::schema::SiteAttackVerdict::{Clear, UnderAttack};
-use e2e::{TIMEOUT, api::Api, eventually, run_test};
+use common::{
+    kafka::partitioner::partition_of,
+    schema::SiteAttackVerdict::{Clear, UnderAttack},
+};
+use e2e::{Application, TIMEOUT, api::Api, eventually, run_test};
 use rdkafka::producer::Producer as _;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -198,6 +201,77 @@ async fn an_attack_that_has_waited_in_a_topic_without_append_times_is_mailed() -
         ensure!(subject == "CLEAR shop.example after 2 min", "{subject}");
         ensure!(mails[1].text().starts_with("Reported late"));
         Ok(())
+    })
+    .await
+}
+
+/// Writes an attack on `site` that began 150 s ago, and ended 60 s ago. Each record has the time of its report.
+async fn write_past_attack(app: &Application, site: &str, partition: u32) -> Result<()> {
+    let topics = app.topics()?;
+    for age_s in (60..=150).rev().step_by(10) {
+        for agent in ["x", "y"] {
+            let verdict = if age_s > 60 { UnderAttack } else { Clear };
+            let mut waiting = report(site, agent, verdict, 1);
+            waiting.observed_at_ms -= age_s * 1_000;
+            topics.report_in_the_past(&waiting, partition).await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_append_times_a_backlog_counts_at_its_own_times() -> Result<()> {
+    run_test("old-backlog", async |app| {
+        let mut service = app.state_service("a", &[("partitions", "1"), ("freshness", "30s")])?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        let setting = [("message.timestamp.type", "CreateTime")];
+        topics.configure(&app.names().reports, &setting).await?;
+        service.terminate().await?;
+        write_past_attack(app, "shop.example", 0).await?;
+        service.restart().await?;
+        service.ready().await?;
+        let api = service.api().await?;
+        let has_ended = |all: &Value| all["incidents"][0]["ended_ms"].is_i64();
+        let incident = wait_for(&api, "/v1/incidents", has_ended).await?["incidents"][0].take();
+        let [began_ms, ended_ms] = ["began_ms", "ended_ms"].map(|field| incident[field].as_i64());
+        let lasted_ms = ended_ms.zip(began_ms).map(|(end, start)| end - start);
+        ensure!(lasted_ms.is_some_and(|ms| ms >= 90_000), "{incident}");
+
+        // A timestamp in the past does not make a report count once the service has caught up.
+        let mut late = report("late.example", "x", UnderAttack, 1);
+        late.observed_at_ms -= 40_000;
+        topics.report_in_the_past(&late, 0).await?;
+        let is_late = |summary: &Value| summary["late"][0]["object_id"] == "late.example";
+        wait_for(&api, "/v1/summary", is_late).await.map(drop)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trouble_that_is_forwarded_too_late_is_mailed_with_its_object() -> Result<()> {
+    run_test("forwarded-late", async |app| {
+        let service = app.state_service("a", &[("partitions", "2"), ("freshness", "30s")])?;
+        service.ready().await?;
+        let catcher = MailCatcher::start(MailOptions::default()).await?;
+        let smtp = format!("smtp://{}", catcher.address());
+        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
+        let url = service.url().await?;
+        let flags = [("service-url", url.as_str()), ("outage-after", "15s")];
+        let _notifier = app.notifier("notifier", &smtp, routes, &flags)?;
+        let wrong_partition = 1 - partition_of(b"shop.example", 2);
+        write_past_attack(app, "shop.example", wrong_partition).await?;
+        eventually("the warning", TIMEOUT, async || {
+            let mails = catcher.wait_for_count(1, TIMEOUT).await?;
+            let texts = Vec::from_iter(
+                mails
+                    .iter()
+                    .map(|mail| mail.text().replace(['\r', '\n'], " ")),
+            );
+            ensure!(texts.concat().contains("shop.example"), "{texts:?}");
+            Ok(())
+        })
+        .await
     })
     .await
 }

@@ -54,11 +54,12 @@ pub(super) struct Receivers {
 }
 
 /// Words by which the text of a message is known as a warning.
-const WARNINGS: [(&str, Cause); 9] = [
+const WARNINGS: [(&str, Cause); 10] = [
     ("were lost, so an alarm", Cause::ReportsLost),
     ("may be locked out", Cause::LoginRefused),
     ("none of its reports counts now", Cause::AgentSilent),
     ("rest on an agent", Cause::StaleVotes),
+    ("has raised no alarm", Cause::TroubleMissed),
     ("do not reach their recipients", Cause::ChannelDown),
     ("with other routes", Cause::RecipientsMissing),
     ("did not answer from", Cause::Stops),

@@ -22,6 +22,7 @@ pub(in crate::chain) enum Cause {
     LoginRefused,
     AgentSilent,
     StaleVotes,
+    TroubleMissed,
     ChannelDown,
     RecipientsMissing,
     Stops,
