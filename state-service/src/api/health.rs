@@ -7,7 +7,7 @@ use common::http::{Problem, access::Caller};
 use engine::runtime::instance::query::ClusterView;
 use serde::{Deserialize, Serialize};
 
-use super::{context::ApiContext, error::ApiResult};
+use super::{context::ApiContext, error::ApiResult, extract::Params};
 use crate::cluster::{ClusterError, lag};
 
 /// GET /livez: status 200 if no thread of the process is stuck. Otherwise, the process should be restarted.
@@ -20,17 +20,55 @@ pub(super) async fn live<A>(State(context): State<ApiContext<A>>) -> ApiResult<&
     stuck.map_or(Ok("alive\n"), |why| Err(Problem::unavailable(why)))
 }
 
-/// GET /readyz: status 200 if the instance processes all partitions that it owns.
-pub(super) async fn ready<A>(State(context): State<ApiContext<A>>) -> ApiResult<&'static str> {
+/// Query parameters of `/readyz`. Unknown ones are ignored, because monitors add their own to bypass caches.
+#[derive(Debug, Deserialize)]
+pub(super) struct ReadyOptions {
+    /// Is it enough that the instance should get requests? This is the question of a load balancer.
+    #[serde(default)]
+    serving: bool,
+}
+
+/// GET /readyz: status 200 if the instance processes all partitions that it owns. With `?serving=true`, also if it
+/// [should get requests](is_serving) although it does not.
+pub(super) async fn ready<A>(
+    State(context): State<ApiContext<A>>,
+    Params(options): Params<ReadyOptions>,
+) -> ApiResult<&'static str> {
     if context.stopping.is_cancelled() {
         return Err(ClusterError::Stopping.into());
     }
     let cluster = context.cluster()?;
-    let not_ready = cluster.query.view().borrow().not_ready.clone();
+    let view = cluster.query.view().borrow().clone();
+    let not_ready = view.not_ready.clone();
     match not_ready.or_else(|| cluster.copier_error.lock().clone()) {
         None => Ok("ready\n"),
+        Some(_) if options.serving && is_serving(&view, cluster.query.is_connected()) => {
+            Ok("serving\n")
+        }
         Some(why) => Err(Problem::unavailable(why)),
     }
+}
+
+/// Should an instance that is not ready get requests? While it reaches Kafka, it stores reports and explains the outage.
+/// Causes such as a registry that is down affect all instances, so they must not remove any from a load balancer.
+///
+/// An instance whose tasks do not run yet is left out as long as another one runs its own. A rolling upgrade then
+/// waits for the new instance, but reports are still accepted while all instances restore their stores.
+fn is_serving(view: &ClusterView, is_connected: bool) -> bool {
+    if !is_connected || view.stuck.is_some() {
+        return false;
+    }
+    let mut instances = view.instances.iter();
+    runs_its_tasks(view, &view.instance) || !instances.any(|one| runs_its_tasks(view, &one.id))
+}
+
+/// Does `instance` own tasks, and run all of them?
+fn runs_its_tasks(view: &ClusterView, instance: &str) -> bool {
+    let tasks = view.tasks.iter();
+    let mut owned = tasks
+        .filter(|task| task.owner.as_deref() == Some(instance))
+        .peekable();
+    owned.peek().is_some() && owned.all(|task| task.running)
 }
 
 /// Who has sent the request.
@@ -94,4 +132,57 @@ pub(super) async fn cluster<A>(
         behind_ms,
         wanted_standbys: context.wanted_standbys,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::runtime::instance::query::{InstanceView, TaskView};
+
+    use super::*;
+
+    /// The view of instance `a`. Each letter of `tasks` is the owner of a task, in capitals if that task runs.
+    fn view(tasks: &str) -> ClusterView {
+        let instance = |id: &str| InstanceView {
+            id: id.to_owned(),
+            endpoint: String::new(),
+            rack: None,
+            present: true,
+            restores: BTreeMap::new(),
+        };
+        let task = |(partition, owner): (u32, char)| TaskView {
+            partition,
+            owner: Some(owner.to_lowercase().to_string()),
+            running: owner.is_uppercase(),
+            standbys: Vec::new(),
+            warming_up: None,
+        };
+        ClusterView {
+            instance: "a".to_owned(),
+            instances: vec![instance("a"), instance("b")],
+            tasks: (0..).zip(tasks.chars()).map(task).collect(),
+            ..ClusterView::default()
+        }
+    }
+
+    #[test]
+    fn an_instance_that_is_not_ready_serves_unless_another_is_further() {
+        for (case, tasks, expected) in [
+            ("all wait for a schema", "AABB", true),
+            ("all restore", "AaBb", true),
+            ("only the other one restores", "AABb", true),
+            ("only this one restores", "AaBB", false),
+            ("this one has not got a task yet", "BBBB", false),
+            ("the other one has not got a task yet", "aaaa", true),
+        ] {
+            assert_eq!(is_serving(&view(tasks), true), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn an_instance_without_kafka_or_with_a_stuck_thread_does_not_serve() {
+        let mut view = view("AABB");
+        assert!(!is_serving(&view, false));
+        view.stuck = Some("worker 0".to_owned());
+        assert!(!is_serving(&view, true));
+    }
 }

@@ -133,7 +133,8 @@ fn common_operations<A: Send + Sync + 'static>() -> [Operation<A>; 5] {
         Operation::new(Method::GET, "/v1/me", health::me, "Read the caller's name and roles").answers::<health::Me>(),
         Operation::new(Method::GET, "/v1/cluster", health::cluster::<A>, "List instances and partitions"),
         Operation::new(Method::GET, "/livez", health::live::<A>, "Check that the process works").formats(text),
-        Operation::new(Method::GET, "/readyz", health::ready::<A>, "Check that the instance is ready").formats(text),
+        Operation::new(Method::GET, "/readyz", health::ready::<A>, "Check that the instance is ready")
+            .query::<health::ReadyOptions>().formats(text),
         Operation::new(Method::GET, "/metrics", health::metrics::<A>, "Read the metrics for Prometheus").formats(text),
     ]
 }

@@ -71,6 +71,10 @@ const PARAMETERS: &[(&str, &str)] = &[
         "Only objects that have this text in their name, in any case.",
     ),
     (
+        "serving",
+        "Also succeed while the instance only stores reports; for load balancers.",
+    ),
+    (
         "since",
         "The beginning: how long ago (`24h`), a time with its zone, or ms since 1970.",
     ),

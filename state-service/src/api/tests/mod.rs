@@ -52,7 +52,14 @@ async fn a_starting_service_shows_the_page_and_says_what_it_waits_for() {
     for path in ["/", "/livez", "/metrics"] {
         assert_eq!(send(client.get(format!("{url}{path}"))).await.status, 200);
     }
-    for path in ["/readyz", "/v1/objects", "/v1/objects/a", "/v1/watch"] {
+    for path in [
+        "/readyz",
+        "/readyz?serving=true",
+        "/readyz?nocache=1",
+        "/v1/objects",
+        "/v1/objects/a",
+        "/v1/watch",
+    ] {
         send(client.get(format!("{url}{path}")))
             .await
             .assert_problem(503, "waiting for Kafka");

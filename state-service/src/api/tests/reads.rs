@@ -92,9 +92,10 @@ async fn a_stopping_instance_hands_reads_over() {
     let answer = app.call("GET /v1/objects/shop.example", NO_BODY).await;
     assert_eq!(answer.body["verdict"], "CLEAR");
     assert_eq!(answer.headers["connection"], "close");
-    app.call("GET /readyz", NO_BODY)
-        .await
-        .assert_problem(503, "stopping");
+    for request in ["GET /readyz", "GET /readyz?serving=true"] {
+        let answer = app.call(request, NO_BODY).await;
+        answer.assert_problem(503, "stopping");
+    }
     app.stopping[OWNER].cancel();
     let answer = app.call("GET /v1/objects/shop.example", NO_BODY).await;
     answer.assert_problem(503, "no other instance answers");
