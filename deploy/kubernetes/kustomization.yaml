@@ -3,8 +3,8 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: shared-state
-resources: [namespace.yaml, state-service.yaml, notifier.yaml]
-# If the access file has [tls], the probes need `scheme: HTTPS`:
+resources: [namespace.yaml, state-service.yaml, notifier.yaml, command.yaml]
+# If the access file has [tls]:
 # components: [https]
 
 # docker build --build-arg PROFILE=release --target state-service .
@@ -14,7 +14,8 @@ images:
   - { name: notifier, newName: registry.example.com/shared-state/notifier, newTag: 0.7.0 }
 
 # A change of these settings replaces the pods, one after another. Passwords belong into a Secret with the name
-# shared-state, as variables such as KAFKA_SETTINGS, SMTP_PASSWORD and SMTP_CLIENT_SECRET.
+# shared-state, as variables such as KAFKA_SETTINGS, SMTP_PASSWORD and SMTP_CLIENT_SECRET. The files of a Secret with
+# the name shared-state-files are in /files, as in ACCESS_FILE=/files/access.toml.
 configMapGenerator:
   - name: shared-state
     literals:
@@ -23,5 +24,7 @@ configMapGenerator:
       - SMTP_URL=smtp://mail.example.com
       - NOTIFIER_FROM=shared-state@example.com
       - NOTIFIER_TO=on-call@example.com
+      # For links in mails, the address at which people reach the page:
+      # - NOTIFIER_API_URL=https://states.example.com
       - FORGET_AFTER=30d
       - LOG_FORMAT=json

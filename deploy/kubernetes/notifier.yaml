@@ -34,6 +34,10 @@ spec:
           envFrom:
             - configMapRef: { name: shared-state }
             - secretRef: { name: shared-state, optional: true }
+          env:
+            # The notifier reports an outage if the service does not answer here.
+            - name: NOTIFIER_SERVICE_URL
+              value: http://state-service:8080
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -48,9 +52,15 @@ spec:
           resources:
             requests: { cpu: 50m, memory: 256Mi }
             limits: { memory: 512Mi }
-          # A command for tokens may keep a cache in its home.
-          volumeMounts: [{ name: home, mountPath: /var/lib/shared-state }]
-      volumes: [{ name: home, emptyDir: { sizeLimit: 64Mi } }]
+          volumeMounts:
+            # A command for tokens may keep a cache in its home.
+            - { name: home, mountPath: /var/lib/shared-state }
+            - { name: shared-state-files, mountPath: /files, readOnly: true }
+      volumes:
+        - name: home
+          emptyDir: { sizeLimit: 64Mi }
+        - name: shared-state-files
+          secret: { secretName: shared-state-files, optional: true }
 ---
 # A name for each pod, also for those that are not ready.
 apiVersion: v1

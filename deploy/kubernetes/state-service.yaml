@@ -45,6 +45,9 @@ spec:
               value: notifier-0.notifier-pods:8090,notifier-1.notifier-pods:8090
             - name: MEMORY_MB
               value: "576"
+            # Commands such as `export` write large temporary files, and /tmp is read-only.
+            - name: TMPDIR
+              value: /var/lib/shared-state
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -53,8 +56,9 @@ spec:
             httpGet: { path: /livez, port: http }
             timeoutSeconds: 5
             failureThreshold: 6
+          # Plain /readyz fails on all pods while reports wait for the registry, although each pod would store new ones.
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: "/readyz?serving=true", port: http }
             periodSeconds: 5
             timeoutSeconds: 3
           # The Service sends new connections to a pod for some seconds after its deletion has begun.
@@ -64,7 +68,12 @@ spec:
           resources:
             requests: { cpu: 250m, memory: 640Mi }
             limits: { memory: 640Mi }
-          volumeMounts: [{ name: state, mountPath: /var/lib/shared-state }]
+          volumeMounts:
+            - { name: state, mountPath: /var/lib/shared-state }
+            - { name: shared-state-files, mountPath: /files, readOnly: true }
+      volumes:
+        - name: shared-state-files
+          secret: { secretName: shared-state-files, optional: true }
   volumeClaimTemplates:
     - metadata: { name: state }
       spec:
