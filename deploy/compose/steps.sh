@@ -3,7 +3,18 @@
 # file, so it must work with the bash 3.2 of macOS.
 
 list_containers() { docker ps --all --no-trunc --filter "label=com.docker.compose.project=${project:?}" "$@"; }
-containers_of() { list_containers --quiet --filter "label=com.docker.compose.service=$1" --filter label=com.docker.compose.oneoff=False; }
+containers_of() { # arguments: the service, and further flags of `docker ps`
+  list_containers --quiet --filter "label=com.docker.compose.service=$1" --filter label=com.docker.compose.oneoff=False "${@:2}"
+}
+
+# After a failure, the operator must know whether the installation still alerts.
+warn_of_missing_alarms() { # argument: the steps that are not done
+  if [ -z "$(containers_of notifier --filter status=running)" ]; then
+    say "WARNING: no notifier is running, so no alarm is sent until ./up.sh succeeds"
+  elif [[ $1 == *'add notifier '* ]]; then
+    say "WARNING: the notifier still has its previous settings, so new scenarios and recipients get no alarms until ./up.sh succeeds"
+  fi
+}
 
 # Docker runs a health check rarely, so its last result may be outdated. This runs the check until it passes.
 await() { # arguments: the container, and the time limit in seconds

@@ -111,7 +111,12 @@ elif [ -e $override ] && [ -z "$has_own_override" ]; then
 fi
 # Each scenario needs the image under its own name.
 docker compose build --quiet
-if [ -n "$take_over" ]; then docker compose down --remove-orphans; fi
+steps=''
+trap '[ $? = 0 ] || warn_of_missing_alarms "$steps"' EXIT
+if [ -n "$take_over" ]; then
+  say "stopping all containers, including the notifier: no alarm is sent until the last step"
+  docker compose down --remove-orphans
+fi
 
 # .applied has a line for each container, with a fingerprint of the settings that it was started with.
 ids=$(list_containers --quiet)
@@ -126,6 +131,7 @@ while read -r -a step; do
     say "${step[1]} is not ready; \`docker compose ps\` and \`docker compose logs\` in $PWD say more"
     exit 1
   }
+  steps=$(sed 1d <<<"$steps")
 done <<<"$steps"
 # Each upgrade leaves the images of the release before.
 docker image prune --force --filter "label=com.docker.compose.project=$project" >/dev/null || true

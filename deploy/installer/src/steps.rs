@@ -82,8 +82,8 @@ pub(crate) fn plan<'p>(
         planner.remove(|one| one.service == *service);
     }
     if plan.replaces_first {
-        // Instances of two scenarios must not answer under one name.
-        planner.remove(|one| one.service == "notifier");
+        // Instances of two scenarios must not answer under one name. The notifier stays until its successor is ready,
+        // because it also serves the other scenarios, and reports the outage if the new one does not start.
         planner.remove(|one| one.service == FIRST_SERVICE);
     }
     for service in &plan.scenarios {
@@ -236,7 +236,11 @@ mod tests {
             ),
             ("a restore", 1, "+ S:1"),
             ("a restore for an own program", 1, "+ S:1"),
-            ("another first scenario", 1, "+ S:old"),
+            (
+                "another first scenario",
+                1,
+                "kafka:k registry:r api:a notifier:old S:old",
+            ),
         ] {
             let wanted = Plan {
                 scenarios: vec![FIRST_SERVICE.to_owned()],
@@ -249,5 +253,23 @@ mod tests {
             shown += &format!("{case}\n{}", steps(&wanted, instances, &containers));
         }
         expect_test::expect_file!["../golden/steps.txt"].assert_eq(&shown);
+    }
+
+    #[test]
+    fn a_notifier_is_removed_only_after_its_successor_is_ready() {
+        for replaces_first in [false, true] {
+            for restores in [None, Some(FIRST_SERVICE.to_owned())] {
+                let wanted = Plan {
+                    scenarios: vec![FIRST_SERVICE.to_owned()],
+                    replaces_first,
+                    restores,
+                    ..Plan::default()
+                };
+                let steps = steps(&wanted, 1, "kafka:old api:old notifier:old S:old");
+                let (before, after) = steps.split_once("add notifier").unwrap();
+                assert!(!before.contains("notifier"), "{steps}");
+                assert!(after.contains("remove notifier old"), "{steps}");
+            }
+        }
     }
 }

@@ -1,0 +1,44 @@
+#!/usr/bin/env bash
+# Tests what deploy/compose/up.sh says about the notifier, with a mock of Docker. tests/installation uses the real one.
+set -euo pipefail
+project=$(cd "$(dirname "$0")/../.." && pwd)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cp "$project"/deploy/compose/*.sh "$work"
+touch "$work/.env"
+mkdir "$work/bin"
+# Plans $STEPS. Starting the service $FAILS fails, and $NOTIFIER is the id of a notifier that runs.
+cat >"$work/bin/docker" <<'END'
+#!/usr/bin/env bash
+case "$*" in
+  *" version") echo 99.0.0 ;;
+  "compose config") echo "name: test" ;;
+  *"setup steps"*) cat >/dev/null && printf '%b\n' "$STEPS" ;;
+  "compose up "*" $FAILS") exit 1 ;;
+  "compose up "*) touch "started-${*: -1}" ;;
+  "ps "*service=notifier*status=running*) printf '%s' "$NOTIFIER" ;;
+  "ps "*service=notifier*) if [ -e started-notifier ]; then echo new; fi ;;
+esac
+END
+chmod +x "$work/bin/docker"
+
+expect() { # arguments: the exit code, all lines about the notifier as a pattern, and flags of up.sh
+  local output status=0
+  rm -f "$work"/started-*
+  output=$(PATH=$work/bin:$PATH "$work/up.sh" "${@:3}" 2>&1) || status=$?
+  # shellcheck disable=SC2053 # it is a pattern
+  if [[ $status != "$1" || $(grep 'alarm' <<<"$output") != $2 ]]; then
+    printf '%s: expected exit code %s and "%s", but got %s and:\n%s\n' "$STEPS" "$1" "$2" "$status" "$output" >&2
+    exit 1
+  fi
+}
+
+export STEPS='recreate api NEW\nadd notifier NEW 1\nrecreate kafka NEW' FAILS=nothing NOTIFIER=old
+expect 0 ''
+expect 0 '*no alarm is sent until the last step*' --take-over
+FAILS=api expect 1 '*the notifier still has its previous settings*'
+FAILS=api NOTIFIER='' expect 1 '*no notifier is running*'
+FAILS=notifier NOTIFIER='' expect 1 '*no notifier is running*'
+FAILS=kafka expect 1 ''
+STEPS='recreate api NEW\ncheck notifier' FAILS=api expect 1 ''
+echo "up.sh says when alarms are not sent"
