@@ -7,14 +7,15 @@
 #   scripts/fetch.sh libraries   RocksDB and librdkafka, ready to be linked. Prints their folder. Fails if there are none for
 #                                this machine, or none of the versions that Cargo.lock names.
 #   scripts/fetch.sh tools       the test runner, and the linter of workflows. Prints their folder.
+#   scripts/fetch.sh kubectl     kubectl, for the tests of the manifests. Prints its folder.
 #
 # The cache is $SHARED_STATE_CACHE, or else shared-state/downloads in the user's cache. $MAVEN_REPOSITORY, $PYPI_INDEX
 # and $CONDA_FORGE name mirrors. TEST_SERVERS_KAFKA=3.7 chooses the older Kafka of downloads.txt.
 set -euo pipefail
 cd "$(dirname "$0")"
 what=${1:-}
-if [ "$what" != servers ] && [ "$what" != libraries ] && [ "$what" != tools ]; then
-  echo "usage: scripts/fetch.sh servers|libraries|tools" >&2
+if [[ ! $what =~ ^(servers|libraries|tools|kubectl)$ ]]; then
+  echo "usage: scripts/fetch.sh servers|libraries|tools|kubectl" >&2
   exit 2
 fi
 
@@ -155,7 +156,7 @@ fetch_servers() {
 
 fetch_tools() {
   local i version platform folder
-  folder=$cache/tools-$(grep '^tools ' downloads.txt | cksum | cut -d ' ' -f 1)
+  folder=$cache/$what-$(grep "^$what " downloads.txt | cksum | cut -d ' ' -f 1)
   if [ -d "$folder" ]; then echo "$folder" && return; fi
   say "downloading them to $folder"
   mkdir "$work/bin"
@@ -175,5 +176,7 @@ fetch_tools() {
   mv "$work/bin" "$folder"
   echo "$folder"
 }
+
+fetch_kubectl() { fetch_tools; }
 
 "fetch_$what"

@@ -14,6 +14,7 @@ operations  system   node
 operations  system   npm
 operations  system   python3                       ^python::|$edges
 operations  system   actionlint
+operations  system   kubectl                       ^deployments::kubernetes::
 operations  package  shellcheck
 operations  package  chromium                      $browser
 operations  package  chromedriver                  $browser
@@ -56,6 +57,8 @@ is_available() {
     root) [ "$(id -u)" = 0 ] ;;
     # Debian 12 has no package of it.
     ntfy) command -v ntfy || micromamba create -y -q -p "$cache/ntfy" -c conda-forge ntfy ;;
+    # The pods of its tests listen on 127.0.0.2, which macOS lacks.
+    kubectl) [ "$(uname -s)" = Linux ] && command -v kubectl ;;
     # macOS has a `javac` that only asks for Java.
     javac) javac -version ;;
     # The accepted numbers of instructions are those of this kind of machine.
@@ -75,6 +78,7 @@ provide_tools() { # argument: a target
     exit 1
   fi
   if [ -z "$needed" ]; then return; fi
+  if downloaded=$(scripts/fetch.sh kubectl); then PATH=$downloaded:$PATH; fi
   mapfile -t packages < <(awk '$2 == "package" { print $3 }' <<<"$needed")
   # The second line is only there if programs are missing.
   { read -r launchers; read -r unavailable || true; } < <(scripts/unpack.sh "${packages[@]}")

@@ -22,6 +22,7 @@ mod conditions;
 mod config;
 mod connections;
 mod dead_letters;
+mod deployments;
 mod disk;
 mod example_programs;
 mod expected_agents;
