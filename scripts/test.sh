@@ -63,7 +63,7 @@ with_other_tools='test(/^(page|recipes)::/)'
 # Only programs of earlier releases use the engine's module `compat`.
 of_later_crates="$(printf 'package(%s) | ' "${later_crates[@]}")package(engine) & test(/^compat::/)"
 # A broker's policy needs a JDK, which only `make test-all` installs.
-operations='(test(/^(snapshots|services|watchdog|installation|deployments|registry_ids)::/) - test(::a_limit_of_))'
+operations='(test(/^(snapshots|services|watchdog|installation|deployments|registry_ids)::|^catching_up::(without_append|trouble)/) - test(::a_limit_of_))'
 of_servers='package(faults) & test(/^tests::/) | package(test-servers) & (kind(test) | test(/^registry::/))'
 # The crates in tests/releases have copies of the example scenarios, whose property tests repeat those of the originals.
 repeated='package(release-*) & test(/_decides_in_random_histories$/)'
@@ -164,7 +164,7 @@ if [ "$scope" != operations ]; then
 fi
 if [ "$scope" = quick ]; then exit 0; fi
 stage "unit tests of the bench, the soak and the programs of earlier releases" unit_tests "($of_later_crates) - ($repeated)"
-stage "page, monitors, snapshots, services, watchdog, installation and manifests, on real servers" \
+stage "page, monitors, snapshots, services, watchdog, registries, installation and manifests, on real servers" \
   end_to_end_tests "$guarantees & $with_other_tools | $operations"
 stage "what up.sh says after a failed step" scripts/test/up.test.sh
 stage "the summary's own tests" limited scripts/test/stages.test.sh
