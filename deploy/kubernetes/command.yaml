@@ -1,5 +1,5 @@
 # The template of a Job that runs `export`, `import`, `repartition` or `reset` with the image and the settings of the
-# service. docs/operate/deploy.md shows how. With `suspend: false`, it also makes a backup each night.
+# service. docs/operate/deploy.md shows how. With `suspend: false`, it also writes nightly.jsonl each night.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -37,8 +37,9 @@ spec:
                 - configMapRef: { name: shared-state }
                 - secretRef: { name: shared-state, optional: true }
               env:
+                # This must differ from the manual's commands, because `kubectl set env` prints no Job if nothing changes.
                 - name: COMMAND
-                  value: state-service export backup.jsonl
+                  value: state-service export nightly.jsonl
                 - name: MEMORY_MB
                   value: "576"
                 # A partition that does not fit into memory goes through a temporary file, and /tmp is read-only.

@@ -286,11 +286,16 @@ async fn the_jobs_of_the_manual_back_up_and_replace_a_large_state() -> Result<()
             anyhow::bail!("the manual has other jobs: {jobs:?}");
         };
         run_job(app, &cluster, export).await?;
+        let mut objects = MANY;
         for command in [import, reset, repartition] {
             cluster.stop(pod).await?;
             run_job(app, &cluster, command).await?;
             cluster.start(&[pod]).await?;
-            service.has_objects(MANY).await?;
+            // New reports count only after the replay of their partition, which the next command needs.
+            let sites = Vec::from_iter((0..100).map(|number| format!("new-{}", objects + number)));
+            service.report(&sites, "CLEAR").await?;
+            objects += sites.len();
+            service.has_objects(objects).await?;
         }
         ensure!(service.json("/v1/cluster").await?["partitions"] == 16);
         Ok(())
