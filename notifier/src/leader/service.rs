@@ -37,10 +37,17 @@ impl ServiceClient {
         }))
     }
 
+    /// Like [`Self::check_application`], but asks only until the service has named the right one.
+    pub(crate) async fn check_application_once(&self) -> Result<()> {
+        if self.is_confirmed.load(Relaxed) {
+            return Ok(());
+        }
+        self.check_application().await
+    }
+
     /// Fails if the service says that it runs another application. The caller must set a timeout.
     pub(crate) async fn check_application(&self) -> Result<()> {
-        if !self.is_confirmed.load(Relaxed)
-            && let Ok(cluster) = self.get::<serde_json::Value>("/v1/cluster", None).await
+        if let Ok(cluster) = self.get::<serde_json::Value>("/v1/cluster", None).await
             && let Some(found) = cluster["application_id"].as_str()
         {
             let wanted = &self.application_id;

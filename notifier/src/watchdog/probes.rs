@@ -183,7 +183,7 @@ impl ApplicationProber {
         };
         // This answer covers all instances, while `/readyz` covers only one.
         let error = match client.get("/v1/agents?expected=true", None).await {
-            Ok(list) => return client.check_application().await.map(|()| list),
+            Ok(list) => return client.check_application_once().await.map(|()| list),
             Err(error) => error.without_url(),
         };
         let ready = client.check_ready().await;

@@ -82,3 +82,23 @@ async fn an_unavailable_object_is_not_an_unknown_one() {
         assert_eq!(answer, expected);
     }
 }
+
+#[tokio::test]
+async fn another_application_at_the_same_address_is_not_compared() {
+    let (running, answers) = tokio::sync::watch::channel(config().application_id);
+    let router = axum::Router::new().fallback(async move || {
+        Json(json!({"application_id": *answers.borrow(), "behind_ms": 0, "objects": []}))
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let service_url = Some(format!("http://{}", listener.local_addr().unwrap()));
+    tokio::spawn(axum::serve(listener, router).into_future());
+    let config = Config {
+        service_url,
+        ..config()
+    };
+    let client = ServiceClient::new(&config, &Access::open());
+    let client = client.unwrap().unwrap();
+    assert!(ask(&client, ComparisonRequest::Alarms).await.is_ok());
+    running.send_replace("other".to_owned());
+    assert!(ask(&client, ComparisonRequest::Alarms).await.is_err());
+}
