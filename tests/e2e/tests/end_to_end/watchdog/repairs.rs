@@ -1,14 +1,16 @@
 //! Tests that a repair rings nobody, unless the service stays away.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, ensure};
 use e2e::{Application, Service, TIMEOUT, run_test, until};
 
 use super::{LASTING_VOTES, Operators, attack};
 
 /// The service then has a minute to come back after a repair.
-const OUTAGE_AFTER: (&str, &str) = ("outage-after", "12s");
+const OUTAGE_AFTER: Duration = Duration::from_secs(12);
 
-async fn repair(app: &Application, line: &str) -> Result<()> {
+async fn run(app: &Application, line: &str) -> Result<()> {
     let arguments = Vec::from_iter(line.split(' '));
     let (code, said) = app.command("state-service", &arguments).await?;
     ensure!(code == Some(0), "{said}");
@@ -23,9 +25,16 @@ async fn count_announcements(app: &Application) -> Result<usize> {
         .count())
 }
 
+async fn announced_repair(app: &Application, line: &str) -> Result<()> {
+    let before = count_announcements(app).await?;
+    run(app, line).await?;
+    ensure!(count_announcements(app).await? > before, "{line}");
+    Ok(())
+}
+
 async fn logs(notifier: &Service, text: &str) -> Result<()> {
     let lines = async || Ok(notifier.log().lines_with(text));
-    until(text, TIMEOUT, lines, |all| !all.is_empty())
+    until(text, 4 * TIMEOUT, lines, |all| !all.is_empty())
         .await
         .map(drop)
 }
@@ -40,34 +49,32 @@ async fn a_repair_is_no_outage_unless_the_service_stays_away() -> Result<()> {
         service.ready().await?;
         let mut ops = Operators::start().await?;
         let url = service.url().await?;
-        let notifier = ops.notifier(app, "n", &[OUTAGE_AFTER, ("service-url", &url)])?;
+        let after = format!("{}s", OUTAGE_AFTER.as_secs());
+        let notifier =
+            ops.notifier(app, "n", &[("outage-after", &after), ("service-url", &url)])?;
         attack(app).await?;
         ops.next_mail("UNDER ATTACK", "").await?;
         ops.next_heartbeat().await?;
-        repair(app, "export backup.jsonl").await?;
-        repair(app, "reset").await?;
+        run(app, "export backup.jsonl").await?;
+        run(app, "reset").await?;
         ensure!(count_announcements(app).await? == 0);
 
         service.terminate().await?;
-        for line in [
-            "repartition --to 2 --execute",
-            "import backup.jsonl --replace --skip-reports",
-        ] {
-            let before = count_announcements(app).await?;
-            repair(app, line).await?;
-            ensure!(count_announcements(app).await? > before, "{line}");
-        }
+        let stopped = Instant::now();
+        announced_repair(app, "repartition --to 2 --execute").await?;
         logs(&notifier, "stopped for a repair").await?;
-        // The heartbeats are at least 400 ms apart, so the stop lasts longer than an outage needs.
-        for _ in 0..35 {
+        while stopped.elapsed() < 2 * OUTAGE_AFTER {
             ops.next_heartbeat().await?;
         }
+        ops.next_heartbeat().await?;
+        announced_repair(app, "import backup.jsonl --replace --skip-reports").await?;
         service.restart().await?;
         ops.next_mail("ALERTING GAP", "did not answer").await?;
         ensure!(service.log().lines_with("invalid row").is_empty());
 
         service.terminate().await?;
-        repair(app, "reset --execute --accept-loss").await?;
+        announced_repair(app, "reset --execute --accept-loss").await?;
+        logs(&notifier, "alerting is interrupted").await?;
         ops.next_mail("ALERTING INTERRUPTED", "").await
     })
     .await
