@@ -2,8 +2,6 @@
 //!
 //! While such a command runs, it writes a tombstone to the plans topic every few seconds. Only its timestamp counts, and
 //! compaction removes it.
-//!
-//! Unstable: only for the crates of this workspace.
 
 use std::time::{Duration, Instant};
 

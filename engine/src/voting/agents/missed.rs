@@ -1,7 +1,5 @@
 //! The objects whose reports of trouble were forwarded too late to count. Only a running service forwards, so these reports have
 //! mostly waited for the end of a stop. This is only in memory, and times are in ms since 1970.
-//!
-//! Unstable: only for the crates of this workspace.
 
 use std::collections::BTreeSet;
 

@@ -86,7 +86,7 @@ async fn an_unavailable_object_is_not_an_unknown_one() {
 #[tokio::test]
 async fn another_application_at_the_same_address_is_not_compared() {
     let (running, answers) = tokio::sync::watch::channel(config().application_id);
-    let router = axum::Router::new().fallback(async move || {
+    let router = Router::new().fallback(async move || {
         Json(json!({"application_id": *answers.borrow(), "behind_ms": 0, "objects": []}))
     });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
