@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
 };
 
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     HookRequest, Mapping, Mappings, MonitorWarning, NoVote, Vote,
@@ -49,7 +49,7 @@ struct BodyReader<'r> {
     on_vote: &'r mut dyn FnMut(Result<Vote, NoVote>),
     /// The number of items so far.
     count: usize,
-    /// A hash of the body, if requests are counted.
+    /// Identifies the body, if requests are counted.
     batch: Option<u64>,
     /// The position of the last JSON value with a vote, and the agent of its first vote.
     first_voter: Option<(usize, String)>,
@@ -73,7 +73,10 @@ impl Mappings {
             request,
             on_vote,
             count: 0,
-            batch: request.given.requests.map(|_| xxh3_64(body.as_bytes())),
+            batch: request
+                .given
+                .requests
+                .map(|threshold| threshold.batch_id(body, request.arrived_ms)),
             first_voter: None,
             warnings: HashMap::new(),
             speakers: Speakers::default(),

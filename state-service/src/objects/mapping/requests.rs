@@ -1,7 +1,7 @@
 //! The second measure of an attack: the number of requests within a minute. This code is pure.
 //!
 //! A check keeps at most 100 events. So for a threshold of N requests, only those whose hash falls into a share of 100/N become
-//! events, and 100 of them make the vote. That needs no state in the hook, the edges add up, and a repeated batch changes nothing.
+//! events, and 100 of them make the vote. That needs no state in the hook, the edges add up, and a repeated batch changes little.
 //! The count has a standard error of a tenth.
 
 use std::num::NonZeroU32;
@@ -11,6 +11,7 @@ use common::schema::{
     events::{EventDetails, EventSummary},
 };
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Vote, events::Event, reduction::keep_newest, report::Slot};
 
@@ -19,6 +20,10 @@ pub(crate) const REQUEST_WINDOW_MS: i64 = 60_000;
 /// What the subject of a mail calls the trouble.
 pub(crate) const FLOOD: &str = "flood of requests";
 const CHECK: &str = "requests";
+/// A batch is small if the threshold is at least this multiple of its lines.
+const SMALL_BATCH_PART: u32 = 10;
+/// A longer line is taken for a wrapper around many.
+const MAX_LINE_BYTES: usize = 4 << 10;
 
 /// The number of requests within [`REQUEST_WINDOW_MS`] that make a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +35,18 @@ impl RequestThreshold {
     fn needed(self) -> u8 {
         let threshold = u8::try_from(self.0.get()).unwrap_or(u8::MAX);
         threshold.min(CheckFields::MAX_EVENTS)
+    }
+
+    /// Bodies with the same id are repeats of each other.
+    ///
+    /// A flood from one client makes equal batches within each second. Large ones reach the threshold even if only one a second
+    /// counts. Small ones do not, so their time of arrival tells them apart.
+    pub(super) fn batch_id(self, body: &str, arrived_ms: i64) -> u64 {
+        let max_lines = (self.0.get() / SMALL_BATCH_PART).max(1) as usize;
+        let lines = body.lines().take(max_lines + 1).count();
+        let is_small = lines <= max_lines && body.len() <= lines * MAX_LINE_BYTES;
+        let seed = if is_small { arrived_ms } else { 0 };
+        xxh3_64_with_seed(body.as_bytes(), seed.cast_unsigned())
     }
 
     /// Is the request with this id in the sample? The summary of events counts by the same hash, and needs only the smallest ones. So

@@ -45,7 +45,11 @@ impl Site {
 
     /// A body arrives at the hook for `tool`, or for this test's mapping.
     fn post(&mut self, arrives: i64, tool: Option<&str>, query: &Value, body: &str) {
-        self.driver.advance_to(NOW_MS + arrives * 1_000);
+        self.post_at_ms(arrives * 1_000, tool, query, body);
+    }
+
+    fn post_at_ms(&mut self, arrives_ms: i64, tool: Option<&str>, query: &Value, body: &str) {
+        self.driver.advance_to(NOW_MS + arrives_ms);
         let request = HookRequest {
             given: &serde_json::from_value(query.clone()).unwrap(),
             login: None,
@@ -332,6 +336,31 @@ fn half_as_many_requests_again_raise_the_alarm_and_half_as_many_do_not() {
             );
         }
     }
+}
+
+#[test]
+fn a_flood_from_one_client_is_found_whatever_the_size_of_the_batches() {
+    let query = json!({"agent": "edge", "object": "shop", "requests": 300});
+    for (lines, per_second, incidents) in [(1, 8, 1), (4, 2, 1), (31, 2, 1), (1, 2, 0)] {
+        let mut site = Site::new("");
+        for number in 0..60 * per_second {
+            let at_ms = number * 1_000 / per_second;
+            let body = access_line(at_ms / 1_000, 1, 200).repeat(lines);
+            site.post_at_ms(at_ms, Some("access-log"), &query, &body);
+        }
+        assert_eq!(site.alarms().1, incidents, "{per_second} of {lines}");
+    }
+}
+
+#[test]
+fn a_large_batch_that_comes_again_later_counts_once() {
+    let query = json!({"agent": "edge", "object": "shop", "requests": 300});
+    let mut site = Site::new("");
+    for second in 0..30 {
+        let body = access_line(0, 1, 200).repeat(31);
+        site.post(second, Some("access-log"), &query, &body);
+    }
+    assert_eq!(site.alarms().1, 0);
 }
 
 #[test]
