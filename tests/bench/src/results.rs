@@ -64,6 +64,7 @@ const fn metric(id: &'static str, heading: &'static str, digits: usize, unit: f6
 pub const METRICS: &[Metric] = &[
     metric("reports_per_s", "1000 reports/s", 0, 1e3),
     metric("cpu_s_per_million", "CPU-s per million", 2, 1.0),
+    metric("instructions", "1000 instructions", 0, 1e3),
     metric("warm_cpu_s_per_million", "second half of it", 2, 1.0),
     metric("reports_per_cpu_s", "1000 reports/CPU-s", 0, 1e3),
     metric(

@@ -4,9 +4,10 @@
 use crate::report::{Spread, Table};
 use crate::results::Results;
 use crate::systems::{BEFORE, OURS, STREAMS, STREAMS_IN_MEMORY};
+use crate::work::logs::{cases, tools::DUCKDB};
 use crate::work::{
-    comparison, distance, drain, events, export, fleet, growth, idle, latency, requests, restore,
-    sizes, takeover,
+    comparison, distance, drain, events, export, fleet, growth, idle, instructions, latency,
+    requests, restore, sizes, takeover,
 };
 
 const CPU: &str = "cpu_s_per_million";
@@ -117,8 +118,8 @@ fn of_exports(results: &Results, metric: &str, number: fn(f64, f64) -> f64) -> O
     Some(export?.max(import?))
 }
 
-/// All targets, in the order in which a run prints them. The shares of the earlier release are set for `b7cfc858`, and in
-/// `sizes` for `d8f33cf7`.
+/// All targets, in the order in which a run prints them. The shares of the earlier release are set for `b7cfc858`, in
+/// `sizes` for `d8f33cf7`, and in `events` and `logs` for `db503ccd`.
 pub const TARGETS: &[Target] = &[
     target(
         "fleet-cpu",
@@ -421,6 +422,70 @@ pub const TARGETS: &[Target] = &[
         |r| of_events(r, "peak_rss_mib"),
     ),
     target(
+        "events-before",
+        "instructions for an event of a storm at 2 edges, as a share of the earlier release",
+        Bound::AtMost(0.75),
+        |r| share(r, "events", events::STORMS[0].1, instructions::METRIC),
+    ),
+    target(
+        "logs-modsecurity-before",
+        "instructions for a line of ModSecurity in a backtest, as a share of the earlier release",
+        Bound::AtMost(0.55),
+        |r| share(r, "logs", cases::MODSECURITY, instructions::METRIC),
+    ),
+    target(
+        "logs-sites-before",
+        "the same with 10,000 sites",
+        Bound::AtMost(0.75),
+        |r| share(r, "logs", cases::MANY_SITES, instructions::METRIC),
+    ),
+    target(
+        "logs-aws-before",
+        "the same for AWS WAF",
+        Bound::AtMost(0.5),
+        |r| share(r, "logs", cases::AWS_WAF, instructions::METRIC),
+    ),
+    target(
+        "logs-cloudflare-before",
+        "the same for Cloudflare",
+        Bound::AtMost(0.5),
+        |r| share(r, "logs", cases::CLOUDFLARE, instructions::METRIC),
+    ),
+    target(
+        "logs-edges",
+        "instructions for a line with 64 edges, as a multiple of 2 edges",
+        Bound::AtMost(2.0),
+        |r| {
+            of_logs(
+                r,
+                cases::MANY_EDGES,
+                cases::MODSECURITY,
+                instructions::METRIC,
+            )
+        },
+    ),
+    target(
+        "logs-duckdb",
+        "CPU time for an access log, as a multiple of DuckDB",
+        Bound::AtMost(2.0),
+        |r| {
+            let of = |variant| r.median("logs", cases::ACCESS, variant, CPU);
+            Some(of(OURS)? / of(DUCKDB)?)
+        },
+    ),
+    target(
+        "logs-memory",
+        "peak memory for 1 GB of ModSecurity's log against 100 MB",
+        Bound::AtMost(1.2),
+        |r| of_logs(r, cases::LONG, cases::MODSECURITY, "peak_rss_mib"),
+    ),
+    target(
+        "logs-access-memory",
+        "the same for an access log",
+        Bound::AtMost(1.2),
+        |r| of_logs(r, cases::LONG_ACCESS, cases::ACCESS, "peak_rss_mib"),
+    ),
+    target(
         "sizes-200k-before",
         "CPU of a fleet of 200,000 objects, as a share of the earlier release",
         Bound::AtMost(1.0),
@@ -487,6 +552,12 @@ fn in_2_gib(results: &Results, metric: &str) -> Option<f64> {
 fn of_events(results: &Results, metric: &str) -> Option<f64> {
     let [few, many] = events::SIZES.map(|(_, case)| results.median("events", case, OURS, metric));
     Some(many? / few?)
+}
+
+/// A metric of a backtest in one case, against another case.
+fn of_logs(results: &Results, case: &str, other: &str, metric: &str) -> Option<f64> {
+    let of = |case| results.median("logs", case, OURS, metric);
+    Some(of(case)? / of(other)?)
 }
 
 fn answered(results: &Results, case: &str) -> Option<f64> {

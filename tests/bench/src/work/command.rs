@@ -1,6 +1,7 @@
 //! Measures a program that ends by itself.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -18,6 +19,11 @@ const LOOK: Duration = Duration::from_millis(10);
 /// The file with all that the program has printed.
 pub(super) fn log(app: &Application) -> PathBuf {
     app.folder().join("command.log")
+}
+
+/// Is this program in `PATH`?
+pub(super) fn is_installed(program: &str) -> bool {
+    Command::new(program).arg("--version").output().is_ok()
 }
 
 /// Runs a program that handles this number of reports of `app`.

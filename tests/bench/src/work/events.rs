@@ -1,13 +1,17 @@
 //! Measures the events of a firewall about one site. Their cost for each event, and the memory, should not grow with their number.
+//!
+//! If Valgrind is installed, this also counts the instructions for an event of a storm that is spread over several edges.
 
-use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result};
-use e2e::until;
+use anyhow::{Context as _, Result, ensure};
+use e2e::{Service, until};
 use reqwest::Method;
-use serde_json::json;
 
+use super::command;
+use super::instructions::{self, Counter};
+use super::logs::lines::{Format, Request, address};
 use crate::lab::Lab;
 use crate::machine::Usage;
 use crate::results::{Values, throughput};
@@ -22,8 +26,15 @@ const BATCH: u32 = 1_000;
 /// Number of events about another site before the measurement. The allocator takes that long to settle.
 const WARM_UP: u32 = 100_000;
 
+/// Number of edges in each storm, with the case's name.
+pub const STORMS: [(u32, &str); 2] = [(2, "storm at 2 edges"), (64, "storm at 64 edges")];
+/// The events of a short storm and of a long one. The difference of their instructions has none of the start.
+const STORM_EVENTS: [u32; 2] = [2_000, 12_000];
+
+const SITE: &str = "shop.example.com";
+
 /// Expected duration of a round in seconds.
-pub(crate) const SECONDS: f64 = 40.0;
+pub(crate) const SECONDS: f64 = 120.0;
 
 /// Measures each size in each round. The values of a report are those of an event here.
 ///
@@ -36,73 +47,35 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
             run.step(
                 ("events", case, round),
                 &Variant::ours(),
-                SECONDS / 2.0,
+                SECONDS / 4.0,
                 measuring,
             )
             .await?;
         }
     }
+    if command::is_installed("valgrind") {
+        for (edges, case) in STORMS {
+            for variant in run.with_before(&Variant::ours()) {
+                let measuring = measure_storm(run.lab, variant.program, edges);
+                run.step(("events", case, 1), &variant, SECONDS / 4.0, measuring)
+                    .await?;
+            }
+        }
+    }
     Ok(())
-}
-
-/// Each event has its own attacker.
-fn attacker(number: u32) -> String {
-    Ipv4Addr::from(104 << 24 | number).to_string()
-}
-
-/// A line of ModSecurity's audit log.
-pub(super) fn line(site: &str, number: u32, at_ms: i64) -> String {
-    let message = |id, text| {
-        json!({"message": text, "details": {
-            "match": "detected SQLi using libinjection.", "reference": "v8,11", "ruleId": id, "lineNumber": "46", "severity": "2",
-            "file": "/usr/share/modsecurity-crs/rules/REQUEST-942-APPLICATION-ATTACK-SQLI.conf", "ver": "OWASP_CRS/3.3.4", "rev": "",
-            "data": "Matched Data: s&1c found within ARGS:q: 1' or 1=1--", "tags": ["application-multi", "attack-sqli"],
-            "maturity": "0", "accuracy": "0",
-        }})
-    };
-    let event = json!({"transaction": {
-        "client_ip": attacker(number), "time_stamp": "Thu Jan  1 00:00:00 2026", "server_id": "0".repeat(40), "client_port": 0,
-        "host_ip": "192.0.2.1", "host_port": 443, "unique_id": format!("{site} {at_ms} {number:032x}"),
-        "request": {"method": "GET", "http_version": 1.1, "uri": "/?q=1'%20or%201=1--"}, "response": {"http_code": 403},
-        "producer": {"modsecurity": "ModSecurity v3.0.9 (Linux)", "connector": "ModSecurity-nginx v1.0.3", "secrules_engine": "Enabled"},
-        "messages": [message("942100", "SQL Injection Attack Detected"), message("949110", "Inbound Anomaly Score Exceeded")],
-    }});
-    format!("{event}\n")
 }
 
 async fn measure(lab: &Lab, events: u32) -> Result<Values> {
     let app = lab.application("events")?;
     let service = app.state_service("a", &[])?;
     service.ready().await?;
-    let (api, client) = (service.api().await?, systems::client(TIMEOUT)?);
     let usage = || Usage::of(service.pid().context("not running")?);
-    let send = async |site: &str, events: u32| {
-        // Each event is later than the one before, so that each batch changes the object.
-        let first_ms = common::now_ms() - i64::from(events);
-        for first in (0..events).step_by(BATCH as usize) {
-            let body: String = (first..first + BATCH)
-                .map(|number| line(site, number, first_ms + i64::from(number)))
-                .collect();
-            let request = client.post(format!("{}/v1/hooks/modsecurity?agent=edge", api.url()));
-            request.body(body).send().await?.error_for_status()?;
-        }
-        let (last, path) = (attacker(events - 1), format!("/v1/objects/{site}/reports"));
-        let look = async || {
-            Ok(api
-                .request(Method::GET, &path, None)
-                .await?
-                .json::<serde_json::Value>()?
-                .to_string())
-        };
-        until("the last attacker is stored", TIMEOUT, look, |reports| {
-            reports.contains(&last)
-        })
-        .await
-    };
-    send("blog.example.com", WARM_UP).await?;
-    let (began, before) = (Instant::now(), usage()?);
-    send("shop.example.com", events).await?;
-    let (seconds, after) = (began.elapsed().as_secs_f64(), usage()?);
+    send(&service, "blog.example.com", WARM_UP, 1).await?;
+    let began = Instant::now();
+    let before = usage()?;
+    send(&service, SITE, events, 1).await?;
+    let seconds = began.elapsed().as_secs_f64();
+    let after = usage()?;
     drop(service);
     topic::delete_all(&app).await?;
     Ok(throughput(
@@ -111,4 +84,73 @@ async fn measure(lab: &Lab, events: u32) -> Result<Values> {
         (after.cpu_s - before.cpu_s, after.peak_rss_mib),
         None,
     ))
+}
+
+async fn measure_storm(lab: &Lab, program: &str, edges: u32) -> Result<Values> {
+    let [few, many] = STORM_EVENTS;
+    let of_few = count_instructions(lab, program, few, edges).await?;
+    let of_many = count_instructions(lab, program, many, edges).await?;
+    let for_event = (of_many - of_few) / f64::from(many - few);
+    Ok(Values::from([(instructions::METRIC.to_owned(), for_event)]))
+}
+
+/// The instructions of a service that starts, raises the alarm for a storm, and stops.
+async fn count_instructions(lab: &Lab, program: &str, events: u32, edges: u32) -> Result<f64> {
+    let app = lab.application("events")?;
+    let counter = Counter::new(&e2e::binary(program)?, app.folder())?;
+    let script = counter.script.display().to_string();
+    let environment = [("COUNT_TOGETHER".to_owned(), "true".to_owned())];
+    let mut service = app.start(&script, "a", &[], &environment)?;
+    service.ready().await?;
+    send(&service, SITE, events, edges).await?;
+    let state = service.api().await?.state(SITE).await?;
+    ensure!(state.verdict == "UNDER_ATTACK", "no alarm: {state:?}");
+    service.terminate().await?;
+    topic::delete_all(&app).await?;
+    counter.take()
+}
+
+/// Sends 1,000 events for each second, each with its own attacker, and waits until the last one is stored. Each edge sends its share of
+/// a second in one request.
+async fn send(service: &Service, site: &str, events: u32, edges: u32) -> Result<()> {
+    let api = service.api().await?;
+    let client = systems::client(TIMEOUT)?;
+    // Each event is later than the one before, so that each batch changes the object.
+    let first_ms = common::now_ms() - i64::from(events);
+    for first in (0..events).step_by(BATCH as usize) {
+        let bodies = bodies(site, first_ms, first..first + BATCH, edges)?;
+        for (edge, body) in bodies.into_iter().enumerate() {
+            let url = format!("{}/v1/hooks/modsecurity?agent=edge-{edge}", api.url());
+            let answer = client.post(url).body(body).send().await?;
+            answer.error_for_status()?;
+        }
+    }
+    let last = address(events - 1).to_string();
+    let path = format!("/v1/objects/{site}/reports");
+    let look = async || {
+        let answer = api.request(Method::GET, &path, None).await?;
+        Ok(answer.json::<serde_json::Value>()?.to_string())
+    };
+    until("the last attacker is stored", TIMEOUT, look, |reports| {
+        reports.contains(&last)
+    })
+    .await?;
+    Ok(())
+}
+
+/// Deals the events with these numbers to the edges. The last edge gets the last event.
+fn bodies(site: &str, first_ms: i64, numbers: Range<u32>, edges: u32) -> Result<Vec<String>> {
+    let mut bodies = vec![String::new(); edges as usize];
+    for number in numbers.clone() {
+        let request = Request {
+            number,
+            site,
+            client: address(number),
+            at_ms: first_ms + i64::from(number),
+            is_attack: true,
+        };
+        let edge = edges - 1 - (numbers.end - 1 - number) % edges;
+        bodies[edge as usize] += &request.line(Format::ModSecurity)?;
+    }
+    Ok(bodies)
 }

@@ -11,6 +11,7 @@ pub mod export;
 pub mod fleet;
 pub mod growth;
 pub mod idle;
+pub(crate) mod instructions;
 pub mod latency;
 pub mod list;
 mod live;
@@ -63,7 +64,7 @@ pub enum Work {
     Export,
     /// A firewall sends events about one site; not part of a whole run
     Events,
-    /// The log file of a firewall is tried, beside jq; not part of a whole run
+    /// Log files are backtested, beside jq and DuckDB; not part of a whole run
     Logs,
     /// Alarms come while silences and mutes reach all objects; not part of a whole run
     Silences,
@@ -154,14 +155,14 @@ impl Work {
             _ if !has_before => 0.0,
             Self::Fleet => fleet::OUR_SECONDS,
             Self::Drain => 40.0,
-            Self::Takeover => round / 3.0,
+            Self::Takeover | Self::Events | Self::Logs => round / 3.0,
             Self::Uneven | Self::Idle | Self::Latency | Self::Growth => round / 2.0,
             Self::Restore | Self::Distance | Self::Requests | Self::Export | Self::Silences => {
                 round
             }
             Self::Sizes => sizes::OUR_SECONDS,
             Self::Comparison => once + round,
-            Self::Notifier | Self::List | Self::Backtest | Self::Events | Self::Logs => 0.0,
+            Self::Notifier | Self::List | Self::Backtest => 0.0,
         };
         once + (round + before) * rounds as f64
     }
