@@ -213,7 +213,7 @@ fn no_incident_has_a_reason() {
     let harmless = SAMPLE.lines().nth(1).unwrap();
     let unclear = format!("{harmless}\n{}", harmless.replace("502", "403").repeat(2));
     #[rustfmt::skip]
-    let cases: [(&str, &[u8], bool, &str); 13] = [
+    let cases: [(&str, &[u8], bool, &str); 14] = [
         ("", SAMPLE.as_bytes(), true, "add --count-together"),
         ("--sites example.org", SAMPLE.as_bytes(), true, "36  other sites"),
         ("--mapping coraza", SAMPLE.as_bytes(), false, "this line needs the mapping modsecurity"),
@@ -227,6 +227,7 @@ fn no_incident_has_a_reason() {
         ("", proxied.as_bytes(), true, "420 of 724 requests look like proxies"),
         ("", SAMPLE.as_bytes(), true, "too short for advice"),
         ("", ACCESS_LOG.as_bytes(), true, "add --count-together"),
+        ("--count-together --requests 200", ACCESS_LOG.as_bytes(), true, "A peak is near 200 requests"),
     ];
     for (flags, file, expected_ok, expected) in cases {
         let (is_ok, printed) = backtest(flags, [file]);

@@ -37,6 +37,12 @@ impl RequestThreshold {
         threshold.min(CheckFields::MAX_EVENTS)
     }
 
+    /// Does the sample decide whether this many `requests` make a vote? It does within three standard errors.
+    pub(crate) fn is_uncertain_for(self, requests: u64) -> bool {
+        let threshold = u64::from(self.0.get());
+        threshold > self.needed().into() && 10 * requests.abs_diff(threshold) <= 3 * threshold
+    }
+
     /// Bodies with the same id are repeats of each other.
     ///
     /// A flood from one client makes equal batches within each second. Large ones reach the threshold even if only one a second

@@ -14,7 +14,7 @@ use super::{
     lines::{LineCounts, LineGroup, Outcome},
     player::Trial,
 };
-use crate::incidents::rule_set::RuleSet;
+use crate::{incidents::rule_set::RuleSet, objects::mapping::RequestThreshold};
 
 #[derive(Debug, Serialize)]
 pub(in super::super) struct Findings {
@@ -59,6 +59,7 @@ impl Findings {
         };
         findings.warn_of_proxies(levels.attacks_from_proxies, levels.requests_from_proxies);
         findings.warn_of_other_sites();
+        findings.explain_sampling();
         findings
     }
 
@@ -96,6 +97,21 @@ impl Findings {
                 "Warning: all lines that could count are about other sites: check --sites"
                     .to_owned(),
             );
+        }
+    }
+
+    /// Near a large threshold, the exact peak and the incidents can seem to contradict each other.
+    fn explain_sampling(&mut self) {
+        let mut thresholds = self.trials.iter().filter_map(|trial| trial.requests);
+        let is_near = |threshold: &RequestThreshold| {
+            let mut peaks = self.peaks.iter();
+            peaks.any(|site| threshold.is_uncertain_for(site.requests))
+        };
+        if let Some(threshold) = thresholds.find(is_near) {
+            self.notes.push(format!(
+                "A peak is near {} requests. The service counts a sample of them, so that peak may or may not raise an incident.",
+                threshold.0
+            ));
         }
     }
 

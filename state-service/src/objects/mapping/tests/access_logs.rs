@@ -94,8 +94,13 @@ fn caddy() {
         (json!({"request": proxied}), "=status 403"),
         (json!({"status": 200}), "Harmless"),
         (json!({"request": {"host": ""}}), "OtherSite"),
-        (json!({"logger": "http.log.error"}), "not understood"),
-        (json!({"logger": null}), "not understood"),
+        (json!({"logger": "http.log.error"}), "Unclear"),
+        (json!({"logger": null}), "Unclear"),
+        (
+            json!({"logger": "admin", "level": "info", "request": null, "status": null}),
+            "Unclear",
+        ),
+        (json!({"ts": null}), "not understood"),
     ];
     firewalls::check("caddy", &line, &cases);
 }
