@@ -220,6 +220,8 @@ struct ScopeHistory {
     downtime_ms: i64,
     /// When `downtime_ms` began to grow.
     first_failure_ms: i64,
+    /// The first of the probes that have failed in a row.
+    failing_since_ms: i64,
     /// When the probes began to succeed, and for how long they have.
     recovery: Option<(i64, i64)>,
     doublings: u32,
@@ -387,6 +389,8 @@ impl ScopeHistory {
             self.follow_cause(failure, step_ms.unwrap_or(0), after_ms);
         } else if self.repair.explains(failure, after_ms, now_ms) {
             self.downtime_ms = self.downtime_ms.min(after_ms);
+            // Earlier stops for repairs do not belong to the outage that this one may become.
+            self.first_failure_ms = self.failing_since_ms;
         } else if self.downtime_ms >= after_ms {
             self.declare(scope.clone(), failure.clone());
         }
@@ -410,6 +414,9 @@ impl ScopeHistory {
 
     /// `step_ms` is `None` if the previous probe has succeeded.
     fn fail(&mut self, cause: OutageCause, step_ms: Option<i64>, now_ms: i64) {
+        if step_ms.is_none() {
+            self.failing_since_ms = now_ms;
+        }
         if step_ms.is_none() && self.downtime_ms == 0 {
             self.first_failure_ms = match cause {
                 OutageCause::PartitionStuck { for_ms } => now_ms - for_ms,

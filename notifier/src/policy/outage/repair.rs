@@ -110,6 +110,19 @@ mod tests {
     }
 
     #[test]
+    fn an_outage_after_several_repairs_begins_with_the_last_stop() {
+        let mut detector = OutageDetector::new(60_000);
+        for second in 1..900 {
+            let round = round((100..200).contains(&second) || second >= 220);
+            if detector.looks_for_repair(&round.applications[0]) {
+                detector.add_repair("a", second.min(300) * 1_000);
+            }
+            detector.observe(&round, second * 1_000);
+        }
+        assert_eq!(detector.outages()[0].began_ms, 220_000);
+    }
+
+    #[test]
     fn a_repair_rings_only_if_the_service_does_not_come_back() {
         for (down, repair, expected) in [
             // A long repair, and a slow start.

@@ -9,6 +9,7 @@ use common::{
     process::{
         config::{Validate, parse_part, program},
         output,
+        text::printable,
     },
     schema::STATE,
 };
@@ -113,6 +114,12 @@ fn run<K: StateKind>(config: &ImportConfig<K>, offline: &OfflineApp) -> Result<(
     };
     if config.check {
         return Import::check(file, &config.rules, options).map(drop);
+    }
+    if file.header.application != offline.id {
+        output::say(format!(
+            "the file is an export of another application: {}",
+            printable(&file.header.application)
+        ));
     }
     let application = FoundApp::look(offline, &config.application.kafka)?;
     let unfinished = application.manifest.unfinished.as_ref();

@@ -53,7 +53,7 @@ pub(super) struct PublishedStates<'f> {
     /// The states of the objects whose alarm has begun or ended by votes since the export. Going back would tell people that a
     /// present alarm is over, or that a past one has begun.
     pub(super) newer: BTreeMap<String, State>,
-    /// What happens to alarms, for people to read.
+    /// What happens to objects and alarms, for people to read.
     pub(super) changes: Vec<String>,
 }
 
@@ -145,7 +145,16 @@ impl<'f> PublishedStates<'f> {
                 None => {}
             }
         }
+        let mut deleted = ObjectList::default();
+        for id in self
+            .removed
+            .iter()
+            .filter(|id| !self.newer.contains_key(*id))
+        {
+            deleted.add(id);
+        }
         let lines = [
+            deleted.line("objects that are deleted, because the file lacks them"),
             begin.line("alarms that begin"),
             end.line("alarms that end"),
             stay.line("objects that keep their state, because an alarm has begun or ended since the export"),

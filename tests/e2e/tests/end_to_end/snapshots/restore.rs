@@ -61,7 +61,8 @@ async fn the_state_moves_to_new_topics_and_an_empty_registry() -> Result<()> {
             "400 objects on 5 partitions",
         )
         .await?;
-        run(&new, "import state.jsonl", 1, "add --replace").await?;
+        let said = run(&new, "import state.jsonl", 1, "add --replace").await?;
+        ensure!(said.contains("of another application"), "{said}");
         let moved = new.state_service("a", &FLAGS)?;
         let after = (states(&new, &moved).await?, details(&moved).await?);
         ensure!(after == before, "{:?}\n{:?}", after.1, before.1);
