@@ -101,7 +101,7 @@ async fn a_count_is_exact_after_kills_a_deleted_group_a_reset_and_a_repartition(
             "--accept-loss",
         )
         .await?;
-        run(app, "reset", 0, "lose the effects of those records: 9").await?;
+        run(app, "reset", 1, "lose the effects of those records: 9").await?;
         run(app, "reset --execute --accept-loss", 0, "done")
             .await
             .map(drop)
