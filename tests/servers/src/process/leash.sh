@@ -21,7 +21,8 @@ exec 3<&-
 wait "$server"
 status=$?
 kill -TERM "$watcher" 2>/dev/null
-if wait "$watcher"; then
+# The shell would write "Terminated" into the output of the server.
+if wait "$watcher" 2>/dev/null; then
     # The watcher was not stopped, so it has killed the server: the parent is gone.
     if [ -n "$folder" ]; then
         rm -rf -- "$folder"

@@ -32,6 +32,19 @@ async fn a_program_that_ends_while_starting_shows_its_log() {
     );
 }
 
+#[test]
+fn the_log_has_only_what_the_program_has_printed() {
+    let dir = tempfile::tempdir().unwrap();
+    for _ in 0..20 {
+        let mut process = Process::start(program(dir.path(), "printf x")).unwrap();
+        while process.ended().unwrap().is_none() {
+            std::thread::yield_now();
+        }
+    }
+    let log = fs::read_to_string(dir.path().join("log")).unwrap();
+    assert_eq!(log, "x".repeat(20));
+}
+
 #[tokio::test]
 async fn a_program_can_be_stopped_in_order_and_killed() {
     let dir = tempfile::tempdir().unwrap();
