@@ -77,6 +77,16 @@ fn the_guide_and_the_readme_show_what_the_samples_give() {
 }
 
 #[test]
+fn the_incidents_of_the_suggested_thresholds_are_printed_once() {
+    for requests in ["130,200", "200"] {
+        let flags = format!("--count-together --requests {requests}");
+        let (is_ok, printed) = backtest(&flags, [ACCESS_LOG]);
+        assert!(is_ok && printed.contains("--requests 130, or"), "{printed}");
+        assert_eq!(printed.matches("or 130 requests").count(), 1, "{printed}");
+    }
+}
+
+#[test]
 fn lines_give_the_same_findings_however_they_are_dealt_to_files() {
     let essence = |files: &[String]| {
         let mut found = findings(

@@ -94,6 +94,10 @@ impl Advice {
         }
     }
 
+    pub(super) fn suggests_thresholds_of(&self, trial: &Trial) -> bool {
+        trial.threshold == self.threshold && trial.requests == Some(RequestThreshold(self.requests))
+    }
+
     /// Is the highest possible threshold for attackers lower than it should be?
     pub(super) fn is_capped(&self) -> bool {
         FACTOR * self.usual_attackers > self.threshold.into()

@@ -40,7 +40,7 @@ impl fmt::Display for Findings {
                     write!(f, "\n\n{trial}")?;
                 }
                 match &self.advice {
-                    Some(advice) => write!(f, "\n\n{advice}")?,
+                    Some(advice) => write_advice(f, advice, &self.trials)?,
                     None => write_lack_of_advice(f, self, until_ms - since_ms)?,
                 }
             }
@@ -199,6 +199,18 @@ fn write_rules(f: &mut Formatter<'_>, rules: &[RuleShare]) -> fmt::Result {
     }
 }
 
+/// Adds the incidents of the suggested thresholds, unless they are among those `above`.
+fn write_advice(f: &mut Formatter<'_>, advice: &Advice, above: &[Trial]) -> fmt::Result {
+    write!(f, "\n\n{advice}")?;
+    let is_shown = above
+        .iter()
+        .any(|trial| advice.suggests_thresholds_of(trial));
+    match &advice.trial {
+        Some(trial) if !is_shown => write!(f, "\n\n{trial}"),
+        _ => Ok(()),
+    }
+}
+
 fn write_lack_of_advice(f: &mut Formatter<'_>, findings: &Findings, length_ms: i64) -> fmt::Result {
     if length_ms < MIN_LENGTH_MS {
         let [length, needed] = [length_ms, MIN_LENGTH_MS].map(shown);
@@ -248,9 +260,7 @@ impl fmt::Display for Advice {
                 "\nNo higher threshold for attackers is possible. Leave out the rules that ordinary visitors match."
             )?;
         }
-        self.trial
-            .iter()
-            .try_for_each(|trial| write!(f, "\n\n{trial}"))
+        Ok(())
     }
 }
 
