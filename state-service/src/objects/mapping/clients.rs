@@ -2,6 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv6Addr},
+    ops::RangeInclusive,
     sync::LazyLock,
 };
 
@@ -13,6 +14,19 @@ const PROXY_NETWORKS: &str = "127.0.0.0/8 10.0.0.0/8 172.16.0.0/12 192.168.0.0/1
     162.158.0.0/15 172.64.0.0/13 173.245.48.0/20 188.114.96.0/20 190.93.240.0/20 197.234.240.0/22 198.41.128.0/17 \
     2400:cb00::/32 2405:8100::/32 2405:b500::/32 2606:4700::/32 2803:f800::/32 2a06:98c0::/29 2c0f:f248::/32";
 
+/// The addresses of each of these networks, in ascending order. They do not overlap.
+static PROXY_RANGES: LazyLock<Vec<RangeInclusive<IpAddr>>> = LazyLock::new(|| {
+    let ranges = proxy_networks().map(|network| network.network()..=network.broadcast());
+    let mut ranges = Vec::from_iter(ranges);
+    ranges.sort_by_key(|range| *range.start());
+    ranges
+});
+
+fn proxy_networks() -> impl Iterator<Item = IpNet> {
+    let texts = PROXY_NETWORKS.split(' ');
+    texts.map(|text| text.parse().expect("a network"))
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Client(IpAddr);
 
@@ -20,6 +34,9 @@ impl Client {
     /// Reads an address, with or without a port. In a list such as `X-Forwarded-For`, takes the last address before the proxies,
     /// because the client can invent those before it.
     pub(super) fn parse(text: &str) -> Option<Self> {
+        if let Ok(address) = text.parse() {
+            return Some(Self(IpAddr::V4(address)));
+        }
         let clients = text.rsplit(',').map_while(|text| parse_client(text.trim()));
         clients.reduce(|later, earlier| if later.is_proxy() { earlier } else { later })
     }
@@ -34,14 +51,18 @@ impl Client {
         }
     }
 
+    /// Like [`Self::key`], for a client that was read from `text`. A plain IPv4 address is copied, which is faster than formatting it.
+    pub(super) fn key_from(self, text: &str) -> String {
+        if text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.')) {
+            return text.to_owned();
+        }
+        self.key()
+    }
+
     pub(super) fn is_proxy(self) -> bool {
-        static NETWORKS: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
-            PROXY_NETWORKS
-                .split(' ')
-                .map(|text| text.parse().expect("a network"))
-                .collect()
-        });
-        NETWORKS.iter().any(|network| network.contains(&self.0))
+        let lower_ranges = PROXY_RANGES.partition_point(|range| *range.end() < self.0);
+        let next_range = PROXY_RANGES.get(lower_ranges);
+        next_range.is_some_and(|range| range.contains(&self.0))
     }
 }
 
@@ -66,8 +87,9 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 
 #[test]
 fn a_client_has_one_key_however_it_is_spelt() {
-    let key = |text| Client::parse(text).map(Client::key);
+    let key = |text| Client::parse(text).map(|client| client.key_from(text));
     for text in [
+        "192.0.2.1",
         " 192.0.2.1",
         "192.0.2.1:51234",
         "::ffff:192.0.2.1",
@@ -87,5 +109,22 @@ fn a_client_has_one_key_however_it_is_spelt() {
         assert_eq!(key(text).unwrap(), "2001:db8::/56", "{text}");
     }
     assert_eq!(key("2001:db8:0:100::1").unwrap(), "2001:db8:0:100::/56");
-    assert_eq!([key("ann"), key("192.0.2.1:ann")], [None, None]);
+    for text in ["ann", "192.0.2.1:ann", "192.0.2.01"] {
+        assert_eq!(key(text), None, "{text}");
+    }
+}
+
+#[test]
+fn the_addresses_of_the_listed_networks_are_proxies_and_their_neighbours_are_not() {
+    let ends = proxy_networks().flat_map(|network| [network.network(), network.broadcast()]);
+    let neighbours = |end: IpAddr| {
+        [-1, 0, 1].map(|step: i8| match end {
+            IpAddr::V4(end) => IpAddr::V4(end.to_bits().wrapping_add_signed(step.into()).into()),
+            IpAddr::V6(end) => IpAddr::V6(end.to_bits().wrapping_add_signed(step.into()).into()),
+        })
+    };
+    for address in ends.flat_map(neighbours) {
+        let is_listed = proxy_networks().any(|network| network.contains(&address));
+        assert_eq!(Client(address).is_proxy(), is_listed, "{address}");
+    }
 }

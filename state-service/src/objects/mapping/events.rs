@@ -166,7 +166,7 @@ impl EventRule {
         let is_proxy = peer.is_proxy();
         // Only a proxy is believed. Otherwise, one scanner could name as many clients as it likes.
         let Some(forwarded) = self.forwarded.as_ref().filter(|_| is_proxy) else {
-            return Ok((peer.key(), is_proxy));
+            return Ok((peer.key_from(&text), is_proxy));
         };
         let named = forwarded.text(item).ok().flatten();
         Ok(match named.and_then(|text| Client::parse(&text)) {
@@ -187,10 +187,10 @@ fn one_short_line(text: &str) -> String {
 /// The path in the target of a request. Its query and its parameters can have secrets.
 fn path_of(target: &str) -> &str {
     let target = target.split(['?', '#', ';']).next().unwrap_or_default();
-    match target
-        .split_once("://")
-        .filter(|_| !target.starts_with('/'))
-    {
+    if target.starts_with('/') {
+        return target;
+    }
+    match target.split_once("://") {
         Some((_, rest)) => rest.find('/').map_or("/", |at| &rest[at..]),
         None => target,
     }

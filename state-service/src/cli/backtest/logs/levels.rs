@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::{
     counters::Distinct,
-    votes::{SortedVote, SortedVotes},
+    votes::{SortedVote, SortedVotes, Wanted},
 };
 use crate::objects::mapping::{LoggedEvent, REQUEST_WINDOW_MS};
 
@@ -89,7 +89,7 @@ impl Levels {
         let mut meter = Meter::default();
         meter.levels.time = votes.time;
         meter.levels.period_ms = if is_short { HOUR_MS } else { DAY_MS };
-        votes.for_each(|vote| meter.add(vote))?;
+        votes.for_each(Wanted::All, |vote| meter.add(vote))?;
         Ok(meter.finish())
     }
 }

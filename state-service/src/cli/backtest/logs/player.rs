@@ -14,7 +14,7 @@ use super::{
     files::LogFiles,
     levels::{Levels, Peak},
     traffic::{self, Traffic},
-    votes::{SortedVote, SortedVotes},
+    votes::{SortedVote, SortedVotes, Wanted},
 };
 use crate::{
     cli::backtest::{ReplayFactory, sources::BlockingLookup},
@@ -152,8 +152,11 @@ impl<'p, S: Scenario> Player<'p, S> {
             offset: 0,
             refused: (0, String::new()),
         };
+        let wanted = thresholds
+            .requests
+            .map_or(Wanted::Attacks, Wanted::AttacksAndSample);
         self.votes
-            .for_each(|vote| match sites.contains(vote.logged.site) {
+            .for_each(wanted, |vote| match sites.contains(vote.logged.site) {
                 true => self.add(&mut run, vote, thresholds),
                 false => Ok(()),
             })?;
@@ -175,9 +178,6 @@ impl<'p, S: Scenario> Player<'p, S> {
         let sampled = thresholds
             .requests
             .filter(|requests| requests.samples(sorted.id));
-        if !is_attack && sampled.is_none() {
-            return Ok(());
-        }
         let edge = &self.edges[(sorted.edge as usize).min(self.edges.len() - 1)];
         let vote = self.mappings.restore(&sorted.logged, edge, sorted.id);
         let mut vote = vote.context("the temporary file is damaged")?;

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::{
     counters::{Distinct, Frequent},
     levels::Levels,
-    votes::{SortedVote, SortedVotes},
+    votes::{SortedVote, SortedVotes, Wanted},
 };
 use crate::objects::mapping::{FLOOD, LoggedEvent, REQUEST_WINDOW_MS};
 
@@ -135,7 +135,12 @@ pub(super) fn of_incidents(
         let index = ended.index;
         all[index] = ended.into_traffic(threshold);
     };
-    votes.for_each(|vote| {
+    let wanted = if counts_requests {
+        Wanted::All
+    } else {
+        Wanted::Attacks
+    };
+    votes.for_each(wanted, |vote| {
         let Some((event, of_site)) = vote.new_event().zip(watched.get_mut(vote.logged.site)) else {
             return Ok(());
         };

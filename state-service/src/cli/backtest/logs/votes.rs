@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::sorted_file::{Records, SortedFile, Sorter};
-use crate::objects::mapping::{LoggedEvent, LoggedVote, Vote};
+use crate::objects::mapping::{LoggedEvent, LoggedVote, RequestThreshold, Vote};
 
 /// This many bytes of votes are sorted in memory.
 const RUN_BYTES: usize = 4 << 20;
@@ -18,6 +18,28 @@ struct VoteKey {
     /// A part of the hash of the whole vote. It orders the lines about one request.
     content: u16,
     edge: u32,
+    /// These two are here so that a vote can be skipped without being decoded.
+    is_attack: bool,
+    has_unique_id: bool,
+}
+
+/// The votes that a reader needs. Most lines of an access log are no attacks.
+#[derive(Clone, Copy)]
+pub(super) enum Wanted {
+    All,
+    /// Includes the votes that are no events.
+    Attacks,
+    AttacksAndSample(RequestThreshold),
+}
+
+impl Wanted {
+    fn includes(self, is_attack: bool, id: u64) -> bool {
+        match self {
+            Self::All => true,
+            Self::Attacks => is_attack,
+            Self::AttacksAndSample(requests) => is_attack || requests.samples(id),
+        }
+    }
 }
 
 /// The votes of one chunk.
@@ -39,11 +61,14 @@ impl VoteBatch {
             }
             _ => content,
         };
+        let event = vote.event.as_ref();
         let key = VoteKey {
             observed_ms: vote.observed_ms,
             request: request.to_le_bytes(),
             content: (content >> 48) as u16,
             edge,
+            is_attack: event.is_none_or(|event| event.is_attack),
+            has_unique_id: event.is_some_and(|event| event.has_unique_id),
         };
         self.records.push(key, &self.scratch);
     }
@@ -107,31 +132,31 @@ impl SortedVote<'_> {
 }
 
 impl SortedVotes {
-    /// Passes all votes to `visit`, the oldest first. Equal lines without an id are different requests, because a flood consists of
-    /// them.
+    /// Passes the `wanted` votes to `visit`, the oldest first. Equal lines without an id are different requests, because a flood
+    /// consists of them.
     pub(super) fn for_each(
         &self,
+        wanted: Wanted,
         mut visit: impl FnMut(&SortedVote<'_>) -> Result<()>,
     ) -> Result<()> {
         let mut previous = None;
         let mut copies = 0;
         self.file.for_each(|key, bytes| {
-            let logged: LoggedVote<'_> = postcard::from_bytes(bytes)?;
             let request = Some((key.observed_ms, key.request));
             copies = if std::mem::replace(&mut previous, request) == request {
                 copies + 1
             } else {
                 0
             };
-            let has_unique_id = logged
-                .event
-                .as_ref()
-                .is_some_and(|event| event.has_unique_id);
+            let id = xxh3_64_with_seed(&key.request, if key.has_unique_id { 0 } else { copies });
+            if !wanted.includes(key.is_attack, id) {
+                return Ok(());
+            }
             visit(&SortedVote {
-                logged,
+                logged: postcard::from_bytes(bytes)?,
                 edge: key.edge,
-                id: xxh3_64_with_seed(&key.request, if has_unique_id { 0 } else { copies }),
-                is_repeat: has_unique_id && copies > 0,
+                id,
+                is_repeat: key.has_unique_id && copies > 0,
             })
         })
     }
