@@ -40,10 +40,17 @@ installed_browser() {
   return 1
 }
 
+# An installed nginx would not find the libraries of an unpacked module.
+installed_nginx() {
+  if [[ " ${wanted[*]} " = *" modsec-rules-check "* ]]; then command -v modsec-rules-check >/dev/null || return; fi
+  command -v nginx
+}
+
 installed() { # prints the path of a program, which other systems may have under another name than Debian
   case $1 in
     chromium) installed_browser ;;
     chromedriver) installed_browser >/dev/null && command -v "$1" ;;
+    nginx) installed_nginx ;;
     prometheus-alertmanager) command -v "$1" || command -v alertmanager ;;
     prometheus-blackbox-exporter) command -v "$1" || command -v blackbox_exporter ;;
     *) command -v "$1" ;;

@@ -9,9 +9,10 @@ for program in bash cat chmod cksum grep mkdir rm sed; do ln -s "$(command -v $p
 
 add_program() { printf '#!/bin/sh\necho %s\n' "$2" >"$work/bin/$1" && chmod +x "$work/bin/$1"; }
 
+wanted=(chromium chromedriver prometheus-alertmanager)
 expect_missing() {
   local missing
-  missing=$(PATH=$work/bin XDG_CACHE_HOME=$work "$unpack" chromium chromedriver prometheus-alertmanager 2>/dev/null | sed 1d) || true
+  missing=$(PATH=$work/bin XDG_CACHE_HOME=$work "$unpack" "${wanted[@]}" 2>/dev/null | sed 1d) || true
   if [ "$missing" != "$*" ]; then echo "expected to miss \"$*\", but missed \"$missing\"" >&2 && exit 1; fi
 }
 
@@ -25,6 +26,15 @@ add_program google-chrome "Google Chrome 100.0.3.4"
 expect_missing
 "$work/shared-state/debian/usr/launchers/chromium" | grep -q "Google Chrome"
 echo "installed tools are found under their other names"
+
+add_program nginx "nginx/1.22.1"
+wanted=(nginx)
+expect_missing
+wanted=(nginx modsec-rules-check)
+expect_missing nginx modsec-rules-check
+add_program modsec-rules-check "usage"
+expect_missing
+echo "an installed nginx is not given an unpacked module"
 
 command -v apt-get >/dev/null || exit 0
 mkdir "$work/repository" "$work/empty"
