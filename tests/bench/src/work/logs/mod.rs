@@ -4,9 +4,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use e2e::Application;
-use serde::Deserialize;
 
 use super::command;
 use super::instructions::{self, Counter};
@@ -16,10 +15,12 @@ use crate::run::Run;
 use crate::systems::{OURS, System, Variant};
 
 pub(crate) mod cases;
+mod findings;
 pub(super) mod lines;
 pub(crate) mod tools;
 
 use cases::{Case, Log};
+use findings::Findings;
 use lines::Format;
 use tools::Tool;
 
@@ -29,38 +30,6 @@ const SAMPLES_IN_LOG: u64 = 10;
 /// Expected duration of a round in seconds, and of one measurement.
 pub(crate) const SECONDS: f64 = 240.0;
 const STEP_SECONDS: f64 = SECONDS / 21.0;
-
-/// The part of a backtest's result that all releases must agree on.
-#[derive(Debug, PartialEq, Deserialize)]
-struct Findings {
-    peaks: Vec<Peak>,
-    trials: [Trial; 1],
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-struct Peak {
-    object_id: String,
-    attackers: u64,
-    at_ms: i64,
-    events: u64,
-}
-
-#[derive(Debug, PartialEq, Deserialize)]
-struct Trial {
-    incidents: Vec<FoundIncident>,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-struct FoundIncident {
-    object_id: String,
-    incident: Incident,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-struct Incident {
-    began_ms: i64,
-    ended_ms: Option<i64>,
-}
 
 /// The log of one case, in its folder.
 struct Subject<'l> {
@@ -155,19 +124,9 @@ impl Subject<'_> {
 
     /// Fails unless a backtest has found incidents, and the same as the first one.
     fn check(&mut self, output: &str) -> Result<()> {
-        let mut findings: Findings = serde_json::from_str(output)
-            .with_context(|| format!("the result is not understood: {output:.1000}"))?;
-        findings.peaks.sort();
-        let [trial] = &mut findings.trials;
-        trial.incidents.sort();
-        ensure!(!trial.incidents.is_empty(), "no incident was found");
+        let findings = Findings::read(output)?;
         match &self.findings {
-            Some(first) => ensure!(
-                *first == findings,
-                "the results differ:\n{:.1000}\n{:.1000}",
-                format!("{:?}", first.trials),
-                format!("{:?}", findings.trials)
-            ),
+            Some(first) => first.ensure_same(&findings)?,
             None => self.findings = Some(findings),
         }
         Ok(())
