@@ -12,6 +12,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use rustix::io::Errno;
 use rustix::process::{Pid, kill_process};
 
 pub use rustix::process::Signal;
@@ -135,17 +136,25 @@ impl Process {
             .with_context(|| format!("cannot signal {}", self.program.name))
     }
 
+    fn signal_unless_ended(&mut self, signal: Signal) -> Result<()> {
+        if self.ended()?.is_some() {
+            return Ok(());
+        }
+        match kill_process(self.pid, signal) {
+            // The program has ended, and its shell is about to.
+            Err(Errno::SRCH) => Ok(()),
+            sent => sent.with_context(|| format!("cannot signal {}", self.program.name)),
+        }
+    }
+
     /// Sends SIGTERM, and waits until the program has ended. If it still runs after `patience`, kills it.
     ///
     /// # Errors
     /// A signal cannot be sent.
     pub async fn stop(mut self, patience: Duration) -> Result<()> {
-        if self.ended()?.is_some() {
-            return Ok(());
-        }
-        self.signal(Signal::TERM)?;
+        self.signal_unless_ended(Signal::TERM)?;
         // A suspended program handles SIGTERM only when it is resumed.
-        self.signal(Signal::CONT)?;
+        self.signal_unless_ended(Signal::CONT)?;
         if self.wait(patience).await?.is_none() {
             tracing::warn!(name = %self.program.name, ?patience, "did not stop in time; killing it");
             self.kill().await?;
@@ -158,11 +167,9 @@ impl Process {
     /// # Errors
     /// The program is still running after 10 s.
     pub async fn kill(mut self) -> Result<()> {
-        if self.ended()?.is_none() {
-            self.signal(Signal::KILL)?;
-            let ended = self.wait(Duration::from_secs(10)).await?;
-            ended.with_context(|| format!("{} is still there after SIGKILL", self.program.name))?;
-        }
+        self.signal_unless_ended(Signal::KILL)?;
+        let ended = self.wait(Duration::from_secs(10)).await?;
+        ended.with_context(|| format!("{} is still there after SIGKILL", self.program.name))?;
         Ok(())
     }
 

@@ -72,6 +72,23 @@ async fn a_program_can_be_stopped_in_order_and_killed() {
     assert!(!alive(pid));
 }
 
+#[tokio::test]
+async fn a_program_may_end_by_itself_while_it_is_being_stopped_or_killed() {
+    let dir = tempfile::tempdir().unwrap();
+    let just_ended = || {
+        let process = Process::start(program(dir.path(), "exit 0")).unwrap();
+        // The shell around the program ends a moment later.
+        while alive(process.pid()) {
+            std::hint::spin_loop();
+        }
+        process
+    };
+    for _ in 0..20 {
+        just_ended().stop(Duration::from_secs(20)).await.unwrap();
+        just_ended().kill().await.unwrap();
+    }
+}
+
 #[test]
 fn a_dropped_program_is_gone_and_its_folder_is_left_to_its_owner() {
     let dir = tempfile::tempdir().unwrap();
