@@ -244,9 +244,13 @@ async fn what_kafka_has_dropped_or_does_not_return_is_no_difference() -> Result<
             is_right(&interrupted) && cut.dropped() == 3,
             "{interrupted:?}"
         );
-        for ((code, said), why) in [(no_registry, "registry"), (no_records, "cannot read topic")] {
-            ensure!(code == Some(2) && said.contains(why), "{said}");
-        }
+        // The service has stored copies of its schemas.
+        ensure!(is_right(&no_registry), "{no_registry:?}");
+        let (code, said) = no_records;
+        ensure!(
+            code == Some(2) && said.contains("cannot read topic"),
+            "{said}"
+        );
 
         // Compaction leaves the last state of each site.
         let copy = format!("{}.copy", app.id());
