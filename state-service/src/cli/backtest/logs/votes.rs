@@ -23,11 +23,11 @@ struct VoteKey {
     has_unique_id: bool,
 }
 
-/// The votes that a reader needs. Most lines of an access log are no attacks.
+/// Which votes to decode. Most lines of an access log are harmless, so skipping them saves time.
 #[derive(Clone, Copy)]
 pub(super) enum Wanted {
     All,
-    /// Includes the votes that are no events.
+    /// Attacks, and votes without an event.
     Attacks,
     AttacksAndSample(RequestThreshold),
 }
