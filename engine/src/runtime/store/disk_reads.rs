@@ -44,9 +44,9 @@ impl DiskReads {
         self.0.lock().full_stores.remove(&partition);
     }
 
-    /// If most objects were read from disk before their change: the bytes that the rows of the full stores would take in memory.
-    /// After a judgement, the counts begin again.
-    pub(super) fn take_needed_bytes(&self) -> Option<u64> {
+    /// If most objects were read from disk before their change: the bytes that the rows of this many `stores` would take in
+    /// memory. Stores fill one after the other, but have about as many objects each. After a judgement, the counts begin again.
+    pub(super) fn take_needed_bytes(&self, stores: usize) -> Option<u64> {
         let mut counts = self.0.lock();
         if counts.reads.max(counts.changes) < MIN_READS {
             return None;
@@ -55,7 +55,9 @@ impl DiskReads {
         let read_bytes = std::mem::take(&mut counts.read_bytes);
         let changes = std::mem::take(&mut counts.changes);
         tracing::debug!(reads, changes, "objects were read from disk, and changed");
-        let objects: u64 = counts.full_stores.values().sum();
+        let in_full_stores: u64 = counts.full_stores.values().sum();
+        let per_store = in_full_stores.checked_div(counts.full_stores.len() as u64)?;
+        let objects = per_store * stores as u64;
         let is_short = reads > changes / 2 && objects > 0;
         is_short.then(|| objects * (read_bytes / reads + ROW_OVERHEAD_BYTES))
     }
@@ -63,13 +65,15 @@ impl DiskReads {
 
 #[test]
 fn memory_is_short_if_it_is_full_and_most_objects_come_from_disk() {
-    for (reads, changes, objects, expected) in [
-        (30_000, 40_000, Some(1_000), Some(300_000)),
-        (30_000, 70_000, Some(1_000), None),
-        (0, 70_000, Some(1_000), None),
-        (100, 100, Some(1_000), None),
+    for (reads, changes, objects, stores, expected) in [
+        (30_000, 40_000, Some(1_000), 1, Some(300_000)),
+        // Only one of the stores has filled its memory so far.
+        (30_000, 40_000, Some(1_000), 8, Some(2_400_000)),
+        (30_000, 70_000, Some(1_000), 1, None),
+        (0, 70_000, Some(1_000), 1, None),
+        (100, 100, Some(1_000), 1, None),
         // After a start, each object is read once.
-        (30_000, 30_000, None, None),
+        (30_000, 30_000, None, 1, None),
     ] {
         let counts = DiskReads::default();
         counts.add_reads(std::iter::repeat_n(136, reads));
@@ -77,7 +81,11 @@ fn memory_is_short_if_it_is_full_and_most_objects_come_from_disk() {
         if let Some(objects) = objects {
             counts.set_full(0, objects);
         }
-        assert_eq!(counts.take_needed_bytes(), expected, "{reads} {changes}");
-        assert_eq!(counts.take_needed_bytes(), None);
+        assert_eq!(
+            counts.take_needed_bytes(stores),
+            expected,
+            "{reads} {changes}"
+        );
+        assert_eq!(counts.take_needed_bytes(stores), None);
     }
 }

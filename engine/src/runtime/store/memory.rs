@@ -134,6 +134,10 @@ impl MemoryPool {
         self.limit().saturating_sub(cached)
     }
 
+    pub(super) fn busy_caches(&self) -> usize {
+        self.0.busy.load(Ordering::Relaxed)
+    }
+
     /// Adds a cache to the pool. It counts as busy until [`Reservation::set_busy`] is called.
     #[must_use]
     pub fn open(&self) -> Reservation {
@@ -266,7 +270,7 @@ impl Reservation {
     }
 
     fn even_part(&self, bytes: usize) -> usize {
-        bytes / self.pool.0.busy.load(Ordering::Relaxed).max(1)
+        bytes / self.pool.busy_caches().max(1)
     }
 }
 

@@ -139,7 +139,8 @@ impl StoreResources {
     #[doc(hidden)]
     #[must_use]
     pub fn take_needed_bytes(&self) -> Option<usize> {
-        usize::try_from(self.disk_reads.take_needed_bytes()?).ok()
+        let stores = self.rows.busy_caches();
+        usize::try_from(self.disk_reads.take_needed_bytes(stores)?).ok()
     }
 
     /// Opens the database of the store at `path`.
