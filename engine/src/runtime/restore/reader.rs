@@ -394,14 +394,15 @@ impl ChangelogReader {
     /// Starts a thread that writes the bulk load. Returns the number of its records.
     pub(super) fn write_in_background(&mut self) -> Result<u64, StoreError> {
         self.finish_writing()?;
-        let has_more = !(self.at_end || self.is_complete());
+        let is_last = self.at_end || self.is_complete();
         let Some(rows) = self.bulk_load.as_mut().filter(|rows| rows.bytes() > 0) else {
             return Ok(0);
         };
-        let next = has_more.then(|| self.buffers.take());
+        let next = (!is_last).then(|| self.buffers.take());
         let rows = mem::replace(rows, next.unwrap_or_default());
         let (position, buffers) = (self.position, self.buffers.clone());
-        let load = BackgroundLoad::start(rows, &self.store, position, self.timer_of, buffers)?;
+        let load =
+            BackgroundLoad::start(rows, &self.store, position, is_last, self.timer_of, buffers)?;
         self.background = Some(load);
         self.unwritten = false;
         Ok(self.count_written(true))

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(30);
 /// Time between two turns of a store.
-const TURN_INTERVAL_S: u64 = 120;
+const TURN_INTERVAL_S: u64 = 80;
 /// The turns of consecutive partitions are this far apart. As the golden section of the interval, it spreads any number of them.
-const TURN_STEP_S: u64 = 74;
+const TURN_STEP_S: u64 = 49;
 /// A flush of fewer objects is too cheap to be postponed.
 const MANY_OBJECTS: usize = 10_000;
 const CHANGES_PER_OBJECT: usize = 4;
@@ -55,12 +55,12 @@ mod tests {
         for (objects, changes, is_idle, partition, expected_s) in [
             (0, 0, false, 0, 30),
             (9_999, 9_999, false, 0, 30),
-            (10_000, 39_999, false, 0, 120),
+            (10_000, 39_999, false, 0, 80),
             (10_000, 40_000, false, 0, 30),
             (10_000, 10_000, true, 0, 30),
-            (10_000, 10_000, false, 1, 46),
+            (10_000, 10_000, false, 1, 31),
             // The first turn comes too soon after the last flush.
-            (10_000, 10_000, false, 3, 138),
+            (10_000, 10_000, false, 3, 93),
             (10_000, 36_000, false, 5, 30),
         ] {
             let rows = Unflushed {
@@ -91,7 +91,7 @@ mod tests {
                     *age_s = if is_flushed { 1 } else { *age_s + 1 };
                 }
                 let mean_s = ages_s.iter().sum::<u64>() / stores as u64;
-                assert!(mean_s <= 85, "{stores} stores at {uptime_s} s: {ages_s:?}");
+                assert!(mean_s <= 60, "{stores} stores at {uptime_s} s: {ages_s:?}");
             }
         }
     }

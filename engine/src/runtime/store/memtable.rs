@@ -296,6 +296,10 @@ impl Memtables {
         }
     }
 
+    pub(super) fn has_frozen(&self) -> bool {
+        self.frozen.is_some()
+    }
+
     /// Returns the rows to write to RocksDB next. They stay readable in memory until [`Self::flushed`] is called.
     pub(super) fn freeze(&mut self) -> Option<Arc<Memtable>> {
         if self.frozen.is_none() && self.active.checkpoint.is_some() {

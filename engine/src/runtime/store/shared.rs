@@ -26,8 +26,12 @@ const MEMTABLE_BYTES: usize = 16 << 20;
 /// RocksDB allocates the memory of memtables in blocks of this size. With its default of 1 MiB, the first row of each
 /// store would exhaust a small budget.
 const ARENA_BYTES: usize = 128 << 10;
-/// A store is compacted when it has this many sorted runs. Lookups in the new ones are cheap, because their filters are cached.
-const SORTED_RUNS: i32 = 8;
+/// With this many sorted runs, a store is compacted as a whole, if the new ones are twice as large as the oldest. A restart after
+/// a crash reads all of them.
+const FULL_COMPACTION_FROM: i32 = 4;
+/// Smaller runs are merged only so many at a time. Lookups in them are cheap, because their filters are cached.
+const MIN_MERGED_RUNS: i32 = 6;
+const MAX_MERGED_RUNS: i32 = 7;
 /// With less memory than this for all stores, filters are partitioned: whole filters have some MiB each, and would
 /// evict each other from the block cache. With more memory, partitioned filters are slower.
 const SMALL: usize = 32 << 20;
@@ -177,7 +181,8 @@ impl StoreResources {
         // as large. So objects that do not change are rarely written again. Only that table is compressed.
         let mut universal = UniversalCompactOptions::default();
         universal.set_max_size_amplification_percent(200);
-        universal.set_max_merge_width(SORTED_RUNS - 1);
+        universal.set_min_merge_width(MIN_MERGED_RUNS);
+        universal.set_max_merge_width(MAX_MERGED_RUNS);
         options.set_compaction_style(DBCompactionStyle::Universal);
         options.set_universal_compaction_options(&universal);
         options.set_compression_type(DBCompressionType::None);
@@ -185,7 +190,7 @@ impl StoreResources {
         options.set_write_buffer_manager(&self.memtables);
         options.set_write_buffer_size(MEMTABLE_BYTES);
         options.set_arena_block_size(ARENA_BYTES);
-        options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
+        options.set_level_zero_file_num_compaction_trigger(FULL_COMPACTION_FROM);
         options.set_keep_log_file_num(2);
         options.create_if_missing(true);
         if !self.on_disk {

@@ -144,22 +144,27 @@ impl Store {
         estimate.ok().flatten().unwrap_or(0)
     }
 
-    /// Writes all rows in memory to RocksDB.
+    /// Writes the rows that are in memory to RocksDB. Rows that are added meanwhile stay: their small table would bring the
+    /// next compaction as much closer as a large one.
     pub(super) fn write_memtables(&self) -> Result<(), StoreError> {
         let _alone = self.writing.lock();
-        // The first pass writes the rows that a failed attempt has left, if any. The second pass writes the rows that
-        // were added since.
-        for _ in 0..2 {
-            // Load `complete_ms` before the rows are frozen. If it were loaded later, it could belong to newer rows,
-            // which are not written now.
-            let complete_ms = self.complete_ms.load(Ordering::Acquire);
-            let Some(frozen) = self.memtables_mut().freeze() else {
-                break;
-            };
-            self.write_memtable(&frozen, complete_ms)?;
-            drop(frozen);
-            self.memtables_mut().flushed();
+        let has_failed_before = self.memtables().has_frozen();
+        if has_failed_before {
+            self.write_oldest_memtable()?;
         }
+        self.write_oldest_memtable()
+    }
+
+    fn write_oldest_memtable(&self) -> Result<(), StoreError> {
+        // Load `complete_ms` before the rows are frozen. If it were loaded later, it could belong to newer rows, which
+        // are not written now.
+        let complete_ms = self.complete_ms.load(Ordering::Acquire);
+        let Some(frozen) = self.memtables_mut().freeze() else {
+            return Ok(());
+        };
+        self.write_memtable(&frozen, complete_ms)?;
+        drop(frozen);
+        self.memtables_mut().flushed();
         Ok(())
     }
 

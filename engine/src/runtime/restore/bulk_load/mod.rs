@@ -115,17 +115,22 @@ pub(super) struct BackgroundLoad {
 }
 
 impl BackgroundLoad {
-    /// Starts the thread, which brings the store to `position` and returns the buffer to `buffers`.
+    /// Starts the thread, which brings the store to `position` and returns the buffer to `buffers`. After the last rows,
+    /// it also calculates the store's digest, while the restorer reads the next changelog.
     pub(super) fn start(
         rows: BulkLoadBuffer,
         store: &Arc<Store>,
         position: i64,
+        is_last: bool,
         timer_of: TimerOf,
         buffers: BufferPool,
     ) -> Result<Self, StoreError> {
         let (bytes, into) = (rows.bytes(), Arc::clone(store));
         let write = move || {
             buffers.put(rows.ingest(&into, position, timer_of)?);
+            if is_last {
+                into.digest()?;
+            }
             Ok(())
         };
         let thread = thread::Builder::new()

@@ -32,6 +32,20 @@ fn a_failed_background_write_is_reported() {
 }
 
 #[test]
+fn the_last_background_write_leaves_the_digest_known() {
+    let changelog: Vec<Offset> = (0..18).map(|n| Some((n % 9, Some(n)))).collect();
+    let dir = tempfile::tempdir().unwrap();
+    let mut reader = reader(open(dir.path()), RestoreMode::RESTORE, true, 18);
+    for (end, is_known) in [(9, true), (17, false), (18, true)] {
+        read(&mut reader, &changelog, end);
+        reader.write_in_background().unwrap();
+        reader.finish_writing().unwrap();
+        let digest = reader.store.known_digest().unwrap();
+        assert_eq!(digest.is_some(), is_known, "at {end}");
+    }
+}
+
+#[test]
 fn a_standby_that_is_far_behind_uses_a_bulk_load() {
     let changelog: Vec<Offset> = (0..60)
         .map(|n| Some((n % 7, (n % 5 > 0).then_some(n))))

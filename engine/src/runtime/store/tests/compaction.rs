@@ -50,6 +50,23 @@ fn objects_that_do_not_change_are_not_written_again() {
     assert_content(&store);
 }
 
+/// A restart after a crash reads every table.
+#[test]
+fn a_store_whose_objects_all_change_keeps_few_copies_of_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(&shared(), dir.path(), "app", 0).unwrap();
+    for round in 1..=12 {
+        let changed = rows(0..5_000, &round.to_string());
+        store.apply_rows(&changed, round).unwrap();
+        store.flush().unwrap();
+        let options = WaitForCompactOptions::default();
+        store.db.wait_for_compact(&options).unwrap();
+        let files = store.db.live_files().unwrap();
+        let stored: u64 = files.iter().map(|file| file.num_entries).sum();
+        assert!(stored < 4 * 5_000, "{stored} rows in round {round}");
+    }
+}
+
 /// Releases up to 0.3 used RocksDB's default, leveled compaction.
 #[test]
 fn a_store_with_several_levels_opens_and_is_compacted() {
