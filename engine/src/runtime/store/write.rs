@@ -129,19 +129,12 @@ impl Store {
             return Ok(());
         }
         self.write_memtables()?;
-        let reads = &self.shared.disk_reads;
-        reads.set_full(self.partition, self.estimate_objects());
-        Ok(())
-    }
-
-    fn estimate_objects(&self) -> u64 {
+        // RocksDB's estimate cannot replace the counts, because it includes each copy of a row.
         if let Some(counts) = self.counts() {
-            return counts.values().sum();
+            let objects = counts.values().sum();
+            self.shared.disk_reads.set_full(self.partition, objects);
         }
-        let estimate = self
-            .db
-            .property_int_value(rocksdb::properties::ESTIMATE_NUM_KEYS);
-        estimate.ok().flatten().unwrap_or(0)
+        Ok(())
     }
 
     /// Writes the rows that are in memory to RocksDB. Rows that are added meanwhile stay: their small table would bring the
