@@ -89,3 +89,34 @@ fn memory_is_short_if_it_is_full_and_most_objects_come_from_disk() {
         assert_eq!(counts.take_needed_bytes(stores), None);
     }
 }
+
+#[test]
+fn only_a_store_that_has_counted_its_objects_says_what_it_needs() {
+    use super::{OBJECT, Store, StoreResources, memtable::Checkpoint, row_key};
+
+    let dir = tempfile::tempdir().unwrap();
+    let shared = StoreResources::on_disk(1 << 20);
+    let store = Store::open(&shared, dir.path(), "app", 0).unwrap();
+    let keys = Vec::from_iter((0..20_000_u32).map(|number| row_key(OBJECT, &number.to_be_bytes())));
+    let rows = || keys.iter().map(|key| (&key[..], Some(&[7; 100][..])));
+    let needed_after_reads = || {
+        shared
+            .disk_reads
+            .add_reads(std::iter::repeat_n(136, 30_000));
+        shared.take_needed_bytes()
+    };
+
+    // Rows from the changelog fill the memory, and are not counted.
+    store.apply(rows(), 1, None).unwrap();
+    assert_eq!(needed_after_reads(), None);
+
+    while !store.count_some(|_| Some(0)).unwrap() {}
+    let checkpoint = Checkpoint {
+        position: 2,
+        written: Some(2),
+        digest: None,
+    };
+    store.put(rows(), checkpoint, |_| {});
+    store.flush_if_full().unwrap();
+    assert_eq!(needed_after_reads(), Some(20_000 * 300));
+}

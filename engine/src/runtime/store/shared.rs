@@ -26,8 +26,8 @@ const MEMTABLE_BYTES: usize = 16 << 20;
 /// RocksDB allocates the memory of memtables in blocks of this size. With its default of 1 MiB, the first row of each
 /// store would exhaust a small budget.
 const ARENA_BYTES: usize = 128 << 10;
-/// With this many sorted runs, a store is compacted as a whole, if the new ones are twice as large as the oldest. A restart after
-/// a crash reads all of them.
+/// With this many sorted runs, a store is compacted as a whole, if the new ones are twice as large as the oldest. The number is
+/// low, because a restart after a crash reads all runs.
 const FULL_COMPACTION_FROM: i32 = 4;
 /// Smaller runs are merged only so many at a time. Lookups in them are cheap, because their filters are cached.
 const MIN_MERGED_RUNS: i32 = 6;

@@ -129,7 +129,7 @@ impl Store {
             return Ok(());
         }
         self.write_memtables()?;
-        // RocksDB's estimate cannot replace the counts, because it includes each copy of a row.
+        // The advice on memory needs exact counts. RocksDB's own estimate includes old versions of rows.
         if let Some(counts) = self.counts() {
             let objects = counts.values().sum();
             self.shared.disk_reads.set_full(self.partition, objects);
@@ -137,8 +137,8 @@ impl Store {
         Ok(())
     }
 
-    /// Writes the rows that are in memory to RocksDB. Rows that are added meanwhile stay: their small table would bring the
-    /// next compaction as much closer as a large one.
+    /// Writes the rows that are in memory to RocksDB. Rows that arrive during the write wait for the next flush, because
+    /// even a small table counts towards the next compaction.
     pub(super) fn write_memtables(&self) -> Result<(), StoreError> {
         let _alone = self.writing.lock();
         let has_failed_before = self.memtables().has_frozen();
