@@ -12,6 +12,28 @@ use serde::de::DeserializeOwned;
 
 use super::upload::{StillPacked, TooLargeToParse};
 
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Valid UTF-8. Unlike a `String`, it can stay in the [memory that the body arrived in](super::body_buffer).
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Text(Bytes);
+
+impl Text {
+    pub(super) fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).expect("`decode` has checked it")
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl From<String> for Text {
+    fn from(text: String) -> Self {
+        Self(text.into())
+    }
+}
+
 /// The JSON object in the body of a request.
 #[derive(Debug)]
 pub(crate) struct JsonBody<T>(pub(crate) T);
@@ -28,11 +50,11 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
             ));
         }
         // serde would take the items of an array for the fields, in their order.
-        if text.trim_start().starts_with('[') {
+        if text.as_str().trim_start().starts_with('[') {
             let why = "the body is an array, but must be an object: {\"name\": \"value\"}";
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, why));
         }
-        let request = Request::from_parts(head, text.into());
+        let request = Request::from_parts(head, text.0.into());
         let Json(object) = Json::from_request(request, state)
             .await
             .map_err(|e| Problem::new(e.status(), e.body_text()))?;
@@ -43,7 +65,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
 /// The body of a request as text. Any `Content-Type` is accepted, because some tools send none.
 #[derive(Debug)]
 pub(crate) struct TextBody {
-    pub(crate) text: String,
+    pub(super) text: Text,
     /// Were bytes replaced, because they are not UTF-8? One such byte in a log must not cost a whole batch.
     pub(crate) has_bad_bytes: bool,
     /// Set if there is memory only for one item at a time.
@@ -60,7 +82,7 @@ impl<S: Send + Sync> FromRequest<S> for TextBody {
         refuse_forms(&head.headers)?;
         if head.extensions.get::<StillPacked>().is_some() {
             return Ok(Self {
-                text: String::new(),
+                text: Text::default(),
                 // It may have some.
                 has_bad_bytes: true,
                 needs_splitting: None,
@@ -104,7 +126,7 @@ async fn read_bytes(body: Body) -> Result<Bytes, Problem> {
     bytes.map_err(|error| Problem::internal(&error))
 }
 
-async fn read_text(headers: &HeaderMap, body: Body) -> Result<(String, bool), Problem> {
+async fn read_text(headers: &HeaderMap, body: Body) -> Result<(Text, bool), Problem> {
     let body = read_bytes(body).await?;
     let encoding = value(headers, header::CONTENT_ENCODING);
     if ["br", "compress", "deflate", "snappy", "zstd"].contains(&encoding.as_str())
@@ -115,16 +137,20 @@ async fn read_text(headers: &HeaderMap, body: Body) -> Result<(String, bool), Pr
         );
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
-    decode(headers, body.into())
+    decode(headers, &body)
 }
 
 /// Decodes UTF-8 or UTF-16. Only a body that is neither is read in the charset that `Content-Type` names, because many
 /// clients name ISO-8859-1 and send UTF-8. Without a charset, bad bytes are replaced; then the result has `true`.
-fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<(String, bool), Problem> {
-    if text::is_utf16(&body) || str::from_utf8(&body).is_ok() {
-        return text::decode(body)
-            .map(|text| (text, false))
+fn decode(headers: &HeaderMap, body: &Bytes) -> Result<(Text, bool), Problem> {
+    if text::is_utf16(body) {
+        return text::decode(body.to_vec())
+            .map(|text| (text.into(), false))
             .map_err(|_| Problem::bad_request("the body is damaged UTF-16: send UTF-8"));
+    }
+    let content = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
+    if str::from_utf8(content).is_ok() {
+        return Ok((Text(body.slice_ref(content)), false));
     }
     let kind = value(headers, header::CONTENT_TYPE);
     let charset = kind
@@ -133,16 +159,13 @@ fn decode(headers: &HeaderMap, body: Vec<u8>) -> Result<(String, bool), Problem>
     match charset.map(|name| name.trim_matches('"')) {
         // Browsers read ISO-8859-1 as Windows-1252, too.
         Some("iso-8859-1" | "latin1" | "windows-1252" | "cp1252") => {
-            let characters = body
-                .into_iter()
-                .map(|byte| windows_character(byte).unwrap_or(char::from(byte)));
-            Ok((characters.collect(), false))
+            let text: String = body
+                .iter()
+                .map(|byte| windows_character(*byte).unwrap_or(char::from(*byte)))
+                .collect();
+            Ok((text.into(), false))
         }
-        _ => Ok((
-            String::from_utf8_lossy(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body))
-                .into_owned(),
-            true,
-        )),
+        _ => Ok((String::from_utf8_lossy(content).into_owned().into(), true)),
     }
 }
 
@@ -200,11 +223,23 @@ mod tests {
         assert_eq!(named, Ok(vec![("Zü€Ÿ".to_owned(), 1)]));
     }
 
+    #[test]
+    fn utf8_is_not_copied() {
+        for (body, start) in [("{}", 0), ("\u{feff}{}", 3)] {
+            let body = Bytes::from(body);
+            let (text, _) = decode(&HeaderMap::new(), &body).unwrap();
+            assert!(std::ptr::eq(
+                text.as_str().as_bytes(),
+                &raw const body[start..]
+            ));
+        }
+    }
+
     #[tokio::test]
     async fn other_compressions_than_gzip_are_refused() {
         let cases = [
             // Some clients put the charset into this header.
-            ("utf-8", b"{}".to_vec(), Ok(("{}".to_owned(), false))),
+            ("utf-8", b"{}".to_vec(), Ok(("{}".to_owned().into(), false))),
             ("zstd", vec![0x28, 0xb5, 0x2f, 0xfd], Err(415)),
         ];
         for (encoding, body, expected) in cases {

@@ -35,6 +35,7 @@ use crate::{
 mod admission;
 mod agents;
 mod body;
+mod body_buffer;
 mod commands;
 pub(crate) mod context;
 mod error;

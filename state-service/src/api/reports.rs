@@ -107,7 +107,7 @@ pub(super) async fn many(app: App, sender: Sender, body: TextBody) -> ApiResult<
     let ingested = app
         .objects
         .ingest_all(batch, move |_: &ObjectService, on_item: OnItem<'_>| {
-            items(&body.text, on_item).map(|()| MappedBody::default())
+            items(body.text.as_str(), on_item).map(|()| MappedBody::default())
         });
     Ok(answer(&app, &sender, ingested.await?))
 }
@@ -212,7 +212,7 @@ fn map_hook(
     let content = match &body.packed {
         Some(packed) if mapping.has_events() && mapping.splits_arrays() => HookBody::Packed(packed),
         Some(_) => return Err(too_large(MAX_HOOK_BODY_BYTES)),
-        None => HookBody::Text(&body.text),
+        None => HookBody::Text(body.text.as_str()),
     };
     let request = HookRequest {
         given,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{
-    body::{Body, HttpBody as _},
+    body::{Body, Bytes, HttpBody as _},
     http::{StatusCode, request::Parts},
 };
 use common::{
@@ -16,7 +16,10 @@ use common::{
 use flate2::read::MultiGzDecoder;
 use futures_util::StreamExt as _;
 
-use super::error::{ApiResult, overloaded};
+use super::{
+    body_buffer::BodyBuffer,
+    error::{ApiResult, overloaded},
+};
 use crate::{
     budget::{BytePool, FREE_BYTES, Reserved},
     hooks::{CHUNK_ITEMS, HookBody, split::values::BatchValues},
@@ -35,7 +38,7 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The unpacked body of a request.
 pub(super) struct Upload {
-    data: Vec<u8>,
+    data: BodyBuffer,
     max_bytes: usize,
     memory: Reserved,
     /// The part of `memory` that the packed body takes, in bytes.
@@ -94,7 +97,7 @@ impl Upload {
             (LARGEST_BODY, 700)
         };
         let mut upload = Self {
-            data: Vec::new(),
+            data: BodyBuffer::default(),
             max_bytes,
             memory: pool.empty(),
             packed_bytes: 0,
@@ -143,7 +146,7 @@ impl Upload {
     }
 
     pub(super) fn into_body(self) -> Body {
-        self.data.into()
+        Bytes::from_owner(self.data).into()
     }
 
     async fn receive(&mut self, body: Body) -> ApiResult<()> {
@@ -156,7 +159,7 @@ impl Upload {
                     .map_err(|e| Problem::bad_request(format!("the body cannot be read: {e}")))?,
                 announced,
             ) {
-                self.data = Vec::new();
+                self.data = BodyBuffer::default();
                 self.memory.resize(0);
                 // Many clients read no answer before they have sent the whole body.
                 while refused.status().is_server_error()
@@ -180,9 +183,9 @@ impl Upload {
             if capacity > FREE_BYTES && !self.memory.resize(self.packed_bytes + capacity) {
                 return Err(overloaded());
             }
-            self.data.reserve_exact(capacity - self.data.len());
+            self.data.grow(capacity).map_err(|_| overloaded())?;
         }
-        self.data.extend_from_slice(chunk);
+        self.data.append(chunk);
         Ok(())
     }
 

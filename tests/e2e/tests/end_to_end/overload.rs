@@ -2,7 +2,7 @@
 //! does not grow with the archive of incidents.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicBool, Ordering},
     time::Instant,
 };
@@ -14,7 +14,7 @@ use common::{
     schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent, Severity},
 };
 use e2e::{Api, Service, TIMEOUT, eventually, run_test, until};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::{
@@ -49,10 +49,11 @@ async fn connect(address: &str, request: &[u8]) -> Result<TcpStream> {
 }
 
 /// The status of the answer; 0 if the connection was closed without one.
-async fn status(client: &mut TcpStream) -> u16 {
+async fn send(address: &str, request: &[u8]) -> Result<u16> {
+    let mut client = connect(address, request).await?;
     let mut start = [0; 12];
     drop(client.read_exact(&mut start).await);
-    String::from_utf8_lossy(&start[9..]).parse().unwrap_or(0)
+    Ok(String::from_utf8_lossy(&start[9..]).parse().unwrap_or(0))
 }
 
 fn post(path: &str, body: &str) -> Vec<u8> {
@@ -102,7 +103,6 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
             held.push(connect(address, b"GET /v1/watch HTTP/1.1\r\nhost: a\r\n\r\n").await?);
         }
         let (requests, is_over) = (largest_requests(), AtomicBool::new(false));
-        let send = async |request: &Vec<u8>| Ok(status(&mut connect(address, request).await?).await);
         let flood = async {
             let head = format!("GET / HTTP/1.1\r\nx: {}", "a".repeat(16_000));
             let body = post("/v1/reports", &" ".repeat(2 << 20));
@@ -113,7 +113,7 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
                 let slow: Vec<_> = slow.into_iter().collect::<Result<_>>()?;
                 let mut answers: Vec<Result<u16>> = Vec::new();
                 for request in &requests {
-                    answers.extend(join_all((0..8).map(|_| send(request))).await);
+                    answers.extend(join_all((0..8).map(|_| send(address, request))).await);
                 }
                 for answer in answers {
                     *statuses.entry(answer?).or_default() += 1;
@@ -128,7 +128,7 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
             while !is_over.load(Ordering::Relaxed) {
                 let id = format!("during-{}.example.com", accepted.len());
                 let request = post("/v1/reports", &report(id.clone()).to_string());
-                let status = send(&request).await?;
+                let status = send(address, &request).await?;
                 ensure!(status == 202, "a report got {status}");
                 accepted.push(id);
                 let health = api.request(Method::GET, "/livez", None).await?;
@@ -145,7 +145,7 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
             // `until` would abandon a slow request. That one keeps its memory, so the next one gets 503.
             let started = Instant::now();
             loop {
-                let status = tokio::time::timeout(2 * TIMEOUT, send(request)).await.context("no answer")??;
+                let status = tokio::time::timeout(2 * TIMEOUT, send(address, request)).await.context("no answer")??;
                 if status == expected {
                     break;
                 }
@@ -164,6 +164,33 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
         let allowed_mib = before_mib + HTTP_MIB + MEMORY_MIB / 5;
         ensure!(peak_mib <= allowed_mib, "{peak_mib} MiB, {before_mib} MiB before");
         drop(held);
+        Ok(())
+    })
+    .await
+}
+
+/// An allocator keeps freed memory for a while, and for each thread, so bodies that came one after the other could add up.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_of_large_bodies_stays_within_a_small_budget() -> Result<()> {
+    const BUDGET_MIB: u64 = 192;
+    run_test("bodies", async |app| {
+        let service = app.state_service("a", &[("memory-mb", &BUDGET_MIB.to_string())])?;
+        service.ready().await?;
+        let api = service.api().await?;
+        let address = api.url().trim_start_matches("http://");
+        let before_mib = memory_mib(&service, "VmRSS")?;
+
+        let requests = largest_requests();
+        let mut statuses = BTreeSet::new();
+        for request in requests.iter().cycle().take(20) {
+            let clients = (0..4).map(|_| send(address, request));
+            statuses.extend(try_join_all(clients).await?);
+        }
+
+        ensure!(statuses.contains(&413), "no body was read: {statuses:?}");
+        let growth_mib = memory_mib(&service, "VmHWM")? - before_mib;
+        println!("{before_mib} MiB before, {growth_mib} MiB more at the peak");
+        ensure!(growth_mib <= BUDGET_MIB / 4, "{growth_mib} MiB");
         Ok(())
     })
     .await
