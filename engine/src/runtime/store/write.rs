@@ -16,7 +16,7 @@ use super::{
     hash_index::hash_of_row,
     keys::is_object,
     memtable::{Checkpoint, Memtable, Memtables},
-    meta::{as_rows, meta_rows},
+    meta::{NEVER, as_rows, meta_rows},
     rows::{RowRef, Rows},
     table_file::TableFile,
 };
@@ -143,15 +143,16 @@ impl Store {
         let _alone = self.writing.lock();
         let has_failed_before = self.memtables().has_frozen();
         if has_failed_before {
-            self.write_oldest_memtable()?;
+            // `complete_ms` belongs to newer rows by now.
+            self.write_oldest_memtable(NEVER)?;
         }
-        self.write_oldest_memtable()
-    }
-
-    fn write_oldest_memtable(&self) -> Result<(), StoreError> {
         // Load `complete_ms` before the rows are frozen. If it were loaded later, it could belong to newer rows, which
         // are not written now.
-        let complete_ms = self.complete_ms.load(Ordering::Acquire);
+        self.write_oldest_memtable(self.complete_ms.load(Ordering::Acquire))
+    }
+
+    /// With [`NEVER`] as `complete_ms`, the time on disk stays as it is.
+    fn write_oldest_memtable(&self, complete_ms: i64) -> Result<(), StoreError> {
         let Some(frozen) = self.memtables_mut().freeze() else {
             return Ok(());
         };

@@ -93,3 +93,25 @@ fn rows_stay_in_memory_until_they_can_be_written() {
     assert_eq!(value(&store, "0007").as_deref(), Some(&b"2"[..]));
     assert_eq!(store.position().unwrap(), 1_502);
 }
+
+/// A store with old rows and a new time would be trusted at the next start, although it may have missed tombstones.
+#[test]
+fn the_rows_of_a_failed_flush_do_not_get_the_time_of_newer_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(&shared(), dir.path(), "app", 0).unwrap();
+    store.complete_at(1_000);
+    store.flush().unwrap();
+    // This is what a failed flush leaves.
+    store.apply_rows(&[row("old", Some("1"))], 1).unwrap();
+    store.memtables_mut().freeze();
+    let newer: Vec<Row> = (0..1_500).map(|i| row(&i.to_string(), Some("1"))).collect();
+    store.apply_rows(&newer, 1_501).unwrap();
+    store.complete_at(2_000);
+
+    // Only the newer rows are so many that they need this file.
+    symlink("/dev/full", dir.path().join("0/rows.ingest")).unwrap();
+    store.flush().unwrap_err();
+    assert_eq!(store.number(COMPLETE).unwrap(), Some(1_000));
+    store.flush().unwrap();
+    assert_eq!(store.number(COMPLETE).unwrap(), Some(2_000));
+}
