@@ -9,6 +9,10 @@ use engine::runtime::store::memory::MIN_MIB;
 
 use super::plan::{BASE_MB, MemoryOrigin};
 
+/// The least that the default leaves free in a container, in MiB. A large body and the freed memory that the allocator keeps
+/// do not shrink with the budget.
+const MIN_HEADROOM_MB: usize = 96;
+
 /// Sizes in MiB. `None` if there is no such limit, or if it is not known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Machine {
@@ -43,10 +47,17 @@ impl Machine {
         self.container_mb.or(self.shared_mb)
     }
 
+    /// The limit that a process with this `memory_mb` needs under load, if the present one is lower.
+    pub(super) fn needed_limit_mb(self, memory_mb: usize) -> Option<usize> {
+        let needed_mb = memory_mb.max(MIN_MIB + MIN_HEADROOM_MB);
+        (self.limit_mb()? < needed_mb).then_some(needed_mb)
+    }
+
     /// The default of `--memory-mb`, if the installation has this many `scenarios`.
     pub(super) fn default_mb(self, scenarios: usize) -> (usize, MemoryOrigin) {
         if let Some(container_mb) = self.container_mb {
-            let memory_mb = (container_mb / 4 * 3).max(MIN_MIB);
+            let headroom_mb = (container_mb / 4).max(MIN_HEADROOM_MB);
+            let memory_mb = container_mb.saturating_sub(headroom_mb).max(MIN_MIB);
             return (memory_mb, MemoryOrigin::Container);
         }
         match self.shared_mb.unwrap_or(0) / 8 / scenarios.max(1) {
@@ -130,7 +141,9 @@ mod tests {
             (Some(16_384), Some(2_048), 1, (1_536, Container)),
             (Some(16_384), Some(2_048), 5, (1_536, Container)),
             (Some(16_384), Some(400), 1, (300, Container)),
-            (Some(16_384), Some(100), 1, (160, Container)),
+            (Some(16_384), Some(320), 1, (224, Container)),
+            (Some(16_384), Some(256), 1, (160, Container)),
+            (Some(16_384), Some(64), 1, (160, Container)),
             (Some(16_384), None, 0, (2_048, MemoryOrigin::Machine)),
             (Some(16_384), None, 2, (1_024, MemoryOrigin::Machine)),
             (Some(16_384), None, 5, (576, Minimum)),
@@ -142,6 +155,23 @@ mod tests {
                 container_mb,
             };
             assert_eq!(machine.default_mb(scenarios), expected, "{machine:?}");
+        }
+    }
+
+    #[test]
+    fn a_limit_is_too_low_below_the_setting_or_below_what_the_smallest_setting_needs() {
+        for (container_mb, memory_mb, expected) in [
+            (None, 576, None),
+            (Some(640), 576, None),
+            (Some(512), 576, Some(576)),
+            (Some(256), 160, None),
+            (Some(200), 160, Some(256)),
+        ] {
+            let machine = Machine {
+                shared_mb: None,
+                container_mb,
+            };
+            assert_eq!(machine.needed_limit_mb(memory_mb), expected, "{machine:?}");
         }
     }
 }

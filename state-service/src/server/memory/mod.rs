@@ -72,12 +72,17 @@ fn chosen_mb(settings: &Common) -> Option<usize> {
 
 /// The kernel would end the process without a log line.
 fn warn_if_beyond_limit(memory_mb: usize, machine: Machine) {
-    if let Some(limit_mb) = machine.limit_mb().filter(|limit_mb| *limit_mb < memory_mb) {
+    if let Some(needed_mb) = machine.needed_limit_mb(memory_mb) {
+        let or_else = if needed_mb == memory_mb {
+            ", or lower --memory-mb"
+        } else {
+            ""
+        };
         tracing::warn!(
-            limit_mb,
+            limit_mb = machine.limit_mb(),
             memory_mb,
-            "the memory of this container or machine is below --memory-mb, so the kernel may kill the process under load: \
-             raise the limit, or lower --memory-mb"
+            "this container or machine has too little memory, so the kernel may kill the process under load: \
+             give it at least {needed_mb} MiB{or_else}"
         );
     }
 }

@@ -22,7 +22,7 @@ impl MemoryOrigin {
     pub(super) fn describe(self) -> &'static str {
         match self {
             Self::Setting => "--memory-mb",
-            Self::Container => "three quarters of the container's limit",
+            Self::Container => "the container's limit, minus a quarter or at least 96 MiB",
             Self::Machine => "an eighth of the machine's memory, divided among the scenarios",
             Self::Minimum => "the smallest default",
         }
