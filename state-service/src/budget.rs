@@ -81,6 +81,12 @@ impl HttpBudget {
     pub(crate) fn max_request_bytes(&self) -> usize {
         self.bytes / 8 * 5
     }
+
+    /// The smallest `--memory-mb` with which a request may need this many `bytes`.
+    pub(crate) fn memory_mb_for_request(bytes: usize) -> usize {
+        let share_bytes = bytes.div_ceil(5) * 8;
+        share_bytes.div_ceil(1 << 20) * 4
+    }
 }
 
 /// A fixed amount of memory. A reservation that is larger than the pool takes all of it, and so runs alone.
@@ -194,6 +200,15 @@ mod tests {
             (budget.connections(false), budget.connections(true)),
             (3_072, 1_536)
         );
+    }
+
+    #[test]
+    fn the_advice_for_a_request_is_the_smallest_setting_that_allows_it() {
+        for bytes in [(25 << 20) + 1, 90 << 20, (90 << 20) + 1, 987_654_321] {
+            let memory_mb = HttpBudget::memory_mb_for_request(bytes);
+            assert!(HttpBudget::of(memory_mb).max_request_bytes() >= bytes);
+            assert!(HttpBudget::of(memory_mb - 1).max_request_bytes() < bytes);
+        }
     }
 
     #[tokio::test]

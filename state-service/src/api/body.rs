@@ -10,7 +10,7 @@ use axum::{
 use common::{http::Problem, process::text};
 use serde::de::DeserializeOwned;
 
-use super::upload::{StillPacked, TooLargeToParse};
+use super::upload::{StillPacked, TooLargeToParse, lossy_length};
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
@@ -165,8 +165,20 @@ fn decode(headers: &HeaderMap, body: &Bytes) -> Result<(Text, bool), Problem> {
                 .collect();
             Ok((text.into(), false))
         }
-        _ => Ok((String::from_utf8_lossy(content).into_owned().into(), true)),
+        _ => Ok((replace_bad_bytes(content).into(), true)),
     }
+}
+
+/// Like [`String::from_utf8_lossy`], which would copy a large body once more when its result grows.
+fn replace_bad_bytes(body: &[u8]) -> String {
+    let mut text = String::with_capacity(lossy_length(body));
+    for chunk in body.utf8_chunks() {
+        text.push_str(chunk.valid());
+        if !chunk.invalid().is_empty() {
+            text.push(char::REPLACEMENT_CHARACTER);
+        }
+    }
+    text
 }
 
 /// The character of a byte in Windows-1252, if it differs from the code point with that number.
@@ -221,6 +233,15 @@ mod tests {
         )
         .await;
         assert_eq!(named, Ok(vec![("Zü€Ÿ".to_owned(), 1)]));
+    }
+
+    #[test]
+    fn bad_bytes_are_replaced_as_usual_but_in_one_allocation() {
+        for body in [&b"Z\xfc"[..], b"\xff\xfe a \xe2\x82", b"\xe2\x82\xac\x80b"] {
+            let text = replace_bad_bytes(body);
+            assert_eq!(text, String::from_utf8_lossy(body));
+            assert_eq!(text.capacity(), lossy_length(body));
+        }
     }
 
     #[test]

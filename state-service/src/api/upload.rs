@@ -21,7 +21,7 @@ use super::{
     error::{ApiResult, overloaded},
 };
 use crate::{
-    budget::{BytePool, FREE_BYTES, Reserved},
+    budget::{BytePool, FREE_BYTES, HttpBudget, Reserved},
     hooks::{CHUNK_ITEMS, HookBody, split::values::BatchValues},
     objects::ingest::MAX_REPORTS,
 };
@@ -70,9 +70,11 @@ pub(super) struct TooLargeToParse {
 impl From<TooLargeToParse> for Problem {
     fn from(TooLargeToParse { needed, allowed }: TooLargeToParse) -> Self {
         let why = format!(
-            "the body needs about {} MiB of memory, and --memory-mb allows {} MiB: send fewer items at a time",
+            "the body needs about {} MiB of memory, and one request may have {} MiB: \
+             send fewer items at a time, or set --memory-mb to at least {}",
             needed.div_ceil(1 << 20),
-            allowed >> 20
+            allowed >> 20,
+            HttpBudget::memory_mb_for_request(needed)
         );
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, why)
     }
@@ -280,15 +282,22 @@ fn split_bytes(json: &[u8], report_bytes: usize) -> usize {
         values += 1;
         largest = largest.max(parsed_bytes(&json[place], 0));
     }
-    // The text is decoded into a copy, in which a bad byte takes three.
-    let bad_bytes: usize = json.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
-    let decoded = if bad_bytes > 0 {
-        json.len() + 2 * bad_bytes
-    } else {
-        0
-    };
     let reports = values.min(CHUNK_ITEMS) * report_bytes + values.min(MAX_REPORTS) * REMARK_BYTES;
-    json.len() + decoded + largest + values * VALUE_BYTES + reports
+    let text = lossy_length(json);
+    let while_parsing = text + largest + values * VALUE_BYTES + reports;
+    // A body with bad bytes is decoded into a copy, and dropped before the copy is parsed.
+    let while_decoding = if text == json.len() {
+        0
+    } else {
+        json.len() + text
+    };
+    while_parsing.max(while_decoding)
+}
+
+/// The most bytes that `body` has as UTF-8, if its bad bytes are replaced. Each can then take three.
+pub(super) fn lossy_length(body: &[u8]) -> usize {
+    let bad_bytes: usize = body.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
+    body.len() + 2 * bad_bytes
 }
 
 #[cfg(test)]
@@ -296,7 +305,6 @@ mod tests {
     use axum::extract::Request;
 
     use super::*;
-    use crate::budget::HttpBudget;
 
     fn gzip(plain: &[u8]) -> Vec<u8> {
         let mut packed = Vec::new();
@@ -367,6 +375,31 @@ mod tests {
                 .map(|upload| upload.needs_splitting.is_some())
                 .map_err(|problem| problem.status().as_u16());
             assert_eq!(found, if fits { Ok(true) } else { Err(413) });
+        }
+    }
+
+    #[tokio::test]
+    async fn one_bad_byte_does_not_make_a_log_too_large_for_the_smallest_budget() {
+        let budget = HttpBudget::of(160);
+        let line = format!(
+            "{:<179}\n",
+            "192.0.2.1 - - [04/Jan/2027:10:00:00 +0000] \"GET / HTTP/1.1\" 200 5"
+        );
+        for last_byte in [b'u', 0xfc] {
+            let (head, ()) = Request::post("/v1/hooks/access-log")
+                .body(())
+                .unwrap()
+                .into_parts();
+            let mut log = line.repeat(60_000).into_bytes();
+            log.push(last_byte);
+            let upload = Upload::read(
+                &budget.transfers,
+                budget.max_request_bytes(),
+                &head,
+                log.into(),
+            )
+            .await;
+            assert!(upload.is_ok(), "{last_byte}: {:?}", upload.err());
         }
     }
 
