@@ -77,8 +77,8 @@ pub struct InstanceArgs {
     /// set, a busy instance commits reports that change no state only once a second, or every two seconds without standbys
     #[arg(long, env = "COMMIT_INTERVAL", value_name = "DURATION", default_value = "100ms", value_parser = humantime::parse_duration)]
     pub commit_interval: Duration,
-    /// The most memory that the process uses, in MiB; default: up to three quarters of its container's limit, or else an eighth
-    /// of the machine's memory, but at least 576
+    /// The memory budget of the process, in MiB; at least 160. Default in a container with a limit: up to three quarters of it.
+    /// Otherwise: an eighth of the machine's memory, shared by the installed scenarios, but at least 576
     #[arg(
         long,
         env = "MEMORY_MB",

@@ -47,9 +47,9 @@ impl Machine {
         self.container_mb.or(self.shared_mb)
     }
 
-    /// The limit that a process with this `memory_mb` needs under load, if the present one is lower.
+    /// The limit that a process with this `memory_mb` needs, if the present one is lower. A large body can add a tenth.
     pub(super) fn needed_limit_mb(self, memory_mb: usize) -> Option<usize> {
-        let needed_mb = memory_mb.max(MIN_MIB + MIN_HEADROOM_MB);
+        let needed_mb = (memory_mb + memory_mb / 10).max(MIN_MIB + MIN_HEADROOM_MB);
         (self.limit_mb()? < needed_mb).then_some(needed_mb)
     }
 
@@ -159,11 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_too_low_below_the_setting_or_below_what_the_smallest_setting_needs() {
+    fn a_limit_must_leave_headroom() {
         for (container_mb, memory_mb, expected) in [
             (None, 576, None),
             (Some(640), 576, None),
-            (Some(512), 576, Some(576)),
+            (Some(512), 576, Some(633)),
+            (Some(256), 256, Some(281)),
             (Some(256), 160, None),
             (Some(200), 160, Some(256)),
         ] {

@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use common::{http::server::open_connections, process::shutdown::Shutdown};
-use engine::runtime::store::{StoreResources, memory::MemoryShares};
+use engine::runtime::store::{
+    StoreResources,
+    memory::{MIN_MIB, MemoryShares},
+};
 
 use self::{
     machine::Machine,
@@ -21,6 +24,7 @@ const LENDING_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct ProcessMemory {
     plan: MemoryPlan,
+    machine: Machine,
     pub(super) http: Arc<HttpBudget>,
 }
 
@@ -33,7 +37,7 @@ impl ProcessMemory {
             None => machine.default_mb(scenarios),
         };
         let from = origin.describe();
-        tracing::info!(memory_mb, from, "the most memory that this instance uses");
+        tracing::info!(memory_mb, from, "the memory budget of this instance");
         warn_if_beyond_limit(memory_mb, machine);
         let plan = MemoryPlan {
             memory_mb,
@@ -42,6 +46,7 @@ impl ProcessMemory {
         };
         Self {
             plan,
+            machine,
             http: Arc::new(plan.http_budget()),
         }
     }
@@ -52,7 +57,7 @@ impl ProcessMemory {
 
     /// Gives the spare memory to the `stores`, and advises more if they need it, until `stopping`.
     pub(super) fn look_after(&self, stores: &StoreResources, has_tls: bool, stopping: &Shutdown) {
-        let advice = advise(self.plan, stores.clone());
+        let advice = advise(self.plan, self.machine, stores.clone());
         tokio::spawn(stopping.clone().run_until_cancelled_owned(advice));
         if self.plan.memory_mb > BASE_MB {
             stores.set_spare_memory(self.plan.spare_bytes(0));
@@ -73,7 +78,7 @@ fn chosen_mb(settings: &Common) -> Option<usize> {
 /// The kernel would end the process without a log line.
 fn warn_if_beyond_limit(memory_mb: usize, machine: Machine) {
     if let Some(needed_mb) = machine.needed_limit_mb(memory_mb) {
-        let or_else = if needed_mb == memory_mb {
+        let or_else = if machine.needed_limit_mb(MIN_MIB).is_none() {
             ", or lower --memory-mb"
         } else {
             ""
@@ -97,16 +102,27 @@ async fn lend(plan: MemoryPlan, http: Arc<HttpBudget>, has_tls: bool, stores: St
 }
 
 /// Returns once it has said which `--memory-mb` would hold the state, because most lookups of the `stores` go to disk.
-async fn advise(plan: MemoryPlan, stores: StoreResources) {
+async fn advise(plan: MemoryPlan, machine: Machine, stores: StoreResources) {
     loop {
         tokio::time::sleep(ADVICE_INTERVAL).await;
         let needed = stores.take_needed_bytes();
         let needed = needed.map(|bytes| plan.memory_mb_for(bytes));
         if let Some(needed_mb) = needed.filter(|needed_mb| *needed_mb > plan.memory_mb) {
+            let advice = larger_setting(needed_mb, machine);
             return tracing::warn!(
                 memory_mb = plan.memory_mb,
-                "most objects are read from disk, which costs CPU time: --memory-mb {needed_mb} would hold the state of this instance",
+                "most objects are read from disk, which costs CPU time: {advice}",
             );
         }
+    }
+}
+
+fn larger_setting(memory_mb: usize, machine: Machine) -> String {
+    let advice = format!("--memory-mb {memory_mb} would hold the state of this instance");
+    match machine.needed_limit_mb(memory_mb) {
+        Some(limit_mb) => {
+            format!("{advice}, in a container or machine with at least {limit_mb} MiB")
+        }
+        None => advice,
     }
 }

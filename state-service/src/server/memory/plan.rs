@@ -22,7 +22,7 @@ impl MemoryOrigin {
     pub(super) fn describe(self) -> &'static str {
         match self {
             Self::Setting => "--memory-mb",
-            Self::Container => "the container's limit, minus a quarter or at least 96 MiB",
+            Self::Container => "the container's limit minus headroom, but at least 160",
             Self::Machine => "an eighth of the machine's memory, divided among the scenarios",
             Self::Minimum => "the smallest default",
         }
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(default.http_budget().connections(false), 3_072);
     }
 
-    /// `docs/operate/operations.md` says: 450 MiB for each million objects, and 400 for the rest.
+    /// `docs/operate/operations.md` says: 400 MiB, plus 450 for each million objects.
     #[test]
     fn the_advice_agrees_with_the_manual() {
         const OBJECT_BYTES: usize = 400;
