@@ -251,6 +251,7 @@ proptest! {
             }
             driver.assert_derived();
             driver.store().scan(&[OBJECT], |key, _| panic!("{key:?} is listed")).unwrap();
+            prop_assert_eq!(driver.task.objects.uncommitted_keys().len(), 0, "a sweep would revisit rows as objects");
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::runtime::{
     store::{
         Class, ClassChange, KeyFilter, OBJECT, Store, StoreError, digest,
         hash_index::{Hash, HashIndex, hash, to_u32},
-        keys::{common_prefix_len_of_all, head},
+        keys::{NAMED, common_prefix_len_of_all, head},
         memory::{MemoryPool, Reservation},
         rows::{ROW_BYTES, Rows},
     },
@@ -238,7 +238,10 @@ impl<V: Value> Objects<V> {
             .iter()
             .map(|(_, at)| &self.entries[*at].key[..]);
         let staged = self.staged.iter().flat_map(|epoch| epoch.rows.iter());
-        let rows = touched.chain(staged.map(|(key, _)| key));
+        let staged = staged
+            .map(|(key, _)| key)
+            .filter(|key| !key.starts_with(NAMED));
+        let rows = touched.chain(staged);
         rows.filter_map(|row| Some(row.strip_prefix(&[OBJECT])?.to_vec()))
             .collect()
     }
