@@ -7,7 +7,7 @@ use e2e::{Application, TIMEOUT, eventually, run_test, run_test_with};
 use rdkafka::admin::{AdminOptions, ResourceSpecifier};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::{Pager, command, fill, put, run, sites, states, vote};
+use super::{Pager, command, fill, put, regains_states, run, sites, states, vote};
 use crate::{
     brokers::{admin, own_kafka, settings::kafka_with_policy},
     misconfiguration::ends_saying,
@@ -100,7 +100,7 @@ async fn each_command_survives_a_kill_after_each_step_and_keeps_the_topics() -> 
                 "{finished:?}"
             );
             service.restart().await?;
-            ensure!(states(app, &service).await? == before, "{line}");
+            regains_states(app, &service, &before).await.context(line)?;
             let site = format!("after-{paged}.example");
             vote(&service, &[&site], "edge", "UNDER_ATTACK").await?;
             let events = pager.events_until(&site).await?;
@@ -157,7 +157,7 @@ async fn a_command_that_the_brokers_refuse_leaves_the_old_state() -> Result<()> 
         }
         has_own_settings(app, &names.states, 1).await?;
         service.restart().await?;
-        ensure!(states(app, &service).await? == before);
+        regains_states(app, &service, &before).await?;
         Ok(())
     })
     .await
@@ -178,7 +178,7 @@ async fn a_changelog_with_too_many_partitions_is_created_again_with_its_settings
         .await?;
         run(app, RESET, 0, "again, with 2 partitions").await?;
         service.restart().await?;
-        ensure!(states(app, &service).await? == before);
+        regains_states(app, &service, &before).await?;
         has_own_settings(app, &changelog, 1).await
     })
     .await
@@ -213,7 +213,9 @@ async fn an_interrupted_import_keeps_its_flags_and_can_be_undone() -> Result<()>
             ends_saying(&mut service, "--replace --skip-reports` has finished").await?;
             run(app, second, 0, "done").await?;
             service.restart().await?;
-            ensure!(states(app, &service).await? == expected, "{second}");
+            regains_states(app, &service, &expected)
+                .await
+                .context(second)?;
         }
         Ok(())
     })
@@ -318,7 +320,7 @@ async fn a_limit_of_partitions_leaves_a_whole_state() -> Result<()> {
             }
             run(app, line, lacks_topic.into(), text).await?;
             service.restart().await?;
-            ensure!(states(app, &service).await? == before, "{line}");
+            regains_states(app, &service, &before).await.context(line)?;
         }
         vote(&service, &["last.example"], "edge", "UNDER_ATTACK").await?;
         let events = pager.events_until("last.example").await?;
@@ -356,7 +358,7 @@ async fn batches_fit_a_small_limit_and_a_larger_row_is_refused_first() -> Result
         }
         topics.configure(&changelog, &OWN_SETTINGS).await?;
         service.restart().await?;
-        ensure!(states(app, &service).await? == before);
+        regains_states(app, &service, &before).await?;
         Ok(())
     })
     .await

@@ -188,6 +188,20 @@ async fn states(app: &Application, service: &Service) -> Result<Vec<State>> {
     .await
 }
 
+/// Waits for these states. A replay takes over versions and incidents only after it has processed the last report.
+async fn regains_states(app: &Application, service: &Service, expected: &[State]) -> Result<()> {
+    eventually("the replay has ended", TIMEOUT, async || {
+        let found = states(app, service).await?;
+        let difference = found
+            .iter()
+            .zip(expected)
+            .find(|(found, expected)| found != expected);
+        ensure!(found == expected, "{} objects; {difference:?}", found.len());
+        Ok(())
+    })
+    .await
+}
+
 fn sites(count: usize) -> Vec<String> {
     (0..count)
         .map(|number| format!("site-{number:03}.example"))

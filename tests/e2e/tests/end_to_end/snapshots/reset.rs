@@ -3,7 +3,7 @@ use common::schema::{Event, Phase};
 use e2e::{Application, TIMEOUT, eventually, run_test, until};
 use rdkafka::admin::AdminOptions;
 
-use super::{Pager, fill, get, run, sites, states, vote};
+use super::{Pager, fill, get, regains_states, run, sites, states, vote};
 use crate::{brokers::admin, misconfiguration::ends_saying};
 
 const FLAGS: [(&str, &str); 4] = [
@@ -63,7 +63,7 @@ async fn a_reset_with_all_reports_publishes_nothing_and_other_rules_only_their_c
         // A second reset finds out from the first one how far the service had come.
         run(app, "reset --execute", 0, "done").await?;
         service.restart().await?;
-        ensure!(states(app, &service).await? == before);
+        regains_states(app, &service, &before).await?;
         vote(&service, &["last.example"], "edge", "UNDER_ATTACK").await?;
         ensure!(pager.events_until("last.example").await?.len() == paged.len() + 1);
         let after = outputs(app).await?;
@@ -168,7 +168,7 @@ async fn a_changelog_that_was_created_again_is_not_taken_for_a_new_one() -> Resu
         .await?;
         run(app, "reset --execute", 0, "done").await?;
         service.restart().await?;
-        ensure!(states(app, &service).await? == before);
+        regains_states(app, &service, &before).await?;
         ensure!(outputs(app).await? == published);
 
         service.terminate().await?;

@@ -5,7 +5,7 @@ use e2e::{Application, Service, run_test};
 use serde_json::Value;
 use test_servers::Registry;
 
-use super::{Pager, fill, get, run, sites, states, vote};
+use super::{Pager, fill, get, regains_states, run, sites, states, vote};
 use crate::misconfiguration::ends_saying;
 
 const FLAGS: [(&str, &str); 3] = [("partitions", "2"), ("quorum", "1"), ("freshness", "1h")];
@@ -121,7 +121,7 @@ async fn a_backup_replaces_a_lost_changelog_or_undoes_a_mistake() -> Result<()> 
         )
         .await?;
         service.restart().await?;
-        ensure!(states(app, &service).await? == latest);
+        regains_states(app, &service, &latest).await?;
         ensure!(
             topics.ends(&names.states).await? == ends,
             "consumers have these states"
