@@ -62,6 +62,7 @@ impl RefusalCause {
             .and_then(|status| Self::by_status(step, status, &text))
             .or_else(|| Self::by_phrase(&text))
             .or_else(|| Self::by_basic_code(step, reply.code, status))
+            .or_else(|| Self::by_missing_command(reply.code, &text))
     }
 
     /// `status` is the subject and the detail of the enhanced status code: `(1, 1)` for `5.1.1`.
@@ -103,6 +104,19 @@ impl RefusalCause {
         match (step, code, status) {
             (SmtpStep::Login, 535, None | Some((7, 0 | 1 | 3))) => Some(Self::BadCredentials),
             (SmtpStep::Login, 454, _) => Some(Self::Temporary),
+            _ => None,
+        }
+    }
+
+    /// 530 asks either for STARTTLS (RFC 3207, 4) or for a login (RFC 4954, 6), so one word tells which.
+    fn by_missing_command(code: u16, text: &str) -> Option<Self> {
+        match (
+            code,
+            text.contains("starttls"),
+            text.contains("authenticat"),
+        ) {
+            (530, true, false) => Some(Self::NeedsEncryption),
+            (530, false, true) => Some(Self::NeedsLogin),
             _ => None,
         }
     }

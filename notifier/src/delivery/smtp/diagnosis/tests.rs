@@ -35,7 +35,7 @@ fn assert_says(said: &str, step: &str, remedy: &str) {
 #[tokio::test]
 async fn a_refusal_names_its_step_and_its_remedy() {
     #[rustfmt::skip]
-    let cases: [(Replies, &str, &str, &str); 18] = [
+    let cases: [(Replies, &str, &str, &str); 20] = [
         // Microsoft 365
         (&[OFFER, ("AUTH", "535 5.7.139 Authentication unsuccessful, basic authentication is disabled.")], PASSWORD, "login", "--smtp-token-url"),
         (&[OFFER, ("AUTH", "550 5.7.30 Basic authentication is not supported for Client Submission.")], PASSWORD, "login", "--smtp-token-url"),
@@ -54,6 +54,8 @@ async fn a_refusal_names_its_step_and_its_remedy() {
         (&[(".", "454 Throttling failure: Daily message quota exceeded")], "", "content", "sending limit"),
         // Postfix
         (&[("MAIL", "530 5.7.0 Must issue a STARTTLS command first")], "", "sender", "smtp+starttls://"),
+        (&[("MAIL", "530 say STARTTLS first")], "", "sender", "smtp+starttls://"),
+        (&[("MAIL", "530 5.7.0 Please authenticate first")], "", "sender", "set --smtp-user"),
         (&[("RCPT", "504 5.5.2 <4f2a>: Helo command rejected: need fully-qualified hostname")], "", "recipient", "--smtp-hello"),
         (&[("RCPT", "553 5.7.1 <b@example.com>: Sender address rejected: not owned by user ann")], "", "recipient", "login's own address"),
         (&[("RCPT", "554 5.7.1 <a@example.com>: Relay access denied")], "", "recipient", "log in with --smtp-user"),
@@ -112,7 +114,7 @@ async fn a_whole_reply_gets_the_remedy_of_its_cause() {
 #[tokio::test]
 async fn a_reply_whose_cause_is_not_known_gets_no_remedy() {
     #[rustfmt::skip]
-    let cases: [(Replies, &str); 7] = [
+    let cases: [(Replies, &str); 9] = [
         (&[("EHLO", "421 4.4.5 Server busy, try again later. - gsmtp")], ""),
         (&[("MAIL", "452 4.3.1 Insufficient system storage")], ""),
         (&[("RCPT", "554 5.7.1 Service unavailable; Client host [192.0.2.1] blocked using bl.example.org")], ""),
@@ -121,6 +123,8 @@ async fn a_reply_whose_cause_is_not_known_gets_no_remedy() {
         (&[OFFER, ("AUTH", "535 5.7.139 Authentication unsuccessful, the request did not meet the criteria to be authenticated successfully.")], PASSWORD),
         // The settings have a login already.
         (&[OFFER, ("AUTH", "235 2.7.0 Authentication successful"), ("MAIL", "530 5.7.0 Authentication required")], PASSWORD),
+        (&[("MAIL", "530 5.7.0 Access denied")], ""),
+        (&[("MAIL", "530 5.7.0 Use STARTTLS or authenticate")], ""),
     ];
     for (replies, flags) in cases {
         let server = TestServer::start(replies).await;
