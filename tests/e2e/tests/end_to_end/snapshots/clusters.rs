@@ -215,7 +215,7 @@ async fn an_interrupted_import_keeps_its_flags_and_can_be_undone() -> Result<()>
             service.restart().await?;
             regains_states(app, &service, &expected)
                 .await
-                .context(second)?;
+                .with_context(|| second.to_owned())?;
         }
         Ok(())
     })
