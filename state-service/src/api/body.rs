@@ -159,14 +159,18 @@ fn decode(headers: &HeaderMap, body: &Bytes) -> Result<(Text, bool), Problem> {
     match charset.map(|name| name.trim_matches('"')) {
         // Browsers read ISO-8859-1 as Windows-1252, too.
         Some("iso-8859-1" | "latin1" | "windows-1252" | "cp1252") => {
-            let text: String = body
-                .iter()
-                .map(|byte| windows_character(*byte).unwrap_or(char::from(*byte)))
-                .collect();
-            Ok((text.into(), false))
+            Ok((decode_windows(body).into(), false))
         }
         _ => Ok((replace_bad_bytes(content).into(), true)),
     }
+}
+
+fn decode_windows(body: &[u8]) -> String {
+    let mut text = String::with_capacity(lossy_length(body));
+    for &byte in body {
+        text.push(windows_character(byte).unwrap_or(char::from(byte)));
+    }
+    text
 }
 
 /// Like [`String::from_utf8_lossy`], which would copy a large body once more when its result grows.

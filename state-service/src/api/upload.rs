@@ -283,14 +283,14 @@ fn split_bytes(json: &[u8], report_bytes: usize) -> usize {
         largest = largest.max(parsed_bytes(&json[place], 0));
     }
     let reports = values.min(CHUNK_ITEMS) * report_bytes + values.min(MAX_REPORTS) * REMARK_BYTES;
-    let text = lossy_length(json);
-    let while_parsing = text + largest + values * VALUE_BYTES + reports;
-    // A body with bad bytes is decoded into a copy, and dropped before the copy is parsed.
-    let while_decoding = if text == json.len() {
-        0
-    } else {
-        json.len() + text
-    };
+    let text_bytes = lossy_length(json);
+    let while_parsing = text_bytes + largest + values * VALUE_BYTES + reports;
+    let has_bad_bytes = text_bytes > json.len();
+    if !has_bad_bytes {
+        return while_parsing;
+    }
+    // The body is decoded into a copy, and dropped before the copy is parsed.
+    let while_decoding = json.len() + text_bytes;
     while_parsing.max(while_decoding)
 }
 
@@ -320,6 +320,20 @@ mod tests {
         let upload = Upload::read(pool, usize::MAX, &head, body.into()).await;
         let length = upload.map(|upload| upload.data.len());
         length.map_err(|problem| problem.status().as_u16())
+    }
+
+    async fn read_hook(budget: &HttpBudget, body: Vec<u8>) -> ApiResult<Upload> {
+        let (head, ()) = Request::post("/v1/hooks/ids")
+            .body(())
+            .unwrap()
+            .into_parts();
+        Upload::read(
+            &budget.transfers,
+            budget.max_request_bytes(),
+            &head,
+            body.into(),
+        )
+        .await
     }
 
     #[tokio::test]
@@ -359,18 +373,8 @@ mod tests {
         let event = &b"{\"a\":{\"b\":[1,2,3]},\"agent\":\"caf\xe9\",\"src_ip\":\"192.0.2.1\"}"[..];
         let events = vec![event; 10_000_000 / event.len()].join(&b',');
         for (start, end, fits) in [("[", "]", true), ("{\"alerts\":[", "]}", false)] {
-            let (head, ()) = Request::post("/v1/hooks/ids")
-                .body(())
-                .unwrap()
-                .into_parts();
             let body = [start.as_bytes(), &events, end.as_bytes()].concat();
-            let upload = Upload::read(
-                &budget.transfers,
-                budget.max_request_bytes(),
-                &head,
-                body.into(),
-            )
-            .await;
+            let upload = read_hook(&budget, body).await;
             let found = upload
                 .map(|upload| upload.needs_splitting.is_some())
                 .map_err(|problem| problem.status().as_u16());
@@ -386,19 +390,9 @@ mod tests {
             "192.0.2.1 - - [04/Jan/2027:10:00:00 +0000] \"GET / HTTP/1.1\" 200 5"
         );
         for last_byte in [b'u', 0xfc] {
-            let (head, ()) = Request::post("/v1/hooks/access-log")
-                .body(())
-                .unwrap()
-                .into_parts();
             let mut log = line.repeat(60_000).into_bytes();
             log.push(last_byte);
-            let upload = Upload::read(
-                &budget.transfers,
-                budget.max_request_bytes(),
-                &head,
-                log.into(),
-            )
-            .await;
+            let upload = read_hook(&budget, log).await;
             assert!(upload.is_ok(), "{last_byte}: {:?}", upload.err());
         }
     }

@@ -48,9 +48,31 @@ impl Machine {
     }
 
     /// The limit that a process with this `memory_mb` needs, if the present one is lower. A large body can add a tenth.
-    pub(super) fn needed_limit_mb(self, memory_mb: usize) -> Option<usize> {
+    fn needed_limit_mb(self, memory_mb: usize) -> Option<usize> {
         let needed_mb = (memory_mb + memory_mb / 10).max(MIN_MIB + MIN_HEADROOM_MB);
         (self.limit_mb()? < needed_mb).then_some(needed_mb)
+    }
+
+    /// What the operator can do if the limit is too low for `memory_mb`.
+    pub(super) fn remedy_for_low_limit(self, memory_mb: usize) -> Option<String> {
+        let needed_mb = self.needed_limit_mb(memory_mb)?;
+        let remedy = format!("give it at least {needed_mb} MiB");
+        let smallest_setting_fits = self.needed_limit_mb(MIN_MIB).is_none();
+        if smallest_setting_fits {
+            return Some(format!("{remedy}, or lower --memory-mb"));
+        }
+        Some(remedy)
+    }
+
+    /// What the operator can do if the state needs `memory_mb`.
+    pub(super) fn advice_for_large_state(self, memory_mb: usize) -> String {
+        let advice = format!("--memory-mb {memory_mb} would hold the state of this instance");
+        match self.needed_limit_mb(memory_mb) {
+            Some(limit_mb) => {
+                format!("{advice}, in a container or machine with at least {limit_mb} MiB")
+            }
+            None => advice,
+        }
     }
 
     /// The default of `--memory-mb`, if the installation has this many `scenarios`.
@@ -158,21 +180,41 @@ mod tests {
         }
     }
 
+    fn container(container_mb: Option<usize>) -> Machine {
+        Machine {
+            shared_mb: None,
+            container_mb,
+        }
+    }
+
     #[test]
     fn a_limit_must_leave_headroom() {
-        for (container_mb, memory_mb, expected) in [
+        for (limit_mb, memory_mb, expected) in [
             (None, 576, None),
             (Some(640), 576, None),
-            (Some(512), 576, Some(633)),
-            (Some(256), 256, Some(281)),
+            (
+                Some(512),
+                576,
+                Some("give it at least 633 MiB, or lower --memory-mb"),
+            ),
+            (
+                Some(256),
+                256,
+                Some("give it at least 281 MiB, or lower --memory-mb"),
+            ),
             (Some(256), 160, None),
-            (Some(200), 160, Some(256)),
+            (Some(200), 160, Some("give it at least 256 MiB")),
         ] {
-            let machine = Machine {
-                shared_mb: None,
-                container_mb,
-            };
-            assert_eq!(machine.needed_limit_mb(memory_mb), expected, "{machine:?}");
+            let remedy = container(limit_mb).remedy_for_low_limit(memory_mb);
+            assert_eq!(remedy.as_deref(), expected, "{limit_mb:?}");
         }
+    }
+
+    #[test]
+    fn advice_names_the_container_only_if_it_must_grow() {
+        let advice = container(Some(256)).advice_for_large_state(640);
+        assert!(advice.ends_with("with at least 704 MiB"), "{advice}");
+        let advice = container(Some(704)).advice_for_large_state(640);
+        assert!(advice.ends_with("of this instance"), "{advice}");
     }
 }

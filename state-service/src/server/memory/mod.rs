@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use common::{http::server::open_connections, process::shutdown::Shutdown};
-use engine::runtime::store::{
-    StoreResources,
-    memory::{MIN_MIB, MemoryShares},
-};
+use engine::runtime::store::{StoreResources, memory::MemoryShares};
 
 use self::{
     machine::Machine,
@@ -77,17 +74,11 @@ fn chosen_mb(settings: &Common) -> Option<usize> {
 
 /// The kernel would end the process without a log line.
 fn warn_if_beyond_limit(memory_mb: usize, machine: Machine) {
-    if let Some(needed_mb) = machine.needed_limit_mb(memory_mb) {
-        let or_else = if machine.needed_limit_mb(MIN_MIB).is_none() {
-            ", or lower --memory-mb"
-        } else {
-            ""
-        };
+    if let Some(remedy) = machine.remedy_for_low_limit(memory_mb) {
         tracing::warn!(
             limit_mb = machine.limit_mb(),
             memory_mb,
-            "this container or machine has too little memory, so the kernel may kill the process under load: \
-             give it at least {needed_mb} MiB{or_else}"
+            "this container or machine has too little memory, so the kernel may kill the process under load: {remedy}"
         );
     }
 }
@@ -108,21 +99,11 @@ async fn advise(plan: MemoryPlan, machine: Machine, stores: StoreResources) {
         let needed = stores.take_needed_bytes();
         let needed = needed.map(|bytes| plan.memory_mb_for(bytes));
         if let Some(needed_mb) = needed.filter(|needed_mb| *needed_mb > plan.memory_mb) {
-            let advice = larger_setting(needed_mb, machine);
+            let advice = machine.advice_for_large_state(needed_mb);
             return tracing::warn!(
                 memory_mb = plan.memory_mb,
                 "most objects are read from disk, which costs CPU time: {advice}",
             );
         }
-    }
-}
-
-fn larger_setting(memory_mb: usize, machine: Machine) -> String {
-    let advice = format!("--memory-mb {memory_mb} would hold the state of this instance");
-    match machine.needed_limit_mb(memory_mb) {
-        Some(limit_mb) => {
-            format!("{advice}, in a container or machine with at least {limit_mb} MiB")
-        }
-        None => advice,
     }
 }

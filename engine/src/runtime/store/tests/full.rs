@@ -108,7 +108,7 @@ fn the_rows_of_a_failed_flush_do_not_get_the_time_of_newer_rows() {
     store.apply_rows(&newer, 1_501).unwrap();
     store.complete_at(2_000);
 
-    // Only the newer rows are so many that they need this file.
+    // The store writes 1,500 rows through this file, but a single row without it. So only the second write fails.
     symlink("/dev/full", dir.path().join("0/rows.ingest")).unwrap();
     store.flush().unwrap_err();
     assert_eq!(store.number(COMPLETE).unwrap(), Some(1_000));
