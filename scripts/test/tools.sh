@@ -2,7 +2,7 @@
 # Provides the tools of other projects that tests need, and notes those that this machine cannot get.
 
 # The commit whose state service runs beside today's.
-last_release=872a801a
+last_release=de410944
 
 edges='^bans::(attacks::|outage::|what_two_edges|a_flood)'
 browser='^page::|^clients::the_page|^outages::without_kafka'
