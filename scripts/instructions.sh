@@ -5,7 +5,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 accepted=tests/microbench/benches/instructions.tsv
-cases=(10-agents signed 1000-agents file)
+# Each entry has a case, and a function whose instructions are counted.
+counts=({10-agents,signed,1000-agents,file}:{process,cut} {same-schema,appended-field,missing-field}:decode)
 command -v valgrind >/dev/null || { echo 'valgrind is missing: install the package valgrind' >&2; exit 1; }
 
 binary=$(cargo bench --locked -p microbench --bench instructions --no-run --message-format=json |
@@ -14,23 +15,22 @@ out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 
 count() { # for a case and a function: the instructions of all calls, including the functions that it calls
-  valgrind --tool=callgrind --collect-atstart=no --toggle-collect="*Drain*::$2" \
+  valgrind --tool=callgrind --collect-atstart=no --toggle-collect="*Drain*::$2" --toggle-collect="*Decoding*::$2" \
     --callgrind-out-file="$out/callgrind" "$binary" "$1" >"$out/log" 2>&1 || { cat "$out/log" >&2; exit 1; }
   sed -n 's/^\(totals\|summary\): //p' "$out/callgrind" | head -n 1
 }
 
 failed=0
-for case in "${cases[@]}"; do
-  for function in process cut; do
-    counted=$(count "$case" "$function")
-    # The benchmark processes 20,000 reports. Divide to get the count for one.
-    printf '%s\t%s\t%d\n' "$case" "$function" $((counted / 20000)) >>"$out/counted"
-  done
+for entry in "${counts[@]}"; do
+  case=${entry%:*} function=${entry#*:}
+  counted=$(count "$case" "$function")
+  # The benchmark processes 20,000 reports. Divide to get the count for one.
+  printf '%s\t%s\t%d\n' "$case" "$function" $((counted / 20000)) >>"$out/counted"
 done
-printf '%-12s %-8s %10s %10s\n' case function counted accepted
+printf '%-14s %-8s %10s %10s\n' case function counted accepted
 while IFS=$'\t' read -r case function counted; do
   limit=$(awk -F '\t' -v c="$case" -v f="$function" '$1 == c && $2 == f { print $3 }' "$accepted" 2>/dev/null || true)
-  printf '%-12s %-8s %10d %10s\n' "$case" "$function" "$counted" "${limit:-none}"
+  printf '%-14s %-8s %10d %10s\n' "$case" "$function" "$counted" "${limit:-none}"
   if [ -z "$limit" ] || [ $((counted * 100)) -gt $((limit * 105)) ] || [ $((counted * 100)) -lt $((limit * 95)) ]; then failed=1; fi
 done <"$out/counted"
 # `file` is the case `10-agents` with a scenario from a file.

@@ -1,21 +1,13 @@
-//! Reads data of any schema the way Java's reader does. A field that the reader's schema lacks is skipped without a look at
-//! its content, and bytes of a string that are not UTF-8 become U+FFFD.
+//! Moves through a datum of any schema, and skips values without a look at their content.
 //!
 //! The work is limited by the size of the datum. That needs a check, because `null` and records of it take no bytes: an array
 //! of a billion of them fits into six bytes.
 
-use std::collections::HashMap;
-
-use apache_avro::{
-    Schema as Avro,
-    schema::{NamesRef, RecordField, RecordSchema},
-    types::Value,
-};
 use serde::de::value::Error;
 
 use super::{
-    flat::{array, boolean, bytes, choice, is_id, long, lossy, take, wrong},
-    types::{Field, Name, Type, TypeKey, Types},
+    flat::{bytes, choice, long, take, wrong},
+    types::{Type, TypeKey, Types},
 };
 
 /// Maximum nesting of values. Each record, union, array and map is a level.
@@ -28,7 +20,8 @@ const VALUES_PER_BYTE: usize = 8;
 pub(super) struct Cursor<'a, 'de> {
     /// The types of the writer's schema.
     types: &'a Types,
-    rest: &'a mut &'de [u8],
+    /// The bytes that were not read yet.
+    pub(super) rest: &'a mut &'de [u8],
     /// Length of `rest` at the beginning.
     len: usize,
     /// Number of values so far.
@@ -84,82 +77,9 @@ impl<'a, 'de> Cursor<'a, 'de> {
         }
     }
 
-    /// Reads the parts of a value that `reader` needs. Fields get the names that they have there.
-    pub(super) fn read(
-        &mut self,
-        key: TypeKey,
-        reader: ReaderType<'_>,
-        depth: usize,
-    ) -> Result<Value, Error> {
-        let kind = self.enter(key, depth)?;
-        let depth = depth + 1;
-        Ok(match kind {
-            Type::Null => Value::Null,
-            Type::Boolean => Value::Boolean(boolean(self.rest)?),
-            Type::Float => Value::Float(f32::from_le_bytes(array(self.rest)?)),
-            Type::Double => Value::Double(f64::from_le_bytes(array(self.rest)?)),
-            Type::Fixed { size, .. } => Value::Fixed(*size, take(self.rest, *size)?.to_vec()),
-            Type::Int => Value::Int(long(self.rest)?.try_into().map_err(wrong)?),
-            Type::Long => Value::Long(long(self.rest)?),
-            // The conversion to the reader's schema looks only at the symbol.
-            Type::Enum { symbols, .. } => Value::Enum(0, choice(self.rest, symbols)?.clone()),
-            Type::Bytes | Type::String => {
-                reader.text(bytes(self.rest)?, matches!(kind, Type::String))?
-            }
-            Type::Union(branches) => {
-                let branch = *choice(self.rest, branches)?;
-                self.read(branch, reader, depth)?
-            }
-            Type::Record { name, fields } => self.record(name, fields, reader, depth)?,
-            Type::Array(item) => {
-                let mut items = Vec::new();
-                let reader = reader.items();
-                self.items(false, |at| {
-                    items.push(at.read(*item, reader, depth)?);
-                    Ok(())
-                })?;
-                Value::Array(items)
-            }
-            Type::Map(item) => {
-                let mut values = HashMap::new();
-                let reader = reader.items();
-                self.items(false, |at| {
-                    let key = lossy(bytes(at.rest)?, false)?;
-                    values.insert(key, at.read(*item, reader, depth)?);
-                    Ok(())
-                })?;
-                Value::Map(values)
-            }
-        })
-    }
-
-    fn record(
-        &mut self,
-        name: &Name,
-        fields: &[Field],
-        reader: ReaderType<'_>,
-        depth: usize,
-    ) -> Result<Value, Error> {
-        let wanted = reader.record(name.short());
-        let wanted = wanted.map_or(&[][..], |wanted| &wanted.fields);
-        let mut values = Vec::new();
-        for field in fields {
-            let Some(own) = wanted.iter().find(|own| is_read_as(field, own, fields)) else {
-                self.skip(field.key, depth)?;
-                continue;
-            };
-            let reader = ReaderType {
-                schema: &own.schema,
-                is_id: is_id(&own.name),
-                ..reader
-            };
-            values.push((own.name.clone(), self.read(field.key, reader, depth)?));
-        }
-        Ok(Value::Record(values))
-    }
-
     /// Counts a value, and returns its type.
-    fn enter(&mut self, key: TypeKey, depth: usize) -> Result<&'a Type, Error> {
+    #[inline]
+    pub(super) fn enter(&mut self, key: TypeKey, depth: usize) -> Result<&'a Type, Error> {
         self.values += 1;
         if depth >= MAX_DEPTH {
             return Err(wrong(format_args!("it has more than {MAX_DEPTH} levels")));
@@ -171,11 +91,11 @@ impl<'a, 'de> Cursor<'a, 'de> {
     }
 
     /// Calls `item` for each item of an array or a map. If `may_jump`, it is left out where the end of a block is known.
-    fn items(
+    pub(super) fn items<E: From<Error>>(
         &mut self,
         may_jump: bool,
-        mut item: impl FnMut(&mut Self) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+        mut item: impl FnMut(&mut Self) -> Result<(), E>,
+    ) -> Result<(), E> {
         loop {
             let count = long(self.rest)?;
             match count {
@@ -199,68 +119,5 @@ impl<'a, 'de> Cursor<'a, 'de> {
                 }
             }
         }
-    }
-}
-
-/// Is the writer's `field` the reader's field `own`? An alias counts only if none of the `written` fields has the new name.
-fn is_read_as(field: &Field, own: &RecordField, written: &[Field]) -> bool {
-    if own.name == field.name {
-        return true;
-    }
-    own.aliases.contains(&field.name) && written.iter().all(|other| other.name != own.name)
-}
-
-/// The type that the reader's schema has for a value.
-#[derive(Clone, Copy)]
-pub(super) struct ReaderType<'r> {
-    pub(super) schema: &'r Avro,
-    /// The types that `schema` can refer to.
-    pub(super) named: &'r NamesRef<'r>,
-    pub(super) is_id: bool,
-}
-
-impl<'r> ReaderType<'r> {
-    /// The branches of a union, or else the type itself.
-    fn branches(self) -> impl Iterator<Item = &'r Avro> {
-        let all = match self.schema {
-            Avro::Union(union) => union.variants(),
-            one => std::slice::from_ref(one),
-        };
-        all.iter().filter_map(move |branch| match branch {
-            Avro::Ref { name } => self.named.get(name).copied(),
-            other => Some(other),
-        })
-    }
-
-    /// The record with this name, or else the first one.
-    fn record(self, name: &str) -> Option<&'r RecordSchema> {
-        let records = self.branches().filter_map(|branch| match branch {
-            Avro::Record(record) => Some(record),
-            _ => None,
-        });
-        records.min_by_key(|record| record.name.name() != name)
-    }
-
-    /// The type of the items of an array or a map.
-    fn items(self) -> Self {
-        let schema = self.branches().find_map(|branch| match branch {
-            Avro::Array(array) => Some(&*array.items),
-            Avro::Map(map) => Some(&*map.types),
-            _ => None,
-        });
-        let schema = schema.unwrap_or(self.schema);
-        Self { schema, ..self }
-    }
-
-    /// A string or bytes, which Avro converts into each other. If the reader takes both, the writer's type stays.
-    fn text(self, bytes: &[u8], is_string: bool) -> Result<Value, Error> {
-        let takes_bytes = self
-            .branches()
-            .any(|kind| matches!(kind, Avro::Bytes | Avro::Fixed(_)));
-        let takes_string = self.branches().any(|kind| matches!(kind, Avro::String));
-        if takes_bytes && !(is_string && takes_string) {
-            return Ok(Value::Bytes(bytes.to_vec()));
-        }
-        lossy(bytes, self.is_id).map(Value::String)
     }
 }

@@ -44,7 +44,7 @@ struct Names {
     same: AtomicUsize,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 enum Kind {
     Boolean,
     Int,
@@ -68,13 +68,6 @@ enum Kind {
 struct Nested {
     types: Arc<Types>,
     key: TypeKey,
-}
-
-/// Such types are not compared, so they count as different.
-impl PartialEq for Nested {
-    fn eq(&self, _: &Self) -> bool {
-        false
-    }
 }
 
 impl FlatSchema {
@@ -140,14 +133,9 @@ impl FlatSchema {
         super::whole(datum.len() as u64).map(|()| fields)
     }
 
-    /// The part of `datum` that has the fields of `shorter`. `None` if this record does not begin with exactly these
-    /// fields, or if the datum is malformed.
-    pub(super) fn first_fields<'de>(&self, shorter: &Self, datum: &'de [u8]) -> Option<&'de [u8]> {
-        let has_names = self.names.names.starts_with(&shorter.names.names);
-        if !has_names || !self.kinds.starts_with(&shorter.kinds) {
-            return None;
-        }
-        let (first, appended) = self.kinds.split_at(shorter.kinds.len());
+    /// The part of `datum` that has its first `count` fields. `None` if the datum is malformed.
+    pub(super) fn first_fields<'de>(&self, count: usize, datum: &'de [u8]) -> Option<&'de [u8]> {
+        let (first, appended) = self.kinds.split_at_checked(count)?;
         let rest = skip_fields(first, datum)?;
         let is_whole = skip_fields(appended, rest)?.is_empty();
         is_whole.then(|| &datum[..datum.len() - rest.len()])
@@ -161,12 +149,6 @@ fn skip_fields<'de>(kinds: &[Kind], mut rest: &'de [u8]) -> Option<&'de [u8]> {
         Value { kind, rest }.skip().ok()?;
     }
     Some(rest)
-}
-
-impl PartialEq for Names {
-    fn eq(&self, other: &Self) -> bool {
-        self.names == other.names
-    }
 }
 
 impl Names {
@@ -537,6 +519,7 @@ pub(super) fn is_id(field: &str) -> bool {
 }
 
 /// Replaces bytes that are not UTF-8 by U+FFFD. An id is refused instead, because two ids could become the same.
+#[cold]
 pub(super) fn lossy(text: &[u8], is_id: bool) -> Result<String, Error> {
     match String::from_utf8_lossy(text) {
         Cow::Owned(text) if is_id => Err(wrong(format_args!("the id {text:?} is not UTF-8"))),
@@ -570,6 +553,12 @@ fn symbol<'s>(rest: &mut &[u8], symbols: &'s Names) -> Result<(u32, &'s str), Er
 #[cold]
 pub(super) fn wrong(what: impl std::fmt::Display) -> Error {
     de::Error::custom(what)
+}
+
+/// Adds the name of a field to an error about its value.
+#[cold]
+pub(super) fn in_field(name: &str, error: &Error) -> Error {
+    wrong(format_args!("field `{name}`: {error}"))
 }
 
 #[cold]

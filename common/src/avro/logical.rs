@@ -1,18 +1,16 @@
-//! Logical types. Most of them are read and written like the type that they annotate, but decimals and durations are converted.
+//! Logical types. A Rust type sees a time as the number that it annotates, but decimals and durations are converted.
 //!
 //! Source: <https://avro.apache.org/docs/1.12.0/specification/#logical-types>
 
 use std::fmt;
 
 use serde::de::value::Error;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
-    AvroError,
     flat::{bytes, long, take, wrong},
     put,
     types::Type,
-    unusable,
 };
 
 /// The parts of a duration. Each takes four bytes, the lowest first.
@@ -23,51 +21,158 @@ const MAX_SCALE: u32 = 28;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Logical {
     /// `scale` is the number of digits after the point. It is `None` for a `big-decimal`, which has it in each datum.
+    /// `precision` is only kept to write the schema again.
     Decimal {
         scale: Option<u32>,
+        precision: u64,
     },
     Duration,
-    /// A type that needs no conversion, with the name of its variant in a Rust enum.
-    Plain(&'static str),
+    Uuid,
+    Time(&'static TimeType),
+}
+
+/// A logical type that counts days, or parts of a second.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct TimeType {
+    name: &'static str,
+    /// The keyword of the type that it annotates.
+    underlying: &'static str,
+    /// Only times with the same origin can be converted into each other.
+    pub(super) origin: TimeOrigin,
+    /// A second has 10 to the power of this many units.
+    pub(super) digits: u32,
+    /// The name of its variant in a Rust enum.
+    variant: &'static str,
+}
+
+/// From where a time is counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TimeOrigin {
+    /// The day 1970-01-01.
+    FirstDay,
+    Midnight,
+    /// The start of 1970 in UTC.
+    Epoch,
+    /// The start of 1970 in an unknown time zone.
+    LocalEpoch,
+}
+
+#[rustfmt::skip]
+static TIME_TYPES: [TimeType; 9] = [
+    TimeType::new("date",                   "int",  TimeOrigin::FirstDay,   0, "Date"),
+    TimeType::new("time-millis",            "int",  TimeOrigin::Midnight,   3, "TimeMillis"),
+    TimeType::new("time-micros",            "long", TimeOrigin::Midnight,   6, "TimeMicros"),
+    TimeType::new("timestamp-millis",       "long", TimeOrigin::Epoch,      3, "TimestampMillis"),
+    TimeType::new("timestamp-micros",       "long", TimeOrigin::Epoch,      6, "TimestampMicros"),
+    TimeType::new("timestamp-nanos",        "long", TimeOrigin::Epoch,      9, "Long"),
+    TimeType::new("local-timestamp-millis", "long", TimeOrigin::LocalEpoch, 3, "Long"),
+    TimeType::new("local-timestamp-micros", "long", TimeOrigin::LocalEpoch, 6, "Long"),
+    TimeType::new("local-timestamp-nanos",  "long", TimeOrigin::LocalEpoch, 9, "Long"),
+];
+
+impl TimeType {
+    const fn new(
+        name: &'static str,
+        underlying: &'static str,
+        origin: TimeOrigin,
+        digits: u32,
+        variant: &'static str,
+    ) -> Self {
+        Self {
+            name,
+            underlying,
+            origin,
+            digits,
+            variant,
+        }
+    }
 }
 
 impl Logical {
-    /// The logical type of `schema`, whose type is `kind`. Avro ignores one that is unknown, or that does not fit the type.
-    pub(super) fn of(schema: &Value, kind: &Type) -> Result<Option<Self>, AvroError> {
-        let name = schema["logicalType"].as_str().unwrap_or_default();
-        Ok(Some(match (name, kind) {
-            ("decimal", Type::Bytes | Type::Fixed { .. }) => Self::Decimal {
+    /// The logical type of `schema`, whose type is `kind`. Avro ignores one that is unknown or invalid, or that does not fit
+    /// the type.
+    pub(super) fn of(schema: &Value, kind: &Type) -> Option<Self> {
+        match (schema["logicalType"].as_str()?, kind) {
+            ("decimal", Type::Bytes | Type::Fixed { .. }) => Some(Self::Decimal {
                 scale: Some(scale_of(schema)?),
-            },
-            ("big-decimal", Type::Bytes) => Self::Decimal { scale: None },
-            ("duration", Type::Fixed { size: 12, .. }) => Self::Duration,
-            ("uuid", Type::String) => Self::Plain("Uuid"),
-            ("date", Type::Int) => Self::Plain("Date"),
-            ("time-millis", Type::Int) => Self::Plain("TimeMillis"),
-            ("time-micros", Type::Long) => Self::Plain("TimeMicros"),
-            ("timestamp-millis", Type::Long) => Self::Plain("TimestampMillis"),
-            ("timestamp-micros", Type::Long) => Self::Plain("TimestampMicros"),
-            _ => return Ok(None),
-        }))
+                precision: schema["precision"].as_u64()?,
+            }),
+            ("big-decimal", Type::Bytes) => Some(Self::Decimal {
+                scale: None,
+                precision: 0,
+            }),
+            ("duration", Type::Fixed { size: 12, .. }) => Some(Self::Duration),
+            ("uuid", Type::String) => Some(Self::Uuid),
+            (name, _) => TIME_TYPES
+                .iter()
+                .find(|time| time.name == name && time.underlying == kind.keyword())
+                .map(Self::Time),
+        }
+    }
+
+    /// Adds this logical type to the schema of the type that it annotates.
+    pub(super) fn annotate(self, underlying: Value) -> Value {
+        let mut schema = match underlying {
+            Value::Object(_) => underlying,
+            keyword => json!({"type": keyword}),
+        };
+        schema["logicalType"] = self.name().into();
+        if let Self::Decimal {
+            scale: Some(scale),
+            precision,
+        } = self
+        {
+            schema["precision"] = precision.into();
+            schema["scale"] = scale.into();
+        }
+        schema
+    }
+
+    /// Does the meaning of a value depend on this type?
+    pub(super) fn has_unit(self) -> bool {
+        self != Self::Uuid
     }
 
     /// The name of the variant in a Rust enum; `None` if that is the name of `kind`.
     pub(super) fn variant_name(self, kind: &Type) -> Option<&'static str> {
         match self {
             Self::Decimal { .. } if kind.name().is_some() => None,
-            Self::Decimal { scale: Some(_) } => Some("Decimal"),
-            Self::Decimal { scale: None } => Some("BigDecimal"),
+            Self::Decimal { scale: Some(_), .. } => Some("Decimal"),
+            Self::Decimal { scale: None, .. } => Some("BigDecimal"),
             Self::Duration => Some("Duration"),
-            Self::Plain(name) => Some(name),
+            Self::Uuid => Some("Uuid"),
+            Self::Time(time) => Some(time.variant),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Decimal { scale: Some(_), .. } => "decimal",
+            Self::Decimal { scale: None, .. } => "big-decimal",
+            Self::Duration => "duration",
+            Self::Uuid => "uuid",
+            Self::Time(time) => time.name,
         }
     }
 }
 
-fn scale_of(schema: &Value) -> Result<u32, AvroError> {
-    if !schema["precision"].is_u64() {
-        return Err(unusable("a decimal has no precision"));
+impl fmt::Display for Logical {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Decimal {
+                scale: Some(scale), ..
+            } => write!(f, "decimal with scale {scale}"),
+            other => f.write_str(other.name()),
+        }
     }
-    serde_json::from_value(schema["scale"].clone()).map_err(unusable)
+}
+
+/// The scale of a decimal, which is 0 by default. `None` if it is invalid.
+fn scale_of(schema: &Value) -> Option<u32> {
+    match schema.get("scale") {
+        Some(scale) => u32::try_from(scale.as_u64()?).ok(),
+        None => Some(0),
+    }
 }
 
 /// The number `unscaled / 10^scale`.
@@ -93,10 +198,11 @@ impl Decimal {
 
     /// Reads a decimal that is stored as `kind`. `scale` is that of [`Logical::Decimal`].
     pub(super) fn read(rest: &mut &[u8], kind: &Type, scale: Option<u32>) -> Result<Self, Error> {
-        let mut content = match kind {
-            Type::Fixed { size, .. } => take(rest, *size)?,
-            _ => bytes(rest)?,
-        };
+        Self::from_bytes(content(rest, kind)?, scale)
+    }
+
+    /// Decodes the [`content`] of a decimal.
+    pub(super) fn from_bytes(mut content: &[u8], scale: Option<u32>) -> Result<Self, Error> {
         let decimal = match scale {
             Some(scale) => Self {
                 unscaled: from_twos_complement(content)?,
@@ -139,6 +245,12 @@ impl Decimal {
         Ok(())
     }
 
+    /// Can this number be written with `scale` digits after the point, without rounding?
+    pub(super) fn is_exact_at(self, scale: u32) -> bool {
+        let dropped_digits = self.scale.saturating_sub(scale);
+        self.unscaled % 10_i128.pow(dropped_digits) == 0
+    }
+
     /// The digits of this number with `scale` digits after the point. A half is rounded away from zero.
     fn unscaled_at(self, scale: u32) -> Option<i128> {
         let factor = 10_i128.checked_pow(scale.abs_diff(self.scale))?;
@@ -162,9 +274,24 @@ impl fmt::Display for Decimal {
     }
 }
 
+/// Reads the bytes of a value whose type is `fixed`, `bytes` or `string`.
+#[inline]
+pub(super) fn content<'de>(rest: &mut &'de [u8], kind: &Type) -> Result<&'de [u8], Error> {
+    match kind {
+        Type::Fixed { size, .. } => take(rest, *size),
+        _ => bytes(rest),
+    }
+}
+
 /// Reads an integer whose highest byte comes first.
-fn from_twos_complement(content: &[u8]) -> Result<i128, Error> {
+fn from_twos_complement(mut content: &[u8]) -> Result<i128, Error> {
     let is_negative = content.first().is_some_and(|byte| *byte >= 0x80);
+    // A wide fixed type repeats the sign in its first bytes.
+    while let [first, second, ..] = *content
+        && first == sign_byte(second >= 0x80)
+    {
+        content = &content[1..];
+    }
     let mut padded = [sign_byte(is_negative); 16];
     let padding = padded
         .len()

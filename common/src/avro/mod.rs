@@ -1,10 +1,12 @@
 //! Encodes Rust values as Avro, and decodes Avro into Rust values, with schemas known at run time.
 //!
-//! `cursor` reads what the reader's schema needs of a datum, and `apache-avro` converts that to this schema. If the writer's
-//! schema is the same, data are decoded directly into the Rust type, which is much faster: flat records by `flat`, all others by
-//! `nested`. `encode` goes the other way. All of them walk the `types` of a schema.
+//! A datum of the reader's schema is decoded directly into the Rust type: a flat record by `flat`, any other by `nested`. If
+//! the writer had another schema, `resolve` first rewrites the datum for the reader's. `encode` goes the other way. All of them
+//! walk the `types` of a schema.
 
 use std::{
+    any::type_name,
+    collections::BTreeMap,
     marker::PhantomData,
     sync::{
         Arc,
@@ -21,8 +23,9 @@ use serde_json::{Map, Value};
 
 #[doc(hidden)]
 pub use crate::compat::in_avro::*;
-use cursor::{Cursor, ReaderType};
+use cursor::Cursor;
 use flat::{FlatSchema, malformed};
+use resolve::Resolver;
 use types::Types;
 
 mod cursor;
@@ -35,6 +38,7 @@ pub mod put;
 #[doc(hidden)]
 pub mod recording;
 pub mod registry;
+mod resolve;
 mod types;
 mod union;
 pub mod wire;
@@ -56,26 +60,24 @@ pub struct Schema {
     fields: Option<FlatSchema>,
     /// For each branch of a union: its schema, if it is a record.
     branches: Vec<Option<Self>>,
+    /// Schemas with the same canonical form encode data in the same way.
     form: Form,
+    /// Like `form`, with the logical types. `None` if no type has a unit of time or a scale.
+    units: Option<Form>,
     /// The id that the registry has given the schema after it lost `id`; otherwise 0.
     new_id: AtomicU32,
 }
 
-/// Number of a schema's canonical form. Schemas with the same number encode data in the same way. Comparing the texts
-/// instead would take longer than decoding a datum.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A number that stands for the text of a schema. Comparing the texts instead would take longer than decoding a datum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Form(usize);
 
 impl Form {
-    fn of(schema: &apache_avro::Schema) -> Self {
-        static KNOWN: Mutex<Vec<String>> = Mutex::new(Vec::new());
-        let text = schema.canonical_form();
+    fn of(text: String) -> Self {
+        static KNOWN: Mutex<BTreeMap<String, Form>> = Mutex::new(BTreeMap::new());
         let mut known = KNOWN.lock();
-        let place = known.iter().position(|form| *form == text);
-        Self(place.unwrap_or_else(|| {
-            known.push(text);
-            known.len() - 1
-        }))
+        let next = Self(known.len());
+        *known.entry(text).or_insert(next)
     }
 }
 
@@ -103,7 +105,7 @@ impl Schema {
     /// # Errors
     /// [`AvroError::Schema`] if the text is not a valid schema, or its type has no name.
     pub fn parse(id: u32, text: &str) -> Result<Self, AvroError> {
-        let schema = Self::simplified(id, text, &[], plain::OF_READERS)?;
+        let schema = Self::parse_keeping(id, text, &[], plain::OF_READERS)?;
         match schema.branches[..] {
             [] => Ok(schema),
             _ => Err(unusable("it is not a named record")),
@@ -117,7 +119,7 @@ impl Schema {
     /// # Errors
     /// Fails like [`Self::parse`]. Also fails if a type is defined in none of the schemas.
     pub fn parse_with(id: u32, text: &str, referenced: &[String]) -> Result<Self, AvroError> {
-        Self::simplified(id, text, referenced, &[])
+        Self::parse_keeping(id, text, referenced, &[])
     }
 
     /// The schema as JSON, with the types that it refers to.
@@ -127,23 +129,21 @@ impl Schema {
         &self.text
     }
 
-    fn simplified(
+    /// `kept` are the attributes that are validated although they do not change how data are decoded.
+    fn parse_keeping(
         id: u32,
         text: &str,
         referenced: &[String],
         kept: &[&str],
     ) -> Result<Self, AvroError> {
-        let written: Value = serde_json::from_str(text).map_err(unusable)?;
-        let plain = plain::standalone(&written, referenced, kept)?;
-        // Try the schema as it is written, because the schemas of this project may use logical types. That fails for some
-        // schemas of other programs: they have invalid logical types, which must be ignored, or refer to types of other
-        // schemas.
-        let (types, text) = match Types::parse(&written, &[]) {
-            Ok(types) => (types, written.to_string()),
-            Err(_) => (Types::parse(&plain, &[])?, plain.to_string()),
-        };
-        let types = Arc::new(types);
+        let schema = standalone(text, referenced)?;
+        let types = Arc::new(Types::parse(&schema, &[])?);
+        let plain = plain::simplified(&schema, kept);
         let avro = apache_avro::Schema::parse(&plain).map_err(unusable)?;
+        let units = match types.has_units() {
+            true => Some(Form::of(types.schema_of(types.root())?.to_string())),
+            false => None,
+        };
         let branches = union::branches(id, &types)?;
         let name = match avro.name() {
             Some(name) => name.to_string(),
@@ -153,11 +153,12 @@ impl Schema {
         Ok(Self {
             id,
             name,
-            form: Form::of(&avro),
+            form: Form::of(avro.canonical_form()),
+            units,
             flat: FlatSchema::of(&types).filter(FlatSchema::is_flat),
             fields: FlatSchema::of(&types),
             avro,
-            text,
+            text: schema.to_string(),
             types,
             branches,
             new_id: AtomicU32::new(0),
@@ -193,6 +194,16 @@ impl Schema {
         }
     }
 
+    /// Do both schemas encode data in the same way, with the same units? `copy` may also have no units at all, because
+    /// release 0.8 has stored some schemas without their logical types.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_original_of(&self, copy: &Self) -> bool {
+        self.form == copy.form && (self.units == copy.units || copy.units.is_none())
+    }
+
     /// Does the record have a field with this name?
     pub(crate) fn has_field(&self, name: &str) -> bool {
         matches!(&self.avro, apache_avro::Schema::Record(record) if record.lookup.contains_key(name))
@@ -217,11 +228,30 @@ impl Schema {
         }
     }
 
+    /// Like [`Self::read`] for a JSON value, but keeps the branches of unions. A record, an enum or a fixed type that is
+    /// one of several choices becomes an object with its name as the only key, as in `{"Refused": {"code": 51}}`. An
+    /// [`Encoder`] accepts that form.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    ///
+    /// # Errors
+    /// The bytes are not a datum of this schema, or JSON cannot hold one of its values.
+    #[doc(hidden)]
+    pub fn read_json(&self, datum: &[u8]) -> Result<Value, AvroError> {
+        let (schema, datum) = self.branch(datum);
+        schema.check_whole(datum)?;
+        nested::read_with_branches(&schema.types, datum).map_err(as_unresolvable)
+    }
+
     /// Checks the datum first, so that a later error can only mean that `T` does not fit the schema.
     fn read_nested<'d, T: Deserialize<'d>>(&self, datum: &'d [u8]) -> Result<T, AvroError> {
-        let rest = self.check_size(datum)?;
-        whole(rest.len() as u64)?;
+        self.check_whole(datum)?;
         nested::read(&self.types, datum).map_err(as_unresolvable)
+    }
+
+    fn check_whole(&self, datum: &[u8]) -> Result<(), AvroError> {
+        let rest = self.check_size(datum)?;
+        whole(rest.len() as u64)
     }
 
     /// Checks that decoding a datum costs no more than its size allows. Returns the bytes after the datum.
@@ -256,10 +286,25 @@ impl Schema {
     }
 }
 
+/// Parses the text of a schema, and adds the definitions of the types that it takes from the schemas `referenced`.
+fn standalone(text: &str, referenced: &[String]) -> Result<Value, AvroError> {
+    let schema = serde_json::from_str(text).map_err(unusable)?;
+    if referenced.is_empty() || Types::parse(&schema, &[]).is_ok() {
+        return Ok(schema);
+    }
+    let mut others = Vec::new();
+    for text in referenced {
+        others.push(serde_json::from_str(text).map_err(unusable)?);
+    }
+    let types = Types::parse(&schema, &others)?;
+    types.schema_of(types.root())
+}
+
 /// Decodes values of `T` that were written with any schema that can be converted to that of `T`.
 #[derive(Debug)]
 pub struct Decoder<T> {
     reader: Schema,
+    resolver: Resolver,
     marker: PhantomData<fn() -> T>,
 }
 
@@ -271,6 +316,7 @@ impl<T: DeserializeOwned> Decoder<T> {
     pub fn new(text: &str) -> Result<Self, AvroError> {
         Ok(Self {
             reader: Schema::parse(0, text)?,
+            resolver: Resolver::default(),
             marker: PhantomData,
         })
     }
@@ -281,17 +327,21 @@ impl<T: DeserializeOwned> Decoder<T> {
         &self.reader.name
     }
 
-    /// Does `writer` encode data exactly as the schema of `T` does?
+    /// Does `writer` encode data exactly as the schema of `T` does? If both have units of time or scales, these must be
+    /// the same, too.
     #[must_use]
     #[inline(always)]
     pub fn is_same(&self, writer: &Schema) -> bool {
-        writer.form == self.reader.form
+        let reader = &self.reader;
+        writer.form == reader.form
+            && (reader.units.is_none() || writer.units.is_none() || writer.units == reader.units)
     }
 
     /// Decodes a datum that was written with the schema `writer`. The datum has no Confluent header.
     ///
     /// Fields that the schema of `T` lacks are skipped unchecked. Bytes of a string that are not UTF-8 become U+FFFD, but the
-    /// fields `object_id`, `agent_id` and `check_id` must be UTF-8.
+    /// fields `object_id`, `agent_id` and `check_id` must be UTF-8. Times and decimals are converted to the units and scales
+    /// of `T`'s schema.
     ///
     /// # Errors
     /// [`AvroError::Malformed`] if the bytes cannot have been written with `writer`. [`AvroError::Unresolvable`] if the datum
@@ -315,8 +365,8 @@ impl<T: DeserializeOwned> Decoder<T> {
         scratch: &'d mut Vec<u8>,
     ) -> Result<R, AvroError> {
         match &self.reader.flat {
-            Some(flat) if self.is_same(writer) => flat.read_or(datum, move |error| {
-                converted(&self.reader, &self.reader, datum, scratch).map_err(|_| error)
+            Some(flat) if self.is_same(writer) => flat.read_or(datum, move |_| {
+                self.resolve_and_read(writer, datum, scratch)
             }),
             _ => self.read_any(writer, datum, scratch),
         }
@@ -331,53 +381,64 @@ impl<T: DeserializeOwned> Decoder<T> {
         scratch: &'d mut Vec<u8>,
     ) -> Result<R, AvroError> {
         let (writer, datum) = writer.branch(datum);
-        let unconverted = match self.is_same(writer) {
+        let unchanged = match self.is_same(writer) {
             true => Some(datum),
-            false => without_appended_fields(writer, &self.reader, datum),
+            false => self
+                .resolver
+                .without_appended_fields(writer, &self.reader, datum),
         };
-        match unconverted.map(|datum| exact(&self.reader, datum)) {
+        match unchanged.map(|datum| exact(&self.reader, datum)) {
             Some(Ok(value)) => Ok(value),
-            _ => converted(writer, &self.reader, datum, scratch),
+            _ => self.resolve_and_read(writer, datum, scratch),
         }
+    }
+
+    /// Rewrites a datum for the reader's schema, into `scratch`, and decodes it from there.
+    #[inline(never)]
+    fn resolve_and_read<'d, R: Deserialize<'d>>(
+        &self,
+        writer: &Schema,
+        datum: &[u8],
+        scratch: &'d mut Vec<u8>,
+    ) -> Result<R, AvroError> {
+        self.resolver
+            .rewrite(writer, &self.reader, datum, scratch)?;
+        let resolved = &scratch[..];
+        if let Some(flat) = &self.reader.flat
+            && let Ok(value) = flat.read_or(resolved, Err)
+        {
+            return Ok(value);
+        }
+        // This reader also takes flat records, and its errors name the field.
+        let value = nested::read(&self.reader.types, resolved);
+        value.map_err(|error| unfit_rust_type(type_name::<T>(), error))
+    }
+
+    /// Rewrites a datum for the schema of `T`, and reads it like [`Schema::read_json`].
+    ///
+    /// Unstable: only for the crates of this workspace.
+    ///
+    /// # Errors
+    /// Fails like [`Self::decode`].
+    #[doc(hidden)]
+    pub fn decode_json(&self, writer: &Schema, datum: &[u8]) -> Result<Value, AvroError> {
+        let (writer, datum) = writer.branch(datum);
+        let mut resolved = Vec::new();
+        self.resolver
+            .rewrite(writer, &self.reader, datum, &mut resolved)?;
+        self.reader.read_json(&resolved)
     }
 }
 
-/// The part of a valid datum that has the reader's fields, if the writer has only appended further ones. That is how most
-/// schemas evolve, and it needs no conversion.
-fn without_appended_fields<'d>(
-    writer: &Schema,
-    reader: &Schema,
-    datum: &'d [u8],
-) -> Option<&'d [u8]> {
-    writer
-        .fields
-        .as_ref()?
-        .first_fields(reader.flat.as_ref()?, datum)
-}
-
-/// Converts a datum from the writer's schema to the reader's, into `scratch`, and decodes it from there.
-#[inline(never)]
-fn converted<'d, T: Deserialize<'d>>(
-    writer: &Schema,
-    reader: &Schema,
-    mut datum: &[u8],
-    scratch: &'d mut Vec<u8>,
-) -> Result<T, AvroError> {
-    let resolved = apache_avro::schema::ResolvedSchema::new(&reader.avro).map_err(unusable)?;
-    let wanted = ReaderType {
-        schema: &reader.avro,
-        named: resolved.get_names(),
-        is_id: false,
-    };
-    let value = Cursor::new(&writer.types, &mut datum).read(writer.types.root(), wanted, 0);
-    let value = value.map_err(malformed)?;
-    whole(datum.len() as u64)?;
-    let value = value.resolve(&reader.avro).map_err(unresolvable)?;
-    *scratch = apache_avro::writer::datum::GenericDatumWriter::builder(&reader.avro)
-        .build()
-        .and_then(|writer| writer.write_value_to_vec(value))
-        .map_err(unresolvable)?;
-    exact(reader, scratch).map_err(unresolvable)
+/// The error of a datum that fits the reader's schema, but not its Rust type.
+#[cold]
+fn unfit_rust_type(rust_type: &str, error: AvroError) -> AvroError {
+    match error {
+        AvroError::Malformed(why) => AvroError::Unresolvable(format!(
+            "the Rust type `{rust_type}` does not accept a value of its own Avro schema: {why}"
+        )),
+        other => other,
+    }
 }
 
 /// Decodes a datum that was written with `schema`, the schema of `T`.

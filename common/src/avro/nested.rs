@@ -1,7 +1,8 @@
 //! Decodes a datum of any schema directly into a Rust type, with serde. `flat` is faster, but reads only flat records.
 //!
 //! A record or a map is read as a struct or a map, and a union with null as an `Option`. Any union can be read as a Rust enum
-//! whose variants are [named after its types](super::types::Node::variant_name).
+//! whose variants are [named after its types](super::types::Node::variant_name). A name needs its namespace only if two
+//! branches differ in nothing else.
 
 use serde::{
     Deserialize,
@@ -14,8 +15,8 @@ use serde::{
 use super::{
     AvroError,
     cursor::{Cursor, FREE_VALUES},
-    flat::{array, boolean, bytes, choice, long, malformed, take, wrong},
-    logical::{DURATION_PARTS, Decimal, Logical},
+    flat::{array, boolean, bytes, choice, in_field, long, malformed, take, wrong},
+    logical::{DURATION_PARTS, Decimal, Logical, content},
     types::{Field, Node, Type, TypeKey, Types},
     whole,
 };
@@ -28,8 +29,25 @@ pub(super) fn read<'de, T: Deserialize<'de>>(
     types: &Types,
     datum: &'de [u8],
 ) -> Result<T, AvroError> {
+    read_root(types, datum, false)
+}
+
+/// Decodes a datum as [`Schema::read_json`](super::Schema::read_json) describes.
+pub(super) fn read_with_branches(
+    types: &Types,
+    datum: &[u8],
+) -> Result<serde_json::Value, AvroError> {
+    read_root(types, datum, true)
+}
+
+fn read_root<'de, T: Deserialize<'de>>(
+    types: &Types,
+    datum: &'de [u8],
+    names_branches: bool,
+) -> Result<T, AvroError> {
     let mut input = Input {
         rest: datum,
+        names_branches,
         // Only items without any bytes can be more.
         max_items: datum.len() + FREE_VALUES,
     };
@@ -38,7 +56,7 @@ pub(super) fn read<'de, T: Deserialize<'de>>(
         input: &mut input,
         key: types.root(),
         depth: 0,
-        is_branch: false,
+        union: None,
     };
     let value = T::deserialize(root).map_err(malformed)?;
     whole(input.rest.len() as u64)?;
@@ -49,6 +67,8 @@ struct Input<'de> {
     rest: &'de [u8],
     /// Maximum number of items in one array or map.
     max_items: usize,
+    /// Does a named type in a union with several choices become a map with its name as the only key?
+    names_branches: bool,
 }
 
 /// The value that is read next.
@@ -58,8 +78,8 @@ struct Value<'a, 'de> {
     key: TypeKey,
     /// The number of values around this one.
     depth: usize,
-    /// Is this the branch of a union for which a Rust enum has a variant?
-    is_branch: bool,
+    /// The union of which this is a branch, if a Rust enum can have a variant for it.
+    union: Option<TypeKey>,
 }
 
 impl<'a, 'de> Value<'a, 'de> {
@@ -77,7 +97,7 @@ impl<'a, 'de> Value<'a, 'de> {
             input: self.input,
             key,
             depth: self.depth + 1,
-            is_branch: false,
+            union: None,
         })
     }
 
@@ -87,11 +107,59 @@ impl<'a, 'de> Value<'a, 'de> {
         self.inner(key)
     }
 
+    /// Reads a union for a Rust type that takes any value.
+    fn visit_union<V: Visitor<'de>>(
+        mut self,
+        branches: &[TypeKey],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        let types = self.types;
+        let is_named = self.input.names_branches && types.has_several_choices(branches);
+        let branch = self.branch(branches)?;
+        let node = &types[branch.key];
+        if !is_named || node.kind.name().is_none() {
+            return de::Deserializer::deserialize_any(branch, visitor);
+        }
+        let name = match types.branch_named(branches, node.short_name()) {
+            Some(index) if branches[index] == branch.key => node.short_name(),
+            _ => node.variant_name(),
+        };
+        visitor.visit_map(MapDeserializer::new(std::iter::once((name, branch))))
+    }
+
+    /// Reads this value as the one of the `variants` that is named after its type. `branches` are the types of its union.
+    fn visit_variant<V: Visitor<'de>>(
+        mut self,
+        branches: &[TypeKey],
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        let types = self.types;
+        let node = self.node();
+        let exact = node.variant_name();
+        let is_own = |name: &&&str| {
+            node.has_short_name(name)
+                && types
+                    .branch_named(branches, name)
+                    .is_some_and(|index| branches[index] == self.key)
+        };
+        let name = match variants.contains(&exact) {
+            true => exact,
+            false => variants.iter().find(is_own).map_or(exact, |name| name),
+        };
+        self.union = None;
+        visitor.visit_enum(Variant {
+            name,
+            branches,
+            value: self,
+        })
+    }
+
     /// Reads a decimal, or nothing if this value has another type.
     fn decimal(&mut self) -> Result<Option<Decimal>, Error> {
         let node = self.node();
         match node.logical {
-            Some(Logical::Decimal { scale }) => {
+            Some(Logical::Decimal { scale, .. }) => {
                 Decimal::read(&mut self.input.rest, &node.kind, scale).map(Some)
             }
             _ => Ok(None),
@@ -151,7 +219,7 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
             Type::Fixed { size, .. } => visitor.visit_borrowed_bytes(take(rest, *size)?),
             Type::String => visitor.visit_borrowed_str(utf8(bytes(rest)?)?),
             Type::Enum { symbols, .. } => visitor.visit_str(choice::<String>(rest, symbols)?),
-            Type::Union(branches) => self.branch(branches)?.deserialize_any(visitor),
+            Type::Union(branches) => self.visit_union(branches, visitor),
             Type::Array(key) => Items::new(self, *key).visit_array(visitor),
             Type::Map(key) => visitor.visit_map(Items::new(self, *key)),
             Type::Record { fields, .. } => visitor.visit_map(Fields {
@@ -173,27 +241,30 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
             Type::Union(branches) => branches,
             _ => return visitor.visit_some(self),
         };
+        let union = self.key;
         let mut branch = self.branch(branches)?;
         if types.is_null(branch.key) {
             return visitor.visit_none();
         }
         let is_only_optional =
             branches.len() == 2 && branches.iter().any(|key| types.is_null(*key));
-        branch.is_branch = !is_only_optional;
+        branch.union = (!is_only_optional).then_some(union);
         visitor.visit_some(branch)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
         mut self,
         _: &'static str,
-        _: &'static [&'static str],
+        variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if self.is_branch || self.node().logical.is_some() {
-            return visitor.visit_enum(self);
+        let types = self.types;
+        let outer = self.union.unwrap_or(self.key);
+        if self.union.is_some() || self.node().logical.is_some() {
+            return self.visit_variant(types.branches(&outer), variants, visitor);
         }
         let rest = &mut self.input.rest;
-        let variant = match &self.types[self.key].kind {
+        let variant = match &types[self.key].kind {
             Type::Enum { symbols, .. } => choice(rest, symbols)?.as_str(),
             Type::String | Type::Bytes => utf8(bytes(rest)?)?,
             Type::Fixed { size, .. } => utf8(take(rest, *size)?)?,
@@ -201,8 +272,11 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
                 let index = u32::try_from(long(rest)?).map_err(wrong)?;
                 return visitor.visit_enum(index.into_deserializer());
             }
-            Type::Union(branches) => return visitor.visit_enum(self.branch(branches)?),
-            _ => return visitor.visit_enum(self),
+            Type::Union(branches) => {
+                let branch = self.branch(branches)?;
+                return branch.visit_variant(branches, variants, visitor);
+            }
+            _ => return self.visit_variant(&[outer], variants, visitor),
         };
         visitor.visit_enum(variant.into_deserializer())
     }
@@ -224,9 +298,10 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.node().logical {
-            Some(Logical::Duration) => {
-                visitor.visit_borrowed_bytes(take(&mut self.input.rest, 12)?)
+        let node = self.node();
+        match node.logical {
+            Some(Logical::Duration | Logical::Decimal { .. }) => {
+                visitor.visit_borrowed_bytes(content(&mut self.input.rest, &node.kind)?)
             }
             _ => self.deserialize_any(visitor),
         }
@@ -298,15 +373,53 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
     }
 }
 
-/// Reads a value as the variant of a Rust enum that is named after the value's type.
-impl<'de> de::EnumAccess<'de> for Value<'_, 'de> {
-    type Error = Error;
-    type Variant = Self;
+impl<'de> de::IntoDeserializer<'de> for Value<'_, 'de> {
+    type Deserializer = Self;
 
-    fn variant_seed<S: DeserializeSeed<'de>>(mut self, seed: S) -> Result<(S::Value, Self), Error> {
-        let variant = seed.deserialize(self.node().variant_name().into_deserializer())?;
-        self.is_branch = false;
-        Ok((variant, self))
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+/// A value that is read as the variant `name` of a Rust enum.
+struct Variant<'a, 'b, 'de> {
+    name: &'a str,
+    /// The types for which the enum needs variants.
+    branches: &'b [TypeKey],
+    value: Value<'a, 'de>,
+}
+
+impl<'a, 'de> de::EnumAccess<'de> for Variant<'a, '_, 'de> {
+    type Error = Error;
+    type Variant = Value<'a, 'de>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(
+        self,
+        seed: S,
+    ) -> Result<(S::Value, Self::Variant), Error> {
+        let variant: Result<_, Error> = seed.deserialize(self.name.into_deserializer());
+        match variant {
+            Ok(variant) => Ok((variant, self.value)),
+            Err(error) => Err(self.missing(&error)),
+        }
+    }
+}
+
+impl Variant<'_, '_, '_> {
+    /// Says how to name the variant that the enum does not have.
+    #[cold]
+    fn missing(&self, error: &Error) -> Error {
+        let node = self.value.node();
+        let short = node.short_name();
+        let full = node.variant_name();
+        match self.value.types.branch_named(self.branches, short) {
+            Some(index) if self.branches[index] == self.value.key => {
+                wrong(format_args!("{error}; give the enum a variant `{short}`"))
+            }
+            _ => wrong(format_args!(
+                "{error}; several branches are called `{short}`, so give the variant #[serde(rename = \"{full}\")]"
+            )),
+        }
     }
 }
 
@@ -359,7 +472,8 @@ impl<'de> de::MapAccess<'de> for Fields<'_, 'de> {
         let Some(field) = self.fields.split_off_first() else {
             return Err(wrong("the record has no further field"));
         };
-        seed.deserialize(self.record.inner(field.key)?)
+        let value = seed.deserialize(self.record.inner(field.key)?);
+        value.map_err(|error| in_field(&field.name, &error))
     }
 }
 

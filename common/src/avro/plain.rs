@@ -1,39 +1,20 @@
-//! Removes the parts of a schema that do not change how data are decoded: logical types, documentation, custom
-//! attributes.
+//! Prepares a schema for `apache-avro`, which validates it and computes its canonical form.
 //!
-//! Avro requires that a reader ignores logical types that it does not use, but `apache-avro` refuses some, for example
-//! a `timestamp-millis` where the reader expects a `long`. It also panics on some custom attributes, such as a `size`
-//! of a record.
+//! The library rejects invalid logical types, which Avro tells readers to ignore. It also panics on some custom attributes, such
+//! as a `size` of a record. So both are removed.
 
 use serde_json::Value;
-
-use super::{AvroError, types::Types, unusable};
 
 /// Attributes that only the schema of a reader needs.
 pub(super) const OF_READERS: &[&str] = &["aliases", "default"];
 
-/// The simplified schema, with the definitions of the types that it takes from the schemas `referenced`.
-pub(super) fn standalone(
-    schema: &Value,
-    referenced: &[String],
-    kept: &[&str],
-) -> Result<Value, AvroError> {
+/// The schema with only the attributes that change how data are decoded, and those in `kept`.
+pub(super) fn simplified(schema: &Value, kept: &[&str]) -> Value {
     let mut schema = schema.clone();
     simplify(&mut schema, kept);
-    if referenced.is_empty() {
-        return Ok(schema);
-    }
-    let mut others = Vec::new();
-    for text in referenced {
-        let mut other = serde_json::from_str(text).map_err(unusable)?;
-        simplify(&mut other, kept);
-        others.push(other);
-    }
-    let types = Types::parse(&schema, &others)?;
-    types.schema_of(types.root())
+    schema
 }
 
-/// Removes all attributes that do not change how data are decoded, except those in `kept`.
 fn simplify(schema: &mut Value, kept: &[&str]) {
     match schema {
         Value::Array(variants) => {

@@ -29,6 +29,8 @@ pub(super) struct TypeKey(usize);
 pub(super) struct Node {
     pub(super) kind: Type,
     pub(super) logical: Option<Logical>,
+    /// The earlier names of a record, an enum or a fixed type.
+    pub(super) aliases: Vec<Name>,
 }
 
 #[derive(Debug)]
@@ -44,15 +46,30 @@ pub(super) enum Type {
     Array(TypeKey),
     Map(TypeKey),
     Union(Vec<TypeKey>),
-    Record { name: Name, fields: Vec<Field> },
-    Enum { name: Name, symbols: Vec<String> },
-    Fixed { name: Name, size: usize },
+    Record {
+        name: Name,
+        fields: Vec<Field>,
+    },
+    /// `default` is the symbol that a reader takes for unknown ones.
+    Enum {
+        name: Name,
+        symbols: Vec<String>,
+        default: Option<String>,
+    },
+    Fixed {
+        name: Name,
+        size: usize,
+    },
 }
 
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) name: String,
     pub(super) key: TypeKey,
+    /// The earlier names of the field.
+    pub(super) aliases: Vec<String>,
+    /// The value that a reader takes if the writer does not have the field.
+    pub(super) default: Option<Value>,
 }
 
 /// The full name of a type, such as `sharedstate.State`.
@@ -114,9 +131,62 @@ impl Type {
             _ => None,
         }
     }
+
+    /// The fields of a record; none for other types.
+    pub(super) fn fields(&self) -> &[Field] {
+        match self {
+            Self::Record { fields, .. } => fields,
+            _ => &[],
+        }
+    }
+
+    /// The symbols of an enum; none for other types.
+    pub(super) fn symbols(&self) -> &[String] {
+        match self {
+            Self::Enum { symbols, .. } => symbols,
+            _ => &[],
+        }
+    }
+
+    /// The size of a fixed type, in bytes.
+    pub(super) fn size(&self) -> Option<usize> {
+        match self {
+            Self::Fixed { size, .. } => Some(*size),
+            _ => None,
+        }
+    }
+
+    /// The word for this type in a schema.
+    pub(super) fn keyword(&self) -> &'static str {
+        match self {
+            Self::Null => "null",
+            Self::Boolean => "boolean",
+            Self::Int => "int",
+            Self::Long => "long",
+            Self::Float => "float",
+            Self::Double => "double",
+            Self::Bytes => "bytes",
+            Self::String => "string",
+            Self::Array(_) => "array",
+            Self::Map(_) => "map",
+            Self::Union(_) => "union",
+            Self::Record { .. } => "record",
+            Self::Enum { .. } => "enum",
+            Self::Fixed { .. } => "fixed",
+        }
+    }
 }
 
 impl Node {
+    /// A type without a logical type or aliases.
+    pub(super) const fn plain(kind: Type) -> Self {
+        Self {
+            kind,
+            logical: None,
+            aliases: Vec::new(),
+        }
+    }
+
     /// The name of the variant that stands for this type, if a Rust enum stands for a union.
     pub(super) fn variant_name(&self) -> &str {
         if let Some(name) = self
@@ -125,6 +195,25 @@ impl Node {
         {
             return name;
         }
+        self.underlying_name()
+    }
+
+    /// Does a variant with this name stand for this type? Other branches of a union can have the same short name.
+    pub(super) fn has_short_name(&self, name: &str) -> bool {
+        let is_decimal = matches!(self.logical, Some(Logical::Decimal { .. }));
+        match self.kind.name() {
+            Some(own) => own.short() == name || is_decimal && name == "Decimal",
+            None => self.underlying_name() == name,
+        }
+    }
+
+    /// The shortest name for the variant that stands for this type.
+    pub(super) fn short_name(&self) -> &str {
+        self.kind.name().map_or(self.variant_name(), Name::short)
+    }
+
+    /// Like [`Self::variant_name`], regardless of the logical type.
+    fn underlying_name(&self) -> &str {
         match &self.kind {
             Type::Null => "Null",
             Type::Boolean => "Boolean",
@@ -182,7 +271,55 @@ impl Types {
         matches!(self[key].kind, Type::Null)
     }
 
-    /// A schema of the type `key` that defines all types which it uses. It has no logical types.
+    /// The branches of a union, or else the type itself.
+    pub(super) fn branches<'a>(&'a self, key: &'a TypeKey) -> &'a [TypeKey] {
+        match &self[*key].kind {
+            Type::Union(branches) => branches,
+            _ => std::slice::from_ref(key),
+        }
+    }
+
+    /// Does a union have more than one branch besides null?
+    pub(super) fn has_several_choices(&self, branches: &[TypeKey]) -> bool {
+        branches.iter().filter(|key| !self.is_null(**key)).count() > 1
+    }
+
+    /// The index of the only branch that a variant with this name can stand for.
+    pub(super) fn branch_named(&self, branches: &[TypeKey], name: &str) -> Option<usize> {
+        let exact = branches
+            .iter()
+            .position(|key| self[*key].variant_name() == name);
+        exact.or_else(|| only_position(branches, |key| self[*key].has_short_name(name)))
+    }
+
+    /// Does any type have a unit of time or a scale?
+    pub(super) fn has_units(&self) -> bool {
+        let mut logical_types = self.nodes.iter().filter_map(|node| node.logical);
+        logical_types.any(Logical::has_unit)
+    }
+
+    /// Describes a type for an error message, such as `record shop.Order` or `long (timestamp-millis)`.
+    pub(super) fn describe(&self, key: TypeKey) -> String {
+        let node = &self[key];
+        let keyword = node.kind.keyword();
+        let kind = match &node.kind {
+            Type::Union(branches) => {
+                let described: Vec<_> = branches.iter().map(|key| self.describe(*key)).collect();
+                format!("[{}]", described.join(", "))
+            }
+            Type::Fixed { name, size } => format!("fixed {} of {size} bytes", name.full()),
+            Type::Record { name, .. } | Type::Enum { name, .. } => {
+                format!("{keyword} {}", name.full())
+            }
+            _ => keyword.to_owned(),
+        };
+        match node.logical {
+            Some(logical) => format!("{kind} ({logical})"),
+            None => kind,
+        }
+    }
+
+    /// A schema of the type `key` that defines all types which it uses. It has logical types, but no aliases or defaults.
     pub(super) fn schema_of(&self, key: TypeKey) -> Result<Value, AvroError> {
         self.write(key, "", &mut HashSet::new(), 0)
     }
@@ -234,7 +371,7 @@ impl Types {
                 return Ok(name.written_in(namespace).into());
             }
         }
-        Ok(match kind {
+        let schema = match kind {
             Type::Array(items) => {
                 json!({"type": "array", "items": self.write(*items, namespace, defined, depth)?})
             }
@@ -256,20 +393,24 @@ impl Types {
                 }
                 name.definition("record", namespace, "fields", json!(written))
             }
-            Type::Enum { name, symbols } => {
+            Type::Enum { name, symbols, .. } => {
                 name.definition("enum", namespace, "symbols", json!(symbols))
             }
             Type::Fixed { name, size } => name.definition("fixed", namespace, "size", json!(size)),
-            Type::Null => "null".into(),
-            Type::Boolean => "boolean".into(),
-            Type::Int => "int".into(),
-            Type::Long => "long".into(),
-            Type::Float => "float".into(),
-            Type::Double => "double".into(),
-            Type::Bytes => "bytes".into(),
-            Type::String => "string".into(),
+            primitive => primitive.keyword().into(),
+        };
+        Ok(match self[key].logical {
+            Some(logical) => logical.annotate(schema),
+            None => schema,
         })
     }
+}
+
+/// The position of the only item that passes the test; `None` if there are several.
+pub(super) fn only_position<T>(items: &[T], test: impl Fn(&T) -> bool) -> Option<usize> {
+    let first = items.iter().position(&test)?;
+    let has_others = items[first + 1..].iter().any(test);
+    (!has_others).then_some(first)
 }
 
 /// Collects the types of one or several schemas. A name can be used before it is defined.
@@ -306,6 +447,7 @@ impl Parser {
             "enum" => Type::Enum {
                 name: defined_name(schema, namespace)?,
                 symbols: serde_json::from_value(schema["symbols"].clone()).map_err(unusable)?,
+                default: schema["default"].as_str().map(str::to_owned),
             },
             "fixed" => Type::Fixed {
                 name: defined_name(schema, namespace)?,
@@ -313,8 +455,13 @@ impl Parser {
             },
             name => return Ok(self.key_of(Name::new(name, namespace))),
         };
-        let logical = Logical::of(schema, &kind)?;
-        self.define(Node { kind, logical })
+        let own_namespace = kind.name().map_or("", Name::namespace);
+        let aliases = aliases_of(schema).map(|alias| Name::new(alias, own_namespace));
+        self.define(Node {
+            aliases: aliases.collect(),
+            logical: Logical::of(schema, &kind),
+            kind,
+        })
     }
 
     fn union(&mut self, branches: &[Value], namespace: &str) -> Result<TypeKey, AvroError> {
@@ -322,10 +469,7 @@ impl Parser {
         for branch in branches {
             keys.push(self.parse(branch, namespace)?);
         }
-        self.define(Node {
-            kind: Type::Union(keys),
-            logical: None,
-        })
+        self.define(Node::plain(Type::Union(keys)))
     }
 
     fn record(&mut self, schema: &Value, namespace: &str) -> Result<Type, AvroError> {
@@ -341,6 +485,8 @@ impl Parser {
             fields.push(Field {
                 name: text(field, "name")?.to_owned(),
                 key: self.parse(&field["type"], name.namespace())?,
+                aliases: aliases_of(field).map(str::to_owned).collect(),
+                default: field.get("default").cloned(),
             });
         }
         Ok(Type::Record { name, fields })
@@ -397,6 +543,11 @@ impl Parser {
 fn defined_name(schema: &Value, namespace: &str) -> Result<Name, AvroError> {
     let namespace = schema["namespace"].as_str().unwrap_or(namespace);
     Ok(Name::new(text(schema, "name")?, namespace))
+}
+
+fn aliases_of(schema: &Value) -> impl Iterator<Item = &str> {
+    let aliases = schema["aliases"].as_array().into_iter().flatten();
+    aliases.filter_map(Value::as_str)
 }
 
 fn text<'s>(schema: &'s Value, attribute: &str) -> Result<&'s str, AvroError> {

@@ -452,7 +452,10 @@ impl<P: Processor> ProcessorDriver<P> {
         match (output.to, output.value.as_deref()) {
             (Destination::States, Some(value)) => format!("{key} is {}", self.describe(value)),
             (Destination::States, None) => format!("{key} is deleted"),
-            (Destination::DeadLetters(reason), _) => format!("dead letter: {}", reason.name()),
+            (Destination::DeadLetters(reason), _) => {
+                let letter: DeadLetter = self.decode(output.value.as_deref().unwrap_or_default());
+                format!("dead letter: {}: {}", reason.name(), letter.detail)
+            }
             (Destination::ARCHIVE, value) => self.describe(value.unwrap_or_default()),
             (Destination::Source { partition }, _) => format!("sent to partition {partition}"),
         }
@@ -603,7 +606,7 @@ impl<P: Processor> ProcessorDriver<P> {
 /// The name of a record, and its fields as JSON unless one of them has the Avro type `bytes`.
 pub(super) fn as_json(schema: &avro::Schema, datum: &[u8]) -> String {
     let name = schema.name.rsplit('.').next().unwrap_or_default();
-    match schema.read::<serde_json::Value>(datum) {
+    match schema.read_json(datum) {
         Ok(fields) => format!("{name} {fields}"),
         Err(_) => name.to_owned(),
     }

@@ -1,10 +1,12 @@
 //! The program that `scripts/instructions.sh` runs under callgrind. Its argument selects one case.
 //!
-//! The script counts only the instructions in [`Drain::process`] and [`Drain::cut`], which it finds by name.
+//! The script counts only the instructions in [`Drain::process`], [`Drain::cut`] and [`Decoding::decode`], which it finds by name.
 
+mod decoding;
 #[path = "../../../scenarios/site-attack/tests/drain/mod.rs"]
 mod drain;
 
+use decoding::Decoding;
 use drain::Drain;
 use engine::scenario::{general::Scenario, majority};
 use from_file::{File, FromFile};
@@ -36,7 +38,10 @@ fn main() {
             let scenario = FromFile::new(File::parse(FILE).expect("a scenario").into());
             run(Drain::new(scenario, 2_000, 10, false));
         }
-        Some(other) => panic!("{other:?} is no case: 10-agents, signed, 1000-agents, file"),
+        Some("same-schema") => Decoding::same_schema().decode(REPORTS),
+        Some("appended-field") => Decoding::appended_field().decode(REPORTS),
+        Some("missing-field") => Decoding::missing_field().decode(REPORTS),
+        Some(other) => panic!("{other:?} is not a case of scripts/instructions.sh"),
     }
 }
 

@@ -43,25 +43,6 @@ impl fmt::Display for Given<'_> {
     }
 }
 
-/// The index of the branch with this name, with or without its namespace.
-pub(super) fn named(types: &Types, branches: &[TypeKey], name: &str) -> Option<usize> {
-    let exact = branches
-        .iter()
-        .position(|key| types[*key].variant_name() == name);
-    exact.or_else(|| {
-        branches
-            .iter()
-            .position(|key| has_short_name(&types[*key], name))
-    })
-}
-
-fn has_short_name(node: &Node, name: &str) -> bool {
-    let is_decimal = matches!(node.logical, Some(Logical::Decimal { .. }));
-    node.kind
-        .name()
-        .is_some_and(|own| own.short() == name || is_decimal && name == "Decimal")
-}
-
 /// The index of the branch that fits `given` best. `None` if no branch fits, or if two fit equally well.
 #[inline]
 pub(super) fn best(types: &Types, branches: &[TypeKey], given: Given<'_>) -> Option<usize> {
@@ -88,7 +69,7 @@ fn cost(given: Given<'_>, node: &Node) -> Option<u8> {
         Some(Logical::Decimal { .. }) => {
             return match given {
                 Given::Int | Given::Long | Given::Double => Some(2),
-                Given::Text => Some(7),
+                Given::Text | Given::Bytes => Some(7),
                 _ => None,
             };
         }

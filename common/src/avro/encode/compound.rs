@@ -6,7 +6,7 @@ use serde::{Serialize, de::value::Error, ser};
 
 use super::{Writer, branch::Given};
 use crate::avro::{
-    flat::{long, text, wrong},
+    flat::{in_field, long, text, wrong},
     logical::{DURATION_PARTS, Logical},
     put,
     types::{Field, Node, Type, TypeKey, Types},
@@ -82,13 +82,15 @@ impl Record<'_> {
             let index = self.index_of_early(name)?;
             let out = self.early.entry(index).or_default();
             let node = &types[self.fields[index].key];
-            return value.serialize(Writer { out, types, node });
+            let written = value.serialize(Writer { out, types, node });
+            return written.map_err(|error| in_field(name, &error));
         };
-        value.serialize(Writer {
+        let written = value.serialize(Writer {
             out: self.out,
             types,
             node: &types[field.key],
-        })?;
+        });
+        written.map_err(|error| in_field(name, &error))?;
         self.next += 1;
         if !self.early.is_empty() {
             self.write_early_fields();
@@ -163,10 +165,7 @@ fn encoded_as<T: Serialize + ?Sized>(
     value: &T,
 ) -> Result<Vec<u8>, Error> {
     let mut out = Vec::new();
-    let node = &Node {
-        kind,
-        logical: None,
-    };
+    let node = &Node::plain(kind);
     value.serialize(Writer {
         out: &mut out,
         types,
@@ -237,6 +236,8 @@ enum Target<'a> {
     Record(Record<'a>),
     Map(Blocks<'a>),
     Duration(Duration<'a>),
+    /// A union, for a map with one entry. The key decides which branch it is.
+    Union(Writer<'a>),
 }
 
 impl Target<'_> {
@@ -246,6 +247,7 @@ impl Target<'_> {
             Self::Record(record) => record.field(name, value),
             Self::Map(blocks) => blocks.item(Some(name), value),
             Self::Duration(duration) => duration.part(Some(name), value),
+            Self::Union(union) => only_entry_in_union(union, name, value),
         }
     }
 
@@ -254,11 +256,42 @@ impl Target<'_> {
             Self::Record(record) => record.end(),
             Self::Map(blocks) => blocks.end(),
             Self::Duration(duration) => duration.end(),
+            Self::Union(_) => Ok(()),
         }
     }
 }
 
+/// Writes a map with one entry as a value of a union. If the key is the name of a record, an enum or a fixed type, it selects
+/// that branch. Otherwise, the map itself is the value.
+fn only_entry_in_union<T: Serialize + ?Sized>(
+    union: &mut Writer<'_>,
+    key: &str,
+    value: &T,
+) -> Result<(), Error> {
+    let mut writer = Writer {
+        out: union.out,
+        types: union.types,
+        node: union.node,
+    };
+    if writer.named_type(key).is_some() {
+        writer.enter_named_branch(key);
+        return value.serialize(writer);
+    }
+    let mut target = writer.begin_entries(1)?.target;
+    target.entry(key, value)?;
+    target.end()
+}
+
 impl<'a> Entries<'a> {
+    /// For a map with one entry, if the type of `writer` is a union.
+    pub(super) fn of_union(writer: Writer<'a>) -> Self {
+        Self {
+            types: writer.types,
+            target: Target::Union(writer),
+            key: Vec::new(),
+        }
+    }
+
     #[inline]
     pub(super) fn begin(writer: Writer<'a>, len: usize) -> Result<Self, Error> {
         let types = writer.types;
@@ -290,10 +323,7 @@ impl ser::SerializeMap for Entries<'_> {
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        static STRING: Node = Node {
-            kind: Type::String,
-            logical: None,
-        };
+        static STRING: Node = Node::plain(Type::String);
         self.key.clear();
         key.serialize(Writer {
             out: &mut self.key,

@@ -1,7 +1,7 @@
 //! Encodes a Rust value by a schema, with serde. It writes what `nested` reads.
 //!
 //! The names of Rust types need not be those in the schema. In a union, a value gets the branch that has the name of its
-//! struct or variant, and otherwise the branch that [fits it best](branch).
+//! struct or variant, or of the only key of its map. Otherwise, it gets the branch that [fits it best](branch).
 
 use serde::{Serialize, de::value::Error, ser};
 
@@ -36,7 +36,14 @@ struct Writer<'a> {
     node: &'a Node,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    /// Begins a struct or a map with `len` entries.
+    #[inline]
+    fn begin_entries(mut self, len: usize) -> Result<Entries<'a>, Error> {
+        self.enter_branch(Given::Entries)?;
+        Entries::begin(self, len)
+    }
+
     /// If the type is a union, writes the index of the branch for `given`, and continues with that branch.
     #[inline]
     fn enter_branch(&mut self, given: Given<'_>) -> Result<(), Error> {
@@ -54,24 +61,42 @@ impl Writer<'_> {
     #[inline]
     fn enter_named_branch(&mut self, name: &str) {
         if let Type::Union(branches) = &self.node.kind
-            && let Some(index) = branch::named(self.types, branches, name)
+            && let Some(index) = self.types.branch_named(branches, name)
         {
             put::length(self.out, index);
             self.node = &self.types[branches[index]];
         }
     }
 
+    /// If the type is a union, its record, enum or fixed type with this name.
+    fn named_type(&self, name: &str) -> Option<&'a Type> {
+        let Type::Union(branches) = &self.node.kind else {
+            return None;
+        };
+        let index = self.types.branch_named(branches, name)?;
+        let kind = &self.types[branches[index]].kind;
+        kind.name().map(|_| kind)
+    }
+
     #[cold]
     fn mismatch(&self, given: Given<'_>) -> Error {
+        let Type::Union(branches) = &self.node.kind else {
+            let own = self.node.variant_name();
+            return wrong(format_args!("{given} does not fit the type {own}"));
+        };
+        let names: Vec<_> = branches
+            .iter()
+            .map(|key| self.types[*key].variant_name())
+            .collect();
         wrong(format_args!(
-            "{given} does not fit the type {}",
-            self.node.variant_name()
+            "{given} does not fit exactly one branch of the union; name the variant or the struct after one of {}",
+            names.join(", ")
         ))
     }
 
     fn integer(mut self, number: i128, given: Given<'_>) -> Result<(), Error> {
         self.enter_branch(given)?;
-        if let Some(Logical::Decimal { scale }) = self.node.logical {
+        if let Some(Logical::Decimal { scale, .. }) = self.node.logical {
             let decimal = Decimal {
                 unscaled: number,
                 scale: 0,
@@ -104,7 +129,7 @@ impl Writer<'_> {
         match (&self.node.kind, self.node.logical) {
             (Type::String, _) | (Type::Bytes, None) => put::text(self.out, text.as_bytes()),
             (Type::Null, _) if matches!(given, Given::Variant("Null")) => {}
-            (Type::Enum { name, symbols }, _) => {
+            (Type::Enum { name, symbols, .. }, _) => {
                 match symbols.iter().position(|symbol| symbol == text) {
                     Some(index) => put::length(self.out, index),
                     None => {
@@ -116,7 +141,7 @@ impl Writer<'_> {
                 }
             }
             (Type::Fixed { size, .. }, None) => return self.fixed(text.as_bytes(), *size),
-            (kind, Some(Logical::Decimal { scale })) => {
+            (kind, Some(Logical::Decimal { scale, .. })) => {
                 return Decimal::parse(text)?.write(self.out, kind, scale);
             }
             _ => return Err(self.mismatch(given)),
@@ -229,10 +254,8 @@ impl<'a> ser::Serializer for Writer<'a> {
     fn serialize_bytes(mut self, bytes: &[u8]) -> Result<(), Error> {
         self.enter_branch(Given::Bytes)?;
         match (&self.node.kind, self.node.logical) {
-            (Type::Bytes | Type::String, None) => put::text(self.out, bytes),
-            (Type::Fixed { size, .. }, None | Some(Logical::Duration)) => {
-                return self.fixed(bytes, *size);
-            }
+            (Type::Bytes, _) | (Type::String, None) => put::text(self.out, bytes),
+            (Type::Fixed { size, .. }, _) => return self.fixed(bytes, *size),
             _ => return Err(self.mismatch(Given::Bytes)),
         }
         Ok(())
@@ -263,11 +286,15 @@ impl<'a> ser::Serializer for Writer<'a> {
     }
 
     fn serialize_unit_variant(
-        self,
+        mut self,
         _: &'static str,
         _: u32,
         variant: &'static str,
     ) -> Result<(), Error> {
+        if let Some(Type::Record { .. }) = self.named_type(variant) {
+            self.enter_named_branch(variant);
+            return ser::SerializeMap::end(Entries::begin(self, 0)?);
+        }
         self.text(variant, Given::Variant(variant))
     }
 
@@ -315,15 +342,20 @@ impl<'a> ser::Serializer for Writer<'a> {
     }
 
     #[inline]
-    fn serialize_map(mut self, len: Option<usize>) -> Result<Entries<'a>, Error> {
-        self.enter_branch(Given::Entries)?;
-        Entries::begin(self, len.unwrap_or(0))
+    fn serialize_map(self, len: Option<usize>) -> Result<Entries<'a>, Error> {
+        if let Type::Union(branches) = &self.node.kind
+            && len == Some(1)
+            && self.types.has_several_choices(branches)
+        {
+            return Ok(Entries::of_union(self));
+        }
+        self.begin_entries(len.unwrap_or(0))
     }
 
     #[inline]
     fn serialize_struct(mut self, name: &'static str, len: usize) -> Result<Entries<'a>, Error> {
         self.enter_named_branch(name);
-        self.serialize_map(Some(len))
+        self.begin_entries(len)
     }
 
     fn serialize_struct_variant(

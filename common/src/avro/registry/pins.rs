@@ -153,10 +153,13 @@ impl Registry {
         let Some(present) = present else {
             return Ok(Some(SchemaDrift::Replaced));
         };
-        let known = self.known.read();
-        if known.get(&id).is_some_and(|own| own.form == present.form) {
+        if let Some(own) = self.known(id).filter(|own| present.is_original_of(own)) {
+            if own.units != present.units {
+                self.restore_logical_types(present);
+            }
             return Ok(None);
         }
+        let known = self.known.read();
         let is_used = |name: &&str| {
             known
                 .values()
@@ -166,6 +169,20 @@ impl Registry {
             Some(name) if !is_copy => SchemaDrift::Ambiguous(name.to_owned()),
             _ => SchemaDrift::Replaced,
         }))
+    }
+
+    /// Replaces a pinned copy without logical types by its original. Release 0.8 has pinned such copies of schemas with
+    /// references.
+    fn restore_logical_types(&self, original: Schema) {
+        let id = original.id;
+        let mut pins = self.pins.lock();
+        let pinned = pins.as_mut().and_then(|pins| pins.schemas.get_mut(&id));
+        let Some(pinned) = pinned.filter(|pinned| pinned.subject.is_none()) else {
+            return;
+        };
+        pinned.text = original.text().to_owned();
+        drop(pins);
+        self.known.write().insert(id, Arc::new(original));
     }
 
     /// Unstable: only for the crates of this workspace.
@@ -227,7 +244,7 @@ impl Registry {
         let Some(own) = self.known(id) else {
             return self.remember(id, text);
         };
-        if Schema::parse_with(id, text, &[]).is_ok_and(|new| new.form == own.form) {
+        if Schema::parse_with(id, text, &[]).is_ok_and(|new| new.is_original_of(&own)) {
             if let Some(pins) = self.pins.lock().as_mut() {
                 pins.drifts.remove(&id);
             }

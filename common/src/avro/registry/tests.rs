@@ -387,3 +387,29 @@ async fn a_refill_that_another_program_overtakes_makes_no_id_ambiguous() {
     );
     assert_eq!(agent.register("t", SITE_ATTACK_REPORT).await.unwrap().id, 3);
 }
+
+#[tokio::test]
+async fn a_pin_without_logical_types_gets_them_back_and_another_unit_is_ambiguous() {
+    let with = |kind: Value| {
+        json!({"type": "record", "name": "Probe", "fields": [{"name": "at", "type": kind}]})
+            .to_string()
+    };
+    let time = |unit: &str| with(json!({"type": "long", "logicalType": unit}));
+    let original = time("timestamp-micros");
+    let response = json!({"schema": original});
+    let registry = registry(&format!(
+        "http://{}",
+        serve(move |_| ("200 OK", response.clone()))
+    ));
+    let pins = [(1, with("long".into())), (2, time("timestamp-millis"))];
+    registry.pin(
+        pins.map(|(id, text)| (id, pins::PinnedSchema::new(None, text)))
+            .into(),
+    );
+
+    let drifts = registry.compare(vec![1, 2]).await.unwrap();
+    let ambiguous = pins::SchemaDrift::Ambiguous("Probe".to_owned());
+    assert_eq!(drifts, [(2, ambiguous)].into());
+    assert_eq!(registry.known(1).unwrap().text(), original);
+    assert_eq!(registry.pinned()[&1].text, original);
+}

@@ -65,7 +65,7 @@ proptest! {
         let writer = &WRITERS[seed].0;
         // Compare the results as text, because NaN is not equal to itself.
         let show = |read: Result<SiteAttackReport, AvroError>| read.map(|r| format!("{r:?}")).ok();
-        let expected = show(converted(writer, &DECODER.reader, &datum, &mut Vec::new()));
+        let expected = show(DECODER.resolve_and_read(writer, &datum, &mut Vec::new()));
         prop_assert_eq!(&show(DECODER.decode(writer, &datum)), &expected);
         prop_assert_eq!(&show(writer.read(&datum)), &expected);
         let is_read = DECODER.read::<SiteAttackReportRead<'_>>(writer, &datum, &mut Vec::new()).is_ok();

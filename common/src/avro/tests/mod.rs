@@ -1,6 +1,8 @@
 //! Tests decoding of data that were written with other versions of a schema, and of invalid data.
 
+mod evolution;
 mod fuzz;
+mod resolution;
 mod rust_types;
 
 use proptest::prelude::*;
@@ -231,7 +233,7 @@ fn a_logical_type_that_the_reader_does_not_use_is_ignored() {
         ),
         (
             "agent_id",
-            json!({"type": "bytes", "logicalType": "decimal", "precision": 4}),
+            json!({"type": "bytes", "logicalType": "decimal", "scale": 4}),
         ),
         (
             "attack_kind",

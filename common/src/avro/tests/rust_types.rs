@@ -139,3 +139,76 @@ fn a_record_that_always_contains_itself_is_refused() {
         Err(AvroError::Schema(_))
     ));
 }
+
+fn answer(name: &str) -> Value {
+    json!({"type": "record", "name": name, "fields": [{"name": "code", "type": ["null", "int"]}]})
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Answer {
+    Accepted,
+    Refused { code: Option<i32> },
+    Long(i64),
+}
+
+#[test]
+fn a_variant_needs_no_namespace() {
+    let time = json!({"type": "long", "logicalType": "timestamp-millis"});
+    let union = json!(["null", answer("Accepted"), answer("Refused"), time]);
+    assert_both_ways(union.clone(), Answer::Accepted, &[2, 0]);
+    let refused = Answer::Refused { code: Some(1) };
+    assert_both_ways(union.clone(), Some(refused), &[4, 2, 2]);
+    assert_both_ways(union, Answer::Long(1), &[6, 2]);
+}
+
+#[test]
+fn an_error_in_a_rust_type_says_what_to_change() {
+    let namesakes = json!([answer("a.Refused"), answer("b.Refused")]);
+    for (union, advice) in [
+        (
+            json!([answer("Accepted"), answer("Timeout")]),
+            "give the enum a variant `Timeout`",
+        ),
+        (namesakes.clone(), "#[serde(rename = \"b.Refused\")]"),
+    ] {
+        let schema = record_of(union);
+        let decoder = Decoder::<One<Answer>>::new(schema.text()).unwrap();
+        let error = decoder.decode(&schema, &[2, 0]).unwrap_err().to_string();
+        for part in ["the Rust type `", "field `field`", advice] {
+            assert!(error.contains(part), "{error}");
+        }
+    }
+    let error = encoded(&record_of(namesakes), Answer::Refused { code: None }).unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .contains("after one of a.Refused, b.Refused"),
+        "{error}"
+    );
+}
+
+#[test]
+fn json_names_the_branch_where_there_is_a_choice() {
+    let labels = json!({"type": "map", "values": "int"});
+    for (kind, json, datum) in [
+        (
+            json!([answer("Accepted"), answer("Refused")]),
+            json!({"Refused": {"code": null}}),
+            &[2, 0][..],
+        ),
+        (
+            json!(["null", answer("Refused")]),
+            json!({"code": null}),
+            &[2, 0],
+        ),
+        (
+            json!(["string", labels]),
+            json!({"k": 1}),
+            b"\x02\x02\x02k\x02\0",
+        ),
+    ] {
+        let schema = record_of(kind);
+        assert_eq!(schema.read_json(datum), Ok(json!({"field": json})));
+        assert_eq!(encoded(&schema, json).as_deref(), Ok(datum));
+    }
+}

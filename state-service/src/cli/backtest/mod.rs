@@ -34,6 +34,7 @@ use crate::{
 mod comparison;
 mod logs;
 mod picture;
+mod recorded;
 mod rules;
 mod sorter;
 mod sources;

@@ -32,10 +32,12 @@ use engine::{
         audit::replay::{Replay, ReplayEvent, is_tick},
     },
 };
+use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::{
     ReplayFactory,
+    recorded::RecordedValues,
     sorter::{RecordedReport, ReportSorter},
 };
 use crate::cli::archived_rules;
@@ -203,6 +205,7 @@ pub(super) fn recording<S: Scenario>(
     })?;
     let registry = &factory.application.registry;
     let [(of_today, ids), (of_new, _)] = [factory.encoder(0)?, factory.encoder(1)?];
+    let values = RecordedValues::<S::Report>::new(S::report_schema())?;
     let mut replays = factory.replays(0, 1)?;
     let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
     let mut replay = |sorter: &mut ReportSorter, is_at_end| {
@@ -229,11 +232,15 @@ pub(super) fn recording<S: Scenario>(
             let Some(fields) = parse()? else {
                 return Ok(());
             };
-            let sequence = fields.get("sequence").and_then(serde_json::Value::as_i64);
+            let sequence = fields.get("sequence").and_then(Value::as_i64);
             let report = match of_today.encode(fields.into(), &|_| false, ids) {
                 Ok(report) => report,
-                // The new rules may accept what today's refuse.
-                Err(_) => of_new.encode(parse()?.unwrap_or_default().into(), &|_| false, ids)?,
+                Err(_) => {
+                    let fields = values.for_rust_type(parse()?.unwrap_or_default());
+                    let report = of_today.encode(fields.clone().into(), &|_| false, ids);
+                    // The new rules may accept what today's refuse.
+                    report.or_else(|_| of_new.encode(fields.into(), &|_| false, ids))?
+                }
             };
             let observed_at_ms = report.observed_at_ms;
             if let Some(unit) = other_unit(observed_at_ms) {

@@ -12,7 +12,7 @@ use common::{
     process::text::printable,
     schema::{DeadLetter, incident::shortened},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{DeadLettersConfig, Place, StoredLetter, schemas::SourceSchemas};
 use crate::cli::offline::{OfflineApp, time};
@@ -74,8 +74,8 @@ pub(super) fn json(config: &DeadLettersConfig, application: &OfflineApp) -> anyh
     let mut schemas = SourceSchemas::new(application);
     config.read(application, |stored| {
         let framed = schemas.resolve(&stored)?;
-        let record = framed
-            .and_then(|(schema, value)| schema.read::<Value>(&value[wire::HEADER_LEN..]).ok());
+        let record =
+            framed.and_then(|(schema, value)| schema.read_json(&value[wire::HEADER_LEN..]).ok());
         let StoredLetter { place, letter, .. } = stored;
         let line = json!({
             "place": place.to_string(),

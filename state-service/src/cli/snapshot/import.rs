@@ -5,7 +5,7 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use common::{
-    avro::Encoder,
+    avro::{Encoder, Schema},
     process::{
         config::{Validate, parse_part, program},
         output,
@@ -419,11 +419,16 @@ impl Import {
         for (id, text) in &self.checked.schemas {
             let subject = format!("{}.imported-{:016x}", offline.id, xxh3_64(text.as_bytes()));
             let schema = match block_on(offline.registry.resolve(*id)) {
-                Ok(known) if known.text() == text => known,
+                Ok(known) if is_original(&known, text) => known,
                 _ => block_on(offline.registry.register_as(subject, text))?,
             };
             self.converter.schemas_mut().set(*id, Some(schema));
         }
         Ok(())
     }
+}
+
+/// Is `text`, from an export file, a copy of the registry's schema `known`?
+fn is_original(known: &Schema, text: &str) -> bool {
+    Schema::parse_with(known.id, text, &[]).is_ok_and(|copy| known.is_original_of(&copy))
 }

@@ -9,10 +9,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use clap::Parser;
 use common::{
-    avro::{
-        registry::{self, Registry},
-        wire,
-    },
+    avro::registry::Registry,
     kafka::{
         reader::{self, TopicReader},
         record::TopicRecord,
@@ -20,10 +17,11 @@ use common::{
     process::{config::Validate, logging, output, shutdown::Shutdown, time::moment_from_now},
 };
 use flate2::{Compression, write::GzEncoder};
-use serde_json::Value;
-use tokio::runtime::Handle;
 
 use crate::connection;
+use reports::ReportReader;
+
+mod reports;
 
 /// Write the reports in an application's topic to a file that replay and backtest read
 ///
@@ -103,9 +101,10 @@ fn record(config: &Config, shutdown: &Shutdown) -> anyhow::Result<()> {
         partition.advance()?;
         partitions.push(partition);
     }
+    let mut reports = ReportReader::new(registry, &topic);
     let until_ms = config.until.unwrap_or_else(common::process::time::now_ms);
     write_to(&config.file, |out| {
-        write_reports(&mut partitions, until_ms, &registry, shutdown, out)
+        write_reports(&mut partitions, until_ms, &mut reports, shutdown, out)
     })
 }
 
@@ -113,7 +112,7 @@ fn record(config: &Config, shutdown: &Shutdown) -> anyhow::Result<()> {
 fn write_reports(
     partitions: &mut [Partition],
     until_ms: i64,
-    registry: &Registry,
+    reports: &mut ReportReader,
     shutdown: &Shutdown,
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
@@ -135,7 +134,7 @@ fn write_reports(
         let record = oldest
             .advance()?
             .filter(|record| record.timestamp_ms <= Some(until_ms));
-        match record.map(|record| report(registry, &record)).transpose()? {
+        match record.map(|record| reports.read(&record)).transpose()? {
             Some(Some(report)) => {
                 writeln!(out, "{report}")?;
                 written += 1;
@@ -165,21 +164,4 @@ fn write_to(
     let mut packed = GzEncoder::new(file, Compression::fast());
     write(&mut BufWriter::new(&mut packed))?;
     Ok(packed.try_finish()?)
-}
-
-/// The fields of a report; `None` if the record is not one.
-fn report(registry: &Registry, record: &TopicRecord) -> anyhow::Result<Option<Value>> {
-    let Ok((id, datum)) = wire::split(record.value.as_deref().unwrap_or_default()) else {
-        return Ok(None);
-    };
-    let schema = registry::resolve_blocking(registry, &Handle::current(), id)?.ok();
-    let record = schema.as_ref().map(|schema| schema.branch(datum));
-    let record = record.filter(|(schema, _)| !schema.name.starts_with("sharedstate.command."));
-    Ok(record.and_then(|(schema, datum)| {
-        // A field that JSON cannot hold, such as bytes, must not keep a report out of the recording.
-        schema
-            .read(datum)
-            .or_else(|_| schema.flat_fields(datum).map(Value::from))
-            .ok()
-    }))
 }
