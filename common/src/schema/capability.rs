@@ -61,6 +61,8 @@ capabilities! {
     TicksInHeaders = 11,
     /// Events that are counted by their own times, and their summaries.
     EventWindows = 12,
+    /// For a scenario: the stored position of its copier.
+    CopiedReports = 13,
 }
 
 impl Capability {

@@ -26,6 +26,7 @@ mod check;
 mod commands;
 #[doc(hidden)]
 pub mod events;
+mod fields;
 pub mod incident;
 mod mutes;
 #[doc(hidden)]
@@ -38,6 +39,7 @@ pub use crate::compat::in_schema::*;
 pub use capability::Capability;
 pub use check::{CheckCodec, CheckFields, InvalidCheck};
 pub use commands::*;
+pub use fields::{FieldValue, Fields};
 pub use incident::records::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,
     Pause, Peak, Phase, RULE_FILE, RULES_IN_FORCE, RuleFile, RulesInForce, Taken,

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Acknowledgement, Basis, Cause, Evidence, Incident, Override, Severity, Silence, Vote};
+use super::{
+    Acknowledgement, Basis, Cause, Evidence, Fields, Incident, Override, Severity, Silence, Vote,
+};
 
 /// Programs of earlier releases list all fields of [`State`], so only [`ObjectState`] gets the fields after `added`.
 macro_rules! state {
@@ -92,6 +94,9 @@ state! {
     /// Set if the fresh votes would change the verdict, but it is kept after an outage. This is the end of the grace
     /// period, in ms since 1970.
     pub kept_until_ms: Option<i64>,
+    /// The fields that the scenario adds; `None` if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fields: Option<Fields>,
 }
 
 impl ObjectState {

@@ -76,7 +76,7 @@ use common::{
     avro::{self, Encoder, registry::Registry, wire},
     schema::{
         self, CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence, Command,
-        DeleteObject, IncidentEvent, SetAcknowledgement, SetSilence, SetState, State,
+        DeleteObject, IncidentEvent, ObjectState, SetAcknowledgement, SetSilence, SetState, State,
     },
 };
 
@@ -309,15 +309,20 @@ impl<S: Scenario> TestDriver<S> {
     /// Panics if the store fails.
     #[must_use]
     pub fn state(&mut self, object_id: &str) -> Option<State> {
+        self.object_state(object_id).map(State::from)
+    }
+
+    /// Like [`Self::state`], with all parts of the state, such as the scenario's [fields](Scenario::fields).
+    ///
+    /// # Panics
+    /// Panics if the store fails.
+    #[must_use]
+    pub fn object_state(&mut self, object_id: &str) -> Option<ObjectState> {
         self.commit();
         let (object_id, row) = self.find(object_id)?;
         let processor = self.processor();
-        let state = view::state_with_why(&*processor.scenario, &object_id, &row, self.now_ms);
-        let state = state.and_then(|state| {
-            processor
-                .codecs
-                .quote_numbers(&processor.scenario, &row, state)
-        });
+        let codecs = Some(&*processor.codecs);
+        let state = view::object_state(&*processor.scenario, codecs, &object_id, &row, self.now_ms);
         state.expect("a row")
     }
 

@@ -37,6 +37,7 @@ use crate::{
         worker::{
             ProcessorFactory, WorkerEvent,
             schedule::CommitWaiters,
+            time::CopiedUntil,
             watchdog::{self, Pulse},
         },
     },
@@ -124,6 +125,11 @@ pub struct InstanceOptions {
     /// Send fewer requests under a lasting load: fetches wait for more records, and a task commits once a second unless it has
     /// outputs or a request [waits for it](Query::wait_until_applied).
     pub adapts_to_load: bool,
+    /// Do records come from another topic? Then time passes only as far as [`Query::set_copied_until`] says.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    pub awaits_copies: bool,
 }
 
 impl Default for InstanceOptions {
@@ -135,6 +141,7 @@ impl Default for InstanceOptions {
             archives: false,
             tick_schema_id: None,
             adapts_to_load: false,
+            awaits_copies: false,
         }
     }
 }
@@ -179,6 +186,7 @@ impl Instance {
             lease: Lease::default(),
             layout: Arc::default(),
             complete: Arc::default(),
+            copied: CopiedUntil::new(options.awaits_copies),
             waiters: CommitWaiters::default(),
             states_id: query::TopicId::default(),
         };

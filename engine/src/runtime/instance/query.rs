@@ -24,7 +24,11 @@ use crate::runtime::{
     },
     restore::RestoreProgress,
     store::Store,
-    worker::{commit::CommitBarrier, schedule::CommitWaiters, time::CompleteTimes},
+    worker::{
+        commit::CommitBarrier,
+        schedule::CommitWaiters,
+        time::{CompleteTimes, CopiedUntil},
+    },
 };
 
 /// A running task of this instance.
@@ -158,6 +162,7 @@ pub struct Query {
     pub(crate) lease: Lease,
     pub(crate) layout: Arc<AtomicU8>,
     pub(crate) complete: CompleteTimes,
+    pub(crate) copied: CopiedUntil,
     pub(crate) waiters: CommitWaiters,
     pub(crate) states_id: TopicId,
 }
@@ -225,7 +230,17 @@ impl Query {
     #[must_use]
     pub fn complete_until_ms(&self, partition: u32) -> Option<i64> {
         let at_ms = self.complete.lock().get(&partition).copied();
+        let at_ms = at_ms.min(self.copied.get());
         at_ms.filter(|_| self.tasks.read().contains_key(&partition))
+    }
+
+    /// Says up to which time the records of the source topic were copied, in ms since 1970. No partition is complete beyond
+    /// that time. Only for an instance that [awaits copies](super::InstanceOptions::awaits_copies).
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    pub fn set_copied_until(&self, at_ms: i64) {
+        self.copied.set(at_ms);
     }
 
     /// Waits until `task` has committed the source record at `offset`. During the wait, the task commits at every

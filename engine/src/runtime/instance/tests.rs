@@ -14,6 +14,7 @@ use super::{
 use crate::runtime::{
     store::{OBJECT_LAYOUT, Store},
     task::epoch::TaskEpoch,
+    worker::time::CopiedUntil,
 };
 
 /// An instance whose cluster never changes. The test runs its task.
@@ -35,6 +36,7 @@ impl TestInstance {
             lease: Default::default(),
             layout: Arc::new(OBJECT_LAYOUT.into()),
             complete: Arc::new(parking_lot::Mutex::new([(0, i64::MAX)].into())),
+            copied: CopiedUntil::default(),
             waiters: Default::default(),
             states_id: Default::default(),
         };

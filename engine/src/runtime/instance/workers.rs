@@ -94,6 +94,7 @@ impl<P: Processor> Workers<P> {
                 time: TimeSettings {
                     tick_schema_id: options.tick_schema_id,
                     complete: Arc::clone(&query.complete),
+                    copied: query.copied.clone(),
                 },
             },
             stop_now: Arc::default(),

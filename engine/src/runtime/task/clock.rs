@@ -164,6 +164,15 @@ impl LogClock {
             .filter(move |one| at_ms < remembered_until_ms(one))
     }
 
+    /// Was all of `time` within an outage or an absence that is remembered at `at_ms`?
+    pub(crate) fn was_away(&self, time: Range<i64>, at_ms: i64) -> bool {
+        let mut all = self
+            .outages_at(at_ms)
+            .cloned()
+            .chain(self.absences_at(at_ms));
+        all.any(|away| away.start <= time.start && time.end <= away.end)
+    }
+
     /// Removes the outages and absences that have no effect from `at_ms` on.
     pub(crate) fn forget_outages(&mut self, at_ms: i64) {
         for all in [&mut self.outages, &mut self.absences] {

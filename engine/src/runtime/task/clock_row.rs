@@ -13,7 +13,7 @@ use crate::runtime::{
 /// First byte of the row.
 const LAYOUT: u8 = 1;
 /// Maximum length of [`ClockRow::schema_ids`].
-const MAX_SCHEMAS: usize = 32;
+const MAX_SCHEMAS: usize = 256;
 
 /// Why the results of a commit do not follow from the previous commit and the records in between.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

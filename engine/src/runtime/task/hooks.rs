@@ -151,6 +151,8 @@ pub struct TaskDuties {
     pub(crate) stores_source_positions: bool,
     /// Keep [`record_time_ms`](super::processor::Context::record_time_ms) in forwarded records and dead letters.
     pub(crate) keeps_record_times: bool,
+    /// Do not start without the schemas of stored records, because decisions depend on them. Only scenarios store records.
+    pub(crate) awaits_stored_schemas: bool,
 }
 
 impl TaskDuties {
@@ -163,6 +165,7 @@ impl TaskDuties {
             commits_after_undo: is_on,
             stores_source_positions: is_on,
             keeps_record_times: is_on,
+            awaits_stored_schemas: false,
         }
     }
 }

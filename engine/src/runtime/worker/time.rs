@@ -20,7 +20,7 @@ use crate::runtime::{
     kafka::offsets::kafka_partition,
     task::{
         Schemas, Task,
-        clock::{MAX_GAP_MS, Tick},
+        clock::{MAX_GAP_MS, TICK_INTERVAL_MS, Tick},
         clock_row::Discontinuity,
         intake::SourceRecord,
         processor::Processor,
@@ -38,12 +38,39 @@ const MAX_BACKLOG_MS: i64 = 7 * 24 * 3_600_000;
 /// For each partition, the time up to which its committed state includes all records and timers.
 pub(crate) type CompleteTimes = Arc<Mutex<BTreeMap<u32, i64>>>;
 
+/// The time up to which the records of a `--source-topic` have reached the partitions, by the instance's clock. Clones share it.
+#[derive(Debug, Clone)]
+pub(crate) struct CopiedUntil(Arc<Mutex<Option<i64>>>);
+
+/// Without a source topic, nothing is ever missing.
+impl Default for CopiedUntil {
+    fn default() -> Self {
+        Self::new(false)
+    }
+}
+
+impl CopiedUntil {
+    pub(crate) fn new(awaits_copies: bool) -> Self {
+        Self(Arc::new(Mutex::new((!awaits_copies).then_some(i64::MAX))))
+    }
+
+    /// `None` until the time is known.
+    pub(crate) fn get(&self) -> Option<i64> {
+        *self.0.lock()
+    }
+
+    pub(crate) fn set(&self, at_ms: i64) {
+        *self.0.lock() = Some(at_ms);
+    }
+}
+
 /// What a worker needs to keep the time.
 #[derive(Clone, Default)]
 pub(crate) struct TimeSettings {
     /// Without it, no ticks are written.
     pub(crate) tick_schema_id: Option<u32>,
     pub(crate) complete: CompleteTimes,
+    pub(crate) copied: CopiedUntil,
 }
 
 /// What a worker knows about the time of a partition, apart from the task's clock.
@@ -265,6 +292,7 @@ pub(super) struct Timekeeper {
     ticks: Option<mpsc::Sender<Tick>>,
     checked: Instant,
     complete: CompleteTimes,
+    copied: CopiedUntil,
 }
 
 impl Timekeeper {
@@ -281,6 +309,7 @@ impl Timekeeper {
                 .transpose()?,
             checked: Instant::now(),
             complete: time.complete,
+            copied: time.copied,
         })
     }
 
@@ -299,6 +328,8 @@ impl Timekeeper {
         // An earlier release would make dead letters of ticks.
         let is_upgraded = Capability::Ticks.is_in(settings.layout.load(Ordering::Relaxed));
         let writer = self.ticks.as_ref().filter(|_| is_upgraded);
+        // While the copier is behind, votes must not expire for lack of its reports. Without ticks, the log shows an absence.
+        let is_copied = self.copied.get() >= Some(wall_ms - TICK_INTERVAL_MS);
         let mut after_markers = None;
         for (partition, running) in tasks {
             if !is_upgraded {
@@ -323,7 +354,7 @@ impl Timekeeper {
                 running
                     .time
                     .keep_time(&mut running.task, is_at_end, writer.is_some(), wall_ms);
-            if let Some((writer, tick)) = writer.zip(tick) {
+            if let Some((writer, tick)) = writer.zip(tick).filter(|_| is_copied) {
                 // The thread runs until the sender is dropped.
                 let _ = writer.send(tick);
             }

@@ -16,7 +16,7 @@ use crate::runtime::{
     },
 };
 
-/// A new task waits for at most this time for the schemas of stored records.
+/// A new task waits for at most this time for the schemas of stored records, unless its decisions depend on them.
 const STORED_SCHEMAS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A record that waits, or comes after one that does.
@@ -84,7 +84,8 @@ impl<P: Processor> RunningTask<P> {
         }
         if missing == 0 {
             self.starting_since = None;
-        } else if since.elapsed() >= STORED_SCHEMAS_TIMEOUT {
+        } else if !P::TASK_DUTIES.awaits_stored_schemas && since.elapsed() >= STORED_SCHEMAS_TIMEOUT
+        {
             self.task.time_mut().note(Discontinuity::MissingSchema);
             self.starting_since = None;
         }

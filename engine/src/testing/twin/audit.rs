@@ -6,7 +6,7 @@ use anyhow::ensure;
 use common::{
     avro::Schema,
     kafka::record::TopicRecord,
-    schema::{IncidentEvent, State},
+    schema::{IncidentEvent, ObjectState},
 };
 use itertools::Itertools as _;
 
@@ -122,7 +122,8 @@ impl<S: Scenario> Twins<S> {
         let mut published = kept;
         published.retain(|record| [STATES, INCIDENTS].contains(&&*record.topic));
         let findings = |published: &[TopicRecord]| {
-            let mut found = self.findings::<State>(&replayed, STATES, published, whole_since_ms)?;
+            let mut found =
+                self.findings::<ObjectState>(&replayed, STATES, published, whole_since_ms)?;
             found.extend(self.findings::<IncidentEvent>(&replayed, INCIDENTS, published, 0)?);
             anyhow::Ok(found)
         };

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Observation, Twins};
 use crate::{
-    runtime::task::clock::Tick,
+    runtime::task::{clock::Tick, source_position::SourcePosition},
     testing::{REPORT, Random},
     voting::scenario::general::Scenario,
 };
@@ -25,6 +25,19 @@ const AGENTS: [&str; 4] = ["a", "b", "c", "d"];
 pub(super) fn is_copy(log: &[TopicRecord], index: usize) -> bool {
     let last = log.last().and_then(|last| last.value.as_deref());
     index.is_multiple_of(2) && xxh3_64(last.unwrap_or_default()).is_multiple_of(2)
+}
+
+/// The value with which the copier of a source topic ends a transaction.
+fn source_position(next_offset: i64) -> Vec<u8> {
+    let position = SourcePosition {
+        topic: "probes".to_owned(),
+        next_offsets: [("0".to_owned(), next_offset)].into(),
+        ..SourcePosition::default()
+    };
+    let schema =
+        common::avro::Schema::parse(0, common::schema::SOURCE_POSITION).expect("a record schema");
+    let encoder = common::avro::Encoder::new(schema.into());
+    encoder.encode(&position).expect("it fits its schema")
 }
 
 impl<S: Scenario> Twins<S> {
@@ -46,6 +59,7 @@ impl<S: Scenario> Twins<S> {
             }
             let end_ms = now_ms + step_ms * random.pick(&[-1, 0, 1, 5, 20, 60, 200]);
             let (key, value) = match random.below(30) {
+                0 if random.below(4) == 0 => (SourcePosition::KEY, source_position(offset)),
                 0..4 => {
                     let repeats = random.below(8) > 0;
                     (

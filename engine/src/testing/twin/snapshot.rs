@@ -5,7 +5,10 @@ use common::{avro::registry::Registry, kafka::record::TopicRecord};
 
 use super::run::CHANGELOG;
 use crate::{
-    runtime::{store::keys::is_object, task::processor::Value as _},
+    runtime::{
+        store::keys::{NAMED, is_object},
+        task::processor::Value as _,
+    },
     voting::{
         agents::changes::ChangeId,
         object::{Object, StoredObject},
@@ -23,9 +26,13 @@ pub(super) fn check<S: Scenario>(
 ) -> Result<()> {
     let names = Vocabulary::of::<S>();
     let mut importer = ObjectImporter::new(scenario, &names, &[])?;
-    let objects = records
-        .iter()
-        .filter(|one| one.topic == CHANGELOG && one.key.as_deref().is_some_and(is_object));
+    let objects = records.iter().filter(|one| {
+        one.topic == CHANGELOG
+            && one
+                .key
+                .as_deref()
+                .is_some_and(|key| is_object(key) && !key.starts_with(NAMED))
+    });
     for row in objects.filter_map(|record| record.value.as_deref()) {
         let line = serde_json::to_string(&export_object("twin", row, &names)?)?;
         let exported: ExportedObject = serde_json::from_str(&line)?;

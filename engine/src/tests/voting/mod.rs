@@ -10,6 +10,7 @@ mod incidents;
 mod model;
 mod mutes;
 mod operators;
+mod reports_in_rules;
 mod rows;
 mod signatures;
 mod silences;

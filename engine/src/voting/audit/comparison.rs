@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use common::{
     avro::Schema,
     kafka::record::TopicRecord,
-    schema::{INCIDENT_EVENT, IncidentEvent, STATE, State},
+    schema::{INCIDENT_EVENT, IncidentEvent, ObjectState, STATE, State},
 };
 use itertools::Itertools as _;
 use serde::{Serialize, de::DeserializeOwned};
@@ -37,6 +37,19 @@ impl Publication for State {
 
     fn describe(&self) -> String {
         format!("the state {} with version {}", self.verdict, self.version)
+    }
+}
+
+impl Publication for ObjectState {
+    const SCHEMA: &'static str = STATE;
+    const IS_STATE: bool = true;
+
+    fn identity(&self) -> (i64, i64) {
+        (self.since_ms, self.version)
+    }
+
+    fn describe(&self) -> String {
+        State::from(self.clone()).describe()
     }
 }
 

@@ -6,7 +6,10 @@ use common::schema::{Phase, Severity, Verdict as _};
 
 use super::{Object, VotePosition};
 use crate::voting::{
-    scenario::general::{Scenario, VoteValue},
+    scenario::{
+        general::{Scenario, VoteValue},
+        judge::Judge,
+    },
     votes::{
         Decision, MAX_VOTES_BYTES, Opinion, StoredVote,
         checks::{AgentChecks, Check, Checks, ChecksExpired, Validity},
@@ -139,7 +142,7 @@ impl<S: Scenario> Object<S> {
     /// that `is_excluded` says nothing about the incident.
     pub(crate) fn apply_check(
         &mut self,
-        scenario: &S,
+        scenario: Judge<'_, S>,
         agent_id: &str,
         mut new: Check,
         is_excluded: bool,
@@ -257,7 +260,12 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Would the votes decide for an alarm if all trouble were over, except that which has come back?
-    fn is_carried_by_recurrences(&self, scenario: &S, checks: &Checks, now_ms: i64) -> bool {
+    fn is_carried_by_recurrences(
+        &self,
+        scenario: Judge<'_, S>,
+        checks: &Checks,
+        now_ms: i64,
+    ) -> bool {
         let Some((recurred, normal)) = checks.recurred().zip(self.normal_vote()) else {
             return false;
         };
@@ -265,13 +273,13 @@ impl<S: Scenario> Object<S> {
         for vote in self.votes.iter().filter(|vote| vote.counted) {
             let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
             let own = recurred.iter().filter(|(id, _)| *id == agent_id);
-            let value = match own.max_by_key(|(_, check)| seriousness::<S>(check)) {
-                Some((_, check)) => check.vote,
-                None if self.is_trouble(vote.verdict) => normal,
-                None => vote.verdict,
+            let (value, report) = match own.max_by_key(|(_, check)| seriousness::<S>(check)) {
+                Some((_, check)) => (check.vote, report_for::<S>(&[&check.report])),
+                None if self.is_trouble(vote.verdict) => (normal, Vec::new()),
+                None => (vote.verdict, report_for::<S>(&vote.report)),
             };
             let vote = Opinion::new("", agent_id, value, now_ms).with_weight(vote.weight);
-            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &[]);
+            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &report);
         }
         self.override_.is_none()
             && imagined.votes_for_alarm(scenario, now_ms)
@@ -279,7 +287,7 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Do the votes decide for an alarm, whatever an operator has set?
-    pub(crate) fn votes_for_alarm(&self, scenario: &S, now_ms: i64) -> bool {
+    pub(crate) fn votes_for_alarm(&self, scenario: Judge<'_, S>, now_ms: i64) -> bool {
         let decision = self.vote(scenario, now_ms);
         matches!(decision, Decision::Verdict(verdict) if verdict.severity() != Severity::Normal)
     }
@@ -295,6 +303,14 @@ impl<S: Scenario> Object<S> {
         // A vote that only another release knows is stored, but is not in the tally.
         let value = S::Vote::from_index(vote.verdict).filter(|_| counted);
         self.set_vote(at, vote, vote.verdict, value, report);
+    }
+}
+
+/// The bytes of a report, from its `parts`, for an imagined or awaited vote. They are left out unless the scenario reads them.
+pub(super) fn report_for<S: Scenario>(parts: &[&[u8]]) -> Vec<u8> {
+    match S::READS_REPORTS {
+        true => parts.concat(),
+        false => Vec::new(),
     }
 }
 

@@ -12,14 +12,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Object,
-    checks::{is_routine, seriousness},
+    checks::{is_routine, report_for, seriousness},
     verdict_at,
 };
 use crate::{
     runtime::task::clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
     voting::{
         agents::mutes::Mutes,
-        scenario::general::{Case, Scenario, VoteValue as _},
+        scenario::{
+            general::{Case, Scenario, VoteValue as _},
+            judge::Judge,
+        },
         votes::{
             Decision, MAX_VOTES_BYTES, Opinion,
             checks::{Check, Validity, grace_ms},
@@ -42,7 +45,7 @@ pub(crate) struct GracePeriod {
 /// Times are in ms since 1970.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AwaitedVote {
-    /// The last report, without its bytes.
+    /// The last report. It has its bytes only if the scenario reads reports.
     pub(crate) check: Check,
     /// The end of the outage.
     pub(crate) resumed_ms: i64,
@@ -209,19 +212,31 @@ impl<S: Scenario> Object<S> {
         self.grace = Some(grace);
     }
 
-    /// The checks of all agents whose vote counts, without the bytes of their reports. A plain vote is a check without a name.
+    /// The checks of all agents whose vote counts, as they are awaited. A plain vote is a check without a name.
     fn counted_checks(&self) -> Vec<(&str, Check)> {
         let mut all = Vec::new();
         for vote in self.votes.iter().filter(|vote| vote.counted) {
             let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
             match self.checks.as_ref().and_then(|all| all.of(vote.agent)) {
-                None => all.push((agent_id, self.plain_check(&vote))),
-                Some(agent) => all.extend(
-                    agent
-                        .checks()
-                        .iter()
-                        .map(|check| (agent_id, check.outline())),
-                ),
+                None => {
+                    let report = report_for::<S>(&vote.report);
+                    all.push((
+                        agent_id,
+                        Check {
+                            report,
+                            ..self.plain_check(&vote)
+                        },
+                    ));
+                }
+                Some(agent) => {
+                    for check in agent.checks() {
+                        let mut awaited = check.outline();
+                        if !check.overrules_report() {
+                            awaited.report = report_for::<S>(&[&check.report]);
+                        }
+                        all.push((agent_id, awaited));
+                    }
+                }
             }
         }
         all
@@ -230,11 +245,18 @@ impl<S: Scenario> Object<S> {
     /// Call this when a report was stored. A report from the time of the outage does not end the wait, because the
     /// agent had queued it, and will send newer ones next.
     #[cold]
-    pub(crate) fn note_awaited(&mut self, opinion: &Opinion<'_, S::Vote>, check_id: &str) {
+    pub(crate) fn note_awaited(
+        &mut self,
+        opinion: &Opinion<'_, S::Vote>,
+        check_id: &str,
+        report: &[u8],
+    ) {
         let Some(grace) = &mut self.grace else { return };
+        let has_room = !S::READS_REPORTS || grace.bytes() + report.len() <= MAX_BYTES;
         let key = (opinion.agent_id.to_owned(), check_id.to_owned());
         match grace.awaited.get_mut(&key) {
-            Some(vote) if opinion.observed_at_ms < vote.resumed_ms => {
+            Some(vote) if opinion.observed_at_ms < vote.resumed_ms && has_room => {
+                vote.check.report = report_for::<S>(&[report]);
                 vote.check.vote = opinion.verdict.to_index();
                 vote.check.weight = opinion.weight;
                 vote.check.is_trouble = self.trouble.threshold.is_reached_by(opinion.verdict);
@@ -264,7 +286,7 @@ impl<S: Scenario> Object<S> {
     #[cold]
     pub(super) fn kept_decision(
         &self,
-        scenario: &S,
+        scenario: Judge<'_, S>,
         fresh: Decision<S::Verdict>,
         now_ms: i64,
     ) -> Option<Decision<S::Verdict>> {
@@ -295,7 +317,7 @@ impl<S: Scenario> Object<S> {
         let mut imagined = Self::default();
         for (agent_id, check, at_ms) in all {
             let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
-            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &[]);
+            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &check.report);
         }
         let case = Case {
             tally: &imagined.tally,

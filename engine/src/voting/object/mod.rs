@@ -6,7 +6,8 @@ use std::num::NonZeroI64;
 use common::{
     kafka::topics::LARGEST_RECORD_BYTES,
     schema::{
-        Acknowledgement, Basis, Cause, Evidence, Incident, Phase, Severity, Silence, Verdict,
+        Acknowledgement, Basis, Cause, Evidence, Fields, Incident, Phase, Severity, Silence,
+        Verdict,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     agents::changes::ChangeId,
     object::history::{HistoryCommand, TransitionHistory},
-    scenario::general::{Case, Previous, Scenario, VoteValue},
+    scenario::{
+        general::{Case, Previous, Scenario, VoteValue},
+        judge::Judge,
+    },
     silences::SilenceSchedule,
     votes::{
         Ballot, Decision, Opinion, Tally as _, Votes, checks::Checks, expiry,
@@ -56,6 +60,7 @@ const KEPT: &str = "kept after an outage, until the agents have had time to repo
 pub(crate) struct Explanation {
     pub(crate) why: Option<String>,
     pub(crate) kept_until_ms: Option<i64>,
+    pub(crate) fields: Option<Fields>,
 }
 
 /// An override by an operator.
@@ -242,6 +247,12 @@ impl<S: Scenario> Object<S> {
         (was_normal && is_normal).then(|| opinion.observed_at_ms.saturating_sub(old.observed_at_ms))
     }
 
+    /// When the agent has observed the trouble that it votes for; `None` unless it has such a fresh vote.
+    pub(crate) fn trouble_observed_ms(&self, agent_id: &str) -> Option<i64> {
+        let vote = self.votes.head(self.votes.find(agent_id).ok()?);
+        (vote.counted && self.is_trouble(vote.verdict)).then_some(vote.observed_at_ms)
+    }
+
     /// The position of an agent's vote, if that is dated after `latest_ms`. Such a vote was accepted while a clock was
     /// ahead, and must not outdate the reports that come after it.
     #[cold]
@@ -400,6 +411,23 @@ impl<S: Scenario> Object<S> {
         now_ms: i64,
         note_expired: bool,
     ) -> Option<Replaced> {
+        self.decide_by(
+            Judge::without_reports(scenario),
+            cause,
+            now_ms,
+            note_expired,
+        )
+    }
+
+    /// Like [`Self::decide`], and the scenario can read the reports.
+    #[inline(always)]
+    pub(crate) fn decide_by(
+        &mut self,
+        scenario: Judge<'_, S>,
+        cause: Cause,
+        now_ms: i64,
+        note_expired: bool,
+    ) -> Option<Replaced> {
         let (verdict, basis) = match &self.override_ {
             Some(override_) => (Some(override_.verdict), Basis::Override),
             None => {
@@ -428,7 +456,7 @@ impl<S: Scenario> Object<S> {
 
     /// What the votes decide, whatever an operator has set.
     #[inline(always)]
-    pub(crate) fn vote(&self, scenario: &S, now_ms: i64) -> Decision<S::Verdict> {
+    pub(crate) fn vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
         let fresh = self.fresh_vote(scenario, now_ms);
         match self.grace {
             None => fresh,
@@ -437,11 +465,11 @@ impl<S: Scenario> Object<S> {
     }
 
     #[inline(always)]
-    fn fresh_vote(&self, scenario: &S, now_ms: i64) -> Decision<S::Verdict> {
+    fn fresh_vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
         match scenario.decide(&self.case(scenario, now_ms)) {
             Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
             Decision::Verdict(verdict) => Decision::Verdict(verdict),
-            _ if !self.votes.has_counted() => self.without_votes(scenario),
+            _ if !self.votes.has_counted() => self.without_votes(&scenario),
             undecided => undecided,
         }
     }
@@ -461,9 +489,38 @@ impl<S: Scenario> Object<S> {
         Decision::normal()
     }
 
+    /// Computes the parts of the state that are not stored. They are left out while the scenario cannot read all fresh
+    /// reports, because they could be wrong.
+    #[inline]
+    pub(crate) fn explain(
+        &self,
+        scenario: Judge<'_, S>,
+        object_id: &str,
+        now_ms: i64,
+    ) -> Explanation {
+        if self.awaits_schema(scenario) {
+            return Explanation::default();
+        }
+        let fields = scenario.fields(object_id, &self.case(scenario, now_ms));
+        Explanation {
+            fields: (!fields.is_empty()).then_some(fields),
+            ..self.explain_verdict(scenario, now_ms)
+        }
+    }
+
+    /// Does the scenario read reports, and is the schema of a fresh one still unknown?
+    #[inline(always)]
+    pub(crate) fn awaits_schema(&self, scenario: Judge<'_, S>) -> bool {
+        S::READS_REPORTS
+            && self
+                .votes
+                .iter()
+                .any(|vote| vote.counted && scenario.awaits_schema_of(&vote))
+    }
+
     /// Explains the verdict, unless an operator has set it.
     #[inline]
-    pub(crate) fn explain(&self, scenario: &S, now_ms: i64) -> Explanation {
+    fn explain_verdict(&self, scenario: Judge<'_, S>, now_ms: i64) -> Explanation {
         let Some(current) = self
             .current
             .as_ref()
@@ -480,13 +537,17 @@ impl<S: Scenario> Object<S> {
             Some(_) => Some(KEPT.to_owned()),
             None => self.why(current, scenario, now_ms),
         };
-        Explanation { why, kept_until_ms }
+        Explanation {
+            why,
+            kept_until_ms,
+            fields: None,
+        }
     }
 
     /// The explanation in a state: the scenario's reason for the verdict, the events behind it, and the votes that do
     /// not count.
     #[inline]
-    fn why(&self, current: &CurrentState, scenario: &S, now_ms: i64) -> Option<String> {
+    fn why(&self, current: &CurrentState, scenario: Judge<'_, S>, now_ms: i64) -> Option<String> {
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
         let mut why = scenario.why(&self.case(scenario, now_ms), verdict);
         if let Some(why) = &mut why {
@@ -505,12 +566,12 @@ impl<S: Scenario> Object<S> {
 
     /// See [`Scenario::total`].
     #[inline(always)]
-    pub(crate) fn total(&self, scenario: &S, now_ms: i64) -> Option<f64> {
+    pub(crate) fn total(&self, scenario: Judge<'_, S>, now_ms: i64) -> Option<f64> {
         scenario.total(&self.case(scenario, now_ms))
     }
 
     #[inline(always)]
-    fn case(&self, scenario: &S, now_ms: i64) -> Case<'_, S> {
+    fn case<'c>(&'c self, scenario: Judge<'c, S>, now_ms: i64) -> Case<'c, S> {
         Case {
             tally: &self.tally,
             previous: self.previous(),
@@ -518,6 +579,7 @@ impl<S: Scenario> Object<S> {
             freshness_ms: scenario.freshness_ms(),
             votes: &self.votes,
             checks: self.checks.as_deref(),
+            judge: scenario,
         }
     }
 

@@ -196,9 +196,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if check.window().is_some() && !is_excluded {
             object.plan_update();
         }
-        let applied = object.apply_check(&self.scenario, agent_id, check, is_excluded, now_ms);
+        let applied = object.apply_check(self.judge(), agent_id, check, is_excluded, now_ms);
         if let Some(check_id) = &awaited_id {
-            object.note_awaited(opinion, check_id);
+            object.note_awaited(opinion, check_id, report.record.value);
         }
         // A check makes no agent steady: Prometheus repeats a resolved alert for 15 minutes, and then falls silent.
         self.note_heard(opinion, applied.is_trouble.is_some(), now_ms, || None);

@@ -139,7 +139,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 IncidentInput::Alarm(verdict.name(), verdict.severity())
             }
             (Some(_), Basis::Override)
-                if object.votes_for_alarm(&self.processor.scenario, self.now_ms) =>
+                if object.votes_for_alarm(self.processor.judge(), self.now_ms) =>
             {
                 IncidentInput::SetToNormal
             }

@@ -14,7 +14,7 @@ use super::{
     },
     object::{Object, has_incident},
     processor::late::LateReports,
-    scenario::general::Scenario,
+    scenario::{general::Scenario, judge::Judge},
 };
 use crate::{
     runtime::task::{
@@ -134,6 +134,12 @@ impl<S: Scenario> Codecs<S> {
         &self.checks
     }
 
+    /// The scenario, with these codecs for the reports that it reads.
+    #[inline(always)]
+    pub(crate) fn judge<'a>(&'a self, scenario: &'a S) -> Judge<'a, S> {
+        Judge::new(scenario, &self.report, self.registry.as_ref())
+    }
+
     /// Reads a report without copying its texts. `converted` is a buffer that the result may borrow.
     pub(crate) fn read<'r>(
         &self,
@@ -167,10 +173,44 @@ impl<S: Scenario> Codecs<S> {
         writer: &common::avro::Schema,
         datum: &[u8],
     ) -> Result<(String, String, i64), String> {
+        self.read_ids(scenario, writer, datum)
+            .map_err(|rejected| rejected.detail)
+    }
+
+    /// Like [`Self::check`], for a record that may be of another type than the scenario's reports.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    ///
+    /// # Errors
+    /// Says why the record would become a dead letter.
+    #[doc(hidden)]
+    pub fn identify(
+        &self,
+        scenario: &S,
+        writer: &common::avro::Schema,
+        datum: &[u8],
+    ) -> Result<(String, String, i64), Rejected> {
+        if writer.name != self.report.name() {
+            let why = format!(
+                "the record is a {}, but the reports of this scenario are called {}",
+                writer.name,
+                self.report.name()
+            );
+            return Err(Rejected::new(Reason::UnexpectedType, why));
+        }
+        self.read_ids(scenario, writer, datum)
+    }
+
+    fn read_ids(
+        &self,
+        scenario: &S,
+        writer: &common::avro::Schema,
+        datum: &[u8],
+    ) -> Result<(String, String, i64), Rejected> {
         let mut scratch = Vec::new();
-        let report = self.read(writer, datum, &mut scratch);
-        let report = report.map_err(|e| e.to_string())?;
-        let opinion = scenario.opinion(&report)?;
+        let report = self.read(writer, datum, &mut scratch)?;
+        let opinion = scenario.opinion(&report);
+        let opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
         Ok((
             opinion.object_id.to_owned(),
             opinion.agent_id.to_owned(),
@@ -203,6 +243,7 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) activity: Option<Arc<AgentActivity>>,
     /// `None` if records need no signatures.
     pub(crate) keys: Option<Arc<Keyring>>,
+    has_source_topic: bool,
 }
 
 impl<S: Scenario> ScenarioProcessor<S> {
@@ -225,7 +266,23 @@ impl<S: Scenario> ScenarioProcessor<S> {
             partition: partition::PartitionState::default(),
             activity: None,
             keys: None,
+            has_source_topic: false,
         }
+    }
+
+    #[inline(always)]
+    pub(crate) fn judge(&self) -> Judge<'_, S> {
+        self.codecs.judge(&self.scenario)
+    }
+
+    /// Says whether reports are copied from another topic. That changes no state, but only which warnings a late report causes.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_source_topic(mut self, has_source_topic: bool) -> Self {
+        self.has_source_topic = has_source_topic;
+        self
     }
 
     /// Sets how long an object must be normal until its incident is over, in ms. The default is a minute.
@@ -348,7 +405,11 @@ pub(crate) fn other_spelling<S: Scenario>(key: &[u8], object_id: &str) -> Option
 impl<S: Scenario> Processor for ScenarioProcessor<S> {
     type Value = Object<S>;
 
-    const TASK_DUTIES: TaskDuties = TaskDuties::NONE;
+    const TASK_DUTIES: TaskDuties = TaskDuties {
+        stores_source_positions: true,
+        awaits_stored_schemas: S::READS_REPORTS,
+        ..TaskDuties::NONE
+    };
     const FINGERPRINTS: Option<Fingerprints> = Some(Fingerprints {
         of_row: repair::of_row::<S>,
         of_output: repair::of_state,

@@ -8,7 +8,7 @@ use common::{process::panics, schema::Basis};
 use super::ScenarioProcessor;
 use crate::voting::{
     object::{CurrentState, Object, verdict_index},
-    scenario::general::Scenario,
+    scenario::{general::Scenario, judge::Judge},
 };
 
 /// Do the rules that took effect at `at_ms` give the object another verdict, or an earlier expiry?
@@ -18,7 +18,7 @@ pub(super) fn is_outdated<S: Scenario>(
     object: &Object<S>,
     at_ms: i64,
 ) -> bool {
-    let scenario = &*processor.scenario;
+    let scenario = processor.judge();
     let Some(current) = object
         .current
         .as_ref()
@@ -36,7 +36,7 @@ pub(super) fn is_outdated<S: Scenario>(
 }
 
 fn has_other_decision<S: Scenario>(
-    scenario: &S,
+    scenario: Judge<'_, S>,
     object: &Object<S>,
     current: &CurrentState,
     at_ms: i64,

@@ -42,7 +42,7 @@ impl<S: Scenario> Codecs<S> {
     /// The [total](Scenario::total) of an object, without caps and weights.
     #[inline(always)]
     pub(super) fn total(&self, scenario: &S, object: &Object<S>, now_ms: i64) -> Option<f64> {
-        let counted = object.total(scenario, now_ms)?;
+        let counted = object.total(self.judge(scenario), now_ms)?;
         let mut sent = None;
         self.sent_numbers(scenario, &object.votes, |_, number| {
             *sent.get_or_insert(0.0) += number;

@@ -134,8 +134,8 @@ fn continue_from<S: Scenario>(
     let published = current_of::<S>(state);
     let replayed = object.current.clone();
     let acknowledgement = object.acknowledgement.take();
-    object.decide(
-        &update.processor.scenario,
+    object.decide_by(
+        update.processor.judge(),
         Cause::Expiry,
         update.now_ms,
         false,
@@ -187,7 +187,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if let Some(current) = &mut object.current {
             current.previous = Some(previous);
         }
-        let why = object.explain(&self.processor.scenario, self.now_ms);
+        let why = object.explain(self.processor.judge(), self.object_id(), self.now_ms);
         self.emit(object, &why);
         object.current = before;
     }

@@ -119,6 +119,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
             Some(object) => self.place(report, object, &update)?,
             None => self.place_in_new_object(report, &update)?,
         };
+        if is_forwarded && let Some(object) = entry.get() {
+            self.note_trouble_in_backlog(object, report.opinion, &update);
+        }
         match placement {
             Placement::Vote(slot) => {
                 let object = entry.get_mut_or(|| Object::new(self.threshold));
@@ -238,7 +241,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             report.record.value,
         );
         if object.grace.is_some() {
-            object.note_awaited(opinion, "");
+            object.note_awaited(opinion, "", report.record.value);
         }
         let is_excluded = update.hold_if_muted(object, opinion.agent_id);
         if !is_fresh {
@@ -306,6 +309,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) {
         let now_ms = update.now_ms;
         let is_copy = update.is_copy;
+        // The copier marks only those reports as copies that were fresh when their agents wrote them.
+        let waited_for_copier = is_copy && self.has_source_topic;
         let why = if is_copy {
             "the report was older than --freshness when it was forwarded: check the agent's partitioner and clock"
         } else {
@@ -313,7 +318,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         };
         update.outputs.counts.late_reports += 1;
         // After an outage of Kafka, very many reports are late. So note at most one in each ms.
-        if self.late_added_ms.replace(now_ms) != now_ms {
+        if !waited_for_copier && self.late_added_ms.replace(now_ms) != now_ms {
             if let Some(activity) = &self.activity {
                 activity.lost(opinion.agent_id, why, now_ms);
             }
@@ -331,6 +336,32 @@ impl<S: Scenario> ScenarioProcessor<S> {
             activity.missed(opinion.object_id, now_ms);
         }
         self.warn_of_late(opinion, is_copy, now_ms);
+    }
+
+    /// Notes trouble that began and ended in a source topic while nothing was copied. Its reports may still be fresh, but they
+    /// arrive within moments of each other. So the incident seems to have had no length, or a rule that needs time misses it.
+    #[cold]
+    fn note_trouble_in_backlog(
+        &self,
+        object: &Object<S>,
+        opinion: &Opinion<'_, S::Vote>,
+        update: &ObjectUpdate<'_, S>,
+    ) {
+        let Some(activity) = self.activity.as_ref().filter(|_| self.has_source_topic) else {
+            return;
+        };
+        let Some(trouble_ms) = object.trouble_observed_ms(opinion.agent_id) else {
+            return;
+        };
+        let ends_trouble =
+            !self.threshold.is_reached_by(opinion.verdict) && opinion.observed_at_ms > trouble_ms;
+        if ends_trouble
+            && update
+                .clock
+                .was_away(trouble_ms..opinion.observed_at_ms, update.now_ms)
+        {
+            activity.missed(opinion.object_id, update.now_ms);
+        }
     }
 
     /// Logs at most one late report a minute that reports trouble, and one that does not.

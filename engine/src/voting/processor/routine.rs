@@ -12,7 +12,7 @@ use crate::{
     runtime::task::processor::Value as _,
     voting::{
         object::{Object, verdict_at, verdict_of_row},
-        scenario::general::Scenario,
+        scenario::{general::Scenario, judge::Judge},
     },
 };
 
@@ -60,11 +60,12 @@ impl<T: From<ObjectState>> RoutineWith<T> {
         let Some(current) = object.current.as_ref().filter(|_| is_routine::<S>(row)) else {
             return Ok(None);
         };
+        let judge = codecs.judge(scenario);
         let state = to_state(
             object_id,
             current,
             &object,
-            &object.explain(scenario, now_ms),
+            &object.explain(judge, object_id, now_ms),
         );
         let mut kind = None;
         codecs.measure_some_votes(
@@ -76,13 +77,8 @@ impl<T: From<ObjectState>> RoutineWith<T> {
             },
         );
         Ok(Some(Self {
-            until_ms: end_ms(object, scenario),
-            votes_until_ms: votes_end_ms(
-                Object::<S>::decode(row)?,
-                scenario,
-                &state.verdict,
-                now_ms,
-            ),
+            until_ms: end_ms(object, judge),
+            votes_until_ms: votes_end_ms(Object::<S>::decode(row)?, judge, &state.verdict, now_ms),
             state: state.into(),
             kind,
         }))
@@ -93,11 +89,23 @@ impl<T: From<ObjectState>> RoutineWith<T> {
 /// if the row is damaged.
 #[must_use]
 pub fn until_ms<S: Scenario>(scenario: &S, row: &[u8]) -> Option<i64> {
-    end_ms(Object::<S>::decode(row).ok()?, scenario)
+    end_ms(
+        Object::<S>::decode(row).ok()?,
+        Judge::without_reports(scenario),
+    )
+}
+
+/// Like [`until_ms`], and the scenario can read the reports.
+///
+/// Unstable: only for the crates of this workspace.
+#[doc(hidden)]
+#[must_use]
+pub fn until_ms_with<S: Scenario>(scenario: &S, codecs: &Codecs<S>, row: &[u8]) -> Option<i64> {
+    end_ms(Object::<S>::decode(row).ok()?, codecs.judge(scenario))
 }
 
 /// Lets the votes and the override of an object expire one after another, until its verdict changes.
-fn end_ms<S: Scenario>(mut object: Object<S>, scenario: &S) -> Option<i64> {
+fn end_ms<S: Scenario>(mut object: Object<S>, scenario: Judge<'_, S>) -> Option<i64> {
     let first = verdict_of(&object);
     for _ in 0..MAX_EXPIRIES {
         let at_ms = expire_next(&mut object, scenario)?;
@@ -115,12 +123,12 @@ fn verdict_of<S: Scenario>(object: &Object<S>) -> Option<Option<u8>> {
 /// Lets the votes of an object expire, until none is for `verdict`. Votes that are numbers are for the verdict that they decide.
 fn votes_end_ms<S: Scenario>(
     mut object: Object<S>,
-    scenario: &S,
+    scenario: Judge<'_, S>,
     verdict: &str,
     now_ms: i64,
 ) -> Option<i64> {
     if object.override_.take().is_some() {
-        object.decide(scenario, Cause::Expiry, now_ms, false);
+        object.decide_by(scenario, Cause::Expiry, now_ms, false);
     }
     let mut end_ms = None;
     for _ in 0..MAX_EXPIRIES {
@@ -137,12 +145,12 @@ fn votes_end_ms<S: Scenario>(
 }
 
 /// Applies the next expiry of an object, and returns its time.
-fn expire_next<S: Scenario>(object: &mut Object<S>, scenario: &S) -> Option<i64> {
+fn expire_next<S: Scenario>(object: &mut Object<S>, scenario: Judge<'_, S>) -> Option<i64> {
     let freshness_ms = scenario.freshness_ms();
     let at_ms = object.first_expiry_ms(freshness_ms)?;
     object.expire(freshness_ms, at_ms);
     object.expire_checks(freshness_ms, at_ms);
     object.end_grace(at_ms);
-    object.decide(scenario, Cause::Expiry, at_ms, false);
+    object.decide_by(scenario, Cause::Expiry, at_ms, false);
     Some(at_ms)
 }

@@ -118,10 +118,10 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     /// state, which must be published. The new state is added to the object's history.
     #[inline(always)]
     fn decide(&mut self, object: &mut Object<S>, cause: Cause, found: &Findings) -> bool {
-        let scenario = &self.processor.scenario;
+        let scenario = self.processor.judge();
         let must_publish =
             found.must_publish || found.has_new_events || ends_silent_incident(object, found);
-        let Some(replaced) = object.decide(scenario, cause, self.now_ms, must_publish) else {
+        let Some(replaced) = object.decide_by(scenario, cause, self.now_ms, must_publish) else {
             return false;
         };
         if let Some(current) = &mut object.current {
@@ -150,7 +150,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 evidence::raise(&mut object.evidence, measured);
             });
         }
-        let why = object.explain(&self.processor.scenario, self.now_ms);
+        let why = object.explain(self.processor.judge(), self.object_id(), self.now_ms);
         self.emit(object, &why);
         if is_normal || !self.upgraded {
             object.evidence = None;

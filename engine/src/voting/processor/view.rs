@@ -24,7 +24,10 @@ use crate::{
             history::{OperatorAction, StoredTransition, TransitionHistory},
             is_overridden, split_class, verdict_at, verdict_index, verdict_of_row,
         },
-        scenario::general::{Scenario, VoteValue},
+        scenario::{
+            general::{Scenario, VoteValue},
+            judge::Judge,
+        },
         votes::{Measurement, Opinion},
     },
 };
@@ -72,6 +75,7 @@ fields! { |id, current, object, explanation, votes|
     unit: Some(S::unit()).filter(|unit| *unit != PER_SECOND),
     ;
     kept_until_ms: explanation.kept_until_ms,
+    fields: explanation.fields.as_ref(),
 }
 
 /// The state of the object in a stored row; `None` before the first decision. A published state has the votes, the
@@ -102,7 +106,8 @@ pub fn state_with_why<S: Scenario>(
     Ok(object_state(scenario, None, object_id, row, now_ms)?.map(State::from))
 }
 
-/// Like [`state_with_why`], with all fields. With `codecs`, its votes have the numbers as the agents sent them.
+/// Like [`state_with_why`], with all fields. With `codecs`, its votes have the numbers as the agents sent them, and the
+/// scenario can read the reports.
 ///
 /// # Errors
 /// One sentence that says what is wrong with the row.
@@ -114,12 +119,15 @@ pub fn object_state<S: Scenario>(
     now_ms: i64,
 ) -> Result<Option<ObjectState>, String> {
     let object = Object::<S>::decode(row)?;
+    let judge = codecs.map_or(Judge::without_reports(scenario), |codecs| {
+        codecs.judge(scenario)
+    });
     Ok(object.current.as_ref().map(|current| {
         let mut state = to_state(
             object_id,
             current,
             &object,
-            &object.explain(scenario, now_ms),
+            &object.explain(judge, object_id, now_ms),
         );
         if let Some(codecs) = codecs {
             codecs.quote(scenario, &object.votes, &mut state.votes);
@@ -219,8 +227,12 @@ pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
         return Ok(None);
     };
     let has_alarm = is_alarm(current.verdict);
-    let voted = object.vote(scenario, now_ms).parts().0.map(verdict_index);
-    let is_overruled = current.basis == Basis::Override && !has_alarm && is_alarm(voted);
+    let judge = codecs.judge(scenario);
+    let voted = object.vote(judge, now_ms).parts().0.map(verdict_index);
+    let is_overruled = current.basis == Basis::Override
+        && !has_alarm
+        && is_alarm(voted)
+        && !object.awaits_schema(judge);
     if !has_alarm && !is_overruled && object.incident.is_none() {
         return Ok(None);
     }
@@ -245,7 +257,7 @@ pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
                 object_id,
                 current,
                 &object,
-                &object.explain(scenario, now_ms),
+                &object.explain(judge, object_id, now_ms),
             );
             codecs.quote(scenario, &object.votes, &mut state.votes);
             state.into()
@@ -342,7 +354,7 @@ const MAX_VOTES: u32 = 100;
 
 /// For each verdict, the number of additional votes (with the weight 1) that would make it the object's verdict; `None`
 /// if 100 votes are not enough, for example during an override. `row` is the stored row of the object. The result is
-/// empty if agents do not vote for verdicts.
+/// empty if agents do not vote for verdicts, or if the scenario reads their reports.
 ///
 /// # Errors
 /// One sentence that says what is wrong with the row.
@@ -369,7 +381,7 @@ pub fn votes_needed<S: Scenario>(
 
 /// For each verdict, how many of the agents with a fresh vote must vote for it to make it the object's verdict. Agents
 /// with a higher weight are the first to change their vote. `None` if all agents, or 100 changed votes, are not enough.
-/// The result is empty if agents do not vote for verdicts.
+/// The result is empty if agents do not vote for verdicts, or if the scenario reads their reports.
 ///
 /// # Errors
 /// One sentence that says what is wrong with the row.
@@ -439,9 +451,10 @@ fn has_routine_verdict<S: Scenario>(object: &Object<S>) -> bool {
     verdicts.any(|verdict| verdict.is_routine() && has_verdict(object, verdict_index(*verdict)))
 }
 
-/// The verdicts that agents can vote for, each with its index and as a vote.
+/// The verdicts for which votes can be imagined, each with its index and as a vote. An imagined vote has no report.
 fn votable<S: Scenario>() -> impl Iterator<Item = (S::Verdict, u8, S::Vote)> {
-    S::Verdict::all().iter().filter_map(|verdict| {
+    let verdicts = S::Verdict::all().iter().filter(|_| !S::READS_REPORTS);
+    verdicts.filter_map(|verdict| {
         let index = verdict_index(*verdict);
         let vote = S::Vote::from_index(index).filter(|vote| vote.label() == verdict.name())?;
         Some((*verdict, index, vote))

@@ -57,13 +57,14 @@ use std::borrow::Cow;
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::judge::Judge;
 use crate::{
     compat::in_general::default_meaning,
     voting::votes::{StoredVote, Votes, checks::Checks, expiry},
 };
 // All that a general scenario needs.
 pub use super::{Decision, Measurement, Opinion, Tally, address, histogram::Histogram, majority};
-pub use common::schema::{Verdict, VoteValue};
+pub use common::schema::{FieldValue, Fields, Verdict, VoteValue};
 
 /// A scenario whose votes can be of another type than its verdicts. Most items are the same as in
 /// [`scenario::Scenario`](super::Scenario), which explains them in more detail.
@@ -72,6 +73,8 @@ pub trait Scenario: Send + Sync + 'static {
     const NAME: &'static str;
     /// Avro schema of [`Self::Report`].
     const REPORT_SCHEMA: &'static str;
+    /// Set this to use [`Case::reports`].
+    const READS_REPORTS: bool = false;
     /// The report of one agent about one object.
     type Report: Serialize + DeserializeOwned + Send;
     /// A borrowed form of [`Self::Report`] for fast reading, or [`Self::Report`] itself.
@@ -203,6 +206,14 @@ pub trait Scenario: Send + Sync + 'static {
         None
     }
 
+    /// Fields of your own for the state of an object. By default, there are none.
+    fn fields(&self, _object_id: &str, _case: &Case<'_, Self>) -> Fields
+    where
+        Self: Sized,
+    {
+        Fields::new()
+    }
+
     /// Return a vote if the agents share an object's traffic, so that each sees only some of its events. Their events then count
     /// together, and each agent that takes part gives this vote. By default, each agent must reach the threshold alone.
     fn vote_of_combined_events(&self) -> Option<Self::Vote> {
@@ -240,6 +251,7 @@ pub struct Case<'c, S: Scenario> {
     pub(crate) freshness_ms: i64,
     pub(crate) votes: &'c Votes,
     pub(crate) checks: Option<&'c Checks>,
+    pub(crate) judge: Judge<'c, S>,
 }
 
 /// The result of the previous decision about an object.
@@ -308,6 +320,30 @@ impl<'c, S: Scenario> Case<'c, S> {
         })
     }
 
+    /// The report behind each fresh vote, sorted by agent id. Each call decodes them again. The scenario must set
+    /// [`READS_REPORTS`](Scenario::READS_REPORTS), or it does not build.
+    ///
+    /// An agent with several checks has the report of its most serious one. These are left out:
+    ///
+    /// - the reports of muted agents
+    /// - a report of trouble that has passed its `valid_until_ms`, or has too few events
+    /// - a stored report that no longer fits [`Scenario::Report`], or that Kafka has lost
+    pub fn reports(&self) -> impl Iterator<Item = S::Report> + use<'c, S> {
+        const {
+            assert!(
+                S::READS_REPORTS,
+                "to use `case.reports()`, add `const READS_REPORTS: bool = true;` to the scenario"
+            );
+        }
+        let judge = self.judge;
+        let checks = self.checks;
+        let has_checks =
+            move |vote: &StoredVote<'_>| checks.is_some_and(|all| all.of(vote.agent).is_some());
+        self.fresh_votes()
+            .filter(move |vote| !has_checks(vote) || judge.follows_report(vote))
+            .filter_map(move |vote| judge.report_of(&vote))
+    }
+
     fn fresh_votes(&self) -> impl Iterator<Item = StoredVote<'c>> + use<'c, S> {
         let checks = self.checks;
         let now_ms = self.now_ms;
@@ -355,6 +391,7 @@ impl<S: Scenario<Vote = u8>> Case<'_, S> {
 impl<S: super::Scenario> Scenario for S {
     const NAME: &'static str = <S as super::Scenario>::NAME;
     const REPORT_SCHEMA: &'static str = <S as super::Scenario>::REPORT_SCHEMA;
+    const READS_REPORTS: bool = <S as super::Scenario>::READS_REPORTS;
     type Report = <S as super::Scenario>::Report;
     type Read<'r> = <S as super::Scenario>::Read<'r>;
     type Vote = <S as super::Scenario>::Verdict;
@@ -401,6 +438,10 @@ impl<S: super::Scenario> Scenario for S {
 
     fn why(&self, case: &Case<'_, Self>, verdict: Option<Self::Verdict>) -> Option<String> {
         super::Scenario::why(self, case, verdict)
+    }
+
+    fn fields(&self, object_id: &str, case: &Case<'_, Self>) -> Fields {
+        super::Scenario::fields(self, object_id, case)
     }
 
     fn vote_of_combined_events(&self) -> Option<Self::Vote> {

@@ -8,6 +8,8 @@
 //! |---|---|
 //! | the number of votes for each verdict | [`Scenario::decide`], with [`majority`] |
 //! | who has voted, the previous verdict, or the time | [`Scenario::decide_case`] |
+//! | other fields of the reports, such as a region | [`Case::reports`], with [`Scenario::READS_REPORTS`] |
+//! | fields of your own in each state | [`Scenario::fields`] |
 //! | agents that report only trouble | [`Scenario::is_normal_without_votes`] |
 //! | objects that come and go | [`Scenario::forget_after_ms`] |
 //! | votes that are numbers | [`general::Scenario`] |
@@ -110,6 +112,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub mod address;
 pub mod general;
+pub(crate) mod judge;
 mod verdicts;
 pub(crate) mod vocabulary;
 
@@ -122,7 +125,7 @@ use crate::compat::in_general::default_meaning;
 #[doc(hidden)]
 pub use crate::compat::in_scenario::*;
 #[doc(inline)]
-pub use common::schema::{Severity, Verdict};
+pub use common::schema::{FieldValue, Fields, Severity, Verdict};
 #[doc(inline)]
 pub use general::Case;
 
@@ -132,6 +135,9 @@ pub trait Scenario: Send + Sync + 'static {
     const NAME: &'static str;
     /// Avro schema of [`Self::Report`].
     const REPORT_SCHEMA: &'static str;
+    /// Set this to use [`Case::reports`]. A partition then waits for the schemas of its stored reports before it decides
+    /// anything, even if the registry is down.
+    const READS_REPORTS: bool = false;
     /// The report of one agent about one object.
     type Report: Serialize + DeserializeOwned + Send;
     /// A borrowed form of [`Self::Report`] for fast reading: the same fields in the order of the schema, with `&'r str`
@@ -220,6 +226,16 @@ pub trait Scenario: Send + Sync + 'static {
         Self: Sized,
     {
         None
+    }
+
+    /// Fields of your own for the state of an object, such as the team that owns it. They reach the states topic, the API, the
+    /// page and all messages. Like [`Self::why`], this is called when a state is published or read, and a change of the
+    /// result is not a transition.
+    fn fields(&self, _object_id: &str, _case: &Case<'_, Self>) -> Fields
+    where
+        Self: Sized,
+    {
+        Fields::new()
     }
 
     /// Return a vote if the agents share an object's traffic, so that each sees only some of its events. Their events then count

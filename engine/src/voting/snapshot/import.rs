@@ -50,6 +50,20 @@ impl FileSchemas {
             .as_deref())
     }
 
+    /// Adds the schemas to the cache of `registry`, under the ids that imported records have.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    pub fn add_to(&self, registry: &common::avro::registry::Registry) -> Result<()> {
+        for schema in self.0.values().flatten() {
+            let known = registry.known(schema.id);
+            if known.is_none_or(|known| known.text() != schema.text()) {
+                registry.remember(schema.id, schema.text())?;
+            }
+        }
+        Ok(())
+    }
+
     /// The id that imported records have instead of `exported_id`. A lost schema gets 0, which registries do not assign.
     pub fn id(&self, exported_id: u32) -> Result<u32> {
         Ok(self.get(exported_id)?.map_or(0, |schema| schema.id))
@@ -296,7 +310,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         Ok(stored)
     }
 
-    /// An awaited vote has expired and has no report. So it is left out if the rules have no vote with its name.
+    /// An awaited vote has expired. So it is left out if the rules have no vote with its name.
     fn grace(&self, grace: ExportedGrace) -> GracePeriod {
         let awaited = grace.awaited.into_iter().filter_map(|one| {
             let vote = AwaitedVote {

@@ -109,7 +109,9 @@ impl ExportedObject {
 
     /// The ids of the schemas of its reports, with repetitions.
     pub fn schema_ids(&self) -> impl Iterator<Item = u32> {
+        let awaited = self.grace.iter().flat_map(|grace| &grace.awaited);
         let checks = self.votes.iter().flat_map(|vote| &vote.checks);
+        let checks = checks.chain(awaited.map(|one| &one.check));
         let of_checks = checks.filter_map(|check| check.report.as_ref());
         let of_votes = self.votes.iter().filter_map(|vote| vote.report.as_ref());
         of_votes.chain(of_checks).map(|report| report.schema)
@@ -174,7 +176,7 @@ pub(super) struct ExportedCheck {
     pub(super) began_at_ms: Option<i64>,
     pub(super) validity: Validity,
     pub(super) recurrence: Option<Recurrence>,
-    /// `None` for an awaited vote.
+    /// An awaited vote has its report only if the scenario reads reports.
     pub(super) report: Option<ExportedRecord>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) events: Option<Box<Events>>,
