@@ -64,7 +64,7 @@ with_other_tools='test(/^(page|recipes)::/)'
 # Only programs of earlier releases use the engine's module `compat`.
 of_later_crates="$(printf 'package(%s) | ' "${later_crates[@]}")package(engine) & test(/^compat::/)"
 # A broker's policy needs a JDK, which only `make test-all` installs.
-operations='(test(/^(snapshots|services|watchdog|installation|deployments|registry_ids)::|^catching_up::(without_append|trouble)/) - test(::a_limit_of_))'
+operations='(test(/^(snapshots|services|source_topic|watchdog|installation|deployments|registry_ids)::|^catching_up::(without_append|trouble)/) - test(::a_limit_of_))'
 of_servers='package(faults) & test(/^tests::/) | package(test-servers) & (kind(test) | test(/^registry::/))'
 # The crates in tests/releases have copies of the example scenarios, whose property tests repeat those of the originals.
 repeated='package(release-*) & test(/_decides_in_random_histories$/)'

@@ -242,6 +242,15 @@ impl<S: Scenario> Validate for Config<S> {
 pub(crate) struct ProgramSettings<S: Scenario> {
     #[command(flatten)]
     pub(crate) config: Config<S>,
+    /// Also read the reports in this existing topic, in Avro or JSON and with any key; they are copied to the application's
+    /// reports topic, exactly once
+    #[arg(
+        long,
+        env = "SOURCE_TOPIC",
+        value_name = "TOPIC",
+        help_heading = "Application"
+    )]
+    pub(crate) source_topic: Option<String>,
     /// Your sites, such as example.com,*.example.com; hooks skip the events of other sites
     #[arg(
         long,
@@ -299,6 +308,16 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Page"
     )]
     pub(crate) address_header: Option<axum::http::HeaderName>,
+}
+
+impl<S: Scenario> ProgramSettings<S> {
+    /// The source topic, unless it is the application's own reports topic, which is read anyway. A scenario can share its
+    /// environment with a service that reads that one.
+    pub(crate) fn other_source_topic(&self) -> Option<&str> {
+        let own = kafka::topics::TopicNames::of(self.config.application_id()).reports;
+        let topic = self.source_topic.as_deref();
+        topic.filter(|topic| !topic.is_empty() && *topic != own)
+    }
 }
 
 /// A link from the page to another one.

@@ -199,6 +199,11 @@ impl AgentService {
         facts.add_missed(self.activity.missed_trouble(now_ms));
         self.senders.add_losses(&mut facts, now_ms);
         facts.add_writes(&self.objects.writer.abandoned.lock(), now_ms);
+        let cluster = &self.objects.cluster;
+        facts.add_copies(&cluster.copier_losses.lock(), now_ms);
+        if let Some(why) = cluster.copier_error.lock().as_deref() {
+            facts.add_not_ready(&view.instance, why);
+        }
         facts
     }
 

@@ -2,12 +2,15 @@
 
 use anyhow::{Context as _, Error, Result, bail};
 use clap::CommandFactory as _;
-use common::schema::{ObjectState, State};
+use common::{
+    avro::{Encoder, Schema, registry::Registry},
+    schema::{ObjectState, STATE, State},
+};
 use engine::{
     scenario::general::Scenario,
     service::Value,
     voting::{
-        processor::view::object_state,
+        processor::{Codecs, view::object_state},
         snapshot::{ExportedObject, FileSchemas, ObjectImporter, Vocabulary},
     },
 };
@@ -125,13 +128,23 @@ impl<S: Scenario> StateKind for RuleFlags<S> {
         // A command has one scenario, until it ends.
         let scenario: &S = Box::leak(Box::new(S::new(self.scenario.clone())));
         let importer = ObjectImporter::new(scenario, exported, renamed)?;
-        Ok(Box::new(ObjectConverter { scenario, importer }))
+        let registry = Registry::offline();
+        let states = Encoder::new(Schema::parse(0, STATE)?.into());
+        Ok(Box::new(ObjectConverter {
+            scenario,
+            importer,
+            codecs: Codecs::new(states)?.with_registry(registry.clone()),
+            registry,
+        }))
     }
 }
 
 struct ObjectConverter<S: Scenario> {
     scenario: &'static S,
     importer: ObjectImporter<'static, S>,
+    /// These two let a scenario read the reports in a row.
+    codecs: Codecs<S>,
+    registry: Registry,
 }
 
 impl<S: Scenario> RowConverter for ObjectConverter<S> {
@@ -148,7 +161,12 @@ impl<S: Scenario> RowConverter for ObjectConverter<S> {
     }
 
     fn state(&self, id: &str, row: &[u8], at_ms: i64) -> Result<Option<ObjectState>> {
-        object_state(self.scenario, None, id, row, at_ms).map_err(Error::msg)
+        let mut codecs = None;
+        if S::READS_REPORTS {
+            self.importer.schemas.add_to(&self.registry)?;
+            codecs = Some(&self.codecs);
+        }
+        object_state(self.scenario, codecs, id, row, at_ms).map_err(Error::msg)
     }
 
     fn row_with_state(&self, row: Option<&[u8]>, state: &State) -> Result<Vec<u8>> {

@@ -88,6 +88,8 @@ pub(crate) struct Cluster {
     pub(crate) lag: Arc<LagTracker>,
     /// Why this instance cannot copy the source topic, although that is its job.
     pub(crate) copier_error: parking_lot::Mutex<Option<String>>,
+    /// The records of the source topic that have become dead letters.
+    pub(crate) copier_losses: parking_lot::Mutex<engine::runtime::task::fates::Fates>,
     batcher: Arc<ReadBatcher>,
     /// Cancelled when this instance begins to stop.
     stopping: Shutdown,
@@ -138,6 +140,7 @@ impl Cluster {
             peers: Peers::default(),
             lag,
             copier_error: parking_lot::Mutex::default(),
+            copier_losses: parking_lot::Mutex::default(),
             stopping,
         }
     }

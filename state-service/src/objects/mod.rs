@@ -29,6 +29,7 @@ mod rollout;
 mod scan;
 pub(crate) mod scenario;
 pub(crate) mod silences;
+pub(crate) mod source;
 pub(crate) mod summary;
 pub(crate) mod times;
 pub(crate) mod values;

@@ -13,6 +13,7 @@ use common::{
 use engine::{
     runtime::store::{IdDigest, IsMarked, Store, StoreError},
     scenario::general::Scenario,
+    service::Rejected,
     voting::{
         object::history::OperatorAction,
         processor::{census::Census, routine, view},
@@ -76,6 +77,12 @@ pub(crate) trait AnyScenario: Send + Sync {
     ) -> ObjectResult<EncodedReport>;
     /// `None` if the report does not fit today's rules.
     fn decode_report(&self, writer: &Schema, datum: &[u8]) -> Option<Value>;
+    /// The object, the agent and the time of a report, if the scenario accepts it.
+    fn identify_report(
+        &self,
+        writer: &Schema,
+        datum: &[u8],
+    ) -> Result<(String, String, i64), Rejected>;
     fn check_codec(&self) -> &CheckCodec;
 
     fn verdict(&self, row: &[u8]) -> Option<&'static str>;
@@ -173,6 +180,14 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
         serde_json::to_value(self.0.codecs.report(writer, datum).ok()?).ok()
     }
 
+    fn identify_report(
+        &self,
+        writer: &Schema,
+        datum: &[u8],
+    ) -> Result<(String, String, i64), Rejected> {
+        self.0.codecs.identify(&self.0.scenario, writer, datum)
+    }
+
     fn check_codec(&self) -> &CheckCodec {
         self.0.codecs.checks()
     }
@@ -198,7 +213,7 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
     }
 
     fn until_ms(&self, row: &[u8]) -> Option<i64> {
-        routine::until_ms(&*self.0.scenario, row)
+        routine::until_ms_with(&*self.0.scenario, &self.0.codecs, row)
     }
 
     fn transitions(&self, row: &[u8]) -> RowResult<Vec<view::TransitionWith<OperatorAction>>> {

@@ -18,6 +18,14 @@ impl Launcher {
         }))
     }
 
+    /// See [`InstanceOptions::awaits_copies`].
+    pub(super) fn awaiting_copies(self, awaits_copies: bool) -> Self {
+        Self(Box::new(move |settings, mut options| {
+            options.awaits_copies = awaits_copies;
+            self.start(settings, options)
+        }))
+    }
+
     /// Blocks. The factory in `settings` is not used.
     pub(super) fn start(
         self,

@@ -21,6 +21,7 @@ use super::{
     object_gauges,
     scenario_settings::{ApiSettings, ScenarioSettings, SharedParts},
     schemas::RegisteredSchemas,
+    source_topic::FoundSource,
     topics::TopicLayout,
 };
 use crate::{
@@ -47,6 +48,7 @@ pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::
         ignored_rules: Vec::new(),
         trusted_proxies: Vec::new(),
         address_header: None,
+        source_topic: None,
     };
     run_with(settings, None, shutdown).await
 }
@@ -110,6 +112,10 @@ async fn prepare(
         (Ok(()), Some(rules)) => archive_rules(rules, &identity, &registry, host, tasks),
         (Ok(()), None) => {}
     }
+    let source = match settings.source_topic {
+        Some(topic) => Some(FoundSource::wait_for(topic, host, &registry).await?),
+        None => None,
+    };
 
     let expected_agents = settings.api.agent_rules.max_silence_ms.keys().cloned();
     let shared = SharedParts {
@@ -121,14 +127,24 @@ async fn prepare(
     let for_api = settings.factory.for_api(&schemas)?;
     let launcher = settings
         .factory
-        .launcher(&schemas, shared.clone(), rules_id)?;
+        .launcher(&schemas, shared.clone(), rules_id)?
+        .awaiting_copies(source.is_some());
     let dead_letters = schemas.dead_letters.clone();
-    let started = host.start(identity, &layout, &registry, dead_letters, launcher);
+    let started = host.start(identity, &layout, &registry, dead_letters.clone(), launcher);
     let (instance, cluster) = started.await?;
     if rules_id.is_known() {
         cluster.peers.set_rules(rules_id);
     }
 
+    let copier = source.map(|source| {
+        source.into_copier(
+            host,
+            registry,
+            Arc::clone(&cluster),
+            layout.partitions,
+            dead_letters,
+        )
+    });
     let parts = AppParts {
         common: &host.settings,
         application_id: &host.application_id,
@@ -139,6 +155,10 @@ async fn prepare(
     };
     let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
     start_duties(&app, host, tasks);
+    if let Some(copier) = copier {
+        let objects = Arc::clone(&app.objects);
+        tasks.spawn(async move { match copier.run_for_scenario(objects).await {} });
+    }
     host.started(&cluster, Arc::new(app));
     Ok((instance, cluster))
 }

@@ -36,6 +36,7 @@ pub(crate) struct ScenarioSettings {
     /// The number of scenarios in the installation; 0 if it is not known.
     pub(super) installed_scenarios: usize,
     pub(super) signing_keys: Option<PathBuf>,
+    pub(super) source_topic: Option<String>,
     pub(crate) report: ReportShape,
     pub(super) stored_rules: StoredRules,
     /// `None` if a program has built its `Config` itself.
@@ -78,6 +79,7 @@ impl ScenarioSettings {
             address_header: settings.address_header.clone(),
             installed_scenarios: settings.installed_scenarios.len(),
             signing_keys: config.signing_keys.clone(),
+            source_topic: settings.other_source_topic().map(str::to_owned),
             report: ReportShape::of::<S>(),
             stored_rules: StoredRules::of::<S>(),
             rules_id: config.rule_flags().id(written_rules.as_ref()),
@@ -151,6 +153,7 @@ pub(crate) struct TypedFactory<S: Scenario> {
     rules: Arc<RuleFlags<S>>,
     max_skew_ms: i64,
     checks_signatures: bool,
+    has_source_topic: bool,
 }
 
 impl<S: Scenario> TypedFactory<S> {
@@ -161,6 +164,7 @@ impl<S: Scenario> TypedFactory<S> {
             rules: Arc::new(config.rule_flags()),
             max_skew_ms: as_ms(config.max_skew),
             checks_signatures: config.signing_keys.is_some(),
+            has_source_topic: settings.other_source_topic().is_some(),
         }
     }
 
@@ -174,6 +178,7 @@ impl<S: Scenario> TypedFactory<S> {
         let codecs = codecs(schemas)?;
         let rules = Arc::clone(&self.rules);
         let max_skew_ms = self.max_skew_ms;
+        let has_source_topic = self.has_source_topic;
         let keys = self.checks_signatures.then_some(shared.keys);
         Ok(Arc::new(move |_| {
             let processor =
@@ -183,6 +188,7 @@ impl<S: Scenario> TypedFactory<S> {
                 .with_late_reports(Arc::clone(&shared.late))
                 .with_activity(Arc::clone(&shared.activity))
                 .with_signatures(keys.clone())
+                .with_source_topic(has_source_topic)
         }))
     }
 }

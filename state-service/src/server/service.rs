@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use anyhow::ensure;
 use common::{
     avro::{self, registry},
-    kafka::topics,
     process::shutdown::Shutdown,
     schema,
 };
@@ -14,7 +13,11 @@ use engine::{
     service::{Service, hosted::HostedService},
 };
 
-use super::{host::Host, launcher::Launcher, source_topic::TopicCopier};
+use super::{
+    host::Host,
+    launcher::Launcher,
+    source_topic::{FoundSource, TopicCopier},
+};
 use crate::{
     api::{context::ValueApp, values},
     cluster::Cluster,
@@ -34,7 +37,7 @@ pub(crate) async fn run<S: Service>(
     let copier = OnceLock::new();
     let starting = prepare::<S>(settings, source_topic, &host, &copier);
     let copy = async |_| match copier.get() {
-        Some(copier) => match copier.clone().run().await {},
+        Some(copier) => match copier.run().await {},
         None => std::future::pending().await,
     };
     let result = host.run(starting, copy).await;
@@ -62,34 +65,26 @@ async fn prepare<S: Service>(
     let values = registry.encoder(&names.states, S::VALUE_SCHEMA).await;
     super::schemas::add_default_subjects(&registry, names, S::VALUE_SCHEMA);
     let (kafka, application) = (&host.settings.kafka, &host.settings.application);
-    let name = format!("{}-source", host.application_id);
     let commands = registry.encoder(&names.reports, schema::SET_VALUE).await;
-    let mut source = None;
-    if let Some(from) = source_topic {
-        let positions = registry
-            .encoder(&names.reports, schema::SOURCE_POSITION)
-            .await;
-        host.wait_for(format!("waiting for topic {from}"));
-        topics::wait_for(&kafka.client(&name), &from).await?;
-        source = Some((from, positions));
-    }
+    let source = match source_topic {
+        Some(topic) => Some(FoundSource::wait_for(topic, host, &registry).await?),
+        None => None,
+    };
     let encoder = values.clone();
     let factory = Arc::new(move |_| HostedService::<S>::new(&settings, encoder.clone()));
     let launcher = Launcher::new(factory);
     let started = host.start(identity, &layout, &registry, dead_letters.clone(), launcher);
     let (instance, cluster) = started.await?;
-    if let Some((from, positions)) = source {
-        copier.get_or_init(|| TopicCopier {
-            kafka: kafka.clone(),
-            registry: registry.clone(),
-            cluster: Arc::clone(&cluster),
-            name,
-            from,
-            names: names.clone(),
-            partitions: layout.partitions,
-            max_record_bytes: application.max_record_bytes,
-            positions,
-            dead_letters,
+    if let Some(source) = source {
+        let cluster = Arc::clone(&cluster);
+        copier.get_or_init(|| {
+            source.into_copier(
+                host,
+                registry.clone(),
+                cluster,
+                layout.partitions,
+                dead_letters,
+            )
         });
     }
     let (reports, states) = (names.reports.clone(), names.states.clone());

@@ -47,7 +47,7 @@ pub(super) fn missed_trouble(missed: &MissedTrouble) -> AlertingProblem {
         objects.push("and others");
     }
     let detail = format!(
-        "the reports were on the wrong partition (set partitioner=murmur2_random), and were forwarded too late to count. Check {}",
+        "the reports have waited for the service, in its source topic or on a wrong partition (set partitioner=murmur2_random). Check {}",
         objects.join(", ")
     );
     let mut problem = AlertingProblem::new(ProblemReason::TroubleMissed, false, detail);

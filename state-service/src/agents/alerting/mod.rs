@@ -143,6 +143,13 @@ impl AlertingFacts {
         }
     }
 
+    /// Takes what has become of the records of the source topic.
+    pub(super) fn add_copies(&mut self, fates: &Fates, now_ms: i64) {
+        if let Some(loss) = Loss::of(fates).filter(|loss| loss.is_recent(now_ms)) {
+            self.add(loss.problem("records of the source topic become dead letters"));
+        }
+    }
+
     /// Takes what has become of an agent's requests.
     pub(super) fn add_requests(&mut self, agent_id: &str, fates: &Fates) {
         if let Some(loss) = Loss::of(fates) {

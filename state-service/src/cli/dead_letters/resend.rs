@@ -34,6 +34,8 @@ enum SkipReason {
     /// An old command would undo what operators have done since.
     NotAReport,
     NoKey,
+    /// Only the copier can give it the key that the reports topic needs.
+    FromSourceTopic,
 }
 
 impl SkipReason {
@@ -43,6 +45,9 @@ impl SkipReason {
             Self::NoSchema => "the value names no schema that the registry knows",
             Self::NotAReport => "not a report of this scenario; repeat commands through the API",
             Self::NoKey => "the key is missing, or is not text",
+            Self::FromSourceTopic => {
+                "the record is from the source topic; write it to that topic again"
+            }
         }
     }
 }
@@ -170,7 +175,12 @@ pub(super) fn run(
     let (hasher, mut seen, mut copies) = (RandomState::new(), HashSet::new(), 0_u64);
     let (mut schemas, mut skipped) = (SourceSchemas::new(application), BTreeMap::new());
     let read = config.read(application, |stored| {
-        match OriginalReport::of(&stored, &mut schemas, schema.as_ref().map(|one| &*one.name))? {
+        let name = schema.as_ref().map(|one| &*one.name);
+        let original = match name.is_some() && stored.letter.topic != application.names.reports {
+            true => Err(SkipReason::FromSourceTopic),
+            false => OriginalReport::of(&stored, &mut schemas, name)?,
+        };
+        match original {
             Ok(report)
                 if schema.is_none()
                     || seen.insert(hasher.hash_one((

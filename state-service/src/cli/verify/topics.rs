@@ -6,7 +6,7 @@ use anyhow::ensure;
 use common::{
     avro::{Decoder, Schema, registry},
     kafka::{self, partitioner::partition_of, reader::TopicReader, record::TopicRecord},
-    schema::{DEAD_LETTER, INCIDENT_EVENT, IncidentEvent, State},
+    schema::{DEAD_LETTER, INCIDENT_EVENT, IncidentEvent, ObjectState},
 };
 use engine::{
     runtime::{
@@ -195,7 +195,7 @@ impl<S: Scenario> ApplicationCheck<'_, S> {
             reports.partition = partition;
             let replayed = self.replay(&mut reports, changelog.as_mut(), partitions)?;
             states.reader.start([(partition.cast_signed(), offsets)])?;
-            self.compare::<State>(&replayed, &self.read_states(&mut states)?, summary)?;
+            self.compare::<ObjectState>(&replayed, &self.read_states(&mut states)?, summary)?;
             if let Some(events) = events.as_mut().and_then(|all| all.remove(&partition)) {
                 self.compare::<IncidentEvent>(&replayed, &events, summary)?;
             }

@@ -10,6 +10,8 @@ mod counter;
 mod domain_attacks;
 #[path = "../../../../scenarios/link-health/src/main.rs"]
 mod link_health;
+#[path = "../../../../scenarios/payments/src/main.rs"]
+mod payments;
 #[path = "../../../../scenarios/template/src/main.rs"]
 mod template;
 #[path = "../../../../scenarios/threat-level/src/main.rs"]

@@ -65,6 +65,7 @@ mod scenarios;
 mod services;
 mod signatures;
 mod snapshots;
+mod source_topic;
 mod standbys;
 mod steady_load;
 mod stores;

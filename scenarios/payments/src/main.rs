@@ -1,0 +1,5 @@
+//! The state service for this scenario.
+
+fn main() -> std::process::ExitCode {
+    state_service::main::<payments::Payments>()
+}
