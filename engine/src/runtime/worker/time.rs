@@ -35,6 +35,10 @@ const WARNING_INTERVAL_MS: i64 = 600_000;
 /// A producer's timestamp that is older than this is checked against the time in its report; in ms.
 const MAX_BACKLOG_MS: i64 = 7 * 24 * 3_600_000;
 
+/// The lag that a replay adds to its partition, in ms. Having read the last record, the partition would otherwise look current,
+/// although it has not taken over the published versions, overrides and acknowledgements yet.
+const REPLAY_LAG_MS: i64 = 60_000;
+
 /// For each partition, the time up to which its committed state includes all records and timers.
 pub(crate) type CompleteTimes = Arc<Mutex<BTreeMap<u32, i64>>>;
 
@@ -187,9 +191,11 @@ impl PartitionTime {
     pub(super) fn close_epoch(&mut self, task: &Task<impl Processor>) {
         // Before its first search, the task knows nothing about its timers.
         let timer_ms = Some(task.next_timer_ms()).filter(|at_ms| *at_ms > 0);
-        self.closed_until_ms = self
+        let until_ms = self
             .read_until_ms
             .min(timer_ms.map(|at_ms| self.by_instance(at_ms)));
+        let lag_ms = task.time().replay.map_or(0, |_| REPLAY_LAG_MS);
+        self.closed_until_ms = until_ms.map(|at_ms| at_ms.saturating_sub(lag_ms));
     }
 
     /// Forgets the progress that was not committed.

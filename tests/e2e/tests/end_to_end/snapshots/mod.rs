@@ -188,18 +188,19 @@ async fn states(app: &Application, service: &Service) -> Result<Vec<State>> {
     .await
 }
 
-/// Waits for these states. A replay takes over versions and incidents only after it has processed the last report.
+/// Checks that the service has these states as soon as it says that it is not behind, which a replay is until its end.
 async fn regains_states(app: &Application, service: &Service, expected: &[State]) -> Result<()> {
-    eventually("the replay has ended", TIMEOUT, async || {
-        let found = states(app, service).await?;
-        let difference = found
-            .iter()
-            .zip(expected)
-            .find(|(found, expected)| found != expected);
-        ensure!(found == expected, "{} objects; {difference:?}", found.len());
-        Ok(())
-    })
-    .await
+    service.ready().await?;
+    let look = async || Ok(get(service, "agents?expected=true").await?["behind_ms"].as_i64());
+    let is_current = |behind_ms: &Option<i64>| behind_ms.is_some_and(|ms| ms <= 10_000);
+    until("the service is current", TIMEOUT, look, is_current).await?;
+    let found = states(app, service).await?;
+    let difference = found
+        .iter()
+        .zip(expected)
+        .find(|(found, expected)| found != expected);
+    ensure!(found == expected, "{} objects; {difference:?}", found.len());
+    Ok(())
 }
 
 fn sites(count: usize) -> Vec<String> {
