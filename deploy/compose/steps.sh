@@ -107,7 +107,6 @@ step_end_work() {
   for service in $silenced; do [ "$service" = "$1" ] || others="$others $service"; done
   silenced=$others
   case $(change_silence "$1" DELETE '') in
-    # A restore removes the silence.
     2?? | 404) ;;
     *) say "WARNING: $1 may send no alarm for up to 15 minutes. To shorten that, end the maintenance \"up.sh\" on the page" ;;
   esac

@@ -112,7 +112,8 @@ pub(super) fn repair<S: Scenario>(
     Ok(())
 }
 
-/// Makes `state` the state of an object from a backup, so that nothing needs to be published.
+/// Makes `state` the state of an object from a backup. The object keeps its own silences, so the caller must publish the
+/// result if they differ.
 pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &State) {
     adopt_votes(object, state);
     reconcile::adopt_notes(object, state, state.since_ms);

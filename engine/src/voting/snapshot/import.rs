@@ -25,6 +25,7 @@ use crate::{
         },
         processor::repair::adopt_state,
         scenario::general::{Scenario, VoteValue as _},
+        silences::PatternSilences,
         votes::{
             Opinion,
             checks::{AgentChecks, Check},
@@ -58,6 +59,25 @@ impl FileSchemas {
     /// The value of a record, with its frame.
     pub fn value(&self, record: &ExportedRecord) -> Result<Vec<u8>> {
         record.value(self.id(record.schema)?)
+    }
+}
+
+impl ExportedObject {
+    /// Replaces what the file's silences for patterns meant for the object by what `silences` mean at `now_ms`.
+    pub fn follow_silences(&mut self, silences: &PatternSilences, now_ms: i64) {
+        let schedule = silences.schedule(self.id.as_bytes(), now_ms);
+        let change_ms = schedule.as_ref().map(|schedule| schedule.next_ms);
+        self.timer_ms = self.timer_ms.into_iter().chain(change_ms).min();
+        self.silence_schedule = schedule.map(Box::new);
+    }
+
+    /// An object without any data.
+    #[must_use]
+    pub fn empty(id: String) -> Self {
+        Self {
+            id,
+            ..Self::default()
+        }
     }
 }
 

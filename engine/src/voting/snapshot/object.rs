@@ -17,7 +17,7 @@ use crate::voting::{
 };
 
 /// All that is stored about an object, with names instead of indexes.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExportedObject {
     pub id: String,

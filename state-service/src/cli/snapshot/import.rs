@@ -10,10 +10,14 @@ use common::{
         config::{Validate, parse_part, program},
         output,
         text::printable,
+        time::now_ms,
     },
     schema::STATE,
 };
-use engine::voting::snapshot::{ImportTarget, Vocabulary};
+use engine::voting::{
+    silences::PatternSilences,
+    snapshot::{ImportTarget, Vocabulary},
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -329,6 +333,28 @@ impl Import {
         Ok(Some(published))
     }
 
+    /// An import that skips the later commands would undo their silences, and so end the planned work that it is a part of.
+    /// Replaces the file's silences for patterns by the present ones if those are newer, and returns them.
+    fn keep_later_silences(
+        &mut self,
+        replacement: &Replacement<'_>,
+        plan: &ReplacementPlan,
+    ) -> Option<PatternSilences> {
+        let mut present = replacement.facts.previous.silences.clone();
+        let exported = &mut self.checked.partitions;
+        let is_later = exported
+            .iter()
+            .all(|partition| partition.silences.changed_ms < present.changed_ms);
+        if plan.resume == ResumePoint::Export || !is_later {
+            return None;
+        }
+        present.retain(|silence| silence.expires_at_ms > now_ms());
+        for partition in exported {
+            partition.silences = present.clone();
+        }
+        Some(present)
+    }
+
     /// Replaces the state. `command` is what finishes the import if it is interrupted, and the file `kept` has the old state.
     pub(super) fn run(
         mut self,
@@ -341,7 +367,9 @@ impl Import {
         self.register_schemas(offline)?;
         let register = |_| block_on(offline.registry.register(&offline.names.states, STATE));
         let states = self.vocabulary.as_ref().map(register).transpose()?;
-        let (header, continues) = (&self.file.header, plan.resume == ResumePoint::Export);
+        let continues = plan.resume == ResumePoint::Export;
+        let kept_silences = self.keep_later_silences(replacement, plan);
+        let header = &self.file.header;
         let published = self.compare(replacement, plan)?;
         let added = published.as_ref().map_or(0, |all| {
             all.newer
@@ -379,6 +407,7 @@ impl Import {
                 },
                 converter: &*self.converter,
                 states: states.map(Encoder::new),
+                kept_silences,
                 memory: replacement.memory,
                 has_canonical_ids: self.options.has_canonical_ids,
                 has_archive: self.vocabulary.is_some()

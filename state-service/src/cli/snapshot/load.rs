@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use common::{
     avro::{Encoder, wire},
     kafka::{RecordWriter, partitioner::partition_of},
-    process::output,
+    process::{output, time::now_ms},
     schema::ObjectState,
 };
 use engine::{
@@ -14,7 +14,10 @@ use engine::{
         store::{OBJECT, row_key},
         task::{replay, stores::NamedKey},
     },
-    voting::snapshot::{ExportedObject, ImportTarget},
+    voting::{
+        silences::PatternSilences,
+        snapshot::{ExportedObject, ImportTarget},
+    },
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -39,6 +42,8 @@ pub(super) struct Load<'a> {
     pub(super) converter: &'a dyn RowConverter,
     /// `None` for a service that does not vote.
     pub(super) states: Option<Encoder<ObjectState>>,
+    /// The present silences for patterns, if they replace those of the file.
+    pub(super) kept_silences: Option<PatternSilences>,
     pub(super) memory: &'a MemoryArgs,
     pub(super) has_canonical_ids: bool,
     pub(super) has_archive: bool,
@@ -173,19 +178,7 @@ impl Load<'_> {
             end == self.checked.end,
             "the file has changed since it was checked"
         );
-        if let Some(PublishedStates { removed, newer, .. }) = out.published.take() {
-            for id in removed {
-                let partition = partition_of(id.as_bytes(), partitions);
-                match newer.get(&id) {
-                    Some(state) => out.changelog.add(
-                        partition,
-                        row_key(OBJECT, id.as_bytes()),
-                        self.converter.row_with_state(None, state)?,
-                    )?,
-                    None => out.states.add(partition, None, id.into(), None)?,
-                }
-            }
-        }
+        self.add_missing_objects(&mut out)?;
         out.states.flush()?;
         archive.flush()?;
         journal.flush()?;
@@ -201,7 +194,26 @@ impl Load<'_> {
         out.changelog.finish(&self.target)
     }
 
-    fn add_object(&self, object: ExportedObject, out: &mut LoadOutput<'_>) -> Result<()> {
+    /// Deletes the published objects that the file does not have, unless they keep their state.
+    fn add_missing_objects(&self, out: &mut LoadOutput<'_>) -> Result<()> {
+        let Some(published) = &mut out.published else {
+            return Ok(());
+        };
+        let (kept, deleted): (Vec<_>, Vec<_>) = std::mem::take(&mut published.removed)
+            .into_iter()
+            .partition(|id| published.newer.contains_key(id));
+        for id in kept {
+            self.add_object(ExportedObject::empty(id), out)?;
+        }
+        for id in deleted {
+            let partition = partition_of(id.as_bytes(), self.target.partitions);
+            out.states.add(partition, None, id.into(), None)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the row of an object, and publishes its state unless consumers have it.
+    fn add_object(&self, mut object: ExportedObject, out: &mut LoadOutput<'_>) -> Result<()> {
         let (id, encoder) = (
             object.id.clone(),
             self.states.as_ref().context("an object of a scenario")?,
@@ -210,15 +222,19 @@ impl Load<'_> {
         for schema_id in object.schema_ids() {
             (out.changelog).add_schema(partition, self.converter.schemas().id(schema_id)?);
         }
-        let row = self.converter.row(object)?;
-        if let Some(state) = out.published.as_ref().and_then(|all| all.newer.get(&id)) {
-            let row = self.converter.row_with_state(Some(&row), state)?;
-            return (out.changelog).add(partition, row_key(OBJECT, id.as_bytes()), row);
+        let newer = out.published.as_ref().and_then(|all| all.newer.get(&id));
+        let has_state = object.verdict().is_some() || newer.is_some();
+        if let Some(silences) = self.kept_silences.as_ref().filter(|_| has_state) {
+            object.follow_silences(silences, now_ms());
+        }
+        let mut row = self.converter.row(object)?;
+        let mut as_of_ms = self.file.header.exported_at_ms;
+        if let Some(newer) = newer {
+            row = self.converter.row_with_state(Some(&row), newer)?;
+            as_of_ms = newer.since_ms;
         }
         // The state has its verdict as the previous one too, so that consumers do not take it for a transition.
-        let state = self
-            .converter
-            .state(&id, &row, self.file.header.exported_at_ms)?;
+        let state = self.converter.state(&id, &row, as_of_ms)?;
         let state = state.map(|mut state| {
             state.previous_verdict = Some(state.verdict.clone());
             state

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use common::{
     avro::wire,
-    schema::{Basis, ObjectState, State, UNDETERMINED},
+    schema::{Basis, ObjectState, Silence, State, UNDETERMINED},
 };
 use serde::Deserialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -19,11 +19,15 @@ struct StateVersion<'s> {
     verdict: &'s str,
     since_ms: i64,
     version: i64,
+    /// An import can change it without a new version.
+    #[serde(default)]
+    silence: Option<Silence>,
 }
 
 impl StateVersion<'_> {
     fn hash(&self) -> u64 {
-        let seed = self.since_ms ^ self.version.rotate_left(44);
+        let silenced_until_ms = self.silence.as_ref().map_or(0, |one| one.expires_at_ms);
+        let seed = self.since_ms ^ self.version.rotate_left(44) ^ silenced_until_ms.rotate_left(22);
         xxh3_64_with_seed(self.verdict.as_bytes(), seed.cast_unsigned())
     }
 }
@@ -34,6 +38,7 @@ pub(super) fn state_hash(state: &ObjectState) -> u64 {
         verdict: &state.verdict,
         since_ms: state.since_ms,
         version: state.version,
+        silence: state.silence.clone(),
     }
     .hash()
 }
@@ -164,7 +169,13 @@ impl<'f> PublishedStates<'f> {
 
     /// Is the record with this hash the last one of its key in the topic? `None` stands for no record, or a tombstone.
     pub(super) fn has(&self, key: &str, hash: Option<u64>) -> bool {
-        (self.file.index_of(key.as_bytes()))
-            .is_some_and(|index| self.hashes[index] == hash.unwrap_or(0))
+        let published = match self.file.index_of(key.as_bytes()) {
+            Some(index) => Some(self.hashes[index]),
+            None => self
+                .newer
+                .get(key)
+                .map(|state| state_hash(&state.clone().into())),
+        };
+        published == Some(hash.unwrap_or(0))
     }
 }

@@ -2,10 +2,11 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use e2e::{Application, Service, run_test};
-use serde_json::Value;
+use reqwest::Method;
+use serde_json::{Value, json};
 use test_servers::Registry;
 
-use super::{Pager, fill, get, regains_states, run, sites, states, vote};
+use super::{Pager, call, fill, get, put, regains_states, run, sites, states, vote};
 use crate::misconfiguration::ends_saying;
 
 const FLAGS: [(&str, &str); 3] = [("partitions", "2"), ("quorum", "1"), ("freshness", "1h")];
@@ -213,6 +214,53 @@ async fn going_back_neither_raises_a_past_alarm_nor_ends_a_present_one() -> Resu
         let events = pager.events_at_least(paged + 2).await?;
         ensure!(events[paged + 1].contains("resolve"), "{events:?}");
         Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn going_back_keeps_planned_work_and_publishes_the_silences_that_it_removes() -> Result<()> {
+    run_test("back-in-work", async |app| {
+        let mut service = app.state_service("a", &FLAGS)?;
+        fill(&service, &sites(6)).await?;
+        let kept = ["in-file.example", "own-silence.example"];
+        vote(&service, &kept, "edge", "CLEAR").await?;
+        let pager = Pager::start(app).await?;
+        run(app, "export backup.jsonl", 0, "8 objects").await?;
+
+        let work = json!({"objects": ["in-file.example", "new.example"], "expires_in": "1h"});
+        put(&service, "silences/work", work).await?;
+        let own = json!({"expires_in": "1h"});
+        put(&service, "objects/own-silence.example/silence", own).await?;
+        vote(&service, &kept, "edge", "UNDER_ATTACK").await?;
+        vote(&service, &["new.example"], "edge", "UNDER_ATTACK").await?;
+        service.terminate().await?;
+        let line = "import backup.jsonl --replace --skip-reports";
+        run(app, line, 0, "since the export: 3").await?;
+        pager.events_until("own-silence.example").await?;
+
+        service.restart().await?;
+        for state in states(app, &service).await? {
+            let silenced = ["in-file", "new", "site-003", "site-004"];
+            let is_silenced = silenced
+                .iter()
+                .any(|name| state.object_id.starts_with(name));
+            ensure!(state.silence.is_some() == is_silenced, "{state:?}");
+        }
+        let events = pager.events().concat();
+        ensure!(
+            !events.contains("in-file") && !events.contains("new.example"),
+            "{events}"
+        );
+        call(
+            &service,
+            Method::DELETE,
+            "silences/work?wait=30s",
+            Value::Null,
+        )
+        .await?;
+        pager.events_until("in-file.example").await?;
+        pager.events_until("new.example").await.map(drop)
     })
     .await
 }
