@@ -16,9 +16,15 @@ pub struct AlertingStatus {
     pub silent_agents: Vec<String>,
     /// The silence for all objects that is in force, or else the next one.
     pub planned_work: Option<PlannedWork>,
+    /// When a silence for patterns was last set or ended; null if none was. While a partition is behind, this shows which
+    /// of two responses has the later `planned_work`.
+    pub silences_changed_ms: Option<i64>,
 }
 
-/// A time in which all objects are silenced, so that an outage harms nothing. Times are in ms since 1970.
+/// Planned work excuses outages for at most this time, in ms. A longer silence is probably a mistake.
+const MAX_EXCUSE_MS: i64 = 12 * 3_600_000;
+
+/// A time in which all objects are silenced. Outages are expected in its first 12 hours. Times are in ms since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlannedWork {
@@ -39,6 +45,15 @@ impl PlannedWork {
     #[must_use]
     pub fn covers(self, at_ms: i64) -> bool {
         (self.from_ms..self.until_ms).contains(&at_ms)
+    }
+
+    /// Is the silence in force at this time, and has it lasted less than 12 hours?
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn excuses(self, at_ms: i64) -> bool {
+        self.covers(at_ms) && at_ms.saturating_sub(self.from_ms) < MAX_EXCUSE_MS
     }
 }
 

@@ -55,6 +55,9 @@ pub(crate) struct AgentList {
     /// What the instance remembers for its next answer.
     #[serde(skip)]
     pub(super) roster: Roster,
+    /// Does planned work excuse agents that do not report?
+    #[serde(skip)]
+    pub(super) is_planned: bool,
 }
 
 /// What is known about one agent. The numbers count objects.
@@ -372,6 +375,10 @@ impl AgentList {
         let behind_ms = all.complete_until_ms.map(|ms| now_ms.saturating_sub(ms));
         // In a past state, an agent can be alone only because the reports of the others still wait.
         let is_current = behind_ms.is_some_and(|ms| ms <= MAX_LAG_MS);
+        let is_planned = all.alerting.iter().any(|facts| facts.is_planned(now_ms));
+        if is_planned {
+            all.interrupted_ms = now_ms;
+        }
         for (agent_id, limit_ms) in &rules.max_silence_ms {
             all.agent(agent_id).max_silence_ms = Some(*limit_ms);
         }
@@ -425,6 +432,7 @@ impl AgentList {
             truncated: all.is_truncated,
             partial,
             roster,
+            is_planned,
         }
     }
 

@@ -9,7 +9,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -57,8 +57,10 @@ pub(crate) struct AgentService {
     rules: AgentRules,
     state_dir: PathBuf,
     started_ms: i64,
-    /// When this instance was last unable to process reports, in ms since 1970.
+    /// When this instance was last unable to process reports, or last saw planned work; in ms since 1970.
     interrupted_ms: AtomicI64,
+    /// Was the last list put together during planned work?
+    was_planned: AtomicBool,
     /// Empty until the checkpoint is read.
     silences: Mutex<AgentSilences>,
     /// As of the last list that this instance has put together.
@@ -86,6 +88,7 @@ impl AgentService {
             state_dir,
             started_ms: now_ms(),
             interrupted_ms: AtomicI64::new(0),
+            was_planned: AtomicBool::new(false),
             silences: Mutex::default(),
             roster: Mutex::default(),
         }
@@ -120,7 +123,19 @@ impl AgentService {
             now_ms(),
         );
         self.keep_roster(list.roster.clone(), &known_before);
+        self.note_planned_work(list.is_planned);
         Ok(list)
+    }
+
+    /// Agents may be paused during planned work, so their time limits begin again at its end. The work has ended at some time
+    /// between two lists, so the first list after it still counts as planned.
+    fn note_planned_work(&self, is_planned: bool) {
+        let was_planned = self.was_planned.swap(is_planned, Ordering::Relaxed);
+        if is_planned || was_planned {
+            let now_ms = now_ms();
+            self.silences.lock().restart(now_ms);
+            self.interrupted_ms.store(now_ms, Ordering::Relaxed);
+        }
     }
 
     /// Replaces the roster by `judged`, but keeps what the checkpoint or another request has added since `known_before`.
@@ -148,9 +163,7 @@ impl AgentService {
         for task in tasks {
             let mutes = mutes_in(&task.store).map_err(ClusterError::internal)?;
             let silences = silences_in(&task.store).map_err(ClusterError::internal)?;
-            for silence in silences.iter() {
-                facts.add_silence(silence, now_ms);
-            }
+            facts.add_silences(&silences, now_ms);
             if query.is_current(&task, Duration::ZERO) {
                 let census = self.counter.latest(task.partition);
                 known.add_partition(task.partition, census.as_deref(), mutes.active(now_ms));

@@ -1,5 +1,5 @@
-//! For how long each expected agent has been silent, not counting the outages of the service. This code is pure, and all
-//! points in time are in ms since 1970.
+//! For how long each expected agent has been silent, not counting planned work and the outages of the service. This code is
+//! pure, and all points in time are in ms since 1970.
 
 use std::collections::BTreeMap;
 
@@ -67,6 +67,13 @@ impl AgentSilences {
             silence.since_ms += until_ms
                 .saturating_sub(from_ms.max(silence.since_ms))
                 .max(0);
+        }
+    }
+
+    /// Gives each agent its full time limit from `now_ms` on.
+    pub(super) fn restart(&mut self, now_ms: i64) {
+        for silence in self.0.values_mut() {
+            silence.since_ms = now_ms;
         }
     }
 

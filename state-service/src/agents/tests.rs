@@ -7,7 +7,7 @@ use engine::scenario::general::Scenario as _;
 use engine::{
     scenario::majority::{self, KOfN},
     testing::{Random, TestDriver},
-    voting::processor::census::Census,
+    voting::{processor::census::Census, silences::PatternSilence},
 };
 use site_attack::SiteAttackBy;
 
@@ -281,6 +281,37 @@ fn an_outage_neither_counts_as_silence_nor_starts_it_anew() {
             });
             assert_eq!(first, Some(expected), "{case:?}");
         }
+    }
+}
+
+#[test]
+fn an_agent_gets_its_full_limit_after_planned_work_of_at_most_12_hours() {
+    let rules = rules(&["a"], 60 * MINUTE);
+    // The agent is last heard at minute 0, and the work begins at minute 50.
+    for (work_ends, expected) in [(100, 160), (100_000, 50 + 720 + 60)] {
+        let work = PatternSilence {
+            id: "work".to_owned(),
+            objects: vec!["*".to_owned()],
+            operator: None,
+            note: None,
+            set_at_ms: T0,
+            starts_at_ms: T0 + 50 * MINUTE,
+            expires_at_ms: T0 + work_ends * MINUTE,
+        };
+        let mut silences = AgentSilences::resume(rules.max_silence_ms.keys(), &BTreeMap::new(), T0);
+        let first = (0..1_000).find(|minute| {
+            let now_ms = T0 + minute * MINUTE;
+            let mut facts = AlertingFacts::default();
+            facts.add_silences(&[work.clone()].into_iter().collect(), now_ms);
+            let mut known = InstanceAgents::new(T0, 0, now_ms);
+            known.set_alerting(facts);
+            let list = AgentList::of(vec![Some(known)], 0, &rules, &silences, now_ms);
+            if list.is_planned {
+                silences.restart(now_ms);
+            }
+            list.agents[0].silent == Some(true)
+        });
+        assert_eq!(first, Some(expected));
     }
 }
 

@@ -85,12 +85,17 @@ impl ObjectService {
                 return Err(ObjectError::Invalid(format!("objects: {pattern:?} {why}")));
             }
         }
+        let is_end = command.objects.is_empty();
+        // A partition without an owner must not keep all other partitions silenced.
+        let tolerance = ReadTolerance {
+            partial: is_end,
+            ..ReadTolerance::default()
+        };
         // Each partition checks this, too. But without `deadline`, the client would not learn of their refusal.
         let present = self
-            .pattern_silences(&GatherScope::Cluster, ReadTolerance::default())
+            .pattern_silences(&GatherScope::Cluster, tolerance)
             .await?;
-        let is_unknown =
-            command.objects.is_empty() && present.iter().all(|one| one.silence.id != command.id);
+        let is_unknown = is_end && present.iter().all(|one| one.silence.id != command.id);
         let warning = is_unknown.then(|| format!("no silence has the id {:?}", command.id));
         let mut present = PatternSilences::from_iter(present.into_iter().map(|one| one.silence));
         present

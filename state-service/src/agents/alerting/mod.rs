@@ -8,10 +8,10 @@ use std::{
     ops::Range,
 };
 
-use common::http::alerting::{AlertingProblem, AlertingStatus, PlannedWork, ProblemReason};
+use common::http::alerting::{AlertingProblem, AlertingStatus, ProblemReason};
 use engine::{
     runtime::task::fates::Fates,
-    voting::{agents::missed::MissedTrouble, silences::PatternSilence},
+    voting::{agents::missed::MissedTrouble, silences::PatternSilences},
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,7 @@ mod voters;
 
 use losses::Loss;
 pub(crate) use needed::AgentsNeeded;
+use planned::WorkSchedule;
 use voters::Voters;
 
 /// A disk is almost full if less than a tenth of it is free, and less than this many bytes.
@@ -54,8 +55,8 @@ pub(super) struct AlertingFacts {
     #[serde(default)]
     votes_in_alarms: BTreeMap<String, u64>,
     missed: Option<MissedTrouble>,
-    #[serde(default)]
-    planned_work: BTreeSet<PlannedWork>,
+    #[serde(flatten)]
+    schedule: WorkSchedule,
 }
 
 /// What is known about the whole application.
@@ -169,9 +170,15 @@ impl AlertingFacts {
         self.roster.get_or_insert_default().add(agent_id, entry);
     }
 
-    /// Takes a silence of a partition.
-    pub(super) fn add_silence(&mut self, silence: &PatternSilence, now_ms: i64) {
-        self.planned_work.extend(planned::work_of(silence, now_ms));
+    /// Takes the silences of a partition.
+    pub(super) fn add_silences(&mut self, silences: &PatternSilences, now_ms: i64) {
+        self.schedule.merge(WorkSchedule::of(silences, now_ms));
+    }
+
+    /// Does planned work excuse agents that do not report?
+    pub(super) fn is_planned(&self, now_ms: i64) -> bool {
+        let work = self.schedule.first();
+        work.is_some_and(|work| work.excuses(now_ms))
     }
 
     /// Takes the number of alarms that each agent votes for on some partitions.
@@ -226,7 +233,7 @@ impl AlertingFacts {
         }
         self.add_votes_in_alarms(&other.votes_in_alarms);
         self.add_missed(other.missed);
-        self.planned_work.extend(other.planned_work);
+        self.schedule.merge(other.schedule);
     }
 
     /// Judges the facts of all instances. Also returns the roster, with which the next answer must begin.
@@ -255,7 +262,8 @@ impl AlertingFacts {
             .take(MAX_SILENT_AGENTS)
             .cloned()
             .collect();
-        status.planned_work = planned::first(&self.planned_work);
+        status.planned_work = self.schedule.first();
+        status.silences_changed_ms = self.schedule.changed_ms();
         (status, roster)
     }
 

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use ProblemReason::{AgentSilent, LoginRefused, ReportsLost, StaleVotes, TooFewAgents};
+use engine::voting::silences::PatternSilence;
 use engine::{scenario::general::Scenario as _, scenario::majority::weights_in, testing::rules};
 use serde_json::json;
 use site_attack::SiteAttackScenario;
@@ -312,20 +313,74 @@ fn planned_work_is_the_first_of_the_silences_for_all_objects() {
         ),
     ] {
         let mut facts = AlertingFacts::default();
-        for (pattern, starts_at_ms, expires_at_ms) in silences.iter().copied() {
-            let silence = PatternSilence {
-                id: "work".to_owned(),
-                objects: vec![pattern.to_owned()],
-                operator: None,
-                note: None,
-                set_at_ms: 10,
-                starts_at_ms,
-                expires_at_ms,
-            };
-            facts.add_silence(&silence, 20);
-        }
-        let work = planned::first(&facts.planned_work);
+        facts.add_silences(&pattern_silences(10, silences), 20);
+        let work = facts.schedule.first();
         assert_eq!(work.map(|one| (one.from_ms, one.until_ms)), expected);
+    }
+}
+
+/// Each silence has a pattern, a start and an end, and was set at 10.
+fn pattern_silences(changed_ms: i64, all: &[(&str, i64, i64)]) -> PatternSilences {
+    let silence = |&(pattern, starts_at_ms, expires_at_ms): &(&str, i64, i64)| PatternSilence {
+        id: "work".to_owned(),
+        objects: vec![pattern.to_owned()],
+        operator: None,
+        note: None,
+        set_at_ms: 10,
+        starts_at_ms,
+        expires_at_ms,
+    };
+    let mut silences: PatternSilences = all.iter().map(silence).collect();
+    silences.changed_ms = changed_ms;
+    silences
+}
+
+#[test]
+fn the_partitions_with_the_latest_change_say_whether_work_is_planned() {
+    // What an instance with one partition sends to the others. Release 0.8 does not say when its silences were changed.
+    let instance = |changed_ms: Option<i64>, has_work: bool| {
+        let mut facts = AlertingFacts::default();
+        let all = Vec::from_iter(has_work.then_some(("*", 0, 90)));
+        facts.add_silences(&pattern_silences(changed_ms.unwrap_or(0), &all), 20);
+        let mut sent = json!(facts);
+        if changed_ms.is_none() {
+            sent.as_object_mut().unwrap().remove("silences_changed_ms");
+        }
+        serde_json::from_value::<AlertingFacts>(sent).unwrap()
+    };
+    for (case, one, other, is_planned) in [
+        (
+            "a stuck partition misses the end",
+            (Some(10), true),
+            (Some(15), false),
+            false,
+        ),
+        (
+            "it misses the beginning",
+            (Some(0), false),
+            (Some(10), true),
+            true,
+        ),
+        (
+            "a request has missed it",
+            (Some(15), true),
+            (Some(15), false),
+            false,
+        ),
+        ("both have it", (Some(10), true), (Some(10), true), true),
+        ("beside release 0.8", (None, true), (Some(10), true), true),
+        (
+            "only release 0.8 has partitions",
+            (None, true),
+            (None, false),
+            true,
+        ),
+    ] {
+        for (first, second) in [(one, other), (other, one)] {
+            let mut facts = instance(first.0, first.1);
+            facts.merge(instance(second.0, second.1));
+            assert_eq!(facts.is_planned(20), is_planned, "{case}");
+        }
     }
 }
 
