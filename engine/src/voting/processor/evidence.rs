@@ -3,7 +3,7 @@
 //! An object has no evidence while its verdict is normal. When the verdict stops being normal, the stored reports of
 //! all votes are decoded again to find the highest measurement so far. From then on, each new report can only raise it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use common::{
     avro::{Schema, wire},
@@ -59,6 +59,28 @@ pub(crate) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<
     known.peak_rate = rate;
     if known.kind.as_deref() != kind {
         known.kind = kind.map(str::to_owned);
+    }
+}
+
+/// For each kind of trouble: how many reports give it, and their highest measurement.
+#[derive(Default)]
+pub(super) struct KindTally(BTreeMap<String, (usize, Option<i64>)>);
+
+impl KindTally {
+    pub(super) fn add(&mut self, measured: Measurement<'_>) {
+        let Some(kind) = measured.kind else {
+            return;
+        };
+        let kind = &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)];
+        let (reports, highest) = self.0.entry(kind.to_owned()).or_default();
+        *reports += 1;
+        *highest = whole(measured.rate).max(*highest);
+    }
+
+    /// Of equally frequent kinds, the one with the highest measurement wins, as in the evidence.
+    pub(super) fn most_frequent(self) -> Option<String> {
+        let (kind, _) = self.0.into_iter().max_by_key(|(_, tally)| *tally)?;
+        Some(kind)
     }
 }
 
@@ -136,6 +158,23 @@ impl<S: Scenario> Codecs<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_kind_that_most_reports_give_wins() {
+        let (expired, dns) = (Some("expired"), Some("dns"));
+        for (reports, expected) in [
+            (&[(None, 9.0)][..], None),
+            (&[(dns, 2_000.0), (expired, 60.0), (expired, 60.0)], expired),
+            (&[(dns, 2_000.0), (expired, 60.0)], dns),
+            (&[(None, 9.0), (None, 9.0), (dns, 1.0)], dns),
+        ] {
+            let mut tally = KindTally::default();
+            for (kind, latency) in reports {
+                tally.add(Measurement::new(*kind, Some(*latency)));
+            }
+            assert_eq!(tally.most_frequent().as_deref(), expected, "{reports:?}");
+        }
+    }
 
     #[test]
     fn the_highest_rate_counts_with_its_kind() {

@@ -11,7 +11,10 @@ use common::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Codecs, evidence};
+use super::{
+    Codecs,
+    evidence::{self, KindTally},
+};
 use crate::{
     runtime::{
         store::{IdDigest, Store, StoreError},
@@ -171,7 +174,8 @@ pub struct AlarmWith<T> {
     pub version: i64,
     /// The highest rate in the fresh reports of trouble, or their sum if the scenario adds them up.
     pub rate: Option<i64>,
-    /// The kind of trouble in the report with that rate.
+    /// The kind of trouble in the report with that rate. If the scenario measures something else, such as a latency, the
+    /// kind that most of these reports give.
     pub kind: Option<String>,
     /// The highest rate of the open incident.
     pub peak_rate: Option<i64>,
@@ -225,7 +229,9 @@ pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
         return Ok(None);
     }
     let mut highest = None;
+    let mut kinds = KindTally::default();
     codecs.measure_votes(scenario, &object.votes, |measured, _| {
+        kinds.add(measured);
         evidence::raise(&mut highest, measured);
     });
     let total = codecs
@@ -233,11 +239,17 @@ pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
         .filter(|_| object.votes.has_counted());
     evidence::raise(&mut highest, Measurement::new(None, total));
     let peak = object.incident.as_ref().and_then(|open| open.peak.as_ref());
+    let rate = highest.as_ref().and_then(|highest| highest.peak_rate);
+    // The strongest attack matters most, but the slowest monitor does not know the cause best.
+    let kind = match rate {
+        Some(_) if S::unit() == PER_SECOND => highest.and_then(|highest| highest.kind),
+        _ => kinds.most_frequent(),
+    };
     Ok(Some(AlarmWith {
         object_id: object_id.to_owned(),
         version: current.version,
-        rate: highest.as_ref().and_then(|highest| highest.peak_rate),
-        kind: highest.and_then(|highest| highest.kind),
+        rate,
+        kind,
         peak_rate: peak.and_then(|peak| peak.rate),
         overruled: is_overruled.then(|| name::<S>(voted).to_owned()),
         state: (!has_alarm).then(|| {
