@@ -138,6 +138,8 @@ struct ObjectData {
     is_fresh: bool,
     /// How many agents report, and how many of them agree with the verdict; `None` for a deleted object or an agent.
     agents: Option<String>,
+    /// When the votes were counted; `None` if they are from the time of the message.
+    counted: Option<String>,
     reason: String,
     /// The part of `reason` that the scenario has given, such as the number of votes and the attackers.
     why: Option<String>,
@@ -349,7 +351,7 @@ fn subject(notice: &Notice, groups: &[Group]) -> String {
 impl ObjectData {
     fn of(config: &Config, clock: &ZonedClock, item: &NoticeItem, now_ms: i64) -> Self {
         let state = &item.state;
-        let (header, votes) = votes(state);
+        let (header, votes) = votes(state, item.counted_ms.unwrap_or(state.since_ms));
         let why = state.why.as_deref().map(|why| cut_line(why, MAX_WHY_CHARS));
         let unit = one_line(state.unit.as_deref().unwrap_or(PER_SECOND));
         let amount = |rate| with_unit(thousands(rate), &unit);
@@ -413,6 +415,7 @@ impl ObjectData {
                 _ => measured.map(|text| format!("{text} up to {}", clock.show(state.since_ms))),
             },
             agents: agents(state, item.votes()).filter(|_| item.is_object()),
+            counted: (item.counted_ms.is_none()).then(|| clock.show(state.since_ms)),
             reason: match &why {
                 _ if !item.is_object() => about_agent.join(" "),
                 Some(why) => format!("{}: {why}", reason(item)),
@@ -592,13 +595,13 @@ impl ZonedClock {
     }
 }
 
-/// The header of the text table, and the votes with their lines.
-fn votes(state: &State) -> (String, Vec<VoteData>) {
+/// The header of the text table, and the votes with their lines. Their ages are those at `counted_ms`.
+fn votes(state: &State, counted_ms: i64) -> (String, Vec<VoteData>) {
     let shown = state.votes.iter().map(|vote| VoteData {
         agent_id: one_line(&vote.agent_id),
         verdict: words(&vote.verdict),
         weight: vote.weight,
-        age: lasted(state.since_ms.saturating_sub(vote.observed_at_ms)),
+        age: lasted(counted_ms.saturating_sub(vote.observed_at_ms)),
         line: String::new(),
     });
     let mut votes: Vec<VoteData> = shown.collect();

@@ -23,6 +23,7 @@ use super::{
     rates::LiveRates,
     related::OtherApplications,
     takeover::Takeover,
+    votes::LiveVotes,
 };
 use crate::{
     delivery::senders::Senders,
@@ -66,6 +67,7 @@ pub(super) struct ActiveNotifier<'a> {
     agents: watch::Receiver<AgentList>,
     others: OtherApplications<'a>,
     rates: LiveRates<'a>,
+    votes: LiveVotes<'a>,
     commits: OffsetCommits,
     policy: NotificationPolicy,
     routes: RoutesWatch,
@@ -112,6 +114,7 @@ impl<'a> ActiveNotifier<'a> {
             topics_checked_at: Instant::now(),
             commits: OffsetCommits::new(Instant::now()),
             rates: LiveRates::new(config, &parts.access),
+            votes: LiveVotes::new(config, &parts.access),
             others: OtherApplications::new(&parts.others, &parts.access),
             agents: agents::poll(config, &parts.access),
             rate_limits: parts.rate_limits.join(&config.application_id),
@@ -173,13 +176,22 @@ impl<'a> ActiveNotifier<'a> {
         if !self.agents.has_changed().unwrap_or(false) {
             return;
         }
-        let list = self.agents.borrow_and_update().clone();
+        let mut list = self.agents.borrow_and_update().clone();
+        list.is_watched = self.reports_too_few_agents();
         for agent_id in self.policy.agents(list, now_ms()) {
             tracing::warn!(
                 agent_id,
                 "an agent is silent or disagrees, but no route has `agents = true`"
             );
         }
+    }
+
+    /// The watchdog probes only `--service-url`, and has no checkpoint with `--outage-after 0s`.
+    fn reports_too_few_agents(&self) -> bool {
+        let config = &self.parts.config;
+        let checkpoint = self.parts.checkpoints.current(&config.application_id);
+        config.service_url.is_some()
+            && checkpoint.is_some_and(|one| one.reports_too_few_agents(&config.application_id))
     }
 
     /// Tells the policy what the servers have answered, and what the other applications of this process have sent.
@@ -200,9 +212,14 @@ impl<'a> ActiveNotifier<'a> {
         if !is_up_to_date {
             return Vec::new();
         }
+        // A service that is behind has the votes of some earlier time.
+        let is_service_current = self.agents.borrow().is_current();
         let notices = self.policy.due(now_ms(), |to, notice| {
             self.rates.complete(notice);
             let all_routes = self.routes.borrow().clone();
+            if is_service_current && all_routes.kind(to).is_for_people() {
+                self.votes.complete(notice);
+            }
             self.others.complete(notice, to, &all_routes);
         });
         for (to, _) in &notices {

@@ -41,11 +41,8 @@ impl SharedCheckpoints {
         self.0.lock().warnings.push(warning);
     }
 
-    /// Takes the warnings about the applications for which `is_due` returns `true`.
-    pub(crate) fn take_warnings(&self, is_due: impl Fn(&str) -> bool) -> Vec<Warning> {
-        let warnings = &mut self.0.lock().warnings;
-        let due = warnings.extract_if(.., |warning| is_due(&warning.cause.application_id));
-        due.collect()
+    pub(crate) fn take_warnings(&self) -> Vec<Warning> {
+        std::mem::take(&mut self.0.lock().warnings)
     }
 
     /// Takes the checkpoint of a journal that was just opened.

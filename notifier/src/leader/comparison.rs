@@ -16,6 +16,7 @@ use crate::{
     config::Config,
     policy::{
         NotificationPolicy,
+        agents::MAX_LAG_MS,
         reconcile::{ComparisonAnswer, ComparisonRequest, ListedAlarm},
     },
     routing::path_segment,
@@ -23,8 +24,6 @@ use crate::{
 
 /// Timeout for all pages of the list, or for one batch of states.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
-/// Up to this lag, the state service itself calls its state current.
-const MAX_LAG_MS: i64 = 10_000;
 /// Maximum number of states that are read at the same time.
 const CONCURRENCY: usize = 4;
 
@@ -181,7 +180,8 @@ async fn alarms(client: &ServiceClient) -> Result<HashMap<String, ListedAlarm>> 
     }
 }
 
-async fn state(client: &ServiceClient, id: String) -> Result<(String, Option<State>)> {
+/// The present state of an object; `None` if the service does not know it.
+pub(super) async fn state(client: &ServiceClient, id: String) -> Result<(String, Option<State>)> {
     let path = format!("/v1/objects/{}", path_segment(&id));
     let state = match client.get::<State>(&path, None).await {
         // After a change of its rules, the service can refuse the id, or take it for another one.

@@ -33,6 +33,7 @@ mod related;
 pub(crate) mod service;
 mod stalls;
 mod takeover;
+mod votes;
 
 use active::{ActiveNotifier, Pass};
 use checkpoints::SharedCheckpoints;

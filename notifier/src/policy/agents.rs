@@ -1,7 +1,8 @@
 //! Turns what the state service says of expected agents into states.
 //!
 //! An agent that is silent or disagrees is tracked like an object with a warning. So it gets the same grouping and
-//! retries, and the journal prevents a second notice after a restart.
+//! retries, and the journal prevents a second notice after a restart. If too few agents are left, the watchdog reports an
+//! outage that names the silent ones, and people who get that message get no second one.
 
 use common::{
     http::alerting::{AlertingStatus, ProblemReason},
@@ -10,7 +11,7 @@ use common::{
 use serde::{Deserialize, Serialize};
 
 use super::{NotificationPolicy, incident::normal_state, subject::Subject};
-use crate::routing::{AGENT_PREFIX, Level};
+use crate::routing::{AGENT_PREFIX, Level, RouteTarget, routes::Routes};
 
 pub(crate) const SILENT: &str = "AGENT_SILENT";
 pub(crate) const DISAGREES: &str = "AGENT_DISAGREES";
@@ -19,6 +20,8 @@ pub(crate) const NOT_EXPECTED: &str = "AGENT_NOT_EXPECTED";
 const OK: &str = "AGENT_OK";
 /// The scenario in the states of agents, which is also the `alertname` of their alerts.
 const SCENARIO: &str = "expected-agent";
+/// Up to this lag, the state service itself calls its state current.
+pub(crate) const MAX_LAG_MS: i64 = 10_000;
 
 /// The answer of `GET /v1/agents`.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -30,15 +33,23 @@ pub(crate) struct AgentList {
     pub behind_ms: Option<i64>,
     /// `None` from an earlier release.
     pub alerting: Option<AlertingStatus>,
+    /// Does the watchdog report an outage if too few agents are left? The notifier adds this.
+    #[serde(skip)]
+    pub is_watched: bool,
 }
 
 impl AgentList {
+    /// Has the service processed all reports, but for those of the last seconds?
+    pub(crate) fn is_current(&self) -> bool {
+        self.behind_ms.is_some_and(|ms| ms <= MAX_LAG_MS)
+    }
+
     fn is_planned(&self, now_ms: i64) -> bool {
         let work = self
             .alerting
             .as_ref()
             .and_then(|status| status.planned_work);
-        work.is_some_and(|work| work.covers(now_ms))
+        work.is_some_and(|work| work.excuses(now_ms))
     }
 
     /// `None` if something else blocks alarms, so that the service has not judged its agents.
@@ -69,6 +80,9 @@ pub(crate) struct AgentStatus {
     /// Do enough agents count for an alarm? The notifier adds this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub are_enough_left: Option<bool>,
+    /// Is the agent silent, and does the watchdog report that as an outage? The notifier adds this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_outage: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +110,14 @@ impl AgentStatus {
         open.map_or(is_warning(verdict), |open| open != verdict)
             .then_some(verdict)
     }
+}
+
+/// Does the recipient `to` learn of `subject` from the messages about an outage? Programs get both alerts.
+pub(super) fn is_covered_by_outage(subject: &Subject, to: &str, routes: &Routes) -> bool {
+    let mut of_outages = routes.of_target(RouteTarget::Outage(None));
+    subject.agent().is_some_and(|agent| agent.is_in_outage)
+        && routes.kind(to).is_for_people()
+        && of_outages.any(|route| route.has(to))
 }
 
 fn is_warning(verdict: &str) -> bool {
@@ -131,12 +153,17 @@ impl NotificationPolicy {
             let tracked = self.objects.get(&id).map(|object| &object.tracked);
             let open = tracked.filter(|tracked| tracked.level() == Level::Alarm);
             let Some(verdict) = agent.next_verdict(open.map(|t| t.state.verdict.as_str())) else {
+                if let Some(are_enough_left) = are_enough_left {
+                    self.update_silent_agent(&id, are_enough_left, list.is_watched);
+                }
                 continue;
             };
             if is_warning(verdict) && is_planned {
                 continue;
             }
             agent.are_enough_left = are_enough_left;
+            agent.is_in_outage =
+                verdict == SILENT && are_enough_left == Some(false) && list.is_watched;
             let mut state = normal_state(&id, SCENARIO, verdict, now_ms);
             if is_warning(verdict) {
                 state.severity = Some(Severity::Warning);
@@ -151,5 +178,22 @@ impl NotificationPolicy {
             }
         }
         unrouted
+    }
+
+    /// An outage can begin or end while an agent stays silent, because other agents stop or start.
+    fn update_silent_agent(&mut self, id: &str, are_enough_left: bool, is_watched: bool) {
+        let Some(object) = self.objects.get_mut(id) else {
+            return;
+        };
+        let is_in_outage = !are_enough_left && is_watched;
+        if let Subject::Agent(agent) = &mut object.tracked.subject
+            && object.tracked.state.verdict == SILENT
+            && agent.is_in_outage != is_in_outage
+        {
+            agent.is_in_outage = is_in_outage;
+            agent.are_enough_left = Some(are_enough_left);
+            object.compare(&self.routes, self.timing);
+            self.changed_objects.insert(id.to_owned());
+        }
     }
 }

@@ -6,7 +6,7 @@
 use common::{
     now_ms,
     schema::{
-        Basis, Cause, Evidence, Incident, Severity, State, Taken,
+        Basis, Cause, Evidence, Incident, Severity, Silence, State, Taken,
         incident::{CALM_FOR_MS, IncidentInput, shortened},
     },
 };
@@ -19,6 +19,8 @@ use crate::routing::Level;
 const MAX_VOTES: usize = 50;
 /// Maximum length in bytes of a text from agents or operators that is kept.
 const MAX_TEXT_BYTES: usize = 400;
+/// How long the state service gets to publish the end of a silence, or the silence that follows it; in ms.
+const SILENCE_GRACE_MS: i64 = 10_000;
 
 /// An object, from a change of its verdict until the end of the incident. A later alarm gets a new value. All times are
 /// in ms since 1970, and none is later than the notifier's clock.
@@ -56,6 +58,9 @@ pub(crate) struct TrackedIncident {
     /// Has the object been on hold, without an alarm after that?
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replayed: bool,
+    /// The expiry of the last silence that the notifier has ended by its own clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expired_silence_ms: Option<i64>,
 }
 
 impl TrackedIncident {
@@ -83,6 +88,7 @@ impl TrackedIncident {
             is_unconfirmed: false,
             hold: None,
             is_replayed: false,
+            expired_silence_ms: None,
         };
         tracked.update(state, timing, now_ms);
         tracked
@@ -105,6 +111,10 @@ impl TrackedIncident {
         let at_ms = verdict_since_ms(&state, now_ms);
         let is_changed = state.verdict != self.state.verdict;
         let is_open = level == Level::Alarm || self.is_open(timing, state.since_ms.min(now_ms));
+        // A service that catches up can publish the silence again, and its second end would page again.
+        state
+            .silence
+            .take_if(|silence| Some(silence.expires_at_ms) <= self.expired_silence_ms);
         state.previous_verdict = self.state.previous_verdict.take();
         if is_changed {
             state.previous_verdict = Some(self.state.verdict.clone());
@@ -115,8 +125,7 @@ impl TrackedIncident {
         }
         // If an acknowledgement ends because its incident is over, recipients must not be notified again.
         let was_attended = self.state.silence.is_some() || is_open && self.is_attended();
-        let agree = state.votes.iter().filter(|v| v.verdict == state.verdict);
-        self.agents = (agree.count(), state.votes.len());
+        self.agents = count_votes(&state);
         let own = self.state.incident.take();
         let published = state.incident.take();
         self.evidence = worst(self.evidence.take(), state.evidence.as_ref());
@@ -136,6 +145,22 @@ impl TrackedIncident {
             self.evidence = worst(self.evidence.take(), Some(&Evidence { kind, peak_rate }));
         }
         shorten(&mut self.state);
+    }
+
+    /// Removes a silence whose time has passed, unless the state may be a stage of a replay. Returns `true` if it did.
+    pub(super) fn end_expired_silence(&mut self, now_ms: i64) -> bool {
+        let is_expired = |silence: &mut Silence| {
+            self.hold.is_none() && silence.expires_at_ms <= now_ms - SILENCE_GRACE_MS
+        };
+        let Some(silence) = self.state.silence.take_if(is_expired) else {
+            return false;
+        };
+        self.expired_silence_ms = Some(silence.expires_at_ms);
+        if !self.is_attended() {
+            self.unattended_ms = now_ms;
+            self.is_first_alert = false;
+        }
+        true
     }
 
     /// Journal rows written before incidents existed have none. Derives one from the verdict.
@@ -259,6 +284,12 @@ pub(super) fn normal_state(object_id: &str, scenario: &str, verdict: &str, since
     }
 }
 
+/// The number of votes for the verdict, and of all votes.
+pub(crate) fn count_votes(state: &State) -> (usize, usize) {
+    let agree = state.votes.iter().filter(|v| v.verdict == state.verdict);
+    (agree.count(), state.votes.len())
+}
+
 /// When the object got its verdict. States of the first release have only the time of their last change.
 fn verdict_since_ms(state: &State, now_ms: i64) -> i64 {
     state.verdict_since_ms.unwrap_or(state.since_ms).min(now_ms)
@@ -276,7 +307,7 @@ pub(crate) fn worst(old: Option<Evidence>, new: Option<&Evidence>) -> Option<Evi
 }
 
 /// Cuts everything that agents and operators can make long, so that each row of the journal fits into a Kafka record.
-fn shorten(state: &mut State) {
+pub(super) fn shorten(state: &mut State) {
     state.votes.truncate(MAX_VOTES);
     state.votes.shrink_to_fit();
     state.evidence = None;

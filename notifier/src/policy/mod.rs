@@ -213,6 +213,12 @@ impl TrackedObject {
             }
             known.pending =
                 RecipientCase::new(tracked, &known, kind, &own_routes, timing).pending();
+            if !known.awaits_resolution()
+                && agents::is_covered_by_outage(&tracked.subject, &to, routes)
+                && let Some(pending) = &mut known.pending
+            {
+                pending.due = Err(Delay::PartOfOutage);
+            }
             self.told.push((to, known));
         }
     }
@@ -448,6 +454,7 @@ impl NotificationPolicy {
         self.scanned_ms = Some(now_ms);
         self.release_holds(now_ms);
         self.release_unconfirmed(now_ms);
+        self.end_expired_silences(now_ms);
         self.forget_ended(now_ms);
         let outdated = self
             .recipients
@@ -542,6 +549,16 @@ impl NotificationPolicy {
             known.is_refused = delivery == Delivery::Refused && known.is_open && !has_alarm;
             object.compare(&self.routes, self.timing);
             self.changed_objects.insert(cover.object_id.clone());
+        }
+    }
+
+    /// Ends the silences whose end the state service has not published in time, for example because it is down.
+    fn end_expired_silences(&mut self, now_ms: i64) {
+        for (object_id, object) in &mut self.objects {
+            if object.tracked.end_expired_silence(now_ms) {
+                object.compare(&self.routes, self.timing);
+                self.changed_objects.insert(object_id.clone());
+            }
         }
     }
 

@@ -2,13 +2,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use common::schema::{Basis, Evidence, Severity, State, Taken, UNDETERMINED};
+use common::schema::{Basis, Evidence, Severity, State, Taken, UNDETERMINED, incident::shortened};
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Timing,
-    incident::{TrackedIncident, normal_state},
+    incident::{TrackedIncident, count_votes, normal_state, shorten},
     pending::{MissedIncidents, NotificationLogEntry, NotifyReason, OVER, Pending, RecipientCase},
     related::RelatedIncident,
     subject::Subject,
@@ -109,6 +109,9 @@ pub(crate) struct NoticeItem {
     pub present: Option<Evidence>,
     /// The number of votes for the verdict, and of all votes.
     pub agents: (usize, usize),
+    /// When the state service was asked for the votes. `None` if they are those of the last transition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counted_ms: Option<i64>,
     /// What to do, from the route.
     pub runbook: Option<String>,
     /// Whom to ask, from the route.
@@ -122,6 +125,14 @@ pub(crate) struct NoticeItem {
     pub is_acknowledgement: bool,
     #[serde(default, rename = "agent", skip_serializing_if = "Subject::is_object")]
     pub subject: Subject,
+}
+
+/// What the state service says about an object when a notice is written.
+#[derive(Debug, Clone)]
+pub(crate) struct PresentObject {
+    pub state: State,
+    /// The kind of trouble that most agents give, if the service was asked for it.
+    pub kind: Option<String>,
 }
 
 /// The parts by which pagers recognise an alert. They stay the same from its beginning to its end.
@@ -216,6 +227,7 @@ impl RecipientCase<'_> {
             evidence: tracked.evidence.clone(),
             present: None,
             agents,
+            counted_ms: None,
             runbook: self
                 .routes
                 .iter()
@@ -381,6 +393,16 @@ impl Notice {
         }
     }
 
+    /// Replaces the votes of each object by its `present` ones.
+    pub(crate) fn count_votes<'p>(&mut self, present: impl Fn(&str) -> Option<&'p PresentObject>) {
+        let is_alone = self.covers.len() == 1;
+        for item in self.items.iter_mut().filter(|item| item.is_object()) {
+            if let Some(object) = present(&item.state.object_id) {
+                item.take_votes(object, is_alone, self.at_ms);
+            }
+        }
+    }
+
     /// A notice has either outages and warnings of the watchdog, or other subjects.
     pub(crate) fn is_of_watchdog(&self) -> bool {
         self.items
@@ -414,6 +436,30 @@ impl Notice {
 }
 
 impl NoticeItem {
+    /// Does nothing unless the `present` state is the one in the item, or follows it with the same verdict.
+    fn take_votes(&mut self, present: &PresentObject, is_alone: bool, now_ms: i64) {
+        let state = &present.state;
+        let is_same = state.verdict == self.state.verdict && state.basis == self.state.basis;
+        if !is_same || state.version < self.state.version {
+            return;
+        }
+        self.agents = count_votes(state);
+        self.counted_ms = Some(now_ms);
+        self.state.why.clone_from(&state.why);
+        if is_alone {
+            self.state.votes.clone_from(&state.votes);
+            shorten(&mut self.state);
+        }
+        let kind = present.kind.as_deref().map(shortened);
+        if kind.is_some() && kind != self.evidence.as_ref().and_then(|one| one.kind.as_deref()) {
+            // The measurement belongs to the other kind.
+            self.evidence = Some(Evidence {
+                kind: kind.map(str::to_owned),
+                peak_rate: None,
+            });
+        }
+    }
+
     /// The number of votes for the verdict, and of all votes. The first number is `None` in a scenario whose agents
     /// vote with numbers. Such a scenario is recognised by a verdict that the votes have decided although no vote
     /// equals it.

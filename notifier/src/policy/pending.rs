@@ -145,6 +145,8 @@ pub(crate) enum Delay {
     CatchingUp,
     /// It is not confirmed yet that the state is the present one.
     Unconfirmed,
+    /// The recipient learns of the silent agent from the message about an outage.
+    PartOfOutage,
     /// The notice is not due yet, or waits for more alarms to group with.
     TooEarly,
     /// The recipient has just had a notice, and this update can wait for `--group-interval`.

@@ -70,7 +70,7 @@ impl OutageMessages {
         {
             self.policy.outage(outage, now_ms());
         }
-        self.policy.silence_outages(detector, now_ms());
+        self.policy.silence_outages(detector, round, now_ms());
         self.policy.warnings(warnings, now_ms());
         self.policy.probed(round, now_ms());
         for (to, notice) in self.policy.due(now_ms(), |_, _| ()) {
@@ -100,9 +100,9 @@ impl OutageMessages {
         checkpoint: &OutageCheckpoint,
         detector: &mut WarningDetector,
     ) {
-        for stored in &checkpoint.open_warnings {
-            if stored.warning.cause.application_id == id {
-                detector.raise(stored.warning.clone());
+        detector.restore(checkpoint, id);
+        for stored in checkpoint.warnings_of(id) {
+            if !stored.told.is_empty() {
                 self.policy.restore_warning(stored, now_ms());
             }
         }

@@ -152,9 +152,7 @@ impl Watchdog {
         for (id, gap) in self.checkpoints.take_gaps() {
             self.detector.add_gap(OutageScope::Application(id), gap);
         }
-        let events = self
-            .checkpoints
-            .take_warnings(|id| !self.detector.is_planned(id, now_ms()));
+        let events = self.checkpoints.take_warnings();
         self.checkpoints.clone().exchange(|loaded, latest| {
             self.restore(&loaded);
             let outages = self.detector.observe(round, now_ms());
@@ -206,12 +204,13 @@ impl Watchdog {
         let Some(OutageMessages { policy, .. }) = &self.messages else {
             return;
         };
-        let new = OutageCheckpoint::new(
-            now_ms(),
-            policy.unfinished_outages(),
-            policy.open_warnings(),
-            &self.detector,
-        );
+        let mut warnings = policy.open_warnings();
+        warnings.extend(self.warnings.held_warnings());
+        let outages = policy.unfinished_outages();
+        let new = OutageCheckpoint {
+            stopped_since: self.warnings.stopped_since(),
+            ..OutageCheckpoint::new(now_ms(), outages, warnings, &self.detector)
+        };
         if latest.as_ref().is_none_or(|old| {
             let is_due = (new.at_ms - old.at_ms).abs() >= self.checkpoint_interval_ms;
             !new.repeats(old) || is_due && round.kafka.is_ok()

@@ -112,11 +112,13 @@ impl ApplicationProber {
         let answer = timeout(SERVICE_TIMEOUT, self.ask())
             .await
             .context("no answer");
+        let mut findings = Vec::new();
         let (of_service, alerting) = match answer.flatten() {
             Ok(list) => {
                 // Earlier releases lack the field.
                 let alerting = AlertingStatus::deserialize(&list["alerting"]).ok();
                 let problems = alerting.as_ref().map_or(&[][..], |status| &status.problems);
+                findings = findings_of(&list, problems);
                 (blocking_problem(&list, problems, self.max_lag_ms), alerting)
             }
             Err(error) => {
@@ -129,8 +131,6 @@ impl ApplicationProber {
             }
         };
         let failure = of_service.or_else(|| self.own_failure());
-        let problems = alerting.iter().flat_map(|status| &status.problems);
-        let mut findings = Vec::from_iter(problems.filter_map(finding));
         findings.extend(self.health.failing_channels());
         ApplicationProbe {
             id: self.config.application_id.clone(),
@@ -139,6 +139,7 @@ impl ApplicationProber {
             is_standby: self.health.is_standby(),
             is_active: self.health.is_active(),
             findings,
+            silences_changed_ms: alerting.as_ref().and_then(|one| one.silences_changed_ms),
             planned_work: alerting.and_then(|status| status.planned_work),
         }
     }
@@ -200,6 +201,18 @@ fn failure_of(problem: &AlertingProblem, cause: OutageCause) -> ProbeFailure {
         problem: Some(problem.reason),
         ..ProbeFailure::new(cause, problem.detail.clone())
     }
+}
+
+/// The findings in a response of `GET /v1/agents` with these `problems`. The message about a silent expected agent also warns
+/// of its votes, so they need no warning of their own.
+fn findings_of(list: &Value, problems: &[AlertingProblem]) -> Vec<Finding> {
+    let is_reported = |agent_id: &str| {
+        let mut agents = list["agents"].as_array().into_iter().flatten();
+        agents.any(|agent| agent["agent_id"] == agent_id && agent["max_silence_ms"].is_i64())
+    };
+    let all = problems.iter().filter_map(finding);
+    all.filter(|one| one.kind != WarningKind::StaleVotes || !is_reported(&one.about))
+        .collect()
 }
 
 /// `None` unless the problem is worth a warning.

@@ -125,6 +125,7 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
             evidence: state.evidence.clone(),
             present: None,
             agents,
+            counted_ms: Some(state.since_ms),
             runbook: Some("https://wiki.example.com/attacks".to_owned()),
             contact: Some("network desk, 4711".to_owned()),
             state,

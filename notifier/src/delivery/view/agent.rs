@@ -26,6 +26,9 @@ pub(super) fn sentences(agent: &AgentStatus, item: &NoticeItem, clock: &ZonedClo
         agents::DISAGREES => "First, check what it sees, and mute it if it is wrong.".into(),
         _ => "First, check that it runs and can reach the service, and that any log that it follows still grows.".into(),
     });
+    if item.state.verdict == agents::SILENT {
+        sentences.push("Its last votes can keep alarms open, so mute it if it stays away.".into());
+    }
     sentences.push(match agent.last_heard_ms {
         Some(ms) => format!("It was last heard at {}.", clock.show(ms)),
         None => "The service knows of no message from it.".into(),

@@ -82,7 +82,7 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
 
 fn effect(failure: &ProbeFailure) -> &'static str {
     match failure.problem {
-        Some(ProblemReason::TooFewAgents) => "no new alarm can begin",
+        Some(ProblemReason::TooFewAgents) => "no new alarm can begin, and open ones may not end",
         _ => "alarms may not be reaching you",
     }
 }

@@ -12,6 +12,9 @@ const CHECK_PAGER: &str = "Messages may be repeated. Resolve by hand any alert f
 pub(super) fn sentences(warning: &Warning, clock: &ZonedClock) -> Vec<String> {
     let mut sentences = vec![headline(warning, clock)];
     sentences.extend(advice(warning.cause.kind).iter().map(|&one| one.to_owned()));
+    if warning.cause.kind == WarningKind::Stops && warning.cause.about.is_empty() {
+        sentences.push("Further short stops are collected for a later message.".to_owned());
+    }
     let label = match warning.cause.kind {
         WarningKind::Stops | WarningKind::UncleanStop | WarningKind::RecordsLost => {
             return sentences;
@@ -48,7 +51,7 @@ fn headline(warning: &Warning, clock: &ZonedClock) -> String {
         Kind::RecordsLost => format!(
             "Kafka has lost records of {name}, as after a power cut. Alerting was unreliable {periods}, and for up to half a minute before."
         ),
-        Kind::Other => format!("The watchdog of {name} has a warning."),
+        Kind::Other => format!("Alerting for {name} needs attention."),
     }
 }
 
@@ -77,10 +80,7 @@ fn advice(kind: WarningKind) -> &'static [&'static str] {
             "Alarms still work, but the recipients named below get no more messages. Unless you have removed them, first give all notifiers the same routes.",
             "Resolve by hand any of their alerts that stays open after its incident.",
         ],
-        WarningKind::Stops => &[
-            CHECK_MONITORS,
-            "Further short stops are collected for a later message.",
-        ],
+        WarningKind::Stops => &[CHECK_MONITORS],
         WarningKind::UncleanStop => &[
             CHECK_MONITORS,
             "If the power has failed, that includes the half minute before.",
@@ -131,8 +131,10 @@ mod tests {
             (ChannelDown, "smtp"),
             (RecipientsMissing, "0"),
             (Stops, ""),
+            (Stops, "0"),
             (UncleanStop, "0"),
             (RecordsLost, "0"),
+            (Other, "0"),
         ] {
             let mut policy =
                 outbox("recipients = ['webhook+https://a.example']\nseverity = 'critical'");

@@ -4,7 +4,11 @@ use super::*;
 use crate::{
     delivery::templates,
     policy::{
-        NotificationPolicy, agents::AgentList, outage::Outage, recipient::Delivery, tests::attack,
+        NotificationPolicy, Timing,
+        agents::AgentList,
+        outage::{Outage, OutageDetector},
+        recipient::Delivery,
+        tests::attack,
     },
     routing::routes::{Routes, tests::parse},
 };
@@ -242,4 +246,26 @@ fn the_alerts_of_the_earlier_release_are_resolved_and_not_repeated() {
         mailed,
         ["AGENT_NOT_EXPECTED", "DELETED", "ALERTING_RESTORED"]
     );
+}
+
+/// Release 0.8 has written this journal during planned work, in which a site went down and the service was stopped.
+#[test]
+fn planned_work_of_release_0_8_continues_and_ends_at_its_time() {
+    const APPLICATION: &str = "border-18673-16750";
+    const WORK_ENDS_MS: i64 = 1_799_101_297_163;
+    let lines = include_str!("../../../golden/journal-with-planned-work.txt").lines();
+    let rows = lines.filter_map(|line| line.split_once(' '));
+    let (stored, metadata) = decode_all(rows.map(|(k, v)| (k.into(), v.into())).collect()).unwrap();
+
+    let checkpoint = metadata.watchdog.unwrap();
+    let mut detector = OutageDetector::new(60_000);
+    let ids = [APPLICATION.to_owned()];
+    detector.restore(&checkpoint, APPLICATION, &ids, checkpoint.at_ms);
+    assert!(detector.is_planned(APPLICATION, WORK_ENDS_MS - 1));
+    assert!(!detector.is_planned(APPLICATION, WORK_ENDS_MS));
+
+    let routes = parse("[[routes]]\nname = 'mail'\nrecipients = ['team@example.com']").unwrap();
+    let mut leader = NotificationPolicy::new(Timing::default(), Routes::new(routes), stored.rows);
+    assert_eq!(leader.due(WORK_ENDS_MS - 1, |_, _| ()).len(), 0);
+    assert_eq!(leader.due(WORK_ENDS_MS + 10_000, |_, _| ()).len(), 1);
 }

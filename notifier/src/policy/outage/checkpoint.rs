@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use common::http::alerting::ProblemReason;
 use serde::{Deserialize, Serialize};
 
 use super::{Outage, OutageCause, OutageDetector, OutageScope, gap::Gap, planned::WorkPlan};
@@ -25,6 +26,9 @@ pub(crate) struct OutageCheckpoint {
     /// By application.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub planned_work: BTreeMap<String, WorkPlan>,
+    /// For each application that does not respond: since when.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stopped_since: BTreeMap<String, i64>,
 }
 
 impl OutageCheckpoint {
@@ -46,7 +50,28 @@ impl OutageCheckpoint {
             low_disks,
             open_warnings,
             planned_work,
+            stopped_since: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn warnings_of(&self, application_id: &str) -> impl Iterator<Item = &StoredWarning> {
+        let all = self.open_warnings.iter();
+        all.filter(move |stored| stored.warning.cause.application_id == application_id)
+    }
+
+    /// Was the checkpoint written during planned work on this application?
+    pub(crate) fn is_planned(&self, application_id: &str) -> bool {
+        let plan = self.planned_work.get(application_id);
+        plan.is_some_and(|plan| plan.excuses(self.at_ms))
+    }
+
+    /// Does the watchdog report it as an outage if too few agents are left for this application? It sends no new message
+    /// for that while an outage with another cause is open.
+    pub(crate) fn reports_too_few_agents(&self, application_id: &str) -> bool {
+        let all = self.outages.iter().map(|stored| &stored.outage);
+        all.filter(|outage| outage.is_open())
+            .filter(|outage| outage.scope.application_id() == Some(application_id))
+            .all(|outage| outage.failure.problem == Some(ProblemReason::TooFewAgents))
     }
 
     /// Does only the time differ?
@@ -56,6 +81,7 @@ impl OutageCheckpoint {
             && self.low_disks == old.low_disks
             && self.open_warnings == old.open_warnings
             && self.planned_work == old.planned_work
+            && self.stopped_since == old.stopped_since
     }
 }
 
@@ -130,12 +156,11 @@ impl OutageDetector {
         adopted
     }
 
-    /// What this notifier has learned by itself is newer.
     fn restore_plans(&mut self, checkpoint: &OutageCheckpoint, all_ids: &[String]) {
         for id in all_ids {
             let own = self.plans.entry(id.clone()).or_default();
-            if let Some(stored) = checkpoint.planned_work.get(id).filter(|_| own.is_empty()) {
-                own.clone_from(stored);
+            if let Some(stored) = checkpoint.planned_work.get(id) {
+                own.restore(stored);
             }
         }
     }

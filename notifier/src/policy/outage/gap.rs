@@ -130,8 +130,7 @@ impl ScopeHistory {
     pub(super) fn report_gap(&mut self, scope: OutageScope, wait_ms: i64, is_standby: bool) {
         if let Some(ended_ms) = self.recovered_ms(wait_ms)
             && self.open().is_none()
-            // The warning about a loss can be waiting for the end of planned work.
-            && let Some(gap) = self.gap.take_if(|gap| gap.warning_kind().is_none())
+            && let Some(gap) = self.gap.take()
             // The active notifier has either worked during the gap, or reports it.
             && !is_standby
         {

@@ -151,9 +151,19 @@ pub(crate) struct ApplicationProbe {
     /// The problems that do not block alarms.
     pub findings: Vec<Finding>,
     pub planned_work: Option<PlannedWork>,
+    /// When the silences that `planned_work` follows from were last changed.
+    pub silences_changed_ms: Option<i64>,
 }
 
 impl ProbeRound {
+    /// Is the cause of an outage of `scope` absent in this round?
+    fn is_recovering(&self, scope: &OutageScope) -> bool {
+        match scope {
+            OutageScope::Disk => self.disks() == Some(Ok(())),
+            _ => self.confirms(scope),
+        }
+    }
+
     /// Have all probes succeeded that alerting in `scope` depends on?
     fn confirms(&self, scope: &OutageScope) -> bool {
         let mut own = self
@@ -265,9 +275,8 @@ impl OutageDetector {
         let tick = self.tick(now_ms);
         for probe in &round.applications {
             let plan = self.plans.entry(probe.id.clone()).or_default();
-            plan.observe(probe, now_ms);
+            plan.observe(probe);
         }
-        self.forget_planned_gaps(now_ms);
         let mut recovering = None;
         for probe in &round.applications {
             if self.observe_application(round, probe, tick) {
@@ -309,12 +318,12 @@ impl OutageDetector {
             return false;
         }
         history.take(&scope, &probe.result, is_planned, tick);
-        if !is_planned {
-            let loss = history.report_loss(&probe.id, tick.gap_wait_ms, tick.now_ms);
-            self.warnings.extend(loss);
-        }
+        let loss = history.report_loss(&probe.id, tick.gap_wait_ms, tick.now_ms);
+        self.warnings.extend(loss);
         history.end_if_stable(tick.after_ms);
-        history.report_gap(scope, tick.gap_wait_ms, probe.is_standby);
+        if !is_planned {
+            history.report_gap(scope, tick.gap_wait_ms, probe.is_standby);
+        }
         history.journal_wait_ms = if probe.is_standby {
             MAX_JOURNAL_WAIT_MS
         } else {
@@ -324,20 +333,22 @@ impl OutageDetector {
         if let Some(outage) = history.open() {
             outage.is_ours |= may_report;
         }
-        history.is_failing || history.open().is_some() || history.gap.is_some()
+        history.is_failing || history.open().is_some() || history.gap.is_some() && !is_planned
     }
 
     /// Alerting is not restored with Kafka alone, while an application is `recovering`.
     fn observe_kafka(&mut self, round: &ProbeRound, recovering: Option<&str>, tick: Tick) {
         let scope = OutageScope::Kafka;
-        let is_planned = self.present_work(&scope, tick.now_ms).is_some();
+        let is_planned = self.is_excused(&scope, tick.now_ms);
         let kafka = self.scopes.entry(scope.clone()).or_default();
         kafka.take(&scope, &round.kafka, is_planned, tick);
         if recovering.is_none() {
             let first = round.applications.first();
             let is_standby = first.is_some_and(|probe| probe.is_standby);
             kafka.end_if_stable(tick.after_ms);
-            kafka.report_gap(scope, tick.gap_wait_ms, is_standby);
+            if !is_planned {
+                kafka.report_gap(scope, tick.gap_wait_ms, is_standby);
+            }
         }
         if let Some(outage) = kafka.open() {
             // The leader election needs Kafka, so standby notifiers report its outage too.
@@ -359,7 +370,7 @@ impl OutageDetector {
         };
         let of_first = self.scopes.get(&OutageScope::Application(first.id.clone()));
         let may_report = of_first.is_some_and(|history| history.journal_wait_ms == 0);
-        let is_planned = self.present_work(&OutageScope::Disk, tick.now_ms).is_some();
+        let is_planned = self.is_excused(&OutageScope::Disk, tick.now_ms);
         let history = self.scopes.entry(OutageScope::Disk).or_default();
         history.take(&OutageScope::Disk, &result, is_planned, tick);
         history.end_if_stable(tick.after_ms);
@@ -383,18 +394,19 @@ impl OutageDetector {
             OutageScope::Kafka,
             OutageScope::Application(probe.id.clone()),
         ];
-        let outages = scopes
-            .iter()
-            .filter_map(|scope| self.scopes.get(scope)?.latest.as_ref());
+        let histories = || scopes.iter().filter_map(|scope| self.scopes.get(scope));
+        let outages = histories().filter_map(|history| history.latest.as_ref());
         let periods = outages.map(|outage| outage.began_ms..outage.ended_ms.unwrap_or(i64::MAX));
         let failure = round.kafka.as_ref().and(probe.result.as_ref()).err();
         WarningProbe {
             application_id: &probe.id,
             is_active: probe.is_active,
+            is_standby: probe.is_standby,
             is_stopped: failure.is_some_and(ProbeFailure::is_stop),
             is_down: failure.is_some_and(ProbeFailure::is_down),
             outage: periods.max_by_key(|period| period.end),
-            planned_work: self.latest_work(&scopes[1]),
+            has_unreported_gap: histories().any(|history| history.gap.is_some()),
+            planned_work: self.announced_work(&probe.id),
             findings: &probe.findings,
         }
     }
@@ -413,7 +425,8 @@ impl ScopeHistory {
         self.latest.as_mut().filter(|outage| outage.is_open())
     }
 
-    /// Takes the result of a probe. Downtime during planned work does not count.
+    /// Takes the result of a probe. Downtime during planned work does not count, but an outage that outlasts the work is
+    /// dated from its first failure.
     fn take(
         &mut self,
         scope: &OutageScope,
@@ -430,7 +443,6 @@ impl ScopeHistory {
         self.fail(failure.cause, step_ms, tick.now_ms);
         if is_planned {
             self.downtime_ms = 0;
-            self.first_failure_ms = tick.now_ms;
         } else if self.open().is_some() {
             self.follow_cause(failure, step_ms.unwrap_or(0), tick.after_ms);
         } else if self.downtime_ms >= tick.after_ms {

@@ -90,6 +90,7 @@ pub(crate) fn round(letter: char) -> ProbeRound {
         is_active: !"_AKD".contains(letter),
         findings: Vec::new(),
         planned_work: None,
+        silences_changed_ms: None,
     };
     ProbeRound {
         kafka: result("kK", OutageCause::KafkaUnreachable),
@@ -217,6 +218,7 @@ fn restored(id: &str, checkpoint_s: i64, stored: Option<Outage>, rounds: &str) -
     let checkpoint = OutageCheckpoint {
         low_disks: Vec::new(),
         planned_work: BTreeMap::new(),
+        stopped_since: BTreeMap::new(),
         open_warnings: Vec::new(),
         at_ms: checkpoint_s * 1_000,
         gaps: Vec::new(),
@@ -324,6 +326,7 @@ fn a_successor_reports_the_stored_gaps() {
     let checkpoint = OutageCheckpoint {
         low_disks: Vec::new(),
         planned_work: BTreeMap::new(),
+        stopped_since: BTreeMap::new(),
         open_warnings: Vec::new(),
         at_ms: 0,
         outages: Vec::new(),

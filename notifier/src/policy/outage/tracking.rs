@@ -151,23 +151,29 @@ impl NotificationPolicy {
         });
     }
 
-    /// Silences the open outages during planned work. Those that outlast it are told again, as any alarm would be.
-    pub(crate) fn silence_outages(&mut self, detector: &OutageDetector, now_ms: i64) {
+    /// Silences the open outages during planned work. Afterwards, an outage is sent again if a probe fails, as any alarm
+    /// would be. One that only waits for its end is not.
+    pub(crate) fn silence_outages(
+        &mut self,
+        detector: &OutageDetector,
+        round: &ProbeRound,
+        now_ms: i64,
+    ) {
         for object in self.objects.values_mut() {
             let tracked = &mut object.tracked;
             let Some(outage) = tracked.subject.outage().filter(|one| one.is_open()) else {
                 continue;
             };
-            let silence = detector
-                .present_work(&outage.scope, now_ms)
-                .map(|work| Silence {
+            let was_silenced = tracked.state.silence.is_some();
+            let is_silenced = detector.is_excused(&outage.scope, now_ms)
+                || was_silenced && round.is_recovering(&outage.scope);
+            if is_silenced != was_silenced {
+                tracked.state.silence = is_silenced.then_some(Silence {
                     operator: None,
                     note: None,
-                    set_at_ms: work.start,
-                    expires_at_ms: work.end,
+                    set_at_ms: now_ms,
+                    expires_at_ms: i64::MAX,
                 });
-            if tracked.state.silence != silence {
-                tracked.state.silence = silence;
                 tracked.unattended_ms = now_ms;
                 object.compare(&self.routes, self.timing);
             }

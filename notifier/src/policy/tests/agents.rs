@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::policy::agents::AgentList;
 
 impl World {
     /// The service lists the expected agent `edge`, with these further fields.
@@ -79,6 +80,34 @@ fn a_silent_agent_is_told_only_after_planned_work() {
         world.list(list.clone());
         world.until(second);
         assert_eq!(world.verdicts(), told);
+    }
+}
+
+#[test]
+fn people_who_get_the_outage_get_no_second_message_about_its_agent() {
+    let list = |word: &str| {
+        let outage = json!({"reason": "too_few_agents", "blocks_alarms": true, "detail": ""});
+        let problems = Vec::from_iter((word == "too-few").then_some(outage));
+        let agent = json!({"agent_id": "edge", "max_silence_ms": 1_000, "silent": word != "ok"});
+        json!({"agents": [agent], "truncated": false, "partial": false, "alerting": {"problems": problems}})
+    };
+    for case @ (keys, is_watched, history, told) in [
+        ("", true, "too-few ok", ""),
+        ("", true, "spare ok", "SILENT OK"),
+        ("", true, "too-few spare ok", "SILENT OK"),
+        ("", true, "spare too-few ok", "SILENT OK"),
+        ("", false, "too-few ok", "SILENT OK"),
+        ("outages = false", true, "too-few ok", "SILENT OK"),
+    ] {
+        let mut world = World::new(&format!("{OPS}\n{keys}"));
+        for (word, step) in history.split(' ').zip(1..) {
+            let mut list: AgentList = serde_json::from_value(list(word)).unwrap();
+            list.is_watched = is_watched;
+            assert!(world.policy.agents(list, world.now_ms).is_empty());
+            world.until(step * 200);
+            world.restart();
+        }
+        assert_eq!(world.verdicts(), told, "{case:?}");
     }
 }
 

@@ -382,3 +382,25 @@ fn the_time_of_a_silence_does_not_count_as_a_delay() {
     world.change("shop", |s| s.silence = None);
     assert_eq!(world.policy.backlog(620 * SECOND).min(), Some(600 * SECOND));
 }
+
+#[test]
+fn a_silence_ends_at_its_time_even_if_no_state_says_so() {
+    let mut world = World::new(OPS);
+    world.verdict("shop", "CLEAR");
+    let short = Silence {
+        expires_at_ms: 1_000 * SECOND,
+        ..silence()
+    };
+    world.change("shop", |s| s.silence = Some(short.clone()));
+    world.change("shop", |s| s.verdict = "UNDER_ATTACK".to_owned());
+    world.until(1_100);
+    assert_eq!(world.log, ["1020 ops: UNDER_ATTACK shop"]);
+
+    // The service catches up, and publishes the silence once more before its end.
+    world.restart();
+    world.change("shop", |_| ());
+    world.until(1_200);
+    world.change("shop", |s| s.silence = None);
+    world.until(1_300);
+    assert_eq!(world.log.len(), 1, "{:?}", world.log);
+}

@@ -83,7 +83,7 @@ fn silence() -> Silence {
         operator: None,
         note: None,
         set_at_ms: 0,
-        expires_at_ms: 1_000 * SECOND,
+        expires_at_ms: 1_000_000 * SECOND,
     }
 }
 

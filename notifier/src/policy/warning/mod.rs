@@ -2,12 +2,15 @@
 //! gone, but alarms get through.
 //!
 //! A warning stays open until its cause has been absent for a while. That keeps a cause that comes and goes from sending
-//! further messages. Times are in ms since 1970.
+//! further messages. A warning that is raised during planned work is held until the work ends. Times are in ms since 1970.
 
 use std::{collections::BTreeMap, ops::Range};
 
+use common::http::alerting::PlannedWork;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::outage::checkpoint::OutageCheckpoint;
 use crate::routing::Address;
 
 mod stops;
@@ -37,7 +40,7 @@ pub(crate) enum WarningKind {
     ChannelDown,
     /// The routes of this notifier lack recipients that the previous one had.
     RecipientsMissing,
-    /// Stops that were too short for an outage have added up.
+    /// Stops that were too short for an outage have added up, or were during planned work.
     Stops,
     /// The notifier and the broker of its journal have stopped together. It is not known whether the power has failed.
     UncleanStop,
@@ -45,7 +48,7 @@ pub(crate) enum WarningKind {
     RecordsLost,
     /// No recipient accepts another warning. Only pagers get this one.
     Undelivered,
-    /// A kind of a later release.
+    /// Only the detail says what is wrong. A kind of a later release is read as this one.
     #[serde(other)]
     Other,
 }
@@ -97,25 +100,42 @@ pub(crate) struct WarningProbe<'a> {
     pub application_id: &'a str,
     /// Only the active notifier warns.
     pub is_active: bool,
+    /// Is another notifier known to be the active one?
+    pub is_standby: bool,
     /// Does Kafka or the service not answer, so that reports are refused?
     pub is_stopped: bool,
     /// Is it stopped, or is a partition not processed? That may become an outage.
     pub is_down: bool,
     /// The latest outage that concerns the application. Its own messages say that reports may be missing.
     pub outage: Option<Range<i64>>,
-    /// The latest planned work that has begun.
-    pub planned_work: Option<Range<i64>>,
+    /// Will a message report that the notifier was stopped? It may cover stops of the application.
+    pub has_unreported_gap: bool,
+    /// The present or next planned work.
+    pub planned_work: Option<PlannedWork>,
     pub findings: &'a [Finding],
 }
 
 impl WarningProbe<'_> {
     fn is_planned(&self, now_ms: i64) -> bool {
-        self.planned_work.iter().any(|work| work.contains(&now_ms))
+        self.planned_work.is_some_and(|work| work.excuses(now_ms))
     }
 
-    /// The periods of which operators know that reports may be missing.
-    fn known_gaps(&self) -> impl Iterator<Item = &Range<i64>> {
-        self.outage.iter().chain(&self.planned_work)
+    /// The finding if all objects are still silenced when that no longer counts as planned work.
+    fn find_long_silence(&self, now_ms: i64) -> Option<Finding> {
+        let work = self.planned_work?;
+        if !work.covers(now_ms) || work.excuses(now_ms) {
+            return None;
+        }
+        let until = Timestamp::from_millisecond(work.until_ms).unwrap_or(Timestamp::MAX);
+        Some(Finding {
+            kind: WarningKind::Other,
+            about: work.from_ms.to_string(),
+            detail: format!(
+                "all objects have been silenced for 12 hours, and no alarm is sent until {}. Unless that is intended, end the silence on the page.",
+                until.strftime("%Y-%m-%d %H:%M UTC")
+            ),
+            at_ms: None,
+        })
     }
 }
 
@@ -126,6 +146,8 @@ pub(crate) struct WarningDetector {
     after_ms: i64,
     /// The causes without a warning that were in each round since this time.
     suspected: BTreeMap<WarningCause, i64>,
+    /// The warnings that are raised, and wait for the end of planned work.
+    held: BTreeMap<WarningCause, Warning>,
     open: BTreeMap<WarningCause, Warning>,
     /// By application.
     stops: BTreeMap<String, Stops>,
@@ -172,6 +194,7 @@ impl WarningDetector {
         Self {
             after_ms,
             suspected: BTreeMap::new(),
+            held: BTreeMap::new(),
             open: BTreeMap::new(),
             stops: BTreeMap::new(),
         }
@@ -181,7 +204,8 @@ impl WarningDetector {
     pub(crate) fn observe(&mut self, probe: &WarningProbe<'_>, now_ms: i64) {
         self.add_up_stops(probe, now_ms);
         let mut suspected = BTreeMap::new();
-        for finding in probe.findings {
+        let long_silence = probe.find_long_silence(now_ms);
+        for finding in probe.findings.iter().chain(&long_silence) {
             if probe.is_active && self.is_news(finding, probe, now_ms) {
                 let cause = finding.cause(probe.application_id);
                 let since_ms = self
@@ -198,19 +222,30 @@ impl WarningDetector {
         self.open.retain(|cause, warning| {
             (now_ms - warning.seen_ms).abs() < cause.kind.quiet_ms(self.after_ms)
         });
+        if !probe.is_planned(now_ms) {
+            self.release(probe);
+        }
     }
 
-    /// Is `finding` neither during planned work, nor too old, nor a loss that operators know or will know of?
+    /// Opens the held warnings of an application. One about stops waits for a gap, so that they share a message.
+    fn release(&mut self, probe: &WarningProbe<'_>) {
+        let released = self.held.extract_if(.., |cause, _| {
+            let awaits_gap = cause.kind == WarningKind::Stops && probe.has_unreported_gap;
+            cause.application_id == probe.application_id && !awaits_gap
+        });
+        self.open.extend(released);
+    }
+
+    /// Is `finding` neither too old, nor a loss that operators know or will know of? A lasting problem counts only outside
+    /// of planned work, because the work may fix it.
     fn is_news(&self, finding: &Finding, probe: &WarningProbe<'_>, now_ms: i64) -> bool {
-        if probe.is_planned(now_ms) {
-            return false;
-        }
         let Some(at_ms) = finding.at_ms else {
-            return true;
+            return !probe.is_planned(now_ms);
         };
         // Reports that have waited in the agents arrive a moment after the gap, and are too late.
         let is_known = probe
-            .known_gaps()
+            .outage
+            .iter()
             .any(|gap| (gap.start..gap.end.saturating_add(self.after_ms / 2)).contains(&at_ms));
         let is_covered = finding.kind == WarningKind::ReportsLost && (is_known || probe.is_down);
         now_ms - at_ms < finding.kind.quiet_ms(self.after_ms) && !is_covered
@@ -219,7 +254,7 @@ impl WarningDetector {
     /// Keeps the warning of `cause` open, or opens it if the finding has lasted long enough.
     fn confirm(&mut self, cause: &WarningCause, finding: &Finding, since_ms: i64, now_ms: i64) {
         let seen_ms = finding.at_ms.unwrap_or(now_ms).min(now_ms);
-        if let Some(open) = self.open.get_mut(cause) {
+        if let Some(open) = self.open.get_mut(cause).or(self.held.get_mut(cause)) {
             // Each change of a warning is a write to the journal.
             if seen_ms - open.seen_ms >= self.after_ms {
                 open.seen_ms = seen_ms;
@@ -235,41 +270,92 @@ impl WarningDetector {
         }
     }
 
-    /// While a warning about stops is open, further ones wait for the next.
+    /// While a warning about short stops is open, further ones wait for the next. Planned stops can be as long as an outage,
+    /// so they get a warning of their own.
     fn add_up_stops(&mut self, probe: &WarningProbe<'_>, now_ms: i64) {
-        let cause = WarningCause {
-            application_id: probe.application_id.to_owned(),
-            kind: WarningKind::Stops,
-            about: String::new(),
-        };
-        let oldest_ms = now_ms - cause.kind.quiet_ms(self.after_ms);
-        let stops = self.stops.entry(cause.application_id.clone()).or_default();
-        stops.observe(probe.is_stopped, probe.known_gaps(), now_ms);
-        if self.open.contains_key(&cause) || probe.is_stopped || probe.is_planned(now_ms) {
+        let id = probe.application_id;
+        let least_ms = self.after_ms / 2;
+        let has_room = self.has_room(id, WarningKind::Stops);
+        let stops = self.stops.entry(id.to_owned()).or_default();
+        stops.observe(probe.is_stopped, probe.is_planned(now_ms), now_ms);
+        if let Some(outage) = &probe.outage {
+            stops.forget_within(outage, least_ms);
+        }
+        if probe.is_stopped {
             return;
         }
-        let Some(periods) = stops.take_if_longer(self.after_ms / 2) else {
-            return stops.forget_before(oldest_ms);
+        let Some(start_ms) = stops.start_if_longer(least_ms) else {
+            return stops.forget_before(now_ms - WarningKind::Stops.quiet_ms(self.after_ms));
         };
+        let cause = WarningCause {
+            application_id: id.to_owned(),
+            kind: WarningKind::Stops,
+            about: match stops.are_planned {
+                true => start_ms.to_string(),
+                false => String::new(),
+            },
+        };
+        let is_raised = self.open.contains_key(&cause) || self.held.contains_key(&cause);
+        // A notifier that has just started learns only from the journal whether it is the active one.
+        let is_undecided = stops.are_planned && !probe.is_active && !probe.is_standby;
+        if is_raised || is_undecided || !has_room {
+            return;
+        }
+        let periods = stops.take();
         if probe.is_active {
             self.raise(Warning::of_periods(cause, periods, now_ms));
         }
     }
 
-    /// Opens a warning without a wait, unless its cause has one, or there are too many of its kind.
+    /// Raises a warning without a wait, unless its cause has one, or there are too many of its kind. The next call of
+    /// [`Self::observe`] outside of planned work opens it.
     pub(crate) fn raise(&mut self, warning: Warning) {
         let cause = &warning.cause;
-        let similar = self.open.keys().filter(|other| {
-            other.kind == cause.kind && other.application_id == cause.application_id
-        });
-        if similar.count() < MAX_OPEN {
-            self.open.entry(cause.clone()).or_insert(warning);
+        if !self.open.contains_key(cause) && self.has_room(&cause.application_id, cause.kind) {
+            self.held.entry(cause.clone()).or_insert(warning);
         }
+    }
+
+    /// Continues from the `checkpoint` in the journal of the application `id`. A warning that no recipient has yet is held
+    /// again during planned work.
+    pub(crate) fn restore(&mut self, checkpoint: &OutageCheckpoint, id: &str) {
+        for StoredWarning { warning, told } in checkpoint.warnings_of(id) {
+            self.raise(warning.clone());
+            if !told.is_empty() {
+                self.open.extend(self.held.remove_entry(&warning.cause));
+            }
+        }
+        if checkpoint.is_planned(id) {
+            let stops = self.stops.entry(id.to_owned()).or_default();
+            stops.resume(checkpoint.stopped_since.get(id).copied(), checkpoint.at_ms);
+        }
+    }
+
+    fn has_room(&self, application_id: &str, kind: WarningKind) -> bool {
+        let all = self.open.keys().chain(self.held.keys());
+        let similar =
+            all.filter(|other| other.kind == kind && other.application_id == application_id);
+        similar.count() < MAX_OPEN
     }
 
     /// The open warnings.
     pub(crate) fn warnings(&self) -> Vec<Warning> {
         self.open.values().cloned().collect()
+    }
+
+    /// The warnings that wait for the end of planned work, for the checkpoint.
+    pub(crate) fn held_warnings(&self) -> impl Iterator<Item = StoredWarning> {
+        self.held.values().map(|warning| StoredWarning {
+            warning: warning.clone(),
+            told: Vec::new(),
+        })
+    }
+
+    /// For each application that does not respond: since when.
+    pub(crate) fn stopped_since(&self) -> BTreeMap<String, i64> {
+        let all = self.stops.iter();
+        all.filter_map(|(id, stops)| Some((id.clone(), stops.since_ms()?)))
+            .collect()
     }
 }
 

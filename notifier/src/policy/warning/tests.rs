@@ -39,7 +39,8 @@ fn raised(rounds: &str) -> String {
     let mut outage: Option<Range<i64>> = None;
     let mut log = Vec::new();
     let work = rounds.find('[').zip(rounds.find(']'));
-    let work = work.map(|(from, until)| from as i64 * 10_000..until as i64 * 10_000);
+    let work =
+        work.map(|(from, until)| PlannedWork::new(from as i64 * 10_000, until as i64 * 10_000));
     for (letter, now_ms) in rounds.chars().zip((0..).step_by(10_000)) {
         let findings = Vec::from_iter(match letter.to_ascii_lowercase() {
             agent @ ('x' | 'y') => Some(finding(
@@ -59,10 +60,12 @@ fn raised(rounds: &str) -> String {
         let probe = WarningProbe {
             application_id: "a",
             is_active: !letter.is_uppercase() && !rounds.contains('S'),
+            is_standby: letter.is_uppercase() || rounds.contains('S'),
             is_stopped: "soS".contains(letter),
             is_down: "soSd".contains(letter),
             outage: outage.clone(),
-            planned_work: work.clone().filter(|work| work.start <= now_ms),
+            has_unreported_gap: false,
+            planned_work: work,
             findings: &findings,
         };
         detector.observe(&probe, now_ms);
@@ -107,7 +110,7 @@ fn each_cause_is_one_warning() {
             ".dddxx",
             "50: x",
         ),
-        ("losses during planned work", "[xxxx]xx", ""),
+        ("losses during planned work", "[xx......]..", "90: x"),
         ("what outlasts planned work", "[fffffffff]fffffff", "170: a"),
         ("agents that resume with it", "[fffffffff]fff.", ""),
         (
@@ -132,7 +135,15 @@ fn short_stops_add_up() {
         ("two crashes", ".ss......ss.", "110: a 10-30 90-110"),
         ("an outage", ".ssoooooo...", ""),
         ("a standby", ".SSS..", ""),
-        ("planned work", ".[ssssss.]..", ""),
+        ("planned work", ".[ssssss.]..", "90: a 20-80"),
+        ("a short stop in planned work", ".[ss.]..", ""),
+        ("a standby in planned work", ".[SSSS.]..", ""),
+        (
+            "planned work after a warning",
+            ".sss.[sss.]",
+            "40: a 10-40, 100: a 60-90",
+        ),
+        ("a long stop before an outage", ".ssssooo.", "80: a 10-50"),
         (
             "later stops are not forgotten",
             &format!(".sss.sss.{hour}"),
@@ -160,7 +171,7 @@ fn the_warnings_of_one_kind_are_bounded() {
         detector.raise(warning(WarningKind::AgentSilent, &number.to_string()));
     }
     detector.raise(warning(WarningKind::Stops, ""));
-    assert_eq!(detector.warnings().len(), MAX_OPEN + 1);
+    assert_eq!(detector.held_warnings().count(), MAX_OPEN + 1);
 }
 
 /// The messages about a warning that is open for two hours.

@@ -87,3 +87,16 @@ async fn the_answers_of_a_service_say_whether_alarms_get_through() {
         }
     }
 }
+
+#[test]
+fn the_stale_votes_of_an_expected_agent_are_no_warning_of_their_own() {
+    let stale = |agent_id: &str| {
+        let mut problem = AlertingProblem::new(ProblemReason::StaleVotes, false, String::new());
+        problem.agent_id = Some(agent_id.to_owned());
+        problem
+    };
+    let list = json!({"agents": [{"agent_id": "expected", "max_silence_ms": 1}]});
+    let findings = findings_of(&list, &[stale("expected"), stale("steady")]);
+    let agents: Vec<_> = findings.iter().map(|one| &one.about).collect();
+    assert_eq!(agents, ["steady"]);
+}

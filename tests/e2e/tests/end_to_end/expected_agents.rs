@@ -27,7 +27,12 @@ async fn a_silent_agent_is_mailed_once_and_so_is_its_return() -> Result<()> {
             format!("smtp://{}", catcher.address()),
             service.url().await?,
         );
-        let flags = [("service-url", &*url), ("api-url", &*url)];
+        // Too few agents are left, so the watchdog would report this as an outage instead.
+        let flags = [
+            ("service-url", &*url),
+            ("api-url", &*url),
+            ("outage-after", "0s"),
+        ];
         let mut notifier = app.notifier("notifier", &smtp, ROUTES, &flags)?;
 
         let mails = catcher.wait_for_count(1, TIMEOUT).await?;

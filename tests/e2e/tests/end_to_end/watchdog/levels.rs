@@ -172,3 +172,27 @@ async fn a_standby_with_fewer_recipients_warns_when_it_takes_over() -> Result<()
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_expected_monitor_is_one_outage_and_no_further_mail() -> Result<()> {
+    run_test("dead-monitor", async |app| {
+        let flags = [
+            LASTING_VOTES,
+            ("partitions", "1"),
+            ("expect-agent", "a=8s,b=8s"),
+        ];
+        let service = app.state_service("a", &flags)?;
+        service.ready().await?;
+        let mut ops = Operators::start().await?;
+        let url = service.url().await?;
+        let _notifier = ops.notifier(app, "notifier", &[("service-url", &url)])?;
+        ops.next_mail("ALERTING INTERRUPTED", "silent: a, b")
+            .await?;
+        let writes_json = AtomicBool::new(false);
+        tokio::select! {
+            failed = steady_agents(app, &writes_json) => failed,
+            mailed = ops.next_mail("ALERTING RESTORED", "too few agents") => mailed,
+        }
+    })
+    .await
+}

@@ -1,4 +1,5 @@
-//! Tests that nobody is rung during a silence for all objects, and that what is still wrong at its end is told.
+//! Tests that no message is sent during a silence for all objects, that a stop in it is reported afterwards, and that what is
+//! still wrong at its end is an outage.
 
 use std::time::{Duration, Instant};
 
@@ -69,9 +70,14 @@ async fn a_planned_repair_is_no_outage_unless_the_service_stays_away() -> Result
         service.restart().await?;
         service.ready().await?;
 
+        ensure!(ops.catcher.messages().is_empty());
+        let api = service.api().await?;
+        let answer = api.request(Method::DELETE, SILENCE, None).await?;
+        ensure!(answer.status.is_success(), "{answer:?}");
+        ops.next_mail("ALERTING GAP", "did not answer from").await?;
+
         plan_work(app, &service, TIMEOUT).await?;
         service.terminate().await?;
-        ensure!(ops.catcher.messages().is_empty());
         ops.next_mail("ALERTING INTERRUPTED", "is unavailable")
             .await
     })

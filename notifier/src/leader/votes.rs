@@ -1,0 +1,138 @@
+//! Asks the state service for the present votes, and for the cause that most of them give. A state has only those at its last transition, and further agents often
+//! agree a moment later.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use anyhow::Result;
+use common::{http::access::Access, schema::State};
+use futures_util::future::try_join_all;
+use serde_json::Value;
+use tokio::{runtime::Handle, time::timeout};
+
+use super::{comparison, service::ServiceClient};
+use crate::{
+    config::Config,
+    policy::{
+        incident::count_votes,
+        notice::{Notice, PresentObject},
+    },
+    routing::path_segment,
+};
+
+/// All notices that are written together wait for the responses, but at most for this time in all.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+/// After a failed request, the service is not asked for this many times the duration of that request.
+const BACKOFF_FACTOR: u32 = 10;
+/// Maximum number of objects of one notice that are asked for. A mail describes only the first ones.
+const MAX_OBJECTS: usize = 20;
+
+/// The present states of objects, as far as the state service responds.
+pub(super) struct LiveVotes<'a> {
+    config: &'a Config,
+    access: &'a Access,
+    /// Replaced after a failure, because the token or the certificates may have changed.
+    client: Option<ServiceClient>,
+    retry_at: Option<Instant>,
+    batch: Batch,
+}
+
+/// What was asked for the notices that are written at one time.
+#[derive(Default)]
+struct Batch {
+    /// In ms since 1970.
+    at_ms: i64,
+    waited: Duration,
+    /// `None` for an object that the service does not know.
+    objects: HashMap<String, Option<PresentObject>>,
+}
+
+impl<'a> LiveVotes<'a> {
+    pub(super) fn new(config: &'a Config, access: &'a Access) -> Self {
+        Self {
+            config,
+            access,
+            client: None,
+            retry_at: None,
+            batch: Batch::default(),
+        }
+    }
+
+    /// Gives the objects of `notice` their present votes. A reminder shows none. Blocks.
+    pub(super) fn complete(&mut self, notice: &mut Notice) {
+        if notice.is_reminder {
+            return;
+        }
+        if self.batch.at_ms != notice.at_ms {
+            self.batch = Batch {
+                at_ms: notice.at_ms,
+                ..Batch::default()
+            };
+        }
+        let objects = notice.items.iter().filter(|item| item.is_object());
+        let ids = objects.take(MAX_OBJECTS).map(|item| &item.state.object_id);
+        let unknown = ids.filter(|id| !self.batch.objects.contains_key(*id));
+        self.read(unknown.cloned().collect());
+        notice.count_votes(|id| self.batch.objects.get(id)?.as_ref());
+    }
+
+    fn read(&mut self, ids: Vec<String>) {
+        let start = Instant::now();
+        let time_left = MAX_WAIT.saturating_sub(self.batch.waited);
+        if ids.is_empty() || time_left.is_zero() || self.retry_at.is_some_and(|at| start < at) {
+            return;
+        }
+        let asking = async { timeout(time_left, self.ask(ids)).await? };
+        if let Err(error) = Handle::current().block_on(asking) {
+            tracing::warn!("a message has earlier votes, see --service-url: {error:#}");
+            self.client = None;
+            self.retry_at = Some(Instant::now() + BACKOFF_FACTOR * start.elapsed());
+        }
+        self.batch.waited += start.elapsed();
+    }
+
+    async fn ask(&mut self, ids: Vec<String>) -> Result<()> {
+        // `--api-url` is not enough: a proxy there could respond from its cache.
+        if self.client.is_none() && self.config.service_url.is_some() {
+            self.client = ServiceClient::new(self.config, self.access)?;
+        }
+        let Some(client) = &self.client else {
+            return Ok(());
+        };
+        let objects = ids.into_iter().map(|id| object(client, id));
+        self.batch.objects.extend(try_join_all(objects).await?);
+        Ok(())
+    }
+}
+
+async fn object(client: &ServiceClient, id: String) -> Result<(String, Option<PresentObject>)> {
+    let (id, Some(state)) = comparison::state(client, id.clone()).await? else {
+        return Ok((id, None));
+    };
+    let kind = match may_be_outvoted(&state) {
+        true => most_frequent_kind(client, &id).await?,
+        false => None,
+    };
+    Ok((id, Some(PresentObject { state, kind })))
+}
+
+/// The evidence has the kind of the highest measurement. Unless that is a rate, two other agents can outvote it.
+fn may_be_outvoted(state: &State) -> bool {
+    let (agreeing, _) = count_votes(state);
+    let has_kind = state.evidence.iter().any(|one| one.kind.is_some());
+    state.unit.is_some() && has_kind && agreeing >= 3
+}
+
+async fn most_frequent_kind(client: &ServiceClient, id: &str) -> Result<Option<String>> {
+    let path = format!("/v1/alarms?search={}", path_segment(id));
+    let page = client.get::<Value>(&path, None).await;
+    let page = page.map_err(reqwest::Error::without_url)?;
+    let mut alarms = page["objects"].as_array().into_iter().flatten();
+    let own = alarms.find(|alarm| alarm["object_id"] == id);
+    Ok(own.and_then(|alarm| alarm["kind"].as_str().map(str::to_owned)))
+}
+
+#[cfg(test)]
+mod tests;
