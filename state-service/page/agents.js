@@ -3,7 +3,7 @@
 
 import { ENDS, mayOperate, name, tell } from "./acts.js";
 import { failure } from "./poll.js";
-import { ago, ask, clock, count, duration, fill, h, idText, objectPath, time } from "./show.js";
+import { ago, ask, count, duration, fill, h, idText, objectPath, time } from "./show.js";
 
 /**
  * The parts of the answer of GET /v1/agents, which docs/reference/api.md describes.
@@ -145,17 +145,17 @@ function agentSection(agent, isCounted) {
 /**
  * Reads the expected and the muted agents of a scenario, and why alarms may not get through. `agentsError` says why
  * the agents are missing or incomplete.
- * @returns {Promise<{agents?: Agent[], problems: object[], silentAgents: string[], isPlanned: boolean, agentsError: string}>}
+ * @returns {Promise<{agents?: Agent[], problems: object[], silentAgents: string[], plannedWork: ?{from_ms: number, until_ms: number}, agentsError: string}>}
  */
 export const readAgents = (url = "") => ask(`${url}v1/agents?expected=true`).then(
   ({ body }) => ({
     agents: body.agents,
     problems: body.alerting?.problems ?? [],
     silentAgents: body.alerting?.silent_agents ?? [],
-    isPlanned: (body.alerting?.planned_work?.from_ms ?? Infinity) <= clock.now(),
+    plannedWork: body.alerting?.planned_work ?? null,
     agentsError: body.partial ? "an instance or a partition does not answer" : "",
   }),
-  (error) => ({ problems: [], silentAgents: [], isPlanned: false, agentsError: failure(error) }));
+  (error) => ({ problems: [], silentAgents: [], plannedWork: null, agentsError: failure(error) }));
 
 export class AgentsView {
   #page;

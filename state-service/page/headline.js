@@ -1,6 +1,6 @@
 // Draws the headline: the worst reason not to be calm, the totals of all alarms, and the other reasons.
 
-import { ago, amount, h, idText, isInMaintenance, looks, number, time, unit } from "./show.js";
+import { ago, amount, h, idText, isCause, isInMaintenance, looks, number, time, unit } from "./show.js";
 import { census } from "./status.js";
 import { sumOfCurves, totals, trend } from "./storm.js";
 
@@ -16,7 +16,7 @@ function storm(rows) {
   const others = kinds.length > MOST_KINDS ? ` and ${number(kinds.length - MOST_KINDS)} more` : "";
   const way = ["falling", "", "rising"][trend(sumOfCurves(rows)) + 1];
   return [
-    rate != null && [h("b", {}, amount(rate)), objects > 1 && (unit.isRate() ? " in all" : " at most"), way && `, ${way}`],
+    rate != null && !isCause(kinds[0]) && [h("b", {}, amount(rate)), objects > 1 && (unit.isRate() ? " in all" : " at most"), way && `, ${way}`],
     ["since ", h("b", {}, time(since, "minute")), ` (${ago(since)})`],
     objects > 1 ? [h("b", {}, number(taken)), ` of ${number(objects)} acknowledged`] : taken ? "acknowledged" : "not acknowledged",
     kinds.length > 0 && [h("bdi", { translate: "no" }, kinds.slice(0, MOST_KINDS).join(", ")), others],

@@ -5,7 +5,7 @@ import { written } from "./names.js";
 import { firstSteps } from "./overview.js";
 import { groupRow, objectRow } from "./row.js";
 import { TYPING_MS, isPattern, searchFilter } from "./search.js";
-import { ago, ask, canAlarm, count, fill, h, morph, number, objectPath, time, unit, words } from "./show.js";
+import { ago, ask, canAlarm, count, fill, h, isCause, morph, number, objectPath, time, unit, words } from "./show.js";
 import { ORDERS, lines } from "./storm.js";
 import { row } from "./watch.js";
 
@@ -121,7 +121,7 @@ export class List {
     this.#draw(pinned);
     fill(document.getElementById("rest"), this.#rest(all, isWatched));
     document.getElementById("objects").hidden = !this.shown.length;
-    document.getElementById("objects").className = isRoutine(this.#page) ? "bans" : "";
+    document.getElementById("objects").className = isRoutine(this.#page) ? "bans" : rows.some((row) => isCause(row.kind)) ? "causes" : "";
     fill(document.getElementById("arrange"), isWatched && rows.length > 1 ? this.#switches(Boolean(all[0].members)) : []);
   }
 
@@ -175,7 +175,7 @@ export class List {
       onchange: () => this.pickAll(),
     });
     all.indeterminate = picked > 0 && picked < rows.length;
-    const [kind, since, taken] = isRoutine(this.#page) ? ["Reason", "Ends", "Action"] : ["Kind", "Since", "Acknowledged by"];
+    const [kind, since, taken] = isRoutine(this.#page) ? ["Reason", "Ends", "Action"] : [unit.isRate() ? "Kind" : "Cause", "Since", "Acknowledged by"];
     const head = (name, text) => h("th", { class: name, scope: "col" }, text);
     return h(
       "tr", {}, h("th", { class: "pick", scope: "col" }, all), head("name", "Object"), head("rate", unit.isRate() ? "Rate" : "Value"), head("curve", "Trend"),

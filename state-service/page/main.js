@@ -72,8 +72,8 @@ const page = {
   agentsError: "",
   /** Why an alarm may not get through. */
   problems: [],
-  /** Are all objects silenced? */
-  isPlanned: false,
+  /** The present or next silence for all objects. */
+  plannedWork: null,
   installation: new Installation({ changed, alarmed: (rows) => alarms.push(...rows) }),
   watch: new Watch(transition),
   alarms: new Alarms(() => page.watch.severities, alarmsRead),
@@ -240,11 +240,11 @@ function draw() {
 
 /** Draws the icon, the title and the headline. */
 function drawStatus() {
-  const { summary: { scenario, question, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, agentsError, problems, isPlanned, alarms, watch, installation } = page;
+  const { summary: { scenario, question, severities, routine, late, behindMs }, counts, rows, notices, cluster, agents, agentsError, problems, plannedWork, alarms, watch, installation } = page;
   // The counts of verdicts that are not watched are some seconds old. So they can lack the objects whose alarms have ended.
   const isCounted = Object.values(counts).some(Boolean) || !Object.values(page.summary.objects).some(Boolean);
   const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && agents !== undefined && isCounted && !trouble;
-  const own = { scenario, severities, routine, late, behindMs, counts, rows, notices, cluster, agents, agentsError, problems, isPlanned, unread: alarms.error, isLost: isLost(), isComplete };
+  const own = { scenario, severities, routine, late, behindMs, counts, rows, notices, cluster, agents, agentsError, problems, plannedWork, unread: alarms.error, isLost: isLost(), isComplete };
   const now = status({ ...own, others: installation.others, othersError: installation.error, isComplete: isComplete && installation.isListed });
   document.title = now.title;
   const icon = `page/${now.icon}.svg`;

@@ -7,7 +7,7 @@ import { readRelated, relatedIncidents } from "./elsewhere.js";
 import { Poll } from "./poll.js";
 import { curve } from "./row.js";
 import {
-  ago, agreeing, amount, ask, badge, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, perSecond, shade, time, words,
+  ago, agreeing, amount, ask, badge, clock, count, duration, fill, h, idText, isCause, looks, number, objectLink, objectPath, perSecond, shade, time, words,
 } from "./show.js";
 import { describeSilence, isFromPattern } from "./silences.js";
 import { Story, steps } from "./story.js";
@@ -61,7 +61,7 @@ export function explanation(state) {
   }[state.basis];
 }
 
-/** The further fields of a report, short: `11,537/s http-flood`. Numbers come first, because long texts are cut off. */
+/** The further fields of a report, short: `11,537/s http-flood`. Numbers come first, because texts can be long. */
 export function measurement(fields) {
   const isText = ([, value]) => typeof value === "string";
   const values = Object.entries(fields).filter(([, value]) => value != null).sort((a, b) => isText(a) - isText(b));
@@ -241,6 +241,7 @@ export class ObjectView {
     const now = this.#page.alarms.present.get(this.#id);
     const { condition, alarm, kind, peak } = row(state, this.#page.watch.severities, now?.overruled);
     const ban = this.#ban;
+    const hasCause = isCause(now?.kind ?? kind);
     const figure = (label, ...value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));
     const routes = this.#routes.flatMap((route) => [
       route.runbook && [h("dt", { title: route.name }, "Runbook"), h("dd", {}, runbook(route.runbook))],
@@ -261,9 +262,9 @@ export class ObjectView {
         ban?.kind && figure("Reason", h("bdi", { translate: "no" }, ban.kind)),
         ban && figure("Ends", ban.until_ms ? [time(ban.until_ms, "minute"), h("small", {}, ` in ${duration(ban.until_ms - clock.now())}`)] : "never"),
         ban?.votes_until_ms && figure("A release lasts until", time(ban.votes_until_ms, "minute")),
-        now?.rate != null && state.votes.length > 0 && figure("Now", amount(now.rate), curve(now.curve)),
-        peak != null && figure("Peak", amount(Math.max(peak, now?.rate ?? 0))),
-        !ban && (now?.kind ?? kind) && figure("Kind", h("bdi", { translate: "no" }, now?.kind ?? kind))),
+        !hasCause && now?.rate != null && state.votes.length > 0 && figure("Now", amount(now.rate), curve(now.curve)),
+        !hasCause && peak != null && figure("Peak", amount(Math.max(peak, now?.rate ?? 0))),
+        !ban && (now?.kind ?? kind) && figure(hasCause ? "Cause" : "Kind", h("bdi", { translate: "no" }, now?.kind ?? kind))),
       h("dl", { class: "facts" }, routes),
       h("ul", { class: "orders" },
         acknowledgement && order("acknowledgement", "✓ Acknowledged by ", acknowledgement),
@@ -321,14 +322,16 @@ export class ObjectView {
     const rows = all.slice(0, this.#mostAgents).map((one) => {
       const lateMs = late.find(({ agent_id }) => agent_id === one.agent)?.age_ms;
       const checks = one.excluded === "withdrawn" ? h("ul", {}, h("li", {}, orderedBy("Withdrawn", one.withdrawal))) : one.counts && openChecks(one.checks);
+      const said = measurement(one.measured);
       return [h("tr", { class: one.counts ? null : "silent" },
         h("th", { scope: "row" }, h("bdi", { title: one.agent, translate: "no" }, one.agent)),
         h("td", {}, one.verdict && (one.verdict in severities ? voteBadge(one, severities) : one.verdict)),
         weighs && h("td", {}, number(one.weight)),
         h("td", { class: "seen" }, one.seen && h("span", { title: time(one.seen).title },
-          one.excluded || (one.counts ? `${ago(one.seen)} ago` : lateMs ? `${duration(lateMs)} late` : `silent ${ago(one.seen)}`))),
-        h("td", { class: "measured", title: measurement(one.measured) }, measurement(one.measured))),
-      checks && h("tr", { class: "checks" }, h("td", { colspan: weighs ? 5 : 4 }, checks))];
+          one.excluded || (one.counts ? `${ago(one.seen)} ago` : lateMs ? `${duration(lateMs)} late` : `silent ${ago(one.seen)}`)))),
+      // An agent's own words get a line of their own, because they can be long.
+      (said || checks) && h("tr", { class: one.counts ? "said" : "said silent" },
+        h("td", { colspan: weighs ? 4 : 3 }, said && h("bdi", { translate: "no" }, said), checks))].filter(Boolean);
     });
     const head = (text) => h("th", { scope: "col", class: text.toLowerCase() }, text);
     const showMore = () => {
@@ -339,7 +342,7 @@ export class ObjectView {
     return h("section", { "aria-label": "Agents" },
       h("h2", {}, "Agents ", h("small", {}, count(voters.length, "vote"), uncounted)),
       h("table", { class: "votes" },
-        h("thead", {}, h("tr", {}, head("Agent"), head("Vote"), weighs && head("Weight"), head("Seen"), head("Measured"))),
+        h("thead", {}, h("tr", {}, head("Agent"), head("Vote"), weighs && head("Weight"), head("Seen"))),
         h("tbody", {}, rows)),
       withdrawButton(this.#id, voters),
       all.length > this.#mostAgents && h("p", {}, `${number(this.#mostAgents)} of ${count(all.length, "agent")}. `, more));

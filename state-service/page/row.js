@@ -1,7 +1,7 @@
 // Draws the lines of the list: the row of an object, and the line above a group.
 
 import { attempts, perform } from "./acts.js";
-import { ago, amount, badge, clock, count, h, idText, isInMaintenance, number, objectLink, shade, svg, time, words } from "./show.js";
+import { ago, amount, badge, clock, count, h, idText, isCause, isInMaintenance, number, objectLink, shade, svg, time, words } from "./show.js";
 import { sumOfCurves, trend } from "./storm.js";
 import { ballot } from "./votes.js";
 
@@ -82,7 +82,8 @@ export function objectRow(row, { isSelected, isOpen, query }) {
   const said = row.isOver ? `no longer ${words(row.verdict)}` : words(row.verdict);
   // Only a row with a routine verdict has `until`.
   const end = row.until === null ? "no end" : row.until && ["until ", time(row.until, "minute")];
-  const brief = [rate(row), end ?? ago(row.since), row.kind ?? agents(row)].filter(Boolean).map((part, i) => [i > 0 && " · ", part]);
+  const facts = isCause(row.kind) ? [row.kind, end ?? ago(row.since)] : [rate(row), end ?? ago(row.since), row.kind ?? agents(row)];
+  const brief = facts.filter(Boolean).map((part, i) => [i > 0 && " · ", part]);
   return h(
     "tr", { "data-id": row.id, class: classes.filter(Boolean).join(" ") || null },
     h("td", { class: "pick" }, h("input", { type: "checkbox", "aria-label": `Select ${id}`, checked: isSelected, tabindex: "-1" })),
@@ -91,7 +92,7 @@ export function objectRow(row, { isSelected, isOpen, query }) {
       h("span", { class: "brief" }, ballot(row.chips), brief)),
     h("td", { class: "rate" }, rate(row)),
     h("td", { class: "curve" }, curve(row.curve)),
-    h("td", { class: "kind", translate: "no" }, row.kind),
+    h("td", { class: "kind", translate: "no", title: row.kind }, row.kind),
     h("td", { class: "since" }, row.isOver ? "over" : end ?? [h("b", {}, ago(row.since)), " ", time(row.since)]),
     h("td", { class: "agents" }, h("div", {}, h("span", { class: "share" }, agents(row)), ballot(row.chips))),
     h("td", { class: "taken" }, row.isOver ? null : taken(row)),

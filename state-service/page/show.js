@@ -99,6 +99,8 @@ export const number = (value) => NUMBER.format(value);
 export const perSecond = (rate) => `${number(rate)}/s`;
 /** The unit of the scenario's measurements. Only rates can be added up, and latencies cannot. */
 export const unit = { text: "/s", isRate: () => unit.text === "/s" };
+/** Is this kind of trouble the cause of a failed probe? Its latency is then not worth showing. @param {?string} [kind] */
+export const isCause = (kind) => Boolean(kind) && !unit.isRate();
 /** A measurement with its unit: `8 ms`, `300/s`. */
 export const amount = (value) => `${number(value)}${/^\p{L}/u.test(unit.text) ? " " : ""}${unit.text}`;
 export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
@@ -115,20 +117,28 @@ export function agreeing({ votes, verdict, basis }) {
 /** A verdict or another name from the API in words: `UNDER_ATTACK` is "under attack". */
 export const words = (name) => String(name).replaceAll("_", " ").toLowerCase();
 
+/** A date is valid only within this range. @param {number} ms */
+const dateOf = (ms) => new Date(Math.max(-8.64e15, Math.min(ms, 8.64e15)));
+
 /**
  * The local time, up to the minute or second, as `unit` says. If it is not today, the day comes first. Without a
- * `unit`, a time today is shown up to the minute, and any other time only as its day. The tooltip has the full time.
+ * `unit`, a time today is shown up to the minute, and any other time only as its day.
+ * @param {number} ms @param {"minute" | "second"} [unit]
  */
-export function time(ms, unit) {
-  // A date is valid only within this range.
-  const date = new Date(Math.max(-8.64e15, Math.min(ms, 8.64e15)));
+export function timeText(ms, unit) {
+  const date = dateOf(ms);
   const now = new Date();
   const isToday = date.toDateString() === now.toDateString();
   const day = (date.getFullYear() === now.getFullYear() ? DAY : YEAR).format(date);
   const hour = (unit === "second" ? SECOND : MINUTE).format(date);
-  const text = isToday ? hour : unit ? `${day} ${hour}` : day;
+  return isToday ? hour : unit ? `${day} ${hour}` : day;
+}
+
+/** An element with `timeText`. Its tooltip has the full time. @param {number} ms @param {"minute" | "second"} [unit] */
+export function time(ms, unit) {
+  const date = dateOf(ms);
   const title = `${FULL.format(date)}\n${date.toISOString()}`;
-  return h("time", { datetime: date.toISOString(), title }, text);
+  return h("time", { datetime: date.toISOString(), title }, timeText(ms, unit));
 }
 
 /** A duration with its largest unit, or the two largest from an hour on: "12 min", "3 h 5 min". */

@@ -1,9 +1,11 @@
 // Decides what the icon, the title and the headline say. This module is pure, and nothing else decides that all is calm.
 
-import { count, duration, idText, isInMaintenance, looks, number, words } from "./show.js";
+import { clock, count, duration, idText, isInMaintenance, looks, number, timeText, words } from "./show.js";
 
 const ICONS = { critical: "alarm", warning: "warning", unknown: "warning", routine: "calm", normal: "calm", lost: "lost" };
 const MOST_NAMED = 3;
+/** A silence for all objects excuses outages for this time, as in the notifier. */
+const MAX_EXCUSE_MS = 12 * 3_600_000;
 /** The headline for each reason in `alerting` of GET /v1/agents. */
 const PROBLEMS = new Map([
   ["partition_stopped", "Some reports are not processed"],
@@ -47,7 +49,7 @@ const isUnused = ({ counts, routine = [] }) => !routine.length && !Object.values
 export const expectsStandbys = (cluster) => cluster.wanted_standbys !== 0 && cluster.instances.length > 1;
 
 /** All reasons not to be calm, the worst first. */
-function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], agentsError, problems = [], isPlanned, unread }) {
+function reasons({ counts, severities, routine = [], rows, late = [], behindMs, notices, cluster, agents = [], agentsError, problems = [], plannedWork, unread }) {
   const found = [];
   const silenced = rows.filter(isInMaintenance);
   const add = (name, look, title, text, more) => found.push({ name, look, title, text, ...more });
@@ -64,6 +66,12 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   };
   hidden("silent", "critical", (alarm) => `${alarm}, agents silent`, (n, alarm) => `${were(n)} ${alarm} when ${their(n)} agents fell silent`);
   hidden("tied", "critical", (alarm) => `${alarm}, agents tied`, (n, alarm) => `${were(n)} ${alarm}, and ${their(n)} agents are tied now`);
+  const work = plannedWork && plannedWork.from_ms <= clock.now() && clock.now() < plannedWork.until_ms ? plannedWork : null;
+  if (work) {
+    const text = `No alarm is sent until ${timeText(work.until_ms, "minute")}`;
+    const detail = `All objects are silenced for another ${duration(work.until_ms - clock.now())}.`;
+    add("planned", "warning", text, text, { detail, link: "/silences" });
+  }
   hidden("overruled", "warning", (_, row) => `set to ${words(row.verdict)} against the agents`,
     (n, alarm, row) => `${are(n)} set to ${words(row.verdict)}, but ${their(n)} agents say ${alarm}`);
 
@@ -74,6 +82,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   const isLosing = problems.some((one) => one.reason === "reports_lost") && problems.some((one) => one.blocks_alarms);
   const blocks = (reason) => problems.some((one) => one.reason === reason && one.blocks_alarms);
   // During planned work, no alarm would be sent anyway.
+  const isPlanned = work && clock.now() - work.from_ms < MAX_EXCUSE_MS;
   const lookOf = (reason) => (blocks(reason) && !isPlanned ? "critical" : "warning");
   const isSaid = {
     partition_behind: behindMs,
@@ -174,7 +183,7 @@ function withOthers(own, { others = [], othersError }) {
  * - `behindMs`: how far the state is behind the present, unless it is current
  * - `notices` and `cluster`: the answers of the API, or null
  * - `agents`: those of GET /v1/agents; `agentsError`: why they cannot be read
- * - `problems`: why an alarm may not get through, from `alerting` in the same answer; `isPlanned`: are all objects silenced?
+ * - `problems`: why an alarm may not get through, from `alerting` in the same answer; `plannedWork`: the silence for all objects
  * - `others`: the other scenarios, from scenarios.js; `othersError`: why it is not known which there are
  * - `unread`: why open incidents cannot be read
  * - `isLost`: may news be missing? `isComplete`: have all facts arrived?

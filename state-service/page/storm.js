@@ -14,12 +14,19 @@ function rank({ condition, severity }) {
   const place = Object.keys(CONDITIONS).indexOf(condition);
   return place < 0 ? looks(severity).rank * 10 : 11 + place;
 }
-const strength = (row) => row.rate ?? row.peak ?? 0;
+/** Is the object in trouble, and has no operator acknowledged or silenced it? @param {{condition?: string, acknowledgement?: object, silence?: object}} row */
+const needsPerson = ({ condition, acknowledgement, silence }) => Boolean(condition && !acknowledgement && !silence);
+/**
+ * A higher rate is a stronger attack, and a number that agents vote with is the problem itself. But the latency of a failed
+ * probe only says how long its monitor waited.
+ */
+const strength = (row) => (unit.isRate() || !row.agreeing ? row.rate ?? row.peak ?? 0 : 0);
+const agreement = (row) => row.agreeing ?? 0;
 const newest = (a, b) => b.since - a.since || (a.id < b.id ? -1 : 1);
 
-/** The orders of the list. In each, the most serious rows come first. */
+/** The orders of the list. In each, the most serious rows come first; by strength, only after all that still need a person. */
 export const ORDERS = {
-  strength: (a, b) => rank(a) - rank(b) || strength(b) - strength(a) || newest(a, b),
+  strength: (a, b) => needsPerson(b) - needsPerson(a) || rank(a) - rank(b) || strength(b) - strength(a) || agreement(b) - agreement(a) || newest(a, b),
   time: (a, b) => rank(a) - rank(b) || newest(a, b),
 };
 
@@ -80,8 +87,9 @@ export function lines(rows, { group, sort }, open, pinned) {
     groups.get(id).members.push(row);
   }
   const heads = [...groups.values()].map((head) => {
-    const { condition, severity } = head.members[0];
-    return { ...head, ...totals(head.members), condition, severity, isOpen: open.has(head.id) };
+    // A group is sorted like its first row, but with the sum of the rates.
+    const { condition, severity, acknowledgement, silence, agreeing } = head.members[0];
+    return { ...head, ...totals(head.members), condition, severity, acknowledgement, silence, agreeing, isOpen: open.has(head.id) };
   });
   return heads.sort(ORDERS[sort] ?? ORDERS.strength).flatMap((head) => {
     const shown = head.members.filter((row, place) => head.isOpen || place < FIRST_ROWS || pinned.has(row.id));

@@ -236,6 +236,6 @@ mod tests {
             assert_eq!(unpacked.unwrap(), content);
             bytes += body.len();
         }
-        assert!(bytes < 100 * 1024, "{bytes} bytes");
+        assert!(bytes < 102 * 1024, "{bytes} bytes");
     }
 }

@@ -14,6 +14,8 @@ const CALM = {
   isComplete: true,
 };
 const row = (condition) => ({ condition, verdict: "CLEAR", alarm: "UNDER_ATTACK" });
+/** A silence for all objects, with its start and end in hours from now. @param {number} from @param {number} until */
+const work = (from, until) => ({ from_ms: Date.now() + from * 3_600_000, until_ms: Date.now() + until * 3_600_000 });
 
 test("the worst reason decides the icon and the title", () => {
   // Each case adds a worse reason to those before it.
@@ -83,7 +85,18 @@ test("an outage is red, unless the work is planned", () => {
     const { look, headline } = status({ ...CALM, counts, problems });
     assert.deepEqual([look, headline], ["critical", "Too few agents report: no new alarm can begin"]);
   }
-  assert.equal(status({ ...CALM, problems, isPlanned: true }).look, "warning");
+  assert.equal(status({ ...CALM, problems, plannedWork: work(-11, 1) }).look, "warning");
+  assert.equal(status({ ...CALM, problems, plannedWork: work(-13, 1) }).look, "critical");
+});
+
+test("while all objects are silenced, the headline says until when", () => {
+  const silenced = { ...row("alarm"), verdict: "UNDER_ATTACK", silence: {} };
+  for (const more of [{}, { counts: { UNDER_ATTACK: 1 }, rows: [silenced] }, { behindMs: 300_000 }]) {
+    const { look, headline } = status({ ...CALM, ...more, plannedWork: work(-1, 720) });
+    assert.equal(look, "warning");
+    assert.match(headline, /^No alarm is sent until \d+ \w+ .*\d\d:\d\d$/);
+  }
+  for (const plannedWork of [work(1, 2), work(-2, -1)]) assert.equal(status({ ...CALM, plannedWork }).headline, "All is calm");
 });
 
 test("alarms without a route are named", () => {

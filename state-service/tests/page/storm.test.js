@@ -22,6 +22,22 @@ test("a closed group shows its first rows and the pinned ones", () => {
   assert.equal(lines(rows.slice(0, 20), {}, new Set(), new Set()).length, 20);
 });
 
+test("what needs a person comes first, then what more agents agree on, and a latency does not count", (t) => {
+  t.after(() => (unit.text = "/s"));
+  const down = { condition: "alarm", severity: "CRITICAL", since: 0 };
+  const rows = [
+    { ...down, id: "acknowledged", agreeing: 3, rate: 9, acknowledgement: {} },
+    { ...down, id: "silenced", agreeing: 2, rate: 8, silence: {} },
+    { ...down, id: "slow", agreeing: 2, rate: 10_000 },
+    { ...down, id: "unanimous", agreeing: 3, rate: 60 },
+    { ...down, id: "warning", agreeing: 3, severity: "WARNING" },
+  ];
+  const order = () => rows.toSorted(ORDERS.strength).map((row) => row.id).join(" ");
+  assert.equal(order(), "slow unanimous warning acknowledged silenced");
+  unit.text = "ms";
+  assert.equal(order(), "unanimous slow warning acknowledged silenced");
+});
+
 test("names are grouped by what they share", () => {
   const names = ["a.b.example.com", "shop.example.co.uk", "192.0.2.7", "localhost"];
   assert.deepEqual(names.map(domain), ["example.com", "example.co.uk", "192.0.2.*", "localhost"]);
