@@ -48,6 +48,8 @@ pub(super) enum Defect {
     ClockAhead,
     /// It has another partitioner than the service.
     WrongPartition,
+    /// It does not retry a report that was not accepted.
+    NoRetry,
     /// It sends nothing.
     Stopped,
     /// It repeats its reports at this interval.
@@ -88,6 +90,10 @@ pub(super) const PAIRS: [AgentPair; 4] = [
 
 /// The pair that some faults declare with `--expect-agent`.
 pub(super) const MONITORS: AgentPair = PAIRS[0];
+
+/// The pairs that report only changes.
+pub(super) const HTTP_CHANGES: AgentPair = PAIRS[1];
+pub(super) const KAFKA_CHANGES: AgentPair = PAIRS[3];
 
 impl AgentPair {
     pub(super) fn agents(self) -> [String; 2] {
@@ -256,7 +262,10 @@ impl Fleet {
             if reports.is_empty() {
                 continue;
             }
-            if let Err(error) = self.send(agent, &reports).await {
+            let retries = *agent.defect.lock() != Some(Defect::NoRetry);
+            if let Err(error) = self.send(agent, &reports).await
+                && retries
+            {
                 tracing::debug!(
                     agent = agent.name,
                     "reports were not accepted, retrying: {error:#}"

@@ -85,6 +85,8 @@ pub enum ChainFault {
     MonitorsPaused,
     /// A backup is restored while all objects are silenced
     PlannedRestore,
+    /// The state is repaired while all objects are silenced, and monitors lose their reports of changes
+    PlannedRepair,
     /// The silence for all objects expires while the instances are still stopped
     WorkOverruns,
     /// A restore without a silence, whose import is killed
@@ -121,7 +123,9 @@ impl ChainFault {
             | Self::BrokerDiesInCommit
             | Self::NoChannelLeft => (Harm::Outage, &[]),
             Self::CrashLoop => (Harm::Outage, &[Cause::Stops]),
-            Self::PlannedReboot => (Harm::PlannedStop, &[]),
+            Self::PlannedReboot | Self::PlannedRestore | Self::PlannedRepair => {
+                (Harm::PlannedStop, &[])
+            }
             Self::WrongToken => (Harm::None, &[Cause::LoginRefused]),
             Self::JsonAgent | Self::AgentClock => (Harm::None, &[Cause::ReportsLost]),
             Self::MailDown => (Harm::None, &[Cause::ChannelDown]),
@@ -133,9 +137,7 @@ impl ChainFault {
             | Self::SteadyAgentsDie
             | Self::LongerInterval
             | Self::OnlyPagerLeft => (Harm::None, &[]),
-            Self::Rollout | Self::TestAgent | Self::MonitorsPaused | Self::PlannedRestore => {
-                (Harm::Routine, &[])
-            }
+            Self::Rollout | Self::TestAgent | Self::MonitorsPaused => (Harm::Routine, &[]),
         };
         let hides_alarms = matches!(self, Self::WrongToken | Self::JsonAgent | Self::MailDown);
         FaultRules {
@@ -189,6 +191,7 @@ impl ChainRun {
             ChainFault::LongerInterval => self.lengthen_interval().await,
             ChainFault::MonitorsPaused => self.pause_monitors(coin).await,
             ChainFault::PlannedRestore => self.restore_as_planned(coin).await,
+            ChainFault::PlannedRepair => self.repair_as_planned().await,
             ChainFault::WorkOverruns => self.overrun_planned_work().await,
             ChainFault::ImportKilled => self.kill_import().await,
             ChainFault::BrokerStalls => self.stall_broker().await,

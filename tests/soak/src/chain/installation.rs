@@ -200,6 +200,17 @@ impl Installation {
             .await
     }
 
+    /// Restores the backup, and skips the reports since then.
+    pub(super) async fn go_back(&self) -> Result<()> {
+        let words = ["import", BACKUP, "--replace", "--skip-reports"];
+        self.command(&words, self.scenario.rules()).await
+    }
+
+    pub(super) async fn reset(&self) -> Result<()> {
+        self.command(&["reset", "--execute", "--accept-loss"], &[])
+            .await
+    }
+
     async fn command(&self, words: &[&str], flags: &[(&str, &str)]) -> Result<()> {
         let flags: Vec<_> = (self.scenario.selection().iter().chain(flags))
             .map(|(name, value)| format!("--{name}={value}"))

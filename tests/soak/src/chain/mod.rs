@@ -85,7 +85,7 @@ pub(crate) async fn run(options: &Options, seed: u64) -> Result<ExitCode> {
         for subject in &subjects {
             println!("mail: {subject}");
         }
-        findings.extend(quiet.findings(&subjects, pages, run.planned_reboots, options.minutes));
+        findings.extend(quiet.findings(&subjects, pages, run.planned_stops, options.minutes));
     }
     if options.keep || ended.is_err() || !findings.is_empty() {
         run.installation.app.keep();

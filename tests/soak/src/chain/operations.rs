@@ -121,7 +121,7 @@ impl ChainRun {
 
     /// Kafka stops a moment before the programs, as it may when a machine shuts down.
     pub(super) async fn reboot_in_order(&mut self) -> Result<()> {
-        self.planned_reboots += 1;
+        self.planned_stops += 1;
         self.installation.kafka.stop_broker(0).await?;
         if let [first, second, notifier] = &mut self.installation.programs[..] {
             tokio::try_join!(first.terminate(), second.terminate(), notifier.terminate())?;

@@ -9,7 +9,7 @@ use super::ChainFault;
 pub enum QuietRun {
     /// Noise, reboots, bursts and an agent with a wrong clock; also a repeated warning is a finding
     Noise,
-    /// Rollouts, test agents, a longer interval and planned restores; also a third mail in half an hour is a finding
+    /// Rollouts, test agents, a longer interval and planned restores; also a third mail in half an hour is a finding, unless it is about a restore
     Routine,
 }
 
@@ -29,13 +29,18 @@ impl QuietRun {
         self,
         subjects: &[String],
         pages: usize,
-        reboots: usize,
+        planned_stops: usize,
         minutes: f64,
     ) -> Vec<String> {
         let mut findings = match self {
-            Self::Noise => repeated_warnings(subjects, reboots),
+            Self::Noise => repeated_warnings(subjects),
             Self::Routine => surplus_mails(subjects, minutes),
         };
+        // Each planned stop may have a mail with its period.
+        let gaps = subjects.iter().filter(|subject| is_gap(subject)).count();
+        if gaps > planned_stops {
+            findings.push(format!("{gaps} mails about {planned_stops} planned stops"));
+        }
         if pages > 0 {
             findings.push(format!("{pages} pages in a quiet run"));
         }
@@ -43,9 +48,10 @@ impl QuietRun {
     }
 }
 
-/// Each half hour that has begun may have two mails.
+/// Each half hour that has begun may have two mails, apart from those about gaps.
 fn surplus_mails(subjects: &[String], minutes: f64) -> Vec<String> {
-    let pairs = subjects.chunks(2).zip(0_u32..);
+    let others: Vec<_> = subjects.iter().filter(|one| !is_gap(one)).collect();
+    let pairs = others.chunks(2).zip(0_u32..);
     pairs
         .filter(|(_, half_hours)| f64::from(*half_hours) * 30.0 >= minutes)
         .flat_map(|(pair, _)| pair)
@@ -53,13 +59,8 @@ fn surplus_mails(subjects: &[String], minutes: f64) -> Vec<String> {
         .collect()
 }
 
-/// Each of the `reboots` may have a mail with its period.
-fn repeated_warnings(subjects: &[String], reboots: usize) -> Vec<String> {
+fn repeated_warnings(subjects: &[String]) -> Vec<String> {
     let mut findings = Vec::new();
-    let gaps = subjects.iter().filter(|subject| is_gap(subject)).count();
-    if gaps > reboots {
-        findings.push(format!("{gaps} mails about {reboots} reboots"));
-    }
     let mut causes = BTreeSet::new();
     let parts = subjects.iter().flat_map(|subject| subject.split("; "));
     for part in parts.filter(|part| !is_gap(part)) {

@@ -37,7 +37,8 @@ pub(super) struct ChainRun {
     pub(super) outage_after: Duration,
     /// How often an instance has ended by itself.
     pub(super) instance_exits: usize,
-    pub(super) planned_reboots: usize,
+    /// Each may cause one mail with its period.
+    pub(super) planned_stops: usize,
     /// In a quiet run, no site is attacked.
     is_quiet: bool,
     started: [Instant; 3],
@@ -74,7 +75,7 @@ impl ChainRun {
             random: Random::of(seed, "chain"),
             outage_after,
             instance_exits: 0,
-            planned_reboots: 0,
+            planned_stops: 0,
             is_quiet: options.quiet.is_some(),
             started: [Instant::now(); 3],
         })

@@ -1,6 +1,6 @@
 //! The rule of the chain, in both directions. Within a time limit, mail, pager and page agree with what the agents said, or a
 //! person is told that they may not. Each outage message and each warning needs a fault that explains it, and none may begin
-//! during planned work.
+//! during planned work. When that work has ended, the channels agree with the agents, or a message has named the gap.
 //!
 //! The checker has no clock and does no I/O. Times are in ms since 1970.
 
@@ -61,7 +61,7 @@ pub(super) enum Observation {
     Missed(String),
     /// The site's recipient gets a mail.
     Mailed(String),
-    /// Kafka has lost the site's only report, which it had accepted at this time.
+    /// The site's only report, which was sent at this time, is lost.
     Lost(String, i64),
     /// The operator has made the site's agents repeat a lost report.
     Repeated(String),
@@ -71,6 +71,8 @@ pub(super) enum Observation {
     Settled,
     /// Does any instance run from now on?
     ServiceRuns(bool),
+    /// The notifier was stopped, so there is no heartbeat until it is back.
+    NotifierStopped,
     /// Are all objects silenced from now on?
     PlannedWork(bool),
     /// From now on, no alarm can begin, so only an outage is right; or that is over.
@@ -112,7 +114,7 @@ pub(super) enum Breach {
 struct SiteTruth {
     has_alarm: bool,
     views: BTreeMap<Channel, ChannelView>,
-    /// When Kafka accepted the report that it has lost.
+    /// When the report was sent that is lost.
     lost_ms: Option<i64>,
     /// Has a mail named the time of that report, without a repetition so far?
     needs_repeat: bool,
@@ -141,6 +143,7 @@ pub(super) struct ChainChecker {
     now_ms: i64,
     without_service_since_ms: Option<i64>,
     planned_work_since_ms: Option<i64>,
+    is_notifier_stopped: bool,
     blockage: Option<Blockage>,
     pub(super) breaches: BTreeSet<Breach>,
 }
@@ -213,6 +216,7 @@ impl ChainChecker {
             }
             Observation::Heartbeat => {
                 self.heartbeat_ms = Some(now_ms);
+                self.is_notifier_stopped = false;
                 self.signs.remove(&OutageSign::NoHeartbeat);
                 self.breach_if(self.is_dead(now_ms), Breach::HeartbeatWithoutService);
             }
@@ -237,6 +241,7 @@ impl ChainChecker {
             Observation::ServiceRuns(runs) => {
                 self.without_service_since_ms = (!runs).then_some(now_ms);
             }
+            Observation::NotifierStopped => self.is_notifier_stopped = true,
             Observation::PlannedWork(lasts) => self.planned_work_since_ms = lasts.then_some(now_ms),
             Observation::AlarmsBlocked(are_blocked) => {
                 let due_ms = now_ms + self.limit_ms;
@@ -305,6 +310,7 @@ impl ChainChecker {
             // The page may show a takeover while it lasts.
             OutageSign::PageBlocked if self.now_ms - since_ms <= after_ms => return true,
             OutageSign::PageBlocked if self.planned_work_since_ms.is_some() => return true,
+            OutageSign::NoHeartbeat if self.is_notifier_stopped => (Harm::PlannedStop, 3),
             _ if self.is_in_planned_work(since_ms) => return false,
             OutageSign::PageBlocked | OutageSign::NoHeartbeat => (Harm::PlannedStop, 3),
             OutageSign::OutageMail | OutageSign::OutageAlert => (Harm::Outage, FLAPPING_FACTOR),

@@ -57,6 +57,8 @@ fn breaches(history: &str) -> Vec<Breach> {
                 Restored,
                 Gap(100_000..=now_ms),
             ],
+            "no-notifier" => vec![NotifierStopped],
+            "gap" => vec![Warned(Cause::Stops), Gap(100_000..=200_000)],
             "mute" | "beat" | "end" => vec![],
             other => panic!("unknown word {other}"),
         };
@@ -79,6 +81,8 @@ fn right_or_told_is_no_breach() {
         "0:reboot 1:mute 100:mended 110:beat 900:end",
         "0:cut 9:mended 30:records 900:end",
         "0:routine 0:work 9:blocked 9:attack 890:unblocked 900:work-ends 900:mail 990:end",
+        "0:reboot 0:work 150:attack 150:lost 900:work-ends 910:gap 990:mail",
+        "0:reboot 0:work 30:mute 30:no-notifier 200:beat 900:end",
         "0:fault 0:work 15:outage 15:login 900:end",
         "0:fault 0:work 300:work-ends 300:too-few 301:mute 400:outage 900:enough 901:beat",
         "0:noise 0:login-due 170:login 900:end",
@@ -111,6 +115,15 @@ fn each_breach_is_found() {
         ("0:fault 0:work 30:outage", FalseOutage(OutageMail)),
         ("0:fault 0:work 1:mute 70:end", FalseOutage(NoHeartbeat)),
         ("0:work 0:attack 900:work-ends 970:end", unmailed()),
+        (
+            "0:reboot 0:work 150:attack 150:lost 900:work-ends 990:mail",
+            unmailed(),
+        ),
+        (
+            "0:reboot 0:work 50:attack 50:lost 900:work-ends 910:gap 990:mail",
+            unmailed(),
+        ),
+        ("0:reboot 0:work 300:gap", FalseWarning(Cause::Stops)),
         ("0:fault 0:too-few 9:outage 181:end", OutageUntold),
         ("0:fault 0:too-few 1:mute 181:end", OutageUntold),
         (
