@@ -103,6 +103,8 @@ pub struct Sender {
     topic: String,
     /// Is the time of observation the timestamp of a record? If not, that is the time of sending.
     has_old_times: bool,
+    /// Is the agent the key of a record? If not, that is the object.
+    is_keyed_by_agent: bool,
 }
 
 impl Sender {
@@ -126,6 +128,7 @@ impl Sender {
             encoder: encoder(app).await?,
             topic: TopicNames::of(app.id()).reports,
             has_old_times: false,
+            is_keyed_by_agent: false,
         })
     }
 
@@ -136,14 +139,26 @@ impl Sender {
         self
     }
 
+    /// Writes to `topic` instead, with the agent as the key of each record.
+    #[must_use]
+    pub fn keyed_by_agent_to(mut self, topic: &str) -> Self {
+        topic.clone_into(&mut self.topic);
+        self.is_keyed_by_agent = true;
+        self
+    }
+
     /// Queues a report for sending. Blocks only if the queue is full.
     ///
     /// # Errors
     /// The report cannot be encoded, or librdkafka refuses it.
     pub fn send(&self, report: &SiteAttackReport) -> Result<()> {
         let value = self.encoder.encode(report)?;
+        let key = match self.is_keyed_by_agent {
+            true => &report.agent_id,
+            false => &report.object_id,
+        };
         let mut record = BaseRecord::to(&self.topic)
-            .key(report.object_id.as_bytes())
+            .key(key.as_bytes())
             .payload(&value);
         record.timestamp = self.has_old_times.then_some(report.observed_at_ms);
         loop {

@@ -211,7 +211,7 @@ fn bytes_in(folder: &Path) -> Result<u64> {
 }
 
 /// What was observed while an instance processed a backlog.
-struct Watched {
+pub(super) struct Watched {
     begun: Moment,
     half: Moment,
     ended: Moment,
@@ -224,7 +224,7 @@ struct Watched {
 
 /// Watches an instance while it processes a backlog. The first `before` reports are not measured, and the next
 /// `reports` are.
-async fn watch(
+pub(super) async fn watch(
     lab: &Lab,
     instance: &Instance,
     app: &e2e::Application,
@@ -277,7 +277,7 @@ async fn timers_fired(instance: &Instance, records: u64) -> Result<Moment> {
 }
 
 impl Watched {
-    fn values(self, (changelog, states): (Content, Content)) -> Values {
+    pub(super) fn values(self, (changelog, states): (Content, Content)) -> Values {
         let (begun, half, ended) = (&self.begun, &self.half, &self.ended);
         let million = |from: &Moment| (ended.records - from.records) as f64 / 1e6;
         let cpu = |from: &Moment| ended.usage.cpu_s - from.usage.cpu_s;

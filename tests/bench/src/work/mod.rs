@@ -21,6 +21,7 @@ pub mod requests;
 pub mod restore;
 pub mod silences;
 pub mod sizes;
+pub mod source;
 pub mod takeover;
 pub mod tune;
 pub mod uneven;
@@ -72,6 +73,8 @@ pub enum Work {
     Sizes,
     /// A large partition is compared with the states topic, in little memory; not part of a whole run
     Comparison,
+    /// A backlog in an existing topic with other keys is worked off; not part of a whole run
+    Source,
 }
 
 impl Work {
@@ -115,6 +118,7 @@ impl Work {
             Self::Silences => "silences",
             Self::Sizes => "sizes",
             Self::Comparison => "comparison",
+            Self::Source => "source",
         }
     }
 
@@ -150,6 +154,7 @@ impl Work {
             Self::Silences => (0.0, silences::SECONDS),
             Self::Sizes => (0.0, sizes::SECONDS),
             Self::Comparison => comparison::SECONDS,
+            Self::Source => source::SECONDS,
         };
         let before = match self {
             _ if !has_before => 0.0,
@@ -162,7 +167,7 @@ impl Work {
             }
             Self::Sizes => sizes::OUR_SECONDS,
             Self::Comparison => once + round,
-            Self::Notifier | Self::List | Self::Backtest => 0.0,
+            Self::Notifier | Self::List | Self::Backtest | Self::Source => 0.0,
         };
         once + (round + before) * rounds as f64
     }
@@ -192,6 +197,7 @@ impl Work {
             Self::Silences => silences::run(run).await,
             Self::Sizes => sizes::run(run).await,
             Self::Comparison => comparison::run(run).await,
+            Self::Source => source::run(run).await,
         }
     }
 }

@@ -1,13 +1,20 @@
 package sharedstate.peer;
 
+import java.io.IOException;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
+import org.apache.avro.AvroRuntimeException;
 import org.apache.avro.specific.SpecificData;
+import org.apache.avro.util.Utf8;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.streams.CloseOptions;
 import org.apache.kafka.streams.KafkaStreams;
+import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.Topology;
+import org.apache.kafka.streams.kstream.Consumed;
+import org.apache.kafka.streams.kstream.Produced;
 import org.apache.kafka.streams.state.KeyValueStore;
 import org.apache.kafka.streams.state.StoreBuilder;
 import org.apache.kafka.streams.state.Stores;
@@ -81,11 +88,39 @@ public final class Main {
                 .withLoggingEnabled(Map.of());
         store = settings.caching() ? store.withCachingEnabled() : store.withCachingDisabled();
         var bytes = Serdes.ByteArray();
-        return new Topology()
+        return rekeying(settings, schemas)
                 .addSource("reports", bytes.deserializer(), bytes.deserializer(), settings.reports())
                 .addProcessor("vote", () -> new VoteProcessor(rules, counters, schemas, stateId), "reports")
                 .addStateStore(store, "vote")
                 .addSink("states", settings.states(), bytes.serializer(), bytes.serializer(), "vote");
+    }
+
+    /** Gives the reports in the source topic, if there is one, their objects as keys, and writes them to the reports topic. */
+    private static Topology rekeying(Settings settings, Reports.Schemas schemas) {
+        var builder = new StreamsBuilder();
+        String source = settings.text("source.topic");
+        if (!source.isEmpty()) {
+            var bytes = Serdes.ByteArray();
+            ThreadLocal<Reports> reports = ThreadLocal.withInitial(() -> new Reports(schemas));
+            builder.stream(source, Consumed.with(bytes, bytes))
+                    .selectKey((key, value) -> objectOf(reports.get(), value))
+                    .to(settings.reports(), Produced.with(bytes, bytes));
+        }
+        return builder.build();
+    }
+
+    /** Returns null if the value is not a report. The vote then rejects it. */
+    private static byte[] objectOf(Reports reports, byte[] value) {
+        try {
+            SiteAttackReport report = reports.decode(value);
+            if (report == null) {
+                return null;
+            }
+            Utf8 id = (Utf8) report.getObjectId();
+            return Arrays.copyOf(id.getBytes(), id.getByteLength());
+        } catch (IOException | AvroRuntimeException e) {
+            return null;
+        }
     }
 
     private static void close(KafkaStreams streams, Settings settings) {

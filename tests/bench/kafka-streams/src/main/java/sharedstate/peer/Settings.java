@@ -21,6 +21,8 @@ final class Settings {
             Map.entry("schema.registry.url", "http://localhost:8081"),
             Map.entry("application.id", "site-attack"),
             Map.entry("partitions", "8"),
+            // A topic whose reports have other keys. They are repartitioned through the reports topic.
+            Map.entry("source.topic", ""),
             Map.entry("http.port", "0"),
             Map.entry("state.dir", "kafka-streams-state"),
             Map.entry("store", "rocksdb"),
