@@ -135,7 +135,7 @@ async fn start(
         config: config.clone(),
         access: process.access.clone(),
         topic,
-        reader: ValueDecoder::of_states(registry)?,
+        reader: ValueDecoder::with_fallback(common::schema::STATE, registry)?,
         routes: process.routes.clone(),
         rate_limits: process.rate_limits.clone(),
         checkpoints: process.checkpoints.clone(),

@@ -61,6 +61,14 @@ export function explanation(state) {
   }[state.basis];
 }
 
+/** The fields that the scenario adds to a state, as terms and descriptions. */
+function ownFields({ fields }) {
+  return Object.entries(fields ?? {}).map(([name, value]) => [
+    h("dt", { class: "own" }, h("bdi", {}, name.replaceAll("_", " "))),
+    h("dd", {}, h("bdi", { translate: "no" }, String(value))),
+  ]);
+}
+
 /** The further fields of a report, short: `11,537/s http-flood`. Numbers come first, because texts can be long. */
 export function measurement(fields) {
   const isText = ([, value]) => typeof value === "string";
@@ -265,7 +273,7 @@ export class ObjectView {
         !hasCause && now?.rate != null && state.votes.length > 0 && figure("Now", amount(now.rate), curve(now.curve)),
         !hasCause && peak != null && figure("Peak", amount(Math.max(peak, now?.rate ?? 0))),
         !ban && (now?.kind ?? kind) && figure(hasCause ? "Cause" : "Kind", h("bdi", { translate: "no" }, now?.kind ?? kind))),
-      h("dl", { class: "facts" }, routes),
+      h("dl", { class: "facts" }, ownFields(state), routes),
       h("ul", { class: "orders" },
         acknowledgement && order("acknowledgement", "✓ Acknowledged by ", acknowledgement),
         override && order("override", `Set to ${words(override.verdict)} by `, override),

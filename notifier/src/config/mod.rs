@@ -140,7 +140,7 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub time_zone: String,
-    /// Folder with a mail.txt or mail.html that replace the built-in ones
+    /// Folder with a mail.txt, mail.html or subject.txt that replace the built-in ones
     #[arg(
         long,
         env = "NOTIFIER_TEMPLATES",

@@ -64,6 +64,16 @@ pub(super) fn samples(one: Notice) -> [Notice; 2] {
     [one, two]
 }
 
+/// The test notice `ended`, as if its incident were open.
+pub(super) fn as_alarm(ended: &Notice) -> Notice {
+    let mut open = ended.clone();
+    for (item, cover) in open.items.iter_mut().zip(&mut open.covers) {
+        item.state.severity = Some(Severity::Critical);
+        cover.is_open = true;
+    }
+    open
+}
+
 /// The bodies of the requests about `notice`: each JSON value that `template` writes.
 pub(crate) fn requests(config: &Config, template: &str, notice: &Notice) -> Result<Vec<Value>> {
     let view = Serde(TemplateData::of(config, notice));
@@ -88,10 +98,8 @@ pub(crate) fn check(config: &Config, ended: &Notice) -> Result<()> {
     let Some(template) = &ended.template else {
         return Ok(());
     };
-    let mut open = ended.clone();
-    for (item, cover) in open.items.iter_mut().zip(&mut open.covers) {
-        item.state.severity = Some(Severity::Critical);
-        cover.is_open = true;
+    let mut open = as_alarm(ended);
+    for item in &mut open.items {
         // With this id, a template that does not quote texts gives no JSON.
         item.state.object_id = r#"a"b\"#.to_owned();
     }

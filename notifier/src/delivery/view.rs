@@ -2,12 +2,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use common::schema::{Basis, Evidence, PER_SECOND, Severity, State, with_unit};
+use common::schema::{Basis, Evidence, ObjectState, PER_SECOND, Severity, with_unit};
 use itertools::Itertools as _;
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Serialize;
 use uuid::Uuid;
 
+use self::fields::FieldsData;
 use crate::{
     config::Config,
     policy::{
@@ -18,6 +19,7 @@ use crate::{
 };
 
 mod agent;
+mod fields;
 mod outage;
 mod warning;
 
@@ -143,6 +145,8 @@ struct ObjectData {
     reason: String,
     /// The part of `reason` that the scenario has given, such as the number of votes and the attackers.
     why: Option<String>,
+    /// A [`FieldsData`].
+    fields: minijinja::Value,
     /// Only for an expected agent, an outage or a warning: sentences about it. The first says what is wrong, or why that has ended.
     about_agent: Vec<String>,
     #[serde(rename = "override")]
@@ -201,6 +205,28 @@ impl TemplateData {
             api_url: config.api_url.clone(),
             receiver: notice.receiver.clone(),
         }
+    }
+
+    /// Is the notice only about real objects, and not about agents, outages or warnings?
+    pub(super) fn has_only_objects(&self) -> bool {
+        self.groups.iter().all(|group| group.noun == "object")
+    }
+
+    /// For a sample: lets each object have every field, because the notifier does not know the scenario's.
+    pub(super) fn with_any_field(mut self) -> Self {
+        self.change_objects(|object| object.fields = FieldsData::any());
+        self
+    }
+
+    /// For a sample: gives each object this sentence, as if it stood for an outage.
+    pub(super) fn with_sentence(mut self, sentence: &str) -> Self {
+        self.change_objects(|object| object.about_agent = vec![sentence.to_owned()]);
+        self
+    }
+
+    fn change_objects(&mut self, change: impl Fn(&mut ObjectData)) {
+        let grouped = self.groups.iter_mut().flat_map(|group| &mut group.objects);
+        grouped.chain(&mut self.single).for_each(change);
     }
 }
 
@@ -422,6 +448,7 @@ impl ObjectData {
                 None => reason(item).to_owned(),
             },
             why: why.filter(|_| item.is_object()),
+            fields: FieldsData::of(state.fields.as_ref()),
             about_agent,
             override_: state.override_.as_ref().map(|o| OperatorAction {
                 verdict: Some(words(&o.verdict)),
@@ -478,7 +505,7 @@ fn colour(verdict: &str, level: Level, severity: Option<Severity>) -> &'static s
 }
 
 /// What the votes say; see [`NoticeItem::votes`].
-fn agents(state: &State, votes: (Option<usize>, usize)) -> Option<String> {
+fn agents(state: &ObjectState, votes: (Option<usize>, usize)) -> Option<String> {
     match (state.basis, votes) {
         _ if state.verdict == DELETED || state.verdict == STATE_LOST => None,
         (_, (_, 0)) => Some("none reporting".to_owned()),
@@ -596,7 +623,7 @@ impl ZonedClock {
 }
 
 /// The header of the text table, and the votes with their lines. Their ages are those at `counted_ms`.
-fn votes(state: &State, counted_ms: i64) -> (String, Vec<VoteData>) {
+fn votes(state: &ObjectState, counted_ms: i64) -> (String, Vec<VoteData>) {
     let shown = state.votes.iter().map(|vote| VoteData {
         agent_id: one_line(&vote.agent_id),
         verdict: words(&vote.verdict),

@@ -4,7 +4,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use common::{http::access::Access, now_ms, schema::State};
+use common::{http::access::Access, now_ms, schema::ObjectState};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::StatusCode;
 use serde::{Deserialize, de::IgnoredAny};
@@ -181,9 +181,12 @@ async fn alarms(client: &ServiceClient) -> Result<HashMap<String, ListedAlarm>> 
 }
 
 /// The present state of an object; `None` if the service does not know it.
-pub(super) async fn state(client: &ServiceClient, id: String) -> Result<(String, Option<State>)> {
+pub(super) async fn state(
+    client: &ServiceClient,
+    id: String,
+) -> Result<(String, Option<ObjectState>)> {
     let path = format!("/v1/objects/{}", path_segment(&id));
-    let state = match client.get::<State>(&path, None).await {
+    let state = match client.get::<ObjectState>(&path, None).await {
         // After a change of its rules, the service can refuse the id, or take it for another one.
         Ok(state) => Some(state).filter(|state| state.object_id == id),
         Err(error) => match error.status() {

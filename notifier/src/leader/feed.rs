@@ -16,7 +16,7 @@ use common::{
         record::{DecodeError, TopicRecord},
     },
     now_ms,
-    schema::State,
+    schema::ObjectState,
 };
 use itertools::Itertools as _;
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
@@ -251,7 +251,7 @@ impl<'a> StatesFeed<'a> {
     fn take(
         &self,
         record: &TopicRecord,
-        state: State,
+        state: ObjectState,
         policy: &mut NotificationPolicy,
     ) -> &'static str {
         let object_id = state.object_id.clone();

@@ -13,7 +13,7 @@ use common::{
     kafka::{self, errors, record::ValueDecoder},
     now_ms,
     process::shutdown::Shutdown,
-    schema::State,
+    schema::ObjectState,
 };
 
 use tokio::runtime::Handle;
@@ -61,7 +61,7 @@ pub(crate) struct LeaderContext {
     pub access: Access,
     /// The states topic.
     pub topic: String,
-    pub reader: ValueDecoder<State>,
+    pub reader: ValueDecoder<ObjectState>,
     /// The routes of all applications.
     pub routes: RoutesWatch,
     pub rate_limits: SharedRateLimits,

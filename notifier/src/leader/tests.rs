@@ -91,7 +91,7 @@ impl Fixture {
             others: Vec::new(),
             access: Access::open(),
             topic: "a.states".to_owned(),
-            reader: ValueDecoder::of_states(self.registry.clone()).unwrap(),
+            reader: ValueDecoder::with_fallback(STATE, self.registry.clone()).unwrap(),
             routes: routes.subscribe(),
             rate_limits: SharedRateLimits::new(),
             shared: Arc::clone(&shared),

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Result;
-use common::{http::access::Access, schema::State};
+use common::{http::access::Access, schema::ObjectState};
 use futures_util::future::try_join_all;
 use serde_json::Value;
 use tokio::{runtime::Handle, time::timeout};
@@ -119,7 +119,7 @@ async fn object(client: &ServiceClient, id: String) -> Result<(String, Option<Pr
 }
 
 /// The evidence has the kind of the highest measurement. Unless that is a rate, two other agents can outvote it.
-fn may_be_outvoted(state: &State) -> bool {
+fn may_be_outvoted(state: &ObjectState) -> bool {
     let (agreeing, _) = count_votes(state);
     let has_kind = state.evidence.iter().any(|one| one.kind.is_some());
     state.unit.is_some() && has_kind && agreeing >= 3

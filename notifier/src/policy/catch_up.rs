@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use common::schema::{Cause, State};
+use common::schema::{Cause, ObjectState};
 use serde::{Deserialize, Serialize};
 
 use super::{NotificationPolicy, Timing, TrackedObject, incident::TrackedIncident};
@@ -51,7 +51,7 @@ impl CatchUpHold {
 }
 
 /// When the report was made that has caused `state`, by its agent's clock.
-fn reported_ms(state: &State) -> Option<i64> {
+fn reported_ms(state: &ObjectState) -> Option<i64> {
     let newest_ms = state.votes.iter().map(|vote| vote.observed_at_ms).max()?;
     (state.cause == Cause::Vote).then_some(newest_ms.min(state.since_ms))
 }
@@ -61,7 +61,7 @@ impl TrackedObject {
     /// replayed, the notice is owed. Returns the real period of such an alarm.
     pub(super) fn find_fast_replay(
         &mut self,
-        state: &State,
+        state: &ObjectState,
         timing: &Timing,
         now_ms: i64,
     ) -> Option<Range<i64>> {

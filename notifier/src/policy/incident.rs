@@ -6,7 +6,7 @@
 use common::{
     now_ms,
     schema::{
-        Basis, Cause, Evidence, Incident, Severity, Silence, State, Taken,
+        Basis, Cause, Evidence, Incident, ObjectState, Severity, Silence, State, Taken,
         incident::{CALM_FOR_MS, IncidentInput, shortened},
     },
 };
@@ -28,7 +28,7 @@ const SILENCE_GRACE_MS: i64 = 10_000;
 pub(crate) struct TrackedIncident {
     /// The latest state, with long texts and lists truncated. Unlike the published state, it keeps the incident after
     /// its end, and keeps the previous verdict when the state is published again with the same verdict.
-    pub state: State,
+    pub state: ObjectState,
     /// The number of votes for the verdict, and of all votes.
     pub agents: (usize, usize),
     /// The verdict before `started_ms`; `None` if the object had no state.
@@ -65,18 +65,17 @@ pub(crate) struct TrackedIncident {
 
 impl TrackedIncident {
     /// Starts to track the object of `state`.
-    pub(crate) fn new(state: State, timing: &Timing, now_ms: i64) -> Self {
+    pub(crate) fn new(state: ObjectState, timing: &Timing, now_ms: i64) -> Self {
         let started_ms = verdict_since_ms(&state, now_ms);
         // A state that was published again, for example for an acknowledgement, has its own verdict as the previous one.
         // Recipients must still be told of such an alarm, so it counts as the object's first state.
         let is_alarm = Level::of(&state) == Level::Alarm;
         let before = state.previous_verdict.clone();
+        let mut without_incident = state.clone();
+        without_incident.incident = None;
         let mut tracked = Self {
             before: before.filter(|before| !is_alarm || *before != state.verdict),
-            state: State {
-                incident: None,
-                ..state.clone()
-            },
+            state: without_incident,
             agents: (0, 0),
             last_alarm: None,
             started_ms,
@@ -95,7 +94,7 @@ impl TrackedIncident {
     }
 
     /// Does `state` begin another incident? The caller then needs [`Self::new`] instead of [`Self::update`].
-    pub(crate) fn is_replaced_by(&self, state: &State, timing: &Timing, now_ms: i64) -> bool {
+    pub(crate) fn is_replaced_by(&self, state: &ObjectState, timing: &Timing, now_ms: i64) -> bool {
         // Compaction can have removed the states between two incidents.
         let incident = state.incident.as_ref();
         let has_missed_end = incident.is_some_and(|incident| incident.began_ms > self.changed_ms)
@@ -106,7 +105,7 @@ impl TrackedIncident {
     }
 
     /// Takes the next state of the object.
-    pub(crate) fn update(&mut self, mut state: State, timing: &Timing, now_ms: i64) {
+    pub(crate) fn update(&mut self, mut state: ObjectState, timing: &Timing, now_ms: i64) {
         let level = Level::of(&state);
         let at_ms = verdict_since_ms(&state, now_ms);
         let is_changed = state.verdict != self.state.verdict;
@@ -261,8 +260,13 @@ impl TrackedIncident {
 }
 
 /// A normal state that no state service has published: that of a deleted object, another [`Subject`], or a test.
-pub(super) fn normal_state(object_id: &str, scenario: &str, verdict: &str, since_ms: i64) -> State {
-    State {
+pub(super) fn normal_state(
+    object_id: &str,
+    scenario: &str,
+    verdict: &str,
+    since_ms: i64,
+) -> ObjectState {
+    ObjectState::from(State {
         object_id: object_id.to_owned(),
         scenario: scenario.to_owned(),
         verdict: verdict.to_owned(),
@@ -281,17 +285,17 @@ pub(super) fn normal_state(object_id: &str, scenario: &str, verdict: &str, since
         why: None,
         unit: None,
         incident: None,
-    }
+    })
 }
 
 /// The number of votes for the verdict, and of all votes.
-pub(crate) fn count_votes(state: &State) -> (usize, usize) {
+pub(crate) fn count_votes(state: &ObjectState) -> (usize, usize) {
     let agree = state.votes.iter().filter(|v| v.verdict == state.verdict);
     (agree.count(), state.votes.len())
 }
 
 /// When the object got its verdict. States of the first release have only the time of their last change.
-fn verdict_since_ms(state: &State, now_ms: i64) -> i64 {
+fn verdict_since_ms(state: &ObjectState, now_ms: i64) -> i64 {
     state.verdict_since_ms.unwrap_or(state.since_ms).min(now_ms)
 }
 
@@ -307,7 +311,7 @@ pub(crate) fn worst(old: Option<Evidence>, new: Option<&Evidence>) -> Option<Evi
 }
 
 /// Cuts everything that agents and operators can make long, so that each row of the journal fits into a Kafka record.
-pub(super) fn shorten(state: &mut State) {
+pub(super) fn shorten(state: &mut ObjectState) {
     state.votes.truncate(MAX_VOTES);
     state.votes.shrink_to_fit();
     state.evidence = None;

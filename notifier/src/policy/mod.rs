@@ -26,7 +26,7 @@ use std::{
     sync::Arc,
 };
 
-use common::schema::State;
+use common::schema::ObjectState;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
@@ -110,7 +110,7 @@ pub(crate) struct TrackedObject {
 
 impl TrackedObject {
     /// Takes the next state.
-    fn update(&mut self, state: State, routes: &Routes, timing: &Timing, now_ms: i64) {
+    fn update(&mut self, state: ObjectState, routes: &Routes, timing: &Timing, now_ms: i64) {
         // If a notice was due before this state, it must still be sent, even if this state ends the alarm. Compare with
         // the state's time and not with the clock, because after an outage of the notifier many states arrive at once.
         self.owe_what_is_due(state.since_ms.min(now_ms));
@@ -333,14 +333,14 @@ impl NotificationPolicy {
     }
 
     /// Takes the next state of an object.
-    pub(crate) fn state(&mut self, state: State, now_ms: i64) {
+    pub(crate) fn state(&mut self, state: ObjectState, now_ms: i64) {
         if let Some(state) = self.as_news(state, now_ms) {
             self.track(Subject::Object, state, now_ms);
         }
     }
 
     /// Takes the next state of any subject.
-    fn track(&mut self, subject: Subject, state: State, now_ms: i64) {
+    fn track(&mut self, subject: Subject, state: ObjectState, now_ms: i64) {
         let Some(object) = self.objects.get_mut(&state.object_id) else {
             return self.insert(subject, state, Vec::new(), now_ms);
         };
@@ -362,7 +362,7 @@ impl NotificationPolicy {
     fn insert(
         &mut self,
         subject: Subject,
-        state: State,
+        state: ObjectState,
         told: Vec<(Address, NotificationLogEntry)>,
         now_ms: i64,
     ) {
@@ -381,7 +381,7 @@ impl NotificationPolicy {
 
     /// Takes a state that was published before the first start. It matters only if it is an alarm. `was_told` is true
     /// if a notifier of the first release has mailed it.
-    pub(crate) fn past_state(&mut self, mut state: State, was_told: bool, now_ms: i64) {
+    pub(crate) fn past_state(&mut self, mut state: ObjectState, was_told: bool, now_ms: i64) {
         if Level::of(&state) != Level::Alarm {
             return drop(self.objects.remove(&state.object_id));
         }
@@ -412,7 +412,7 @@ impl NotificationPolicy {
 
     /// At the first start, call this before [`Self::state`] for each state that the first release has not mailed. If
     /// `state` ends an unknown alarm, the first release has mailed that alarm, and compaction has removed its record.
-    pub(crate) fn past_beginning(&mut self, state: &State, now_ms: i64) {
+    pub(crate) fn past_beginning(&mut self, state: &ObjectState, now_ms: i64) {
         if !self.objects.contains_key(&state.object_id) {
             let mut alarm = state.clone();
             if let Some(previous) = alarm.previous_verdict.take() {
@@ -431,6 +431,7 @@ impl NotificationPolicy {
             let scenario = &object.tracked.state.scenario;
             let mut state = normal_state(object_id, scenario, DELETED, deleted_ms);
             state.unit.clone_from(&object.tracked.state.unit);
+            state.fields.clone_from(&object.tracked.state.fields);
             self.track(Subject::Object, state, now_ms);
         }
     }

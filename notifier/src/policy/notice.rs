@@ -2,7 +2,9 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use common::schema::{Basis, Evidence, Severity, State, Taken, UNDETERMINED, incident::shortened};
+use common::schema::{
+    Basis, Evidence, ObjectState, Severity, Taken, UNDETERMINED, incident::shortened,
+};
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +27,9 @@ pub(crate) const MAX_LISTED: usize = 500;
 pub(super) const MAX_OBJECTS: usize = 5_000;
 /// Maximum number of alerts in one notice to a webhook or an Alertmanager, which get the whole state of each.
 pub(super) const MAX_ALERTS: usize = 1_000;
+/// Maximum size of the fields of all objects in one notice, in bytes of JSON, so that the row of a recipient fits into a Kafka
+/// record. The objects after that have no fields.
+const MAX_FIELD_BYTES: usize = 100_000;
 /// After this number of rejections, a notice to a webhook is written to the dead letters. Its open alarms are tried further.
 pub(super) const MAX_REJECTIONS: u32 = 6;
 
@@ -88,7 +93,7 @@ pub(crate) struct NoticeEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NoticeItem {
     /// The state, with the verdict that the recipient is told. It has votes only if the notice has no other object.
-    pub state: State,
+    pub state: ObjectState,
     /// The verdict that the recipient was told last; `None` if it was not told of the incident.
     pub known: Option<String>,
     /// When the incident began.
@@ -130,7 +135,7 @@ pub(crate) struct NoticeItem {
 /// What the state service says about an object when a notice is written.
 #[derive(Debug, Clone)]
 pub(crate) struct PresentObject {
-    pub state: State,
+    pub state: ObjectState,
     /// The kind of trouble that most agents give, if the service was asked for it.
     pub kind: Option<String>,
 }
@@ -269,7 +274,11 @@ impl RecipientCase<'_> {
     }
 
     /// The alert for `state`, and the one that it replaces. An alert keeps its labels unless a warning becomes critical.
-    fn alert(&self, state: &State, reason: NotifyReason) -> (AlertIdentity, Option<AlertIdentity>) {
+    fn alert(
+        &self,
+        state: &ObjectState,
+        reason: NotifyReason,
+    ) -> (AlertIdentity, Option<AlertIdentity>) {
         let incident = self.tracked.state.incident.as_ref();
         let severity = match incident.map(|incident| incident.severity) {
             Some(Severity::Critical) => "critical",
@@ -372,7 +381,18 @@ impl Notice {
             notice.items.push(item);
         }
         notice.items.truncate(listed);
+        notice.limit_fields();
         notice
+    }
+
+    fn limit_fields(&mut self) {
+        let mut bytes = 0;
+        for item in &mut self.items {
+            item.state.fields.take_if(|fields| {
+                bytes += serde_json::to_vec(fields).map_or(0, |json| json.len());
+                bytes > MAX_FIELD_BYTES
+            });
+        }
     }
 
     /// A notice that tests the recipient `to`. It reports an incident that is already over, so that no pager rings.
@@ -401,6 +421,7 @@ impl Notice {
                 item.take_votes(object, is_alone, self.at_ms);
             }
         }
+        self.limit_fields();
     }
 
     /// A notice has either outages and warnings of the watchdog, or other subjects.
@@ -446,6 +467,7 @@ impl NoticeItem {
         self.agents = count_votes(state);
         self.counted_ms = Some(now_ms);
         self.state.why.clone_from(&state.why);
+        self.state.fields.clone_from(&state.fields);
         if is_alone {
             self.state.votes.clone_from(&state.votes);
             shorten(&mut self.state);

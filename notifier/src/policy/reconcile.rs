@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use common::schema::{Basis, State};
+use common::schema::{Basis, ObjectState};
 
 use super::{
     NotificationPolicy,
@@ -46,7 +46,7 @@ pub(crate) enum ComparisonAnswer {
     /// All objects in trouble, by id.
     Alarms(HashMap<String, ListedAlarm>),
     /// The state of each object; `None` if the service does not know the object.
-    States(Vec<(String, Option<State>)>),
+    States(Vec<(String, Option<ObjectState>)>),
     /// The service does not answer, or its answer is partial or behind.
     Failed,
     /// The notifier has no address or login for the service, or the service has no such list.
@@ -86,29 +86,25 @@ impl Reconciliation {
 
 /// Is `state` earlier than the state with this version and time? Neither alone shows it: versions are used again after a
 /// deletion or a loss, and clocks are set back.
-fn is_before(state: &State, (version, since_ms): (i64, i64)) -> bool {
+fn is_before(state: &ObjectState, (version, since_ms): (i64, i64)) -> bool {
     state.version < version && state.since_ms < since_ms
 }
 
 /// Does an import take back the override in `known`? It publishes the `earlier` state with its own verdict as the previous
 /// one, and keeps all alarms that votes have raised.
-fn is_undone_override(known: &State, earlier: &State) -> bool {
+fn is_undone_override(known: &ObjectState, earlier: &ObjectState) -> bool {
     known.basis == Basis::Override && earlier.previous_verdict.as_ref() == Some(&earlier.verdict)
 }
 
 /// The state that ends an alarm which the service has lost. It has the alarm's version, so earlier states stay earlier.
-fn lost_state(known: &State, now_ms: i64) -> State {
-    State {
-        version: known.version,
-        verdict_since_ms: Some(now_ms),
-        unit: known.unit.clone(),
-        ..normal_state(
-            &known.object_id,
-            &known.scenario,
-            STATE_LOST,
-            known.since_ms,
-        )
-    }
+fn lost_state(known: &ObjectState, now_ms: i64) -> ObjectState {
+    let (object_id, scenario) = (&known.object_id, &known.scenario);
+    let mut state = normal_state(object_id, scenario, STATE_LOST, known.since_ms);
+    state.version = known.version;
+    state.verdict_since_ms = Some(now_ms);
+    state.unit.clone_from(&known.unit);
+    state.fields.clone_from(&known.fields);
+    state
 }
 
 fn differs(tracked: &TrackedIncident, listed: Option<ListedAlarm>) -> bool {
@@ -121,7 +117,7 @@ fn differs(tracked: &TrackedIncident, listed: Option<ListedAlarm>) -> bool {
 
 impl NotificationPolicy {
     /// What `state` means for the recipients, who must not get a past state as the end of an alarm. `None` if nothing.
-    pub(super) fn as_news(&mut self, state: State, now_ms: i64) -> Option<State> {
+    pub(super) fn as_news(&mut self, mut state: ObjectState, now_ms: i64) -> Option<ObjectState> {
         let own = &mut self.reconciliation;
         let corrected = own.corrections.get(&state.object_id);
         if corrected.is_some_and(|(taken, _)| is_before(&state, *taken)) {
@@ -136,10 +132,10 @@ impl NotificationPolicy {
         };
         match Level::of(&state) {
             Level::Alarm => Some(state),
-            _ if is_undone_override(&later.state, &state) => Some(State {
-                verdict_since_ms: Some(now_ms),
-                ..state
-            }),
+            _ if is_undone_override(&later.state, &state) => {
+                state.verdict_since_ms = Some(now_ms);
+                Some(state)
+            }
             _ if later.may_be_alarm() => Some(lost_state(&later.state, now_ms)),
             _ => None,
         }
@@ -276,7 +272,7 @@ impl NotificationPolicy {
     }
 
     /// Takes the present state of a suspect. Returns `true` if the journal was wrong.
-    fn correct(&mut self, object_id: String, state: Option<State>, now_ms: i64) -> bool {
+    fn correct(&mut self, object_id: String, state: Option<ObjectState>, now_ms: i64) -> bool {
         if !self.reconciliation.suspects.contains(&object_id) {
             return false;
         }

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
-use common::schema::{Severity, State, UNDETERMINED};
+use common::schema::{ObjectState, Severity, UNDETERMINED};
 use lettre::{address::AddressError, message::Mailbox};
 use url::{Position, Url};
 use uuid::Uuid;
@@ -58,7 +58,7 @@ pub(crate) enum Level {
 
 impl Level {
     /// The level of `state`. Undetermined states and those of the first release have no severity, so their verdict decides.
-    pub(crate) fn of(state: &State) -> Self {
+    pub(crate) fn of(state: &ObjectState) -> Self {
         match state.severity {
             Some(Severity::Normal) => Self::Normal,
             Some(Severity::Warning | Severity::Critical) => Self::Alarm,

@@ -1,3 +1,5 @@
+use std::path::Path;
+
 use common::schema::{Basis, Cause, Evidence, Override, State, Taken, Vote};
 use expect_test::expect_file;
 
@@ -7,7 +9,7 @@ use crate::policy::{
     notice::{NoticeEntry, NoticeItem},
     pending::MissedIncidents,
 };
-use crate::routing::routes::Route;
+use crate::routing::routes::{Route, Routes};
 
 const SINCE: i64 = 1_769_860_800_250;
 
@@ -49,7 +51,7 @@ pub(crate) fn state() -> State {
     }
 }
 
-fn overridden() -> State {
+pub(crate) fn overridden() -> State {
     State {
         verdict: "CLEAR".to_owned(),
         previous_verdict: Some("UNDER_ATTACK".to_owned()),
@@ -128,7 +130,7 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
             counted_ms: Some(state.since_ms),
             runbook: Some("https://wiki.example.com/attacks".to_owned()),
             contact: Some("network desk, 4711".to_owned()),
-            state,
+            state: state.into(),
         }
     });
     Notice {
@@ -209,7 +211,7 @@ pub(crate) fn agent_notice(states: Vec<State>) -> Notice {
     let mut policy = NotificationPolicy::new(Timing::default(), routes, []);
     policy.agents(serde_json::from_value(list).unwrap(), SINCE + 1_000);
     for state in states {
-        policy.state(state, SINCE + 1_000);
+        policy.state(state.into(), SINCE + 1_000);
     }
     policy.due(SINCE + 4_000, |_, _| ()).remove(0).1
 }

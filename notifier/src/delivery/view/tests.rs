@@ -1,4 +1,9 @@
+use std::collections::BTreeSet;
+
+use common::schema::State;
+
 use super::*;
+use crate::policy::related::RelatedIncident;
 
 #[test]
 fn each_runbook_has_its_objects() {
@@ -71,7 +76,7 @@ fn agents_and_reason_fit_to_the_verdict() {
         (DELETED, Basis::Votes, (Some(0), 0), None),
     ];
     for (verdict, basis, votes, expected) in cases {
-        let shown = agents(&state(verdict, basis), votes);
+        let shown = agents(&state(verdict, basis).into(), votes);
         assert_eq!(shown.as_deref(), expected, "{verdict} {basis:?}");
     }
     let deleted = crate::delivery::mail::tests::notice(vec![state(DELETED, Basis::Votes)]);
@@ -115,4 +120,48 @@ fn host_names_are_shown_as_people_write_them() {
     ] {
         assert_eq!(name(object_id), shown);
     }
+}
+
+/// The paths of all variables in `value`, such as `groups.title`.
+fn variables(prefix: &str, value: &serde_json::Value, found: &mut BTreeSet<String>) {
+    for item in value.as_array().into_iter().flatten() {
+        variables(prefix, item, found);
+    }
+    for (name, inner) in value.as_object().into_iter().flatten() {
+        let path = format!("{prefix}{name}");
+        match path.as_str() {
+            "single" | "groups.objects" => variables("object.", inner, found),
+            "object.override" | "object.acknowledgement" => variables("action.", inner, found),
+            "object.fields" | "object.labels" => {}
+            _ => variables(&format!("{path}."), inner, found),
+        }
+        found.insert(path);
+    }
+}
+
+#[test]
+fn the_manual_lists_all_variables() {
+    use crate::delivery::mail::tests::{config, notice, overridden, state};
+
+    let mut found = BTreeSet::new();
+    for mut notice in [notice(vec![state()]), notice(vec![overridden()])] {
+        notice.related = vec![RelatedIncident {
+            application_id: "other".to_owned(),
+            object_id: "shop.example.com".to_owned(),
+            verdict: "DOWN".to_owned(),
+            url: None,
+        }];
+        let view = serde_json::to_value(TemplateData::of(&config(), &notice)).unwrap();
+        variables("", &view, &mut found);
+    }
+    let manual = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/reference/templates.md"
+    );
+    let manual = std::fs::read_to_string(manual).unwrap();
+    let (_, table) = manual.split_once("## Variables").unwrap();
+    let first_cells = table.lines().filter_map(|row| row.split('|').nth(1));
+    let listed = first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+    let listed: BTreeSet<String> = listed.map(|name| name.replace("[]", "")).collect();
+    assert_eq!(listed, found);
 }

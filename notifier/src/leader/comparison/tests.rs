@@ -67,10 +67,8 @@ async fn only_a_whole_and_current_list_counts() {
 
 #[tokio::test]
 async fn an_unavailable_object_is_not_an_unknown_one() {
-    let state = State {
-        object_id: "a/b".to_owned(),
-        ..state()
-    };
+    let mut state = ObjectState::from(state());
+    state.object_id = "a/b".to_owned();
     let found = |state| ComparisonAnswer::States(vec![("a/b".to_owned(), state)]);
     for (status, expected) in [
         (200, found(Some(state.clone()))),

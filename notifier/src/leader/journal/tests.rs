@@ -177,7 +177,10 @@ fn rows_of_all_subjects_are_written_as_the_earlier_release_wrote_them() {
             _ if key.starts_with(INCIDENT) => again::<TrackedObject>(&value),
             _ => again::<Recipient>(&value),
         };
-        assert_eq!(json(&written), json(&value), "{key}");
+        // The earlier release ignores this field of a state.
+        let written = String::from_utf8(written).unwrap();
+        let written = written.replace(r#","kept_until_ms":null"#, "");
+        assert_eq!(json(written.as_bytes()), json(&value), "{key}");
     }
 }
 

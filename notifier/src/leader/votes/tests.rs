@@ -3,6 +3,7 @@ use axum::{
     http::{StatusCode, Uri},
     response::{IntoResponse as _, Response},
 };
+use common::schema::State;
 use serde_json::json;
 
 use super::*;

@@ -202,10 +202,9 @@ fn an_attack_whose_agents_fall_silent_slowly_is_escalated() {
     let mut world = World::new(ESCALATION);
     world.verdict("shop", "UNDER_ATTACK");
     world.until(651);
-    world.publish(State {
-        cause: Cause::Expiry,
-        ..state("shop", Some("UNDER_ATTACK"), "CLEAR", world.now_ms)
-    });
+    let mut expired = state("shop", Some("UNDER_ATTACK"), "CLEAR", world.now_ms);
+    expired.cause = Cause::Expiry;
+    world.publish(expired);
     world.until(660);
     world.verdict("shop", "UNDETERMINED");
     world.until(1_000);

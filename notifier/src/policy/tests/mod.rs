@@ -1,4 +1,6 @@
-use common::schema::{Acknowledgement, Basis, Cause, Evidence, Severity, Silence, Vote};
+use common::schema::{
+    Acknowledgement, Basis, Cause, Evidence, Fields, Severity, Silence, State, Vote,
+};
 
 use super::{
     notice::{MAX_ALERTS, MAX_LISTED, MAX_OBJECTS},
@@ -30,7 +32,7 @@ const TIMING: Timing = Timing {
     unknown_pause_ms: 5 * MINUTE,
 };
 
-fn state(object_id: &str, before: Option<&str>, verdict: &str, now_ms: i64) -> State {
+fn state(object_id: &str, before: Option<&str>, verdict: &str, now_ms: i64) -> ObjectState {
     let vote = |agent: &str, verdict: &str| Vote {
         agent_id: agent.to_owned(),
         verdict: verdict.to_owned(),
@@ -38,7 +40,7 @@ fn state(object_id: &str, before: Option<&str>, verdict: &str, now_ms: i64) -> S
         observed_at_ms: now_ms,
         sequence: 1,
     };
-    State {
+    ObjectState::from(State {
         object_id: object_id.to_owned(),
         scenario: "site-attack".to_owned(),
         verdict: verdict.to_owned(),
@@ -57,14 +59,14 @@ fn state(object_id: &str, before: Option<&str>, verdict: &str, now_ms: i64) -> S
         why: None,
         unit: None,
         incident: None,
-    }
+    })
 }
 
 /// An object that has just come under attack, and of which no recipient knows.
 pub(crate) fn attack(now_ms: i64) -> TrackedObject {
     let state = crate::delivery::mail::tests::state();
     TrackedObject {
-        tracked: TrackedIncident::new(state, &TIMING, now_ms),
+        tracked: TrackedIncident::new(state.into(), &TIMING, now_ms),
         told: Vec::new(),
     }
 }
@@ -92,7 +94,7 @@ struct World {
     policy: NotificationPolicy,
     journal: BTreeMap<String, JournalRow>,
     routes: Routes,
-    states: BTreeMap<String, State>,
+    states: BTreeMap<String, ObjectState>,
     now_ms: i64,
     /// The server's answer to notices for a recipient. Other notices are accepted.
     answers: BTreeMap<Address, Delivery>,
@@ -131,13 +133,13 @@ impl World {
         self.publish(state);
     }
 
-    fn publish(&mut self, state: State) {
+    fn publish(&mut self, state: ObjectState) {
         self.states.insert(state.object_id.clone(), state.clone());
         self.policy.state(state, self.now_ms);
     }
 
     /// Publishes the state again, after an operator has changed something.
-    fn change(&mut self, object_id: &str, change: impl Fn(&mut State)) {
+    fn change(&mut self, object_id: &str, change: impl Fn(&mut ObjectState)) {
         let mut state = self.states[object_id].clone();
         state.previous_verdict = Some(state.verdict.clone());
         change(&mut state);
@@ -715,10 +717,14 @@ fn the_largest_rows_fit_into_a_record() {
         .replace("TEXT", &"x".repeat(routes::file::MAX_TEXT_BYTES)),
     );
     let long = "ä".repeat(10_000);
+    let fields = (0..16).fold(Fields::new(), |all, n| {
+        all.with(&format!("{n}{long}"), &long)
+    });
     for number in 0..MAX_OBJECTS + 10 {
         let id = format!("{number:0512}");
         let mut state = state(&id, None, "UNDER_ATTACK", 0);
         state.votes[0].agent_id.clone_from(&long);
+        state.fields = Some(fields.clone());
         state.acknowledgement = Some(Acknowledgement {
             operator: Some(long.clone()),
             note: Some(long.clone()),

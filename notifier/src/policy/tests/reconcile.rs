@@ -9,7 +9,7 @@ use crate::policy::reconcile::{ComparisonAnswer, ComparisonRequest, ListedAlarm}
 struct Chain {
     world: World,
     /// All states of the object `shop`. The service has the last one.
-    history: Vec<State>,
+    history: Vec<ObjectState>,
     /// Replaces the service's answers.
     refusal: Option<ComparisonAnswer>,
     requests: usize,
@@ -25,7 +25,7 @@ impl Chain {
         }
     }
 
-    fn decide(&mut self, verdict: &str) -> State {
+    fn decide(&mut self, verdict: &str) -> ObjectState {
         self.world.now_ms += SECOND;
         let before = self.history.last();
         let mut new = state(
@@ -41,7 +41,7 @@ impl Chain {
 
     fn answer(&self, request: ComparisonRequest) -> ComparisonAnswer {
         let present = self.history.last();
-        let listed = |s: &State| {
+        let listed = |s: &ObjectState| {
             (
                 s.object_id.clone(),
                 ListedAlarm {
@@ -142,11 +142,9 @@ fn recipients_get_the_correction_and_never_the_past() {
 fn an_override_that_an_import_takes_back_is_not_lost() {
     let mut chain = Chain::new();
     chain.play("CLEAR");
-    let set = chain.decide("DOWN");
-    chain.world.publish(State {
-        basis: Basis::Override,
-        ..set
-    });
+    let mut set = chain.decide("DOWN");
+    set.basis = Basis::Override;
+    chain.world.publish(set);
     chain.play("90 undo");
     chain.history[0].previous_verdict = Some("CLEAR".to_owned());
     chain.play("republish 180");

@@ -2,7 +2,7 @@
 //!
 //! People get one message. A webhook or an Alertmanager gets an alert, which is resolved when the warning ends.
 
-use common::schema::{Severity, State};
+use common::schema::{ObjectState, Severity};
 use itertools::Itertools as _;
 
 use super::{Finding, StoredWarning, Warning, WarningKind};
@@ -45,11 +45,10 @@ impl Warning {
         }
     }
 
-    fn state(&self) -> State {
-        State {
-            severity: Some(Severity::Warning),
-            ..normal_state(&self.id(), ALERT_NAME, self.verdict(), self.began_ms)
-        }
+    fn state(&self) -> ObjectState {
+        let mut state = normal_state(&self.id(), ALERT_NAME, self.verdict(), self.began_ms);
+        state.severity = Some(Severity::Warning);
+        state
     }
 
     /// Does the recipient `to` not get this warning, although its routes ask for it?

@@ -1,0 +1,150 @@
+//! The subject and the parts of a mail, from the templates in `--templates` or the built-in ones.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use minijinja::{Environment, value::Serde};
+
+use crate::{
+    config::Config,
+    delivery::{
+        templates::{built_in, samples},
+        view::{TemplateData, one_line},
+    },
+    policy::notice::Notice,
+    routing::routes::Routes,
+};
+
+const SUBJECT: &str = "subject.txt";
+const TEXT: &str = "mail.txt";
+const HTML: &str = "mail.html";
+
+/// What a mail says.
+pub(super) struct Wording {
+    pub subject: String,
+    pub text: String,
+    /// `None` if only the text is the user's own, because mail programs would show the HTML instead of it.
+    pub html: Option<String>,
+}
+
+/// The templates of mails.
+#[derive(Debug)]
+pub(super) struct MailTemplates {
+    /// The templates in `--templates`, completed by the built-in ones.
+    templates: Environment<'static>,
+    built_in: Environment<'static>,
+    own: Vec<OwnTemplate>,
+}
+
+/// A file in `--templates`.
+#[derive(Debug)]
+struct OwnTemplate {
+    name: &'static str,
+    /// Does it show what is wrong with an agent or a component? Otherwise, it is worded for alarms only.
+    shows_sentences: bool,
+}
+
+impl MailTemplates {
+    /// Reads the files in `--templates`, and tries each of them.
+    pub(super) fn read(config: &Config) -> Result<Self> {
+        let built_in = built_in()?;
+        let mut all = Self {
+            templates: built_in.clone(),
+            built_in,
+            own: Vec::new(),
+        };
+        let Some(folder) = &config.templates else {
+            return Ok(all);
+        };
+        for name in [TEXT, HTML, SUBJECT] {
+            let path = folder.join(name);
+            if path.exists() {
+                all.add(config, name, &path)
+                    .with_context(|| format!("--templates {}", path.display()))?;
+            }
+        }
+        ensure!(
+            all.has_own(),
+            "--templates {} has neither {TEXT} nor {HTML} nor {SUBJECT}",
+            folder.display()
+        );
+        Ok(all)
+    }
+
+    fn add(&mut self, config: &Config, name: &'static str, path: &Path) -> Result<()> {
+        const SENTENCE: &str = "Something is wrong";
+        let source = common::process::text::read(path)?;
+        self.templates.add_template_owned(name, source)?;
+        let mut shows_sentences = name != SUBJECT;
+        for sample in samples(Notice::test("", &Routes::default(), 0)) {
+            let view = TemplateData::of(config, &sample).with_any_field();
+            render(&self.templates, name, &view)?;
+            let outage = render(&self.templates, name, &view.with_sentence(SENTENCE));
+            shows_sentences &= outage.is_ok_and(|text| text.contains(SENTENCE));
+        }
+        self.own.push(OwnTemplate {
+            name,
+            shows_sentences,
+        });
+        Ok(())
+    }
+
+    pub(super) fn has_own(&self) -> bool {
+        !self.own.is_empty()
+    }
+
+    /// If a template of the user fails, the built-in one replaces it, because the message must not be lost.
+    pub(super) fn write(&self, view: &TemplateData) -> Result<Wording> {
+        self.compose(view, |name| {
+            self.render_own(name, view).or_else(|error| {
+                tracing::error!("--templates: {name} fails, using the built-in one: {error:#}");
+                Ok(None)
+            })
+        })
+    }
+
+    /// Like [`Self::write`], but fails if a template of the user fails.
+    pub(super) fn write_strictly(&self, view: &TemplateData) -> Result<Wording> {
+        self.compose(view, |name| self.render_own(name, view))
+    }
+
+    /// `own` gives the result of the user's template with a name, if there is one.
+    fn compose(
+        &self,
+        view: &TemplateData,
+        own: impl Fn(&str) -> Result<Option<String>>,
+    ) -> Result<Wording> {
+        let built_in = |name| render(&self.built_in, name, view);
+        let own_text = own(TEXT)?;
+        let html = match own(HTML)? {
+            None if own_text.is_none() => Some(built_in(HTML)?),
+            own_html => own_html,
+        };
+        let words = own(SUBJECT)?.unwrap_or_default();
+        let words: Vec<&str> = words.split_whitespace().collect();
+        Ok(Wording {
+            subject: match words.is_empty() {
+                true => view.subject.clone(),
+                false => one_line(&words.join(" ")),
+            },
+            text: own_text.map_or_else(|| built_in(TEXT), Ok)?,
+            html,
+        })
+    }
+
+    /// `None` if the user has no such template, or if it is worded for alarms and `view` is about something else.
+    fn render_own(&self, name: &str, view: &TemplateData) -> Result<Option<String>> {
+        let own = self.own.iter().find(|own| own.name == name);
+        own.filter(|own| own.shows_sentences || view.has_only_objects())
+            .map(|_| render(&self.templates, name, view))
+            .transpose()
+    }
+}
+
+fn render(templates: &Environment<'_>, name: &str, view: &TemplateData) -> Result<String> {
+    let rendered = templates.get_template(name)?.render(Serde(view));
+    rendered.with_context(|| format!("template {name}"))
+}
+
+#[cfg(test)]
+mod tests;
