@@ -184,6 +184,7 @@ stage "a new scenario" try_new_scenario
 stage "all other end-to-end tests" end_to_end_tests "not ($guarantees | $operations)"
 stage "the guarantees, on Kafka 3.7" test_guarantees_on_older_kafka
 stage "a cluster that is broken at random for 3 minutes" limited "$target/debug/soak" --minutes 3
+stage "the same for 1 minute, with a source topic" limited "$target/debug/soak" --minutes 1 --source-topic
 stage_with git-history "the same for 1 minute, beside the last release" soak_beside_last_release
 stage "mail, pager and page under random faults for 3 minutes" limited "$target/debug/soak" --chain --minutes 3
 stage_with "root debootstrap dpkg-shlibdeps patchelf systemd-analyze" "the Debian packages" try_packages

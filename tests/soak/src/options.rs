@@ -46,6 +46,9 @@ pub struct Options {
     /// Run this `state-service` of an earlier release as the first instance, as during an upgrade
     #[arg(long, env = "SOAK_BESIDE", value_name = "FILE", value_parser = |path: &str| std::fs::canonicalize(path))]
     pub beside: Option<PathBuf>,
+    /// Write half of the ordinary reports to a foreign topic, which the instances copy
+    #[arg(long, env = "SOAK_SOURCE_TOPIC", conflicts_with = "beside")]
+    pub source_topic: bool,
     /// Brokers; with three, each partition has three replicas, and a fault that kills a leader is possible
     #[arg(long, env = "SOAK_BROKERS", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub brokers: u16,
@@ -88,7 +91,9 @@ impl Options {
         let asked: Vec<Kind> = self.faults.iter().flatten().copied().collect();
         let wanted = |fault: &&Fault| {
             let chosen = asked.is_empty() || asked.contains(&fault.kind);
-            chosen && usize::from(self.brokers) >= fault.brokers
+            // The copier would write into the part of the log that is cut.
+            let is_excluded = self.source_topic && fault.kind == Kind::LogCut;
+            chosen && !is_excluded && usize::from(self.brokers) >= fault.brokers
         };
         Fault::ALL
             .iter()
@@ -131,6 +136,9 @@ impl Options {
         add("round", round(self), round(&default));
         let outage = |options: &Self| format!("{}s", options.outage.as_secs());
         add("outage", outage(self), outage(&default));
+        if self.source_topic {
+            command += " --source-topic";
+        }
         command
     }
 }

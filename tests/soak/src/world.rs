@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use common::kafka::{
     KafkaArgs,
     topics::{self, TopicSpec},
@@ -17,7 +17,7 @@ use test_servers::{Kafka, KafkaOptions, Registry};
 
 use crate::checker::source::{Limits, Reader};
 use crate::checker::{Checker, Place};
-use crate::generator::{HEAVY, History, Schemas, Shape, bad};
+use crate::generator::{FOREIGN_PARTITIONS, HEAVY, History, Schemas, Shape, bad, foreign_topic};
 use crate::instance::Instance;
 use crate::model::Rules;
 use crate::now_ms;
@@ -99,6 +99,7 @@ impl World {
             freshness_ms: ms(FRESHNESS),
             max_validity_ms: ms(MAX_VALIDITY),
             max_skew_ms: ms(MAX_SKEW),
+            has_source_topic: options.source_topic,
         };
         let schemas = Schemas::register(topics.registry(), &names.reports).await?;
         let history = History::new(seed, shape, schemas);
@@ -132,6 +133,7 @@ impl World {
             application_id: app.id().to_owned(),
             partitions: i32::try_from(partitions)?,
             is_mixed: options.beside.is_some(),
+            has_source_topic: options.source_topic,
         };
         let checker = Checker::new(place, reader, rules)?;
         let mut world = Self {
@@ -146,6 +148,10 @@ impl World {
             earlier: options.beside.clone(),
             _registry: registry,
         };
+        let foreign = foreign_topic(&names.reports);
+        if options.source_topic {
+            world.flags.push(("source-topic".into(), foreign.clone()));
+        }
         for number in 0..options.instances {
             let name = format!("i{number}");
             let instance = Instance::start(&world, &name, usize::from(number)).await?;
@@ -155,7 +161,22 @@ impl World {
             let service = instance.service.lock().await;
             instance.show(&world, &service).await?;
         }
+        if options.source_topic {
+            world.wait_for_copier(&foreign).await?;
+        }
         Ok((world, checker))
+    }
+
+    /// At its first start, the copier skips reports that were replaced. So nothing may be written before its first commit.
+    async fn wait_for_copier(&self, foreign: &str) -> Result<()> {
+        let topics = self.app.topics()?;
+        let group = format!("{}-source", self.app.id());
+        let look = async || {
+            let committed = topics.committed(&group, foreign).await?;
+            ensure!(!committed.is_empty(), "no offsets");
+            Ok(())
+        };
+        e2e::eventually("the copier has started", e2e::TIMEOUT, look).await
     }
 
     /// Number of brokers in the Kafka cluster.
@@ -283,6 +304,10 @@ async fn create_topics(client: &KafkaArgs, app: &Application, partitions: u32) -
         spec(&names.states, true),
         spec(&names.changelog, true),
         spec(&names.dead_letters, false),
+        TopicSpec {
+            partitions: FOREIGN_PARTITIONS,
+            ..spec(&foreign_topic(&names.reports), false)
+        },
     ];
     topics::ensure(&client.client("soak"), &specs, -1, Duration::from_secs(30)).await?;
     Ok(())

@@ -14,7 +14,7 @@ use rdkafka::message::{DeliveryResult, Message as _};
 use rdkafka::producer::{BaseRecord, Producer as _, ProducerContext, ThreadedProducer};
 
 use crate::checker::ledger::{Written, content};
-use crate::generator::{History, Write};
+use crate::generator::{History, Write, foreign_topic};
 use crate::now_ms;
 use crate::probes::{self, Probes};
 
@@ -25,6 +25,8 @@ const PATIENCE: Duration = Duration::from_mins(10);
 /// Remembers what the brokers answer for each record.
 #[derive(Clone)]
 struct Account {
+    /// The reports topic. The checker reads the foreign topic itself.
+    topic: String,
     written: Arc<Mutex<Vec<Written>>>,
     connection: KafkaContext,
 }
@@ -47,6 +49,9 @@ impl ProducerContext for Account {
             Ok(message) => (message, Some((message.partition(), message.offset()))),
             Err((_, message)) => (message, None),
         };
+        if message.topic() != self.topic {
+            return;
+        }
         self.written.lock().push(Written {
             at,
             content: content(message.key(), message.payload()),
@@ -88,6 +93,7 @@ impl Writer {
             .set("linger.ms", "5")
             .set("message.timeout.ms", PATIENCE.as_millis().to_string());
         let account = Account {
+            topic: topic.to_owned(),
             written: Arc::default(),
             connection: KafkaContext::of(&config),
         };
@@ -205,8 +211,12 @@ impl Shared {
 
     fn send(&self, producer: &ThreadedProducer<Account>, write: Option<Write>) {
         let Some(write) = write else { return };
+        let topic = match write.is_foreign {
+            true => foreign_topic(&self.topic),
+            false => self.topic.clone(),
+        };
         let mut record: BaseRecord<'_, [u8], [u8]> =
-            BaseRecord::to(&self.topic).partition(write.partition);
+            BaseRecord::to(&topic).partition(write.partition);
         if let Some(key) = &write.key {
             record = record.key(key);
         }

@@ -6,6 +6,7 @@
 //!
 //! - `offsets`: every source record was processed.
 //! - [`ledger`]: the source topic has every record that was written to it.
+//! - `copies`: each report in the foreign topic was copied once.
 //! - [`dead_letters`]: every bad record has one dead letter, and no good record has any.
 //! - [`transitions`] with [`timeline`] and [`clock`]: the transitions of each object in the states topic.
 //! - [`rows`]: the compacted changelog equals the model.
@@ -26,11 +27,13 @@ use e2e::topics::Record;
 use serde::de::DeserializeOwned;
 
 use self::changelog::Changelog;
+use self::copies::Copies;
 use self::dead_letters::DeadLetters;
 use self::ledger::{Ledger, Written};
 use self::rows::Moment;
 use self::source::{Judged, Reader};
 use self::transitions::{Published, Stretch, Transitions};
+use crate::generator::foreign_topic;
 use crate::model::{Object, Rules};
 use crate::now_ms;
 use crate::tail::Tail;
@@ -38,6 +41,7 @@ use crate::tail::Tail;
 pub mod api;
 pub mod changelog;
 pub mod clock;
+mod copies;
 pub mod dead_letters;
 mod finding;
 pub mod ledger;
@@ -65,6 +69,8 @@ pub struct Place {
     pub partitions: i32,
     /// See [`timeline::World::is_mixed`].
     pub is_mixed: bool,
+    /// Do the instances copy reports from a foreign topic?
+    pub has_source_topic: bool,
 }
 
 /// Reads the topics of the application, and compares them with the model.
@@ -75,6 +81,8 @@ pub struct Checker {
     state: Decoder<State>,
     dead_letter: Decoder<DeadLetter>,
     source: Tail,
+    foreign: Option<Tail>,
+    copies: Copies,
     states: Tail,
     letters: Tail,
     rows: Tail,
@@ -96,7 +104,10 @@ impl Checker {
     pub fn new(place: Place, reader: Reader, rules: Rules) -> Result<Self> {
         let names = TopicNames::of(&place.application_id);
         let tail = |topic: &str| Tail::new(&place.kafka, topic);
+        let foreign = || tail(&foreign_topic(&names.reports));
         Ok(Self {
+            foreign: place.has_source_topic.then(foreign).transpose()?,
+            copies: Copies::default(),
             state: Decoder::new(STATE)?,
             dead_letter: Decoder::new(DEAD_LETTER)?,
             source: tail(&names.reports)?,
@@ -142,7 +153,11 @@ impl Checker {
     /// The brokers or the registry do not answer.
     pub fn round(&mut self, written: Vec<Written>, patience: Duration) -> Result<Vec<Finding>> {
         self.ledger.wrote(written);
+        if let Some(foreign) = &mut self.foreign {
+            self.copies.expect(&foreign.advance()?);
+        }
         let (source, mut findings) = self.processed(patience)?;
+        findings.extend(self.copies.check());
         if !findings.is_empty() {
             // If a record was not processed, all other checks would find differences too.
             return Ok(findings);
@@ -285,7 +300,9 @@ impl Checker {
             };
             findings.extend(rows::check(partition, &objects, &candidates, moment));
             for key in rows.keys() {
-                if let Some((&rows::OBJECT, id)) = key.split_first() {
+                if let Some((&rows::OBJECT, id)) = key.split_first()
+                    && id.first() != Some(&rows::NAMED)
+                {
                     let id = String::from_utf8_lossy(id);
                     let is_forgotten = changed
                         .get(&key[..])

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
+use super::ledger::{Written, content};
 use super::{Checker, Class, Finding, source};
 
 /// Decides when all records are processed. The service forwards a record on a wrong partition in the same transaction
@@ -50,6 +51,12 @@ impl Checker {
                     self.source_ends.insert(record.partition, record.offset + 1);
                 }
                 let judged = self.reader.judge(&record)?;
+                if self.copies.count(&record) || matches!(judged, source::Judged::Position) {
+                    self.ledger.wrote(vec![Written {
+                        at: Some((record.partition, record.offset)),
+                        content: content(record.key.as_deref(), record.value.as_deref()),
+                    }]);
+                }
                 source.push((record, judged));
             }
             if is_at_rest {
@@ -65,7 +72,7 @@ impl Checker {
                 }
                 behind => behind.context("cannot read the committed offsets of the reports")?,
             };
-            rest.looked(behind.len());
+            rest.looked(behind.len() + self.copies.missing());
             if Instant::now() > deadline {
                 let lost = behind.into_iter().map(|(partition, committed, end)| {
                     let what = format!(

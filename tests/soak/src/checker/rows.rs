@@ -15,6 +15,8 @@ const CHECK: &str = "rows";
 
 /// First byte of the keys of rows that hold objects.
 pub const OBJECT: u8 = b'o';
+/// Second byte of the keys of such rows if they hold something else, such as the position in the foreign topic.
+pub const NAMED: u8 = 0xff;
 
 /// An object keeps this number of expired votes, and besides them that of the agent that saw trouble first.
 const EXPIRED_VOTES: usize = 16;

@@ -28,6 +28,8 @@ use crate::model::Change;
 pub enum Judged {
     /// The service has written the record itself, to let time pass.
     Tick,
+    /// The service has written the record itself, to store how far it has copied the foreign topic.
+    Position,
     /// The service must forward the record to this partition, which is the right one for its key.
     Misrouted(u32),
     /// The service must reject the record. The dead letter must have this reason.
@@ -93,6 +95,9 @@ impl Reader {
     pub fn judge(&mut self, record: &Record) -> Result<Judged> {
         if record.is_tick() {
             return Ok(Judged::Tick);
+        }
+        if record.key.as_deref() == Some(b"..") {
+            return Ok(Judged::Position);
         }
         // A missing key is as invalid as an empty one.
         let key = record.key.as_deref().unwrap_or_default();

@@ -191,7 +191,7 @@ impl Transitions {
             clock.tick(at_ms, self.rules.max_validity_ms);
         }
         let (id, change) = match judged {
-            Judged::Tick | Judged::Misrouted(_) | Judged::Bad(_) => return None,
+            Judged::Tick | Judged::Position | Judged::Misrouted(_) | Judged::Bad(_) => return None,
             Judged::Good(id, change) => (id, change),
             Judged::GoodFrom(_, id, change) => {
                 if stretch.rejected.rejected((record.partition, record.offset)) {

@@ -28,6 +28,8 @@ pub struct Write {
     pub key: Option<Vec<u8>>,
     /// Value of the record.
     pub value: Option<Vec<u8>>,
+    /// Is the record for the foreign topic instead?
+    pub is_foreign: bool,
 }
 
 /// Numbers that determine the generated records.
@@ -45,6 +47,16 @@ pub struct Shape {
     pub max_validity_ms: i64,
     /// How far in the future the service accepts the observation time of a report, in ms.
     pub max_skew_ms: i64,
+    /// Do the instances copy reports from a foreign topic?
+    pub has_source_topic: bool,
+}
+
+/// Number of partitions of the foreign topic.
+pub const FOREIGN_PARTITIONS: u32 = 4;
+
+/// Name of the foreign topic, given that of the reports topic.
+pub fn foreign_topic(reports: &str) -> String {
+    format!("{reports}.foreign")
 }
 
 /// Weight of the first agent's votes. Those of the other agents have weight 1.
@@ -136,9 +148,25 @@ impl History {
             27..=28 => self.early(now_ms),
             _ => {
                 let report = self.report(now_ms)?;
+                // The copier itself would reject a report from the future.
+                let can_be_copied = self.shape.has_source_topic && report.observed_at_ms <= now_ms;
+                if can_be_copied && self.random.percent(50) {
+                    return self.foreign(&report);
+                }
                 self.sent(report)
             }
         }
+    }
+
+    /// A report for the foreign topic, with its agent as the key. It is never sent again.
+    fn foreign(&self, report: &SiteAttackReport) -> Option<Write> {
+        let agent = report.agent_id.as_bytes();
+        Some(Write {
+            partition: i32::try_from(partition_of(agent, FOREIGN_PARTITIONS)).ok()?,
+            key: Some(agent.to_vec()),
+            value: self.with_check(report)?.value,
+            is_foreign: true,
+        })
     }
 
     /// Generates a command that always changes the state of the object. The soak recognises the new state by `note`.
@@ -372,6 +400,7 @@ impl History {
             partition: i32::try_from(partition_of(id.as_bytes(), self.shape.partitions)).ok()?,
             key: Some(id.as_bytes().to_vec()),
             value: Some(encoder.encode(value).ok()?),
+            is_foreign: false,
         })
     }
 }

@@ -9,6 +9,7 @@ use crate::checker::source::{Judged, Limits, Reader};
 use crate::model::Change;
 
 const SHAPE: Shape = Shape {
+    has_source_topic: false,
     partitions: 4,
     objects: 20,
     agents: 4,
@@ -80,7 +81,7 @@ fn the_history_holds_everything_and_every_bad_record_is_told() {
         let kind = match unknown {
             true => "unknown-schema".to_owned(),
             false => match reader.judge(&record(write)).unwrap() {
-                Judged::Tick => unreachable!("only the service writes ticks"),
+                Judged::Tick | Judged::Position => unreachable!("only the service writes these"),
                 Judged::Misrouted(_) => "misrouted".to_owned(),
                 Judged::Bad(reason) => reason.to_owned(),
                 Judged::Good(_, change) => format!("{change:?}")
