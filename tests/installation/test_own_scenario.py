@@ -38,7 +38,7 @@ def make_crate(machine):
 
 
 def fire(machine, agent, host):
-    alert = {"status": "firing", "labels": {"alertname": "ReverseShell", "instance": host}}
+    alert = {"status": "firing", "labels": {"alertname": {"berlin": "ReverseShell", "paris": "PortScan"}[agent], "instance": host}}
     url = f"http://{machine.address}{PREFIX}/v1/hooks/alertmanager"
     fetch(url, {"version": "4", "status": "firing", "alerts": [alert]}, f"Bearer {TOKENS[agent]}")
 

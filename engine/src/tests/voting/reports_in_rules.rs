@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use common::schema::{
-    CheckFields, MuteAgent, ObjectState, SetState, SiteAttackReport,
+    CheckFields, ObjectState, SetState, SiteAttackReport,
     SiteAttackVerdict::{self, Clear, UnderAttack},
 };
 
@@ -129,14 +129,7 @@ fn a_rule_sees_no_report_that_has_expired_or_is_muted() {
     assert_eq!(verdict(&mut driver), "CLEAR");
 
     let mut driver = attacked();
-    driver.command(&MuteAgent {
-        object_id: "any".to_owned(),
-        agent_id: "b".to_owned(),
-        operator: None,
-        note: None,
-        issued_at_ms: T0,
-        expires_at_ms: T0 + 60_000,
-    });
+    driver.command(&super::mutes::mute("b", Some(T0 + 60_000), T0));
     assert_eq!(verdict(&mut driver), "CLEAR");
 }
 
@@ -179,6 +172,8 @@ fn a_state_has_no_fields_while_a_report_cannot_be_read() {
 
 #[test]
 fn trouble_that_ended_in_the_backlog_of_a_source_topic_is_noted() {
+    // The year 2100, because reports from the past count as a replay.
+    const T0: i64 = 4_102_444_800_000;
     let back_ms = T0 + 40_000;
     // The times of a report of trouble, and of the one that ends it.
     for (trouble_ms, end_ms, is_noted) in [
@@ -204,7 +199,7 @@ fn trouble_that_ended_in_the_backlog_of_a_source_topic_is_noted() {
                 .written_at(report.observed_at_ms)
                 .report(SITE, &report);
         }
-        let missed = activity.missed_trouble(common::now_ms());
+        let missed = activity.missed_trouble(0);
         assert_eq!(missed.is_some(), is_noted, "{trouble_ms} {end_ms}");
     }
 }
