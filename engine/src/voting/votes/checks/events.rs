@@ -15,6 +15,10 @@ use super::{Burst, Check, Validity, Window, window::newest_first};
 const MAX_KIND_BYTES: usize = 100;
 /// A description names no further key once it has this length, in bytes.
 const DESCRIPTION_BYTES: usize = 300;
+/// What an event without its texts, and an empty list of events, count towards the size of their object. These numbers decide which
+/// reports are rejected, so they must not follow the size of a type.
+const EVENT_BYTES: usize = 72;
+const EVENTS_BYTES: usize = 40;
 
 /// Something that an agent has seen once, such as a blocked request. Stored rows contain this type, so a change needs a new
 /// section.
@@ -58,7 +62,7 @@ impl Event {
 
     fn bytes(&self) -> usize {
         let texts = self.key.iter().chain(&self.kind);
-        size_of::<Self>() + texts.map(String::len).sum::<usize>()
+        EVENT_BYTES + texts.map(String::len).sum::<usize>()
     }
 }
 
@@ -133,7 +137,7 @@ impl Events {
 
     pub(super) fn bytes(&self) -> usize {
         let window = self.window.as_deref().map_or(0, Window::bytes);
-        size_of::<Self>() + window + self.newest.iter().map(Event::bytes).sum::<usize>()
+        EVENTS_BYTES + window + self.newest.iter().map(Event::bytes).sum::<usize>()
     }
 
     /// Adds the `earlier` events to a single new one. Returns `None` if that one makes no difference.
@@ -289,6 +293,27 @@ fn describe_kind(kind: &str, all: &[Option<&str>], max_bytes: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// With other sizes, a replay would accept reports that the service has rejected, or the other way round.
+    #[test]
+    fn the_size_that_counts_towards_the_limit_is_that_of_release_0_8() {
+        let summary =
+            r#"{"events":[7],"keys":[9],"paths":[["/a",1]],"rules":[],"has_client":true}"#;
+        let event = Event {
+            key: Some("192.0.2.7".to_owned()),
+            kind: None,
+            observed_at_ms: 0,
+            sequence: 0,
+            valid_until_ms: 0,
+        };
+        let window = Window::new(
+            1,
+            common::schema::events::EventSummary::decode(summary),
+            0,
+            0,
+        );
+        assert_eq!(Events::one(1, event, Some(window)).bytes(), 453);
+    }
 
     #[test]
     fn a_description_is_short_and_begins_with_the_most_frequent_kind() {

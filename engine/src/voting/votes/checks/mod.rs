@@ -20,6 +20,8 @@ pub(crate) use window::{Burst, Period, Window};
 
 /// Maximum number of checks of one agent about one object.
 pub(crate) const MAX_CHECKS: usize = 100;
+/// What an agent without its id and its checks counts towards the size of its object. This number decides which reports are rejected.
+const AGENT_BYTES: usize = 72;
 /// Agents usually detect the same outage within this time of each other, in ms.
 const DETECTION_SPREAD_MS: i64 = 60_000;
 /// If an open check has no known beginning, trouble that begins within this time belongs to the open incident; in ms.
@@ -334,7 +336,7 @@ impl AgentChecks {
 
     pub(crate) fn bytes(&self, agent_id: &str) -> usize {
         let checks: usize = self.checks.iter().map(Check::bytes).sum();
-        size_of::<(String, Self)>() + agent_id.len() + checks
+        AGENT_BYTES + agent_id.len() + checks
     }
 }
 

@@ -17,8 +17,10 @@ use super::Event;
 /// Summaries that belong to no trouble are kept for this many periods, of which [`PERIODS_IN_WINDOW`] make a window.
 const MAX_PERIODS: usize = 12;
 const PERIODS_IN_WINDOW: i64 = 4;
-/// What a period counts towards the size of its object, without the heap of its summary. Refusals depend on this number.
-const PERIOD_BYTES: usize = 3 * size_of::<i64>() + size_of::<EventSummary>();
+/// What a window counts towards the size of its object, and a period without the heap of its summary. These numbers decide which
+/// reports are rejected, so they must not follow the size of a type.
+const WINDOW_BYTES: usize = 104;
+const PERIOD_BYTES: usize = 184;
 
 /// The latest events that reach a threshold. Stored rows contain this type, so a change needs a new section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -321,7 +323,7 @@ impl Window {
 
     pub(super) fn bytes(&self) -> usize {
         let periods = self.total.iter().chain(&self.recent);
-        size_of::<Self>()
+        WINDOW_BYTES
             + periods
                 .map(|one| PERIOD_BYTES + one.summary.bytes)
                 .sum::<usize>()
