@@ -137,6 +137,10 @@ async fn read_text(headers: &HeaderMap, body: Body) -> Result<(Text, bool), Prob
         );
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
+    if value(headers, header::CONTENT_TYPE).ends_with("msgpack") && str::from_utf8(&body).is_err() {
+        let why = "the body is MessagePack: send JSON, in Fluent Bit with `format json`";
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+    }
     decode(headers, &body)
 }
 
@@ -258,6 +262,19 @@ mod tests {
                 &raw const body[start..]
             ));
         }
+    }
+
+    #[tokio::test]
+    async fn the_default_format_of_fluent_bit_is_rejected_with_the_setting_to_change() {
+        let headers =
+            HeaderMap::from_iter([(CONTENT_TYPE, "application/msgpack".parse().unwrap())]);
+        let problem = read_text(&headers, vec![0x92, 0x00, 0x80].into())
+            .await
+            .unwrap_err();
+        assert!(
+            format!("{problem:?}").contains("`format json`"),
+            "{problem:?}"
+        );
     }
 
     #[tokio::test]

@@ -37,6 +37,9 @@ pub(super) fn wrapped_twice(line: &str) -> Vec<String> {
         json!({"message": format!("2026-01-31T12:00:00.1Z stdout F {of_container}")})
             .to_string()
             .repeat(2),
+        json!({"message": line, "log": {"offset": 7}})
+            .to_string()
+            .repeat(2),
         json!({"textPayload": line}).to_string().repeat(2),
     ];
     let prefixes = [
@@ -48,6 +51,7 @@ pub(super) fn wrapped_twice(line: &str) -> Vec<String> {
         "[pod/web-5d/nginx] ",
         "Jan  3 12:00:00 edge-1 nginx: ",
         "<190>Jan 31 12:00:00 edge-1 nginx[7]: ",
+        "<134>Jan  3 12:00:00 haproxy[8]: ",
     ];
     bodies.extend(prefixes.map(|prefix| format!("{prefix}{line}\r\n").repeat(2)));
     bodies
@@ -120,6 +124,8 @@ fn a_known_format_that_is_not_read_is_named() {
         ("2026/01/31 12:00:00 [error] 7#7: *1 open() failed", "take the access log"),
         ("[Sat Jan 31 12:00:00.123456 2026] [core:error] [pid 7] a, b", "take the access log"),
         ("2026/01/31 12:00:00.123\tINFO\thttp.log.access.log0\thandled request\t{}", "format json"),
+        ("<134>Jan 31 12:00:00 haproxy[8]: Connect from 192.0.2.7:40000 to 10.0.0.1:80 (web/HTTP)", "option httplog"),
+        ("<134>1 2026-01-31T12:00:00.1+00:00 lb haproxy 8 - - Proxy web started.", "format raw"),
         ("#Fields: date time x-edge-location", "W3C"),
         ("https 2026-01-31T12:00:00.1Z app/shop/50dc 192.0.2.7:2817", "load balancer"),
     ];

@@ -11,10 +11,10 @@ pub(crate) fn without_prefix(line: &str) -> Option<&str> {
     const PATTERN: &str = r"(?x) ^ (?:
         # `kubectl logs --prefix`, or `docker compose logs`
         \[pod/\S+\]\x20 | [\w.-]+\x20+\|\x20 |
-        # the time, from CloudWatch's export, `docker logs --timestamps` or syslog
-        (?:<\d+>)? (?: \d{4}-\d\d-\d\dT\S+ | \w{3}\x20[\x20\d]\d\x20[\d:]{8} ) \x20
-        # and then the stream in the files of a Kubernetes node, or syslog's host and program
-        (?: std(?:out|err)\x20F\x20 | [\w.-]+\x20[\w./-]+(?:\[\d+\])?:\x20 )?
+        # syslog's priority, or the time from syslog, CloudWatch's export or `docker logs --timestamps`
+        <\d+> | (?: \d{4}-\d\d-\d\dT\S+ | \w{3}\x20[\x20\d]\d\x20[\d:]{8} ) \x20
+        # and then the stream in the files of a Kubernetes node, or syslog's program. HAProxy leaves out the host before it
+        (?: std(?:out|err)\x20F\x20 | [\w.-]+\x20[\w./-]+(?:\[\d+\])?:\x20 | [\w./-]+\[\d+\]:\x20 )?
     )";
     static PREFIX: LazyLock<Regex> = LazyLock::new(|| compile(PATTERN).expect("a valid pattern"));
     line.get(PREFIX.find(line)?.end()..)

@@ -15,15 +15,18 @@ const LINE_FIELDS: [&[&str]; 7] = [
     &["jsonPayload"],
 ];
 
-/// If several fields have a line, JSON comes before other text.
+/// If several fields fit, JSON in a text comes first, and then other text. An object comes last, because Filebeat and Logstash
+/// describe the file in an object `log`.
 pub(super) fn line(value: NodeRef<'_>) -> Option<Content<'_>> {
     let mut found = LINE_FIELDS.iter().filter_map(|place| value.pointer(place));
-    let json = found.clone().find_map(|field| match field.as_str() {
-        Some(line) => line
-            .trim_start()
-            .starts_with('{')
-            .then_some(Content::Line(line)),
-        None => field.fields().next().map(|_| Content::Object(field)),
-    });
-    json.or_else(|| found.find_map(NodeRef::as_str).map(Content::Line))
+    let mut texts = found.clone().filter_map(NodeRef::as_str);
+    let json = texts
+        .clone()
+        .find(|text| text.trim_start().starts_with('{'));
+    match json.or_else(|| texts.next()) {
+        Some(line) => Some(Content::Line(line)),
+        None => found
+            .find(|field| field.fields().next().is_some())
+            .map(Content::Object),
+    }
 }
