@@ -260,7 +260,7 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Vote"
     )]
     pub(crate) ignored_rules: Vec<String>,
-    /// Addresses or networks of your load balancers and CDN, such as 35.191.0.0/16; in a log, their X-Forwarded-For names the client
+    /// Public addresses or networks of your servers, load balancers and CDN, such as 198.51.100.0/24; in a log, their X-Forwarded-For names the client
     #[arg(
         long = "trusted-proxy",
         env = "TRUSTED_PROXY",

@@ -1,63 +1,32 @@
 //! Describes any number of events in bounded space: how many there were, from how many attackers, and what most of them did.
 
-use std::{cmp::Reverse, collections::HashSet, ops::RangeInclusive, time::Duration};
+use std::{collections::HashSet, ops::RangeInclusive, time::Duration};
 
-use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use serde::Deserialize;
 
-use self::shares::{Shares, WrittenSummary};
+use self::{
+    frequent::shortened,
+    shares::{Shares, WrittenSummary},
+};
 
+mod distinct;
+mod frequent;
 mod shares;
 
 #[doc(hidden)]
-pub use shares::{PROXIED_CLIENTS, stands_out, with_share};
+pub use distinct::DistinctCount;
+#[doc(hidden)]
+pub use frequent::MostFrequent;
+#[doc(hidden)]
+pub use shares::{BEHIND_PROXY, ClientCounts, with_share};
 
 /// Counts below this are exact. Above it, their standard error is 9 %.
 const SKETCH_SIZE: usize = 128;
-/// The number of paths, and of rules, that are counted, and that are shown.
-const COUNTED: usize = 8;
+/// The number of paths, of rules and of statuses that are counted, and that are shown.
+const COUNTED: usize = 16;
 const SHOWN: usize = 3;
-/// Maximum length of a path or a rule, in bytes.
-const MAX_TEXT_BYTES: usize = 80;
 /// A description mentions a delay from this length on, in ms.
 const NOTABLE_DELAY_MS: i64 = 60_000;
-
-/// Estimates the number of distinct values from their smallest hashes ("k minimum values"). They are in ascending order.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct DistinctCount(Vec<u32>);
-
-impl DistinctCount {
-    fn hash(value: &[u8]) -> u32 {
-        (xxh3_64(value) >> 32) as u32
-    }
-
-    fn add(&mut self, value: &[u8]) {
-        self.insert(Self::hash(value));
-    }
-
-    /// Returns `true` if the hash is new and was kept.
-    fn insert(&mut self, hash: u32) -> bool {
-        let Err(at @ ..SKETCH_SIZE) = self.0.binary_search(&hash) else {
-            return false;
-        };
-        self.0.truncate(SKETCH_SIZE - 1);
-        self.0.insert(at, hash);
-        true
-    }
-
-    /// Returns `true` if that has changed something.
-    fn merge(&mut self, other: &Self) -> bool {
-        other.0.iter().filter(|hash| self.insert(**hash)).count() > 0
-    }
-
-    fn estimate(&self) -> u64 {
-        let of_sample =
-            |largest: &u32| ((SKETCH_SIZE as u64 - 1) << 32) / (u64::from(*largest) + 1) + 1;
-        self.0
-            .get(SKETCH_SIZE - 1)
-            .map_or(self.0.len() as u64, of_sample)
-    }
-}
 
 /// Such as `12 attackers` or `about 750 attackers`.
 fn amount(estimate: u64, noun: &str) -> String {
@@ -69,47 +38,12 @@ fn amount(estimate: u64, noun: &str) -> String {
     format!("about {} {noun}s", (estimate + step / 2) / step * step)
 }
 
-/// The most frequent texts with their counts, the highest first. A new text replaces the rarest one.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct MostFrequent(Vec<(String, u32)>);
-
-impl MostFrequent {
-    fn add(&mut self, text: &str, count: u32) {
-        let text = &text[..text.floor_char_boundary(MAX_TEXT_BYTES)];
-        match self.0.iter_mut().find(|(known, _)| known == text) {
-            Some((_, known)) => *known = known.saturating_add(count),
-            None => {
-                self.0.truncate(COUNTED - 1);
-                // Among equally rare texts, the oldest is replaced first. So a new one has time to occur again.
-                self.0.insert(0, (text.to_owned(), count));
-            }
-        }
-        self.0.sort_by_key(|(_, count)| Reverse(*count));
-    }
-
-    fn merge(&mut self, other: &Self) {
-        other
-            .0
-            .iter()
-            .for_each(|(text, count)| self.add(text, *count));
-    }
-
-    fn describe(&self, title: &str) -> Option<String> {
-        let texts = Vec::from_iter(self.0.iter().take(SHOWN).map(|(text, _)| text.as_str()));
-        let more = if self.0.len() > SHOWN {
-            " and others"
-        } else {
-            ""
-        };
-        (!texts.is_empty()).then(|| format!("; {title}: {}{more}", texts.join(", ")))
-    }
-
-    fn bytes(&self) -> usize {
-        self.0
-            .iter()
-            .map(|entry| size_of_val(entry) + entry.0.len())
-            .sum()
-    }
+/// Such as `; paths: /a, /b, /c and others`.
+fn describe_texts(title: &str, counts: &MostFrequent<COUNTED>) -> Option<String> {
+    let all = counts.sorted();
+    let shown: Vec<_> = all.iter().take(SHOWN).map(|(text, _)| *text).collect();
+    let more = if all.len() > SHOWN { " and others" } else { "" };
+    (!shown.is_empty()).then(|| format!("; {title}: {}{more}", shown.join(", ")))
 }
 
 /// What a summary needs to know of one event.
@@ -122,6 +56,11 @@ pub struct EventDetails {
     pub key: Option<String>,
     /// Is the key an address that proxies have?
     pub is_proxy: bool,
+    /// Does the sender say that it asks for another client? Then it may be a proxy that we do not know.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    pub forwards: bool,
     pub path: Option<String>,
     pub rule: Option<String>,
     /// The status of the answer.
@@ -132,10 +71,10 @@ pub struct EventDetails {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "WrittenSummary")]
 pub struct EventSummary {
-    events: DistinctCount,
-    keys: DistinctCount,
-    paths: MostFrequent,
-    rules: MostFrequent,
+    events: DistinctCount<SKETCH_SIZE>,
+    keys: DistinctCount<SKETCH_SIZE>,
+    paths: MostFrequent<COUNTED>,
+    rules: MostFrequent<COUNTED>,
     /// Has any event not come from a proxy?
     has_client: bool,
     shares: Shares,
@@ -190,10 +129,10 @@ impl EventSummary {
             self.keys.add(key.as_bytes());
         }
         if let Some(path) = &event.path {
-            self.paths.add(path, 1);
+            self.paths.add(shortened(path));
         }
         if let Some(rule) = &event.rule {
-            self.rules.add(rule, 1);
+            self.rules.add(shortened(rule));
         }
     }
 
@@ -203,7 +142,7 @@ impl EventSummary {
     #[doc(hidden)]
     #[must_use]
     pub fn hash_of(id: u64) -> u32 {
-        DistinctCount::hash(&id.to_le_bytes())
+        distinct::hash(&id.to_le_bytes())
     }
 
     /// Has any event had a key?
@@ -212,7 +151,7 @@ impl EventSummary {
     #[doc(hidden)]
     #[must_use]
     pub fn has_keys(&self) -> bool {
-        !self.keys.0.is_empty()
+        self.keys.kept() > 0
     }
 
     /// The value of a report's `event_summary`.
@@ -229,11 +168,14 @@ impl EventSummary {
         Some(bounded)
     }
 
-    /// Adds other events. Adding them a second time changes nothing.
+    /// Adds other events. Adding them a second time changes no total. It can change the shares in a hook's summary, but only if these
+    /// events are a very small part of all.
     pub fn merge(&mut self, other: &Self) {
-        let had_events = !self.events.0.is_empty();
+        let had_events = self.events.kept() > 0;
         self.has_client |= other.has_client;
-        if self.events.merge(&other.events) | self.keys.merge(&other.keys) {
+        // Late in a flood, few batches change the sketch. Leaving out the others would hide a client that has begun late.
+        let may_be_new = other.shares.is_known() && self.events.is_blind_to(&other.events);
+        if self.events.merge(&other.events) | self.keys.merge(&other.keys) | may_be_new {
             self.paths.merge(&other.paths);
             self.rules.merge(&other.rules);
             self.merge_shares(other, had_events);
@@ -252,7 +194,7 @@ impl EventSummary {
     /// The size on the heap, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        5 * (self.events.0.len() + self.keys.0.len())
+        5 * (self.events.kept() + self.keys.kept())
             + self.paths.bytes()
             + self.rules.bytes()
             + self.shares.bytes()
@@ -293,8 +235,8 @@ impl EventSummary {
         if self.shares.is_known() {
             return text + &self.describe_shares();
         }
-        text.extend(self.paths.describe("paths"));
-        text.extend(self.rules.describe("rules"));
+        text.extend(describe_texts("paths", &self.paths));
+        text.extend(describe_texts("rules", &self.rules));
         text
     }
 }
@@ -344,7 +286,7 @@ mod tests {
                 estimate.abs_diff(count) < count / 4 && text.contains("paths: /login"),
                 "{text}"
             );
-            assert!(all.bytes() < 2_500);
+            assert!(all.bytes() < 3_200);
         }
     }
 }

@@ -48,11 +48,8 @@ pub(crate) struct LoggedEvent<'v> {
     has_window: bool,
     pub(crate) is_attack: bool,
     pub(crate) is_proxy: bool,
-    #[serde(skip)]
     pub(crate) forwards: bool,
-    #[serde(skip)]
     pub(crate) status: Option<u16>,
-    #[serde(skip)]
     pub(crate) is_of_access_log: bool,
     pub(crate) client: Option<&'v str>,
     pub(crate) path: Option<&'v str>,
@@ -60,8 +57,7 @@ pub(crate) struct LoggedEvent<'v> {
 }
 
 impl Vote {
-    /// Appends the vote as a [`LoggedVote`] about `site`, and returns its hash. The hash chooses the sample of requests, so the
-    /// details that change no vote come after it.
+    /// Appends the vote as a [`LoggedVote`] about `site`, and returns its hash, which chooses the sample of requests.
     pub(crate) fn write_logged(&self, site: &str, to: &mut Vec<u8>) -> u64 {
         let more_fields = self.more_fields.to_pairs();
         let logged = LoggedVote {
@@ -76,7 +72,7 @@ impl Vote {
                 has_window: event.has_window,
                 is_attack: event.is_attack,
                 is_proxy: event.details.is_proxy,
-                forwards: event.forwards,
+                forwards: event.details.forwards,
                 status: event.details.status,
                 is_of_access_log: event.is_of_access_log,
                 client: event.details.key.as_deref(),
@@ -86,26 +82,8 @@ impl Vote {
             more_fields: &more_fields,
         };
         let start = to.len();
-        append(&logged, to);
-        let hash = xxh3_64(&to[start..]);
-        if let Some(event) = &logged.event {
-            append(&(event.status, event.forwards, event.is_of_access_log), to);
-        }
-        hash
-    }
-}
-
-fn append(value: &impl Serialize, to: &mut Vec<u8>) {
-    *to = postcard::to_extend(value, std::mem::take(to)).expect("a vector has room");
-}
-
-impl<'v> LoggedVote<'v> {
-    pub(crate) fn read(bytes: &'v [u8]) -> postcard::Result<Self> {
-        let (mut vote, details) = postcard::take_from_bytes::<Self>(bytes)?;
-        if let Some(event) = &mut vote.event {
-            (event.status, event.forwards, event.is_of_access_log) = postcard::from_bytes(details)?;
-        }
-        Ok(vote)
+        *to = postcard::to_extend(&logged, std::mem::take(to)).expect("a vector has room");
+        xxh3_64(&to[start..])
     }
 }
 
@@ -127,7 +105,6 @@ impl LoggedEvent<'_> {
             is_attack: self.is_attack,
             has_unique_id: true,
             is_of_access_log: self.is_of_access_log,
-            forwards: self.forwards,
             details,
         }
     }

@@ -38,7 +38,7 @@ pub(crate) use read::{
 pub(crate) use reduce::{
     CHUNK_ITEMS,
     events::reduce_by_time,
-    requests::{FLOOD, REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
+    requests::{REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
 };
 
 /// The fields of a report, as JSON.

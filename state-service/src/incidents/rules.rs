@@ -1,9 +1,9 @@
 //! The settings that decide about states. Each instance writes them to the incidents topic, so that `backtest` and `verify`
 //! know which rules were in force.
 
-use std::{sync::Arc, time::Duration};
+use std::{ffi::OsStr, sync::Arc, time::Duration};
 
-use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
+use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches as _, parser::ValueSource};
 use common::{
     avro::{Encoder, registry::Registry},
     kafka,
@@ -21,6 +21,8 @@ use super::rule_set::RuleSet;
 
 /// A running instance writes its rules again after this time, so that the retention of the topic never removes them.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_hours(1);
+/// The flag with which the events of all agents add up.
+pub(crate) const COUNT_TOGETHER: &str = "count-together";
 /// Time until the next attempt if the rules could not be written.
 const RETRY_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -61,7 +63,7 @@ impl<S: Scenario> RuleFlags<S> {
             let (Some(name), Some(values)) = (arg.get_long(), values) else {
                 continue;
             };
-            for value in values.map(std::ffi::OsStr::to_string_lossy) {
+            for value in values.map(OsStr::to_string_lossy) {
                 let is_default = arg
                     .get_default_values()
                     .iter()
@@ -81,11 +83,34 @@ impl<S: Scenario> RuleFlags<S> {
         Self::of(&rules.to_args())
     }
 
-    /// Has the user set none of these flags?
-    pub(crate) fn are_defaults(rules: &RuleSet) -> bool {
-        let matches = Self::command().try_get_matches_from([""; 0]);
-        let defaults = matches.map(|matches| Self::flags(&matches));
-        defaults.is_ok_and(|defaults| rules.flags.iter().all(|flag| defaults.contains(flag)))
+    /// Does the scenario have `--count-together`, and has the user set neither that nor a flag for a vote in `matches`?
+    pub(crate) fn leave_counting_open(matches: &ArgMatches) -> bool {
+        const COUNTING: [&str; 4] = [COUNT_TOGETHER, "quorum", "votes-for", "weight"];
+        let command = Self::command();
+        let is_set = |arg: &Arg| {
+            let id = arg.get_id().as_str();
+            // The values of a settings file look like defaults.
+            let usual = arg
+                .get_default_values()
+                .first()
+                .map_or("false".as_ref(), AsRef::<OsStr>::as_ref);
+            let is_given = matches
+                .value_source(id)
+                .is_some_and(|source| source != ValueSource::DefaultValue);
+            is_given
+                || matches
+                    .get_raw(id)
+                    .into_iter()
+                    .flatten()
+                    .any(|value| value != usual)
+        };
+        let mut counting = command
+            .get_arguments()
+            .filter(|arg| arg.get_long().is_some_and(|name| COUNTING.contains(&name)));
+        command
+            .get_arguments()
+            .any(|arg| arg.get_long() == Some(COUNT_TOGETHER))
+            && !counting.any(is_set)
     }
 
     /// Reads what [`Self::flags`] has returned.

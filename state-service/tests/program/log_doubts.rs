@@ -20,7 +20,7 @@ fn visitors(count: u32, status: u16) -> String {
 
 fn scanner_behind_a_cloud() -> String {
     log(60, |number| {
-        (format!("35.191.0.{number}"), 403, " \"203.0.113.9\"")
+        (format!("192.0.2.{number}"), 403, " \"203.0.113.9\"")
     })
 }
 
@@ -59,10 +59,59 @@ fn each_doubt_is_said_with_its_remedy() {
 #[test]
 fn a_scanner_behind_trusted_proxies_is_no_incident() {
     let files = [scanner_behind_a_cloud()];
-    assert!(printed("", &files).contains("had 1 attack"));
-    let said = printed("--trusted-proxy 35.191.0.0/16", &files);
+    assert!(printed("", &files).contains("had 1 incident"));
+    let said = printed("--trusted-proxy 192.0.2.0/24", &files);
     assert!(
-        !said.contains("had 1 attack") && !said.contains("Warning"),
+        !said.contains("had 1 incident") && !said.contains("Warning"),
         "{said}"
     );
+}
+
+/// Three visitors, and then 150 requests of one client. Each comes from `peer`, which appends `own` to the client's address.
+fn flood_behind(peer: &str, own: &str) -> [String; 1] {
+    let line = |number: u32| {
+        let client = if number < 3 {
+            format!("192.0.2.{number}")
+        } else {
+            "198.51.100.7".to_owned()
+        };
+        format!(
+            "{peer} - - [31/Jan/2026:12:00:{:02} +0000] \"GET / HTTP/1.1\" 200 0 \"-\" \"-\" \"{client}{own}\"\n",
+            number / 30
+        )
+    };
+    [(0..153).map(line).collect()]
+}
+
+#[test]
+fn a_load_balancer_is_never_named_as_the_client() {
+    let client = "from    198.51.100.7 (98 %)";
+    let hidden = "from    unknown clients behind 203.0.113.80 (100 %)";
+    let cases = [
+        ("", "35.191.0.9", ",203.0.113.80", client),
+        (
+            "--trusted-proxy 35.191.0.0/16",
+            "35.191.0.9",
+            ",203.0.113.80",
+            client,
+        ),
+        (
+            "--trusted-proxy 203.0.113.80",
+            "35.191.0.9",
+            ",203.0.113.80",
+            client,
+        ),
+        ("--trusted-proxy 203.0.113.80", "203.0.113.80", "", client),
+        ("", "203.0.113.80", "", hidden),
+        ("", "10.0.0.1", ",203.0.113.80", hidden),
+    ];
+    for (flags, peer, own, expected) in cases {
+        let said = printed(&format!("--pages 100 {flags}"), &flood_behind(peer, own));
+        assert!(said.contains(expected), "{flags} {peer}: {said}");
+        assert_eq!(
+            said.contains("--trusted-proxy"),
+            expected == hidden,
+            "{said}"
+        );
+    }
 }

@@ -15,7 +15,7 @@ const SAMPLE: &str = concat!(
 const ACCESS_LOG: &str = include_str!("../../../examples/logs/access.log");
 
 /// Whether a line of the shell succeeds, and all that it prints.
-fn run(folder: &Path, line: &str) -> (bool, String) {
+pub(super) fn run(folder: &Path, line: &str) -> (bool, String) {
     let line = line.replacen("state-service", env!("CARGO_BIN_EXE_state-service"), 1);
     let output = Command::new("/bin/sh")
         .args(["-c", &line])
@@ -48,7 +48,7 @@ fn gzip(text: &str) -> Vec<u8> {
 
 /// All that a successful run has found.
 fn findings(flags: &str, files: impl IntoIterator<Item: AsRef<[u8]>>) -> Value {
-    let (is_ok, printed) = backtest(&format!("--count-together --json {flags}"), files);
+    let (is_ok, printed) = backtest(&format!("--json {flags}"), files);
     assert!(is_ok, "{printed}");
     serde_json::from_str(&printed).unwrap()
 }
@@ -80,7 +80,7 @@ fn the_guide_and_the_readme_show_what_the_samples_give() {
 fn lines_give_the_same_findings_however_they_are_dealt_to_files() {
     let essence = |files: &[String]| {
         let mut found = findings(
-            "--sites '*.example.com' --threshold 5,10 --requests 150",
+            "--object shop.example.com --threshold 5,10 --requests 150",
             files,
         );
         let mut trials = found["trials"].as_array().unwrap().clone();
@@ -137,7 +137,7 @@ fn a_folder_is_read_with_all_files_below_it() {
         "state-service backtest --count-together logs logs/2026/01/0.gz",
     );
     assert!(
-        is_ok && printed.contains("Lines: 40,") && printed.contains(" had 1 attack "),
+        is_ok && printed.contains("Lines: 40,") && printed.contains(" had 1 incident "),
         "{printed}"
     );
 }
@@ -214,7 +214,7 @@ fn no_incident_has_a_reason() {
     let unclear = format!("{harmless}\n{}", harmless.replace("502", "403").repeat(2));
     #[rustfmt::skip]
     let cases: [(&str, &[u8], bool, &str); 14] = [
-        ("--quorum 3", SAMPLE.as_bytes(), true, "a service with --count-together would have found"),
+        ("--quorum 3", SAMPLE.as_bytes(), true, "add --count-together"),
         ("--sites example.org", SAMPLE.as_bytes(), true, "36  other sites"),
         ("--mapping coraza", SAMPLE.as_bytes(), false, "this line needs the mapping modsecurity"),
         ("--mapping prometheus", SAMPLE.as_bytes(), false, "has no [events]"),
@@ -222,12 +222,12 @@ fn no_incident_has_a_reason() {
         ("", b"", false, "the logs are empty"),
         ("", &packed[..packed.len() - 100], false, "edge-0 cannot be read from line"),
         ("", unclear.as_bytes(), false, "2  not understood  such as edge-0:2  status 403, but no rule is logged"),
-        ("", harmless.as_bytes(), true, "No attack from many addresses was found.\n"),
-        ("--count-together --ignore-rule 942100", SAMPLE.as_bytes(), true, "No attack from many addresses was found on"),
+        ("", harmless.as_bytes(), true, "No minute had enough attackers for a mail.\n"),
+        ("--count-together --ignore-rule 942100", SAMPLE.as_bytes(), true, "No minute had enough attackers for a mail on"),
         ("", proxied.as_bytes(), true, "420 of 724 requests look like proxies"),
         ("--sites blog.example.com", SAMPLE.as_bytes(), true, "too short for a usual level"),
-        ("--threshold 10", ACCESS_LOG.as_bytes(), true, "No attack from many addresses was found between"),
-        ("--count-together --requests 200", ACCESS_LOG.as_bytes(), true, "A peak is near 200 requests"),
+        ("--threshold 10", ACCESS_LOG.as_bytes(), true, "No minute had enough attackers for a mail between"),
+        ("--count-together --requests 400", ACCESS_LOG.as_bytes(), true, "A peak is near 400 requests"),
     ];
     for (flags, file, expected_ok, expected) in cases {
         let (is_ok, printed) = backtest(flags, [file]);

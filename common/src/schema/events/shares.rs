@@ -1,17 +1,21 @@
-//! The share of each client, path and status in a summary, so that a mail can say whom to ban.
+//! The share of each client, path and status in a summary, so that a mail can say who has sent most of the requests.
 //!
 //! Reports and stored rows have no field for shares. They follow the rules in their list, each with a label and a tab, which no rule has.
 //! So earlier releases read these rows too, and only show some shares among the rules.
 
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct as _};
 
-use super::{DistinctCount, EventDetails, EventSummary, MostFrequent, SHOWN};
+use super::{
+    COUNTED, DistinctCount, EventDetails, EventSummary, MostFrequent, SHOWN, SKETCH_SIZE, shortened,
+};
 
-/// Stands for all requests of which only a proxy is known.
+/// How a list of clients begins the name of those that a proxy hides.
 ///
 /// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
-pub const PROXIED_CLIENTS: &str = "unknown clients behind proxies";
+pub const BEHIND_PROXY: &str = "unknown clients behind";
+/// With this many counters, the share of a client is too low by less than two percentage points.
+const COUNTED_CLIENTS: usize = 50;
 /// A client stands out with this many requests, if they are at least this part of all.
 const MIN_REQUESTS: u64 = 10;
 const MIN_PERCENT: u64 = 10;
@@ -22,13 +26,35 @@ const TOTAL: &str = "all";
 const REQUESTS: &str = "requests";
 const ANSWERS: &str = "answers";
 
-/// Is a client with `count` of `total` requests worth a ban? Ordinary visitors are among the senders of each flood.
+/// Counts the requests of each client. Hooks and `backtest` both use it, so that they name the same clients.
 ///
 /// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
-#[must_use]
-pub fn stands_out(count: u64, total: u64) -> bool {
-    count >= MIN_REQUESTS && 100 * count >= MIN_PERCENT * total
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClientCounts(MostFrequent<COUNTED_CLIENTS>);
+
+impl ClientCounts {
+    /// Counts one request; the arguments are fields of [`EventDetails`]. A sender that `forwards` may be the site's own load balancer,
+    /// so it is not named as a client.
+    pub fn add(&mut self, key: &str, is_proxy: bool, forwards: bool) {
+        let key = shortened(key);
+        if is_proxy {
+            self.0.add(&format!("{BEHIND_PROXY} proxies"));
+        } else if forwards {
+            self.0.add(&format!("{BEHIND_PROXY} {key}"));
+        } else {
+            self.0.add(key);
+        }
+    }
+
+    /// The clients that stand out among `total` requests, the busiest first. Ordinary visitors are among the senders of each flood.
+    #[must_use]
+    pub fn standing_out(&self, total: u64) -> Vec<(&str, u32)> {
+        let needed = MIN_REQUESTS.max((MIN_PERCENT * total).div_ceil(100));
+        let mut clients = self.0.sorted();
+        clients.retain(|(_, count)| u64::from(*count) >= needed);
+        clients
+    }
 }
 
 /// Such as `/login (98 %)`; `None` for less than one percent.
@@ -47,8 +73,8 @@ pub(super) struct Shares {
     requests: u32,
     /// The total of the counts of paths, rules and statuses.
     answers: u32,
-    clients: MostFrequent,
-    statuses: MostFrequent,
+    clients: ClientCounts,
+    statuses: MostFrequent<COUNTED>,
 }
 
 impl Shares {
@@ -58,29 +84,27 @@ impl Shares {
 
     pub(super) fn add_sender(&mut self, event: &EventDetails) {
         self.requests = self.requests.saturating_add(1);
-        match &event.key {
-            Some(_) if event.is_proxy => self.clients.add(PROXIED_CLIENTS, 1),
-            Some(client) => self.clients.add(client, 1),
-            None => {}
+        if let Some(key) = &event.key {
+            self.clients.add(key, event.is_proxy, event.forwards);
         }
     }
 
     pub(super) fn add_answer(&mut self, event: &EventDetails) {
         self.answers = self.answers.saturating_add(1);
         if let Some(status) = event.status {
-            self.statuses.add(&status.to_string(), 1);
+            self.statuses.add(&status.to_string());
         }
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
         self.requests = self.requests.saturating_add(other.requests);
         self.answers = self.answers.saturating_add(other.answers);
-        self.clients.merge(&other.clients);
+        self.clients.0.merge(&other.clients.0);
         self.statuses.merge(&other.statuses);
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.clients.bytes() + self.statuses.bytes()
+        self.clients.0.bytes() + self.statuses.bytes()
     }
 
     /// The entries that follow the rules.
@@ -91,11 +115,13 @@ impl Shares {
         let totals = [(REQUESTS, self.requests), (ANSWERS, self.answers)];
         let mut entries =
             Vec::from(totals.map(|(name, total)| (format!("{TOTAL}\t{name}"), total)));
-        for (label, list) in [(CLIENT, &self.clients), (STATUS, &self.statuses)] {
+        for (label, list) in [
+            (CLIENT, self.clients.0.sorted()),
+            (STATUS, self.statuses.sorted()),
+        ] {
             let labelled = list
-                .0
-                .iter()
-                .map(|(text, count)| (format!("{label}\t{text}"), *count));
+                .into_iter()
+                .map(|(text, count)| (format!("{label}\t{text}"), count));
             entries.extend(labelled);
         }
         entries
@@ -106,8 +132,8 @@ impl Shares {
         match text.split_once('\t') {
             Some((TOTAL, REQUESTS)) => self.requests = count,
             Some((TOTAL, ANSWERS)) => self.answers = count,
-            Some((CLIENT, client)) => self.clients.0.push((client.to_owned(), count)),
-            Some((STATUS, status)) => self.statuses.0.push((status.to_owned(), count)),
+            Some((CLIENT, client)) => self.clients.0.insert(client, count),
+            Some((STATUS, status)) => self.statuses.insert(status, count),
             _ => return false,
         }
         true
@@ -116,73 +142,60 @@ impl Shares {
 
 impl EventSummary {
     pub(super) fn describe_shares(&self) -> String {
-        let shares = &self.shares;
-        let mut text = self.describe_clients();
-        text.extend(listed(
-            "paths",
-            self.paths.0.iter().take(SHOWN),
-            shares.answers,
-        ));
-        text.extend(listed(
-            "statuses",
-            shares.statuses.0.iter().take(SHOWN),
-            shares.answers,
-        ));
+        let statuses = &self.shares.statuses;
+        let mut rules = self.rules.sorted();
         // In an access log, the rule of an attack only repeats its status.
-        let is_new = |(rule, _): &&(String, u32)| {
-            shares.statuses.0.is_empty() || !rule.starts_with("status ")
-        };
-        text.extend(listed(
-            "rules",
-            self.rules.0.iter().filter(is_new).take(SHOWN),
-            shares.answers,
-        ));
+        rules.retain(|(rule, _)| statuses.is_empty() || !rule.starts_with("status "));
+        let lists = [
+            ("paths", self.paths.sorted()),
+            ("statuses", statuses.sorted()),
+            ("rules", rules),
+        ];
+        let mut text = self.describe_clients();
+        for (title, mut list) in lists {
+            list.truncate(SHOWN);
+            text.extend(listed(title, &list, self.shares.answers));
+        }
         text
     }
 
     fn describe_clients(&self) -> String {
-        let Shares {
-            clients, requests, ..
-        } = &self.shares;
-        if clients.0.is_empty() || !self.has_client {
+        if !self.has_keys() || !self.has_client {
             return String::new();
         }
-        let busiest = clients
-            .0
-            .iter()
-            .filter(|(_, count)| stands_out((*count).into(), (*requests).into()));
-        listed("from", busiest, *requests).unwrap_or_else(|| "; no client stands out".to_owned())
+        let requests = self.shares.requests;
+        let busiest = self.shares.clients.standing_out(requests.into());
+        listed("from", &busiest, requests).unwrap_or_else(|| "; no client stands out".to_owned())
     }
 }
 
-fn listed<'e>(
-    title: &str,
-    entries: impl Iterator<Item = &'e (String, u32)>,
-    total: u32,
-) -> Option<String> {
-    let shares =
-        entries.filter_map(|(text, count)| with_share(text, (*count).into(), total.into()));
-    let shares = Vec::from_iter(shares);
+fn listed(title: &str, entries: &[(&str, u32)], total: u32) -> Option<String> {
+    let shares = entries
+        .iter()
+        .filter_map(|(text, count)| with_share(text, (*count).into(), total.into()));
+    let shares: Vec<_> = shares.collect();
     (!shares.is_empty()).then(|| format!("; {title}: {}", shares.join(", ")))
 }
 
 /// The fields that reports and stored rows have.
 #[derive(Deserialize)]
 pub(super) struct WrittenSummary {
-    events: DistinctCount,
-    keys: DistinctCount,
-    paths: MostFrequent,
-    rules: MostFrequent,
+    events: DistinctCount<SKETCH_SIZE>,
+    keys: DistinctCount<SKETCH_SIZE>,
+    paths: MostFrequent<COUNTED>,
+    rules: Vec<(String, u32)>,
     has_client: bool,
 }
 
 impl From<WrittenSummary> for EventSummary {
-    fn from(mut written: WrittenSummary) -> Self {
+    fn from(written: WrittenSummary) -> Self {
         let mut shares = Shares::default();
-        written
-            .rules
-            .0
-            .retain(|(text, count)| !shares.read_entry(text, *count));
+        let mut rules = MostFrequent::default();
+        for (text, count) in &written.rules {
+            if !shares.read_entry(text, *count) {
+                rules.insert(text, *count);
+            }
+        }
         // An earlier release may have dropped some entries.
         if shares.requests == 0 || shares.answers == 0 {
             shares = Shares::default();
@@ -191,7 +204,7 @@ impl From<WrittenSummary> for EventSummary {
             events: written.events,
             keys: written.keys,
             paths: written.paths,
-            rules: written.rules,
+            rules,
             has_client: written.has_client,
             shares,
         }
@@ -201,11 +214,13 @@ impl From<WrittenSummary> for EventSummary {
 impl Serialize for EventSummary {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let shares = self.shares.entries();
+        let mut rules = self.rules.sorted();
+        rules.extend(shares.iter().map(|(text, count)| (text.as_str(), *count)));
         let mut fields = to.serialize_struct("EventSummary", 5)?;
         fields.serialize_field("events", &self.events)?;
         fields.serialize_field("keys", &self.keys)?;
         fields.serialize_field("paths", &self.paths)?;
-        fields.serialize_field("rules", &Vec::from_iter(self.rules.0.iter().chain(&shares)))?;
+        fields.serialize_field("rules", &rules)?;
         fields.serialize_field("has_client", &self.has_client)?;
         fields.end()
     }
@@ -220,6 +235,7 @@ mod tests {
             id,
             key: Some(client.to_owned()),
             is_proxy: client == "proxies",
+            forwards: client == "203.0.113.80",
             path: Some(path.to_owned()),
             rule: (status == 403).then(|| "status 403".to_owned()),
             status: Some(status),
@@ -248,6 +264,10 @@ mod tests {
                 flood(|_| "proxies".to_owned()),
                 "from: unknown clients behind proxies (90 %)",
             ),
+            (
+                flood(|_| "203.0.113.80".to_owned()),
+                "from: unknown clients behind 203.0.113.80 (90 %)",
+            ),
             (flood(|id| format!("bot-{id}")), "no client stands out"),
         ];
         for (requests, clients) in cases {
@@ -260,6 +280,26 @@ mod tests {
                 let rest = "paths: /login (90 %), / (10 %); statuses: 403 (90 %), 200 (10 %)";
                 assert_eq!(shares_of(&all), format!("{clients}; {rest}"));
             }
+        }
+    }
+
+    #[test]
+    fn a_client_that_begins_after_eight_others_has_its_whole_share() {
+        let client = |id: u64| match id {
+            ..1_200 => format!("192.0.2.{}", id % 8),
+            _ if id.is_multiple_of(50) => format!("visitor-{id}"),
+            _ => "198.51.100.7".to_owned(),
+        };
+        let requests: Vec<_> = (0..10_000)
+            .map(|id| request(id, &client(id), "/", 200))
+            .collect();
+        for size in [5, 1_000] {
+            let mut all = EventSummary::default();
+            for batch in requests.chunks(size) {
+                all.merge(&EventSummary::of_requests(batch));
+            }
+            let shares = shares_of(&all);
+            assert!(shares.starts_with("from: 198.51.100.7 (86 %);"), "{shares}");
         }
     }
 

@@ -48,6 +48,13 @@ struct EventGroup {
     burst: Option<Burst>,
 }
 
+/// What one check of one agent has seen of the trouble.
+struct EventTotal<'c> {
+    agent_id: &'c str,
+    period: &'c Period,
+    has_all_clients: bool,
+}
+
 /// Events without a key count requests, whoever has sent them. If their summary knows senders, those include ordinary visitors.
 fn counts_all_clients(check: &Check, total: &Period) -> bool {
     let mut events = check.events.iter().flat_map(|events| &events.newest);
@@ -218,8 +225,38 @@ impl<S: Scenario> Object<S> {
     }
 
     fn unmuted_checks(&self) -> impl Iterator<Item = &Check> {
+        self.unmuted_checks_with_agents().map(|(_, check)| check)
+    }
+
+    fn unmuted_checks_with_agents(&self) -> impl Iterator<Item = (&str, &Check)> {
         let checks = self.checks.iter().flat_map(|checks| checks.iter());
-        checks.filter_map(|(agent_id, check)| (!self.is_held(agent_id.as_bytes())).then_some(check))
+        checks.filter(|(agent_id, _)| !self.is_held(agent_id.as_bytes()))
+    }
+
+    /// The summaries of the trouble that is open, or has been during the open incident. An agent's summary of all requests has the
+    /// refused ones too, so it replaces that agent's summary of attacks.
+    fn totals_of_events(&self) -> Vec<EventTotal<'_>> {
+        let began_ms = self
+            .incident
+            .as_ref()
+            .map_or(i64::MAX, |incident| incident.began_ms);
+        let totals = self
+            .unmuted_checks_with_agents()
+            .filter_map(|(agent_id, check)| {
+                let window = check.window()?;
+                let period = window.total.as_ref()?;
+                let is_part = check.is_trouble || window.burst?.end_ms > began_ms;
+                is_part.then(|| EventTotal {
+                    agent_id,
+                    period,
+                    has_all_clients: counts_all_clients(check, period),
+                })
+            });
+        let mut totals = totals.collect_vec();
+        let of_floods = totals.iter().filter(|total| total.has_all_clients);
+        let flooded = of_floods.map(|total| total.agent_id).collect_vec();
+        totals.retain(|total| total.has_all_clients || !flooded.contains(&total.agent_id));
+        totals
     }
 
     /// Describes the events that have reached their threshold, now or during the open incident.
@@ -230,23 +267,12 @@ impl<S: Scenario> Object<S> {
         let events = open
             .flat_map(|check| &check.events)
             .flat_map(|events| events.counted(true));
-        let began_ms = self
-            .incident
-            .as_ref()
-            .map_or(i64::MAX, |incident| incident.began_ms);
-        let totals = self.unmuted_checks().filter_map(|check| {
-            let window = check.window()?;
-            let is_part = check.is_trouble || window.burst?.end_ms > began_ms;
-            is_part.then_some((check, window.total.as_ref()?))
-        });
-        let totals = totals.collect_vec();
-        let periods = totals.iter().map(|(_, total)| Period::clone(total));
+        let totals = self.totals_of_events();
+        let periods = totals.iter().map(|total| total.period.clone());
         let Some(total) = periods.reduce(Period::merged) else {
             return describe(events);
         };
-        let has_visitors = totals
-            .iter()
-            .any(|(check, total)| counts_all_clients(check, total));
+        let has_visitors = totals.iter().any(|total| total.has_all_clients);
         let mut text = total.describe(if has_visitors { "client" } else { "attacker" });
         let mut separator = "; latest attackers: ";
         let limit = text.len() + KEYS_BYTES;

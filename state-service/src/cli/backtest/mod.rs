@@ -27,7 +27,7 @@ use engine::{
 
 use crate::{
     cli::offline::{OfflineApp, OfflineArgs, encoder},
-    incidents::rules::RuleFlags,
+    incidents::rules::{COUNT_TOGETHER, RuleFlags},
     objects::report::ReportEncoder,
 };
 
@@ -180,11 +180,19 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
         .application
         .run(("backtest", S::name()), ExitCode::FAILURE, |application| {
             let has_today = (args.iter()).any(|arg| arg.as_encoded_bytes().starts_with(b"--today"));
-            let (archived, source) = rules::of_today::<S>(
+            let (mut archived, source) = rules::of_today::<S>(
                 application,
                 given.recording.is_some() || given.logs.has_files(),
                 has_today,
             )?;
+            let [_, new_args] = split(&[]);
+            let texts = texts_of_part::<BacktestConfig<S>>(new_args, &service);
+            let is_counting_open = texts
+                .as_ref()
+                .is_some_and(RuleFlags::<S>::leave_counting_open);
+            if given.logs.has_files() && is_counting_open {
+                archived.flags.push(COUNT_TOGETHER.to_owned());
+            }
             let [today, new] = split(&archived.to_args()).map(|args| {
                 let texts = texts_of_part::<BacktestConfig<S>>(args, &service);
                 archived.changed_to(
@@ -195,8 +203,9 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
                 )
             });
             let rules = UsedRules { source, today, new };
-            run(&split(&archived.to_args()).map(parse), rules, application)
-                .map(|()| ExitCode::SUCCESS)
+            let mut configs = split(&archived.to_args()).map(parse);
+            configs[0].logs.are_files_sites = is_counting_open;
+            run(&configs, rules, application).map(|()| ExitCode::SUCCESS)
         })
 }
 
@@ -265,15 +274,6 @@ struct ReplayFactory<'b, S: Scenario> {
 }
 
 impl<S: Scenario> ReplayFactory<'_, S> {
-    fn with_new_rules<'n>(&'n self, new: &'n RuleFlags<S>) -> ReplayFactory<'n, S> {
-        ReplayFactory {
-            rules: [self.rules[0], new],
-            codecs: Arc::clone(&self.codecs),
-            application: self.application,
-            limits: self.limits,
-        }
-    }
-
     /// The shortest warm-up, in ms. It is enough for reports without `valid_until_ms`.
     fn earlier_ms(&self) -> i64 {
         let needs = |rules: &RuleFlags<S>| {

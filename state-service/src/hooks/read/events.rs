@@ -124,12 +124,7 @@ fn event(
 ) -> Result<Event, String> {
     let item = reading.item;
     let mut details = EventDetails::default();
-    let mut forwards = false;
-    if let Some(client) = clients::read(rule, item, &reading.settings.proxies, outcome.is_attack)? {
-        details.key = Some(client.key);
-        details.is_proxy = client.is_proxy;
-        forwards = client.forwards;
-    }
+    clients::read(rule, item, &reading.settings.proxies, &mut details)?;
     // An event counts without its path, its rule and its id.
     let target = rule.path.text(item).ok().flatten();
     details.path = target.map(|target| one_short_line(path_of(&target)));
@@ -147,7 +142,6 @@ fn event(
         is_attack: outcome.is_attack,
         has_unique_id: id.is_some(),
         is_of_access_log: rule.has_ordinary_requests(),
-        forwards,
         details,
     })
 }
@@ -187,7 +181,6 @@ fn unless_ignored(
         return Err(NoVote::Ignored(matched));
     }
     event.is_attack = false;
-    event.forwards = false;
     Ok(event)
 }
 

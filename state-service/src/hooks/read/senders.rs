@@ -145,7 +145,7 @@ impl LogDoubts {
 
     fn note_attack(&mut self, event: &Event) -> Option<WarningCause> {
         let from_proxies = self.from_proxies.add(event.details.is_proxy);
-        if self.forwarding.add(event.forwards) >= ATTACKS_IN_A_ROW {
+        if self.forwarding.add(event.details.forwards) >= ATTACKS_IN_A_ROW {
             return event.details.key.clone().map(WarningCause::Forwarding);
         }
         (from_proxies >= ATTACKS_IN_A_ROW).then_some(WarningCause::OnlyProxies)

@@ -124,7 +124,5 @@ pub(crate) struct Event {
     pub(crate) has_unique_id: bool,
     /// Does its log have ordinary requests, too?
     pub(crate) is_of_access_log: bool,
-    /// Does the attacker say that it asks for another client? Then it may be a proxy that we do not know.
-    pub(crate) forwards: bool,
     pub(crate) details: EventDetails,
 }

@@ -22,10 +22,11 @@ use crate::hooks::read::{
 
 /// Requests are counted within this time, in ms.
 pub(crate) const REQUEST_WINDOW_MS: i64 = 60_000;
-/// With `pages=`, a flood lasts until it has paused for this time, in ms. A crowd near the threshold would otherwise be many incidents.
-const PAUSE_MS: i64 = 600_000;
+/// With `pages=`, an incident lasts until floods and attacks have paused for this time, in ms. A crowd near a threshold crosses it
+/// again and again, and would otherwise be many incidents. With a whole hour, each short flood would cause the notifier's reminder.
+const HOLD_MS: i64 = 50 * 60_000;
 /// What the subject of a mail calls the trouble.
-pub(crate) const FLOOD: &str = "flood of requests";
+const FLOOD: &str = "flood of requests";
 const CHECK: &str = "requests";
 /// A batch is small if the threshold is at least this multiple of its lines.
 const SMALL_BATCH_PART: u32 = 10;
@@ -39,7 +40,7 @@ pub(crate) struct RequestThreshold(pub(crate) NonZeroU32);
 
 impl RequestThreshold {
     /// The number of sampled requests that make a vote.
-    fn needed(self) -> u8 {
+    pub(crate) fn needed(self) -> u8 {
         let threshold = u8::try_from(self.0.get()).unwrap_or(u8::MAX);
         threshold.min(CheckFields::MAX_EVENTS)
     }
@@ -106,12 +107,16 @@ impl RequestRule {
         RequestThreshold(self.thresholds.lowest())
     }
 
-    /// How much longer than one window a vote lasts, in ms.
+    /// The shortest time for which a vote lasts, in ms.
     pub(crate) fn hold_ms(&self) -> i64 {
-        if self.counts_only_pages {
-            PAUSE_MS - REQUEST_WINDOW_MS
-        } else {
-            0
+        if self.counts_only_pages { HOLD_MS } else { 0 }
+    }
+
+    /// Lets an event be valid for the hold time. Without a window, a longer validity would lower the threshold.
+    pub(crate) fn hold(&self, vote: &mut Vote) {
+        if let Some(event) = vote.event.as_ref().filter(|event| event.has_window) {
+            let longer_ms = self.hold_ms().saturating_sub(event.within_ms).max(0);
+            vote.valid_until_ms = vote.valid_until_ms.map(|ms| ms.saturating_add(longer_ms));
         }
     }
 
@@ -126,10 +131,8 @@ impl RequestRule {
         let mut details = EventDetails::default();
         details.id = event.details.id;
         details.rule = Some(FLOOD.to_owned());
-        // Without a window, a longer validity would lower the threshold.
-        let hold_ms = if event.has_window { self.hold_ms() } else { 0 };
-        let shorter_ms = event.within_ms.saturating_sub(REQUEST_WINDOW_MS + hold_ms);
-        Some(Vote {
+        let shorter_ms = event.within_ms.saturating_sub(REQUEST_WINDOW_MS);
+        let mut request = Vote {
             slot: Slot {
                 object: vote.slot.object.clone(),
                 agent: vote.slot.agent.clone(),
@@ -144,7 +147,9 @@ impl RequestRule {
             }),
             more_fields: vote.more_fields.clone(),
             ..*vote
-        })
+        };
+        self.hold(&mut request);
+        Some(request)
     }
 
     /// Counts the events of a chunk as requests, and leaves only the attacks in it.
@@ -152,6 +157,7 @@ impl RequestRule {
         let sample = self.sample(chunk.iter().flatten().flatten());
         for place in chunk.iter_mut().flatten() {
             place.take_if(|vote| vote.event.as_ref().is_some_and(|event| !event.is_attack));
+            place.iter_mut().for_each(|attack| self.hold(attack));
         }
         sample
     }

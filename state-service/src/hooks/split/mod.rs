@@ -2,5 +2,5 @@
 
 pub(crate) mod chunks;
 pub(super) mod document;
-pub(super) mod pattern;
+pub(crate) mod pattern;
 pub(crate) mod values;

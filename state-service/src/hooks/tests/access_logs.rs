@@ -71,7 +71,7 @@ fn a_mapping_names_the_parts_of_its_own_line() {
 fn scanned_through_a_cloud(all: &Hooks) -> (BTreeSet<String>, String) {
     let line = |number| {
         format!(
-            r#"35.191.0.{number} - - {TIME} "GET / HTTP/1.1" 403 0 "-" "-" "203.0.113.9, 198.51.100.80""#
+            r#"192.0.2.{number} - - {TIME} "GET / HTTP/1.1" 403 0 "-" "-" "203.0.113.9, 198.51.100.80""#
         )
     };
     let body = Vec::from_iter((0..60).map(line)).join("\n");
@@ -86,7 +86,7 @@ fn unknown_proxies_cause_a_warning_until_they_are_trusted() {
     assert_eq!(attacks.len(), 60);
     assert!(warnings.contains("--trusted-proxy"), "{warnings}");
 
-    let trusted = ["35.191.0.0/16", "198.51.100.80"].map(|text| parse_proxy(text).unwrap());
+    let trusted = ["192.0.2.0/16", "198.51.100.80"].map(|text| parse_proxy(text).unwrap());
     let (attacks, warnings) = scanned_through_a_cloud(&ours().with_proxies(&trusted));
     assert_eq!(Vec::from_iter(attacks), ["shop 0 203.0.113.9 / status 403"]);
     assert_eq!(warnings, "");

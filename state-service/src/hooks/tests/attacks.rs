@@ -395,7 +395,10 @@ fn a_flood_is_described_by_all_its_requests_although_most_batches_send_nothing()
         .iter()
         .find_map(|state| state.incident.as_ref())
         .unwrap();
-    assert_eq!(incident.peak.as_ref().unwrap().kind.as_deref(), Some(FLOOD));
+    assert_eq!(
+        incident.peak.as_ref().unwrap().kind.as_deref(),
+        Some("flood of requests")
+    );
 }
 
 #[test]
@@ -458,11 +461,11 @@ fn the_reports_for_requests_do_not_move_the_index_of_a_refusal() {
     );
 }
 
-/// The number of incidents if the shop gets this many requests for `path` a minute, for an hour, and the hook has this `pages=`.
+/// The number of incidents if the shop gets this many requests for `path` a minute, for ten minutes, and the hook has this `pages=`.
 fn incidents_of_a_crowd(pages: &str, per_minute: i64, path: &str) -> usize {
     let mut site = Site::new("");
     let query = json!({"agent": "edge", "object": "shop", "pages": pages});
-    for second in (0..3_600).step_by(10) {
+    for second in (0..600).step_by(10) {
         let lines = (0..per_minute / 6).map(|client| access_line(second, client, 200));
         let body = String::from_iter(lines).replace("/login", path);
         site.post(second, Some("access-log"), &query, &body);
@@ -471,8 +474,17 @@ fn incidents_of_a_crowd(pages: &str, per_minute: i64, path: &str) -> usize {
 }
 
 #[test]
-fn a_crowd_near_the_threshold_is_one_incident() {
-    assert_eq!(incidents_of_a_crowd("300", 294, "/"), 1);
+fn with_pages_attacks_and_floods_are_held_alike_and_no_request_counts_twice() {
+    let mut site = Site::new("");
+    let query = json!({"agent": "edge", "object": "shop", "pages": "100"});
+    let attack = |at| String::from_iter((0..20).map(|client| access_line(at, client, 403)));
+    site.post(0, Some("access-log"), &query, &attack(0));
+    let flood = attack(2_400) + &access_line(2_400, 77, 200).repeat(80);
+    site.post(2_400, Some("access-log"), &query, &flood);
+    let why = site.driver.state("shop").unwrap().why.unwrap();
+    assert!(why.contains("from: 192.0.2.77 (80 %)"), "{why}");
+    site.driver.advance_to(NOW_MS + 5_000_000);
+    assert_eq!(site.alarms(), (vec![0, 5_400], 1));
 }
 
 #[test]

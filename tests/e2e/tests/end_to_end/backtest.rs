@@ -1,6 +1,6 @@
 //! Tests `backtest` and `agent-sim record` on what a running service has processed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use common::{
@@ -11,6 +11,7 @@ use common::{
     },
 };
 use e2e::{Application, TIMEOUT, run_test, until};
+use engine::testing::Random;
 use rdkafka::producer::FutureRecord;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -341,6 +342,92 @@ async fn old_reports_without_a_validity_are_only_sampled() -> Result<()> {
             said.contains("UTC, 0 records") && said.contains("the 50000 records before that"),
             "{said}"
         );
+        Ok(())
+    })
+    .await
+}
+
+/// The lines of a flood of 50 seconds that began at `start_s`. Eight clients begin it, up to three others take over, and visitors come
+/// all the time. No share is near a tenth, where the two counts may differ.
+fn random_flood(random: &mut Random, site: &str, start_s: i64) -> Vec<String> {
+    let later_clients = random.below(4);
+    let percent_of_visitors = random.pick(&[2, 30]);
+    let status = random.pick(&[200, 403]);
+    let line = |number: i64| {
+        let client = if number < 300 {
+            format!("192.0.2.{}", number % 8)
+        } else if later_clients == 0 || random.below(100) < percent_of_visitors {
+            format!("203.0.113.{}", random.below(250))
+        } else {
+            format!("198.51.100.{}", random.below(later_clients))
+        };
+        let line = json!({"ts": start_s + number / 50, "host": site, "remote_addr": client, "uri": "/", "status": status});
+        format!("{line}\n")
+    };
+    (0..2_500).map(line).collect()
+}
+
+/// The clients after `from:` in the `why` of a state.
+fn clients_in(why: &str) -> BTreeSet<String> {
+    let list = why.split("; ").find_map(|part| part.strip_prefix("from: "));
+    let shares = list.into_iter().flat_map(|list| list.split(", "));
+    shares
+        .filter_map(|share| Some(share.split_once(" (")?.0.to_owned()))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hook_and_backtest_name_the_same_clients_however_a_log_is_split() -> Result<()> {
+    run_test("culprits", async |app| {
+        let settings = app.folder().join("settings.toml");
+        std::fs::write(
+            &settings,
+            "count-together = true\nsites = ['*.example.com']",
+        )?;
+        let service = app.state_service("a", &[("config", &settings.display().to_string())])?;
+        service.ready().await?;
+        let api = service.api().await?;
+        let client = e2e::api::client_builder().build()?;
+        for seed in 0..8 {
+            let mut random = Random::new(seed);
+            let site = format!("site-{seed}.example.com");
+            let lines = random_flood(&mut random, &site, now_ms() / 1_000 - 50);
+            let folder = app.folder().join(&site);
+            std::fs::create_dir(&folder)?;
+            let edges = random.pick(&[1, 2, 5]);
+            for (number, batch) in lines.chunks(random.pick(&[15, 100, 1_000])).enumerate() {
+                let hook = format!(
+                    "{}/v1/hooks/json-access-log?pages=300&agent=edge-{}",
+                    api.url(),
+                    random.below(edges)
+                );
+                client
+                    .post(hook)
+                    .body(batch.concat())
+                    .send()
+                    .await?
+                    .error_for_status()?;
+                std::fs::write(folder.join(format!("part-{number}")), batch.concat())?;
+            }
+
+            let printed = backtest(
+                app,
+                &["--json", "--pages", "300", &folder.display().to_string()],
+            )
+            .await?;
+            let mut found: Value = serde_json::from_str(&printed)?;
+            let named = found["trials"][0]["incidents"][0]["traffic"]["most_active"].take();
+            let named: BTreeSet<String> = serde_json::from_value(named)?;
+            let why = async || {
+                let state = api
+                    .request(Method::GET, &format!("/v1/objects/{site}"), None)
+                    .await?;
+                anyhow::Ok(state.json::<Value>()?["why"].as_str().map(str::to_owned))
+            };
+            let is_same =
+                |why: &Option<String>| why.as_deref().is_some_and(|why| clients_in(why) == named);
+            until(&format!("{site} names {named:?}"), TIMEOUT, why, is_same).await?;
+        }
         Ok(())
     })
     .await

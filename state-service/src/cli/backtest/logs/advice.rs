@@ -1,25 +1,30 @@
-//! Suggests thresholds for each site: three times its usual peak.
+//! Suggests thresholds for each site: three times its usual peak, or more if that would mail often.
 
 use std::{cmp::Reverse, num::NonZeroU32};
 
 use anyhow::Result;
 use common::schema::CheckFields;
+use engine::scenario::general::Scenario;
 use serde::Serialize;
 
 use super::{
-    levels::{DAY_MS, Levels, MINUTE_MS, Peak, Usual},
-    player::Trial,
+    levels::{DAY_MS, Levels, MINUTE_MS, Peak, Usual, median},
+    player::{FoundIncident, Player, Trial},
     thresholds::Thresholds,
 };
 use crate::hooks::{MAX_OWN_LEVELS, PerSite, RequestRule};
 
 const FACTOR: u64 = 3;
-/// Crawlers and editors reach lower numbers of requests within a minute.
-const MIN_REQUESTS: u64 = 100;
+/// Short scans, crawlers and the users of web applications reach lower numbers of requests within a minute.
+const MIN_REQUESTS: u64 = 300;
 /// The same for a log of less than three hours, which may have only the night.
 const MIN_REQUESTS_OF_SHORT_LOG: u64 = 600;
-/// A suggestion mails often with more incidents than this, if they are also more than two a week.
-const FEW_INCIDENTS: usize = 3;
+/// The same for a burst that is only counted.
+const MIN_REQUESTS_OF_BURST: u64 = 100;
+/// An incident is large with this multiple of the threshold for requests, or with [`FACTOR`] times both that and the median incident.
+const LARGE_FACTOR: u64 = 10;
+/// So many small incidents are not too many, even in a short log.
+const FEW_INCIDENTS: i64 = 2;
 const MAX_DOUBLINGS: usize = 6;
 
 #[derive(Debug, Serialize)]
@@ -35,8 +40,12 @@ pub(super) struct Advice {
     pub(super) hooks: Vec<String>,
     /// What these hooks would have raised.
     pub(super) trial: Trial,
-    /// Set if that is too much.
+    /// Set if that is too much, but higher thresholds would miss a large incident.
     pub(super) quieter: Option<Quieter>,
+    /// The number of further incidents that low thresholds would raise, and the flags for those.
+    pub(super) smaller_bursts: usize,
+    #[serde(skip)]
+    pub(super) flags_for_bursts: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -46,29 +55,41 @@ pub(super) struct Quieter {
 }
 
 impl Advice {
-    /// `trial` has the [`suggested`] thresholds.
-    pub(super) fn new(
+    /// `None` if no line has counted. `hooks_of` writes thresholds as URLs.
+    pub(super) fn find<S: Scenario>(
+        player: &mut Player<'_, S>,
         levels: &Levels,
-        trial: Trial,
-        hooks: Vec<String>,
-        quieter: Option<Quieter>,
-    ) -> Self {
+        hooks_of: impl Fn(&Thresholds) -> Vec<String>,
+    ) -> Result<Option<Self>> {
+        let Some(thresholds) = suggested(levels, min_requests(levels)) else {
+            return Ok(None);
+        };
+        let (trial, quieter) = quietest(player.play(thresholds)?, levels, player)?;
+        let low = suggested(levels, MIN_REQUESTS_OF_BURST).filter(|low| *low != trial.thresholds);
+        let low = low.map(|low| player.play(low)).transpose()?;
+        let bursts = low.iter().flat_map(|low| &low.incidents);
+        let smaller = bursts.filter(|burst| !burst.is_among(&trial.incidents));
         let highest = |measure: fn(Usual) -> u64| {
             let usual = levels.peaks.iter().filter_map(|site| site.usual);
             usual.map(measure).max().unwrap_or(0)
         };
         let usual_attackers = highest(|usual| usual.attackers);
         let usual_requests = highest(|usual| usual.requests);
-        Self {
+        Ok(Some(Self {
             period_ms: levels.period_ms,
             usual_attackers,
             usual_requests,
-            threshold: threshold_of_attackers(usual_attackers, levels),
-            requests: threshold_of_requests(usual_requests, levels),
-            hooks,
+            threshold: threshold_of_attackers(usual_attackers, levels).max(trial.threshold),
+            requests: threshold_of_requests(usual_requests, min_requests(levels)),
+            hooks: hooks_of(&trial.thresholds),
+            quieter: quieter.map(|quieter| Quieter {
+                hooks: hooks_of(&quieter.thresholds),
+                incidents: quieter.incidents.len(),
+            }),
+            smaller_bursts: smaller.count(),
+            flags_for_bursts: low.as_ref().map(Trial::flags).unwrap_or_default(),
             trial,
-            quieter,
-        }
+        }))
     }
 
     /// Is the highest possible threshold for attackers lower than it should be?
@@ -78,12 +99,14 @@ impl Advice {
 }
 
 /// `None` if no line has counted.
-pub(super) fn suggested(levels: &Levels) -> Option<Thresholds> {
+fn suggested(levels: &Levels, min_requests: u64) -> Option<Thresholds> {
     levels.needed?;
     let attackers = for_each_site(levels, |usual| {
         threshold_of_attackers(usual.attackers, levels)
     });
-    let pages = for_each_site(levels, |usual| threshold_of_requests(usual.pages, levels));
+    let pages = for_each_site(levels, |usual| {
+        threshold_of_requests(usual.pages, min_requests)
+    });
     Some(Thresholds {
         attackers: Some(attackers),
         requests: Some(RequestRule::of_pages(pages)),
@@ -112,22 +135,18 @@ fn threshold_of_attackers(usual: u64, levels: &Levels) -> u8 {
     threshold.clamp(of_mapping, CheckFields::MAX_EVENTS)
 }
 
-fn threshold_of_requests(usual: u64, levels: &Levels) -> NonZeroU32 {
-    let is_short = levels.period_ms == MINUTE_MS
-        || levels
-            .peaks
-            .first()
-            .is_some_and(|site| site.usual.is_none());
-    let floor = if is_short {
-        MIN_REQUESTS_OF_SHORT_LOG
-    } else {
+fn min_requests(levels: &Levels) -> u64 {
+    let has_usual_level = levels.peaks.iter().all(|site| site.usual.is_some());
+    if has_usual_level && levels.period_ms > MINUTE_MS {
         MIN_REQUESTS
-    };
-    let threshold = u32::try_from(round_up(FACTOR * usual).max(floor));
-    threshold
-        .ok()
-        .and_then(NonZeroU32::new)
-        .unwrap_or(NonZeroU32::MAX)
+    } else {
+        MIN_REQUESTS_OF_SHORT_LOG
+    }
+}
+
+fn threshold_of_requests(usual: u64, min_requests: u64) -> NonZeroU32 {
+    let threshold = u32::try_from(round_up(FACTOR * usual).max(min_requests));
+    NonZeroU32::new(threshold.unwrap_or(u32::MAX)).unwrap_or(NonZeroU32::MIN)
 }
 
 /// Rounds to two digits. More would pretend precision.
@@ -136,30 +155,46 @@ fn round_up(number: u64) -> u64 {
     number.next_multiple_of(step)
 }
 
-/// If `trial` would mail often, doubles its thresholds until that ends. Returns them with their number of incidents, which `count` finds.
-pub(super) fn quieter(
-    trial: &Trial,
+/// Doubles the thresholds of `first` until they raise at most about one small incident a week. Returns the last trial that finds all large
+/// incidents, and the last trial of all if that is another one.
+fn quietest<S: Scenario>(
+    first: Trial,
     levels: &Levels,
-    mut count: impl FnMut(&Thresholds) -> Result<usize>,
-) -> Result<Option<(Thresholds, usize)>> {
-    let length_ms = levels
-        .time
-        .map_or(0, |(first_ms, last_ms)| last_ms - first_ms);
-    let two_a_week = usize::try_from(2 * length_ms / (7 * DAY_MS))?;
-    let is_often = |incidents: usize| incidents > FEW_INCIDENTS.max(two_a_week);
-    if !is_often(trial.incidents.len()) {
-        return Ok(None);
-    }
-    let mut thresholds = trial.thresholds.doubled();
-    let mut incidents = count(&thresholds)?;
-    for _ in 1..MAX_DOUBLINGS {
-        if !is_often(incidents) {
+    player: &mut Player<'_, S>,
+) -> Result<(Trial, Option<Trial>)> {
+    let (first_ms, last_ms) = levels.time.unwrap_or_default();
+    let weeks = (last_ms - first_ms + DAY_MS) / (7 * DAY_MS);
+    let allowed = usize::try_from(weeks.max(FEW_INCIDENTS))?;
+    let large = large_incidents(&first);
+    let mut higher: Vec<Trial> = Vec::new();
+    while higher.len() < MAX_DOUBLINGS {
+        let last = higher.last().unwrap_or(&first);
+        let is_small = |found: &&FoundIncident| !found.is_among(&large);
+        let small = last.incidents.iter().filter(is_small);
+        let (floods, attacks): (Vec<_>, Vec<_>) =
+            small.partition(|found| found.traffic.clients.is_some());
+        let thresholds = last.thresholds.doubled(floods.len() >= attacks.len());
+        if floods.len() + attacks.len() <= allowed || thresholds == last.thresholds {
             break;
         }
-        thresholds = thresholds.doubled();
-        incidents = count(&thresholds)?;
+        higher.push(player.play(thresholds)?);
     }
-    Ok(Some((thresholds, incidents)))
+    let finds_large = |trial: &Trial| large.iter().all(|found| found.is_among(&trial.incidents));
+    let mut too_high = higher.split_off(higher.partition_point(finds_large));
+    Ok((higher.pop().unwrap_or(first), too_high.pop()))
+}
+
+fn large_incidents(trial: &Trial) -> Vec<&FoundIncident> {
+    let traffic = trial.incidents.iter().map(|found| &found.traffic);
+    let sizes: Vec<_> = traffic.map(|traffic| traffic.requests).collect();
+    let typical = if sizes.is_empty() { 0 } else { median(&sizes) };
+    let is_large = |found: &&FoundIncident| {
+        let rule = trial.thresholds.requests.as_ref();
+        let threshold = rule.map_or(u32::MAX, |rule| rule.thresholds.of(&found.object_id).get());
+        let threshold = u64::from(threshold);
+        found.traffic.requests >= (FACTOR * typical.max(threshold)).min(LARGE_FACTOR * threshold)
+    };
+    trial.incidents.iter().filter(is_large).collect()
 }
 
 #[cfg(test)]
@@ -186,19 +221,19 @@ mod tests {
         let Thresholds {
             attackers,
             requests,
-        } = suggested(&levels).unwrap();
+        } = suggested(&levels, min_requests(&levels)).unwrap();
         format!("{} {}", attackers.unwrap(), requests.unwrap().thresholds)
     }
 
     #[test]
     fn a_threshold_is_three_times_the_usual_peak_of_its_site_within_its_limits() {
         assert_eq!(values(DAY_MS, &[(7, 411)]), "21 1300");
-        assert_eq!(values(DAY_MS, &[(0, 1)]), "10 100");
+        assert_eq!(values(DAY_MS, &[(0, 1)]), "10 300");
         assert_eq!(values(MINUTE_MS, &[(0, 1)]), "10 600");
         assert_eq!(values(DAY_MS, &[(90, 2_000_000)]), "100 6000000");
         assert_eq!(
             values(DAY_MS, &[(0, 600), (5, 20), (0, 1)]),
-            "10,s1:15 100,s0:1800"
+            "10,s1:15 300,s0:1800"
         );
     }
 

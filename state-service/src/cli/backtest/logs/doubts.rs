@@ -2,13 +2,21 @@
 
 use std::net::IpAddr;
 
-use super::{files::LogFiles, levels::Peak, votes::SortedVote};
+use super::{
+    files::LogFiles,
+    levels::{DAY_MS, Peak, median},
+    player::FoundIncident,
+    votes::SortedVote,
+};
 use crate::hooks::LoggedEvent;
 
 /// Fewer lines than this show nothing.
 const MIN_LINES: u64 = 10;
 /// From this number on, answers with 401 or 503 are pointed out.
 const MANY_ANSWERS: u64 = 500;
+/// A level has changed greatly if it has this multiple of another one, and at least this many requests a day.
+const CHANGE_FACTOR: u64 = 10;
+const MIN_CHANGED_REQUESTS: u64 = 5_000;
 /// The shipper of the guide asks its own server for this path each minute.
 const HEARTBEAT: &str = "/heartbeat";
 
@@ -21,15 +29,36 @@ struct FileLines {
     other: usize,
 }
 
+/// A number of requests, and of the attacks among them.
 #[derive(Default)]
-pub(super) struct Doubts {
+struct Share {
     requests: u64,
     attacks: u64,
+}
+
+impl Share {
+    fn add_if(&mut self, counts: bool, event: &LoggedEvent<'_>) {
+        self.requests += u64::from(counts);
+        self.attacks += u64::from(counts && event.is_attack);
+    }
+
+    /// `None` for a small share: a server's own network sends a few attacks, and health checks.
+    fn of(&self, all: &Self) -> Option<String> {
+        if self.attacks >= MIN_LINES && 10 * self.attacks >= all.attacks {
+            return Some(format!("{} of {} attacks", self.attacks, all.attacks));
+        }
+        let is_large = self.requests >= MIN_LINES && 2 * self.requests >= all.requests;
+        is_large.then(|| format!("{} of {} requests", self.requests, all.requests))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Doubts {
+    all: Share,
     /// Those of which only a proxy is known.
-    requests_from_proxies: u64,
-    attacks_from_proxies: u64,
-    /// The attacks whose sender asks for another client, and the first such sender.
-    forwarded_attacks: u64,
+    from_proxies: Share,
+    /// Those whose sender asks for another client, and the first such sender.
+    forwarded: Share,
     forwarder: Option<String>,
     unauthorised: u64,
     unavailable: u64,
@@ -48,26 +77,18 @@ impl Doubts {
         if event.path == Some(HEARTBEAT) {
             return;
         }
-        self.requests += 1;
-        self.requests_from_proxies += u64::from(event.is_proxy);
+        self.all.add_if(true, event);
+        self.from_proxies.add_if(event.is_proxy, event);
+        self.forwarded.add_if(event.forwards, event);
         self.unauthorised += u64::from(event.status == Some(401));
         self.unavailable += u64::from(event.status == Some(503));
-        if event.is_attack {
-            self.add_attack(event);
+        if event.forwards && self.forwarder.is_none() {
+            self.forwarder = event.client.map(str::to_owned);
         }
         match vote.equal_in {
             None => self.files[vote.file].all += 1,
             Some(other) if other != vote.file => self.add_shared_line(vote.file, other),
             Some(_) => {}
-        }
-    }
-
-    fn add_attack(&mut self, event: &LoggedEvent<'_>) {
-        self.attacks += 1;
-        self.attacks_from_proxies += u64::from(event.is_proxy);
-        self.forwarded_attacks += u64::from(event.forwards);
-        if event.forwards && self.forwarder.is_none() {
-            self.forwarder = event.client.map(str::to_owned);
         }
     }
 
@@ -92,29 +113,19 @@ impl Doubts {
         notes.into_iter().flatten().collect()
     }
 
-    /// A server's own network sends a few attacks, and health checks.
     fn about_proxies(&self) -> Option<String> {
-        let attacks = self.attacks_from_proxies;
-        let requests = self.requests_from_proxies;
-        let share = if attacks >= MIN_LINES && 10 * attacks >= self.attacks {
-            format!("{attacks} of {} attacks", self.attacks)
-        } else if requests >= MIN_LINES && 2 * requests >= self.requests {
-            format!("{requests} of {} requests", self.requests)
-        } else {
-            return None;
-        };
+        let share = self.from_proxies.of(&self.all)?;
         Some(format!(
             "Warning: the senders of {share} look like proxies, so they cannot be counted: let the edge log the client's address"
         ))
     }
 
     fn about_forwarders(&self) -> Option<String> {
-        let forwarded = self.forwarded_attacks;
+        let share = self.forwarded.of(&self.all)?;
         let example = self.forwarder.as_ref()?;
-        (forwarded >= MIN_LINES && 10 * forwarded >= self.attacks).then(|| format!(
-            "Warning: the senders of {forwarded} of {} attacks, such as {example}, forward for other clients: if they are your \
-             proxies, name them in --trusted-proxy",
-            self.attacks
+        Some(format!(
+            "Warning: the senders of {share}, such as {example}, forward for other clients: if they are your proxies, name them in \
+             --trusted-proxy"
         ))
     }
 
@@ -138,7 +149,7 @@ impl Doubts {
 
     fn about_unauthorised(&self) -> Option<String> {
         (self.unauthorised >= MANY_ANSWERS).then(|| format!(
-            "{} requests got status 401, which is no attack, because browsers get it before each login. It can also be password guessing.",
+            "{} requests got status 401, which is no attack, because browsers get it before each login. They count only as requests.",
             self.unauthorised
         ))
     }
@@ -149,5 +160,29 @@ fn about_addresses_as_sites(sites: &[Peak]) -> Option<String> {
     let addresses = sites.iter().filter(is_address).count();
     (addresses as u64 >= MIN_LINES && 2 * addresses > sites.len()).then(|| format!(
         "Warning: {addresses} sites are addresses. If the first field of a line is the client, write a mapping with the key `line`"
+    ))
+}
+
+/// Compares the first days of a site, its last days and all of them. A lasting attack becomes the usual level, and so raises no incident.
+pub(super) fn about_changed_level(site: &Peak, incidents: &[FoundIncident]) -> Option<String> {
+    let mut days: Vec<_> = site.days.iter().collect();
+    for found in incidents {
+        let is_of_site = found.object_id == site.object_id;
+        days.retain(|day| !(is_of_site && found.overlaps(&(day.since_ms..day.since_ms + DAY_MS))));
+    }
+    let totals: Vec<_> = days.iter().map(|day| day.total).collect();
+    let medians = [
+        totals.first_chunk::<3>()?,
+        &totals[..],
+        totals.last_chunk::<3>()?,
+    ]
+    .map(median);
+    let lowest = medians.into_iter().min()?;
+    let highest = medians.into_iter().max()?;
+    let [first, usual, last] = medians;
+    (highest >= MIN_CHANGED_REQUESTS.max(CHANGE_FACTOR * lowest)).then(|| format!(
+        "The usual level of {} has changed greatly: a day had {first} requests at the start of the log and {last} at its end, with a \
+         median of {usual}. Find out why before you use the thresholds below.",
+        site.object_id
     ))
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::{
     advice::Advice,
+    doubts::about_changed_level,
     files::LogFiles,
     levels::{Levels, Peak, RuleShare},
     lines::{LineCounts, LineGroup, Outcome},
@@ -30,6 +31,8 @@ pub(in super::super) struct Findings {
     pub(super) advice: Option<Advice>,
     /// What makes up a large part of the whole log, beside the incidents.
     pub(super) standouts: Vec<String>,
+    /// Says that the usual level of a site has changed greatly within the log.
+    pub(super) changed_level: Option<String>,
     pub(super) notes: Vec<String>,
     /// Why the result is incomplete.
     pub(super) gaps: Vec<String>,
@@ -40,9 +43,6 @@ pub(in super::super) struct Findings {
     /// Has the user chosen the thresholds of `trials`?
     #[serde(skip)]
     has_given_thresholds: bool,
-    /// A site that has reached a threshold, but has too few votes for an incident.
-    #[serde(skip)]
-    pub(super) outvoted: Option<String>,
 }
 
 /// What the replays have found.
@@ -78,17 +78,19 @@ impl Findings {
             trials: results.trials,
             advice: results.advice,
             standouts: Vec::new(),
+            changed_level: None,
             notes: lines.warnings().collect(),
             gaps: [lines.gaps, results.losses].concat(),
             has_access_log: levels.has_access_log,
             counts_together: results.counts_together,
-            outvoted: None,
         };
         findings.standouts = levels.whole_log.standouts(findings.incidents());
+        let changed_level = |site| about_changed_level(site, findings.incidents());
+        findings.changed_level = levels.peaks.iter().find_map(changed_level);
         findings
             .notes
             .extend(levels.doubts.notes(files, &levels.peaks));
-        findings.explain_missing_incident(&levels);
+        findings.explain_missing_incident();
         findings.peaks = levels.peaks;
         findings.attack_rules = levels.rules;
         findings.warn_of_other_sites();
@@ -139,12 +141,7 @@ impl Findings {
     /// Near a large threshold, the exact peak and the incidents can seem to contradict each other.
     fn explain_sampling(&mut self) {
         let is_near = |site: &Peak, trial: &Trial| {
-            let (peak, _) = trial.thresholds.requests_at(site)?;
-            let threshold = trial
-                .thresholds
-                .requests
-                .as_ref()?
-                .threshold_of(&site.object_id);
+            let (peak, threshold) = trial.thresholds.requests_at(site)?;
             threshold.is_uncertain_for(peak).then_some(threshold)
         };
         let mut trials = self.given_trials().iter().chain(self.main_trial());
@@ -155,25 +152,14 @@ impl Findings {
         )));
     }
 
-    fn explain_missing_incident(&mut self, levels: &Levels) {
-        let Some(trial) = self.main_trial().filter(|_| !self.counts_together) else {
-            return;
-        };
-        let is_missed = |site: &&Peak| {
-            let has_incident = || {
-                trial
-                    .incidents
-                    .iter()
-                    .any(|found| found.object_id == site.object_id)
-            };
-            trial.thresholds.are_surely_reached_by(site, levels) && !has_incident()
-        };
-        self.outvoted = levels
-            .peaks
-            .iter()
-            .find(is_missed)
-            .map(|site| site.object_id.clone());
-        self.notes.extend(self.outvoted.as_ref().map(|site| format!(
+    /// A site that has reached a threshold, but has too few votes for an incident.
+    pub(super) fn outvoted(&self) -> Option<&String> {
+        let site = self.main_trial()?.site_without_incident.as_ref();
+        site.filter(|_| !self.counts_together)
+    }
+
+    fn explain_missing_incident(&mut self) {
+        self.notes.extend(self.outvoted().map(|site| format!(
             "{site} has reached a threshold, but has too few votes. If the edges share its traffic, add --count-together."
         )));
     }

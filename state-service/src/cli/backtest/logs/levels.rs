@@ -42,6 +42,9 @@ pub(super) struct PeriodPeak {
     answered: u64,
     #[serde(skip)]
     errors: u64,
+    /// The number of all pages in the period.
+    #[serde(skip)]
+    pub(super) total: u64,
 }
 
 impl PeriodPeak {
@@ -83,9 +86,6 @@ pub(super) struct Peak {
     /// Like `days`, if [`Levels::period_ms`] is shorter.
     #[serde(skip)]
     pub(super) periods: Vec<PeriodPeak>,
-    /// A bit for each edge with a line. Further edges share these bits.
-    #[serde(skip)]
-    pub(super) edges: u64,
 }
 
 /// The attacks that have matched one rule.
@@ -140,9 +140,7 @@ impl Levels {
             levels,
             ..Meter::default()
         };
-        votes.for_each(Wanted::All, |vote| {
-            meter.add(vote, files.files[vote.file].edge)
-        })?;
+        votes.for_each(Wanted::All, |vote| meter.add(vote))?;
         Ok(meter.finish())
     }
 
@@ -167,18 +165,24 @@ impl Levels {
         } else {
             &site.periods
         };
-        let median = |measure: &dyn Fn(&PeriodPeak) -> u64| {
-            let mut peaks = Vec::from_iter(periods.iter().map(measure));
+        let median_of = |measure: &dyn Fn(&PeriodPeak) -> u64| {
+            let mut peaks: Vec<_> = periods.iter().map(measure).collect();
             peaks.resize(self.periods, 0);
-            peaks.sort_unstable();
-            (peaks[(peaks.len() - 1) / 2] + peaks[peaks.len() / 2]).div_ceil(2)
+            median(&peaks)
         };
         (self.periods >= needed.into()).then(|| Usual {
-            attackers: median(&|period| period.attackers),
-            requests: median(&|period| period.requests),
-            pages: median(&|period| period.pages_without_scans(self.period_ms)),
+            attackers: median_of(&|period| period.attackers),
+            requests: median_of(&|period| period.requests),
+            pages: median_of(&|period| period.pages_without_scans(self.period_ms)),
         })
     }
+}
+
+/// `numbers` must not be empty.
+pub(super) fn median(numbers: &[u64]) -> u64 {
+    let mut sorted = numbers.to_vec();
+    sorted.sort_unstable();
+    (sorted[(sorted.len() - 1) / 2] + sorted[sorted.len() / 2]).div_ceil(2)
 }
 
 #[derive(Default)]
@@ -191,7 +195,7 @@ struct Meter {
 }
 
 impl Meter {
-    fn add(&mut self, vote: &SortedVote<'_>, edge: u32) -> Result<()> {
+    fn add(&mut self, vote: &SortedVote<'_>) -> Result<()> {
         let at_ms = vote.logged.observed_ms;
         let levels = &mut self.levels;
         levels.end_ms = levels
@@ -227,7 +231,6 @@ impl Meter {
             None => self.new_site(vote.logged.site)?,
         };
         site.add(line, period_ms);
-        site.peak.edges |= 1 << (edge % u64::BITS);
         if let Some(attacker) = attacker {
             self.add_attack(event, attacker);
         }
@@ -250,7 +253,7 @@ impl Meter {
         let has_room = self.rules.len() < MAX_RULES || self.rules.contains_key(rule);
         let rule = if has_room { rule } else { "other rules" };
         let (attackers, requests) = self.rules.entry(rule.to_owned()).or_default();
-        attackers.add(attacker);
+        attackers.add(&attacker.to_le_bytes());
         *requests += 1;
     }
 
@@ -269,7 +272,7 @@ impl Meter {
             .into_iter()
             .map(|(rule, (attackers, requests))| RuleShare {
                 rule,
-                attackers: attackers.count(),
+                attackers: attackers.estimate(),
                 requests,
             });
         let mut rules = Vec::from_iter(rules);
@@ -315,22 +318,11 @@ impl Site {
         let now = PeriodPeak {
             since_ms: at_ms,
             attackers: line.attacker.map_or(0, add_attacker),
-            requests: if line.is_request {
-                self.requests.add(at_ms)
-            } else {
-                0
-            },
-            pages: if line.is_page {
-                self.pages.add(at_ms)
-            } else {
-                0
-            },
-            answered: if line.is_page && !line.is_error {
-                self.answered.add(at_ms)
-            } else {
-                0
-            },
+            requests: self.requests.add_if(line.is_request, at_ms),
+            pages: self.pages.add_if(line.is_page, at_ms),
+            answered: self.answered.add_if(line.is_page && !line.is_error, at_ms),
             errors: u64::from(line.is_page && line.is_error),
+            total: u64::from(line.is_page),
         };
         let peak = &mut self.peak;
         peak.events += u64::from(line.attacker.is_some());
@@ -367,6 +359,7 @@ fn raise(periods: &mut Vec<PeriodPeak>, period_ms: i64, now: PeriodPeak) {
             last.pages = last.pages.max(now.pages);
             last.answered = last.answered.max(now.answered);
             last.errors += now.errors;
+            last.total += now.total;
         }
         None => periods.push(PeriodPeak {
             since_ms: now.since_ms - now.since_ms % period_ms,

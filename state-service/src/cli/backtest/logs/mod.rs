@@ -7,15 +7,16 @@ use std::{collections::BTreeSet, num::NonZeroU32, ops::RangeInclusive, path::Pat
 
 use anyhow::{Error, Result, anyhow, ensure};
 use common::schema::CheckFields;
-use engine::{scenario::general::Scenario, voting::processor::view::fewest_agents_for_alarm};
+use engine::scenario::general::Scenario;
 
 use super::ReplayFactory;
 use crate::{
     hooks::{HookOptions, Hooks, PerSite, RequestRule, parse_proxy},
-    incidents::{rule_set::RuleSet, rules::RuleFlags},
+    incidents::rule_set::RuleSet,
 };
 
 mod advice;
+mod bursts;
 mod counters;
 mod doubts;
 mod files;
@@ -32,7 +33,7 @@ mod votes;
 mod whole_log;
 mod windows;
 
-use advice::{Advice, Quieter};
+use advice::Advice;
 use files::LogFiles;
 use findings::{Findings, Results};
 use levels::Levels;
@@ -47,8 +48,8 @@ const UNNAMED_SITE: &str = "your-site";
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct LogArgs {
-    /// An access log or the log of a firewall, also in gzip; - for standard input. Each file is an edge, together with its rotated
-    /// files, and so is each folder
+    /// An access log or the log of a firewall, also in gzip; - for standard input. A folder stands for its files. The files of a
+    /// site count together, unless you set --quorum, --votes-for or --weight
     #[arg(value_name = "LOG", conflicts_with_all = ["recording", "today", "picture", "warm_up"])]
     files: Vec<PathBuf>,
     /// The file of a mapping, or the name of a shipped one; default: the one that understands the log
@@ -65,7 +66,7 @@ pub(super) struct LogArgs {
         value_delimiter = ','
     )]
     ignored_rules: Vec<String>,
-    /// As in the service: addresses or networks of your load balancers and CDN, such as 35.191.0.0/16
+    /// As in the service: public addresses or networks of your servers, load balancers and CDN, such as 198.51.100.0/24
     #[arg(
         long = "trusted-proxy",
         env = "TRUSTED_PROXY",
@@ -88,9 +89,12 @@ pub(super) struct LogArgs {
         requires = "files"
     )]
     requests: Vec<NonZeroU32>,
-    /// Like --requests, without served or missing static files; as in the hook's URL, such as 100,shop.example.com:1800; repeatable
+    /// Like --requests, without served or missing static files; as in the hook's URL, such as 300,shop.example.com:1800; repeatable
     #[arg(long, value_name = "REQUESTS", requires = "files")]
     pages: Vec<PerSite<NonZeroU32>>,
+    /// Are files that name no site different sites? Users who say how their edges count have several logs of one site.
+    #[arg(skip)]
+    pub(super) are_files_sites: bool,
 }
 
 impl LogArgs {
@@ -182,60 +186,19 @@ pub(super) fn replay<S: Scenario>(
             unnamed_object: Some(UNNAMED_SITE.to_owned()),
             ..HookOptions::default()
         },
-        unnamed_sites: unnamed_sites::<S>(&files, &rules),
+        unnamed_sites: files.sites(args.are_files_sites),
         scenario: S::name(),
         canonical: S::canonical,
         time,
     };
     let (votes, lines) = reader.read(&files)?;
     let levels = Levels::measure(&votes, &files, lines.has_access_log())?;
-    let together = together_if_needed(factory.rules[1], &rules, &levels);
-    let factory = factory.with_new_rules(
-        together
-            .as_ref()
-            .map_or(factory.rules[1], |(flags, _)| flags),
-    );
-    let player = Player::new(&factory, &mappings, &files, &votes, &levels)?;
+    let player = Player::new(factory, &mappings, &files, &votes, &levels)?;
     let results = play_all(player, args, &lines, &levels)?;
-    let mut notes = args.ask_for_sites(&lines);
-    notes.extend(together.as_ref().map(|_| {
-        "This is what a service with --count-together would have found. Without it, these logs could raise no alarm.".to_owned()
-    }));
-    let rules = together.map_or(rules, |(_, rules)| rules);
+    let notes = args.ask_for_sites(&lines);
     let mut findings = Findings::new(rules, lines, &files, levels, results);
     findings.notes.extend(notes);
     Ok(findings)
-}
-
-/// For each file, the site of its lines that name none. Who sets up a vote has several edges of one site. Otherwise, each site has its file.
-fn unnamed_sites<S: Scenario>(files: &LogFiles, rules: &RuleSet) -> Vec<String> {
-    if files.edges.len() > 1 && RuleFlags::<S>::are_defaults(rules) {
-        return files.sites();
-    }
-    vec![UNNAMED_SITE.to_owned(); files.files.len()]
-}
-
-/// The rules with `--count-together`, if the scenario has that flag, and no site has enough edges for an alarm without it.
-fn together_if_needed<S: Scenario>(
-    flags: &RuleFlags<S>,
-    rules: &RuleSet,
-    levels: &Levels,
-) -> Option<(RuleFlags<S>, RuleSet)> {
-    let most_edges = levels
-        .peaks
-        .iter()
-        .map(|site| site.edges.count_ones())
-        .max()?;
-    let scenario = S::new(flags.scenario.clone());
-    if fewest_agents_for_alarm(&scenario, levels.end_ms)? <= most_edges as usize {
-        return None;
-    }
-    let mut together = rules.clone();
-    together
-        .flags
-        .retain(|flag| !flag.starts_with("votes-for="));
-    together.flags.push("count-together".to_owned());
-    Some((RuleFlags::archived(&together).ok()?, together))
 }
 
 fn play_all<S: Scenario>(
@@ -250,18 +213,7 @@ fn play_all<S: Scenario>(
         .map(|thresholds| player.play(thresholds));
     let trials = trials.collect::<Result<_>>()?;
     let hooks_of = |thresholds: &Thresholds| thresholds.hooks(lines, args.object.as_deref());
-    let mut advice = None;
-    if let Some(thresholds) = advice::suggested(levels) {
-        let hooks = hooks_of(&thresholds);
-        let trial = player.play(thresholds)?;
-        let quieter =
-            advice::quieter(&trial, levels, |higher| Ok(player.incidents(higher)?.len()))?;
-        let quieter = quieter.map(|(higher, incidents)| Quieter {
-            hooks: hooks_of(&higher),
-            incidents,
-        });
-        advice = Some(Advice::new(levels, trial, hooks, quieter));
-    }
+    let advice = Advice::find(&mut player, levels, hooks_of)?;
     Ok(Results {
         trials,
         advice,

@@ -1,16 +1,17 @@
 //! Passes the votes to the scenario as if each had reached its hook at once, and collects the incidents.
 
-use std::num::NonZeroU32;
+use std::{borrow::Borrow, num::NonZeroU32, ops::Range};
 
 use anyhow::{Context as _, Result};
 use common::schema::Incident;
 use engine::{
     runtime::kafka::fetch::SourceRecord, scenario::general::Scenario, voting::audit::replay::Replay,
 };
-use foldhash::HashSet;
+use foldhash::HashMap;
 use serde::Serialize;
 
 use super::{
+    bursts::SiteBursts,
     files::LogFiles,
     levels::Levels,
     thresholds::Thresholds,
@@ -19,25 +20,28 @@ use super::{
 };
 use crate::{
     cli::backtest::{ReplayFactory, sources::BlockingLookup},
-    hooks::{CHUNK_ITEMS, Hooks, LoggedVote, RequestRule, Vote, reduce_by_time},
+    hooks::{CHUNK_ITEMS, Hooks, LoggedVote, REQUEST_WINDOW_MS, RequestRule, Vote, reduce_by_time},
     objects::report::ReportEncoder,
 };
 
-/// If edges count together, the further ones share the name of the last. A pattern of the shell can name thousands of files, which an
+/// If edges count together, the further ones share the name of the last. A folder can have thousands of files, which an
 /// object has no room for.
-const MAX_EDGES: usize = 100;
+const MAX_EDGES: usize = 20;
 
 /// The incidents with one pair of thresholds, in the order of their beginning.
 #[derive(Debug, Serialize)]
 pub(super) struct Trial {
     /// These two are for the sites that have none of their own.
-    threshold: u8,
+    pub(super) threshold: u8,
     requests: Option<NonZeroU32>,
     /// The value of `pages=`, if only pages have counted.
     pages: Option<String>,
     #[serde(skip)]
     pub(super) thresholds: Thresholds,
     pub(super) incidents: Vec<FoundIncident>,
+    /// One that has reached a threshold at all its edges together.
+    #[serde(skip)]
+    pub(super) site_without_incident: Option<String>,
 }
 
 impl Trial {
@@ -59,11 +63,27 @@ pub(super) struct FoundIncident {
     pub(super) traffic: Traffic,
 }
 
+impl FoundIncident {
+    /// Is one of `others` at the same site and time?
+    pub(super) fn is_among(&self, others: &[impl Borrow<Self>]) -> bool {
+        let overlaps =
+            |other: &Self| other.object_id == self.object_id && self.overlaps(&other.time());
+        others.iter().map(Borrow::borrow).any(overlaps)
+    }
+
+    pub(super) fn overlaps(&self, time: &Range<i64>) -> bool {
+        time.start < self.time().end && self.time().start < time.end
+    }
+
+    fn time(&self) -> Range<i64> {
+        self.incident.began_ms..self.incident.ended_ms.unwrap_or(i64::MAX)
+    }
+}
+
 pub(super) struct Player<'p, S: Scenario> {
     factory: &'p ReplayFactory<'p, S>,
     mappings: &'p Hooks,
     files: &'p LogFiles,
-    edges: &'p [String],
     votes: &'p SortedVotes,
     levels: &'p Levels,
     encoder: ReportEncoder<S>,
@@ -91,22 +111,17 @@ impl<'p, S: Scenario> Player<'p, S> {
         levels: &'p Levels,
     ) -> Result<Self> {
         let (encoder, schema_ids) = factory.encoder(1)?;
-        let mut player = Self {
+        Ok(Self {
             factory,
             mappings,
             files,
-            edges: &files.edges,
             votes,
             levels,
             encoder,
             schema_ids,
             refused: (0, String::new()),
             rejected: 0,
-        };
-        if player.counts_together() {
-            player.edges = &player.edges[..player.edges.len().min(MAX_EDGES)];
-        }
-        Ok(player)
+        })
     }
 
     pub(super) fn counts_together(&self) -> bool {
@@ -114,15 +129,27 @@ impl<'p, S: Scenario> Player<'p, S> {
     }
 
     pub(super) fn play(&mut self, thresholds: Thresholds) -> Result<Trial> {
-        let found = self.incidents(&thresholds)?;
-        let traffic = traffic::of_incidents(&found, self.votes, self.levels, &thresholds)?;
+        let levels = self.levels;
+        let rule = thresholds.requests.as_ref();
+        let mut bursts = HashMap::default();
+        for site in &levels.peaks {
+            if thresholds.may_be_reached_by(site, levels) {
+                bursts.insert(site.object_id.as_str(), SiteBursts::default());
+            }
+        }
+        let mut found = self.replay(&mut bursts, &thresholds)?;
+        found.sort_by(|(a, of_a), (b, of_b)| (of_a.began_ms, a).cmp(&(of_b.began_ms, b)));
+        let traffic = traffic::of_incidents(&found, &bursts, self.votes, levels, rule)?;
+        for (site, _) in &found {
+            bursts.remove(site.as_str());
+        }
+        bursts.retain(|_, of_site| of_site.has_any());
         let incidents = found.into_iter().zip(traffic);
         let incidents = incidents.map(|((object_id, incident), traffic)| FoundIncident {
             object_id,
             incident,
             traffic,
         });
-        let rule = thresholds.requests.as_ref();
         Ok(Trial {
             threshold: thresholds.attackers_of("", self.levels),
             requests: rule.map(|rule| rule.thresholds.others),
@@ -130,32 +157,20 @@ impl<'p, S: Scenario> Player<'p, S> {
                 .filter(|rule| rule.counts_only_pages)
                 .map(|rule| rule.thresholds.to_string()),
             incidents: incidents.collect(),
+            site_without_incident: bursts.into_keys().min().map(str::to_owned),
             thresholds,
         })
     }
 
-    /// Each with its site, in the order of their beginning.
-    pub(super) fn incidents(&mut self, thresholds: &Thresholds) -> Result<Vec<(String, Incident)>> {
-        let levels = self.levels;
-        let sites = levels
-            .peaks
-            .iter()
-            .filter(|site| thresholds.may_be_reached_by(site, levels));
-        let sites = HashSet::from_iter(sites.map(|site| site.object_id.as_str()));
+    /// Returns the incidents of these `sites`, each with its site. Notes the bursts of each site.
+    fn replay(
+        &mut self,
+        sites: &mut HashMap<&str, SiteBursts>,
+        thresholds: &Thresholds,
+    ) -> Result<Vec<(String, Incident)>> {
         if sites.is_empty() {
             return Ok(Vec::new());
         }
-        let mut found = self.replay(&sites, thresholds)?;
-        found.sort_by(|(a, of_a), (b, of_b)| (of_a.began_ms, a).cmp(&(of_b.began_ms, b)));
-        Ok(found)
-    }
-
-    /// Returns the incidents of these sites, each with its site.
-    fn replay(
-        &mut self,
-        sites: &HashSet<&str>,
-        thresholds: &Thresholds,
-    ) -> Result<Vec<(String, Incident)>> {
         let mut run = Run {
             replay: self.factory.replay(1, 0, 1)?,
             batch: Vec::new(),
@@ -167,14 +182,13 @@ impl<'p, S: Scenario> Player<'p, S> {
             Wanted::AttacksAndSample(rule.lowest_threshold())
         });
         self.votes
-            .for_each(wanted, |vote| match sites.contains(vote.logged.site) {
-                true => self.add(&mut run, vote, thresholds),
-                false => Ok(()),
+            .for_each(wanted, |vote| match sites.get_mut(vote.logged.site) {
+                Some(bursts) => self.add(&mut run, bursts, vote, thresholds),
+                None => Ok(()),
             })?;
         self.flush(&mut run)?;
-        let found = run
-            .replay
-            .finish(self.levels.end_ms + rule.map_or(0, RequestRule::hold_ms))?;
+        let until_ms = self.levels.end_ms + rule.map_or(0, RequestRule::hold_ms);
+        let found = run.replay.finish(until_ms)?;
         self.rejected = self.rejected.max(found.rejected);
         if run.refused.0 > self.refused.0 {
             self.refused = run.refused;
@@ -185,6 +199,7 @@ impl<'p, S: Scenario> Player<'p, S> {
     fn add(
         &self,
         run: &mut Run<S>,
+        bursts: &mut SiteBursts,
         sorted: &SortedVote<'_>,
         thresholds: &Thresholds,
     ) -> Result<()> {
@@ -199,8 +214,11 @@ impl<'p, S: Scenario> Player<'p, S> {
         if !is_attack && sampled.is_none() {
             return Ok(());
         }
-        let edge = self.files.files[sorted.file].edge as usize;
-        let edge = &self.edges[edge.min(self.edges.len() - 1)];
+        let mut edge = self.files.files[sorted.file].edge as usize;
+        if self.counts_together() {
+            edge = edge.min(MAX_EDGES - 1);
+        }
+        let edge = &self.files.edges[edge];
         let vote = self.mappings.restore(&sorted.logged, edge, sorted.id);
         let mut vote = vote.context("the temporary file is damaged")?;
         if run.batch.len() >= CHUNK_ITEMS
@@ -211,10 +229,30 @@ impl<'p, S: Scenario> Player<'p, S> {
         {
             self.flush(run)?;
         }
-        run.batch
-            .extend(sampled.and_then(|rule| rule.vote_for(&vote)));
-        if let Some((event, needed)) = vote.event.as_mut().zip(thresholds.attackers.as_ref()) {
-            event.needed = needed.of(site);
+        let at_ms = vote.observed_ms;
+        if let Some(rule) = sampled {
+            bursts.floods.add(
+                sorted.id,
+                at_ms,
+                REQUEST_WINDOW_MS,
+                rule.threshold_of(site).needed(),
+            );
+            run.batch.extend(rule.vote_for(&vote));
+        }
+        if let Some(attack) = vote.event.as_mut().filter(|_| is_attack) {
+            attack.needed = thresholds
+                .attackers
+                .as_ref()
+                .map_or(attack.needed, |given| given.of(site));
+            bursts
+                .attacks
+                .add(sorted.sender(), at_ms, attack.within_ms, attack.needed);
+        }
+        // Only the URL of the log whose requests count has `pages=`.
+        if let Some((rule, event)) = thresholds.requests.as_ref().zip(event.as_ref())
+            && self.levels.is_request(event)
+        {
+            rule.hold(&mut vote);
         }
         run.batch.extend(is_attack.then_some(vote));
         Ok(())

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use super::{
     UNNAMED_SITE,
     files::LogFiles,
+    levels::DAY_MS,
     lines::{LineCounts, Outcome, Place},
     votes::{SortedVotes, VoteBatch, VoteSorter},
 };
@@ -30,9 +31,8 @@ use crate::hooks::{
     split::chunks::{CHUNK_BYTES, Chunk, Chunks, count_lines},
 };
 
-/// The beginning of the year 1990, and the length of a day, in ms.
+/// The beginning of the year 1990, in ms.
 const MIN_TIME_MS: i64 = 631_152_000_000;
-const DAY_MS: i64 = 86_400_000;
 /// More threads than this would wait for the one that reads.
 const MAX_THREADS: usize = 16;
 

@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{
     cli::backtest::comparison::MAX_LISTED,
-    hooks::{PerSite, RequestRule},
+    hooks::{PerSite, RequestRule, RequestThreshold},
 };
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Thresholds {
     /// `None` for that of each mapping.
     pub(super) attackers: Option<PerSite<u8>>,
@@ -40,38 +40,30 @@ impl Thresholds {
         site.attackers >= attackers.into()
             || self
                 .requests_at(site)
-                .is_some_and(|(peak, threshold)| 2 * peak > threshold)
-    }
-
-    /// Has the site reached a threshold, even if its sample of requests was small?
-    pub(super) fn are_surely_reached_by(&self, site: &Peak, levels: &Levels) -> bool {
-        let has_flood = self
-            .requests_at(site)
-            .is_some_and(|(peak, threshold)| 2 * peak >= 3 * threshold);
-        has_flood || site.attackers >= self.attackers_of(&site.object_id, levels).into()
+                .is_some_and(|(peak, threshold)| 2 * peak > threshold.0.get().into())
     }
 
     /// The site's peak of the requests that count, and its threshold.
-    pub(super) fn requests_at(&self, site: &Peak) -> Option<(u64, u64)> {
+    pub(super) fn requests_at(&self, site: &Peak) -> Option<(u64, RequestThreshold)> {
         let rule = self.requests.as_ref()?;
         let peak = if rule.counts_only_pages {
             site.pages
         } else {
             site.requests
         };
-        Some((peak, rule.thresholds.of(&site.object_id).get().into()))
+        Some((peak, rule.threshold_of(&site.object_id)))
     }
 
-    pub(super) fn doubled(&self) -> Self {
+    /// Doubles the thresholds for requests, or else those for attackers.
+    pub(super) fn doubled(&self, of_requests: bool) -> Self {
         const TWO: NonZeroU32 = NonZeroU32::new(2).expect("it is not 0");
-        let of_attackers = |number: u8| number.saturating_mul(2).min(CheckFields::MAX_EVENTS);
-        Self {
-            attackers: self.attackers.as_ref().map(|given| given.map(of_attackers)),
-            requests: self.requests.as_ref().map(|rule| RequestRule {
-                thresholds: rule.thresholds.map(|number| number.saturating_mul(TWO)),
-                counts_only_pages: rule.counts_only_pages,
-            }),
+        let mut higher = self.clone();
+        if let Some(rule) = higher.requests.as_mut().filter(|_| of_requests) {
+            rule.thresholds = rule.thresholds.map(|number| number.saturating_mul(TWO));
+        } else if let Some(given) = &mut higher.attackers {
+            *given = given.map(|number| number.saturating_mul(2).min(CheckFields::MAX_EVENTS));
         }
+        higher
     }
 
     /// The path and the query of the hook for each kind of log. `object` is the value of `--object`.

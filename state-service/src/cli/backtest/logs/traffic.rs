@@ -5,30 +5,30 @@ use std::{collections::VecDeque, ops::Range};
 use anyhow::Result;
 use common::schema::{
     Incident,
-    events::{PROXIED_CLIENTS, stands_out},
+    events::{BEHIND_PROXY, ClientCounts},
 };
 use foldhash::HashMap;
 use serde::Serialize;
 
 use super::{
+    bursts::SiteBursts,
     counters::{Counted, Distinct, Frequent},
     levels::Levels,
-    thresholds::Thresholds,
     votes::{SortedVote, SortedVotes, Wanted},
     windows::RequestWindow,
 };
-use crate::hooks::{FLOOD, LoggedEvent, REQUEST_WINDOW_MS, RequestRule};
+use crate::hooks::{LoggedEvent, RequestRule};
 
 /// The number of paths, statuses and rules that are named, and of clients that can stand out.
 const NAMED: usize = 3;
 const NAMED_CLIENTS: usize = 10;
 
-/// The requests of an incident, from one window before its beginning.
+/// The requests of the bursts of an incident.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Traffic {
     /// Those who have sent attacks. This number and that of clients are estimates from 1,000 on.
     pub(super) attackers: u64,
-    /// Set if the number of requests has raised the alarm. Then the other fields are about all requests, and not only about attacks.
+    /// Set if the number of requests has reached its threshold. Then the other fields are about all requests, and not only about attacks.
     pub(super) clients: Option<u64>,
     pub(super) requests: u64,
     /// The most frequent ones come first.
@@ -37,7 +37,7 @@ pub(super) struct Traffic {
     pub(super) most_active: Vec<String>,
     /// The most requests within a minute.
     pub(super) peak: u64,
-    /// How long the incident was, without the time for which its alarm was held after a flood.
+    /// How long the incident was, without the time for which its alarm was held.
     pub(super) length_ms: Option<i64>,
     pub(super) shares: Shares,
 }
@@ -60,7 +60,7 @@ struct Tally {
     requests: u64,
     paths: Frequent,
     rules: Frequent,
-    clients: Frequent,
+    clients: ClientCounts,
     statuses: Frequent,
     /// The number of requests whose path, rule and status have counted.
     counted: u64,
@@ -72,30 +72,33 @@ impl Tally {
     /// Without `counts_each`, only one path and one rule of each sender count, so that a fast scanner does not hide what the others do.
     fn add(&mut self, vote: &SortedVote<'_>, event: &LoggedEvent<'_>, counts_each: bool) {
         self.requests += 1;
-        self.peak = self.peak.max(self.window.add(vote.logged.observed_ms));
-        self.clients.add(if event.is_proxy {
-            Some(PROXIED_CLIENTS)
-        } else {
-            event.client
-        });
-        if self.senders.add(vote.sender()) || counts_each {
-            self.counted += 1;
-            self.paths.add(event.path);
-            self.rules.add(event.rule.filter(|rule| !rule.is_empty()));
-            self.statuses
-                .add(event.status.map(|status| status.to_string()).as_deref());
+        let in_window = self.window.add_if(true, vote.logged.observed_ms);
+        self.peak = self.peak.max(in_window);
+        if let Some(client) = event.client {
+            self.clients.add(client, event.is_proxy, event.forwards);
+        }
+        if !self.senders.add(&vote.sender().to_le_bytes()) && !counts_each {
+            return;
+        }
+        self.counted += 1;
+        if let Some(path) = event.path {
+            self.paths.add(path);
+        }
+        if let Some(rule) = event.rule.filter(|rule| !rule.is_empty()) {
+            self.rules.add(rule);
+        }
+        if let Some(status) = event.status {
+            self.statuses.add(&status.to_string());
         }
     }
 
     fn shares(&self) -> Shares {
-        let mut clients = self.clients.top(NAMED_CLIENTS);
-        clients.retain(|client| stands_out(client.count, self.requests));
         Shares {
-            clients,
+            clients: Counted::first(NAMED_CLIENTS, self.clients.standing_out(self.requests)),
             total: self.counted,
-            paths: self.paths.top(NAMED),
-            statuses: self.statuses.top(NAMED),
-            rules: self.rules.top(NAMED),
+            paths: Counted::first(NAMED, self.paths.sorted()),
+            statuses: Counted::first(NAMED, self.statuses.sorted()),
+            rules: Counted::first(NAMED, self.rules.sorted()),
         }
     }
 }
@@ -104,148 +107,110 @@ fn texts(list: &[Counted]) -> Vec<String> {
     list.iter().map(|one| one.text.clone()).collect()
 }
 
-/// An incident whose requests are being counted.
-struct Watched {
+/// An incident whose requests are being counted. Times are in ms since 1970.
+struct Watched<'b> {
     /// Its index in the list of incidents.
     index: usize,
-    /// When its attacks were observed, and when all its requests were, in ms since 1970.
-    attack_time: Range<i64>,
-    request_time: Range<i64>,
+    attack_times: &'b [Range<i64>],
+    flood_times: &'b [Range<i64>],
+    /// From the beginning of its first burst to the end of its last.
+    time: Range<i64>,
     length_ms: Option<i64>,
-    hold_ms: i64,
-    threshold: u8,
-    has_begun_as_flood: bool,
     attacks: Tally,
-    /// Set if requests have a threshold.
-    requests: Option<Tally>,
+    flood: Tally,
 }
 
-impl Watched {
-    /// Attackers at this `site` count within `window_ms`.
-    fn new(
-        index: usize,
-        (site, incident): &(String, Incident),
-        window_ms: i64,
-        thresholds: &Thresholds,
-        levels: &Levels,
-    ) -> Self {
-        let hold_ms = thresholds.requests.as_ref().map_or(0, RequestRule::hold_ms);
-        let start = |window_ms: i64| incident.began_ms.saturating_sub(window_ms - 1);
-        let end_ms = incident.ended_ms.unwrap_or(i64::MAX);
-        let flood_end_ms = (end_ms - hold_ms)
-            .max(incident.began_ms + REQUEST_WINDOW_MS)
-            .min(end_ms);
-        let kind = incident.peak.as_ref().and_then(|peak| peak.kind.as_deref());
+impl<'b> Watched<'b> {
+    fn new(index: usize, incident: &Incident, bursts: &'b SiteBursts) -> Self {
+        let alarm = incident.began_ms..incident.ended_ms.unwrap_or(i64::MAX);
+        let attack_times = bursts.attacks.during(&alarm);
+        let flood_times = bursts.floods.during(&alarm);
+        let times = || attack_times.iter().chain(flood_times);
+        let since_ms = times().map(|time| time.start).min().unwrap_or(alarm.start);
+        let until_ms = times().map(|time| time.end).max().unwrap_or(alarm.start);
         Self {
             index,
-            attack_time: start(window_ms)..end_ms,
-            request_time: start(REQUEST_WINDOW_MS)..flood_end_ms,
+            attack_times,
+            flood_times,
+            time: since_ms..until_ms,
             length_ms: incident
                 .ended_ms
-                .map(|ended_ms| ended_ms - incident.began_ms),
-            hold_ms,
-            threshold: thresholds.attackers_of(site, levels),
-            has_begun_as_flood: kind == Some(FLOOD),
+                .map(|ended_ms| ended_ms.min(until_ms) - alarm.start),
             attacks: Tally::default(),
-            requests: thresholds.requests.as_ref().map(|_| Tally::default()),
+            flood: Tally::default(),
         }
     }
 
     fn add(&mut self, vote: &SortedVote<'_>, event: &LoggedEvent<'_>, is_request: bool) {
         let at_ms = vote.logged.observed_ms;
-        if event.is_attack && self.attack_time.contains(&at_ms) {
+        let is_in = |times: &[Range<i64>]| {
+            let next = times.get(times.partition_point(|time| time.end <= at_ms));
+            next.is_some_and(|time| time.contains(&at_ms))
+        };
+        if event.is_attack && (is_in(self.attack_times) || is_in(self.flood_times)) {
             self.attacks.add(vote, event, false);
         }
-        if let Some(requests) = &mut self.requests
-            && is_request
-            && self.request_time.contains(&at_ms)
-        {
-            requests.add(vote, event, true);
+        if is_request && is_in(self.flood_times) {
+            self.flood.add(vote, event, true);
         }
     }
 
+    /// The requests of a flood include the refused ones, so they describe the whole incident.
     fn into_traffic(self) -> Traffic {
-        let attackers = self.attacks.senders.count();
-        let flood = self
-            .requests
-            .filter(|_| self.has_begun_as_flood || attackers < self.threshold.into());
-        let clients = flood.as_ref().map(|flood| flood.senders.count());
-        let hold_ms = if flood.is_some() { self.hold_ms } else { 0 };
-        let tally = flood.unwrap_or(self.attacks);
+        let is_flood = !self.flood_times.is_empty();
+        let tally = if is_flood { &self.flood } else { &self.attacks };
         let shares = tally.shares();
         let mut most_active = texts(&shares.clients);
-        most_active.retain(|client| client != PROXIED_CLIENTS);
+        most_active.retain(|client| !client.starts_with(BEHIND_PROXY));
         Traffic {
-            attackers,
-            clients,
+            attackers: self.attacks.senders.estimate(),
+            clients: is_flood.then(|| self.flood.senders.estimate()),
             requests: tally.requests,
             paths: texts(&shares.paths),
             rules: texts(&shares.rules),
             most_active,
             peak: tally.peak,
-            length_ms: self.length_ms.map(|length_ms| (length_ms - hold_ms).max(0)),
+            length_ms: self.length_ms,
             shares,
         }
     }
 }
 
-/// The traffic of each incident. They must be in the order of their beginning.
+/// The traffic of each incident. They must be in the order of their beginning, and their sites must have `bursts`.
 pub(super) fn of_incidents(
     incidents: &[(String, Incident)],
+    bursts: &HashMap<&str, SiteBursts>,
     votes: &SortedVotes,
     levels: &Levels,
-    thresholds: &Thresholds,
+    rule: Option<&RequestRule>,
 ) -> Result<Vec<Traffic>> {
-    let mut all = Vec::from_iter(incidents.iter().map(|_| Traffic::default()));
+    let mut all: Vec<_> = incidents.iter().map(|_| Traffic::default()).collect();
     if incidents.is_empty() {
         return Ok(all);
     }
-    let mut watched = watch(incidents, levels, thresholds);
-    let mut finish = |ended: Watched| {
+    let mut watched = HashMap::<&str, VecDeque<Watched<'_>>>::default();
+    for (index, (site, incident)) in incidents.iter().enumerate() {
+        let of_site = watched.entry(site).or_default();
+        of_site.push_back(Watched::new(index, incident, &bursts[site.as_str()]));
+    }
+    let mut finish = |ended: Watched<'_>| {
         let index = ended.index;
         all[index] = ended.into_traffic();
     };
-    let rule = thresholds.requests.as_ref();
     votes.for_each(rule.map_or(Wanted::Attacks, |_| Wanted::All), |vote| {
         let Some((event, of_site)) = vote.new_event().zip(watched.get_mut(vote.logged.site)) else {
             return Ok(());
         };
         let at_ms = vote.logged.observed_ms;
-        while let Some(ended) = of_site.pop_front_if(|first| first.attack_time.end <= at_ms) {
+        while let Some(ended) = of_site.pop_front_if(|first| first.time.end <= at_ms) {
             finish(ended);
         }
-        let has_begun =
-            |one: &&mut Watched| one.attack_time.start.min(one.request_time.start) <= at_ms;
-        for one in of_site.iter_mut().take_while(has_begun) {
-            one.add(
-                vote,
-                event,
-                rule.is_some_and(|rule| levels.counts_for(rule, event)),
-            );
+        let is_request = rule.is_some_and(|rule| levels.counts_for(rule, event));
+        for one in of_site.iter_mut().take_while(|one| one.time.start <= at_ms) {
+            one.add(vote, event, is_request);
         }
         Ok(())
     })?;
     watched.into_values().flatten().for_each(finish);
     Ok(all)
-}
-
-/// The incidents of each site.
-fn watch<'i>(
-    incidents: &'i [(String, Incident)],
-    levels: &Levels,
-    thresholds: &Thresholds,
-) -> HashMap<&'i str, VecDeque<Watched>> {
-    let windows = HashMap::from_iter(
-        levels
-            .peaks
-            .iter()
-            .map(|site| (&*site.object_id, site.within_ms)),
-    );
-    let mut watched = HashMap::<&str, VecDeque<Watched>>::default();
-    for (index, found) in incidents.iter().enumerate() {
-        let window_ms = windows.get(&*found.0).copied().unwrap_or(REQUEST_WINDOW_MS);
-        let of_site = watched.entry(&found.0).or_default();
-        of_site.push_back(Watched::new(index, found, window_ms, thresholds, levels));
-    }
-    watched
 }

@@ -158,7 +158,7 @@ impl SortedVotes {
                 return Ok(());
             }
             visit(&SortedVote {
-                logged: LoggedVote::read(bytes)?,
+                logged: postcard::from_bytes(bytes)?,
                 file: key.file as usize,
                 equal_in: (copies > 0 && !key.has_unique_id).then_some(earlier_file),
                 id,

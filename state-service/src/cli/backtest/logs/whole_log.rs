@@ -1,15 +1,11 @@
-//! Finds what makes up a large part of the whole log, such as slow password guessing, which never reaches a threshold.
+//! Finds what makes up a large part of the whole log, even if it never reaches a threshold.
 
 use common::schema::events::with_share;
 
-use super::{
-    counters::{Counted, Frequent},
-    player::FoundIncident,
-    traffic::{Shares, Traffic},
-};
+use super::{counters::Frequent, player::FoundIncident};
 use crate::hooks::LoggedEvent;
 
-/// Something stands out with this many requests beside those of incidents, if they are at least this part of all.
+/// Something stands out with this many requests, if they are at least this part of those outside of incidents.
 const MIN_REQUESTS: u64 = 500;
 const MIN_PERCENT: u64 = 10;
 /// The number of paths, and of clients, that can be named.
@@ -27,47 +23,27 @@ impl WholeLog {
     pub(super) fn add(&mut self, event: &LoggedEvent<'_>) {
         self.requests += 1;
         // The front page is frequent on each site, so it is left out.
-        self.paths.add(event.path.filter(|path| *path != "/"));
-        self.clients.add(event.client.filter(|_| !event.is_proxy));
+        if let Some(path) = event.path.filter(|path| *path != "/") {
+            self.paths.add(path);
+        }
+        if let Some(client) = event.client.filter(|_| !event.is_proxy && !event.forwards) {
+            self.clients.add(client);
+        }
     }
 
-    /// One line for each path and each client that stands out, and that the `incidents` do not explain.
+    /// One line for each path and each client that stands out. The `incidents` do not raise the bar, so a flood hides nothing.
     pub(super) fn standouts(&self, incidents: &[FoundIncident]) -> Vec<String> {
-        let paths = self.beside(incidents, &self.paths, |shares| &shares.paths);
-        let clients = self.beside(incidents, &self.clients, |shares| &shares.clients);
-        let paths = paths
-            .into_iter()
-            .filter_map(|path| self.describe("to", &path));
-        let clients = clients
-            .into_iter()
-            .filter_map(|client| self.describe("from", &client));
-        paths.chain(clients).collect()
-    }
-
-    fn beside(
-        &self,
-        incidents: &[FoundIncident],
-        all: &Frequent,
-        list: fn(&Shares) -> &[Counted],
-    ) -> Vec<Counted> {
-        let traffic = || incidents.iter().map(|found| &found.traffic);
-        let in_incidents: u64 = traffic().map(|traffic| traffic.requests).sum();
-        let others = self.requests.saturating_sub(in_incidents);
-        let mut top = all.top(NAMED);
-        top.retain(|one| {
-            let named = traffic().flat_map(|traffic: &Traffic| list(&traffic.shares));
-            let explained: u64 = named
-                .filter(|named| named.text == one.text)
-                .map(|named| named.count)
-                .sum();
-            let rest = one.count.saturating_sub(explained);
-            rest >= MIN_REQUESTS && 100 * rest >= MIN_PERCENT * others
-        });
-        top
-    }
-
-    fn describe(&self, direction: &str, one: &Counted) -> Option<String> {
-        let text = format!("{} requests {direction} {}", one.count, one.text);
-        with_share(&text, one.count, self.requests)
+        let in_incidents: u64 = incidents.iter().map(|found| found.traffic.requests).sum();
+        let needed =
+            MIN_REQUESTS.max(MIN_PERCENT * self.requests.saturating_sub(in_incidents) / 100);
+        let mut lines = Vec::new();
+        for (direction, counts) in [("to", &self.paths), ("from", &self.clients)] {
+            for (text, count) in counts.sorted().into_iter().take(NAMED) {
+                let line = format!("{count} requests {direction} {text}");
+                let share = with_share(&line, count.into(), self.requests).unwrap_or(line);
+                lines.extend((u64::from(count) >= needed).then_some(share));
+            }
+        }
+        lines
     }
 }

@@ -28,6 +28,15 @@ impl AttackerWindow {
         self.expiries.insert((*until_ms, attacker));
         self.expiries.len() as u64
     }
+
+    /// Until when at least `needed` attackers count; `None` if they are too few. Forgets the older ones.
+    pub(super) fn reached_until_ms(&mut self, needed: usize) -> Option<i64> {
+        while self.expiries.len() > needed {
+            self.until_ms.remove(&self.expiries.pop_first()?.1);
+        }
+        let (until_ms, _) = self.expiries.first()?;
+        (self.expiries.len() == needed).then_some(*until_ms)
+    }
 }
 
 #[derive(Default)]
@@ -38,8 +47,11 @@ pub(super) struct RequestWindow {
 }
 
 impl RequestWindow {
-    /// Returns the number of requests in the window that ends at `at_ms`.
-    pub(super) fn add(&mut self, at_ms: i64) -> u64 {
+    /// Returns the number of requests in the window that ends at `at_ms`, or 0 unless this one `counts`.
+    pub(super) fn add_if(&mut self, counts: bool, at_ms: i64) -> u64 {
+        if !counts {
+            return 0;
+        }
         while let Some((_, count)) = self
             .times
             .pop_front_if(|(ms, _)| at_ms - *ms >= REQUEST_WINDOW_MS)

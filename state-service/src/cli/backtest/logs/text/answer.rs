@@ -29,20 +29,17 @@ pub(super) fn write_first_line(f: &mut Formatter<'_>, findings: &Findings) -> fm
     let when = time
         .map(|(since_ms, until_ms)| period(since_ms, until_ms))
         .unwrap_or_default();
-    if !findings.incidents().is_empty() {
-        let order = if findings.incidents().len() > 1 {
-            " The largest comes first."
-        } else {
-            ""
-        };
-        return write!(f, "{}{when}.{order}", what_was_found(findings.incidents()));
+    match findings.incidents() {
+        [] => {}
+        one @ [_] => return write!(f, "{}{when}.", what_was_found(one)),
+        all => return write!(f, "{}{when}, the largest first.", what_was_found(all)),
     }
     match why_unknown(findings) {
         Some(why) => write!(f, "The log cannot tell whether there was an attack: {why}."),
         None if findings.has_access_log && counts_requests(findings) => {
-            write!(f, "No flood or attack was found{when}.")
+            write!(f, "No minute stood out enough for a mail{when}.")
         }
-        None => write!(f, "No attack from many addresses was found{when}."),
+        None => write!(f, "No minute had enough attackers for a mail{when}."),
     }
 }
 
@@ -67,19 +64,7 @@ fn what_was_found(incidents: &[FoundIncident]) -> String {
         Some(site) => printable(site).to_string(),
         None => format!("{} sites", sites.len()),
     };
-    let floods = incidents
-        .iter()
-        .filter(|found| found.traffic.clients.is_some())
-        .count() as u64;
-    let attacks = incidents.len() as u64 - floods;
-    let kinds = [
-        (floods > 0).then(|| amount(floods, "flood") + " of requests"),
-        (attacks > 0).then(|| amount(attacks, "attack") + " from many addresses"),
-    ];
-    format!(
-        "{who} had {}",
-        Vec::from_iter(kinds.into_iter().flatten()).join(" and ")
-    )
+    format!("{who} had {}", amount(incidents.len() as u64, "incident"))
 }
 
 /// Why the log may have an attack although no incident was found.
@@ -96,7 +81,7 @@ fn why_unknown(findings: &Findings) -> Option<&'static str> {
         Some("too many lines are not understood")
     } else if !has_read_any {
         Some("no line has counted")
-    } else if findings.outvoted.is_some() {
+    } else if findings.outvoted().is_some() {
         Some("only some edges have seen one")
     } else if findings.has_access_log
         && (is_short || !has_usual_level)
@@ -122,9 +107,30 @@ pub(super) fn write_incidents(f: &mut Formatter<'_>, findings: &Findings) -> fmt
             write!(f, "; from {clients}")?;
         }
     }
-    match incidents.len().saturating_sub(DESCRIBED + LISTED) {
-        0 => Ok(()),
-        smaller => write!(f, "\n  and {smaller} smaller ones; --json lists all"),
+    if let smaller @ 1.. = incidents.len().saturating_sub(DESCRIBED + LISTED) {
+        write!(f, "\n  and {smaller} smaller ones; --json lists all")?;
+    }
+    let names_client = |found: &&FoundIncident| !found.traffic.most_active.is_empty();
+    if incidents.iter().any(names_client) {
+        write!(
+            f,
+            "\n\nLook at a client's requests before you ban it: it may be a search engine, or one of your users."
+        )?;
+    }
+    match findings
+        .advice
+        .as_ref()
+        .filter(|_| findings.given_trials().is_empty())
+    {
+        Some(advice) if advice.smaller_bursts > 0 => {
+            let bursts = amount(advice.smaller_bursts as u64, "smaller burst");
+            write!(
+                f,
+                "\n{bursts} would not be mailed; to see more, add {}",
+                printable(&advice.flags_for_bursts)
+            )
+        }
+        _ => Ok(()),
     }
 }
 

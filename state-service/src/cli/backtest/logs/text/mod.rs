@@ -14,6 +14,9 @@ mod usual;
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        if let Some(change) = &self.changed_level {
+            writeln!(f, "{}", printable(change))?;
+        }
         answer::write_first_line(f, self)?;
         let are_lines_first = self.count(Outcome::NotUnderstood) > 0;
         if are_lines_first {

@@ -43,7 +43,7 @@ fn write_limits(f: &mut Formatter<'_>, advice: &Advice) -> fmt::Result {
         let often = incidents(advice.trial.incidents.len());
         write!(
             f,
-            "\nThat would mail often: {often} in this log. This is quieter, with {}:",
+            "\nThat would mail often: {often} in this log. This is quieter, with {}, but misses a large one:",
             quieter.incidents
         )?;
         write_hooks(f, &quieter.hooks)?;

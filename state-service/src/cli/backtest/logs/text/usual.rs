@@ -29,7 +29,7 @@ pub(super) fn write(f: &mut Formatter<'_>, findings: &Findings) -> fmt::Result {
     if !findings.standouts.is_empty() {
         write!(
             f,
-            "\n\nToo slow for a mail, but a large part of the log; this may be a bot or password guessing:"
+            "\n\nThe most requested paths and the most active clients of the whole log:"
         )?;
     }
     for line in &findings.standouts {
