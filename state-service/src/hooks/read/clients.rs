@@ -66,10 +66,12 @@ impl Proxies {
         }
     }
 
-    /// Follows a request back through its `hops`, the last one first, as far as proxies have written them. The client can invent
-    /// the earlier ones.
-    fn sender(&self, mut hops: impl Iterator<Item = IpAddr>) -> Option<IpAddr> {
+    /// Follows a request back from its `peer` through the `forwarded` addresses, as far as proxies have written them. The client can
+    /// invent the earlier ones. The peer can be a list, too.
+    fn sender(&self, peer: &str, forwarded: &str) -> Option<IpAddr> {
+        let mut hops = last_first(peer);
         let mut hop = hops.next()?;
+        let mut hops = hops.chain(last_first(forwarded));
         while self.all.contains(hop)
             && let Some(mut earlier) = hops.find(|earlier| *earlier != hop)
         {
@@ -124,8 +126,7 @@ pub(super) fn read(
         .as_ref()
         .and_then(|places| places.text(item).ok()?);
     let list = list.unwrap_or_default();
-    let hops = last_first(&text).chain(last_first(&list));
-    let sender = last_first(&text).next().and_then(|_| proxies.sender(hops));
+    let sender = proxies.sender(&text, &list);
     // A server writes `-` if it does not know the client.
     details.is_proxy = sender.map_or(text == "-", |sender| proxies.all.contains(sender));
     details.key = Some(match sender {
@@ -133,8 +134,10 @@ pub(super) fn read(
         Some(_) if details.is_proxy && rule.forwarded.is_some() => ALL_PROXIES.to_owned(),
         Some(sender) => key_of(sender),
     });
-    let is_forwarding =
-        |sender| proxies.is_forwarding(sender, &text) || proxies.is_forwarding(sender, &list);
+    let is_forwarding = |sender| {
+        text.contains(',') && proxies.is_forwarding(sender, &text)
+            || proxies.is_forwarding(sender, &list)
+    };
     details.forwards = !details.is_proxy && sender.is_some_and(is_forwarding);
     Ok(())
 }
@@ -174,7 +177,7 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 #[test]
 fn a_client_has_one_key_however_it_is_spelt() {
     let proxies = Proxies::default();
-    let key = |text| proxies.sender(last_first(text)).map(key_of);
+    let key = |text| proxies.sender(text, "").map(key_of);
     for text in [
         "192.0.2.1",
         " 192.0.2.1",

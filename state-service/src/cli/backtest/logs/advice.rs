@@ -64,9 +64,10 @@ impl Advice {
         let Some(thresholds) = suggested(levels, min_requests(levels)) else {
             return Ok(None);
         };
-        let (trial, quieter) = quietest(player.play(thresholds)?, levels, player)?;
+        let (trial, quieter) = quietest(player.play(thresholds, &[])?, levels, player)?;
         let low = suggested(levels, MIN_REQUESTS_OF_BURST).filter(|low| *low != trial.thresholds);
-        let low = low.map(|low| player.play(low)).transpose()?;
+        let low = low.map(|low| player.play(low, &trial.incidents));
+        let low = low.transpose()?;
         let bursts = low.iter().flat_map(|low| &low.incidents);
         let smaller = bursts.filter(|burst| !burst.is_among(&trial.incidents));
         let highest = |measure: fn(Usual) -> u64| {
@@ -177,7 +178,7 @@ fn quietest<S: Scenario>(
         if floods.len() + attacks.len() <= allowed || thresholds == last.thresholds {
             break;
         }
-        higher.push(player.play(thresholds)?);
+        higher.push(player.play(thresholds, &[])?);
     }
     let finds_large = |trial: &Trial| large.iter().all(|found| found.is_among(&trial.incidents));
     let mut too_high = higher.split_off(higher.partition_point(finds_large));

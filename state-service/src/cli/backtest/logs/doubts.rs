@@ -165,11 +165,10 @@ fn about_addresses_as_sites(sites: &[Peak]) -> Option<String> {
 
 /// Compares the first days of a site, its last days and all of them. A lasting attack becomes the usual level, and so raises no incident.
 pub(super) fn about_changed_level(site: &Peak, incidents: &[FoundIncident]) -> Option<String> {
+    let name = &site.object_id;
+    let has_incident = |time| incidents.iter().any(|found| found.overlaps(name, &time));
     let mut days: Vec<_> = site.days.iter().collect();
-    for found in incidents {
-        let is_of_site = found.object_id == site.object_id;
-        days.retain(|day| !(is_of_site && found.overlaps(&(day.since_ms..day.since_ms + DAY_MS))));
-    }
+    days.retain(|day| !has_incident(day.since_ms..day.since_ms + DAY_MS));
     let totals: Vec<_> = days.iter().map(|day| day.total).collect();
     let medians = [
         totals.first_chunk::<3>()?,
@@ -181,8 +180,7 @@ pub(super) fn about_changed_level(site: &Peak, incidents: &[FoundIncident]) -> O
     let highest = medians.into_iter().max()?;
     let [first, usual, last] = medians;
     (highest >= MIN_CHANGED_REQUESTS.max(CHANGE_FACTOR * lowest)).then(|| format!(
-        "The usual level of {} has changed greatly: a day had {first} requests at the start of the log and {last} at its end, with a \
-         median of {usual}. Find out why before you use the thresholds below.",
-        site.object_id
+        "The usual level of {name} has changed greatly: a day had {first} requests at the start of the log and {last} at its end, with a \
+         median of {usual}. Find out why before you use the thresholds below."
     ))
 }

@@ -87,9 +87,8 @@ impl Findings {
         findings.standouts = levels.whole_log.standouts(findings.incidents());
         let changed_level = |site| about_changed_level(site, findings.incidents());
         findings.changed_level = levels.peaks.iter().find_map(changed_level);
-        findings
-            .notes
-            .extend(levels.doubts.notes(files, &levels.peaks));
+        let doubts = levels.doubts.notes(files, &levels.peaks);
+        findings.notes.extend(doubts);
         findings.explain_missing_incident();
         findings.peaks = levels.peaks;
         findings.attack_rules = levels.rules;

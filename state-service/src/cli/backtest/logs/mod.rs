@@ -207,11 +207,8 @@ fn play_all<S: Scenario>(
     lines: &LineCounts,
     levels: &Levels,
 ) -> Result<Results> {
-    let trials = args
-        .trials()
-        .into_iter()
-        .map(|thresholds| player.play(thresholds));
-    let trials = trials.collect::<Result<_>>()?;
+    let play = |thresholds| player.play(thresholds, &[]);
+    let trials = args.trials().into_iter().map(play).collect::<Result<_>>()?;
     let hooks_of = |thresholds: &Thresholds| thresholds.hooks(lines, args.object.as_deref());
     let advice = Advice::find(&mut player, levels, hooks_of)?;
     Ok(Results {

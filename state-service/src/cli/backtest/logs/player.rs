@@ -66,13 +66,12 @@ pub(super) struct FoundIncident {
 impl FoundIncident {
     /// Is one of `others` at the same site and time?
     pub(super) fn is_among(&self, others: &[impl Borrow<Self>]) -> bool {
-        let overlaps =
-            |other: &Self| other.object_id == self.object_id && self.overlaps(&other.time());
+        let overlaps = |other: &Self| self.overlaps(&other.object_id, &other.time());
         others.iter().map(Borrow::borrow).any(overlaps)
     }
 
-    pub(super) fn overlaps(&self, time: &Range<i64>) -> bool {
-        time.start < self.time().end && self.time().start < time.end
+    pub(super) fn overlaps(&self, site: &str, time: &Range<i64>) -> bool {
+        time.start < self.time().end && self.time().start < time.end && self.object_id == site
     }
 
     fn time(&self) -> Range<i64> {
@@ -128,7 +127,12 @@ impl<'p, S: Scenario> Player<'p, S> {
         self.encoder.scenario.vote_of_combined_events().is_some()
     }
 
-    pub(super) fn play(&mut self, thresholds: Thresholds) -> Result<Trial> {
+    /// Leaves out the lines of the `known` incidents, which saves most of the work.
+    pub(super) fn play(
+        &mut self,
+        thresholds: Thresholds,
+        known: &[FoundIncident],
+    ) -> Result<Trial> {
         let levels = self.levels;
         let rule = thresholds.requests.as_ref();
         let mut bursts = HashMap::default();
@@ -137,7 +141,7 @@ impl<'p, S: Scenario> Player<'p, S> {
                 bursts.insert(site.object_id.as_str(), SiteBursts::default());
             }
         }
-        let mut found = self.replay(&mut bursts, &thresholds)?;
+        let mut found = self.replay(&mut bursts, &thresholds, known)?;
         found.sort_by(|(a, of_a), (b, of_b)| (of_a.began_ms, a).cmp(&(of_b.began_ms, b)));
         let traffic = traffic::of_incidents(&found, &bursts, self.votes, levels, rule)?;
         for (site, _) in &found {
@@ -167,6 +171,7 @@ impl<'p, S: Scenario> Player<'p, S> {
         &mut self,
         sites: &mut HashMap<&str, SiteBursts>,
         thresholds: &Thresholds,
+        known: &[FoundIncident],
     ) -> Result<Vec<(String, Incident)>> {
         if sites.is_empty() {
             return Ok(Vec::new());
@@ -181,11 +186,15 @@ impl<'p, S: Scenario> Player<'p, S> {
         let wanted = rule.map_or(Wanted::Attacks, |rule| {
             Wanted::AttacksAndSample(rule.lowest_threshold())
         });
-        self.votes
-            .for_each(wanted, |vote| match sites.get_mut(vote.logged.site) {
-                Some(bursts) => self.add(&mut run, bursts, vote, thresholds),
-                None => Ok(()),
-            })?;
+        self.votes.for_each(wanted, |vote| {
+            let site = vote.logged.site;
+            let time = vote.logged.observed_ms..vote.logged.observed_ms + 1;
+            let is_known = known.iter().any(|found| found.overlaps(site, &time));
+            let bursts = sites.get_mut(site).filter(|_| !is_known);
+            bursts.map_or(Ok(()), |bursts| {
+                self.add(&mut run, bursts, vote, thresholds)
+            })
+        })?;
         self.flush(&mut run)?;
         let until_ms = self.levels.end_ms + rule.map_or(0, RequestRule::hold_ms);
         let found = run.replay.finish(until_ms)?;

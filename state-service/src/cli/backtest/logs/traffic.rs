@@ -133,9 +133,7 @@ impl<'b> Watched<'b> {
             attack_times,
             flood_times,
             time: since_ms..until_ms,
-            length_ms: incident
-                .ended_ms
-                .map(|ended_ms| ended_ms.min(until_ms) - alarm.start),
+            length_ms: incident.ended_ms.map(|ms| ms.min(until_ms) - alarm.start),
             attacks: Tally::default(),
             flood: Tally::default(),
         }
