@@ -1,7 +1,7 @@
 //! Turns what monitors and log shippers send into reports. A [`mapping`] says where each part of a vote is in an item.
 //!
-//! A line passes through the stages [`split`], [`unwrap`], [`recognise`], [`read`] and [`reduce`]. [`body`] runs them for a hook, and
-//! [`logged`] for a backtest.
+//! A line passes through the stages [`split`], [`unwrap`], [`recognise`], [`read`] and [`reduce`]; `recognise` drives the first two.
+//! [`body`] runs the stages for a hook, and [`logged`] for a backtest.
 
 use std::path::PathBuf;
 
