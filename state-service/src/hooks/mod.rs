@@ -1,7 +1,7 @@
 //! Turns what monitors and log shippers send into reports. A [`mapping`] says where each part of a vote is in an item.
 //!
-//! A line passes through the stages [`split`], [`unwrap`], [`recognise`], [`read`] and [`reduce`]. [`body`] runs them for a hook, and
-//! [`logged`] for a backtest.
+//! A line passes through the stages [`split`], [`unwrap`], [`recognise`], [`read`] and [`reduce`]; `recognise` drives the first two.
+//! [`body`] runs the stages for a hook, and [`logged`] for a backtest.
 
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ pub(crate) use read::{
 pub(crate) use reduce::{
     CHUNK_ITEMS,
     events::reduce_by_time,
-    requests::{FLOOD, REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
+    requests::{REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
 };
 
 /// The fields of a report, as JSON.
