@@ -199,7 +199,7 @@ fn trouble_that_ended_in_the_backlog_of_a_source_topic_is_noted() {
                 .written_at(report.observed_at_ms)
                 .report(SITE, &report);
         }
-        let missed = activity.missed_trouble(0);
+        let missed = activity.missed_trouble(common::now_ms());
         assert_eq!(missed.is_some(), is_noted, "{trouble_ms} {end_ms}");
     }
 }
