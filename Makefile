@@ -3,7 +3,7 @@
 .DEFAULT_GOAL := help
 # The targets share one build folder.
 .NOTPARALLEL:
-.PHONY: help setup setup-servers check test test-operations test-installation test-all demo servers soak bench bench-page pictures deny new-scenario package
+.PHONY: help setup setup-servers check test test-operations test-area test-installation test-all demo servers soak bench bench-page pictures deny new-scenario package
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -24,6 +24,9 @@ test: ## Check Rust's format and lints, run the unit tests, and test the guarant
 
 test-operations: ## Run the other linters, and test the page, monitors, snapshots, services, the watchdog and the installation
 	@scripts/test.sh operations
+
+test-area: ## Run all tests of one area, as its job in CI does: make test-area AREA=failover
+	@scripts/test.sh area $(AREA)
 
 test-installation: ## Install in Docker, upgrade, fill the disk and cut the power; needs root (TESTS="-k upgrade" for a part)
 	@cd tests/installation && python3 -B -m unittest -v $(TESTS)

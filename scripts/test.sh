@@ -1,19 +1,25 @@
 #!/usr/bin/env bash
-# Runs the stages of a test target, and prints one summary. CONTRIBUTING.md says what each target checks.
+# Runs the stages of a test target, and prints one summary. tests/README.md says what each target checks.
 #
 #   scripts/test.sh               make test
 #   scripts/test.sh operations    make test-operations
+#   scripts/test.sh area NAME     make test-area AREA=NAME
 #   scripts/test.sh all           make test-all
 set -euo pipefail
 cd "$(dirname "$0")/.."
 if [ "${BASH_VERSINFO[0]}" -lt 4 ]; then echo "this needs bash 4 or later; on macOS: brew install bash" >&2; exit 1; fi
 
-scope=${1:-quick}
+scope=${1:-quick} area=${2:-}
+# Each folder of end-to-end tests is an area. `units` has the slow unit tests, which the first two targets leave out.
+areas="$(cd tests/e2e/tests/end_to_end && printf '%s ' */ | tr -d /)units"
 case $scope in
   quick) setup=(servers runner) ;;
   operations) setup=(servers runner node npm python) ;;
+  area)
+    [[ " $areas " = *" $area "* ]] || { echo "set AREA to one of: $areas" >&2 && exit 2; }
+    setup=(servers tests) ;;
   all) setup=(servers runner npm tests) ;;
-  *) echo "usage: scripts/test.sh [operations|all]" >&2 && exit 2 ;;
+  *) echo "usage: scripts/test.sh [operations | area NAME | all]" >&2 && exit 2 ;;
 esac
 
 . scripts/test/stages.sh
@@ -21,7 +27,7 @@ esac
 
 # Name missing tools before anything is compiled. On some machines, the set-up compiles RocksDB.
 scripts/setup.sh packages-only "${setup[@]}"
-provide_tools "$scope"
+provide_tools "$scope" "$area"
 if is_ci && [ ${#missing[@]} != 0 ]; then exit 1; fi
 scripts/setup.sh
 printf '%8d  set-up\n' "$SECONDS" >>"$results/stages"
@@ -54,17 +60,15 @@ mapfile -t named < <(sed -n '/^## What is guaranteed/,/^## How/p' docs/explanati
 named+=(
   page::calm::the_page_is_not_calm_when_nothing_is
   page::units::a_latency_has_its_unit_and_a_verdict_its_reason
-  bans::a_new_protected_network_leaves_the_list_and_a_route_gets_the_bans
-  tutorial::the_readme_and_then_the_tutorial_print_what_they_show
-  tutorial::the_rule_file_of_the_readme_is_enough_for_its_example
+  integrations::bans::a_new_protected_network_leaves_the_list_and_a_route_gets_the_bans
+  deployment::tutorial::the_readme_and_then_the_tutorial_print_what_they_show
+  deployment::tutorial::the_rule_file_of_the_readme_is_enough_for_its_example
 )
 guarantees="($(printf 'test(=%s) | ' "${named[@]}")none())"
 # These need a browser or Prometheus, so `make test-operations` runs them.
-with_other_tools='test(/^(page|recipes)::/)'
+with_other_tools='test(/^(page|integrations::recipes)::/)'
 # Only programs of earlier releases use the engine's module `compat`.
 of_later_crates="$(printf 'package(%s) | ' "${later_crates[@]}")package(engine) & test(/^compat::/)"
-# A broker's policy needs a JDK, which only `make test-all` installs.
-operations='(test(/^(snapshots|services|source_topic|watchdog|installation|deployments|registry_ids)::|^catching_up::(without_append|trouble)/) - test(::a_limit_of_))'
 of_servers='package(faults) & test(/^tests::/) | package(test-servers) & (kind(test) | test(/^registry::/))'
 # The crates in tests/releases have copies of the example scenarios, whose property tests repeat those of the originals.
 repeated='package(release-*) & test(/_decides_in_random_histories$/)'
@@ -108,6 +112,17 @@ test_guarantees_with_compiled_libraries() {
   test_guarantees 'all()'
 }
 
+test_operations() { # argument: a filter, in which `default()` is the selection of this profile in .config/nextest.toml
+  export NEXTEST_PROFILE=operations
+  end_to_end_tests "$1" --ignore-default-filter
+}
+
+test_slow_units() { unit_tests "$of_servers | $repeated" 1; }
+
+test_area() {
+  if [ "$area" = units ]; then test_slow_units; else end_to_end_tests "test(/^$area::/)"; fi
+}
+
 test_fleets() { FLEET_SEEDS=100 unit_tests 'test(agents::tests::faulty)'; }
 
 check_notices() {
@@ -148,6 +163,11 @@ soak_beside_last_release() {
   limited "$target/debug/soak" --minutes 1 --beside "$program"
 }
 
+if [ "$scope" = area ]; then
+  required_stage "lints and build" cargo build "${workspace[@]}" "${targets[@]}" --keep-going
+  stage "the area $area" test_area
+  exit 0
+fi
 if [ "$scope" != operations ]; then stage "format" cargo fmt --all --check; fi
 if [ "$scope" != quick ]; then
   stage_with "git-clone shellcheck" "lints of shell" scripts/lint/run.sh --only shell
@@ -166,7 +186,7 @@ fi
 if [ "$scope" = quick ]; then exit 0; fi
 stage "unit tests of the bench, the soak and the programs of earlier releases" unit_tests "($of_later_crates) - ($repeated)"
 stage "page, monitors, snapshots, services, watchdog, registries, installation and manifests, on real servers" \
-  end_to_end_tests "$guarantees & $with_other_tools | $operations"
+  test_operations "$guarantees & $with_other_tools | default()"
 stage "lints of the benchmarks" cargo check --locked -p microbench --benches
 stage "what up.sh says after a failed step" scripts/test/up.test.sh
 stage "the URL that a new project gets" scripts/test/repository-url.test.sh
@@ -178,10 +198,10 @@ if [ "$scope" = operations ]; then exit 0; fi
 stage_with promtool "alert rules" promtool test rules examples/monitoring/alerts.test.yml
 stage "licences of dependencies" check_notices
 stage_with "shellcheck node npm python3" "the linters' own tests" scripts/lint/test.sh
-stage "the test servers' own tests, and further property tests" unit_tests "$of_servers | $repeated" 1
+stage "the test servers' own tests, and further property tests" test_slow_units
 stage "agents that fail, with 100 seeds" test_fleets
 stage "a new scenario" try_new_scenario
-stage "all other end-to-end tests" end_to_end_tests "not ($guarantees | $operations)"
+stage "all other end-to-end tests" test_operations "not ($guarantees | default())"
 stage "the guarantees, on Kafka 3.7" test_guarantees_on_older_kafka
 stage "a cluster that is broken at random for 3 minutes" limited "$target/debug/soak" --minutes 3
 stage "the same for 1 minute, with a source topic" limited "$target/debug/soak" --minutes 1 --source-topic

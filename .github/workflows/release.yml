@@ -1,12 +1,22 @@
-# Publishes the images and the Debian packages of a tag, at the repository in which it runs.
+# Tests a tag, and then publishes its images and Debian packages at the repository in which it runs.
 name: release
 
 on:
   push:
     tags: ["v*"]
 
+permissions:
+  contents: read
+
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
+  soak:
+    uses: ./.github/workflows/soak.yml
+
   images:
+    needs: [test, soak]
     runs-on: ubuntu-latest
     timeout-minutes: 120
     permissions:
@@ -23,6 +33,7 @@ jobs:
       - run: scripts/publish.sh images "ghcr.io/$GITHUB_REPOSITORY"
 
   packages:
+    needs: [test, soak]
     runs-on: ubuntu-latest
     timeout-minutes: 180
     permissions:

@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -27,3 +28,24 @@ jobs:
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make --keep-going test test-operations
+
+  area:
+    strategy:
+      fail-fast: false
+      matrix:
+        area: [api, commands, deployment, failover, integrations, kafka, notifications, page, reports, services, units]
+    runs-on: ubuntu-latest
+    container:
+      image: rust:1.95-trixie
+      # The tests of firewalls and mail servers create namespaces.
+      options: --init --privileged
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The tests can unpack all other tools themselves.
+      - if: matrix.area == 'notifications'
+        run: apt-get update && apt-get install --yes --no-install-recommends ntfy
+      - run: make test-area AREA=${{ matrix.area }}

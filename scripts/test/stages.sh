@@ -52,7 +52,7 @@ limited() {
 
 # Arguments: a nextest filter, and further flags. RUNNER can name a program that provides servers with `exec`.
 run_tests() {
-  local filter=$1 tool status=0 report=target/nextest/default/junit.xml
+  local filter=$1 tool status=0 report=target/nextest/${NEXTEST_PROFILE:-default}/junit.xml
   shift
   for tool in "${!missing[@]}"; do
     cargo nextest list --cargo-quiet --color=never "$@" -E "($filter) & (${missing[$tool]})" |

@@ -4,41 +4,41 @@
 # The commit whose state service runs beside today's.
 last_release=de410944
 
-edges='^bans::(attacks::|outage::|what_two_edges|a_flood)'
-browser='^page::|^clients::the_page|^outages::without_kafka'
+edges='^integrations::bans::(attacks::|outage::|what_two_edges|a_flood)'
+browser='^page::|^api::clients::the_page|^kafka::outages::without_kafka'
 # Each line has a target that needs a tool (`all` needs every tool, and `make test` none), where the tool comes from,
 # the tool, and the end-to-end tests that need it. `package` means scripts/unpack.sh, and `system` means `is_available`.
 tools="
 operations  system   git-clone
 operations  system   node
 operations  system   npm
-operations  system   python3                       ^python::|$edges
+operations  system   python3                       ^reports::python::|$edges
 operations  system   actionlint
-operations  system   kubectl                       ^deployments::kubernetes::
+operations  system   kubectl                       ^deployment::manifests::kubernetes::
 operations  package  shellcheck
 operations  package  chromium                      $browser
 operations  package  chromedriver                  $browser
-operations  package  prometheus                    ^recipes::|^monitors::two_of_three
-operations  package  prometheus-blackbox-exporter  ^recipes::|^monitors::two_of_three
-operations  package  prometheus-alertmanager       ^recipes::|^night::
-operations  package  nginx                         ^installation::the_proxy|^clients::the_page|$edges
-all         package  promtool                      ^metrics::
-all         package  caddy                         ^clients::the_page
-all         package  postfix                       ^mail::postfix
-all         package  saslpasswd2                   ^mail::postfix
-all         package  dovecot                       ^receivers::dovecot
+operations  package  prometheus                    ^integrations::recipes::|^integrations::monitors::two_of_three
+operations  package  prometheus-blackbox-exporter  ^integrations::recipes::|^integrations::monitors::two_of_three
+operations  package  prometheus-alertmanager       ^integrations::recipes::|^notifications::night_on_call::
+operations  package  nginx                         ^deployment::installation::the_proxy|^api::clients::the_page|$edges
+all         package  promtool                      ^api::metrics::
+all         package  caddy                         ^api::clients::the_page
+all         package  postfix                       ^notifications::mail::postfix
+all         package  saslpasswd2                   ^notifications::mail::postfix
+all         package  dovecot                       ^notifications::receivers::dovecot
 all         package  crowdsec                      $edges
 all         package  cscli                         $edges
 all         package  fail2ban-client               $edges
 all         package  fail2ban-server               $edges
 all         package  nft                           $edges
-all         package  modsec-rules-check            ^bans::attacks::
-all         package  syslog-ng                     ^bans::attacks::
-all         package  apache2                       ^bans::attacks::
-all         system   root                          ^mail::postfix|^receivers::dovecot|$edges
-all         system   ntfy                          ^receivers::ntfy
-all         system   javac                         ^clients::curl|::a_limit_of_partitions|^brokers::settings::a_topic_does_without
-all         system   python3-requests              ^clients::curl
+all         package  modsec-rules-check            ^integrations::bans::attacks::
+all         package  syslog-ng                     ^integrations::bans::attacks::
+all         package  apache2                       ^integrations::bans::attacks::
+all         system   root                          ^notifications::mail::postfix|^notifications::receivers::dovecot|$edges
+all         system   ntfy                          ^notifications::receivers::ntfy
+all         system   javac                         ^api::clients::curl|^commands::.*::a_limit_of_partitions|^kafka::brokers::settings::a_topic_does_without
+all         system   python3-requests              ^api::clients::curl
 all         system   valgrind
 all         system   debootstrap
 all         system   dpkg-shlibdeps
@@ -69,9 +69,9 @@ is_available() {
   esac </dev/null >/dev/null 2>&1
 }
 
-provide_tools() { # argument: a target
+provide_tools() { # arguments: a target, and for `area` its name
   local needed packages downloaded launchers unavailable source tool tests
-  needed=$(awk -v target="$1" 'NF && ($1 == target || target == "all")' <<<"$tools")
+  needed=$(awk -v target="$1" -v area="^${2:-}::" 'NF && ($1 == target || target == "all" || index($4, area))' <<<"$tools")
   if downloaded=$(scripts/fetch.sh tools); then PATH=$downloaded:$PATH; fi
   if ! command -v cargo-nextest >/dev/null; then
     echo "the test runner cargo-nextest is missing: install it as https://nexte.st says" >&2

@@ -1,81 +1,19 @@
 //! End-to-end tests with real servers. Most of them share one Kafka and one schema registry, and each has its own
 //! application id. Tests that break a broker start their own.
 //!
-//! `make test-all` runs all of them. `CONTRIBUTING.md` says which ones the other targets run, and how to run a few.
+//! Each folder is an area, with a job of its own in CI. `tests/README.md` says what each proves, and how to run it.
 
-mod access;
-mod agent_monitor;
-mod agents;
-mod applications;
-mod backtest;
-mod bad_input;
-mod bans;
-mod brokers;
-mod busy;
-mod catching_up;
-mod changelog;
-mod checks;
-mod clients;
-mod clocks;
-mod cluster;
-mod conditions;
-mod config;
-mod connections;
-mod dead_letters;
-mod deployments;
-mod disk;
+mod api;
+mod commands;
+mod deployment;
 mod example_programs;
-mod expected_agents;
-mod fetching;
-mod group_lag;
-mod harness;
-mod headers;
-mod healing;
-mod incidents;
-mod installation;
-mod logs;
-mod mail;
-mod mail_faults;
-mod maintenance;
-mod many;
-mod metrics;
-mod million;
-mod misconfiguration;
-mod monitors;
-mod mutes;
-mod night;
-mod notes;
-mod notifiers;
-mod outages;
-mod overload;
+mod failover;
+mod integrations;
+mod kafka;
+mod notifications;
 mod page;
-mod panics;
-mod python;
-mod reads;
-mod receivers;
-mod recipes;
-mod registry;
-mod registry_ids;
-mod rest;
-mod restorer;
-mod rounds;
-mod rules_in_force;
-mod sample;
-mod scenarios;
+mod reports;
 mod services;
-mod signatures;
-mod snapshots;
-mod source_topic;
-mod standbys;
-mod steady_load;
-mod stores;
-mod takeovers;
-mod time;
-mod timers;
-mod tutorial;
-mod verify;
-mod watch;
-mod watchdog;
 
 use common::schema::{SiteAttackReport, SiteAttackVerdict};
 

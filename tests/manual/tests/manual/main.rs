@@ -8,3 +8,4 @@ mod readme;
 mod release;
 mod sources;
 mod tour;
+mod workflows;

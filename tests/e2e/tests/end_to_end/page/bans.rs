@@ -8,7 +8,7 @@ async fn bans_are_listed_with_their_end_and_released_while_their_votes_last() ->
     run_page_test("page-bans", &flags, async |app, service, browser| {
         let _standby = app.state_service("b", &flags)?;
         // A release could fail while a partition moves.
-        crate::cluster::shared(&service.api().await?, &[("a", 1), ("b", 1)]).await?;
+        crate::failover::cluster::shared(&service.api().await?, &[("a", 1), ("b", 1)]).await?;
         shows(browser, "#headline", "All is calm").await?;
         let (api, until_ms) = (service.api().await?, common::now_ms() + 600_000);
         let last_ms = until_ms + 4 * 3_600_000;

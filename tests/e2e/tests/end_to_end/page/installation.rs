@@ -12,7 +12,7 @@ use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::cluster::shared;
+use crate::failover::cluster::shared;
 
 pub(super) struct Installation {
     /// The proxy's address.

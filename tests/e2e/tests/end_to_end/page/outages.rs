@@ -6,7 +6,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::json;
 
 use super::{KEEP_NEWS, attack, run_page_test, shows};
-use crate::cluster::shared;
+use crate::failover::cluster::shared;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_shows_a_takeover_an_outage_and_when_it_is_not_live() -> Result<()> {

@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::{agents::give_reason, be_a_phone, emulate, go_to, run_page_test, send, shows};
-use crate::{cluster::shared, report};
+use crate::{failover::cluster::shared, report};
 
 /// Writes a picture of the page to the folder in the environment variable `PICTURES`, encoded as Base64.
 pub(super) async fn picture(browser: &Browser, name: &str) -> Result<()> {

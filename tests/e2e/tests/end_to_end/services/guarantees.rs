@@ -12,10 +12,10 @@ use serde_json::json;
 
 use super::{User, call, counted, get, published, published_once, round, shared, start};
 use crate::{
-    brokers::{own_kafka, position},
-    changelog::forget,
-    connections::{REQUESTS, dropped},
-    stores::stores,
+    failover::changelog::forget,
+    failover::connections::{REQUESTS, dropped},
+    failover::stores::stores,
+    kafka::brokers::{own_kafka, position},
 };
 
 const FOUR: [(&str, &str); 1] = [("partitions", "4")];

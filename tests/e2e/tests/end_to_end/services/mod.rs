@@ -8,6 +8,7 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+mod agent_monitor;
 mod domains;
 mod guarantees;
 mod source;

@@ -10,7 +10,7 @@ use serde_json::json;
 use test_servers::Registry;
 
 use super::{call, counted, get, published, published_once, round, run, shared, start};
-use crate::brokers::admin;
+use crate::kafka::brokers::admin;
 
 /// Creates a topic with two partitions that takes large records, and records without a key.
 async fn create_source(app: &Application) -> Result<String> {

@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{counted, get, published, round, shared, start};
-use crate::watch::Events;
+use crate::failover::watch::Events;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_sets_deletes_and_watches_through_any_instance() -> Result<()> {

@@ -1,0 +1,5 @@
+//! Real monitors, web servers and firewalls work when they are set up as the guides say.
+
+mod bans;
+mod monitors;
+mod recipes;
