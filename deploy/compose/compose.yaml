@@ -42,6 +42,7 @@ services:
       <<: *environment
       NOTIFIER_URL: http://notifier:8090
       ADDRESS_HEADER: X-Forwarded-For
+      INSTALLED_INSTANCES: "${INSTANCES:-2}"
       SMTP_PASSWORD: ""
       SMTP_CLIENT_SECRET: ""
       SMTP_REFRESH_TOKEN: ""

@@ -289,6 +289,16 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Page"
     )]
     pub(crate) installed_scenarios: Vec<String>,
+    /// How many instances of each scenario share this machine; the default of --memory-mb leaves room for all of them
+    #[arg(
+        long,
+        env = "INSTALLED_INSTANCES",
+        value_name = "N",
+        default_value_t = 1,
+        value_parser = clap::value_parser!(u16).range(1..),
+        help_heading = "Application"
+    )]
+    pub(crate) installed_instances: u16,
     /// Link at the top of the page, such as Mails=http://127.0.0.1:8025; repeatable
     #[arg(
         long = "page-link",

@@ -71,7 +71,7 @@ pub(crate) struct Host<A> {
 }
 
 impl<A: Send + Sync + 'static> Host<A> {
-    /// Starts to answer requests. `name` is the default application id. The installation has this many `scenarios`.
+    /// Starts to answer requests. `name` is the default application id. This many `processes` share the machine.
     /// The service runs until `stopping`.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         name: &'static str,
         routes: Routes<A>,
         address_header: Option<axum::http::HeaderName>,
-        scenarios: usize,
+        processes: usize,
         stopping: &Shutdown,
     ) -> anyhow::Result<Self> {
         // After an error, the service cancels this token itself. It is a child token, because cancelling the token of
@@ -101,7 +101,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         let (stage, context) =
             watch::channel(ServiceStage::Starting("waiting for Kafka".to_owned()));
         let senders = Arc::<SenderLog>::default();
-        let memory = ProcessMemory::of(&settings, scenarios);
+        let memory = ProcessMemory::of(&settings, processes);
         let context = ApiContext::new(ContextParts {
             stage: context,
             metrics,

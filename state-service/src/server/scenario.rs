@@ -43,6 +43,7 @@ pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::
     let settings = ProgramSettings {
         config,
         installed_scenarios: Vec::new(),
+        installed_instances: 1,
         page_links: Vec::new(),
         sites: Vec::new(),
         ignored_rules: Vec::new(),
@@ -73,7 +74,7 @@ fn serve(
             settings.name,
             routes::of_scenario(&settings.report),
             settings.address_header.clone(),
-            settings.installed_scenarios,
+            settings.processes,
             &shutdown,
         )
         .await?;

@@ -33,8 +33,8 @@ pub(crate) struct ScenarioSettings {
     pub(crate) name: &'static str,
     pub(crate) common: Common,
     pub(super) address_header: Option<axum::http::HeaderName>,
-    /// The number of scenarios in the installation; 0 if it is not known.
-    pub(super) installed_scenarios: usize,
+    /// The number of instances of all scenarios on this machine, as far as it is known.
+    pub(super) processes: usize,
     pub(super) signing_keys: Option<PathBuf>,
     pub(super) source_topic: Option<String>,
     pub(crate) report: ReportShape,
@@ -77,7 +77,8 @@ impl ScenarioSettings {
             name: S::name(),
             common: config.common(),
             address_header: settings.address_header.clone(),
-            installed_scenarios: settings.installed_scenarios.len(),
+            processes: settings.installed_scenarios.len().max(1)
+                * usize::from(settings.installed_instances),
             signing_keys: config.signing_keys.clone(),
             source_topic: settings.other_source_topic().map(str::to_owned),
             report: ReportShape::of::<S>(),

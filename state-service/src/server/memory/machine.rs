@@ -12,6 +12,8 @@ use super::plan::{BASE_MB, MemoryOrigin};
 /// The least that the default leaves free in a container, in MiB. A large body and the freed memory that the allocator keeps
 /// do not shrink with the budget.
 const MIN_HEADROOM_MB: usize = 96;
+/// The limits of a control group: two of version 2, and one of version 1. Above `memory.high`, the kernel throttles the process.
+const LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 
 /// Sizes in MiB. `None` if there is no such limit, or if it is not known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,9 +33,12 @@ impl Machine {
 
     /// `groups` and `meminfo` are the contents of the files in `/proc`. `root` has the control groups.
     fn read(root: &Path, groups: &str, meminfo: &str) -> Self {
-        let mut limits = limit_files(root, groups).into_iter().map(limit_mb);
+        let folders = group_folders(root, groups);
+        let mut limits = folders.iter().map(|folder| own_limit_mb(folder));
         let own_mb = limits.next().flatten();
-        let shared_mb = limits.flatten().chain(total_mb(meminfo)).min();
+        let inherited = folders.iter().map(|folder| inherited_limit_mb(folder));
+        let shared = limits.chain(inherited).chain([total_mb(meminfo)]);
+        let shared_mb = shared.flatten().min();
         // Version 1 of control groups writes "no limit" as a huge number.
         let container_mb = own_mb.filter(|own| shared_mb.is_none_or(|shared| *own <= shared));
         Self {
@@ -42,7 +47,7 @@ impl Machine {
         }
     }
 
-    /// Beyond this, the kernel ends the process.
+    /// Beyond this, the kernel ends or throttles the process.
     pub(super) fn limit_mb(self) -> Option<usize> {
         self.container_mb.or(self.shared_mb)
     }
@@ -75,18 +80,29 @@ impl Machine {
         }
     }
 
-    /// The default of `--memory-mb`, if the installation has this many `scenarios`.
-    pub(super) fn default_mb(self, scenarios: usize) -> (usize, MemoryOrigin) {
+    /// The default of `--memory-mb`, if this many `processes` share the machine.
+    pub(super) fn default_mb(self, processes: usize) -> (usize, MemoryOrigin) {
         if let Some(container_mb) = self.container_mb {
-            let headroom_mb = (container_mb / 4).max(MIN_HEADROOM_MB);
-            let memory_mb = container_mb.saturating_sub(headroom_mb).max(MIN_MIB);
-            return (memory_mb, MemoryOrigin::Container);
+            return (budget_within(container_mb), MemoryOrigin::Container);
         }
-        match self.shared_mb.unwrap_or(0) / 8 / scenarios.max(1) {
-            ..=BASE_MB => (BASE_MB, MemoryOrigin::Minimum),
-            memory_mb => (memory_mb, MemoryOrigin::Machine),
+        let Some(shared_mb) = self.shared_mb else {
+            return (BASE_MB, MemoryOrigin::Minimum);
+        };
+        let share_mb = shared_mb / processes.max(1);
+        if share_mb / 8 > BASE_MB {
+            return (share_mb / 8, MemoryOrigin::Machine);
+        }
+        match budget_within(share_mb) {
+            BASE_MB.. => (BASE_MB, MemoryOrigin::Minimum),
+            memory_mb => (memory_mb, MemoryOrigin::SmallMachine),
         }
     }
+}
+
+/// The largest budget that leaves headroom below `limit_mb`, or else the smallest one.
+fn budget_within(limit_mb: usize) -> usize {
+    let headroom_mb = (limit_mb / 4).max(MIN_HEADROOM_MB);
+    limit_mb.saturating_sub(headroom_mb).max(MIN_MIB)
 }
 
 fn total_mb(meminfo: &str) -> Option<usize> {
@@ -95,25 +111,38 @@ fn total_mb(meminfo: &str) -> Option<usize> {
     Some(kib >> 10)
 }
 
-/// The files with the limits of the process' group and of its parents, in this order. With version 1, a container sees its own
-/// group as the root, so only existing files count.
-fn limit_files(root: &Path, groups: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
+/// The folders of the process' group and of its parents, in this order. With version 1, a container sees its own group as the
+/// root, so only folders with a limit file count.
+fn group_folders(root: &Path, groups: &str) -> Vec<PathBuf> {
+    let mut folders = Vec::new();
     for line in groups.lines() {
-        let (folder, name, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => (root.to_owned(), "memory.max", group),
-            [_, "memory", group] => (root.join("memory"), "memory.limit_in_bytes", group),
+        let (mount, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => (root.to_owned(), group),
+            [_, "memory", group] => (root.join("memory"), group),
             _ => continue,
         };
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        files.extend(groups.map(|group| folder.join(group).join(name)));
+        folders.extend(groups.map(|group| mount.join(group)));
     }
-    files.retain(|file| file.exists());
-    files
+    folders.retain(|folder| LIMIT_FILES.iter().any(|name| folder.join(name).exists()));
+    folders
 }
 
-fn limit_mb(file: PathBuf) -> Option<usize> {
-    let bytes: u64 = fs::read_to_string(file).ok()?.trim().parse().ok()?;
+/// The lowest limit that the group in `folder` has set.
+fn own_limit_mb(folder: &Path) -> Option<usize> {
+    let read = |name| as_mb(&fs::read_to_string(folder.join(name)).ok()?);
+    LIMIT_FILES.into_iter().filter_map(read).min()
+}
+
+/// Version 1 also shows the limit of parents that a container cannot see.
+fn inherited_limit_mb(folder: &Path) -> Option<usize> {
+    let statistics = fs::read_to_string(folder.join("memory.stat")).ok()?;
+    let mut lines = statistics.lines();
+    as_mb(lines.find_map(|line| line.strip_prefix("hierarchical_memory_limit "))?)
+}
+
+fn as_mb(bytes: &str) -> Option<usize> {
+    let bytes: u64 = bytes.trim().parse().ok()?;
     usize::try_from(bytes >> 20).ok()
 }
 
@@ -130,6 +159,14 @@ mod tests {
             ("slice/container/memory.max", "209715200\n"),
             ("slice/too-large/memory.max", "314572800\n"),
             ("free/memory.max", "max\n"),
+            ("throttled/memory.max", "max\n"),
+            ("throttled/memory.high", "419430400\n"),
+            ("throttled/child/memory.max", "max\n"),
+            ("memory/task/memory.limit_in_bytes", "9223372036854771712\n"),
+            (
+                "memory/task/memory.stat",
+                "rss 0\nhierarchical_memory_limit 262144000\n",
+            ),
             ("memory/memory.limit_in_bytes", "314572800\n"),
             ("memory/free/memory.limit_in_bytes", "9223372036854771712\n"),
         ] {
@@ -143,6 +180,9 @@ mod tests {
             ("0::/slice/free\n", 200, None),
             ("0::/slice/too-large\n", 200, None),
             ("0::/free\n", 1_024, None),
+            ("0::/throttled\n", 1_024, Some(400)),
+            ("0::/throttled/child\n", 400, None),
+            ("4:memory:/task\n", 250, None),
             ("5:cpu:/docker/a\n4:memory:/docker/a\n", 1_024, Some(300)),
             ("4:memory:/free\n", 300, None),
             ("", 1_024, None),
@@ -158,8 +198,8 @@ mod tests {
 
     #[test]
     fn the_default_follows_the_container_or_the_machine() {
-        use MemoryOrigin::{Container, Minimum};
-        for (shared_mb, container_mb, scenarios, expected) in [
+        use MemoryOrigin::{Container, Minimum, SmallMachine};
+        for (shared_mb, container_mb, processes, expected) in [
             (Some(16_384), Some(2_048), 1, (1_536, Container)),
             (Some(16_384), Some(2_048), 5, (1_536, Container)),
             (Some(16_384), Some(400), 1, (300, Container)),
@@ -170,13 +210,15 @@ mod tests {
             (Some(16_384), None, 2, (1_024, MemoryOrigin::Machine)),
             (Some(16_384), None, 5, (576, Minimum)),
             (Some(2_048), None, 1, (576, Minimum)),
+            (Some(2_048), None, 6, (245, SmallMachine)),
+            (Some(512), None, 1, (384, SmallMachine)),
             (None, None, 1, (576, Minimum)),
         ] {
             let machine = Machine {
                 shared_mb,
                 container_mb,
             };
-            assert_eq!(machine.default_mb(scenarios), expected, "{machine:?}");
+            assert_eq!(machine.default_mb(processes), expected, "{machine:?}");
         }
     }
 

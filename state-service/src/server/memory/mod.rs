@@ -26,12 +26,12 @@ pub(super) struct ProcessMemory {
 }
 
 impl ProcessMemory {
-    /// Decides how much memory the process may use, and logs that. The installation has this many `scenarios`.
-    pub(super) fn of(settings: &Common, scenarios: usize) -> Self {
+    /// Decides how much memory the process may use, and logs that. This many `processes` share the machine.
+    pub(super) fn of(settings: &Common, processes: usize) -> Self {
         let machine = Machine::this();
         let (memory_mb, origin) = match chosen_mb(settings) {
             Some(memory_mb) => (memory_mb, MemoryOrigin::Setting),
-            None => machine.default_mb(scenarios),
+            None => machine.default_mb(processes),
         };
         let from = origin.describe();
         tracing::info!(memory_mb, from, "the memory budget of this instance");

@@ -15,6 +15,7 @@ pub(super) enum MemoryOrigin {
     Setting,
     Container,
     Machine,
+    SmallMachine,
     Minimum,
 }
 
@@ -23,8 +24,11 @@ impl MemoryOrigin {
         match self {
             Self::Setting => "--memory-mb",
             Self::Container => "the container's limit minus headroom, but at least 160",
-            Self::Machine => "an eighth of the machine's memory, divided among the scenarios",
-            Self::Minimum => "the smallest default",
+            Self::Machine => "an eighth of the machine's memory, divided among the instances",
+            Self::SmallMachine => {
+                "the machine's memory minus headroom, divided among the instances, but at least 160"
+            }
+            Self::Minimum => "the usual default",
         }
     }
 }
