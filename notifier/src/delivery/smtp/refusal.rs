@@ -57,6 +57,10 @@ impl RefusalCause {
     /// The cause of `reply`, which the server has sent at `step`.
     pub(super) fn of(step: SmtpStep, reply: &SendResult) -> Option<Self> {
         let text = searchable(&reply.detail);
+        // Exim checks the sender only when it gets the recipient, and then repeats the words for an unknown recipient.
+        if text.contains("sender verify failed") {
+            return Some(Self::BadSender);
+        }
         let status = enhanced_status(&reply.detail);
         status
             .and_then(|status| Self::by_status(step, status, &text))

@@ -75,7 +75,7 @@ async fn a_refusal_names_its_step_and_its_remedy() {
 async fn a_whole_reply_gets_the_remedy_of_its_cause() {
     let token = "--smtp-user=ann@example.com --smtp-token-command=uname";
     #[rustfmt::skip]
-    let cases: [(Replies, &str, &str, &str); 18] = [
+    let cases: [(Replies, &str, &str, &str); 20] = [
         // Google
         (&[("MAIL", "550-5.7.0 Mail relay denied [192.0.2.1]. Invalid credentials for relay for one\r\n\
                      550-5.7.0 of the domains in: example.com (as obtained from HELO and MAIL FROM).\r\n\
@@ -103,6 +103,9 @@ async fn a_whole_reply_gets_the_remedy_of_its_cause() {
         // Servers without enhanced status codes
         (&[("RCPT", "550 <heloise@example.com>: User unknown")], "", "recipient", "--to"),
         (&[("RCPT", "550 Unrouteable address")], "", "recipient", "--to"),
+        // Exim
+        (&[("RCPT", "550-Verification failed for <b@example.com>\r\n550-Unrouteable address\r\n550 Sender verify failed")], "", "recipient", "--from"),
+        (&[("RCPT", "550-Verification failed for <b@example.com>\r\n550-Response: 550 5.1.1 No Such User Here\r\n550 Sender verify failed")], "", "recipient", "--from"),
     ];
     for (replies, flags, step, remedy) in cases {
         let server = TestServer::start(replies).await;
