@@ -17,7 +17,11 @@ release=$(sed -n 's/^ARG RELEASE=//p' $published)
 check_tag() { [ "$1" = "v$release" ] || die "this commit is release $release, so its tag must be v$release, not $1"; }
 
 publish_images() { # arguments: the repository, and targets of the Dockerfile
-  local repository target
+  local repository target labels=(--label "org.opencontainers.image.version=$release")
+  # GitHub links an image to its repository by this label.
+  if [ -n "${GITHUB_REPOSITORY:-}" ]; then
+    labels+=(--label "org.opencontainers.image.source=${GITHUB_SERVER_URL:-https://github.com}/$GITHUB_REPOSITORY")
+  fi
   # Names at GitHub can have capitals, which Docker refuses.
   repository=$(tr '[:upper:]' '[:lower:]' <<<"$1")
   shift
@@ -25,7 +29,7 @@ publish_images() { # arguments: the repository, and targets of the Dockerfile
   if [ $# = 0 ]; then set -- $(sed -n 's/^FROM .* AS //p' $published); fi
   # Nothing is pushed unless all builds succeed.
   for target; do
-    docker build --load --build-arg "PROFILE=${BUILD_PROFILE:-release}" --target "$target" --tag "$repository:$release-$target" .
+    docker build --load "${labels[@]}" --build-arg "PROFILE=${BUILD_PROFILE:-release}" --target "$target" --tag "$repository:$release-$target" .
   done
   for target; do docker push --quiet "$repository:$release-$target"; done
   echo "publish: to use these images, set IMAGE_REPOSITORY=$repository"
@@ -34,10 +38,11 @@ publish_images() { # arguments: the repository, and targets of the Dockerfile
 publish_packages() {
   local packages=("${CARGO_TARGET_DIR:-target}"/debian/*_"$release"+*.deb)
   [ -e "${packages[0]}" ] || die "there are no packages of release $release: run \`make package\` first"
-  # After a failed upload, the release exists already.
+  # An immutable release takes files only while it is a draft. After a failed upload, the draft exists already.
   gh release view "v$release" >/dev/null 2>&1 ||
-    gh release create "v$release" --verify-tag --title "$release" --notes "CHANGELOG.md says what is new."
+    gh release create "v$release" --draft --verify-tag --title "$release" --notes "CHANGELOG.md says what is new."
   gh release upload --clobber "v$release" "${packages[@]}"
+  gh release edit "v$release" --draft=false
 }
 
 case ${1:-}:$# in

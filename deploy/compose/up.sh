@@ -61,10 +61,19 @@ provide_installer() {
   if [ -z "$repository" ]; then
     "${build[@]}" ../.. >/dev/null
   else
-    "${build[@]}" --file ../images/published.Dockerfile --build-arg "IMAGE_REPOSITORY=$repository" ../images >/dev/null ||
-      die "IMAGE_REPOSITORY: cannot pull the images of this clone's release from $repository. Write no tag, check out a" \
-        "published release, and run \`docker login\` if the registry needs it. Nothing was started or changed"
+    # An image for another processor may be pulled, but does not start.
+    { "${build[@]}" --file ../images/published.Dockerfile --build-arg "IMAGE_REPOSITORY=$repository" ../images >/dev/null &&
+      docker run --rm --network none shared-state/installer true; } || explain_missing_images "$repository"
   fi
+}
+
+explain_missing_images() { # argument: the repository
+  local processor
+  processor=$(docker version --format '{{.Server.Arch}}')
+  [ "$processor" = amd64 ] || die "IMAGE_REPOSITORY: cannot get images for this machine's processor, $processor, from $1. The" \
+    "workflow publishes them only for amd64, so remove IMAGE_REPOSITORY to build them here. Nothing was started or changed"
+  die "IMAGE_REPOSITORY: cannot pull the images of this clone's release from $1. Write no tag, check out a" \
+    "published release, and run \`docker login\` if the registry needs it. Nothing was started or changed"
 }
 
 if [ ! -e .env ]; then

@@ -32,11 +32,14 @@ expect() { # arguments: the exit code, a pattern for all calls, and the argument
 expect 0 '' check "v$release"
 expect 2 '' check v0.0.1
 expect 0 "*PROFILE=release --target installer *push --quiet example.com/team/votes:$release-installer" images example.com/Team/Votes
+GITHUB_SERVER_URL=https://example.com GITHUB_REPOSITORY=Team/Votes expect 0 '*image.source=https://example.com/Team/Votes *' images example.com/votes api
 FAILS='--target setup' expect 1 '!(*push*)' images example.com/votes
 touch "$work/debian/shared-state_0.0.1+1-1_amd64.deb"
 expect 2 '' packages
 package=$work/debian/shared-state_$release+1-1_amd64.deb
 touch "$package"
-FAILS=view expect 0 "*gh release create v$release *gh release upload --clobber v$release $package" packages
-expect 0 "gh release view v$release?gh release upload --clobber v$release $package" packages
+attach_and_publish="gh release upload --clobber v$release $package?gh release edit v$release --draft=false"
+FAILS=view expect 0 "*gh release create v$release --draft *$attach_and_publish" packages
+expect 0 "gh release view v$release?$attach_and_publish" packages
+FAILS=upload expect 1 '!(*edit*)' packages
 echo "a release is published whole, under its own number"

@@ -13,6 +13,8 @@ cat >"$work/bin/docker" <<'END'
 #!/usr/bin/env bash
 case "$*" in
   *" version") echo 99.0.0 ;;
+  "version --format "*) echo "$PROCESSOR" ;;
+  "run "*" true") exit 1 ;;
   "compose config") echo "name: test" ;;
   *"setup steps"*) cat >/dev/null && printf '%b\n' "$STEPS" ;;
   "compose up "*" $FAILS") exit 1 ;;
@@ -53,4 +55,9 @@ expect 0 "$waits"
 FAILS=kafka expect 1 "$waits"
 [ ! -e "$work/silenced" ]
 FAILS=kafka DELETION=503 expect 1 "$waits*WARNING: votes may send no alarm*"
-echo "up.sh says when alarms are not sent"
+echo IMAGE_REPOSITORY=example.com/votes >"$work/.env"
+for expected in 'arm64 processor, arm64,' 'amd64 docker login'; do
+  output=$(PROCESSOR=${expected%% *} PATH=$work/bin:$PATH "$work/up.sh" 2>&1) || true
+  [[ $output == *"${expected#* }"* ]] || { echo "expected \"${expected#* }\", but got: $output" >&2 && exit 1; }
+done
+echo "up.sh says when alarms are not sent, and why it has no images"
