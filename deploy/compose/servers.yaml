@@ -38,6 +38,8 @@ services:
       # Schemas are kept in Kafka: they are needed as long as the messages are.
       APICURIO_STORAGE_KIND: kafkasql
       APICURIO_KAFKASQL_BOOTSTRAP_SERVERS: kafka:19092
+      # The registry reads its topic from the beginning at each start, so it needs no committed offset.
+      APICURIO_KAFKASQL_CONSUMER_ENABLE_AUTO_COMMIT: "false"
       # The programs cache the schemas, so the registry is nearly idle, and needs no optimising compiler.
       JAVA_TOOL_OPTIONS: -Xms32m -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1
       MALLOC_ARENA_MAX: "2"
