@@ -78,7 +78,7 @@ pub struct InstanceArgs {
     #[arg(long, env = "COMMIT_INTERVAL", value_name = "DURATION", default_value = "100ms", value_parser = humantime::parse_duration)]
     pub commit_interval: Duration,
     /// The memory budget of the process, in MiB; at least 160. Default in a container with a limit: up to three quarters of it.
-    /// Otherwise: an eighth of the machine's memory, shared by the installed scenarios, but at least 576
+    /// Otherwise: an eighth of its share of the machine's memory, but at least 576 if that fits
     #[arg(
         long,
         env = "MEMORY_MB",

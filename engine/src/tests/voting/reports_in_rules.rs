@@ -171,6 +171,26 @@ fn a_state_has_no_fields_while_a_report_cannot_be_read() {
 }
 
 #[test]
+fn trouble_in_a_backlog_is_not_missed_if_its_alarm_was_open() {
+    const T0: i64 = 4_102_444_800_000;
+    let activity = Arc::new(AgentActivity::new([].into()));
+    let shared = Arc::clone(&activity);
+    let mut driver = TestDriver::new(TwoKinds, T0);
+    driver.restart_with(move |processor| {
+        processor
+            .with_activity(Arc::clone(&shared))
+            .with_source_topic(true)
+    });
+    driver.report(SITE, &report("a", Some("flood"), T0));
+    driver.report(SITE, &report("b", Some("scan"), T0));
+    driver.outage_until(T0 + 3 * FRESHNESS_MS);
+    let stale = report("a", Some("flood"), T0 + 1_000);
+    driver.written_at(T0 + 1_000).report(SITE, &stale);
+    assert_eq!(verdict(&mut driver), "UNDER_ATTACK");
+    assert_eq!(activity.missed_trouble(common::now_ms()), None);
+}
+
+#[test]
 fn trouble_that_ended_in_the_backlog_of_a_source_topic_is_noted() {
     // The year 2100, because reports from the past count as a replay.
     const T0: i64 = 4_102_444_800_000;

@@ -635,6 +635,12 @@ impl<S: Scenario> Object<S> {
         is_normal(verdict.and_then(verdict_at::<S::Verdict>))
     }
 
+    /// Was the present alarm already published at `at_ms`?
+    pub(crate) fn had_alarm_at(&self, at_ms: i64) -> bool {
+        let since_ms = self.current.as_ref().map(|current| current.since_ms);
+        self.is_alarm_by_votes() && since_ms <= Some(at_ms)
+    }
+
     /// Has the scenario decided on a verdict that is not normal?
     #[must_use]
     pub fn is_alarm_by_votes(&self) -> bool {

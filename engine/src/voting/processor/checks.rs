@@ -65,7 +65,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let check = self.check_of(report, fields, update);
         let events = check.events.as_ref();
         if events.is_some_and(|events| events.last_end_ms() <= now_ms) {
-            self.count_late(update, report.opinion);
+            self.count_late(update, entry.get(), report.opinion);
             return Ok(());
         }
         let admitted = match entry.get() {
@@ -226,11 +226,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let is_missed =
             applied.has_trouble_ended && update.clock.outages_at(update.now_ms).next().is_some();
         match applied.is_trouble {
-            None => self.count_late(update, opinion),
+            None => self.count_late(update, Some(object), opinion),
             Some(_) if is_excluded => {}
             Some(true) if applied.is_new_outage => return update.begin_new_outage(object),
             Some(true) => self.note_trouble(update, object, applied.position, report),
-            Some(false) if is_missed => self.count_late(update, opinion),
+            Some(false) if is_missed => self.count_late(update, Some(object), opinion),
             Some(false) => {}
         }
         Findings::default()

@@ -245,7 +245,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         let is_excluded = update.hold_if_muted(object, opinion.agent_id);
         if !is_fresh {
-            self.count_late(update, opinion);
+            self.count_late(update, Some(object), opinion);
             object.prune();
         } else if self.threshold.is_reached_by(opinion.verdict) && !is_excluded {
             self.note_trouble(update, object, slot.position, report);
@@ -305,6 +305,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     pub(super) fn count_late(
         &self,
         update: &mut ObjectUpdate<'_, S>,
+        object: Option<&Object<S>>,
         opinion: &Opinion<'_, S::Vote>,
     ) {
         let now_ms = update.now_ms;
@@ -332,6 +333,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if let Some(activity) = &self.activity
             && is_copy
             && self.threshold.is_reached_by(opinion.verdict)
+            && !object.is_some_and(|object| object.had_alarm_at(opinion.observed_at_ms))
         {
             activity.missed(opinion.object_id, now_ms);
         }
@@ -356,6 +358,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let ends_trouble =
             !self.threshold.is_reached_by(opinion.verdict) && opinion.observed_at_ms > trouble_ms;
         if ends_trouble
+            && !object.had_alarm_at(trouble_ms)
             && update
                 .clock
                 .was_away(trouble_ms..opinion.observed_at_ms, update.now_ms)

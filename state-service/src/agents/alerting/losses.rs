@@ -47,7 +47,8 @@ pub(super) fn missed_trouble(missed: &MissedTrouble) -> AlertingProblem {
         objects.push("and others");
     }
     let detail = format!(
-        "the reports have waited for the service, in its source topic or on a wrong partition (set partitioner=murmur2_random). Check {}",
+        "the reports have waited for the service in a source topic, or on a wrong partition (in that case, set partitioner=murmur2_random). \
+         They may have been enough for an alarm, so check {}",
         objects.join(", ")
     );
     let mut problem = AlertingProblem::new(ProblemReason::TroubleMissed, false, detail);
