@@ -1,6 +1,6 @@
 //! The variables of the templates.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use common::schema::{Basis, Evidence, ObjectState, PER_SECOND, Severity, with_unit};
 use itertools::Itertools as _;
@@ -9,6 +9,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use self::fields::FieldsData;
+pub(super) use self::fields::SampleFields;
 use crate::{
     config::Config,
     policy::{
@@ -212,10 +213,10 @@ impl TemplateData {
         self.groups.iter().all(|group| group.noun == "object")
     }
 
-    /// For a sample: lets each object have every field, because the notifier does not know the scenario's.
-    pub(super) fn with_any_field(mut self) -> Self {
-        self.change_objects(|object| object.fields = FieldsData::any());
-        self
+    /// For a sample: gives each object these fields.
+    pub(super) fn set_fields(&mut self, fields: &Arc<SampleFields>) {
+        let fields = minijinja::Value::from_dyn_object(Arc::clone(fields));
+        self.change_objects(|object| object.fields = fields.clone());
     }
 
     /// For a sample: gives each object this sentence, as if it stood for an outage.

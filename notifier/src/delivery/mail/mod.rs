@@ -89,7 +89,7 @@ impl MailWriter {
         };
         if self.templates.has_own() {
             let alarm = TemplateData::of(&self.config, &as_alarm(notice));
-            wording = self.templates.write_strictly(&alarm.with_any_field())?;
+            wording = self.templates.write_sample(alarm)?;
         }
         let id = &self.config.application_id;
         wording.subject = format!("[{id}] TEST: {}", wording.subject);

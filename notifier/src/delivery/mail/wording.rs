@@ -1,15 +1,15 @@
 //! The subject and the parts of a mail, from the templates in `--templates` or the built-in ones.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, ensure};
-use minijinja::{Environment, value::Serde};
+use minijinja::{Environment, ErrorKind, value::Serde};
 
 use crate::{
     config::Config,
     delivery::{
         templates::{built_in, samples},
-        view::{TemplateData, one_line},
+        view::{SampleFields, TemplateData, one_line},
     },
     policy::notice::Notice,
     routing::routes::Routes,
@@ -77,8 +77,8 @@ impl MailTemplates {
         self.templates.add_template_owned(name, source)?;
         let mut shows_sentences = name != SUBJECT;
         for sample in samples(Notice::test("", &Routes::default(), 0)) {
-            let view = TemplateData::of(config, &sample).with_any_field();
-            render(&self.templates, name, &view)?;
+            let mut view = TemplateData::of(config, &sample);
+            with_sample_fields(&mut view, |view| render(&self.templates, name, view))?;
             let outage = render(&self.templates, name, &view.with_sentence(SENTENCE));
             shows_sentences &= outage.is_ok_and(|text| text.contains(SENTENCE));
         }
@@ -103,9 +103,11 @@ impl MailTemplates {
         })
     }
 
-    /// Like [`Self::write`], but fails if a template of the user fails.
-    pub(super) fn write_strictly(&self, view: &TemplateData) -> Result<Wording> {
-        self.compose(view, |name| self.render_own(name, view))
+    /// Like [`Self::write`], but invents the fields, and fails if a template of the user fails.
+    pub(super) fn write_sample(&self, mut view: TemplateData) -> Result<Wording> {
+        with_sample_fields(&mut view, |view| {
+            self.compose(view, |name| self.render_own(name, view))
+        })
     }
 
     /// `own` gives the result of the user's template with a name, if there is one.
@@ -138,6 +140,24 @@ impl MailTemplates {
         own.filter(|own| own.shows_sentences || view.has_only_objects())
             .map(|_| render(&self.templates, name, view))
             .transpose()
+    }
+}
+
+/// Gives `view` sample fields, and tries `write` until each of them has the type that the templates need.
+fn with_sample_fields<T>(
+    view: &mut TemplateData,
+    write: impl Fn(&TemplateData) -> Result<T>,
+) -> Result<T> {
+    let fields = Arc::<SampleFields>::default();
+    view.set_fields(&fields);
+    let is_wrong_type = |error: &anyhow::Error| {
+        error.downcast_ref().map(minijinja::Error::kind) == Some(ErrorKind::InvalidOperation)
+    };
+    loop {
+        match write(view) {
+            Err(error) if is_wrong_type(&error) && fields.turn_last_into_number() => {}
+            written => return written,
+        }
     }
 }
 

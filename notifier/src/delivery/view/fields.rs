@@ -7,35 +7,21 @@ use minijinja::{
     Value,
     value::{Enumerator, Object},
 };
+use parking_lot::Mutex;
 
 use super::one_line;
 
 /// A map from names to values that also answers other names. Not every state has every field, and a missing one must not cost a
 /// message.
 #[derive(Debug)]
-pub(super) struct FieldsData {
-    fields: Vec<(String, Value)>,
-    /// The value of all other names.
-    missing: Value,
-}
+pub(super) struct FieldsData(Vec<(String, Value)>);
 
 impl FieldsData {
     /// A field that is not among `fields` is an empty text.
     pub(super) fn of(fields: Option<&Fields>) -> Value {
         let fields = fields.into_iter().flat_map(Fields::iter);
         let fields = fields.map(|(name, value)| (one_line(name), template_value(value)));
-        Value::from_object(Self {
-            fields: fields.collect(),
-            missing: Value::from(""),
-        })
-    }
-
-    /// Every field is 0, which the filters for numbers and those for texts both accept.
-    pub(super) fn any() -> Value {
-        Value::from_object(Self {
-            fields: Vec::new(),
-            missing: Value::from(0),
-        })
+        Value::from_object(Self(fields.collect()))
     }
 }
 
@@ -51,15 +37,45 @@ fn template_value(value: &FieldValue) -> Value {
 impl Object for FieldsData {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let name = key.as_str()?;
-        let field = self.fields.iter().find(|(own, _)| own == name);
-        Some(field.map_or(&self.missing, |(_, value)| value).clone())
+        let field = self.0.iter().find(|(own, _)| own == name);
+        Some(field.map_or(Value::from(""), |(_, value)| value.clone()))
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
-        let names = self
-            .fields
-            .iter()
-            .map(|(name, _)| Value::from(name.as_str()));
+        let names = self.0.iter().map(|(name, _)| Value::from(name.as_str()));
         Enumerator::Values(names.collect())
+    }
+}
+
+/// The fields of a sample. The notifier does not know those of the scenario, so each name that a template asks for exists.
+/// It is the text `(name)` until a template needs a number.
+#[derive(Debug, Default)]
+pub(in crate::delivery) struct SampleFields {
+    /// The names that were asked for as texts, the latest one last.
+    texts: Mutex<Vec<String>>,
+    numbers: Mutex<Vec<String>>,
+}
+
+impl SampleFields {
+    /// Makes the text that was asked for last a number. Returns `false` if there is none.
+    pub(in crate::delivery) fn turn_last_into_number(&self) -> bool {
+        let last = std::mem::take(&mut *self.texts.lock()).pop();
+        last.map(|name| self.numbers.lock().push(name)).is_some()
+    }
+}
+
+impl Object for SampleFields {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let name = key.as_str()?.to_owned();
+        if self.numbers.lock().contains(&name) {
+            return Some(Value::from(1));
+        }
+        let text = format!("({name})");
+        self.texts.lock().push(name);
+        Some(Value::from(text))
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Empty
     }
 }

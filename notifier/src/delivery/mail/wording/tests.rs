@@ -124,6 +124,10 @@ fn the_test_mail_shows_own_templates_and_their_errors() {
     assert_eq!(mail.subject, "[site-attack] TEST: Switch");
     let text = String::from_utf8(mail.bytes).unwrap();
     assert!(text.contains("Switch test-of-the-notifier off."), "{text}");
+    let mixed = "{% for o in groups[0].objects %}{{ o.fields.team[:3] }} {{ o.fields.kepper }} \
+        {{ '%.2f' | format(o.fields.a + o.fields.b) }} {{ o.fields.c | round }}{% endfor %}";
+    let mail = test_mail(&[(SUBJECT, mixed)]).unwrap();
+    assert_eq!(mail.subject, "[site-attack] TEST: (te (kepper) 2.00 1");
     let fails_for_alarms = "{% if single and not single.is_over %}{{ mistake }}{% endif %}";
     let error = test_mail(&[(TEXT, fails_for_alarms)]).unwrap_err();
     assert!(format!("{error:#}").contains(TEXT), "{error:#}");
