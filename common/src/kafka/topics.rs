@@ -646,6 +646,32 @@ pub async fn wait_at_most(
     needs: &[Need],
     timeout: Duration,
 ) -> anyhow::Result<()> {
+    let advice = |topic: &str| {
+        let application = topic.rsplit_once('.').map_or(topic, |(id, _)| id);
+        format!(
+            "start the state service of {application}, which creates it, or correct the application id"
+        )
+    };
+    wait_with_advice(kafka, needs, timeout, advice).await
+}
+
+/// Like [`wait_for`], for the topic of `--source-topic`.
+///
+/// Unstable: only for the crates of this workspace.
+#[doc(hidden)]
+pub async fn wait_for_source(kafka: &ClientConfig, name: &str) -> anyhow::Result<()> {
+    let needs = [Need::topic(name, &[Operation::Describe])];
+    let advice = |_: &str| "create it, or correct --source-topic".to_owned();
+    wait_with_advice(kafka, &needs, Duration::from_mins(5), advice).await
+}
+
+/// `advice` says what to do about a missing topic.
+async fn wait_with_advice(
+    kafka: &ClientConfig,
+    needs: &[Need],
+    timeout: Duration,
+    advice: fn(&str) -> String,
+) -> anyhow::Result<()> {
     let mut missing_since = None;
     let mut pause = Duration::from_millis(100);
     loop {
@@ -666,10 +692,7 @@ pub async fn wait_at_most(
             Ok(answer) => match answer.absent().next() {
                 None => return Ok(()),
                 Some(topic) => {
-                    let application = topic.rsplit_once('.').map_or(topic, |(id, _)| id);
-                    let advice = format!(
-                        "start the state service of {application}, which creates it, or correct the application id"
-                    );
+                    let advice = advice(topic);
                     if missing_since.get_or_insert_with(Instant::now).elapsed() >= timeout {
                         bail!("topic {topic} does not exist: {advice}");
                     }

@@ -134,9 +134,11 @@ impl From<usize> for FieldValue {
 }
 
 impl From<f64> for FieldValue {
+    /// Keeps 15 significant digits, so that a sum of amounts is 3600.3 and not 3600.2999999999997.
     fn from(number: f64) -> Self {
+        let rounded = format!("{number:.14e}").parse().unwrap_or(number);
         // An empty sum of floats is -0.0, which would be shown with its sign.
-        Self::Number(number + 0.0)
+        Self::Number(rounded + 0.0)
     }
 }
 
@@ -258,6 +260,18 @@ mod tests {
         );
         assert_eq!(fields.get("rate"), None);
         assert_eq!(fields.get("n0"), Some(&true.into()));
+    }
+
+    #[test]
+    fn a_sum_of_amounts_has_no_noise() {
+        for (amounts, expected) in [
+            (&[1200.1; 3][..], "3600.3"),
+            (&[0.1, 0.2], "0.3"),
+            (&[], "0"),
+        ] {
+            let sum: f64 = amounts.iter().sum();
+            assert_eq!(FieldValue::from(sum).to_string(), expected);
+        }
     }
 
     #[test]

@@ -81,10 +81,10 @@ impl Scenario for Payments {
 
     fn fields(&self, provider: &str, case: &Case<'_, Self>) -> Fields {
         let is_bank = provider.ends_with("-bank");
-        let cents: f64 = refused(case).map(|probe| probe.amount * 100.0).sum();
+        let lost: f64 = refused(case).map(|probe| probe.amount).sum();
         Fields::new()
             .with("team", if is_bank { "transfers" } else { "cards" })
-            .with("lost_amount", cents.round() / 100.0)
+            .with("lost_amount", lost)
     }
 }
 

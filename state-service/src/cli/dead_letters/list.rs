@@ -28,12 +28,19 @@ struct LetterSummary {
 }
 
 impl LetterSummary {
-    fn add(&mut self, place: Place, letter: DeadLetter) {
+    /// A line names the original record unless that is in the topic `reports`.
+    fn add(&mut self, place: Place, letter: DeadLetter, reports: &str) {
         let key = letter
             .key
             .as_deref()
             .map_or("(no key)".into(), String::from_utf8_lossy);
-        let line = format!("{}  {}: {}", shortened(&key), letter.reason, letter.detail);
+        let mut line = format!("{}  {}: {}", shortened(&key), letter.reason, letter.detail);
+        if letter.topic != reports {
+            line += &format!(
+                " (topic {}, partition {}, offset {})",
+                letter.topic, letter.partition, letter.offset
+            );
+        }
         self.lines.insert((letter.failed_at_ms, place), line);
         if self.lines.len() > MAX_LISTED {
             self.lines.pop_first();
@@ -63,7 +70,7 @@ impl fmt::Display for LetterSummary {
 pub(super) fn text(config: &DeadLettersConfig, application: &OfflineApp) -> anyhow::Result<()> {
     let mut summary = LetterSummary::default();
     config.read(application, |stored| {
-        summary.add(stored.place, stored.letter);
+        summary.add(stored.place, stored.letter, &application.names.reports);
         Ok(())
     })?;
     Ok(writeln!(io::stdout(), "{summary}")?)
@@ -114,12 +121,18 @@ mod tests {
                 value: None,
                 failed_at_ms: second * 1_000,
             };
-            summary.add(Place(3, second), letter);
+            let reports = if second == 149 { "other" } else { "reports" };
+            summary.add(Place(3, second), letter, reports);
         }
         let text = summary.to_string();
         assert!(
             text.starts_with("3:50      1970-01-01 00:00:50 UTC  a"),
             "{text}"
+        );
+        assert_eq!(
+            text.matches("(topic reports, partition 0, offset 0)")
+                .count(),
+            1
         );
         assert!(text.lines().all(|line| line.len() < 500) && !text.contains('\u{1b}'));
         assert_eq!(

@@ -93,7 +93,7 @@ impl FoundSource {
             .settings
             .kafka
             .client(&name_of_copier(&host.application_id));
-        topics::wait_for(&client, &topic).await?;
+        topics::wait_for_source(&client, &topic).await?;
         Ok(Self { topic, positions })
     }
 
