@@ -119,13 +119,14 @@ async fn check_fields_survive_replay_and_record() -> Result<()> {
             fs::write(app.folder().join("in.ndjson"), lines.join("\n"))?;
             app.agents(name, &["replay", "in.ndjson", "--strict"])?.finished().await
         };
-        let subjects = async || anyhow::Ok(reqwest::get(format!("{}/subjects", app.registry_url())).await?.text().await?);
-        let subject = format!("{topic}.checks-");
+        // The list of all subjects ends after 1,000.
+        let versions = format!("{}/subjects/{topic}.checks-example.LinkReport/versions", app.registry_url());
+        let has_subject = async || anyhow::Ok(reqwest::get(&versions).await?.status().is_success());
 
         replay("plain", &[plain]).await?;
-        ensure!(!subjects().await?.contains(&subject));
+        ensure!(!has_subject().await?);
         replay("check", &[&check]).await?;
-        ensure!(subjects().await?.contains(&subject));
+        ensure!(has_subject().await?);
         let why = format!("{:?}", replay("bad", &["", &with(r#""valid_until_ms":499"#)]).await);
         ensure!(why.contains("line 2: valid_until_ms (499) is before"), "{why}");
 
