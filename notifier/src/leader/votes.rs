@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// All notices that are written together wait for the responses, but at most for this time in all.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+const MAX_WAIT: Duration = Duration::from_secs(2);
 /// After a failed request, the service is not asked for this many times the duration of that request.
 const BACKOFF_FACTOR: u32 = 10;
 /// Maximum number of objects of one notice that are asked for. A mail describes only the first ones.

@@ -111,14 +111,15 @@ async fn follow(steps: &[(&str, &str)], scenario: &str) -> Result<()> {
         let service = app.state_service("a", &[("scenario", scenario)])?;
         service.ready().await?;
         let smtp = format!("smtp://{}", mail.address());
+        let url = service.url().await?;
         let defaults = [
+            ("service-url", url.as_str()),
             ("group-wait", "3s"),
             ("group-interval", "1m"),
             ("keep-firing-for", ""),
         ];
         let notifier = app.notifier("n", &smtp, ROUTES, &defaults)?;
         notifier.ready().await?;
-        let url = service.url().await?;
 
         let mut steps = steps.iter();
         while let Some(&(language, text)) = steps.next() {
