@@ -64,6 +64,9 @@ impl FileSchemas {
 
 impl ExportedObject {
     /// Replaces what the file's silences for patterns meant for the object by what `silences` mean at `now_ms`.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
     pub fn follow_silences(&mut self, silences: &PatternSilences, now_ms: i64) {
         let schedule = silences.schedule(self.id.as_bytes(), now_ms);
         let change_ms = schedule.as_ref().map(|schedule| schedule.next_ms);
@@ -72,6 +75,9 @@ impl ExportedObject {
     }
 
     /// An object without any data.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
     #[must_use]
     pub fn empty(id: String) -> Self {
         Self {
