@@ -98,8 +98,12 @@ fn is_undone_override(known: &ObjectState, earlier: &ObjectState) -> bool {
 
 /// The state that ends an alarm which the service has lost. It has the alarm's version, so earlier states stay earlier.
 fn lost_state(known: &ObjectState, now_ms: i64) -> ObjectState {
-    let (object_id, scenario) = (&known.object_id, &known.scenario);
-    let mut state = normal_state(object_id, scenario, STATE_LOST, known.since_ms);
+    let mut state = normal_state(
+        &known.object_id,
+        &known.scenario,
+        STATE_LOST,
+        known.since_ms,
+    );
     state.version = known.version;
     state.verdict_since_ms = Some(now_ms);
     state.unit.clone_from(&known.unit);

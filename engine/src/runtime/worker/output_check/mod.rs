@@ -222,6 +222,7 @@ impl OutputCheck {
                     }
                     running.task.trust_outputs(request.known, last);
                     offsets.reached(partition, end);
+                    tracing::debug!(topic, partition, "the outputs are verified");
                 }
                 let superseded = self.checker.registry.superseded_ids();
                 check.watch(offsets.of(partition).end, superseded, now);

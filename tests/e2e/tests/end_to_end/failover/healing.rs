@@ -72,8 +72,16 @@ async fn healed(app: &Application, a: &Service, from: usize) -> Result<Vec<Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn the_states_topic_gets_exactly_what_it_has_lost() -> Result<()> {
     run_test("lost-states", async |app| {
-        let (mut a, states) = (app.state_service("a", &FLAGS)?, app.names().states);
+        let log = ("log", "info,engine::runtime::worker::output_check=debug");
+        let mut a = app.state_service("a", &[&FLAGS[..], &[log]].concat())?;
+        let states = app.names().states;
         a.ready().await?;
+        // Before the first check, the store could be the one that has lost something, so `gone` would be restored.
+        let lines = async || Ok(a.log().lines_with("the outputs are verified").len());
+        until("the first check is done", TIMEOUT, lines, |count| {
+            *count > 0
+        })
+        .await?;
         for id in ["calm", "gone", "shop"] {
             say(app, &a, id, Clear).await?;
         }
