@@ -36,8 +36,8 @@ const MAX_UNKNOWN_FIELDS: usize = 20;
 /// The fields are those of the Avro schema of the application's reports. For site-attack, these are required: object_id,
 /// agent_id, verdict (CLEAR or UNDER_ATTACK), observed_at_ms and sequence. These are optional: attack_kind,
 /// requests_per_second and detail. A report of any scenario may also have check_id, began_at_ms and valid_until_ms; these
-/// two times are shifted with the time of observation. Other fields are named once, and left out. Blank lines are skipped.
-/// Lines with mistakes are reported on standard error and skipped. The file may also be a JSON array, and may be compressed
+/// two times are shifted with the time of observation. Other fields are ignored, with one warning for each. Blank lines are
+/// skipped. Invalid lines are reported on standard error and skipped. The file may also be a JSON array, and may be compressed
 /// with gzip.
 #[derive(Debug, Clone, Parser)]
 #[command(
@@ -52,7 +52,7 @@ Examples:
     echo '{\"object_id\":\"shop.example.com\",\"agent_id\":\"me\",\"verdict\":\"UNDER_ATTACK\",\\
            \"observed_at_ms\":0,\"sequence\":1}' | agent-sim replay -
 
-  A file of which every line must be good, with the times in it:
+  Stop at the first invalid line, and keep the file's timestamps:
     agent-sim replay --strict --keep-times --speed max reports.ndjson"
 )]
 pub struct Config {

@@ -55,7 +55,7 @@ pub struct Config {
     /// Kind of attack, for example http-flood
     #[arg(long, value_name = "TEXT")]
     pub kind: Option<String>,
-    /// Requests a second that the agent measured
+    /// Requests per second that the agent measured
     #[arg(long, value_name = "R")]
     pub rps: Option<f64>,
     /// Other details for operators
@@ -64,17 +64,17 @@ pub struct Config {
     /// When the agent saw it, in ms since 1970 or as 2026-01-31T12:00:00Z; default: now
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub observed_at: Option<i64>,
-    /// Sequence number, to tell reports of the same ms apart; default: the time in ms
+    /// Sequence number, which orders reports of the same millisecond; default: the time in ms
     #[arg(long, value_name = "N")]
     pub sequence: Option<i64>,
     /// Which of the agent's checks the report is about; the agent's vote is its most serious open check
     #[arg(long, value_name = "ID")]
     pub check: Option<String>,
-    /// When the trouble began: how long ago, or a time with its zone. A later time than in the check's last report means a
-    /// new outage
+    /// When the problem began: a duration ago, or a timestamp with a time zone. A later time than in the check's last report
+    /// means a new outage
     #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     pub began: Option<i64>,
-    /// How long the report holds after its observation; an attack ends then. Default: the freshness of votes
+    /// How long the report is valid after its observation; an attack ends then. Default: the freshness of votes
     #[arg(long, value_name = "DURATION", value_parser = common::process::time::parse_duration)]
     pub valid_for: Option<Duration>,
     /// How long to retry

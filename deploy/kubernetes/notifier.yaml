@@ -35,7 +35,7 @@ spec:
             - configMapRef: { name: shared-state }
             - secretRef: { name: shared-state, optional: true }
           env:
-            # The notifier reports an outage if the service does not answer here.
+            # The notifier reports an outage if the service does not respond here.
             - name: NOTIFIER_SERVICE_URL
               value: http://state-service:8080
           securityContext:

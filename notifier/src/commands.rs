@@ -36,15 +36,15 @@ use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
 /// What the program can do instead of running the notifier.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum NotifierCommand {
-    /// Send a test to each recipient of the routes, or only to those of --to, call the heartbeat URL, and show the answers
+    /// Send a test to each recipient of the routes, or only to those of --to, call the heartbeat URL, and show the responses
     Test,
     /// Show who is notified of a change of an object, and by which routes
     Routes,
-    /// List the messages that were refused for good
+    /// List the messages that were permanently rejected
     Refused,
-    /// Send refused messages again
+    /// Resend rejected messages
     Resend,
-    /// Check the settings and the files that they name, without Kafka
+    /// Check the settings and the files they refer to, without connecting to Kafka
     Validate,
 }
 
@@ -69,7 +69,7 @@ impl Validate for RoutesArgs {
     }
 }
 
-/// List the messages that were refused for good, or send them again
+/// List the messages that were permanently rejected, or send them again
 #[derive(Debug, Parser)]
 struct RefusedArgs {
     /// Only the messages at these places of the list, such as 0:17; default: all
@@ -211,14 +211,14 @@ async fn test_webhook(dispatcher: &Dispatcher, to: &ContactPoint, routes: &Route
     output::say(format!("{to}: {answer}"));
     if to.kind == RecipientKind::Pager {
         output::complain(
-            "a pager gets only the end of an alert, so it does not ring; to hear it, override an object",
+            "a pager gets only the end of an alert, so it pages no one; to get a page, override an object",
         );
     }
     match answer.delivery {
         Delivery::Accepted => true,
         Delivery::Unconfirmed if notice.template.is_some() => !answer.is_general,
         Delivery::Unconfirmed => {
-            output::complain("Teams answers like this, and needs template = \"teams\" in a route");
+            output::complain("Teams responds like this, and needs template = \"teams\" in a route");
             false
         }
         _ => false,
@@ -253,7 +253,7 @@ fn routes(args: &RoutesArgs) -> Result<ExitCode> {
         }
     }
     if found.is_empty() {
-        output::say("no recipient is told of this change");
+        output::say("no recipient is notified of this change");
     }
     for (recipient, routes) in found {
         output::say(format!("{recipient}: {}", routes.join(", ")));
@@ -330,7 +330,7 @@ async fn read_refused(args: &RefusedArgs) -> Result<Vec<RefusedMessage>> {
     }
     let is_missing = |place: &&String| found.iter().all(|message| message.place != **place);
     if let Some(missing) = places.iter().find(is_missing) {
-        bail!("there is no refused message at {missing}: `notifier refused` lists all places");
+        bail!("there is no rejected message at {missing}: `notifier refused` lists all places");
     }
     found.retain(|message| places.is_empty() || places.contains(&message.place));
     found.sort_by_key(|message| message.letter.failed_at_ms);

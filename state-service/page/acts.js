@@ -71,7 +71,7 @@ function askName() {
         resolve(given);
         dialog.close();
       },
-    }, h("label", {}, "Your name, so that others see who takes care", input), h("button", {}, "Go on"),
+    }, h("label", {}, "Your name, so that others see who is handling it", input), h("button", {}, "Go on"),
     h("button", { type: "button", onclick: () => dialog.close() }, "Cancel")),
   );
   dialog.addEventListener("close", () => {
@@ -103,7 +103,7 @@ async function send(ids, order) {
       const { body } = await ask("v1/objects?wait=10s", { ...request, signal: AbortSignal.timeout(30_000) });
       results.push(...body.results);
     } catch ({ status = 504, message, name }) {
-      const detail = ["TypeError", "TimeoutError"].includes(name) ? "no answer; it may still be applied" : message;
+      const detail = ["TypeError", "TimeoutError"].includes(name) ? "no response; it may still be applied" : message;
       results.push(...objects.map((object_id) => ({ object_id, status, detail })));
     }
   }

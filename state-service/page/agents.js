@@ -63,7 +63,7 @@ async function command(method, path, fields, done, undo) {
     tell(status === 202 ? "Stored, but not applied within 10 s" : `✓ ${done}`, [], undo);
   } catch (error) {
     const { status, message } = /** @type {Error & {status?: number}} */ (error);
-    tell(`✕ ${status ? message : "No answer; it may still be applied"}`, [], null, true);
+    tell(`✕ ${status ? message : "No response; it may still be applied"}`, [], null, true);
   }
 }
 
@@ -136,7 +136,7 @@ function agentSection(agent, isCounted) {
       agent.mute?.partial && button("Mute again", () => mute(agent)),
       agent.mute ? button("Unmute", () => unmute(id)) : button("Mute", () => mute(agent))),
     h("p", { class: "quiet" }, facts.filter(Boolean).join(" · ")),
-    agent.mute && h("p", {}, orderedBy("Muted", agent.mute), agent.mute.partial && ". Some partitions lack the mute: mute it again."),
+    agent.mute && h("p", {}, orderedBy("Muted", agent.mute), agent.mute.partial && ". Some partitions do not have the mute: mute the agent again."),
     senders.length > 0 && h("p", {}, "These senders use this name, so they are one vote: ", foreign(senders.join(", "))),
     agent.last_refusal && h("p", { class: isRefused(agent) ? "failed" : null }, complaint("Refused", agent.last_refusal)),
     agent.last_warning && h("p", {}, complaint("Warned", agent.last_warning)));
@@ -153,7 +153,7 @@ export const readAgents = (url = "") => ask(`${url}v1/agents?expected=true`).the
     problems: body.alerting?.problems ?? [],
     silentAgents: body.alerting?.silent_agents ?? [],
     plannedWork: body.alerting?.planned_work ?? null,
-    agentsError: body.partial ? "an instance or a partition does not answer" : "",
+    agentsError: body.partial ? "an instance or a partition does not respond" : "",
   }),
   (error) => ({ problems: [], silentAgents: [], plannedWork: null, agentsError: failure(error) }));
 
@@ -198,13 +198,13 @@ export class AgentsView {
     const close = h("a", { class: "close", href: `#/${this.#page.query()}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
     const title = h("div", { class: "title" }, h("h1", {}, "Agents"), close);
     const list = this.#list;
-    if (!list) return fill(this.#element, [title, h("p", { class: this.#error && "failed" }, this.#error ? `No answer: ${this.#error}` : "Reading…")]);
+    if (!list) return fill(this.#element, [title, h("p", { class: this.#error && "failed" }, this.#error ? `No response: ${this.#error}` : "Reading…")]);
     /** @param {Agent} agent */
     const rank = (agent) => [...PROBLEMS.map(({ applies }) => Boolean(applies(agent))), true].indexOf(true);
     const agents = [...list.agents].sort((a, b) => rank(a) - rank(b) || (a.agent_id < b.agent_id ? -1 : 1));
     const caveats = [
       this.#error && `These values are old: ${this.#error}.`,
-      list.partial && "An instance or a partition does not answer, so these values are incomplete.",
+      list.partial && "An instance or a partition does not respond, so these values are incomplete.",
       list.truncated && `Only ${count(agents.length, "agent")} are listed.`,
     ];
     fill(this.#element, [
@@ -213,7 +213,7 @@ export class AgentsView {
       h("section", { "aria-label": "Unknown senders", hidden: !list.unknown_senders.length }, h("h2", {}, "Unknown senders"),
         list.unknown_senders.map((one) => h("p", { class: "failed" }, complaint("Refused", one)))),
       h("div", {}, agents.map((agent) => agentSection(agent, list.counted_at_ms !== null))),
-      h("p", { class: "quiet" }, agents.length ? "" : "No agent was heard yet. This view shows a new one within seconds."),
+      h("p", { class: "quiet" }, agents.length ? "" : "No agent has reported yet. A new agent appears here within seconds."),
     ]);
   }
 }

@@ -101,7 +101,7 @@ export class Alarms {
     try {
       this.#keep(await readAll());
     } catch (error) {
-      this.error = error.status ? error.message : "the service does not answer";
+      this.error = error.status ? error.message : "the service does not respond";
       // Old rates must not look like present ones.
       this.present = new Map();
     }

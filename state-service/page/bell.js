@@ -22,12 +22,12 @@ export class Bell {
 
   /** What the bell does at present, for the tooltip of its button. */
   get text() {
-    if (!this.isOn) return "Ring when an alarm begins";
+    if (!this.isOn) return "Play a sound when an alarm begins";
     const lacks = [
       globalThis.Notification?.permission !== "granted" && "The browser does not allow notifications.",
       this.#audio?.state !== "running" && "The browser allows the sound after a click on the page.",
     ];
-    return ["The bell rings when an alarm begins or becomes critical.", ...lacks.filter(Boolean)].join(" ");
+    return ["A sound plays when an alarm begins or becomes critical.", ...lacks.filter(Boolean)].join(" ");
   }
 
   /** Turns the bell on or off. Browsers ask for the permission only after a click. */

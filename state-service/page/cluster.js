@@ -90,7 +90,7 @@ export class ClusterView {
     const close = h("a", { class: "close", href: `#/${this.#page.query()}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
     const title = h("div", { class: "title" }, h("h1", {}, "Cluster"), close);
     const view = this.#view;
-    const error = this.#error && h("p", { class: "failed" }, `No answer: ${this.#error}`);
+    const error = this.#error && h("p", { class: "failed" }, `No response: ${this.#error}`);
     if (!view) return fill(this.#element, [title, error || h("p", {}, "Reading…")]);
     const idle = view.tasks.filter((task) => !task.running).map((task) => task.partition);
     const alone = view.tasks.filter((task) => !task.standbys.some((standby) => standby.lag === 0)).length;
@@ -103,13 +103,13 @@ export class ClusterView {
         alone > 0 && expectsStandbys(view) && `; ${alone} without a standby that is up to date`),
       ...view.instances.map((instance) => this.#instance(instance, view)),
       view.strangers.length > 0 && h("p", { class: "failed" }, `Other consumers in the group: ${view.strangers.join(", ")}`),
-      this.#notices && h("section", { "aria-label": "Mails" }, h("h2", {}, "Mails"), this.#mails()),
+      this.#notices && h("section", { "aria-label": "Notifications" }, h("h2", {}, "Notifications"), this.#mails()),
       idleObjects >= MANY_IDLE && h("section", { "aria-label": "Idle objects" }, h("h2", {}, "Idle objects"),
         h("p", {}, `${count(idleObjects, "object")} have no fresh vote and are kept for ever. Set `, h("code", {}, "--forget-after"), " to remove them.")),
       h("section", { "aria-label": "Changes" }, h("h2", {}, "Changes"),
         this.#changes.length ? h("ol", { class: "past" }, this.#changes.map(({ text, ms }) => h("li", {}, time(ms, "second"), h("span", {}, text))))
           : h("p", { class: "quiet" }, "None since this view was opened.")),
-      h("p", { class: "quiet" }, `Answered by ${view.instance}, version ${view.version ?? "0.4 or older"}, plan ${view.plan}, application ${view.application_id}.`),
+      h("p", { class: "quiet" }, `Served by ${view.instance}, version ${view.version ?? "0.4 or older"}, plan ${view.plan}, application ${view.application_id}.`),
     ].filter(Boolean));
   }
 
@@ -118,12 +118,12 @@ export class ClusterView {
     const { failed, waiting, waiting_since_ms: since, is_retrying: isRetrying = true, refused, problems, unrouted } = this.#notices;
     if (failed) return h("p", { class: "failed" }, `✕ ${failed}`);
     const lines = [
-      waiting > 0 && h("p", { class: isRetrying && "failed" }, `${isRetrying ? "✕" : "●"} ${count(waiting, "change")} not told yet, since `, time(since, "minute")),
-      refused > 0 && h("p", { class: "failed" }, `✕ ${count(refused, "mail")} refused for good: see \`notifier refused\``),
+      waiting > 0 && h("p", { class: isRetrying && "failed" }, `${isRetrying ? "✕" : "●"} ${count(waiting, "change")} not sent yet, since `, time(since, "minute")),
+      refused > 0 && h("p", { class: "failed" }, `✕ ${count(refused, "email")} permanently rejected: see \`notifier refused\``),
       unrouted && h("p", { class: "failed" }, `✕ ${unroutedText(unrouted)}`),
       ...problems.map((problem) => h("p", { class: "failed" }, problem)),
     ].filter(Boolean);
-    return lines.length ? lines : h("p", {}, "● Everybody has been told.");
+    return lines.length ? lines : h("p", {}, "● All notifications have been sent.");
   }
 
   #instance(instance, view) {

@@ -74,7 +74,7 @@ export class Incidents {
       for (const one of found) if (!(this.#all.get(one.id)?.heardMs >= askedMs)) this.#keep(one.object_id, one, askedMs);
       [this.#span, this.isCut, this.error] = [{ from, until, length: askedMs - from }, Boolean(next), ""];
     } catch (error) {
-      [this.error, this.#failedMs] = [error.status ? error.message : "the service does not answer", Date.now()];
+      [this.error, this.#failedMs] = [error.status ? error.message : "the service does not respond", Date.now()];
     }
     this.isBusy = false;
     this.#changed();

@@ -310,7 +310,7 @@ export class List {
         this.#read.rows[place] = row(body, watch.severities);
       }
     } catch {
-      // The row keeps its values. If the service does not answer, the page says so.
+      // The row keeps its values. If the service does not respond, the page says so.
     }
     this.isReading = false;
   }

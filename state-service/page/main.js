@@ -326,11 +326,11 @@ function drawLive() {
   fill(element("live"), [h("span", { title: why }, text)]);
   const links = isLost() ? others() : [];
   element("others").hidden = !links.length;
-  fill(element("others"), [h("span", {}, "Go on at another instance:"), ...links]);
+  fill(element("others"), [h("span", {}, "Continue on another instance:"), ...links]);
 }
 
 /** Why the page is not live, or lacks something; empty if all is well. */
-const reason = () => trouble || (page.watch.lost && isSilent ? "no news from Kafka" : "");
+const reason = () => trouble || (page.watch.lost && isSilent ? "no updates from Kafka" : "");
 
 /** What stands in the place of the list until there is something to show. */
 function waiting() {
@@ -399,7 +399,7 @@ async function readSummary() {
     if (isKnown && watched.join() !== page.watch.verdicts.join()) page.watch.follow(watched);
     [trouble, isSilent] = [body.partial ? "some objects cannot be read" : "", page.watch.lost];
   } catch (error) {
-    trouble = error.status ? error.message : "the service does not answer";
+    trouble = error.status ? error.message : "the service does not respond";
   }
   changed();
   setTimeout(readSummary, page.watch.live && !trouble ? SUMMARY_MS : 1_000);

@@ -43,7 +43,7 @@ export async function writeEach(scenarios, path, fields, operator) {
     const where = name && ` in ${name}`;
     return ask(`${url}${path}?${query}`, request).then(
       ({ status }) => status === 202 && `Not confirmed${where}: stored, but not applied within 10 s.`,
-      ({ status, message }) => (status ? `Failed${where}: ${message}.` : `Not confirmed${where}: no answer.`));
+      ({ status, message }) => (status ? `Failed${where}: ${message}.` : `Not confirmed${where}: no response.`));
   }));
   if (!errors.some(Boolean)) return "";
   const applied = scenarios.filter((_, i) => !errors[i]).map((one) => one.name).join(", ");

@@ -356,17 +356,17 @@ export class ObjectView {
       all.length > this.#mostAgents && h("p", {}, `${number(this.#mostAgents)} of ${count(all.length, "agent")}. `, more));
   }
 
-  /** Who was told of the open incident, and when. */
+  /** Who was notified of the open incident, and when. */
   #told() {
     if (!this.#story) return h("section", { hidden: true });
     const { id, incident, error } = this.#story;
     const told = incident?.story.filter((step) => step.event === "TOLD") ?? [];
     const isUnrouted = this.#page.notices?.unrouted?.objects.includes(this.#id);
     const why = incident ? "No message is recorded yet." : error ? `Not known: ${error}` : "Reading…";
-    return h("section", { "aria-label": "Who was told" },
-      h("h2", {}, "Who was told ", h("a", { href: `#/incidents/${encodeURIComponent(id)}` }, "Story of the incident")),
+    return h("section", { "aria-label": "Who was notified" },
+      h("h2", {}, "Who was notified ", h("a", { href: `#/incidents/${encodeURIComponent(id)}` }, "Timeline of the incident")),
       told.length > 0 && steps(told),
-      isUnrouted ? h("p", { class: "failed" }, "No route covers this alarm, so nobody is told.") : !told.length && h("p", { class: "quiet" }, why));
+      isUnrouted ? h("p", { class: "failed" }, "No route covers this alarm, so no one is notified.") : !told.length && h("p", { class: "quiet" }, why));
   }
 
   #past() {

@@ -79,7 +79,7 @@ export const firstSteps = () => h("div", { class: "first-steps" }, h("h2", {}, "
   h("dl", {},
     h("dt", {}, "From a monitor's webhook"), h("dd", {}, h("code", {}, `POST ${location.pathname}v1/hooks/{tool}`)),
     h("dt", {}, "From your own script"), h("dd", {}, h("code", {}, `POST ${location.pathname}v1/objects/{id}/reports`), ", or through Kafka")),
-  h("p", {}, h("a", { href: "#/agents" }, "Agents"), " shows who was heard, and why a report was refused."));
+  h("p", {}, h("a", { href: "#/agents" }, "Agents"), " shows which agents have reported, and why a report was rejected."));
 
 export class Overview {
   #page;

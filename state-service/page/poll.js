@@ -6,7 +6,7 @@ const MAX_PAUSE_MS = 15_000;
 const RETRY_MS = 5_000;
 
 /** Why a request has failed, for people. @param {any} error @returns {string} */
-export const failure = (error) => (error.status ? error.message : "the service does not answer");
+export const failure = (error) => (error.status ? error.message : "the service does not respond");
 
 /** @template T */
 export class Poll {

@@ -238,8 +238,8 @@ export async function ask(path, options) {
   const answer = await fetch(api(path), { cache: "no-store", redirect: "manual", signal: AbortSignal.timeout(15_000), ...options });
   if (answer.type === "opaqueredirect") throw new Refused(401, "your login has expired: reload the page");
   const body = await answer.json().catch(() => null);
-  if (!answer.ok) throw new Refused(answer.status, body?.detail ?? `the answer has status ${answer.status}`);
-  if (!body) throw new Refused(502, "the answer is not complete, or not from the service: reload the page");
+  if (!answer.ok) throw new Refused(answer.status, body?.detail ?? `the response has status ${answer.status}`);
+  if (!body) throw new Refused(502, "the response is incomplete, or not from the service: reload the page");
   return { status: answer.status, body };
 }
 

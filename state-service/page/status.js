@@ -12,11 +12,11 @@ const PROBLEMS = new Map([
   ["partition_behind", "The state is behind"],
   ["reports_lost", "Reports are being lost"],
   ["too_few_agents", "Too few agents report"],
-  ["login_refused", "A login is refused"],
+  ["login_refused", "A login was rejected"],
   ["low_disk_space", "A disk is almost full"],
   ["agent_silent", "Too few agents report steadily"],
-  ["stale_votes", "Alarms rest on a silent agent"],
-  ["trouble_missed", "Trouble was reported too late"],
+  ["stale_votes", "Alarms depend on a silent agent"],
+  ["trouble_missed", "A problem was reported too late"],
 ]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;
@@ -32,14 +32,14 @@ export function census(counts) {
 /** Names the alarms in `unrouted` of GET /v1/notices. */
 export function unroutedText({ count: all, objects }) {
   const more = all > MOST_NAMED ? ` and ${number(all - MOST_NAMED)} more` : "";
-  return `No route covers ${objects.slice(0, MOST_NAMED).map((id) => idText(id)).join(", ")}${more}, so nobody is told.`;
+  return `No route covers ${objects.slice(0, MOST_NAMED).map((id) => idText(id)).join(", ")}${more}, so no one is notified.`;
 }
 
 /** Why mails cannot be sent; empty if they can, or if the service knows no notifier. */
 function mailTrouble(notices) {
   if (!notices) return "";
   const { failed, problems = [], waiting, is_retrying: isRetrying = true } = notices;
-  return failed ?? problems[0] ?? (waiting > 0 && isRetrying ? `${count(waiting, "change")} not told yet` : "");
+  return failed ?? problems[0] ?? (waiting > 0 && isRetrying ? `${count(waiting, "change")} not sent yet` : "");
 }
 
 /** Has a scenario no objects, although it should? Detectors that ban report only attackers, so there it is normal. */
@@ -105,7 +105,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
     const [{ agent_id, age_ms }] = late.toSorted((a, b) => b.age_ms - a.age_ms);
     const others = late.length > 1 ? `, like ${count(late.length - 1, "other agent")}` : "";
     const detail = `${agent_id} reports ${duration(age_ms)} late${others}: a clock is behind, or the reports have waited in Kafka.`;
-    add("late", "warning", "Reports come too late", "Reports come too late to count", { detail });
+    add("late", "warning", "Reports arrive too late", "Reports arrive too late to count", { detail });
   }
   if (isUnused({ counts, routine })) add("nobody", "warning", "Nobody reports", "Nobody reports", { detail: "No agent has reported yet, so an alarm would not be seen." });
   if (isUnwatched) {
@@ -128,7 +128,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
     add("unrouted", "warning", text, text, { detail: unroutedText(notices.unrouted), link: "/cluster" });
   }
   const mails = mailTrouble(notices);
-  if (mails) add("mails", "warning", "Mails cannot be sent", "Mails cannot be sent", { detail: mails, link: "/cluster" });
+  if (mails) add("mails", "warning", "Emails cannot be sent", "Emails cannot be sent", { detail: mails, link: "/cluster" });
   if (unread) add("unread", "warning", "Incidents cannot be read", "Open incidents cannot be read", { detail: unread });
   // A stopped partition also makes the list of agents partial.
   const isStopped = problems.some((one) => one.reason === "partition_stopped");
@@ -192,7 +192,7 @@ export function status(facts) {
   const { scenario, isLost, isComplete } = facts;
   // Incomplete counts can prove an alarm, but not that nobody reports.
   const known = reasons(facts).filter(({ name }) => isComplete || name !== "nobody");
-  // While the service does not answer, other requests fail too. That says nothing about mails or incidents.
+  // While the service does not respond, other requests fail too. That says nothing about mails or incidents.
   const all = withOthers(known.filter(({ name }) => !isLost || !["mails", "unread", "behind", "alerting"].includes(name)), facts)
     .filter(({ name }) => !isLost || name !== "scenario");
   const calm = isComplete && !isLost && (facts.others ?? []).every((other) => other.facts)

@@ -7,7 +7,7 @@ const MOST_UNGROUPED = 20;
 /** Number of rows that a closed group shows. */
 const FIRST_ROWS = 4;
 /** Trouble that is not an alarm has its own groups, in this order. */
-const CONDITIONS = { silent: "Agents silent", tied: "Agents tied", overruled: "Set against the agents" };
+const CONDITIONS = { silent: "Agents silent", tied: "Agents tied", overruled: "Overridden against the agents" };
 
 /** Alarms by severity, then the trouble that an alarm has left behind, then all others. */
 function rank({ condition, severity }) {

@@ -16,7 +16,7 @@ const STEPS = {
   PAUSED: ({ at_ms, until_ms }) => `a pause of ${duration(until_ms - at_ms)}`,
   AGENTS_SILENT: ({ at_ms, until_ms }) => (until_ms ? `the agents were silent for ${duration(until_ms - at_ms)}` : "the agents fell silent"),
   TAKEN: ({ operator }) => [name(operator), " acknowledged it"],
-  TOLD: ({ recipient, news }) => [name(recipient), ` was told: ${news}`],
+  TOLD: ({ recipient, news }) => [name(recipient), ` was notified: ${news}`],
   ENDED: () => "the alarm ended",
   OVER: () => "the incident was over",
   DELETED: ({ operator }) => [name(operator), " deleted the object"],
@@ -69,7 +69,7 @@ export class IncidentView {
     this.#story = new Story(id, () => this.render());
     const markdown = async () => {
       const answer = await fetch(api(`${path(id)}?format=markdown`), { cache: "no-store", redirect: "error" });
-      if (!answer.ok) throw new Error(`the answer has status ${answer.status}`);
+      if (!answer.ok) throw new Error(`the response has status ${answer.status}`);
       return answer.text();
     };
     this.elements = [this.#top, this.#steps, h("p", { class: "tools" }, copyButton(markdown))];

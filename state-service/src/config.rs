@@ -26,11 +26,11 @@ use crate::{
     incidents::rules::{RuleFlags, as_ms, parse_lifetime},
 };
 
-/// Turns the reports of agents into one trusted state per object, and answers a REST API on any instance
+/// Turns the reports of agents into one trusted state per object, and serves a REST API from any instance
 ///
 /// Start any number of instances with the same application id. They share the partitions, and take over from each other.
-/// Every flag can also be set by its environment variable, or in a TOML file under its own name (`quorum = 3`). A flag wins
-/// over the environment, the environment over the file.
+/// Every flag can also be set by its environment variable, or in a TOML file under its own name (`quorum = 3`). Flags override
+/// the environment, which overrides the file.
 #[derive(Debug, Clone, Parser)]
 #[command(name = program(), version = common::RELEASE)]
 // clap names a group after its struct. Without this, a scenario with a settings struct `Config` would have the same
@@ -40,7 +40,7 @@ pub struct Config<S: Scenario> {
     /// TOML file with settings
     #[arg(long, env = "CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Address to answer HTTP on; port 0 takes a free one
+    /// Address to serve HTTP on; port 0 picks a free port
     #[arg(
         long,
         env = "LISTEN",
@@ -53,8 +53,8 @@ pub struct Config<S: Scenario> {
     /// the address from which this machine reaches Kafka
     #[arg(long, env = "ADVERTISE", value_name = "URL")]
     pub advertise: Option<String>,
-    /// After SIGTERM, accept connections for this time, because load balancers learn late of the stop; the only instance
-    /// ends at once
+    /// Keep accepting connections for this long after SIGTERM, so that load balancers can notice the shutdown; a lone instance
+    /// exits immediately
     #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration)]
     pub accept_after_stop: Duration,
     /// How far an agent's clock may be ahead; later reports become dead letters
@@ -70,7 +70,7 @@ pub struct Config<S: Scenario> {
     /// scenario's file, or never
     #[arg(long, env = "FORGET_AFTER", value_name = "DURATION", value_parser = parse_lifetime)]
     pub forget_after: Option<Duration>,
-    /// URLs of the notifiers, with commas between them; the page then shows the mails that wait
+    /// Comma-separated URLs of the notifiers; the page then shows pending emails
     #[arg(
         long = "notifier-url",
         env = "NOTIFIER_URL",
@@ -80,7 +80,7 @@ pub struct Config<S: Scenario> {
         hide_env_values = true
     )]
     pub notifier_urls: Vec<String>,
-    /// TOML file that turns the webhook of a tool into reports; NAME.toml answers at /v1/hooks/NAME; repeatable
+    /// TOML file that turns a tool's webhook into reports; NAME.toml is served at /v1/hooks/NAME; repeatable
     #[arg(
         long = "mapping",
         env = "MAPPING",
@@ -88,8 +88,8 @@ pub struct Config<S: Scenario> {
         value_delimiter = ','
     )]
     pub mappings: Vec<PathBuf>,
-    /// An agent that must be heard at least this often, such as waf-1=5m; page, metrics and notifier tell if it is silent or
-    /// disagrees; repeatable
+    /// An agent that must report at least this often, such as waf-1=5m; the page, the metrics and the notifier warn if it is
+    /// silent or disagrees; repeatable
     #[arg(long = "expect-agent", env = "EXPECT_AGENT", value_name = "AGENT=DURATION", value_delimiter = ',', value_parser = parse_expected)]
     pub expected_agents: Vec<(String, Duration)>,
     /// An agent disagrees if it has been alone in this many alarms for one freshness, or for 5 minutes
@@ -126,7 +126,7 @@ pub struct Common {
     /// TOML file with settings
     #[arg(long, env = "CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Address to answer HTTP on; port 0 takes a free one
+    /// Address to serve HTTP on; port 0 picks a free port
     #[arg(
         long,
         env = "LISTEN",
@@ -139,8 +139,8 @@ pub struct Common {
     /// the address from which this machine reaches Kafka
     #[arg(long, env = "ADVERTISE", value_name = "URL")]
     pub advertise: Option<String>,
-    /// After SIGTERM, accept connections for this time, because load balancers learn late of the stop; the only instance
-    /// ends at once
+    /// Keep accepting connections for this long after SIGTERM, so that load balancers can notice the shutdown; a lone instance
+    /// exits immediately
     #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration)]
     pub accept_after_stop: Duration,
     /// Who may do what
@@ -260,7 +260,7 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Vote"
     )]
     pub(crate) sites: Vec<String>,
-    /// Rules of a firewall whose matches are no attacks, such as a block by country; each by its name, or its first words
+    /// Firewall rules whose matches do not count as attacks, such as a geo-block; give each rule's name or its first words
     #[arg(
         long = "ignore-rule",
         env = "IGNORE_RULE",
@@ -279,7 +279,7 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Vote"
     )]
     pub(crate) trusted_proxies: Vec<ipnet::IpNet>,
-    /// Application ids of all scenarios that one proxy serves at /scenarios/ID/, with commas between them; the page then covers
+    /// Comma-separated application ids of all scenarios that one proxy serves at /scenarios/ID/; the page then covers
     /// all of them
     #[arg(
         long,
@@ -309,8 +309,8 @@ pub(crate) struct ProgramSettings<S: Scenario> {
         help_heading = "Page"
     )]
     pub(crate) page_links: Vec<PageLink>,
-    /// Header in which a proxy names the address of its client, such as X-Forwarded-For; the address is only shown, and grants
-    /// nothing
+    /// Header in which a proxy passes the client's address, such as X-Forwarded-For; the address is only displayed, and never
+    /// used for access control
     #[arg(
         long,
         env = "ADDRESS_HEADER",
@@ -429,7 +429,7 @@ fn parse_expected(text: &str) -> anyhow::Result<(String, Duration)> {
     }
 }
 
-/// Can an instance advertise this URL? A login is refused, because logs and `/v1/cluster` show the URL.
+/// Can an instance advertise this URL? A URL with a login is rejected, because logs and `/v1/cluster` show the URL.
 fn is_endpoint(url: &str) -> bool {
     reqwest::Url::parse(url).is_ok_and(|url| {
         let has_login = !url.username().is_empty() || url.password().is_some();

@@ -25,11 +25,11 @@ use crate::{
     server,
 };
 
-/// Processes the records in the topic `<application id>.reports`, and answers a REST API on any instance
+/// Processes the records in the topic `<application id>.reports`, and serves a REST API from any instance
 ///
 /// Start any number of instances with the same application id. They share the partitions, and take over from each other.
-/// Every flag can also be set by its environment variable, or in a TOML file under its own name (`partitions = 4`). A flag
-/// wins over the environment, the environment over the file.
+/// Every flag can also be set by its environment variable, or in a TOML file under its own name (`partitions = 4`). Flags
+/// override the environment, which overrides the file.
 #[derive(Debug, Clone, Parser)]
 #[command(name = program(), version = common::RELEASE)]
 // clap names a group after its struct. Without this, a service with a settings struct `Config` would have the same

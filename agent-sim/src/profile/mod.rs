@@ -32,7 +32,7 @@ pub struct Args {
     /// File with the Avro schema of the reports. Default: the schema that the registry has for the application
     #[arg(long, value_name = "FILE")]
     pub schema: Option<PathBuf>,
-    /// TOML file that says what the fields of a report contain. Default: it follows from their names and types
+    /// TOML file that says what the fields of a report contain. Default: values are generated from the fields' names and types
     #[arg(long, value_name = "FILE")]
     pub profile: Option<PathBuf>,
 }

@@ -25,8 +25,8 @@ mod reports;
 
 /// Write the reports in an application's topic to a file that replay and backtest read
 ///
-/// The reports of all partitions are written in the order of their timestamps, one on each line, as JSON. Commands of
-/// operators and records that cannot be read are left out.
+/// The reports of all partitions are written in the order of their timestamps, as JSON lines. Operators' commands and unreadable
+/// records are left out.
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "agent-sim record",
@@ -40,10 +40,10 @@ pub struct Config {
     /// TOML file with any of these settings
     #[arg(long, env = "AGENT_SIM_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// The beginning: how long ago, or a time with its zone; default: the oldest report
+    /// Start of the period: a duration ago, or a timestamp with a time zone; default: the oldest report
     #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     pub since: Option<i64>,
-    /// The end, written like --since; default: now
+    /// End of the period, in the same format as --since; default: now
     #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     pub until: Option<i64>,
     /// Where the reports are

@@ -58,7 +58,7 @@ pub const LARGEST_RECORD_BYTES: usize = 8 << 20;
 // clap names a group after its struct. Without a group, the name cannot collide with a struct of a scenario.
 #[group(skip)]
 pub struct KafkaArgs {
-    /// Brokers to start from, as host:port, separated by commas
+    /// Bootstrap brokers, as a comma-separated list of host:port
     #[arg(
         long,
         env = "KAFKA_BOOTSTRAP",
@@ -66,9 +66,9 @@ pub struct KafkaArgs {
         default_value = "localhost:9092"
     )]
     pub bootstrap_servers: String,
-    /// A setting of librdkafka, passed through untouched; repeatable. In the environment,
-    /// separated by `;`, and in double quotes if it contains one: `"sasl.password=a;b"`. In the
-    /// file, a table: `kafka.security.protocol = "SASL_SSL"`
+    /// A librdkafka property, passed through unchanged; repeatable. In the environment, separate properties with `;`, and put
+    /// double quotes around one that contains it: `"sasl.password=a;b"`. In the file, use a table: `kafka.security.protocol =
+    /// "SASL_SSL"`
     #[arg(
         long,
         env = "KAFKA_SETTINGS",

@@ -18,7 +18,7 @@ pub struct LogArgs {
     /// What to log: a level, or targets with levels as in `info,engine=debug`
     #[arg(long, env = "LOG", value_name = "FILTER", default_value = "info", value_parser = filter)]
     pub log: String,
-    /// How to write it
+    /// Format of the log
     #[arg(
         long,
         env = "LOG_FORMAT",
@@ -31,9 +31,9 @@ pub struct LogArgs {
 /// Form of the log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
-    /// For people; in colour on a terminal.
+    /// Human-readable; in colour on a terminal.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 

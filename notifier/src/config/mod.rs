@@ -30,12 +30,12 @@ use smtp::SmtpArgs;
 /// The default of `--from`.
 const NO_SENDER: &str = "notifier@localhost";
 
-/// Tell people which objects are in trouble
+/// Notify people of incidents
 ///
 /// Reads the states that a shared-state service publishes. A recipient gets one message when incidents begin, one when
 /// they are over, and reminders until somebody acknowledges them. Several notifiers of one application can run: one is
-/// active, and the others stand by. What it must remember is in the topic `<application id>.notifier`, so nothing is lost
-/// at a restart.
+/// active, and the others stand by. The notifier keeps its own state in the topic `<application id>.notifier`, so a restart loses
+/// nothing.
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "notifier",
@@ -74,7 +74,7 @@ pub struct Config {
         value_parser = topics::check_application_id
     )]
     pub application_id: String,
-    /// Address of /livez, /readyz and /metrics; port 0 takes a free one, which the log names
+    /// Address of /livez, /readyz and /metrics; port 0 picks a free port, which is logged
     #[arg(
         long,
         env = "NOTIFIER_LISTEN",
@@ -87,7 +87,7 @@ pub struct Config {
     #[command(flatten)]
     pub access: common::http::access::AccessArgs,
 
-    /// Tell this recipient of all incidents; repeatable. A mail address, webhook+https://... or
+    /// Notify this recipient of all incidents; repeatable. An email address, webhook+https://... or
     /// alertmanager+https://...
     #[arg(
         long,
@@ -99,7 +99,7 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub to: Vec<Receiver>,
-    /// TOML file with routes: recipients, and what they are mailed about; see the example below
+    /// TOML file with routes: recipients, and what they are notified of; see the example below
     #[arg(
         long,
         env = "NOTIFIER_ROUTES",
@@ -107,7 +107,7 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub routes: Option<PathBuf>,
-    /// Sender of the mails. If --smtp-user is a mail address, that is the default
+    /// Sender of the emails. Default: --smtp-user, if that is an email address
     #[arg(
         long,
         env = "NOTIFIER_FROM",
@@ -117,7 +117,7 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub from: Mailbox,
-    /// Address at which recipients reach the API of the state service; mails then have links
+    /// Address at which recipients reach the API of the state service; emails then contain links
     #[arg(
         long,
         env = "NOTIFIER_API_URL",
@@ -126,12 +126,12 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub api_url: Option<String>,
-    /// Address at which the notifier reaches the state service, for its health, its expected agents and the present
-    /// rates in reminders. It logs in with the token of the instances in --access-file. Default: --api-url, without
-    /// a login and without health checks
+    /// Address at which the notifier reaches the state service, for its health, its expected agents, and the current votes and
+    /// rates in messages. It logs in with the token of the instances in --access-file. Default: --api-url, without a login and
+    /// without health checks
     #[arg(long, env = "NOTIFIER_SERVICE_URL", value_name = "URL", value_parser = api_url, help_heading = "Mail")]
     pub service_url: Option<String>,
-    /// Time zone in mails, as in Europe/Berlin; a route can have its own
+    /// Time zone of messages, such as Europe/Berlin; a route can have its own
     #[arg(
         long,
         env = "NOTIFIER_TIME_ZONE",
@@ -148,8 +148,7 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub templates: Option<PathBuf>,
-    /// PEM file with the certificate authorities to trust for webhooks and Alertmanagers, besides the
-    /// system's
+    /// PEM file with the certificate authorities to trust for webhooks and Alertmanagers, in addition to the system's
     #[arg(
         long,
         env = "NOTIFIER_WEBHOOK_CA_FILE",
@@ -157,25 +156,25 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub webhook_ca_file: Option<PathBuf>,
-    /// The first mail about an incident waits until no other one has begun for this time, so that a
-    /// storm is one mail; at most five times as long
+    /// Delay the first message about an incident until no other incident has started for this long, so that a storm causes one
+    /// message. The total delay is at most five times this
     #[arg(long, env = "NOTIFIER_GROUP_WAIT", value_name = "DURATION", default_value = "3s", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub group_wait: Duration,
-    /// Time after a mail until a recipient gets milder news and ends. New attacks wait for it only if
-    /// the recipient has had three mails in ten minutes, and they are fewer than the last ones
+    /// Minimum time between a message and a following one about downgrades or resolved incidents. New alarms wait for it only if
+    /// the recipient has had three messages in ten minutes, and there are fewer new alarms than in the last message
     #[arg(long, env = "NOTIFIER_GROUP_INTERVAL", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub group_interval: Duration,
-    /// How long an object must be normal before a mail tells the end of its incident; an object that
-    /// changes more often is one incident. Default: --incident-ends-after of the state service
+    /// How long an object must be normal before its incident is reported as over, so that a flapping object is one incident.
+    /// Default: --incident-ends-after of the state service
     #[arg(long, env = "NOTIFIER_KEEP_FIRING_FOR", value_name = "DURATION", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub keep_firing_for: Option<Duration>,
     /// Time between reminders of incidents that nobody has acknowledged; 0s for none
     #[arg(long, env = "NOTIFIER_REPEAT_INTERVAL", value_name = "DURATION", default_value = "1h", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub repeat_interval: Duration,
-    /// Pause before a mail that was not accepted is sent again; doubles with each attempt
+    /// Delay before a failed delivery is retried; doubles with each attempt
     #[arg(long, env = "NOTIFIER_RETRY_PAUSE", value_name = "DURATION", default_value = "1s", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub retry_pause: Duration,
-    /// Longest pause between two attempts
+    /// Maximum delay between two attempts
     #[arg(long, env = "NOTIFIER_RETRY_PAUSE_MAX", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub retry_pause_max: Duration,
     /// Replication factor of the notifier's topics when they are created; -1 is the brokers' default

@@ -26,8 +26,8 @@ pub(crate) const OUTAGE_AFTER: Duration = Duration::from_mins(1);
 pub(crate) struct NotifierSettings {
     #[command(flatten)]
     pub config: Config,
-    /// Applications to notify of, each with the address of its state service; replaces --application-id and
-    /// --service-url. Links of the first lead to --api-url, those of the others to /scenarios/ID below it
+    /// Applications to watch, each with the address of its state service; replaces --application-id and
+    /// --service-url. Links for the first one point to --api-url, and those for the others to /scenarios/ID below it
     #[arg(
         long,
         env = "NOTIFIER_APPLICATIONS",
@@ -39,8 +39,8 @@ pub(crate) struct NotifierSettings {
         help_heading = "Several applications"
     )]
     pub applications: Vec<ApplicationAddress>,
-    /// Send a message when alarms cannot get through for this time; 0s for no messages about outages, and no
-    /// warnings about lost reports
+    /// Send a message when alarms have been unable to get through for this long; 0s disables outage messages and warnings about
+    /// lost reports
     #[arg(long, env = "NOTIFIER_OUTAGE_AFTER", value_name = "DURATION", default_value = "1m", value_parser = parse_duration, help_heading = "Watchdog")]
     pub outage_after: Duration,
     /// URL that gets a GET request while alarms can be detected and delivered, for a dead man's switch

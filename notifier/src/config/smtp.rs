@@ -26,8 +26,8 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(5);
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Mail server")]
 pub struct SmtpArgs {
-    /// smtp://HOST:25 for no encryption, smtp+starttls://HOST:587 for encryption from the first
-    /// command on, smtps://HOST:465 for encryption from the first byte on. The ports may be left out
+    /// smtp://HOST:25 for no encryption, smtp+starttls://HOST:587 for STARTTLS, smtps://HOST:465 for implicit TLS. The port is
+    /// optional
     #[arg(
         long,
         env = "SMTP_URL",
@@ -62,18 +62,18 @@ pub struct SmtpArgs {
         hide_env_values = true
     )]
     pub smtp_token_command: Option<Secret>,
-    /// PEM file with the certificate authorities to trust for the mail server and the token endpoint, besides the system's
+    /// PEM file with the certificate authorities to trust for the mail server and the token endpoint, in addition to the system's
     #[arg(long, env = "SMTP_CA_FILE", value_name = "FILE")]
     pub smtp_ca_file: Option<PathBuf>,
-    /// Name in the mail server's certificate, if it is another one than in --smtp-url
+    /// Name in the mail server's certificate, if it differs from the host in --smtp-url
     #[arg(long, env = "SMTP_TLS_NAME", value_name = "NAME")]
     pub smtp_tls_name: Option<String>,
     /// Name or IP address of this machine in the greeting (EHLO). Default: the host name if it has a domain, and otherwise
     /// the domain of the sender
     #[arg(long, env = "SMTP_HELLO", value_name = "NAME", value_parser = hello)]
     pub smtp_hello: Option<ClientId>,
-    /// Timeout for the answer to each command; some servers delay their answers on purpose. After the
-    /// content of a mail, the server has at least 10 minutes (RFC 5321)
+    /// Timeout for the reply to each command; some servers delay their replies on purpose. After the message body, the timeout is
+    /// at least 10 minutes (RFC 5321)
     #[arg(long, env = "SMTP_TIMEOUT", value_name = "DURATION", default_value = "5m", value_parser = common::process::time::parse_duration)]
     pub smtp_timeout: Duration,
     /// Maximum number of concurrent connections; Exchange Online allows 3

@@ -44,7 +44,7 @@ struct MailServer {
 /// Decides when the notifier may log in.
 #[derive(Default)]
 struct LoginThrottle {
-    /// How often the server has refused the login since the last successful one.
+    /// How often the server rejected the login since the last successful one.
     refused: u32,
     /// The last refusal, and the time from which [`LOGIN_BACKOFF`] counts.
     last: Option<(SendResult, Instant)>,

@@ -521,9 +521,9 @@ fn reason(item: &NoticeItem) -> &'static str {
     match item.state.basis {
         _ if item.state.verdict == DELETED => "an operator has deleted it",
         _ if item.state.verdict == STATE_LOST => {
-            "the state service has lost this alarm, so check whether the trouble goes on"
+            "the state service has lost this alarm, so check whether the problem continues"
         }
-        _ if item.paused_ms.is_some() => "the alarm pauses, and may come back",
+        _ if item.paused_ms.is_some() => "the alarm has paused, and may come back",
         Basis::Override => "an operator has set it",
         Basis::Tie | Basis::NoQuorum if item.level() == Level::Normal => {
             "the alarm has not come back"

@@ -23,7 +23,7 @@ impl Health {
         match why {
             Some(why) => refusals.insert(
                 to.address.clone(),
-                (format!("{to} has refused a message: {why}"), now_ms()),
+                (format!("{to} rejected a message: {why}"), now_ms()),
             ),
             None => refusals.remove(&to.address),
         };

@@ -161,6 +161,6 @@ fn an_undelivered_alarm_is_named_with_the_refusal() {
     }));
     assert_eq!(
         health.delivery_problem(Routes::default).unwrap(),
-        "no recipient has accepted the alarm of shop; ops@example.com has refused a message: 550 no such user"
+        "no recipient has accepted the alarm of shop; ops@example.com rejected a message: 550 no such user"
     );
 }

@@ -40,7 +40,7 @@ pub struct Rules {
     /// Weight of an agent's vote, from its next report on (default 1); repeatable
     #[arg(long, env = "WEIGHT", value_name = "AGENT=N", value_delimiter = ',', value_parser = majority::parse_weight)]
     pub weight: Vec<(String, u32)>,
-    /// This alarm needs K fresh votes, whatever the other agents say; default: as in the scenario's file
+    /// Raise this alarm at K fresh votes, regardless of what the other agents say; default: as in the scenario's file
     #[arg(long, env = "VOTES_FOR", value_name = "VERDICT=K", value_delimiter = ',', value_parser = KOfN::parse_votes)]
     pub votes_for: Vec<(String, u32)>,
 }

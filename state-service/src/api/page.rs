@@ -132,7 +132,7 @@ impl File {
         let known = etag::listed(headers, header::IF_NONE_MATCH);
         let is_known = known.iter().any(|known| self.tag == format!("\"{known}\""));
         // Browsers ask each time whether the file has changed. So all files are of the same release after an upgrade. Icons
-        // are kept, because the page needs one to show that the service does not answer.
+        // are kept, because the page needs one to show that the service does not respond.
         let caching = if self.content_type == SVG {
             "max-age=86400"
         } else {

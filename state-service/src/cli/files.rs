@@ -9,7 +9,7 @@ use from_file::{File, FromFile};
 
 use super::{CliCommand, Invocation};
 
-/// Check the file of a scenario, and say what it means
+/// Check a scenario file, and explain its rules
 #[derive(Parser)]
 #[command(override_usage = format!("{} check FILE", program()))]
 struct CheckArgs {

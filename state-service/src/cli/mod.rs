@@ -33,21 +33,21 @@ mod verify;
 pub(crate) enum CliCommand {
     /// Show what other rules would have done with past reports
     Backtest,
-    /// Recompute the published states from the reports, and name each difference
+    /// Recompute the published states from the reports, and list each difference
     Verify,
-    /// List the records that the service could not process, or send them again
+    /// List the records that the service could not process, or resend them
     DeadLetters,
     /// Write the state of an application to a file
     Export,
-    /// Give an application the state in an export file
+    /// Restore the state of an application from an export file
     Import,
     /// Spread the state of an application over more partitions
     Repartition,
-    /// Build the state of an application again from its reports
+    /// Rebuild the state of an application from its reports
     Reset,
-    /// Check the settings and the files that they name, without Kafka
+    /// Check the settings and the files they refer to, without connecting to Kafka
     Validate,
-    /// Check the file of a scenario, and say what it means
+    /// Check a scenario file, and explain its rules
     Check,
 }
 

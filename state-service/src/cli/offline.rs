@@ -34,7 +34,7 @@ use crate::server::manifest::ManifestStore;
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(crate) struct OfflineArgs {
-    /// Read at most this number of records a second, to spare the brokers
+    /// Read at most this many records per second, to limit the load on the brokers
     #[arg(long, value_name = "RECORDS", default_value_t = 500_000, value_parser = clap::value_parser!(u32).range(1..))]
     max_rate: u32,
     /// TOML file with the settings of the service

@@ -23,7 +23,7 @@ impl Timeline {
             (Phase::Over, Some(ended_ms)) => {
                 format!("over; it lasted {}", span(incident.began_ms, ended_ms))
             }
-            (Phase::Over, None) => "over; the archive lacks its end".to_owned(),
+            (Phase::Over, None) => "over; its end is missing from the archive".to_owned(),
             (Phase::Alarm, _) => "open".to_owned(),
             (Phase::AgentsSilent, _) => "open; the agents are silent".to_owned(),
             (Phase::AgentsTied, _) => "open; the votes are tied".to_owned(),
@@ -90,7 +90,7 @@ fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
             format!("{} acknowledged it", operator(by.as_deref()))
         }
         TimelineEvent::Notified { recipient, news } => {
-            format!("{} was told: {}", code(recipient), code(news))
+            format!("{} was notified: {}", code(recipient), code(news))
         }
         TimelineEvent::Ended => "the alarm ended".to_owned(),
         TimelineEvent::Over => "the incident was over".to_owned(),

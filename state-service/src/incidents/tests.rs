@@ -210,7 +210,7 @@ fn a_story_tells_everything_in_order_and_keeps_texts_as_text() {
         |---|---|
         | 2026-12-25 02:59:56 | `waf-1` saw it first |
         | 2026-12-25 03:00:00 | the alarm began |
-        | 2026-12-25 03:00:03 | `oncall@example.com` was told: `UNDER ATTACK` |
+        | 2026-12-25 03:00:03 | `oncall@example.com` was notified: `UNDER ATTACK` |
         | 2026-12-25 03:00:20 | peak: 11537/s `http\|flood` |
         | 2026-12-25 03:01:35 | `ann` acknowledged it |
         | 2026-12-25 03:02:00 | a pause of 10s |
@@ -232,7 +232,7 @@ fn a_story_tells_everything_in_order_and_keeps_texts_as_text() {
         .unwrap()
         .markdown("/s");
     assert!(
-        after_reset.contains("the archive lacks its end"),
+        after_reset.contains("its end is missing from the archive"),
         "{after_reset}"
     );
     assert!(Timeline::of(entries(&[]), None).is_none());

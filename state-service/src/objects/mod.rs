@@ -79,7 +79,7 @@ pub(crate) enum ObjectError {
     UnknownMapping(String),
     #[error("already acknowledged")]
     AlreadyAcknowledged,
-    #[error("nothing was changed, because {0}: read the object again, and decide anew")]
+    #[error("nothing was changed, because {0}: read the object again before you retry")]
     VersionChanged(String),
     #[error("the record at position {position} became a dead letter: {}: {detail}", reason.map_or("refused", Reason::name))]
     DeadLetter {

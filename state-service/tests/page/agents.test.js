@@ -18,7 +18,7 @@ test("the view lists problems first, and refreshes by itself", async () => {
   answers.set("GET /v1/agents", [200, list]);
   const [view] = new AgentsView({ query: () => "", changed() {} }).elements;
   await pass(0);
-  assert.match(view.textContent, /No agent was heard yet/);
+  assert.match(view.textContent, /No agent has reported yet/);
 
   const refusal = { at_ms: Date.now(), status: 401, reason: "<b>old</b> token", address: "10.0.0.7" };
   list.unknown_senders = [{ ...refusal, status: null, address: null }];

@@ -48,7 +48,7 @@ test("a story says who was told", async () => {
   answers.set("GET /v1/incidents/1", [200, { story: [{ event: "TOLD", at_ms: 0, recipient: "oncall@example.com", news: "UNDER ATTACK" }] }]);
   const story = new Story("1", () => {});
   await pass(0);
-  assert.match(steps(story.incident.story).textContent, /oncall@example.com was told: UNDER ATTACK/);
+  assert.match(steps(story.incident.story).textContent, /oncall@example.com was notified: UNDER ATTACK/);
 });
 
 test("a kept verdict is not shown as the result of the votes", () => {

@@ -14,7 +14,7 @@ test("reads never overlap, the last value outlasts a failure, and a stop is fina
   await pass(0);
   reads[1].reject(new TypeError());
   await pass(5_000);
-  assert.deepEqual([poll.value, poll.error], ["first", "the service does not answer"]);
+  assert.deepEqual([poll.value, poll.error], ["first", "the service does not respond"]);
   poll.stop();
   reads[2].resolve("late");
   await pass(600_000);

@@ -26,12 +26,12 @@ test("the worst reason decides the icon and the title", () => {
     [{ counts: { CLEAR: 9, UNDETERMINED: 1 } }, "warning", "1 object without a verdict"],
     [{ cluster: { instances: [{}, {}], tasks: [{ standbys: [] }] } }, "warning", "No standby"],
     [{ unread: "an earlier release is running" }, "warning", "Incidents cannot be read"],
-    [{ notices: { waiting: 3, problems: [] } }, "warning", "Mails cannot be sent"],
-    [{ notices: { failed: "no notifier is active" } }, "warning", "Mails cannot be sent"],
+    [{ notices: { waiting: 3, problems: [] } }, "warning", "Emails cannot be sent"],
+    [{ notices: { failed: "no notifier is active" } }, "warning", "Emails cannot be sent"],
     [{ counts: { CLEAR: 1, UNDETERMINED: 9 } }, "warning", "Too few agents agree"],
     [{ counts: { UNDETERMINED: 9 } }, "warning", "Nobody reports"],
     [{ counts: { CLEAR: 0 } }, "warning", "Nobody reports"],
-    [{ late: [{ agent_id: "waf-1", age_ms: 7_200_000 }] }, "warning", "Reports come too late"],
+    [{ late: [{ agent_id: "waf-1", age_ms: 7_200_000 }] }, "warning", "Reports arrive too late"],
     [{ behindMs: 300_000 }, "warning", "5 min behind"],
     [{ rows: [row("overruled")] }, "warning", "(1) set to clear against the agents"],
     [{ rows: [row("overruled"), row("silent")] }, "alarm", "(1) under attack, agents silent"],
@@ -47,7 +47,7 @@ test("the page is not calm while it may lack something", () => {
   for (const lack of [{ isComplete: false }, { isComplete: false, counts: {} }, { isLost: true, notices: { failed: "no answer" } }]) {
     const { icon, headline } = status({ ...CALM, ...lack });
     assert.equal(icon, "lost");
-    assert.doesNotMatch(headline, /calm|Nobody|Mails/);
+    assert.doesNotMatch(headline, /calm|Nobody|Emails/);
   }
 });
 
@@ -61,15 +61,15 @@ test("bans are calm, and so is a time without any", () => {
 test("each problem of alerting is one reason", () => {
   const late = [{ agent_id: "waf-1", age_ms: 7_200_000 }];
   for (const [reason, blocks_alarms, more, title] of [
-    ["login_refused", false, {}, "A login is refused"],
+    ["login_refused", false, {}, "A login was rejected"],
     ["of_a_later_release", true, {}, "Alarms may not get through"],
     ["partition_stopped", true, { agentsError: "partial" }, "Some reports are not processed"],
     ["partition_behind", true, {}, "The state is behind"],
     ["partition_behind", true, { behindMs: 300_000 }, "5 min behind"],
-    ["reports_lost", false, { late }, "Reports come too late"],
+    ["reports_lost", false, { late }, "Reports arrive too late"],
     ["reports_lost", true, { late }, "Reports are being lost"],
     ["agent_silent", false, {}, "Too few agents report steadily"],
-    ["stale_votes", false, {}, "Alarms rest on a silent agent"],
+    ["stale_votes", false, {}, "Alarms depend on a silent agent"],
     ["too_few_agents", false, {}, "Too few agents report"],
     ["too_few_agents", false, { counts: {} }, "Nobody reports"],
   ]) {
@@ -102,7 +102,7 @@ test("while all objects are silenced, the headline says until when", () => {
 test("alarms without a route are named", () => {
   const notices = { unrouted: { count: 200, objects: ["a", "b", "c", "d"] } };
   const [, { title, detail }] = status({ ...CALM, counts: { UNDER_ATTACK: 200 }, notices }).reasons;
-  assert.deepEqual([title, detail], ["200 alarms without a route", "No route covers a, b, c and 197 more, so nobody is told."]);
+  assert.deepEqual([title, detail], ["200 alarms without a route", "No route covers a, b, c and 197 more, so no one is notified."]);
 });
 
 test("a silenced alarm is maintenance, and hides nothing else", () => {

@@ -112,7 +112,7 @@ fn an_export_is_read_as_people_save_it_and_a_bad_line_is_named() {
         (file.replace("ann", "bob"), "changed after the export"),
         (body.clone(), "its last line is missing"),
         (body[..body.len() - 9].to_owned(), "the line is cut off"),
-        (file.repeat(2), "goes on after its end"),
+        (file.repeat(2), "has data after its last line"),
         (String::new(), "it is empty"),
         (report("shop", NOON_MS), "does not begin with the header"),
         (edited("\"format\":1", "\"format\":3"), "it has format 3"),

@@ -56,7 +56,7 @@ pub struct Config {
     /// How many agents: agent-01, agent-02 and so on
     #[arg(long, value_name = "N", default_value_t = 5, help_heading = "Fleet")]
     pub agents: usize,
-    /// How many objects: site-0001.example.com and so on; for other scenarios than site-attack, object-0001 and so on
+    /// How many objects: site-0001.example.com and so on; for scenarios other than site-attack, object-0001 and so on
     #[arg(long, value_name = "N", default_value_t = 10, help_heading = "Fleet")]
     pub objects: usize,
     /// Name of an object; repeatable. Replaces `--objects`
@@ -112,7 +112,7 @@ pub struct Config {
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration, help_heading = "Attacks")]
     pub ramp_up: Duration,
 
-    /// Reports a second of all agents together, or `max`. Each agent reports on each object every (agents × objects / rate)
+    /// Reports per second of all agents together, or `max`. Each agent reports on each object every (agents × objects / rate)
     /// seconds; votes expire if that is too rare
     #[arg(
         long,
@@ -138,14 +138,14 @@ pub struct Config {
     pub seed: u64,
 
     /// Write the reports to this file as lines of JSON, without pauses, instead of sending them; `-` is standard output.
-    /// For another scenario than site-attack, give `--schema`
+    /// For a scenario other than site-attack, give `--schema`
     #[arg(long, value_name = "FILE", help_heading = "Recording")]
     pub to: Option<PathBuf>,
     /// Time of the recording's start, in ms since 1970 or as 2026-01-31T12:00:00Z; default: now
     #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "to", help_heading = "Recording")]
     pub start_at: Option<i64>,
 
-    /// Print the profile that would be used, with explanations, and end
+    /// Print the profile that would be used, with explanations, and exit
     #[arg(long, help_heading = "Scenario")]
     pub print_profile: bool,
     /// What the reports contain

@@ -41,8 +41,8 @@ pub use plain::records_in;
 // clap names a group after its struct. Without a group, the name cannot collide with a struct of a scenario.
 #[group(skip)]
 pub struct RegistryArgs {
-    /// URL of a registry with Confluent's API, for example http://localhost:8081. Of several URLs, separated by
-    /// commas, the next one is used if one does not answer
+    /// URL of a Confluent-compatible registry, such as http://localhost:8081. With several comma-separated URLs, the next one is
+    /// tried if one does not respond
     #[arg(
         long,
         env = "SCHEMA_REGISTRY_URL",
@@ -67,7 +67,7 @@ pub struct RegistryArgs {
     /// File that holds the password
     #[arg(long, env = "SCHEMA_REGISTRY_PASSWORD_FILE", value_name = "FILE")]
     pub schema_registry_password_file: Option<PathBuf>,
-    /// PEM file with the certificate authority to trust, besides the system's
+    /// PEM file with a certificate authority to trust, in addition to the system's
     #[arg(long, env = "SCHEMA_REGISTRY_CA_FILE", value_name = "FILE")]
     pub schema_registry_ca_file: Option<PathBuf>,
 }

@@ -58,8 +58,8 @@ const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 #[command(next_help_heading = "Access")]
 #[group(skip)]
 pub struct AccessArgs {
-    /// TOML file that says who may do what, with the certificate for HTTPS; without it, everybody who can reach the
-    /// address may do everything
+    /// TOML file with credentials, permissions and the HTTPS certificate; without it, anyone who can reach the address has full
+    /// access
     #[arg(long, env = "ACCESS_FILE", value_name = "FILE")]
     pub access_file: Option<PathBuf>,
 }

@@ -8,7 +8,7 @@ use super::{Validate, parse_from};
 use crate::process::output;
 
 #[derive(Parser)]
-#[command(about = "Check the settings and the files that they name, without Kafka", long_about = None)]
+#[command(about = "Check the settings and the files they refer to, without connecting to Kafka", long_about = None)]
 #[command(override_usage = format!("{} validate [OPTIONS]", super::program()))]
 struct ValidateArgs<C: Args> {
     /// Print the application id and the names of all environment variables that the program reads, as JSON

@@ -67,10 +67,10 @@ pub struct InstanceArgs {
     /// latency
     #[arg(long, env = "WORKERS", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub workers: u32,
-    /// The instance ends if one of its threads shows no sign of life for this time, so that others take over
+    /// The instance exits if one of its threads is unresponsive for this long, so that other instances take over
     #[arg(long, env = "STUCK_AFTER", value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
     pub stuck_after: Duration,
-    /// The instance is not ready if an agent's open transaction holds reports back for this time
+    /// The instance is not ready if an agent's open transaction blocks reports for this long
     #[arg(long, env = "OPEN_TRANSACTION_LIMIT", value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub open_transaction_limit: Duration,
     /// Time between commits; a change can be read after its commit. Ten times longer while the instance catches up. If not

@@ -115,7 +115,7 @@ impl<P> InstanceSettings<P> {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct InstanceOptions {
-    /// The instance is not ready if an open transaction on the source topic holds reports back for this time.
+    /// The instance is not ready if an open transaction on the source topic blocks reports for this long.
     pub open_transaction_limit: Duration,
     /// Do the processors write to the archive topic? Then it must exist.
     pub archives: bool,

@@ -40,7 +40,7 @@ pub struct WorkerSettings<P> {
     pub task: TaskSettings,
     /// Time between commits.
     pub commit_interval: Duration,
-    /// If an open transaction holds reports back for this time, the worker is not ready.
+    /// If an open transaction blocks reports for this long, the worker is not ready.
     pub open_transaction_limit: Duration,
     /// Maximum size of an epoch in bytes. A full epoch is closed early. If the previous epoch is still being committed
     /// at that moment, the worker stops reading until the commit has ended.

@@ -15,7 +15,7 @@ pub struct KOfN {
     /// Quorum, freshness and weights
     #[command(flatten)]
     pub rules: Rules,
-    /// This alarm needs K fresh votes, whatever the other agents say; repeatable
+    /// Raise this alarm at K fresh votes, regardless of what the other agents say; repeatable
     #[arg(long, env = "VOTES_FOR", value_name = "VERDICT=K", value_delimiter = ',', value_parser = Self::parse_votes)]
     pub votes_for: Vec<(String, u32)>,
 }

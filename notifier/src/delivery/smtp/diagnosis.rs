@@ -187,7 +187,7 @@ impl SmtpOutcome {
             }
             SmtpStep::Login => return self.remedy_of_offer(args),
             SmtpStep::Sender | SmtpStep::Recipient | SmtpStep::Content => {
-                "try again; if the failure stays, show this answer to the server's administrator"
+                "try again; if the failure persists, show this reply to the server's administrator"
             }
         })
     }
@@ -202,11 +202,11 @@ impl SmtpOutcome {
         } else if detail.starts_with(OFFERS_NO_LOGIN) {
             "for a relay, remove --smtp-user and its secret; otherwise use the provider's submission server in --smtp-url, usually on port 587"
         } else if detail.starts_with(OFFERS_ONLY) && args.has_token() {
-            "this server takes no tokens: use --smtp-password instead, or correct --smtp-url"
+            "this server does not accept tokens: use --smtp-password instead, or correct --smtp-url"
         } else if detail.starts_with(OFFERS_ONLY) && detail.contains("XOAUTH2") {
             USE_OAUTH
         } else if detail.starts_with(OFFERS_ONLY) {
-            "the notifier knows PLAIN, LOGIN and XOAUTH2: let the administrator enable one with TLS, or use a relay without --smtp-user"
+            "the notifier knows PLAIN, LOGIN and XOAUTH2: ask the administrator to enable one with TLS, or use a relay without --smtp-user"
         } else {
             return None;
         };
@@ -220,13 +220,15 @@ fn remedy_of_refusal(cause: RefusalCause, args: &SmtpArgs) -> Option<&'static st
     Some(match cause {
         Cause::NeedsEncryption if args.smtp_url.security != Security::None => return None,
         Cause::NeedsEncryption => {
-            "the server wants encryption: begin --smtp-url with smtp+starttls://"
+            "the server requires encryption: begin --smtp-url with smtp+starttls://"
         }
         Cause::BadHello => {
-            "set --smtp-hello to a name with a domain, best this machine's public name"
+            "set --smtp-hello to a name with a domain, ideally this machine's public name"
         }
         Cause::NeedsLogin if args.smtp_user.is_some() => return None,
-        Cause::NeedsLogin => "the server wants a login: set --smtp-user, and a password or OAuth 2",
+        Cause::NeedsLogin => {
+            "the server requires a login: set --smtp-user, and a password or OAuth 2"
+        }
         Cause::BadCredentials if args.has_token() => {
             "the token does not allow sending as --smtp-user: check that address, and the application's permissions for the mailbox"
         }
@@ -239,7 +241,7 @@ fn remedy_of_refusal(cause: RefusalCause, args: &SmtpArgs) -> Option<&'static st
             "put an app password into --smtp-password, not the account's password"
         }
         Cause::SmtpLoginDisabled => {
-            "let an administrator enable Authenticated SMTP for the mailbox in --smtp-user"
+            "ask an administrator to enable Authenticated SMTP for the mailbox in --smtp-user"
         }
         Cause::NoMailboxPermission => {
             "give the application the permission FullAccess for the mailbox in --smtp-user, with Add-MailboxPermission, and check that mailbox's licence"
@@ -258,20 +260,20 @@ fn remedy_of_refusal(cause: RefusalCause, args: &SmtpArgs) -> Option<&'static st
             "add this machine's public IP address to Google's SMTP relay service, and use your domain in --from"
         }
         Cause::NoRelay if args.smtp_user.is_some() => {
-            "let the server's administrator allow this login to send to other domains"
+            "ask the server's administrator to allow this login to send to other domains"
         }
         Cause::NoRelay => {
-            "the server relays only for known clients: log in with --smtp-user, or let its administrator allow this machine"
+            "the server relays only for known clients: log in with --smtp-user, or ask its administrator to allow this machine"
         }
         Cause::UnknownRecipient => "check this address in --to or --routes",
-        Cause::RecipientMailboxFull => "the recipient's mailbox is full: let its owner make room",
-        Cause::SenderMailboxFull => {
-            "the mailbox in --smtp-user is full: empty its folder of sent mails"
+        Cause::RecipientMailboxFull => {
+            "the recipient's mailbox is full: ask its owner to free up space"
         }
+        Cause::SenderMailboxFull => "the mailbox in --smtp-user is full: empty its Sent folder",
         Cause::SendingLimit => {
-            "the provider's sending limit is reached: wait, or let the provider raise it"
+            "the provider's sending limit is reached: wait, or ask the provider to raise it"
         }
-        Cause::Temporary => "the server refuses only for now: wait some minutes, and try again",
+        Cause::Temporary => "the failure is temporary: wait a few minutes, and try again",
     })
 }
 

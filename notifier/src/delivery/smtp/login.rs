@@ -84,7 +84,7 @@ async fn authenticate(
     let reason = STANDARD.decode(reply.first_word().unwrap_or_default());
     let reason = one_line(&String::from_utf8_lossy(&reason.unwrap_or_default()));
     let mut refusal = match send(connection, "").await {
-        Ok(_) => SmtpStep::Login.failed("the server has refused the login".to_owned()),
+        Ok(_) => SmtpStep::Login.failed("the server rejected the login".to_owned()),
         Err(refusal) => refusal,
     };
     refusal.answer.detail = format!("{} {reason}", refusal.answer.detail);

@@ -24,20 +24,21 @@ pub(super) fn sentences(agent: &AgentStatus, item: &NoticeItem, clock: &ZonedClo
     }
     sentences.push(match item.state.verdict.as_str() {
         agents::DISAGREES => "First, check what it sees, and mute it if it is wrong.".into(),
-        _ => "First, check that it runs and can reach the service, and that any log that it follows still grows.".into(),
+        _ => "First, check that it is running and can reach the service. If it follows a log, check that the log is still growing.".into(),
     });
     if item.state.verdict == agents::SILENT {
-        sentences.push("Its last votes can keep alarms open, so mute it if it stays away.".into());
+        sentences
+            .push("Its last votes can keep alarms open, so mute it if it remains silent.".into());
     }
     sentences.push(match agent.last_heard_ms {
-        Some(ms) => format!("It was last heard at {}.", clock.show(ms)),
-        None => "The service knows of no message from it.".into(),
+        Some(ms) => format!("It last reported at {}.", clock.show(ms)),
+        None => "The service has no record of a report from it.".into(),
     });
     let refusal = agent.last_refusal.as_ref();
     if let Some(refusal) = refusal.filter(|refusal| Some(refusal.at_ms) >= agent.last_heard_ms) {
         let at = clock.show(refusal.at_ms);
         let why = one_line(&refusal.reason);
-        sentences.push(format!("A message from it was refused at {at}: {why}"));
+        sentences.push(format!("A report from it was rejected at {at}: {why}"));
     }
     sentences
 }

@@ -16,7 +16,7 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
             )],
             None => vec![
                 "A disk is almost full.".to_owned(),
-                "Alarms still work, but only until it is full. First, make room.".to_owned(),
+                "Alarms still work, but only until it is full. First, free up space.".to_owned(),
                 format!(
                     "First warning: {}",
                     cut_line(&outage.failure.detail, MAX_DETAIL_CHARS)
@@ -37,10 +37,12 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
                 format!("The state service of {name} {is} losing reports")
             }
             Some(ProblemReason::TooFewAgents) => {
-                format!("The state service of {name} {is} hearing too few agents for an alarm")
+                format!(
+                    "The state service of {name} {is} getting reports from too few agents to raise an alarm"
+                )
             }
             Some(ProblemReason::LoginRefused) => {
-                format!("The state service of {name} {is} refusing logins")
+                format!("The state service of {name} {is} rejecting logins")
             }
             Some(_) => format!("The state service of {name} {cannot} raise alarms"),
         },
@@ -68,9 +70,9 @@ pub(super) fn sentences(outage: &Outage, clock: &ZonedClock) -> Vec<String> {
     let ended = clock.show(ended_ms);
     let lasted = lasted(ended_ms - outage.began_ms);
     let advice = if outage.failure.is_undelivered {
-        "Check the incidents of this period on the page, because a refused message is not sent again."
+        "Check the incidents of this period on the page, because a rejected message is not resent."
     } else if outage.failure.problem == Some(ProblemReason::TooFewAgents) {
-        "Reports are missing from when the agents fell silent, which was earlier. Check your monitors for alarms that you did not get."
+        "The agents fell silent before this period, so earlier reports are missing too. Check your monitors for alarms that you did not get."
     } else {
         "Reports from this period may be missing, so check your monitors for alarms that you did not get."
     };
@@ -93,13 +95,13 @@ fn first_step(failure: &ProbeFailure) -> &'static str {
             "First, start or unmute the agents named below. If one is retired, remove it from --expect-agent."
         }
         (OutageCause::KafkaUnreachable, _) => {
-            "First, check that Kafka runs, and that its disk has room."
+            "First, check that Kafka is running, and that its disk has free space."
         }
         (OutageCause::StatesUnreadable, _) if failure.is_undelivered => {
             "First, look at the open incidents on the page. Then run `notifier test` to find the channel that fails."
         }
         (OutageCause::StatesUnreadable, _) => "First, read /readyz and the log of the notifier.",
-        _ => "First, check that the state service runs, and read its /readyz.",
+        _ => "First, check that the state service is running, and read its /readyz.",
     }
 }
 

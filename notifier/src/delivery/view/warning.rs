@@ -6,14 +6,16 @@ use super::{MAX_DETAIL_CHARS, ZonedClock, cut_line, lasted};
 use crate::policy::warning::{Warning, WarningKind};
 
 const CHECK_MONITORS: &str = "Alarms work again, but reports from this time may be missing. First, check your monitors for alarms that you did not get.";
-const CHECK_PAGER: &str = "Messages may be repeated. Resolve by hand any alert from this time that stays open in a pager after its incident.";
+const CHECK_PAGER: &str = "Messages may be repeated. If an alert from this time stays open in a pager after its incident is over, \
+                           resolve it manually.";
 
 /// Sentences that say what has happened, whether alarms still work, and what to do first.
 pub(super) fn sentences(warning: &Warning, clock: &ZonedClock) -> Vec<String> {
     let mut sentences = vec![headline(warning, clock)];
     sentences.extend(advice(warning.cause.kind).iter().map(|&one| one.to_owned()));
     if warning.cause.kind == WarningKind::Stops && warning.cause.about.is_empty() {
-        sentences.push("Further short stops are collected for a later message.".to_owned());
+        sentences
+            .push("Any further short outages will be summarised in a later message.".to_owned());
     }
     let label = match warning.cause.kind {
         WarningKind::Stops | WarningKind::UncleanStop | WarningKind::RecordsLost => {
@@ -36,15 +38,15 @@ fn headline(warning: &Warning, clock: &ZonedClock) -> String {
         Kind::LoginRefused => format!("An agent of {name} may be locked out."),
         Kind::AgentSilent => format!("Agents of {name} have stopped reporting."),
         Kind::StaleVotes => {
-            format!("Alarms of {name} rest on an agent that has stopped reporting.")
+            format!("Alarms of {name} depend on an agent that has stopped reporting.")
         }
         Kind::TroubleMissed => {
-            format!("Agents of {name} have reported trouble that has raised no alarm.")
+            format!("Agents of {name} reported a problem that raised no alarm.")
         }
         Kind::ChannelDown => format!("Some messages about {name} do not reach their recipients."),
         Kind::Undelivered => format!("Warnings about {name} reach nobody."),
         Kind::RecipientsMissing => format!("A notifier with other routes has taken over {name}."),
-        Kind::Stops => format!("Kafka or the state service of {name} did not answer {periods}."),
+        Kind::Stops => format!("Kafka or the state service of {name} did not respond {periods}."),
         Kind::UncleanStop => {
             format!("The notifier of {name} and Kafka have both restarted, {periods}.")
         }
@@ -58,16 +60,16 @@ fn headline(warning: &Warning, clock: &ZonedClock) -> String {
 fn advice(kind: WarningKind) -> &'static [&'static str] {
     match kind {
         WarningKind::ReportsLost => &[
-            "Alarms still work for the reports that count, but one may be missing. First, check your monitors for alarms that you did not get.",
+            "Alarms still work for the other reports, but an alarm may be missing. First, check your monitors for alarms that you did not get.",
         ],
         WarningKind::LoginRefused => &[
-            "This alone blocks no alarm, but the agent's votes are missing. First, check its token.",
+            "This alone does not block alarms, but the agent's votes are missing. First, check its token.",
         ],
         WarningKind::AgentSilent => &[
-            "No new alarm can begin, unless you have further agents that report only trouble. First, check the agents named below.",
+            "No new alarm can begin, unless you have other agents that report only problems. First, check the agents named below.",
         ],
         WarningKind::StaleVotes => &[
-            "This alone blocks no new alarm, but these may not end. First, check the agent, or mute it.",
+            "New alarms can still be raised, but these may not end. First, check the agent, or mute it.",
         ],
         WarningKind::TroubleMissed => &["Alarms work again. First, check the objects named below."],
         WarningKind::ChannelDown => {
@@ -78,12 +80,12 @@ fn advice(kind: WarningKind) -> &'static [&'static str] {
         ],
         WarningKind::RecipientsMissing => &[
             "Alarms still work, but the recipients named below get no more messages. Unless you have removed them, first give all notifiers the same routes.",
-            "Resolve by hand any of their alerts that stays open after its incident.",
+            "If one of their alerts stays open after its incident is over, resolve it manually.",
         ],
         WarningKind::Stops => &[CHECK_MONITORS],
         WarningKind::UncleanStop => &[
             CHECK_MONITORS,
-            "If the power has failed, that includes the half minute before.",
+            "After a power cut, that includes the preceding 30 seconds.",
             CHECK_PAGER,
         ],
         WarningKind::RecordsLost => &[CHECK_MONITORS, CHECK_PAGER],

@@ -31,9 +31,9 @@ pub(crate) fn warning(kind: WarningKind, about: &str) -> Warning {
 
 /// The warnings that open, with a round every 10 s. Each is `second: name periods`.
 ///
-/// `.`: all works. `x`, `y`: that agent has just lost a report. `m`: the mail server is down. `s`: the service does not
-/// answer. `o`: the same during an outage. `X` and `S` are `x` and `s` on a standby. `f`: too few agents are steady. `d`: `x`
-/// while a partition is not processed. The rounds between `[` and `]` are planned work.
+/// `.`: all works. `x`, `y`: that agent has just lost a report. `m`: the mail server is down. `s`: the service does not respond.
+/// `o`: the same during an outage. `X` and `S` are `x` and `s` on a standby. `f`: too few agents are steady. `d`: `x` while a
+/// partition is not processed. The rounds between `[` and `]` are planned work.
 fn raised(rounds: &str) -> String {
     let mut detector = WarningDetector::new(60_000);
     let mut outage: Option<Range<i64>> = None;

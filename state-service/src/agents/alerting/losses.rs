@@ -73,7 +73,7 @@ pub(super) fn refused_login(
         let address = fault.address.as_ref()?;
         let agent_id = suspect(heard, address, fault.at_ms, application)?;
         let detail = format!(
-            "a report from {address} was refused for its login, and agent {agent_id} has not been heard since: check its token"
+            "a report from {address} was rejected because its login failed, and agent {agent_id} has not reported since: check its token"
         );
         let mut problem = AlertingProblem::new(ProblemReason::LoginRefused, false, detail);
         problem.at_ms = Some(fault.at_ms);

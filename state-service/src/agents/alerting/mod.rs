@@ -117,7 +117,7 @@ impl AlertingFacts {
     pub(super) fn add_disk(&mut self, instance: &str, free: u64, used: u64) {
         if free < ENOUGH_DISK.min(used / 9) {
             let detail = format!(
-                "the disk of instance {instance} has only {} MiB free: make room",
+                "the disk of instance {instance} has only {} MiB free: free up space",
                 free >> 20
             );
             self.add(AlertingProblem::new(

@@ -46,14 +46,14 @@ use rules::UsedRules;
 /// Memory for the objects of one replay, in bytes.
 const OBJECTS_BYTES: usize = 32 << 20;
 
-/// What would other rules have done? Runs today's rules and new ones over past reports, and compares their incidents
+/// What would other rules have done? Runs the current rules and new ones over past reports, and compares their incidents
 ///
-/// Today's rules come from the incidents topic, to which each instance writes them. Without those, and for a recording, they
-/// come from the settings file and the environment. --today corrects them. Flags such as --quorum change them into the new
-/// ones. Nothing is written to Kafka.
+/// The current rules are read from the incidents topic, where each instance records them. If they are missing there, or for a
+/// recording, they come from the settings file and the environment. Use --today to correct them, and flags such as --quorum to
+/// define the new rules. Nothing is written to Kafka.
 ///
-/// With the LOG files of a web server or a firewall, it needs no Kafka. It says whether a site was attacked, and by whom, and
-/// suggests thresholds for the service.
+/// Given the LOG files of a web server or a firewall, the command runs without Kafka. It reports whether a site was attacked and
+/// by whom, and suggests thresholds for the service.
 #[derive(Debug, Parser)]
 #[command(
     override_usage = format!("{} backtest [OPTIONS] [LOG]...", program()),
@@ -61,20 +61,20 @@ const OBJECTS_BYTES: usize = 32 << 20;
 )]
 #[group(skip)]
 struct BacktestConfig<S: Scenario> {
-    /// The beginning: how long ago, or a time with its zone; default: 24h, or all of a recording
+    /// Start of the period: a duration ago, or a timestamp with a time zone; default: 24h, or all of a recording
     #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     since: Option<i64>,
-    /// The end, written like --since; default: now, or the end of a recording
+    /// End of the period, in the same format as --since; default: now, or the end of a recording
     #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     until: Option<i64>,
-    /// Begin to read the topic this long before --since; default: one freshness and one --incident-ends-after, plus
+    /// Start reading the topic this long before --since; default: one freshness and one --incident-ends-after, plus
     /// --max-validity if earlier reports have valid_until_ms
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     warm_up: Option<Duration>,
     /// Read this recording instead of the reports topic: reports as JSON, in any order; - for standard input
     #[arg(long, value_name = "FILE")]
     recording: Option<PathBuf>,
-    /// A flag with which the service runs today, such as quorum=3; repeatable
+    /// A flag that the service currently runs with, such as quorum=3; repeatable
     #[arg(long, value_name = "FLAG=VALUE")]
     today: Vec<String>,
     /// As in the service: reports with a longer object id do not count

@@ -32,9 +32,9 @@ mod list;
 mod resend;
 mod schemas;
 
-/// List the records that the service could not process, or send them again
+/// List the records that the service could not process, or resend them
 ///
-/// Shows the newest dead letters, and counts all of them by reason. After you have removed the cause, add --resend. The dead
+/// Shows the newest dead letters, and counts all of them by reason. Once you have fixed the cause, add --resend. The dead
 /// letters stay in their topic, and a scenario counts a report once, however often it is sent. Run the command with the settings of the service.
 #[derive(Debug, Parser)]
 #[command(
@@ -42,10 +42,10 @@ mod schemas;
     after_help = format!("Example: {} dead-letters --since 2h --reason refused --resend", program())
 )]
 struct DeadLettersConfig {
-    /// Only the dead letters at these places of the list, such as 0:17
+    /// Only the dead letters at these positions in the list, such as 0:17
     #[arg(value_name = "PLACE")]
     places: Vec<Place>,
-    /// Only the dead letters since then: how long ago, or a time with its zone
+    /// Only the dead letters since this time: a duration ago, or a timestamp with a time zone
     #[arg(long, value_name = "TIME", value_parser = moment_from_now)]
     since: Option<i64>,
     /// Only the dead letters with this reason; repeatable

@@ -209,7 +209,7 @@ pub(super) fn run(
     }
     written?;
     if writer.sent > 0 {
-        output::say("If the service refuses a report again, the list gets a new dead letter.");
+        output::say("If the service rejects a report again, the list gets a new dead letter.");
     }
     Ok(u8::from(!skipped.is_empty()).into())
 }

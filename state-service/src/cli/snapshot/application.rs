@@ -25,7 +25,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct TargetArgs {
-    /// Directory with the stores; it gets an export of the state that is replaced
+    /// Directory of the stores; the state that is replaced is exported to it first
     #[arg(
         long,
         env = "STATE_DIR",

@@ -41,8 +41,8 @@ use crate::server::manifest::hex;
 
 /// Write the state of an application to a file
 ///
-/// The file has all objects, and the mutes, incidents and notifications of a scenario, as lines of JSON. The instances can go on running. Run the
-/// command with the settings of the service.
+/// The file has all objects, and the mutes, incidents and notifications of a scenario, as JSON lines. The instances can keep
+/// running. Run the command with the settings of the service.
 #[derive(Debug, Parser)]
 #[command(
     override_usage = format!("{} export [OPTIONS] FILE", program()),

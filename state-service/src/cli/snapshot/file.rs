@@ -253,7 +253,7 @@ impl ExportFile {
                     ensure!(lines.is_none_or(|lines| lines == sum.lines), CHANGED);
                     ensure!(
                         reader.next_line()?.is_none(),
-                        "the file goes on after its end"
+                        "the file has data after its last line"
                     );
                     return Ok(FileEnd {
                         found: sum.checksum(),

@@ -45,7 +45,7 @@ use crate::{
     },
 };
 
-/// Give an application the state in an export file
+/// Restore the state of an application from an export file
 ///
 /// The whole file is checked first. Its objects are converted to the rules of this command, so run it with the settings of the
 /// service. All instances must be stopped. If the command is interrupted, run it again.
@@ -59,10 +59,10 @@ struct ImportConfig<K: StateKind> {
     /// The file that `export` has written
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Replace the objects that the application has, instead of showing what would be done
+    /// Replace the application's existing objects, instead of only showing what would be done
     #[arg(long)]
     replace: bool,
-    /// Skip all that the reports topic has now, instead of processing what came after the export
+    /// Skip all records that are now in the reports topic, instead of processing those written after the export
     #[arg(long)]
     skip_reports: bool,
     /// Only check the file; this needs no Kafka
@@ -71,7 +71,7 @@ struct ImportConfig<K: StateKind> {
     /// Import a verdict of the file as another one; repeatable
     #[arg(long, value_name = "OLD=NEW", value_delimiter = ',', value_parser = parse_rename)]
     rename: Vec<(String, String)>,
-    /// Give each object the id that its reports would get today, unless another object has that
+    /// Give each object the id that its reports would get now, unless that id is taken
     #[arg(long)]
     canonical_ids: bool,
     /// Number of partitions if the application has no topics yet; default: as in the file

@@ -30,8 +30,8 @@ use crate::{
 
 /// Spread the state of an application over more partitions
 ///
-/// All instances must be stopped; the agents of a scenario can go on writing to Kafka. Run the command with the settings of the service. If it is
-/// interrupted, run it again. Without --execute, nothing is changed.
+/// All instances must be stopped; the agents of a scenario can keep writing to Kafka. Run the command with the settings of the
+/// service. If it is interrupted, run it again. Without --execute, nothing is changed.
 #[derive(Debug, Parser)]
 #[command(
     override_usage = format!("{} repartition [OPTIONS] --to N", program()),
@@ -42,10 +42,10 @@ struct RepartitionConfig<K: StateKind> {
     /// The new number of partitions
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     to: u32,
-    /// Do it, instead of showing what would be done
+    /// Apply the change, instead of only showing what would be done
     #[arg(long)]
     execute: bool,
-    /// File that holds the only copy of the state meanwhile; default: one in --state-dir
+    /// File that holds the only copy of the state during the change; default: one in --state-dir
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]

@@ -39,7 +39,7 @@ use crate::{
 /// A mute that was issued up to this time after the first record, in ms, may still be older, because clocks differ.
 const MUTE_DELAY_MS: i64 = 10_000;
 
-/// Build the state of an application again from its reports
+/// Rebuild the state of an application from its reports
 ///
 /// The next instance processes the reports topic from its beginning, with its own rules, and then publishes only what has changed.
 /// All instances must be stopped. Without --execute, the command shows what would be lost, and changes nothing. If it is
@@ -50,10 +50,10 @@ const MUTE_DELAY_MS: i64 = 10_000;
     after_help = format!("Example: {} reset --bootstrap-servers localhost:9092 --execute", program())
 )]
 struct ResetConfig {
-    /// Do it, instead of showing what would be done
+    /// Apply the change, instead of only showing what would be done
     #[arg(long)]
     execute: bool,
-    /// Reset although that loses state from before a repartition or an import
+    /// Reset even if that loses state from before a repartition or an import
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]

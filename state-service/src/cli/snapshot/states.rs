@@ -159,7 +159,7 @@ impl<'f> PublishedStates<'f> {
             deleted.add(id);
         }
         let lines = [
-            deleted.line("objects that are deleted, because the file lacks them"),
+            deleted.line("objects that are deleted, because they are not in the file"),
             begin.line("alarms that begin"),
             end.line("alarms that end"),
             stay.line("objects that keep their state, because an alarm has begun or ended since the export"),

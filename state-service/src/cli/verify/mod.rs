@@ -1,4 +1,4 @@
-//! The command `verify`: recomputes the published states and incidents from the reports, and names each difference.
+//! The command `verify`: recomputes the published states and incidents from the reports, and lists each difference.
 
 use std::{collections::HashMap, ffi::OsString, process::ExitCode, sync::Arc, time::Duration};
 
@@ -36,11 +36,11 @@ mod topics;
 
 use summary::VerifySummary;
 
-/// Was every verdict right? Recomputes the published states and incidents from the reports, and names each difference
+/// Was every verdict right? Recomputes the published states and incidents from the reports, and lists each difference
 ///
-/// The rules come from the incidents topic, to which each instance writes them while it runs. Flags such as --quorum count
-/// only if they are missing there. Nothing is written to Kafka. The exit code is 0 without differences, 1 with differences,
-/// and 2 if the check has failed.
+/// The rules are read from the incidents topic, where each instance records them. Flags such as --quorum apply only if the rules
+/// are missing there. Nothing is written to Kafka. The exit code is 0 without differences, 1 with differences, and 2 if the check
+/// itself failed.
 #[derive(Debug, Parser)]
 #[command(
     override_usage = format!("{} verify [OPTIONS]", program()),
@@ -48,7 +48,7 @@ use summary::VerifySummary;
 )]
 #[group(skip)]
 struct VerifyConfig<S: Scenario> {
-    /// The beginning: how long ago, or a time with its zone
+    /// Start of the period: a duration ago, or a timestamp with a time zone
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = common::process::time::moment_from_now)]
     since: i64,
     /// Has no effect: expiries are checked to the millisecond

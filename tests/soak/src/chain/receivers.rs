@@ -58,15 +58,15 @@ pub(super) struct Receivers {
     pub(super) subjects: Mutex<Vec<String>>,
 }
 
-/// Words by which the text of a message is known as a warning.
+/// Words that identify a warning, in this release and in the last one.
 const WARNINGS: [(&str, Cause); 9] = [
     ("were lost. Alarms still work", Cause::ReportsLost),
     ("may be locked out", Cause::LoginRefused),
-    ("rest on an agent", Cause::StaleVotes),
-    ("has raised no alarm", Cause::TroubleMissed),
+    ("on an agent that has stopped", Cause::StaleVotes),
+    ("raised no alarm", Cause::TroubleMissed),
     ("do not reach their recipients", Cause::ChannelDown),
     ("with other routes", Cause::RecipientsMissing),
-    ("did not answer from", Cause::Stops),
+    ("Kafka or the state service of", Cause::Stops),
     ("have both restarted", Cause::UncleanStop),
     ("has lost records", Cause::RecordsLost),
 ];
@@ -304,7 +304,7 @@ impl Receivers {
         for cause in warnings(&subject, &text) {
             self.timeline.add(Observation::Warned(cause));
         }
-        if text.contains("Resolve by hand") {
+        if text.contains("stays open") {
             self.orphans
                 .lock()
                 .values_mut()

@@ -48,17 +48,18 @@ const UNNAMED_SITE: &str = "your-site";
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct LogArgs {
-    /// An access log or the log of a firewall, also in gzip; - for standard input. A folder stands for its files. The files of a
+    /// An access log or a firewall log, plain or gzipped; - for standard input. A folder means all files in it. The files of a
     /// site count together, unless you set --quorum, --votes-for or --weight
     #[arg(value_name = "LOG", conflicts_with_all = ["recording", "today", "picture", "warm_up"])]
     files: Vec<PathBuf>,
-    /// The file of a mapping, or the name of a shipped one; default: the one that understands the log
+    /// A mapping file, or the name of a built-in mapping; default: the one that matches the log
     #[arg(long, env = "MAPPING", value_name = "FILE", value_delimiter = ',')]
     mapping: Vec<PathBuf>,
     /// As in the service: your sites, such as example.com,*.example.com; default: all
     #[arg(long, env = "SITES", value_name = "PATTERN", value_delimiter = ',')]
     sites: Vec<String>,
-    /// As in the service: rules whose matches are no attacks, such as a block by country; each by its name, or its first words
+    /// As in the service: rules whose matches do not count as attacks, such as a geo-block; give each rule's name or its first
+    /// words
     #[arg(
         long = "ignore-rule",
         env = "IGNORE_RULE",
@@ -75,7 +76,7 @@ pub(super) struct LogArgs {
         value_parser = parse_proxy
     )]
     trusted_proxies: Vec<ipnet::IpNet>,
-    /// The site of all lines, for a log that names none
+    /// The site that all lines belong to, if the log does not name one
     #[arg(long, value_name = "SITE", requires = "files")]
     object: Option<String>,
     /// The thresholds for attackers to compare, such as 5,10,25; default: the suggested one

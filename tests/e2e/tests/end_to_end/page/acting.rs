@@ -296,7 +296,7 @@ async fn silences_end(app: &Application, browser: &Browser, api: &Api) -> Result
     };
     app.topics()?.report(&old).await?;
     shows(browser, "#panel .silent", "2 h late").await?;
-    shows(browser, "#headline", "Reports come too late").await?;
+    shows(browser, "#headline", "Reports arrive too late").await?;
     Ok(())
 }
 

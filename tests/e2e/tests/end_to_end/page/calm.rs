@@ -79,7 +79,7 @@ async fn the_page_is_not_calm_when_nothing_is() -> Result<()> {
         says("calm", "site-attack", "All is calm").await?;
 
         notices.send(mails(&["smtp: connection refused"]))?;
-        says("warning", "Mails cannot be sent", "Mails cannot be sent").await?;
+        says("warning", "Emails cannot be sent", "Emails cannot be sent").await?;
 
         // The override comes before the attack, so there is neither a transition nor an incident.
         let order = json!({"objects": ["shop.example"], "action": "SET_STATE", "verdict": "CLEAR"});

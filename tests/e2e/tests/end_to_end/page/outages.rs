@@ -69,7 +69,7 @@ async fn the_page_shows_a_takeover_an_outage_and_when_it_is_not_live() -> Result
 
         // The link opens the page during an outage, so the page must show the objects that can be read.
         browser.point("#others a", true).await?;
-        shows(browser, ".cluster", "Answered by b").await?;
+        shows(browser, ".cluster", "Served by b").await?;
         shows(browser, "#live", "some objects cannot be read").await?;
         shows(browser, "#rest", &format!("{found} objects by name")).await?;
         a.restart().await?;

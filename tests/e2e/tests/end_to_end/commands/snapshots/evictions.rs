@@ -81,7 +81,7 @@ async fn each_replaced_state_stays_in_a_file_also_after_an_eviction() -> Result<
         vote(&service, &sites(7), "edge", "CLEAR").await?;
         service.terminate().await?;
         evict(app, GO_BACK, 1).await?;
-        run(app, GO_BACK, 0, "because the file lacks them: 5").await?;
+        run(app, GO_BACK, 0, "because they are not in the file: 5").await?;
         run(app, GO_BACK, 0, "replaced.1.jsonl").await?;
         has_objects(app, "replaced.1.jsonl", 7).await?;
         has_objects(app, "replaced.jsonl", 2).await

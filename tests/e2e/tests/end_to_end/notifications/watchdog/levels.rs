@@ -146,7 +146,7 @@ async fn an_alarm_that_its_only_recipient_refuses_is_an_outage() -> Result<()> {
             async || Ok(Vec::from_iter(ops.catcher.messages().iter().map(Message::text)).concat());
         until("the outage and the warning", TIMEOUT, texts, |text| {
             text.contains("no recipient has accepted the alarm of shop.customer.example")
-                && text.contains("Cause: customer@example.com has refused a message")
+                && text.contains("Cause: customer@example.com rejected a message")
         })
         .await?;
         ensure!(notifier.metrics().await?.sum("notifier_outage", &[]) > 0.5);

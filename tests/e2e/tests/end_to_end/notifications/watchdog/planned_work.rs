@@ -74,7 +74,8 @@ async fn a_planned_repair_is_no_outage_unless_the_service_stays_away() -> Result
         let api = service.api().await?;
         let answer = api.request(Method::DELETE, SILENCE, None).await?;
         ensure!(answer.status.is_success(), "{answer:?}");
-        ops.next_mail("ALERTING GAP", "did not answer from").await?;
+        ops.next_mail("ALERTING GAP", "did not respond from")
+            .await?;
 
         plan_work(app, &service, TIMEOUT).await?;
         service.terminate().await?;
