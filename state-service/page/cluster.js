@@ -119,7 +119,7 @@ export class ClusterView {
     if (failed) return h("p", { class: "failed" }, `✕ ${failed}`);
     const lines = [
       waiting > 0 && h("p", { class: isRetrying && "failed" }, `${isRetrying ? "✕" : "●"} ${count(waiting, "change")} not sent yet, since `, time(since, "minute")),
-      refused > 0 && h("p", { class: "failed" }, `✕ ${count(refused, "email")} permanently rejected: see \`notifier refused\``),
+      refused > 0 && h("p", { class: "failed" }, `✕ ${count(refused, "message")} permanently rejected: see \`notifier refused\``),
       unrouted && h("p", { class: "failed" }, `✕ ${unroutedText(unrouted)}`),
       ...problems.map((problem) => h("p", { class: "failed" }, problem)),
     ].filter(Boolean);

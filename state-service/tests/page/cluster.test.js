@@ -26,7 +26,7 @@ test("the view shows how far a takeover is, which standby is behind, and which m
 
   const problems = ["smtp: connection refused"];
   answers.set("GET /v1/notices", [200, { waiting: 3, waiting_since_ms: Date.now(), refused: 1, problems }]);
-  await shows("Notifications", /3 changes not sent yet.*1 email permanently rejected.*smtp: connection refused/);
+  await shows("Notifications", /3 changes not sent yet.*1 message permanently rejected.*smtp: connection refused/);
 });
 
 test("many idle objects are named with the flag that removes them", async () => {

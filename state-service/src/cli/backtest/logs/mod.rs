@@ -52,7 +52,7 @@ pub(super) struct LogArgs {
     /// site count together, unless you set --quorum, --votes-for or --weight
     #[arg(value_name = "LOG", conflicts_with_all = ["recording", "today", "picture", "warm_up"])]
     files: Vec<PathBuf>,
-    /// A mapping file, or the name of a built-in mapping; default: the one that matches the log
+    /// A mapping file, or the name of a bundled mapping; default: the one that matches the log
     #[arg(long, env = "MAPPING", value_name = "FILE", value_delimiter = ',')]
     mapping: Vec<PathBuf>,
     /// As in the service: your sites, such as example.com,*.example.com; default: all
