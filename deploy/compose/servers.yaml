@@ -26,7 +26,11 @@ services:
       KAFKA_LOG_SEGMENT_BYTES: "134217728"
       KAFKA_OFFSETS_TOPIC_NUM_PARTITIONS: "1"
       KAFKA_TRANSACTION_STATE_LOG_NUM_PARTITIONS: "1"
-      KAFKA_HEAP_OPTS: -Xms128m -Xmx512m
+      # Without replicas, the high watermark is the end of the log. By default, it is synced to a file every 5 s.
+      KAFKA_REPLICA_HIGH_WATERMARK_CHECKPOINT_INTERVAL_MS: "600000"
+      # The heap starts small, and shrinks again after a burst.
+      KAFKA_HEAP_OPTS: -Xms32m -Xmx512m -Xmn16m -XX:MinHeapFreeRatio=10 -XX:MaxHeapFreeRatio=30
+      KAFKA_JVM_PERFORMANCE_OPTS: -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -XX:-UsePerfData
       # Enough to compact a million keys of a partition in one pass. The default takes 128 MiB of the heap.
       KAFKA_LOG_CLEANER_DEDUPE_BUFFER_SIZE: "33554432"
       MALLOC_ARENA_MAX: "2"
@@ -41,6 +45,6 @@ services:
       # The registry reads its topic from the beginning at each start, so it needs no committed offset.
       APICURIO_KAFKASQL_CONSUMER_ENABLE_AUTO_COMMIT: "false"
       # The programs cache the schemas, so the registry is nearly idle, and needs no optimising compiler.
-      JAVA_TOOL_OPTIONS: -Xms32m -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1
+      JAVA_TOOL_OPTIONS: -Xms16m -Xmx256m -Xmn8m -XX:MinHeapFreeRatio=10 -XX:MaxHeapFreeRatio=30 -XX:TrimNativeHeapInterval=30000 -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -XX:-UsePerfData
       MALLOC_ARENA_MAX: "2"
     restart: unless-stopped

@@ -77,6 +77,18 @@ step_check() {
   for id in $(containers_of "$1"); do await_start "$id" || return 1; done
 }
 
+# Kafka syncs each record, but the instances' heartbeats are of no use after a power cut. Only a topic can have this exception,
+# and the services create their topics, so it is set afterwards.
+stop_syncing_heartbeats() {
+  # shellcheck disable=SC2016 # the container's shell expands it
+  docker compose exec -T kafka bash -ec '
+    cd "$KAFKA_LOG_DIRS"
+    for folder in *.instances-0; do
+      /opt/kafka/bin/kafka-configs.sh --bootstrap-server kafka:19092 --entity-type topics --entity-name "${folder%-0}" \
+        --alter --add-config flush.messages=9223372036854775807
+    done' </dev/null >/dev/null || say "cannot configure the topics of the heartbeats; everything works, but Kafka writes more to disk"
+}
+
 # Runs in an instance, whose image has no curl. Prints the status of the answer.
 request_silence() { # arguments: the method, and the body
   exec 3<>"/dev/tcp/127.0.0.1/${LISTEN##*:}"

@@ -155,6 +155,7 @@ while read -r -a step; do
   }
   steps=$(sed 1d <<<"$steps")
 done <<<"$steps"
+stop_syncing_heartbeats
 # Each upgrade leaves the images of the release before.
 docker image prune --force --filter "label=com.docker.compose.project=$project" >/dev/null || true
 say "ready at http://$(docker compose port api 8080); log in with ADMIN_USER and ADMIN_PASSWORD of .env"

@@ -41,6 +41,19 @@ def totals(machine):
     }
 
 
+def memory(machine):
+    """As `docker stats` shows it, in MiB."""
+    mib = {"MiB of memory": 0.0, "MiB of memory for Kafka and the registry": 0.0}
+    for container, service in machine.containers().items():
+        usage = run("docker", "stats", "--no-stream", "--format", "{{.MemUsage}}", container).split()[0]
+        print(service, usage)
+        used = float(usage[:-3]) * {"KiB": 1 / 1024, "MiB": 1, "GiB": 1024}[usage[-3:]]
+        mib["MiB of memory"] += used
+        if service in ("kafka", "registry"):
+            mib["MiB of memory for Kafka and the registry"] += used
+    return mib
+
+
 def report_for(machine, minutes):
     reports = [(agent, f"site-{number}.example") for agent in TOKENS for number in range(SITES)]
     start = time.monotonic()
@@ -56,14 +69,14 @@ class CalmDay(unittest.TestCase):
         report_for(machine, 2)
         before = totals(machine)
         report_for(machine, MINUTES)
-        a_day = {name: (value - before[name]) * 24 * 60 / MINUTES for name, value in totals(machine).items()}
-        print(run("docker", "stats", "--no-stream", "--format", "{{.Name}} {{.MemUsage}}", *machine.containers()))
+        a_day = {f"{name} a day": (value - before[name]) * 24 * 60 / MINUTES for name, value in totals(machine).items()}
+        results = a_day | memory(machine)
         print(run("du", "-sm", "kafka", "state", cwd=machine.disk), flush=True)
         self.assertEqual([mail["Subject"] for mail in machine.mails()], [])
         self.doCleanups()
-        return a_day
+        return results
 
     def test_nothing_rings(self):
         new, old = self.measure(None), self.measure(LAST_RELEASE)
         for name, value in new.items():
-            print(f"{name} a day: {value:.0f}, which is {value / old[name]:.2f} of {old[name]:.0f}")
+            print(f"{name}: {value:.0f}, which is {value / old[name]:.2f} of {old[name]:.0f}")

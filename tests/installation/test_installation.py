@@ -135,7 +135,7 @@ class Installation(unittest.TestCase):
 
     def test_power_cuts(self):
         machine, seeded = Machine(self, **QUICK_MAILS), random.Random(1)
-        machine.up()
+        self.assertNotIn("Kafka writes more", machine.up())
         sites = [f"cut-{number}.down.example" for number in range(int(os.environ.get("POWER_CUTS", "20")))]
         for site in sites:
             with reporting(machine, site.split(".")[0]) as (accepted, _):
