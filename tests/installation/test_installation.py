@@ -98,16 +98,16 @@ class Installation(unittest.TestCase):
         machine.report("paris", "shop.example", "CLEAR", "/scenarios/site-attack")
         known = len(machine.mails())
         machine.pull()
-        for instances, settings in [(2, {}), (1, {"INSTANCES": 1, "NUM_STANDBY_REPLICAS": 0})]:
-            machine.set(**settings)
-            with reporting(machine, f"with-{instances}"):
+        for number, instances in enumerate([1, 2, 1]):
+            machine.set(INSTANCES=instances, NUM_STANDBY_REPLICAS=instances - 1)
+            with reporting(machine, f"rollout-{number}"):
                 machine.up()
             self.assertEqual(list(machine.containers().values()).count("state-service"), instances)
         self.assertEqual(machine.verdicts()["shop.example"], "DOWN")
         self.assertEqual(machine.get("/scenarios/site-attack/v1/summary")["objects"], 1)
         machine.raise_alarm("blog.example")
         self.assertEqual(machine.get("/v1/silences")["silences"], [])
-        # The notifier of release 0.7 knows no planned work. The end of the silence repeats the alarm that is still open.
+        # The end of the planned work may repeat the alarm that is still open.
         subjects = [mail["Subject"] for mail in machine.mails()[known:] if "ALERTING" not in mail["Subject"]]
         self.assertEqual(len([one for one in subjects if "shop.example" not in one]), 1, subjects)
 
