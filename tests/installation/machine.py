@@ -68,8 +68,7 @@ class Machine:
         assert "wrote" in self.up(status=2)
         self._configure(settings)
         test.addCleanup(self.compose, "--profile", "*", "down", "--volumes", "--rmi", "local", "--timeout", "0")
-        self.compose("up", "--detach", "mail")
-        self.mail_url = "http://" + self.compose("port", "mail", "8025").strip()
+        self._start_mail()
 
     def _configure(self, settings):
         mine = {
@@ -110,13 +109,24 @@ class Machine:
         file.write_text(json.dumps(mine))
         self.compose("up", "--detach", name)
 
-    def pull(self):
-        """Replaces the release by the working tree, and keeps the user's files."""
+    def switch_to(self, release):
+        """Checks out another release, or without one the working tree, and keeps the user's files."""
         kept = self.folder.rename(self.home / "kept")
         shutil.rmtree(self.clone)
         self.folder.parent.mkdir(parents=True)
         kept.rename(self.folder)
-        check_out(None, self.clone)
+        check_out(release, self.clone)
+
+    def delete_all_data(self):
+        self.compose("down", "--volumes")
+        # Docker leaves the contents of a volume that is bound to a folder.
+        run("rm", "-r", *VOLUMES, cwd=self.disk)
+        run("mkdir", *VOLUMES, cwd=self.disk)
+        self._start_mail()
+
+    def _start_mail(self):
+        self.compose("up", "--detach", "mail")
+        self.mail_url = "http://" + self.compose("port", "mail", "8025").strip()
 
     def up(self, *flags, status=0):
         done = subprocess.run([self.folder / "up.sh", *flags], check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)

@@ -97,7 +97,7 @@ class Installation(unittest.TestCase):
         machine.raise_alarm("shop.example")
         machine.report("paris", "shop.example", "CLEAR", "/scenarios/site-attack")
         known = len(machine.mails())
-        machine.pull()
+        machine.switch_to(None)
         for number, instances in enumerate([1, 2, 1]):
             machine.set(INSTANCES=instances, NUM_STANDBY_REPLICAS=instances - 1)
             with reporting(machine, f"rollout-{number}"):
@@ -110,6 +110,22 @@ class Installation(unittest.TestCase):
         # The end of the planned work may repeat the alarm that is still open.
         subjects = [mail["Subject"] for mail in machine.mails()[known:] if "ALERTING" not in mail["Subject"]]
         self.assertEqual(len([one for one in subjects if "shop.example" not in one]), 1, subjects)
+
+    def test_downgrade(self):
+        machine = Machine(self, LAST_RELEASE, **QUICK_MAILS)
+        machine.up()
+        machine.raise_alarm("shop.example")
+        backup = machine.home / "backup.jsonl"
+        backup.write_text(machine.compose("exec", "-T", "state-service", "state-service", "export", "-"))
+        machine.switch_to(None)
+        machine.up()
+        machine.raise_alarm("blog.example")
+
+        machine.delete_all_data()
+        machine.switch_to(LAST_RELEASE)
+        machine.up("--restore", backup)
+        self.assertEqual(machine.verdicts(), {"shop.example": "DOWN"})
+        machine.raise_alarm("docs.example")
 
     def test_full_disk(self):
         machine = Machine(self, **QUICK_MAILS)

@@ -73,7 +73,7 @@ class PublishedImages(unittest.TestCase):
         self.assertEqual(earlier_containers(machine), set(machine.containers()))
         machine.raise_alarm("shop.example")
 
-        machine.pull()
+        machine.switch_to(None)
         remove_sources(machine)
         machine.up()
         self.assertEqual(earlier_containers(machine), set())
