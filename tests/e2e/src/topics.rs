@@ -199,11 +199,15 @@ impl Topics {
             ends.add_partition_offset(topic, partition, Offset::End)?;
         }
         let admin: AdminClient<DefaultClientContext> = self.kafka.client("e2e").create()?;
-        let deleted = admin.delete_records(&ends, &AdminOptions::new()).await?;
-        for partition in deleted.elements() {
-            partition.error()?;
-        }
-        Ok(())
+        let delete = async || {
+            let deleted = admin.delete_records(&ends, &AdminOptions::new()).await?;
+            for partition in deleted.elements() {
+                partition.error()?;
+            }
+            Ok(())
+        };
+        // A broker rejects the request until it has applied a recent change of `cleanup.policy`.
+        eventually("the records are deleted", TIMEOUT, delete).await
     }
 
     /// Creates a compacted topic. If a topic with this name was just deleted, retries until it is gone.
