@@ -119,7 +119,7 @@ done < <(list_containers --format '{{.Label "com.docker.compose.project.working_
 say "building or pulling the images; the first time, this is slow"
 # Each image is built alone: parallel builds can miss BuildKit's cache, compile twice, and give an unchanged service a new image.
 # The scenarios follow below, because compose.override.yaml still has those of the last run.
-for service in setup kafka registry api notifier; do docker compose --profile setup build $service; done
+for service in setup kafka registry api notifier; do docker compose --profile setup build "$service"; done
 
 export COMPOSE_IGNORE_ORPHANS=true
 descriptions=$(each_own_program validate_own_program) || exit 2
@@ -133,7 +133,8 @@ elif [ -e $override ] && [ -z "$has_own_override" ]; then
   clear_override
 fi
 # Each scenario needs the image under its own name.
-for service in $(docker compose config --services | grep '^state-service'); do docker compose build --quiet "$service"; done
+scenarios=$(docker compose config --services | grep '^state-service')
+for service in $scenarios; do docker compose build --quiet "$service"; done
 steps=''
 trap '[ $? = 0 ] || warn_of_missing_alarms "$steps"' EXIT
 if [ -n "$take_over" ]; then
