@@ -119,7 +119,8 @@ done < <(list_containers --format '{{.Label "com.docker.compose.project.working_
 say "building or pulling the images; the first time, this is slow"
 # Each image is built alone: parallel builds can miss BuildKit's cache, compile twice, and give an unchanged service a new image.
 # The scenarios follow below, because compose.override.yaml still has those of the last run.
-for service in setup kafka registry api notifier; do docker compose --profile setup build "$service"; done
+built_first=(setup kafka registry api notifier)
+for service in "${built_first[@]}"; do docker compose --profile setup build "$service"; done
 
 export COMPOSE_IGNORE_ORPHANS=true
 descriptions=$(each_own_program validate_own_program) || exit 2
@@ -132,9 +133,11 @@ if [ -n "$services" ]; then
 elif [ -e $override ] && [ -z "$has_own_override" ]; then
   clear_override
 fi
-# Each scenario needs the image under its own name.
-scenarios=$(docker compose config --services | grep '^state-service')
-for service in $scenarios; do docker compose build --quiet "$service"; done
+# Each scenario needs the image under its own name. Services that the user has added are built here too.
+all_services=$(docker compose config --services)
+for service in $all_services; do
+  if [[ " ${built_first[*]} " != *" $service "* ]]; then docker compose build --quiet "$service"; fi
+done
 steps=''
 trap '[ $? = 0 ] || warn_of_missing_alarms "$steps"' EXIT
 if [ -n "$take_over" ]; then

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests what deploy/compose/up.sh says about the notifier, with a mock of Docker. tests/installation uses the real one.
+# Tests what deploy/compose/up.sh builds, and what it says about the notifier, with a mock of Docker.
+# tests/installation uses the real one.
 set -euo pipefail
 project=$(cd "$(dirname "$0")/../.." && pwd)
 work=$(mktemp -d)
@@ -8,7 +9,7 @@ cp "$project"/deploy/compose/*.sh "$work"
 touch "$work/.env"
 mkdir "$work/bin"
 # Plans $STEPS. Starting the service $FAILS fails, and $NOTIFIER is the id of a notifier that runs. The deletion of a silence gets
-# the status $DELETION.
+# the status $DELETION. The service `mine` stands for one that a user has added. The file `built` has a line for each build.
 cat >"$work/bin/docker" <<'END'
 #!/usr/bin/env bash
 case "$*" in
@@ -16,6 +17,8 @@ case "$*" in
   "version --format "*) echo "$PROCESSOR" ;;
   "run "*" true") exit 1 ;;
   "compose config") echo "name: test" ;;
+  "compose config --services") printf '%s\n' kafka registry state-service state-service-bans api notifier mine ;;
+  "compose "*"build "*) echo "${*#--quiet}" | sed 's/.*build *//' >>built ;;
   *"setup steps"*) cat >/dev/null && printf '%b\n' "$STEPS" ;;
   "compose up "*" $FAILS") exit 1 ;;
   "compose up "*) touch "started-${*: -1}" ;;
@@ -40,6 +43,8 @@ expect() { # arguments: the exit code, all lines about the notifier as a pattern
 
 export STEPS='recreate api NEW\nadd notifier NEW 1\nrecreate kafka NEW' FAILS=nothing NOTIFIER=old
 expect 0 ''
+# Each image is built once, and alone.
+printf '%s\n' setup kafka registry api notifier state-service state-service-bans mine | diff - "$work/built"
 expect 0 '*no alarm is sent until the last step*' --take-over
 FAILS=api expect 1 '*the notifier still has its previous settings*'
 FAILS=api NOTIFIER='' expect 1 '*no notifier is running*'
@@ -60,4 +65,4 @@ for expected in 'arm64 processor, arm64,' 'amd64 docker login'; do
   output=$(PROCESSOR=${expected%% *} PATH=$work/bin:$PATH "$work/up.sh" 2>&1) || true
   [[ $output == *"${expected#* }"* ]] || { echo "expected \"${expected#* }\", but got: $output" >&2 && exit 1; }
 done
-echo "up.sh says when alarms are not sent, and why it has no images"
+echo "up.sh builds each image, and says when alarms are not sent and why it has no images"
