@@ -17,8 +17,8 @@ case "$*" in
   "version --format "*) echo "$PROCESSOR" ;;
   "run "*" true") exit 1 ;;
   "compose config") echo "name: test" ;;
-  "compose config --services") printf '%s\n' kafka registry state-service state-service-bans api notifier mine ;;
-  "compose "*"build "*) echo "${*#--quiet}" | sed 's/.*build *//' >>built ;;
+  "compose config --services") [ "$FAILS" != listing ] && printf '%s\n' kafka registry state-service state-service-bans api notifier mine ;;
+  "compose "*"build "*) sed -E 's/.*build (--quiet )?//' <<<"$*" >>built ;;
   *"setup steps"*) cat >/dev/null && printf '%b\n' "$STEPS" ;;
   "compose up "*" $FAILS") exit 1 ;;
   "compose up "*) touch "started-${*: -1}" ;;
@@ -45,6 +45,9 @@ export STEPS='recreate api NEW\nadd notifier NEW 1\nrecreate kafka NEW' FAILS=no
 expect 0 ''
 # Each image is built once, and alone.
 printf '%s\n' setup kafka registry api notifier state-service state-service-bans mine | diff - "$work/built"
+# If Compose cannot list the services, nothing is started.
+FAILS=listing expect 1 ''
+[ ! -e "$work/started-api" ]
 expect 0 '*no alarm is sent until the last step*' --take-over
 FAILS=api expect 1 '*the notifier still has its previous settings*'
 FAILS=api NOTIFIER='' expect 1 '*no notifier is running*'
