@@ -120,6 +120,7 @@ CMD ["start-registry"]
 FROM base AS runtime
 COPY --from=libraries /opt/shared-state /opt/shared-state
 COPY --from=build --chmod=644 /src/LICENSE /NOTICES /usr/share/shared-state/
+COPY --chmod=644 deploy/images/demo-access.toml /usr/share/shared-state/
 
 FROM runtime AS agent-sim
 COPY --from=build /programs/agent-sim /usr/local/bin/

@@ -1,4 +1,4 @@
-# The demo. For an installation to keep, see deploy/compose. Run `docker compose up`, then open
+# The demo, which needs no login. For an installation to keep, see deploy/compose. Run `docker compose up`, then open
 #
 #   http://127.0.0.1:8080   site-attack: the page and the API, answered by any instance of the state service
 #   http://127.0.0.1:8183   site-down, which waits for your own reports
@@ -24,6 +24,7 @@
 name: shared-state
 
 x-clients: &clients
+  ACCESS_FILE: /usr/share/shared-state/demo-access.toml
   KAFKA_BOOTSTRAP: kafka:19092
   SCHEMA_REGISTRY_URL: http://registry:8080/apis/ccompat/v7
   # Docker can give its own proxy to the containers.

@@ -59,7 +59,7 @@ spec:
             - name: exports
               persistentVolumeClaim: { claimName: exports }
             - name: shared-state-files
-              secret: { secretName: shared-state-files, optional: true }
+              secret: { secretName: shared-state-files, defaultMode: 0440 }
 ---
 # Backups, and the copy of the state that a command saves before it replaces the state. This must outlive the pod.
 apiVersion: v1

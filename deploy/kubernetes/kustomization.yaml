@@ -1,5 +1,10 @@
 # Three instances of the state service and two notifiers, for an existing Kafka and schema registry.
-# Set the images and the settings below, then: kubectl apply -k deploy/kubernetes
+# Set the images and the settings below. Then, in the root of the repository:
+#
+#   scripts/new-logins.sh logins
+#   kubectl apply -f deploy/kubernetes/namespace.yaml
+#   kubectl -n shared-state create secret generic shared-state-files --from-file=logins
+#   kubectl apply -k deploy/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: shared-state
@@ -19,6 +24,7 @@ images:
 configMapGenerator:
   - name: shared-state
     literals:
+      - ACCESS_FILE=/files/access.toml
       - KAFKA_BOOTSTRAP=kafka.kafka:9092
       - SCHEMA_REGISTRY_URL=http://schema-registry.kafka:8081
       - SMTP_URL=smtp://mail.example.com

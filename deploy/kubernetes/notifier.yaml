@@ -60,7 +60,7 @@ spec:
         - name: home
           emptyDir: { sizeLimit: 64Mi }
         - name: shared-state-files
-          secret: { secretName: shared-state-files, optional: true }
+          secret: { secretName: shared-state-files, defaultMode: 0440 }
 ---
 # A name for each pod, also for those that are not ready.
 apiVersion: v1

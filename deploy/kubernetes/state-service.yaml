@@ -73,7 +73,7 @@ spec:
             - { name: shared-state-files, mountPath: /files, readOnly: true }
       volumes:
         - name: shared-state-files
-          secret: { secretName: shared-state-files, optional: true }
+          secret: { secretName: shared-state-files, defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata: { name: state }
       spec:

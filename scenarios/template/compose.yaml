@@ -10,6 +10,8 @@ services:
     build: { context: ., target: scenarios, args: { SCENARIOS: my-scenario } }
     command: [my-scenario, --forget-after=30d]
     environment:
+      # Like the rest of the demo, it needs no login.
+      ACCESS_FILE: /usr/share/shared-state/demo-access.toml
       KAFKA_BOOTSTRAP: kafka:19092
       SCHEMA_REGISTRY_URL: http://registry:8080/apis/ccompat/v7
     ports: ["127.0.0.1::8080"]

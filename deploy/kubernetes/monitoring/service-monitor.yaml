@@ -6,4 +6,8 @@ spec:
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels: { shared-state/metrics: "true" }
-  endpoints: [{ port: http, interval: 15s }]
+  endpoints:
+    - port: http
+      interval: 15s
+      authorization:
+        credentials: { name: shared-state-files, key: prometheus.token }

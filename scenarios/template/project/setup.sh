@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Prepares a clone of this project. Fetches the revision of shared-state that Cargo.toml names into .shared-state, where Docker
-# finds it. If Rust is installed, also downloads RocksDB and librdkafka, so that cargo need not compile them.
+# finds it, and creates the logins for `docker compose up`. If Rust is installed, also downloads RocksDB and librdkafka, so that
+# cargo need not compile them.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -17,6 +18,7 @@ if ! git -C .shared-state cat-file -e "$revision^{commit}" 2>/dev/null; then
   git -C .shared-state fetch --quiet --tags "$url" '+refs/heads/*:refs/remotes/origin/*'
 fi
 git -C .shared-state checkout --quiet --detach "$revision"
+if [ ! -d logins ]; then .shared-state/scripts/new-logins.sh logins; fi
 
 if ! command -v cargo >/dev/null; then exit 0; fi
 .shared-state/scripts/setup.sh

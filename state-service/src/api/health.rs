@@ -74,7 +74,7 @@ fn runs_its_tasks(view: &ClusterView, instance: &str) -> bool {
 /// Who has sent the request.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Me {
-    /// Name of the user or token; null without access control.
+    /// Name of the user or token; null for an anonymous caller.
     name: Option<String>,
     roles: Vec<String>,
 }

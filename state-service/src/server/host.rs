@@ -93,11 +93,11 @@ impl<A: Send + Sync + 'static> Host<A> {
         let application_id = settings.application.application_id.as_deref();
         let application_id = application_id.unwrap_or(name).to_owned();
         metrics::define(&metrics, name, &application_id);
+        let access = Access::for_listener(&settings.access, settings.listen)?;
         let listener = common::http::server::listen(settings.listen)
             .await
             .with_context(|| format!("cannot listen on {}", settings.listen))?;
         let bound = listener.local_addr()?;
-        let access = Access::read(&settings.access)?;
         let (stage, context) =
             watch::channel(ServiceStage::Starting("waiting for Kafka".to_owned()));
         let senders = Arc::<SenderLog>::default();

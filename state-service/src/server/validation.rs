@@ -11,7 +11,7 @@ use crate::{
 
 /// `name` is the default application id.
 pub(crate) fn of_service(settings: &Common, name: &str) -> Result<String> {
-    Access::read(&settings.access)?;
+    Access::for_listener(&settings.access, settings.listen)?;
     Registry::new(&settings.registry)?;
     Ok(settings
         .application

@@ -15,7 +15,7 @@ use axum::http::HeaderName;
 use serde::Deserialize;
 use tokio_native_tls::{TlsAcceptor, native_tls};
 
-use super::{Roles, composed};
+use super::{Anonymous, Roles, composed};
 use crate::{
     kafka::signature::read_secret,
     process::{
@@ -35,6 +35,7 @@ struct RawFile {
     tokens: Vec<RawToken>,
     proxy: Option<RawProxy>,
     instances: Option<RawInstances>,
+    anonymous: Option<RawAnonymous>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -80,6 +81,14 @@ struct RawInstances {
     second_token_file: Option<PathBuf>,
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawAnonymous {
+    roles: Vec<Role>,
+    #[serde(default)]
+    hosts: Vec<String>,
+}
+
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Role {
@@ -97,6 +106,7 @@ pub(super) struct AccessFile {
     /// By the SHA-256 of the token.
     pub(super) tokens: HashMap<[u8; 32], AccessToken>,
     pub(super) proxy: Option<Proxy>,
+    pub(super) anonymous: Option<Anonymous>,
     /// The tokens by which instances recognise each other. An instance sends the first one.
     pub(super) instances: Vec<Secret>,
     /// The further agents for which a user or token may report, by its name.
@@ -220,6 +230,11 @@ impl AccessFile {
         self.files.iter().any(|(path, time)| changed(path) != *time)
     }
 
+    /// Is there a password or a token with which a caller can log in?
+    pub(super) fn has_logins(&self) -> bool {
+        !(self.users.is_empty() && self.tokens.is_empty() && self.instances.is_empty())
+    }
+
     fn parse(content: &str, folder: &Path) -> anyhow::Result<Self> {
         let written: RawFile = parse_toml(content).map_err(anyhow::Error::msg)?;
         let mut files = Vec::new();
@@ -293,8 +308,15 @@ impl AccessFile {
             .flat_map(|raw| std::iter::once(&raw.token_file).chain(&raw.second_token_file))
             .map(|file| read_secret(&found(file)))
             .collect::<anyhow::Result<_>>()?;
+        let anonymous = written.anonymous.map(|anonymous| {
+            let mut roles = roles(&anonymous.roles);
+            // Instances without a token are anonymous callers to each other.
+            roles.forward = roles.report && roles.operate && written.instances.is_none();
+            Anonymous::new(roles, anonymous.hosts)
+        });
         Ok(Self {
             proxy: proxy.transpose()?,
+            anonymous: anonymous.transpose()?,
             instances,
             agents,
             tls,

@@ -1,11 +1,11 @@
 //! Decides who may send which request.
 //!
-//! The rules are in a file, which is read again when it changes. Without a file, everything is open to everybody who can
-//! reach the address.
+//! The rules are in a file, which is read again when it changes. Without a file, a service listens only on loopback, and
+//! needs no login.
 
 use std::{
     collections::{HashMap, HashSet},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -30,8 +30,10 @@ use super::Problem;
 pub use crate::compat::in_http_access::*;
 use crate::process::config::secret::Secret;
 
+mod anonymous;
 mod file;
 
+use anonymous::Anonymous;
 use file::{AccessFile, FileStamp};
 
 /// Requests to these paths need no login, so that load balancers and orchestrators can check the health.
@@ -58,8 +60,8 @@ const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 #[command(next_help_heading = "Access")]
 #[group(skip)]
 pub struct AccessArgs {
-    /// TOML file with credentials, permissions and the HTTPS certificate; without it, anyone who can reach the address has full
-    /// access
+    /// TOML file with credentials, permissions and the HTTPS certificate; without it, the service listens only on loopback, and
+    /// needs no login
     #[arg(long, env = "ACCESS_FILE", value_name = "FILE")]
     pub access_file: Option<PathBuf>,
 }
@@ -102,7 +104,7 @@ impl Roles {
 /// Who sends a request. Handlers get it as an extension of the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// Name of the user or token; `None` without access control, and for other instances.
+    /// Name of the user or token; `None` for anonymous callers, and for other instances.
     pub name: Option<String>,
     /// What the caller may do.
     pub roles: Roles,
@@ -151,6 +153,8 @@ pub enum AuthError {
     Unknown,
     /// Too many passwords from this address wait for a check.
     Waiting,
+    /// The request has no login, and names a host under which anonymous callers are not admitted.
+    UnknownHost,
 }
 
 #[derive(Debug)]
@@ -184,10 +188,30 @@ impl Shared {
 }
 
 impl Access {
-    /// Everybody may do everything.
+    /// The rules without an access file: every caller may do everything.
     #[must_use]
     pub fn open() -> Self {
         Self(None)
+    }
+
+    /// Like [`Self::read`], for a server that listens on `address`.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    ///
+    /// # Errors
+    /// Also fails if other machines could connect, and there is no access file.
+    #[doc(hidden)]
+    pub fn for_listener(args: &AccessArgs, address: SocketAddr) -> anyhow::Result<Self> {
+        ensure!(
+            args.access_file.is_some() || address.ip().to_canonical().is_loopback(),
+            "other machines can connect to {address}, so an access file must say who may do what. Pass one as \
+             --access-file (ACCESS_FILE); scripts/new-logins.sh writes one with random tokens. Or listen on 127.0.0.1:{}. \
+             To allow everything without a login, write this into the file:\n\
+             [anonymous]\n\
+             roles = [\"report\", \"operate\"]",
+            address.port()
+        );
+        Self::read(args)
     }
 
     /// Reads the access file, if there is one. Logs what is open to whom.
@@ -196,9 +220,7 @@ impl Access {
     /// The file cannot be read, or has a mistake.
     pub fn read(args: &AccessArgs) -> anyhow::Result<Self> {
         let Some(path) = &args.access_file else {
-            tracing::info!(
-                "no access file: everybody who can reach the address may read and write"
-            );
+            tracing::info!("no access file: callers on this machine need no login");
             return Ok(Self::open());
         };
         let file = AccessFile::read(path)?;
@@ -313,49 +335,32 @@ impl Access {
         headers: &HeaderMap,
         peer: Option<IpAddr>,
     ) -> Result<Caller, AuthError> {
-        let unknown = AuthError::Unknown;
         let (Some(file), Some(shared)) = (self.file(), &self.0) else {
-            return Ok(Caller {
-                name: None,
-                roles: Roles::ALL,
-            });
+            return Anonymous::LOCAL.admit(headers);
         };
         if let Some(proxy) = &file.proxy
             && peer.is_some_and(|peer| proxy.is_at(peer))
             && let Some(name) = headers.get(&proxy.header)
         {
             if name.is_empty() {
-                return Err(unknown);
+                return Err(AuthError::Unknown);
             }
             return Ok(Caller {
                 name: Some(utf8_or_latin1(name.as_bytes())),
                 roles: proxy.roles,
             });
         }
-        let login = headers.get(header::AUTHORIZATION);
-        if let Some(token) = headers.get(FIREHOSE_TOKEN).filter(|_| login.is_none()) {
-            let token = token.to_str().map_err(|_| unknown)?;
-            return by_token(&file, token.trim()).ok_or(unknown);
+        let has_login =
+            headers.contains_key(header::AUTHORIZATION) || headers.contains_key(FIREHOSE_TOKEN);
+        match &file.anonymous {
+            // A file without logins ignores those that clients send.
+            Some(anonymous) if !has_login || !file.has_logins() => anonymous.admit(headers),
+            _ => shared.log_in(&file, headers, peer).await,
         }
-        let login = login.and_then(|login| login.to_str().ok()?.split_once(' '));
-        let (scheme, login) = login.ok_or(unknown)?;
-        if scheme.eq_ignore_ascii_case("bearer") {
-            return by_token(&file, login.trim()).ok_or(unknown);
-        }
-        if !scheme.eq_ignore_ascii_case("basic") {
-            return Err(unknown);
-        }
-        let login = utf8_or_latin1(&STANDARD.decode(login.trim()).map_err(|_| unknown)?);
-        let (name, password) = login.split_once(':').ok_or(unknown)?;
-        let name = composed(name);
-        let user = file.users.get(&name);
-        let hash = user.map_or(NO_USER, |user| &user.bcrypt);
-        let is_right = shared.is_password(&login, password, hash, peer).await?;
-        let user = user.filter(|_| is_right).ok_or(unknown)?;
-        Ok(Caller {
-            name: Some(name),
-            roles: user.roles,
-        })
+    }
+
+    fn has_logins(&self) -> bool {
+        self.file().is_some_and(|file| file.has_logins())
     }
 }
 
@@ -379,9 +384,10 @@ fn tell(file: &AccessFile, path: &Path) {
         users = file.users.len(),
         tokens = file.tokens.len(),
         proxy = file.proxy.is_some(),
-        "access is restricted"
+        anonymous = file.anonymous.is_some(),
+        "the access file was read"
     );
-    if file.instances.is_empty() {
+    if file.instances.is_empty() && !file.anonymous.as_ref().is_some_and(Anonymous::may_forward) {
         tracing::warn!(
             "the access file has no [instances]: instances cannot forward requests to each other"
         );
@@ -408,6 +414,46 @@ fn by_token(file: &AccessFile, token: &str) -> Option<Caller> {
 }
 
 impl Shared {
+    /// Checks the token or the password in the headers of a request.
+    async fn log_in(
+        self: &Arc<Self>,
+        file: &AccessFile,
+        headers: &HeaderMap,
+        peer: Option<IpAddr>,
+    ) -> Result<Caller, AuthError> {
+        let unknown = AuthError::Unknown;
+        let login = headers.get(header::AUTHORIZATION);
+        if let Some(token) = headers.get(FIREHOSE_TOKEN).filter(|_| login.is_none()) {
+            let token = token.to_str().map_err(|_| unknown)?;
+            return by_token(file, token.trim()).ok_or(unknown);
+        }
+        let login = login.and_then(|login| login.to_str().ok()?.split_once(' '));
+        let (scheme, login) = login.ok_or(unknown)?;
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return by_token(file, login.trim()).ok_or(unknown);
+        }
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return Err(unknown);
+        }
+        let login = utf8_or_latin1(&STANDARD.decode(login.trim()).map_err(|_| unknown)?);
+        let (name, password) = login.split_once(':').ok_or(unknown)?;
+        // A browser can send a token only as a password.
+        if let Some(caller) =
+            by_token(file, password).filter(|one| one.name.as_deref() == Some(name))
+        {
+            return Ok(caller);
+        }
+        let name = composed(name);
+        let user = file.users.get(&name);
+        let hash = user.map_or(NO_USER, |user| &user.bcrypt);
+        let is_right = self.is_password(&login, password, hash, peer).await?;
+        let user = user.filter(|_| is_right).ok_or(unknown)?;
+        Ok(Caller {
+            name: Some(name),
+            roles: user.roles,
+        })
+    }
+
     /// A place in the queue for password checks, if this address does not have too many of them.
     fn place(self: &Arc<Self>, peer: Option<IpAddr>) -> Result<QueueSlot, AuthError> {
         let mut waiting = self.waiting.lock();
@@ -499,19 +545,33 @@ pub async fn refuse(
             let why = "too many logins from this address wait for their check";
             return Some(Problem::unavailable(why).into_response());
         }
-        Err(AuthError::Unknown) => {
-            let why = "log in, or send a valid token";
-            let mut response = Problem::new(StatusCode::UNAUTHORIZED, why).into_response();
-            let basic = HeaderValue::from_static("Basic realm=\"shared-state\", charset=\"UTF-8\"");
-            response
-                .headers_mut()
-                .insert(header::WWW_AUTHENTICATE, basic);
-            return Some(response);
+        Err(AuthError::Unknown) => return Some(ask_for_login()),
+        Err(AuthError::UnknownHost) => {
+            let why = "without a login, use localhost or an IP address, or add this host name to `hosts` in the table \
+                       [anonymous] of the access file";
+            return Some(match access.has_logins() {
+                true => ask_for_login(),
+                false => Problem::new(StatusCode::FORBIDDEN, why).into_response(),
+            });
         }
     };
     let why = refusal(&caller, request, internal);
+    if why.is_some() && caller.name.is_none() && caller.roles != Roles::ALL && access.has_logins() {
+        return Some(ask_for_login());
+    }
     request.extensions_mut().insert(caller);
     why.map(|why| Problem::new(StatusCode::FORBIDDEN, why).into_response())
+}
+
+/// The response 401, after which a browser asks for a password.
+fn ask_for_login() -> Response {
+    let why = "log in, or send a valid token";
+    let mut response = Problem::new(StatusCode::UNAUTHORIZED, why).into_response();
+    let basic = HeaderValue::from_static("Basic realm=\"shared-state\", charset=\"UTF-8\"");
+    response
+        .headers_mut()
+        .insert(header::WWW_AUTHENTICATE, basic);
+    response
 }
 
 /// Why `caller` may not send this request; `None` if it may.

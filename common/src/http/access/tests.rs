@@ -369,3 +369,106 @@ async fn a_login_with_umlauts_may_be_utf8_or_latin1() {
         assert_eq!((status, name == "jürgen"), (expected, expected == 200));
     }
 }
+
+fn with_file(folder: &Path, content: &str) -> Access {
+    let path = folder.join("access.toml");
+    fs::write(&path, content).unwrap();
+    let access_file = Some(path);
+    Access::read(&AccessArgs { access_file }).unwrap()
+}
+
+async fn status(access: &Access, method: Method, headers: &[(&str, &str)]) -> u16 {
+    ask(access, method, "/", headers, "192.0.2.1").await.0
+}
+
+#[test]
+fn without_an_access_file_only_loopback_is_served() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("access.toml");
+    for (address, is_local) in [
+        ("127.0.0.1:80", true),
+        ("127.0.0.2:80", true),
+        ("[::1]:80", true),
+        ("[::ffff:127.0.0.1]:80", true),
+        ("0.0.0.0:80", false),
+        ("[::]:80", false),
+        ("192.0.2.1:80", false),
+    ] {
+        let address = address.parse().unwrap();
+        let found = Access::for_listener(&AccessArgs::default(), address);
+        assert_eq!(found.is_ok(), is_local, "{address}");
+        if let Err(error) = found {
+            // The message ends with a file that works.
+            fs::write(&path, error.to_string().split_once('\n').unwrap().1).unwrap();
+            let access_file = Some(path.clone());
+            Access::for_listener(&AccessArgs { access_file }, address).unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_page_under_another_host_name_cannot_use_an_anonymous_api() {
+    let folder = tempfile::tempdir().unwrap();
+    let content = "[anonymous]\nroles = ['report', 'operate']\nhosts = ['states.example']";
+    for (access, listed) in [
+        (Access::open(), 403),
+        (with_file(folder.path(), content), 200),
+    ] {
+        for (host, expected) in [
+            ("localhost:8080", 200),
+            ("states.example", listed),
+            ("other.example:8080", 403),
+        ] {
+            // Neither the header of instances nor an invented login helps.
+            for more in [
+                ("accept", "*/*"),
+                ("x-hop", "1"),
+                ("authorization", "Bearer x"),
+            ] {
+                for method in [Method::GET, Method::PUT] {
+                    let found = status(&access, method, &[("host", host), more]).await;
+                    assert_eq!(found, expected, "{host} {more:?}");
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn beside_logins_anonymous_callers_have_only_their_roles() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("instances.token"), "0123456789abcdef").unwrap();
+    let content = content("'operate'") + "[anonymous]\nroles = ['read']";
+    let access = with_file(folder.path(), &content);
+    let ann = basic("ann", PASSWORD);
+    let other_host = ("host", "other.example");
+    for (method, headers, expected) in [
+        (Method::GET, &[][..], 200),
+        (Method::PUT, &[], 401),
+        (Method::GET, &[("x-hop", "1")], 401),
+        (Method::GET, &[("authorization", "Bearer wrong")], 401),
+        (Method::GET, &[other_host], 401),
+        (Method::PUT, &[other_host, ("authorization", &ann)], 200),
+    ] {
+        let found = status(&access, method, headers).await;
+        assert_eq!(found, expected, "{headers:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_token_is_also_the_password_of_its_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let access = restricted(folder.path());
+    for (name, password, expected) in [
+        ("dashboard", "dashboard-token", 200),
+        ("ann", "dashboard-token", 401),
+        ("", "0123456789abcdef", 401),
+    ] {
+        let headers = [("authorization", &*basic(name, password))];
+        assert_eq!(
+            status(&access, Method::GET, &headers).await,
+            expected,
+            "{name}"
+        );
+    }
+}

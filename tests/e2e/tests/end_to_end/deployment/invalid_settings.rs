@@ -52,3 +52,27 @@ async fn a_missing_topic_names_the_service_that_creates_it() -> Result<()> {
     ensure!(said.contains("start the state service of pumps,"), "{said}");
     Ok(())
 }
+
+#[test]
+fn without_an_access_file_no_program_listens_beyond_loopback() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    for program in ["state-service", "notifier"] {
+        for command in [&[][..], &["validate"]] {
+            let output = Command::new(binary(program)?)
+                .current_dir(&folder)
+                .args(command)
+                .args(["--listen", "0.0.0.0:0"])
+                .env("SMTP_URL", "smtp://127.0.0.1")
+                .env("NOTIFIER_TO", "ann@example.com")
+                .env("NOTIFIER_SERVICE_URL", "http://127.0.0.1")
+                .output()?;
+            let said = [output.stdout, output.stderr].concat();
+            let said = String::from_utf8_lossy(&said);
+            ensure!(
+                !output.status.success() && said.contains("[anonymous]"),
+                "{program} {command:?}: {said}"
+            );
+        }
+    }
+    Ok(())
+}

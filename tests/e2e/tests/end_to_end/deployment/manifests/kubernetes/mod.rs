@@ -1,13 +1,13 @@
 //! Renders each variant of `deploy/kubernetes`, and runs its pods as local processes. Limits of memory and the image's
 //! user are not applied.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::{Application, TIMEOUT, api::client_builder, eventually, run_test, until};
 use native_tls::TlsConnector;
 use reqwest::{
-    Client,
+    Client, ClientBuilder,
     header::{AUTHORIZATION, HeaderMap},
 };
 use serde_json::Value;
@@ -16,12 +16,12 @@ use test_servers::{MailCatcher, MailOptions, tls::Certificate};
 
 use self::{
     cluster::Cluster,
-    manifests::{Manifests, items, selects},
+    manifests::{Manifests, items, selects, text},
     pod::{Container, claims, secret_folder},
     proxy::{Backend, Proxy},
 };
 use super::{
-    Endpoint, LITTLE_MEMORY, MANY, TEST_SETTINGS, is_mailed, no_outage_is_open, project_path,
+    Endpoint, LITTLE_MEMORY, MANY, SITE, TEST_SETTINGS, is_mailed, no_outage_is_open, project_path,
     root::words,
 };
 
@@ -32,6 +32,7 @@ mod proxy;
 
 const INSTANCES: [&str; 3] = ["state-service-0", "state-service-1", "state-service-2"];
 const NOTIFIERS: [&str; 2] = ["notifier-0", "notifier-1"];
+const SECRET: &str = "shared-state-files";
 const TOKEN: &str = "token-of-the-test";
 
 /// What an operator sets in `kustomization.yaml`, and how clients then reach the service.
@@ -44,29 +45,26 @@ struct Setup {
 
 impl Setup {
     async fn plain(app: &Application) -> Result<Self> {
+        create_logins(&secret_folder(app, SECRET)).await?;
         Ok(Self {
             mail: MailCatcher::start(MailOptions::default()).await?,
             registry_url: app.registry_url().to_owned(),
             scheme: "http",
-            client: client_builder().pool_max_idle_per_host(0).build()?,
+            client: logged_in()?.build()?,
         })
     }
 
     async fn https(app: &Application) -> Result<Self> {
+        let plain = Self::plain(app).await?;
         let certificate = Certificate::make()?;
-        write_access_file(app, &certificate)?;
+        add_certificate(&secret_folder(app, SECRET), &certificate)?;
         let authority = native_tls::Certificate::from_pem(certificate.ca_pem.as_bytes())?;
         let mut tls = TlsConnector::builder();
         let tls = tls.add_root_certificate(authority).build()?;
-        let login = HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {TOKEN}").parse()?)]);
-        let client = client_builder()
-            .tls_backend_preconfigured(tls)
-            .default_headers(login)
-            .pool_max_idle_per_host(0);
         Ok(Self {
             scheme: "https",
-            client: client.build()?,
-            ..Self::plain(app).await?
+            client: logged_in()?.tls_backend_preconfigured(tls).build()?,
+            ..plain
         })
     }
 
@@ -83,7 +81,6 @@ impl Setup {
         variables.push(("APPLICATION_ID", app.id()));
         if self.scheme == "https" {
             edits.push(("# components:", "components:".to_owned()));
-            variables.push(("ACCESS_FILE", "/files/access.toml"));
         }
         let mut literals = "literals:".to_owned();
         for (name, value) in variables {
@@ -110,21 +107,39 @@ impl Setup {
     }
 }
 
-fn write_access_file(app: &Application, certificate: &Certificate) -> Result<()> {
+fn logged_in() -> Result<ClientBuilder> {
+    let login = HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {TOKEN}").parse()?)]);
+    Ok(client_builder()
+        .default_headers(login)
+        .pool_max_idle_per_host(0))
+}
+
+/// Creates the logins as the manual says, and adds that of the test.
+async fn create_logins(folder: &Path) -> Result<()> {
+    fs::create_dir_all(folder.parent().context("no parent")?)?;
+    let mut script = tokio::process::Command::new(project_path("scripts/new-logins.sh"));
+    let output = script.arg(folder).output().await?;
+    ensure!(output.status.success(), "{output:?}");
     let digest = Sha256::digest(TOKEN);
     let sha256 = String::from_iter(digest.iter().map(|byte| format!("{byte:02x}")));
-    let access = format!(
-        "tls = {{ certificate = 'server.pem', key = 'server.pem', ca = 'ca.pem' }}
-        instances = {{ token_file = 'instances.token' }}
-        tokens = [{{ name = 'edge', sha256 = '{sha256}', roles = ['read', 'report'] }}]"
-    );
-    let folder = secret_folder(app, "shared-state-files");
-    fs::create_dir_all(&folder)?;
-    fs::write(folder.join("access.toml"), access)?;
+    let login =
+        format!("[[tokens]]\nname = 'edge'\nsha256 = '{sha256}'\nroles = ['read', 'report']");
+    add_to_access_file(folder, &login)
+}
+
+fn add_certificate(folder: &Path, certificate: &Certificate) -> Result<()> {
     fs::write(folder.join("server.pem"), &certificate.key_and_chain)?;
     fs::write(folder.join("ca.pem"), &certificate.ca_pem)?;
-    fs::write(folder.join("instances.token"), "a-token-of-all-instances")?;
-    Ok(())
+    add_to_access_file(
+        folder,
+        "[tls]\ncertificate = 'server.pem'\nkey = 'server.pem'\nca = 'ca.pem'",
+    )
+}
+
+fn add_to_access_file(folder: &Path, table: &str) -> Result<()> {
+    let file = folder.join("access.toml");
+    let before = fs::read_to_string(&file)?;
+    Ok(fs::write(file, format!("{before}\n{table}\n"))?)
 }
 
 /// Starts all instances, and waits until each runs a task, so that reads must be forwarded.
@@ -160,9 +175,29 @@ async fn check_reads_and_mails(setup: &Setup, cluster: &mut Cluster<'_>) -> Resu
     is_mailed(&setup.mail, earlier, "ALERTING RESTORED").await
 }
 
-async fn check_all_pods_are_scraped(setup: &Setup, cluster: &Cluster<'_>) -> Result<()> {
+async fn check_other_pods_need_a_login(cluster: &Cluster<'_>) -> Result<()> {
+    let client = client_builder().build()?;
+    let url = format!(
+        "http://{}/v1/objects/{SITE}",
+        cluster.resolve("state-service:8080")?
+    );
+    for request in [
+        client.get(&url),
+        client.delete(&url),
+        client.post(format!("{url}/reports")),
+    ] {
+        ensure!(request.send().await?.status() == 401);
+    }
+    Ok(())
+}
+
+async fn check_all_pods_are_scraped(app: &Application, cluster: &Cluster<'_>) -> Result<()> {
     let monitoring = Manifests::render(&project_path("deploy/kubernetes/monitoring")).await?;
     let monitor = &monitoring.get("ServiceMonitor", "shared-state")?["spec"];
+    let login = &monitor["endpoints"][0]["authorization"]["credentials"];
+    let token =
+        fs::read_to_string(secret_folder(app, text(&login["name"])).join(text(&login["key"])))?;
+    let client = client_builder().build()?;
     let mut scraped = Vec::new();
     for service in cluster.manifests.all("Service") {
         let labels = &service["metadata"]["labels"];
@@ -173,7 +208,12 @@ async fn check_all_pods_are_scraped(setup: &Setup, cluster: &Cluster<'_>) -> Res
         let port = ports.find(|port| port["name"] == monitor["endpoints"][0]["port"]);
         let port = &port.context("no port for metrics")?["targetPort"];
         for pod in cluster.selected_by(service) {
-            setup.endpoint(&pod.address(port)?).get("/metrics").await?;
+            let request = client.get(format!("http://{}/metrics", pod.address(port)?));
+            request
+                .bearer_auth(&token)
+                .send()
+                .await?
+                .error_for_status()?;
             scraped.push(&pod.name);
         }
     }
@@ -187,7 +227,8 @@ async fn the_pods_answer_and_mail_alarms_and_outages() -> Result<()> {
         let setup = Setup::plain(app).await?;
         let mut cluster = setup.apply(app).await?;
         check_reads_and_mails(&setup, &mut cluster).await?;
-        check_all_pods_are_scraped(&setup, &cluster).await
+        check_other_pods_need_a_login(&cluster).await?;
+        check_all_pods_are_scraped(app, &cluster).await
     })
     .await
 }

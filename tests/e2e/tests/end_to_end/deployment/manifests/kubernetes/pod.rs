@@ -146,8 +146,9 @@ impl Pod {
             return Ok(claims(app).join(claim));
         }
         if let Some(secret) = volume["secret"]["secretName"].as_str() {
-            ensure!(volume["secret"]["optional"] == true, "no Secret {secret}");
-            return Ok(secret_folder(app, secret));
+            let folder = secret_folder(app, secret);
+            ensure!(folder.is_dir(), "no Secret {secret}");
+            return Ok(folder);
         }
         ensure!(volume["emptyDir"].is_object(), "unknown volume: {volume}");
         Ok(tempfile::tempdir_in(app.folder())?.keep())
