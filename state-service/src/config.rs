@@ -95,7 +95,7 @@ pub struct Config<S: Scenario> {
     /// An agent disagrees if it has been alone in this many alarms for one freshness, or for 5 minutes
     #[arg(long, env = "DISAGREES_AT", value_name = "ALARMS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     pub disagrees_at: u64,
-    /// TOML file with the key of each agent that writes to Kafka; with it, records count only if they are signed
+    /// TOML file with the key of each agent that writes to Kafka; with it, reports count only if they are signed
     #[arg(long, env = "SIGNING_KEYS", value_name = "FILE")]
     pub signing_keys: Option<PathBuf>,
     /// Who may do what

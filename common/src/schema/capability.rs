@@ -63,6 +63,10 @@ capabilities! {
     EventWindows = 12,
     /// For a scenario: the stored position of its copier.
     CopiedReports = 13,
+    /// Commands that need the signature of an instance whenever the instances have a token.
+    SignedCommands = 14,
+    /// Ids in which the query of a URL is replaced by a hash.
+    HiddenQueries = 14,
 }
 
 impl Capability {

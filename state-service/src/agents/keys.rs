@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Where the keys come from.
 pub(crate) struct KeyFiles {
     pub(crate) access: Access,
-    /// The file with the keys of the agents; `None` if records need no signatures.
+    /// The file with the keys of the agents; `None` if reports need no signatures.
     pub(crate) path: Option<PathBuf>,
     pub(crate) application_id: String,
 }
@@ -102,6 +102,7 @@ impl KeyFiles {
             agents: HashMap::from_iter(
                 agents.iter().map(|(agent, own)| (agent.clone(), keys(own))),
             ),
+            commands_from_ms: None,
         })
     }
 
@@ -128,7 +129,9 @@ impl KeyFiles {
                             agents = keys.agents.len(),
                             "the signing keys were read again"
                         );
-                        *current.write() = keys;
+                        let mut current = current.write();
+                        current.instances = keys.instances;
+                        current.agents = keys.agents;
                     }
                     Err(error) => tracing::error!(%error, "the changed signing keys are ignored"),
                 }

@@ -3,6 +3,7 @@
 
 use std::{
     net::SocketAddr,
+    path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -25,18 +26,19 @@ use engine::runtime::{
     store::{StoreResources, memory::MemoryPool},
     task::{self, intake::RecordLimits, lookup::SchemaLookup},
 };
+use engine::voting::agents::signatures::Keyring;
 use tokio::{runtime::Handle, sync::watch};
 
 use super::{
     launcher::Launcher,
     manifest::ManifestStore,
     memory::ProcessMemory,
-    schema_pins, schemas,
+    schema_pins, schemas, signed_commands,
     stored_rules::StoredRules,
     topics::{RequiredTopics, TopicLayout},
 };
 use crate::{
-    agents::senders::SenderLog,
+    agents::{keys::KeyFiles, senders::SenderLog},
     api::{
         self,
         context::{ApiContext, ContextParts, ServiceStage},
@@ -57,6 +59,7 @@ pub(crate) struct Host<A> {
     pub(crate) application_id: String,
     pub(crate) names: TopicNames,
     pub(crate) access: Access,
+    pub(crate) keys: Arc<Keyring>,
     pub(crate) senders: Arc<SenderLog>,
     /// Set by [`Self::pin_schemas`]: the client of the registry, and the ids that the manifest had.
     pinned: OnceLock<(Registry, Vec<u32>)>,
@@ -72,16 +75,17 @@ pub(crate) struct Host<A> {
 
 impl<A: Send + Sync + 'static> Host<A> {
     /// Starts to answer requests. `name` is the default application id. This many `processes` share the machine.
-    /// The service runs until `stopping`.
+    /// `signing_keys` is the file with the keys of the agents. The service runs until `stopping`.
     ///
     /// # Errors
-    /// The address is in use, or the access file has a mistake.
+    /// The address is in use, or the access file is missing or has a mistake.
     pub(crate) async fn open(
         settings: Common,
         name: &'static str,
         routes: Routes<A>,
         address_header: Option<axum::http::HeaderName>,
         processes: usize,
+        signing_keys: Option<PathBuf>,
         stopping: &Shutdown,
     ) -> anyhow::Result<Self> {
         // After an error, the service cancels this token itself. It is a child token, because cancelling the token of
@@ -94,6 +98,12 @@ impl<A: Send + Sync + 'static> Host<A> {
         let application_id = application_id.unwrap_or(name).to_owned();
         metrics::define(&metrics, name, &application_id);
         let access = Access::for_listener(&settings.access, settings.listen)?;
+        let files = KeyFiles {
+            access: access.clone(),
+            path: signing_keys,
+            application_id: application_id.clone(),
+        };
+        let (keys, reload_keys) = files.read()?;
         let listener = common::http::server::listen(settings.listen)
             .await
             .with_context(|| format!("cannot listen on {}", settings.listen))?;
@@ -115,6 +125,9 @@ impl<A: Send + Sync + 'static> Host<A> {
         });
         let serving = Shutdown::new();
         let server = api::serve(listener, routes, context, serving.clone());
+        if settings.access.access_file.is_some() {
+            tokio::spawn(serving.clone().run_until_cancelled_owned(reload_keys));
+        }
         let served = Shutdown::new();
         let ends = served.clone().drop_guard();
         tokio::spawn(async move {
@@ -127,6 +140,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             application_id,
             settings,
             access,
+            keys,
             senders,
             pinned: OnceLock::new(),
             memory,
@@ -171,11 +185,13 @@ impl<A: Send + Sync + 'static> Host<A> {
             has_incidents: rules.is_some(),
         };
         let waiting = |why: &str| self.wait_for(format!("waiting for Kafka: {why}"));
+        let has_token = self.access.instance_token().is_some();
         let layout = settings.kafka.patiently(
-            || wanted.ensure(name, rules.as_ref(), &identity.stores),
+            || wanted.ensure(name, rules.as_ref(), &identity.stores, has_token),
             waiting,
         );
         let layout = layout.await?;
+        self.keys.write().commands_from_ms = layout.signed_commands_from_ms;
         tracing::debug!("the topics are there");
         self.wait_for("waiting for the schema registry".to_owned());
         Ok(layout)
@@ -316,6 +332,7 @@ impl<A: Send + Sync + 'static> Host<A> {
         };
         tokio::select! {
             () = Box::pin(schema_pins::store(registry, stored.clone(), manifests, &cluster.query)) => Ok(()),
+            () = Box::pin(signed_commands::agree(&self.keys, manifests, &cluster.query)) => Ok(()),
             ambiguous = Box::pin(schema_pins::watch(registry)) => {
                 self.stopping.cancel();
                 instance.stop().await.and(Err(ambiguous))

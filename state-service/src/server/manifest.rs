@@ -57,6 +57,8 @@ pub(crate) struct Manifest {
     /// What the schema ids in the topics and in the stored reports mean.
     #[serde(default)]
     pub(crate) schemas: PinnedSchemas,
+    /// From this time of the log on, in ms since 1970, commands need a signature; `None` if the instances never had a token.
+    pub(crate) signed_commands_from_ms: Option<i64>,
 }
 
 /// Where a reset begins to read.
@@ -239,8 +241,13 @@ impl ManifestStore<'_> {
         mut manifest: Manifest,
         name: &str,
         rules: Option<&StoredRules>,
+        has_token: bool,
     ) -> Result<Manifest> {
         let before = serde_json::to_vec(&manifest)?;
+        // A new application has never accepted a command without a signature.
+        if has_token && manifest.scenario.is_none() && manifest.began_empty {
+            manifest.signed_commands_from_ms = Some(0);
+        }
         manifest.scenario = Some(name.to_owned());
         if manifest.changelog_id.is_none() {
             let changelog = TopicNames::of(self.application_id).changelog;

@@ -12,6 +12,7 @@ pub(crate) mod scenario_settings;
 mod schema_pins;
 pub(crate) mod schemas;
 pub(crate) mod service;
+mod signed_commands;
 mod source_topic;
 pub(crate) mod stored_rules;
 pub(crate) mod topics;

@@ -11,7 +11,7 @@ use common::{
 use engine::{
     runtime::instance::{Instance, identity::Identity},
     scenario::general::Scenario,
-    voting::agents::{activity::AgentActivity, signatures::Keyring},
+    voting::agents::activity::AgentActivity,
 };
 use futures_util::future::LocalBoxFuture;
 use tokio::task::JoinSet;
@@ -25,7 +25,7 @@ use super::{
     topics::TopicLayout,
 };
 use crate::{
-    agents::{AgentService, checkpoint, keys::KeyFiles, monitor, senders::SenderLog},
+    agents::{AgentService, checkpoint, monitor, senders::SenderLog},
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
     config::{Common, Config, ProgramSettings},
@@ -75,6 +75,7 @@ fn serve(
             routes::of_scenario(&settings.report),
             settings.address_header.clone(),
             settings.processes,
+            settings.signing_keys.clone(),
             &shutdown,
         )
         .await?;
@@ -101,7 +102,6 @@ async fn prepare(
     tasks: &mut JoinSet<()>,
     scenario: &OnceLock<Arc<dyn AnyScenario>>,
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
-    let keys = read_keys(&settings, host, tasks)?;
     let identity = host.claim()?;
     let topics = host.topics(settings.name, Some(settings.stored_rules), &identity);
     let (registry, layout) = tokio::try_join!(host.registry(), topics)?;
@@ -122,7 +122,7 @@ async fn prepare(
     let shared = SharedParts {
         late: Arc::default(),
         activity: Arc::new(AgentActivity::new(expected_agents.collect())),
-        keys,
+        keys: Arc::clone(&host.keys),
     };
     let rules_id = settings.rules_id;
     let for_api = settings.factory.for_api(&schemas)?;
@@ -199,31 +199,6 @@ fn start_duties(app: &ScenarioApp, host: &Host<ScenarioApp>, tasks: &mut JoinSet
         host.settings.kafka.clone(),
         host.application_id.clone(),
     ));
-}
-
-/// Reads the keys for signatures, and adds the task that keeps them up to date.
-fn read_keys(
-    settings: &ScenarioSettings,
-    host: &Host<ScenarioApp>,
-    tasks: &mut JoinSet<()>,
-) -> anyhow::Result<Arc<Keyring>> {
-    let files = KeyFiles {
-        access: host.access.clone(),
-        path: settings.signing_keys.clone(),
-        application_id: host.application_id.clone(),
-    };
-    let (keys, watch) = files.read()?;
-    if settings.common.access.access_file.is_some() {
-        tasks.spawn(watch);
-        if settings.signing_keys.is_none() {
-            tracing::warn!(
-                topic = host.names.reports,
-                "the access file does not apply to Kafka: every writer of this topic is trusted like all agents and \
-                 operators; set --signing-keys to change that"
-            );
-        }
-    }
-    Ok(keys)
 }
 
 /// What the API of a scenario is made from.

@@ -180,7 +180,7 @@ impl<S: Scenario> TypedFactory<S> {
         let rules = Arc::clone(&self.rules);
         let max_skew_ms = self.max_skew_ms;
         let has_source_topic = self.has_source_topic;
-        let keys = self.checks_signatures.then_some(shared.keys);
+        let keys = self.checks_signatures.then(|| Arc::clone(&shared.keys));
         Ok(Arc::new(move |_| {
             let processor =
                 ScenarioProcessor::new(Arc::clone(&scenario), Arc::clone(&codecs), max_skew_ms);
@@ -189,6 +189,7 @@ impl<S: Scenario> TypedFactory<S> {
                 .with_late_reports(Arc::clone(&shared.late))
                 .with_activity(Arc::clone(&shared.activity))
                 .with_signatures(keys.clone())
+                .with_signed_commands(Arc::clone(&shared.keys))
                 .with_source_topic(has_source_topic)
         }))
     }

@@ -10,7 +10,11 @@ use common::{
 };
 use engine::{
     runtime::instance::Instance,
-    service::{Service, hosted::HostedService},
+    service::{
+        Service,
+        hosted::{HostedService, SignatureCheck},
+    },
+    voting::agents::signatures::Keyring,
 };
 
 use super::{
@@ -33,7 +37,16 @@ pub(crate) async fn run<S: Service>(
     settings: S::Settings,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
-    let host = Host::open(common, S::NAME, values::routes::<S>(), None, 1, &shutdown).await?;
+    let host = Host::open(
+        common,
+        S::NAME,
+        values::routes::<S>(),
+        None,
+        1,
+        None,
+        &shutdown,
+    )
+    .await?;
     let copier = OnceLock::new();
     let starting = prepare::<S>(settings, source_topic, &host, &copier);
     let copy = async |_| match copier.get() {
@@ -71,7 +84,9 @@ async fn prepare<S: Service>(
         None => None,
     };
     let encoder = values.clone();
-    let factory = Arc::new(move |_| HostedService::<S>::new(&settings, encoder.clone()));
+    let check = signature_check(Arc::clone(&host.keys));
+    let factory =
+        Arc::new(move |_| HostedService::<S>::new(&settings, encoder.clone(), Arc::clone(&check)));
     let launcher = Launcher::new(factory);
     let started = host.start(identity, &layout, &registry, dead_letters.clone(), launcher);
     let (instance, cluster) = started.await?;
@@ -96,7 +111,7 @@ async fn prepare<S: Service>(
             layout.partitions,
             Vec::new(),
             application.max_record_bytes,
-            Arc::default(),
+            Arc::clone(&host.keys),
         ),
         commands,
         values,
@@ -113,6 +128,16 @@ async fn prepare<S: Service>(
     ));
     host.started(&cluster, Arc::new(ValueApp { values, feed }));
     Ok((instance, cluster))
+}
+
+fn signature_check(keys: Arc<Keyring>) -> SignatureCheck {
+    Arc::new(move |value, signature, now_ms| {
+        let keys = keys.read();
+        if keys.guards_commands_at(now_ms) {
+            keys.check_command(value, signature)?;
+        }
+        Ok(())
+    })
 }
 
 /// Refuses to join the application of a scenario: it would give this service partitions whose rows the service cannot

@@ -46,6 +46,8 @@ pub(crate) struct TopicLayout {
     pub(crate) archive: Result<(), String>,
     /// The schemas in the manifest.
     pub(crate) schemas: PinnedSchemas,
+    /// See [`Manifest::signed_commands_from_ms`].
+    pub(crate) signed_commands_from_ms: Option<i64>,
 }
 
 /// What the application requires from Kafka.
@@ -71,6 +73,7 @@ impl RequiredTopics<'_> {
         name: &str,
         rules: Option<&StoredRules>,
         stores: &Path,
+        has_token: bool,
     ) -> anyhow::Result<TopicLayout> {
         let kafka = self.kafka.client(&format!("{}-admin", self.application_id));
         let topics = TopicAdmin::look(&kafka, REQUEST_TIMEOUT).await?;
@@ -90,7 +93,11 @@ impl RequiredTopics<'_> {
         topics.close();
         let (manifest, mut origin, mut layout) = found?;
         layout.schemas.clone_from(&manifest.schemas);
-        let manifest = self.manifests().adopt(manifest, name, rules).await?;
+        let manifest = self
+            .manifests()
+            .adopt(manifest, name, rules, has_token)
+            .await?;
+        layout.signed_commands_from_ms = manifest.signed_commands_from_ms;
         origin.changelog_id = manifest.changelog_id;
         origin.write(stores)?;
         Ok(layout)
@@ -223,6 +230,7 @@ impl RequiredTopics<'_> {
             tombstone_retention: tombstone_retention.map(Duration::from_millis),
             archive: archive?,
             schemas: PinnedSchemas::new(),
+            signed_commands_from_ms: None,
         })
     }
 

@@ -1,7 +1,10 @@
 //! Applies the commands of operators to the values of a service, and passes all other events on to it.
 
+use std::sync::Arc;
+
 use common::{
     avro::{Encoder, wire},
+    kafka::signature::Signature,
     schema::SetValue,
 };
 
@@ -10,16 +13,29 @@ use super::{Context, Event, Failure, Processor, Reason, Record, Rejected, Servic
 /// The full name of the schema of [`SetValue`].
 const SET_VALUE_NAME: &str = "sharedstate.command.SetValue";
 
+/// Rejects a command that lacks a required signature. It gets the value, the signature and the time of the record.
+pub type SignatureCheck =
+    Arc<dyn Fn(&[u8], Option<Signature>, i64) -> Result<(), Rejected> + Send + Sync>;
+
 /// The processor that runs a service.
 pub struct HostedService<S: Service> {
     service: S,
     values: Encoder<S::Value>,
+    check_signature: SignatureCheck,
 }
 
 impl<S: Service> HostedService<S> {
-    pub fn new(settings: &S::Settings, values: Encoder<S::Value>) -> Self {
+    pub fn new(
+        settings: &S::Settings,
+        values: Encoder<S::Value>,
+        check_signature: SignatureCheck,
+    ) -> Self {
         let service = S::new(settings, values.clone());
-        Self { service, values }
+        Self {
+            service,
+            values,
+            check_signature,
+        }
     }
 }
 
@@ -51,6 +67,8 @@ impl<S: Service> Processor for HostedService<S> {
         else {
             return self.service.process(event, task);
         };
+        (self.check_signature)(record.value, task.signature(), task.now_ms)
+            .inspect_err(|_| task.outputs.counts.signature_failures += 1)?;
         let command: SetValue = record.read()?;
         if record.key != command.object_id.as_bytes() {
             let why = format!("the key is not the object id {:?}", command.object_id);

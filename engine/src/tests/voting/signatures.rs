@@ -34,6 +34,7 @@ fn require_signatures(driver: &mut TestDriver<Sites>) {
     let keys = Arc::new(Keyring::new(SigningKeys {
         instances: vec![key("instances")],
         agents: agents.map(|id| (id.to_owned(), vec![key(id)])).collect(),
+        commands_from_ms: None,
     }));
     driver.restart_with(move |processor| processor.with_signatures(Some(Arc::clone(&keys))));
 }
@@ -231,4 +232,50 @@ fn copies_of_long_valid_reports_do_not_bring_a_forgotten_object_back() {
     copies.iter().for_each(|copy| topic.write(copy));
     assert_eq!(topic.driver.state(SITE), None);
     assert_eq!(topic.driver.dead_letters().len(), 2);
+}
+
+#[test]
+fn with_a_token_commands_need_a_signature_from_the_agreed_time_and_reports_never() {
+    let mut topic = Topic::new();
+    let keys = Arc::new(Keyring::new(SigningKeys {
+        instances: vec![key("instances")],
+        commands_from_ms: Some(T0 + 1_000),
+        ..SigningKeys::default()
+    }));
+    topic
+        .driver
+        .restart_with(move |processor| processor.with_signed_commands(Arc::clone(&keys)));
+    let overridden = |topic: &mut Topic| Some(topic.driver.state(SITE)?.override_?.verdict);
+
+    topic.driver.set_state(&SetState::new(SITE, "CLEAR", T0));
+    assert_eq!(overridden(&mut topic).as_deref(), Some("CLEAR"));
+
+    topic.driver.advance_to(T0 + 1_000);
+    topic
+        .driver
+        .report(SITE, &report("a", UnderAttack, T0 + 1_000, 1));
+    // The time that the command names does not help it.
+    topic
+        .driver
+        .set_state(&SetState::new(SITE, "UNDER_ATTACK", T0 + 1));
+    let value = topic
+        .driver
+        .encode_command(&SetState::new(SITE, "UNDER_ATTACK", T0 + 1_000));
+    topic.sign("a", SITE, value.clone());
+    assert_eq!(overridden(&mut topic).as_deref(), Some("CLEAR"));
+    assert_eq!(topic.driver.state(SITE).unwrap().votes.len(), 1);
+    assert_eq!(topic.driver.dead_letters().len(), 2);
+
+    topic.sign("instances", SITE, value.clone());
+    assert_eq!(overridden(&mut topic).as_deref(), Some("UNDER_ATTACK"));
+    topic.sign("instances", SITE, value);
+    assert!(
+        topic
+            .driver
+            .dead_letters()
+            .pop()
+            .unwrap()
+            .detail
+            .contains("a copy")
+    );
 }

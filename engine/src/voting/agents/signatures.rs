@@ -40,6 +40,9 @@ pub struct SigningKeys {
     pub instances: Vec<SigningKey>,
     /// The keys of each agent that writes to Kafka.
     pub agents: HashMap<String, Vec<SigningKey>>,
+    /// From this time of the log on, in ms since 1970, commands need a signature even if reports do not. `None` until the
+    /// instances have agreed on it.
+    pub commands_from_ms: Option<i64>,
 }
 
 /// The keys of a running instance, which are replaced when their files change.
@@ -128,8 +131,20 @@ impl SigningKeys {
         })
     }
 
+    /// Does a command at this time of the log need a signature, even if reports do not?
+    #[must_use]
+    pub fn guards_commands_at(&self, now_ms: i64) -> bool {
+        !self.instances.is_empty()
+            && self
+                .commands_from_ms
+                .is_some_and(|from_ms| from_ms <= now_ms)
+    }
+
     /// A command needs the signature of an instance, which is returned.
-    pub(crate) fn check_command(
+    ///
+    /// # Errors
+    /// The signature is missing or wrong.
+    pub fn check_command(
         &self,
         value: &[u8],
         signature: Option<Signature>,

@@ -241,8 +241,10 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) late_added_ms: Cell<i64>,
     pub(crate) partition: partition::PartitionState,
     pub(crate) activity: Option<Arc<AgentActivity>>,
-    /// `None` if records need no signatures.
+    /// Set if all records need signatures.
     pub(crate) keys: Option<Arc<Keyring>>,
+    /// Without `keys`, these say whether commands need signatures.
+    command_keys: Arc<Keyring>,
     has_source_topic: bool,
 }
 
@@ -266,6 +268,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             partition: partition::PartitionState::default(),
             activity: None,
             keys: None,
+            command_keys: Arc::default(),
             has_source_topic: false,
         }
     }
@@ -327,6 +330,16 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[must_use]
     pub fn with_signatures(mut self, keys: Option<Arc<Keyring>>) -> Self {
         self.keys = keys;
+        self
+    }
+
+    /// Commands count only if an instance has signed them, from the time that `keys` name.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_signed_commands(mut self, keys: Arc<Keyring>) -> Self {
+        self.command_keys = keys;
         self
     }
 
@@ -532,7 +545,7 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     }
 
     fn needs_signatures(&self) -> bool {
-        self.keys.is_some()
+        self.keys.is_some() || self.command_keys.read().commands_from_ms.is_some()
     }
 
     fn load_row(&mut self, row: Option<&[u8]>) -> Result<(), String> {

@@ -124,6 +124,7 @@ impl TestApp {
             let (query, stopping) = (instances[index].query.clone(), stopping[index].clone());
             let cluster = Arc::new(Cluster::new(query, access.clone(), stopping.clone()));
             let layout = TopicLayout {
+                signed_commands_from_ms: None,
                 partitions: 1,
                 tombstone_retention: None,
                 archive: Ok(()),

@@ -482,6 +482,7 @@ impl<'a> Replacement<'a> {
         found.commit_offsets(&plan.offsets)?;
         manifest.changelog_id = hex(block_on(found.manifests().topic_id(&names.changelog))?);
         manifest.replaced_ms = work.run_ms;
+        manifest.signed_commands_from_ms = found.manifest.signed_commands_from_ms;
         self.store(work, &manifest)
     }
 

@@ -1,6 +1,6 @@
 //! The checks that commands have in common.
 
-use common::{process::time::other_unit, schema::Capability};
+use common::{kafka::signature::Signature, process::time::other_unit, schema::Capability};
 
 use super::Scope;
 use crate::{
@@ -24,9 +24,8 @@ pub(super) fn admit<S: Scenario>(
     record: &Record<'_>,
     context: &mut Context<'_, Object<S>>,
 ) -> Result<bool, Failure> {
-    let keys = processor.keys.as_ref();
-    let signature = keys.map(|keys| keys.read().check_command(record.value, context.signature()));
-    let signature = signature.transpose()?;
+    let signature = check_signature(processor, record, context)?;
+    let conditions = record.read::<Conditions>()?;
     if scope == Scope::Partition {
         same_key::<S>(record.key, key)?;
         let has_due_work =
@@ -56,6 +55,24 @@ pub(super) fn admit<S: Scenario>(
     }
     check_size(record)?;
     Ok(true)
+}
+
+/// Returns the signature of the command; `None` if it needs none.
+fn check_signature<S: Scenario>(
+    processor: &ScenarioProcessor<S>,
+    record: &Record<'_>,
+    context: &Context<'_, Object<S>>,
+) -> Result<Option<Signature>, Rejected> {
+    let keys = processor
+        .keys
+        .as_ref()
+        .unwrap_or(&processor.command_keys)
+        .read();
+    if processor.keys.is_none() && !keys.guards_commands_at(context.now_ms) {
+        return Ok(None);
+    }
+    keys.check_command(record.value, context.signature())
+        .map(Some)
 }
 
 /// The fields of any command that say whether it may be applied.

@@ -11,6 +11,7 @@ mod python;
 mod sample_recording;
 mod scenarios;
 mod signatures;
+mod signed_commands;
 mod simulated_agents;
 mod source_topic;
 mod time;

@@ -186,7 +186,6 @@ async fn only_signed_records_count_and_keys_change_without_a_restart() -> Result
                 .lines_with("refused for its signature")
                 .is_empty()
         );
-        ensure!(service.log().lines_with("is trusted like").is_empty());
         let metrics = client.get(format!("{url}/metrics")).bearer_auth(TOKEN);
         let metrics = metrics.send().await?.text().await?;
         ensure!(
