@@ -69,10 +69,10 @@ async function command(method, path, fields, done, undo) {
 
 /**
  * Opens a dialog that asks for a reason and an expiry, and passes its fields to `send`.
- * @param {string} label of the button @param {unknown[]} content @param {string} noEnd the choice without an expiry
+ * @param {string} label of the button @param {unknown[]} content @param {Record<string, string>} usual the first choice
  * @param {(fields: Record<string, FormDataEntryValue | null>) => unknown} send
  */
-function askOrder(label, content, noEnd, send) {
+function askOrder(label, content, usual, send) {
   /** @param {SubmitEvent} event */
   const onsubmit = (event) => {
     event.preventDefault();
@@ -80,7 +80,7 @@ function askOrder(label, content, noEnd, send) {
     dialog.close();
     send(Object.fromEntries(fields));
   };
-  const ends = Object.entries({ "": noEnd, ...ENDS }).map(([value, text]) => h("option", { value }, text));
+  const ends = Object.entries({ ...usual, ...ENDS }).map(([value, text]) => h("option", { value }, text));
   const form = h("form", { onsubmit }, content,
     h("label", {}, "Reason", h("input", { name: "note", autocomplete: "off", maxlength: "2000" })),
     h("label", {}, "How long", h("select", { name: "expires_in" }, ends)),
@@ -100,7 +100,7 @@ const unmute = (id) => command("DELETE", mutePath(id), null, `${idText(id)} is u
 /** @param {Agent} agent */
 function mute({ agent_id: id, mute: before }) {
   const what = h("p", {}, "The votes of ", h("b", {}, foreign(idText(id))), " stop counting on all objects, until the mute ends.");
-  askOrder("Mute", [what], "until it is unmuted",
+  askOrder("Mute", [what], { "1d": ENDS["1d"] },
     (fields) => command("PUT", mutePath(id), fields, `${idText(id)} is muted`, before ? undefined : () => unmute(id)));
 }
 
@@ -109,7 +109,7 @@ export function withdrawButton(objectId, agentIds) {
   const onclick = () => {
     const agents = h("select", { name: "agent", required: true },
       h("option", { value: "" }, "Choose an agent"), agentIds.map((id) => Object.assign(h("option", {}, idText(id)), { value: id })));
-    askOrder("Withdraw", [h("label", {}, "The vote of this agent stops counting on this object", agents)], "until its next report",
+    askOrder("Withdraw", [h("label", {}, "The vote of this agent stops counting on this object", agents)], { "": "until its next report" },
       (fields) => command("PUT", `${objectPath(objectId)}/withdrawal`, fields, "The vote is withdrawn"));
   };
   return mayOperate() && agentIds.length ? h("button", { type: "button", class: "withdraw", onclick }, "Withdraw a vote") : null;

@@ -39,6 +39,9 @@ pub fn parse_duration(text: &str) -> anyhow::Result<std::time::Duration> {
     Ok(humantime::parse_duration(text)?)
 }
 
+/// A smaller number is a duration without its unit, and not a time in ms since 1970.
+const FIRST_DATE_MS: i64 = 1_000_000_000;
+
 /// Reads a time as people write it: how long before `now_ms`, a date with its zone, or ms since 1970.
 ///
 /// # Errors
@@ -46,13 +49,16 @@ pub fn parse_duration(text: &str) -> anyhow::Result<std::time::Duration> {
 pub fn moment(text: &str, now_ms: i64) -> Result<i64, String> {
     if let Ok(ms) = text.parse::<i64>() {
         return match other_unit(ms) {
+            None if ms != 0 && ms < FIRST_DATE_MS => {
+                Err(format!("it has no unit: write {ms}d or {ms}h"))
+            }
             None => Ok(ms),
             Some(unit) => Err(format!(
                 "it seems to be in {unit}: write it in milliseconds since 1970"
             )),
         };
     }
-    if let Ok(ago) = humantime::parse_duration(text) {
+    if let Ok(ago) = parse_duration(text) {
         return Ok(now_ms.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(i64::MAX)));
     }
     // In a query, a plus that is not percent-encoded arrives as a space.
@@ -92,6 +98,9 @@ mod tests {
             ("2026-03-01 17:00:00-05:00", Ok(now_ms)),
             ("1772402400", Err("seems to be in seconds")),
             ("2026-03-01T22:00:00", Err("with its zone")),
+            ("0", Ok(0)),
+            ("7", Err("write 7d or 7h")),
+            ("5M", Err("such as 24h")),
             ("yesterday", Err("such as 24h")),
         ];
         for (text, expected) in cases {

@@ -35,6 +35,9 @@ use crate::{
     },
 };
 
+/// How long a mute lasts unless the operator says otherwise, in ms. A forgotten mute would hide alarms forever.
+const DEFAULT_MUTE_MS: i64 = 24 * 3_600_000;
+
 /// Query parameters of a request for the agents.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -78,7 +81,8 @@ pub(super) async fn mute(
         agent_id: agent_id.clone(),
         operator: request.operator(given.operator),
         note: given.note,
-        expires_at_ms: expiry(given.expires_in, issued_at_ms)?,
+        expires_at_ms: expiry(given.expires_in, issued_at_ms)?
+            .or(Some(issued_at_ms + DEFAULT_MUTE_MS)),
         issued_at_ms,
     };
     let written = app

@@ -26,6 +26,16 @@ pub(crate) const COUNT_TOGETHER: &str = "count-together";
 /// Time until the next attempt if the rules could not be written.
 const RETRY_INTERVAL: Duration = Duration::from_mins(1);
 
+/// Does the name of a flag suggest a secret, or is its value a URL with a password or a query?
+fn looks_secret(name: &str, value: &str) -> bool {
+    const ENDINGS: [&str; 5] = ["password", "secret", "token", "credentials", "api-key"];
+    let url = reqwest::Url::parse(value)
+        .ok()
+        .filter(reqwest::Url::has_host);
+    ENDINGS.iter().any(|ending| name.ends_with(ending))
+        || url.is_some_and(|url| url.password().is_some() || url.query().is_some())
+}
+
 // The service copies these from `Config`, and the commands that replay records parse them directly.
 /// The flags that decide about states.
 #[derive(Debug, clap::Args)]
@@ -55,15 +65,15 @@ impl<S: Scenario> RuleFlags<S> {
     /// The flags with their values in `matches`, such as `quorum=2`. Flags that can have a secret are left out.
     pub(crate) fn flags(matches: &ArgMatches) -> Vec<String> {
         let mut flags = Vec::new();
-        for arg in Self::command()
-            .get_arguments()
-            .filter(|arg| !arg.is_hide_env_values_set())
-        {
+        for arg in Self::command().get_arguments() {
             let values = matches.try_get_raw(arg.get_id().as_str()).ok().flatten();
             let (Some(name), Some(values)) = (arg.get_long(), values) else {
                 continue;
             };
             for value in values.map(OsStr::to_string_lossy) {
+                if arg.is_hide_env_values_set() || looks_secret(name, &value) {
+                    continue;
+                }
                 let is_default = arg
                     .get_default_values()
                     .iter()
@@ -283,6 +293,21 @@ mod tests {
                 () = repeat(pauses, write) => panic!("it has given up"),
                 thrice = tokio::time::timeout(RETRY_INTERVAL, thrice) => assert!(thrice.is_ok()),
             }
+        }
+    }
+
+    #[test]
+    fn secrets_are_recognised_without_a_mark() {
+        for (name, value, expected) in [
+            ("feed-token", "k7", true),
+            ("api-key", "k7", true),
+            ("feed", "https://ann:k7@feed.example", true),
+            ("feed", "https://feed.example/list?key=k7", true),
+            ("feed", "https://feed.example/list", false),
+            ("group-key", "team", false),
+            ("weight", "a:b=2", false),
+        ] {
+            assert_eq!(looks_secret(name, value), expected, "{name}={value}");
         }
     }
 
